@@ -1,6 +1,5 @@
 //! GPU classes, inventories and health reports.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -12,10 +11,12 @@ use crate::unit::{Millis, Timestamp};
 
 mod class;
 pub mod measure;
+mod named_numbers;
 
 pub use class::{
     KNOWN, KnownClass, SIZED_SINCE, UNKNOWN_CLASS, class_of_product, known_names, usual_class,
 };
+pub use named_numbers::NamedNumbers;
 
 crate::enumeration! {
     /// The source of a node's GPU inventory.
@@ -185,7 +186,7 @@ crate::message! {
         /// By the agent's clock; zero if it never began.
         6 => took: Millis,
         /// The measurements, by name with the unit last; at most [`NUMBERS_MAX`].
-        7 => numbers: BTreeMap<String, u64>,
+        7 => numbers: NamedNumbers,
         /// The comparison group. Absent if the driver was not queried, and from an agent of an
         /// earlier release. A result without a group is not compared.
         50 => make: Option<ComparisonGroup>,

@@ -58,6 +58,26 @@ impl NodeNames {
         })
     }
 
+    /// All matching names; none if there are more than `max`.
+    #[must_use]
+    pub fn expand(&self, max: u32) -> Option<Vec<String>> {
+        self.count().filter(|count| *count <= max)?;
+        let mut names = alloc::vec![String::new()];
+        for piece in &self.pieces {
+            let endings: Vec<String> = match piece {
+                Piece::Text(text) => alloc::vec![text.clone()],
+                Piece::Any => return None,
+                Piece::Numbers(all) => all.iter().flat_map(|numbers| numbers.texts()).collect(),
+            };
+            let mut longer = Vec::new();
+            for name in &names {
+                longer.extend(endings.iter().map(|ending| alloc::format!("{name}{ending}")));
+            }
+            names = longer;
+        }
+        Some(names)
+    }
+
     /// True if the name matches. The cost is at most the product of both lengths.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
@@ -92,6 +112,11 @@ impl NodeNames {
 impl Numbers {
     fn count(self) -> u32 {
         (self.last - self.first).saturating_add(1)
+    }
+
+    fn texts(self) -> impl Iterator<Item = String> {
+        let digits = self.digits;
+        (self.first..=self.last).map(move |number| alloc::format!("{number:0digits$}"))
     }
 
     fn has(self, digits: &str) -> bool {
@@ -196,6 +221,14 @@ mod tests {
 
     fn names(text: &str) -> NodeNames {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn bounded_pattern_expands_to_its_names() {
+        let expanded = names("g[9-10]-[01,3]").expand(4).unwrap();
+        assert_eq!(expanded, ["g9-01", "g9-3", "g10-01", "g10-3"]);
+        assert_eq!(names("g[1-5]").expand(4), None);
+        assert_eq!(names("g*").expand(4), None);
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod member;
 mod node;
 mod outbox;
 mod proofs;
+mod short_reports;
 mod store;
 mod store_requests;
 mod supervisor;

@@ -12,7 +12,7 @@ pub(crate) mod knobs;
 mod lease_deadlines;
 pub(crate) mod names;
 pub(crate) mod network;
-mod node;
+pub(crate) mod node;
 pub(crate) mod oracle;
 pub(crate) mod process;
 pub(crate) mod proofs;

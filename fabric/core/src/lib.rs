@@ -15,8 +15,8 @@
 //! * A length is checked against its limit before anything of that length is allocated.
 //! * All functions are total; no input panics.
 //!
-//! Deliberately absent: sockets, clocks, randomness, keys and every cryptographic primitive
-//! (`fabric-quic` has them).
+//! Deliberately absent: sockets, clocks, randomness, keys, signatures and ciphers (`fabric-quic`
+//! has them).
 #![no_std]
 
 extern crate alloc;
@@ -24,9 +24,11 @@ extern crate alloc;
 pub mod access;
 pub mod backoff;
 pub mod base64;
+pub mod delta;
 pub mod frame;
 pub mod identity;
 pub mod join;
 pub mod search;
+pub mod short_report;
 pub mod token;
 pub mod trust;

@@ -176,6 +176,13 @@ impl Search {
         })
     }
 
+    /// True if another server has named this one as the leader.
+    #[must_use]
+    pub fn is_named_leader(&self, server: usize) -> bool {
+        let mut places = self.servers.iter().map(|it| it.place);
+        places.any(|place| matches!(place, Place::Refused { leader, .. } if leader == Some(server)))
+    }
+
     fn place(&self, server: usize) -> Option<Place> {
         self.servers.get(server).map(|server| server.place)
     }

@@ -246,6 +246,20 @@ impl Connection {
         }
     }
 
+    /// A count that grows with each keep-alive, heartbeat, acknowledgement and piece of data from the other end.
+    /// Packets that fail authentication do not count.
+    #[must_use]
+    pub fn frames_received(&self) -> u64 {
+        let frames = self.inner.quinn.stats().frame_rx;
+        frames.ping + frames.acks + frames.stream + frames.datagram
+    }
+
+    /// Sends a packet without content on a connection of the class [`SPARSE`](crate::pool::SPARSE).
+    /// Does nothing on other connections, which have keep-alives, and with earlier releases.
+    pub fn send_heartbeat(&self) {
+        let _ = self.inner.quinn.send_datagram(Bytes::new());
+    }
+
     /// 32 bytes that only the two ends of this connection know, equal at both.
     #[must_use]
     pub fn exporter(&self) -> Exporter {

@@ -1,5 +1,6 @@
 //! The one endpoint of a process: dials and accepts on one UDP port.
 
+mod accept;
 pub(crate) mod address_cache;
 pub(crate) mod tls;
 
@@ -12,21 +13,21 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use fabric_core::identity::{Identity, Role};
 use fabric_core::trust::Refusal;
-use quinn::{ConnectionError, Incoming};
+use quinn::ConnectionError;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
-use tokio::sync::Semaphore;
 
 use crate::connection::serve::{self, Shared, Watch};
 use crate::connection::{CLOSED, Connection, close, describe};
 use crate::endpoint::address_cache::Names;
 use crate::endpoint::tls::OwnCredentials;
-use crate::env::{Berth, Env};
+use crate::env::Env;
 use crate::pki::Credentials;
+use crate::pool::SPARSE;
 use crate::service::Service;
 use crate::settings::{
-    FAR_KEEP_ALIVE_SPAN, HANDSHAKE_SPAN, HANDSHAKES_MAX, KEEP_ALIVE_SPAN, RETRY_BELOW,
-    client_config, endpoint_config, server_config,
+    FAR_KEEP_ALIVE_SPAN, HANDSHAKE_SPAN, KEEP_ALIVE_SPAN, SPARSE_KEEP_ALIVE_SPAN, client_config,
+    crowded_server_config, endpoint_config, server_config,
 };
 use crate::trust::TrustStore;
 use crate::verify::{Expect, Usage, Verifier, unwrap_told};
@@ -37,8 +38,6 @@ const SERVER_NAME: &str = "spillway";
 const TLS_ALERTS: std::ops::Range<u64> = 0x100..0x200;
 /// The prefix of the close reason for a certificate that is no longer trusted.
 pub(crate) const REVOKED: &str = "revoked: ";
-/// A handshake that the other side abandons after this long has received no response.
-const UNFINISHED_SPAN: Millis = Millis(HANDSHAKE_SPAN.0 / 2);
 /// How long a stop waits for the other ends to learn of it.
 const STOP_SPAN: Millis = Millis(1_000);
 
@@ -219,13 +218,15 @@ impl Endpoint {
             service,
             next_id: AtomicU64::new(1),
             unfinished: Mutex::default(),
+            members: Mutex::default(),
+            crowded: OnceLock::new(),
         });
         let listening = AtomicBool::new(false);
         let other = OnceLock::new();
         let names = Names::default();
         let inner = EndpointInner { quinn, other, names, shared, local_address, listening };
         let endpoint = Self { inner: Arc::new(inner) };
-        env.spawn(accept(endpoint.inner.quinn.clone(), endpoint.inner.shared.clone()));
+        env.spawn(accept::run(endpoint.inner.quinn.clone(), endpoint.inner.shared.clone()));
         if let Some(credentials) = config.credentials {
             endpoint.set_credentials(&credentials)?;
         }
@@ -252,6 +253,9 @@ impl Endpoint {
             .map_err(|error| BindError::Tls(error.to_string()))?;
         let config = server_config(&shared.env, tls, credentials.identity().role())
             .map_err(|error| BindError::Tls(error.to_string()))?;
+        if credentials.identity().role() == Role::Controller {
+            let _ = shared.crowded.set(Arc::new(crowded_server_config(&config, Role::Controller)));
+        }
         self.inner.quinn.set_server_config(Some(config));
         Ok(())
     }
@@ -392,7 +396,11 @@ impl Endpoint {
         class: &'static str,
     ) -> Result<Connection, ConnectError> {
         let shared = &self.inner.shared;
-        let keep_alive = self.keep_alive(&expect);
+        let keep_alive =
+            if class == SPARSE { SPARSE_KEEP_ALIVE_SPAN } else { self.keep_alive(&expect) };
+        if matches!(expect, Expect::Member { .. }) {
+            shared.note_member(address);
+        }
         let (own, watch) = match expect {
             Expect::Pin(_) => (None, Watch::Pinned),
             Expect::Controller { .. }
@@ -464,79 +472,4 @@ impl Drop for CloseUnlessUp {
             close(&connection, "the connection was not opened in time");
         }
     }
-}
-
-async fn accept(quinn: quinn::Endpoint, shared: Arc<Shared>) {
-    let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-    while let Some(incoming) = quinn.accept().await {
-        // Under load, spoofed addresses must not use up the handshake permits.
-        if permits.available_permits() < RETRY_BELOW
-            && !incoming.remote_address_validated()
-            && incoming.may_retry()
-        {
-            // It may retry, so that this cannot fail.
-            let _ = incoming.retry();
-            continue;
-        }
-        let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let task_shared = shared.clone();
-        let from = incoming.remote_address().ip();
-        let begun = shared.env.clock.now();
-        let changes = shared.trust.changes();
-        shared.env.spawn_apart(async move {
-            let berth = Berth::default();
-            let opening = open(&task_shared, incoming, &berth);
-            let opened = task_shared.env.timeout(HANDSHAKE_SPAN, opening).await;
-            drop(permit);
-            match opened {
-                Ok(Ok(connection)) => {
-                    let env = task_shared.env.clone();
-                    let is_of_many = is_of_many(&connection);
-                    let served =
-                        serve::run(task_shared, connection, Watch::Trust(Usage::Client), changes);
-                    if is_of_many {
-                        served.await;
-                    } else {
-                        berth.leave();
-                        env.spawn_home(served);
-                    }
-                }
-                Ok(Err(error)) => {
-                    let is_silence = error.code() == Ok(FaultCode::Unreachable);
-                    if is_silence && task_shared.env.clock.now().since(begun) >= UNFINISHED_SPAN {
-                        task_shared.note_unfinished(from);
-                    }
-                    tracing::debug!(%error, %from, "a connection was not accepted");
-                }
-                Err(_) => {
-                    task_shared.note_unfinished(from);
-                    tracing::debug!(%from, "a connection was not opened in time");
-                }
-            }
-        });
-    }
-}
-
-/// True for the connections of agents and anonymous callers, of which there may be thousands.
-fn is_of_many(connection: &Connection) -> bool {
-    match connection.peer().role() {
-        Role::Agent | Role::Anonymous => true,
-        Role::Controller | Role::Store | Role::User => false,
-    }
-}
-
-async fn open(
-    shared: &Shared,
-    incoming: Incoming,
-    berth: &Berth,
-) -> Result<Connection, ConnectError> {
-    let accepted = match berth.take(|| incoming.accept()) {
-        Ok(connecting) => connecting.await,
-        Err(error) => Err(error),
-    };
-    let quinn = accepted.map_err(|error| ConnectError::from_connection(&error, None))?;
-    let guard = CloseUnlessUp(Some(quinn.clone()));
-    let connection = serve::welcome(shared, quinn).await?;
-    guard.up();
-    Ok(connection)
 }

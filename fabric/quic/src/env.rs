@@ -15,10 +15,12 @@ use specs::unit::{Instant, Millis, Timestamp};
 use crate::crypto::Crypto;
 
 mod bulkhead;
+mod powered;
 mod system;
 
 pub(crate) use bulkhead::Berth;
 pub use bulkhead::Bulkhead;
+pub use powered::{PoweredEnv, SentBytes};
 pub use system::{abort_because, abort_on_panic};
 
 /// A future that can be sent and stored.
@@ -99,7 +101,7 @@ impl Env {
     }
 
     /// Spawns a task behind the bulkhead, where the process's own tasks may delay it.
-    pub(crate) fn spawn_apart(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_apart(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn.spawn_apart(Box::pin(task));
     }
 

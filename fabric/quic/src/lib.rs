@@ -39,4 +39,4 @@ pub mod trust;
 pub mod verify;
 
 // Shells depend only on this crate, so it re-exports the parts of the core that they need.
-pub use fabric_core::{backoff, base64, identity, search, token};
+pub use fabric_core::{backoff, base64, delta, identity, search, short_report, token};

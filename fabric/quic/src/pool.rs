@@ -28,6 +28,9 @@ pub const WAITS: &str = "waits";
 
 /// The class for connectivity probes.
 pub const PROBE: &str = "probe";
+/// The class for an agent's connections at a large site. They have few keep-alives, and the agent
+/// sends heartbeats on the one that it uses.
+pub const SPARSE: &str = "sparse";
 
 /// The class for a request that one controller forwards to another.
 #[must_use]

@@ -209,6 +209,7 @@ pub fn enrol_accept(
     let proved =
         join::enrol_accept(exporter, &request.node, &request.csr.0, certificate, ca, controllers);
     EnrolAccept {
+        spread: specs::unit::Millis::ZERO,
         certificate: Blob(certificate.to_vec()),
         ca: Blob(ca.to_vec()),
         controllers: controllers.to_vec(),

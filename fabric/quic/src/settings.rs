@@ -30,6 +30,13 @@ pub const CONTROLLER_REQUESTS_MAX: u32 = 1_024;
 pub const IDLE_SPAN: Millis = Millis(10_000);
 /// The dialer's keep-alive interval; below a third of [`IDLE_SPAN`].
 pub const KEEP_ALIVE_SPAN: Millis = Millis(3_000);
+/// The same two for connections of the class [`SPARSE`](crate::pool::SPARSE). A follower holds one
+/// for each agent, and with 12,500 of them the usual keep-alives take a fifth of a processor. The
+/// lower idle timeout of both ends applies.
+const SPARSE_IDLE_SPAN: Millis = Millis(80_000);
+pub(crate) const SPARSE_KEEP_ALIVE_SPAN: Millis = Millis(25_000);
+/// Holds one heartbeat. They are never read.
+const DATAGRAM_BUFFER: usize = 64;
 /// The keep-alive interval for connections that cross gateways. The next outgoing packet restores
 /// an expired mapping.
 pub const FAR_KEEP_ALIVE_SPAN: Millis = Millis(1_000);
@@ -41,8 +48,15 @@ pub(crate) const ANSWER_SPAN: Millis = Millis(60_000);
 pub(crate) const OUTLIVED_SPAN: Millis = Millis(LEAF_LIFETIME.0 / 2);
 /// How often a connection's certificate is looked at again.
 pub(crate) const RECHECK_SPAN: Millis = Millis(60_000);
-/// Most concurrent handshakes. Further ones are queued, not refused.
+/// The same for the class [`SPARSE`](crate::pool::SPARSE). A revocation applies at once in any case.
+pub(crate) const SPARSE_RECHECK_SPAN: Millis = Millis(600_000);
+/// Most concurrent handshakes. Further ones are queued.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
+/// A queued handshake is refused after this long. One that begins has the rest of
+/// [`HANDSHAKE_SPAN`] to complete.
+pub(crate) const HANDSHAKE_WAIT_MAX: Millis = Millis(1_000);
+/// From this many connections on, a controller uses [`crowded_server_config`].
+pub(crate) const CROWDED_FROM: usize = 512;
 /// With fewer free handshake permits than this, a dialer must validate its address first.
 pub(crate) const RETRY_BELOW: usize = 128;
 /// Frames of a lane that wait to be sent.
@@ -67,7 +81,7 @@ const INCOMING_BUFFER_TOTAL: u64 = 32 << 20;
 const RESET_INTERVAL: Duration = Duration::from_micros(100);
 
 /// Only the dialer sends keep-alives.
-fn transport(keep_alive: Option<Millis>, role: Role) -> Arc<TransportConfig> {
+fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
     let mut transport = TransportConfig::default();
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW);
@@ -75,7 +89,10 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> Arc<TransportConfig> {
     if role == Role::Store {
         congestion = Arc::new(LowDelayConfig { inner: congestion });
     }
-    let idle = u32::try_from(IDLE_SPAN.0).map_or(IdleTimeout::from(VarInt::MAX), |millis| {
+    let serves_agents = keep_alive.is_none() && role == Role::Controller;
+    let is_sparse = serves_agents || keep_alive == Some(SPARSE_KEEP_ALIVE_SPAN);
+    let idle = if is_sparse { SPARSE_IDLE_SPAN } else { IDLE_SPAN };
+    let idle = u32::try_from(idle.0).map_or(IdleTimeout::from(VarInt::MAX), |millis| {
         IdleTimeout::from(VarInt::from_u32(millis))
     });
     transport
@@ -93,9 +110,19 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> Arc<TransportConfig> {
         .send_fairness(false)
         .congestion_controller_factory(congestion)
         .allow_spin(false)
-        .datagram_receive_buffer_size(None)
+        .datagram_receive_buffer_size(is_sparse.then_some(DATAGRAM_BUFFER))
         .enable_segmentation_offload(true);
-    Arc::new(transport)
+    transport
+}
+
+/// The configuration for an endpoint that holds thousands of connections. They do not search for a
+/// larger packet size, which takes more packets than the handshake.
+pub(crate) fn crowded_server_config(usual: &ServerConfig, role: Role) -> ServerConfig {
+    let mut transport = transport(None, role);
+    transport.mtu_discovery_config(None);
+    let mut config = usual.clone();
+    config.transport_config(Arc::new(transport));
+    config
 }
 
 /// Raises the stream and flow control limits for a controller or a store.
@@ -129,7 +156,7 @@ pub(crate) fn server_config(
     let tls = Arc::new(QuicServerConfig::try_from(tls)?);
     let mut config = ServerConfig::new(tls, Arc::new(address_key));
     config
-        .transport_config(transport(None, role))
+        .transport_config(Arc::new(transport(None, role)))
         // A gateway assigns another port when its mapping has expired.
         .migration(true)
         .max_incoming(INCOMING_MAX)
@@ -145,7 +172,11 @@ pub(crate) fn client_config(
     role: Role,
 ) -> Result<ClientConfig, NoInitialCipherSuite> {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
-    config.transport_config(transport(Some(keep_alive), role));
+    let mut transport = transport(Some(keep_alive), role);
+    if keep_alive == SPARSE_KEEP_ALIVE_SPAN || role == Role::Anonymous {
+        transport.mtu_discovery_config(None);
+    }
+    config.transport_config(Arc::new(transport));
     Ok(config)
 }
 

@@ -64,3 +64,12 @@ fn jobs_spill_to_another_site_and_come_home() {
     );
     assert_eq!(Some(away.count()), document["spilled"].as_u64().map(|n| n.try_into().unwrap()));
 }
+
+#[test]
+fn bench_of_hollow_nodes_names_the_open_files_that_it_needs() {
+    let script = "ulimit -n 300 && exec \"$0\" bench --nodes 8";
+    let output = Command::new("sh").args(["-c", script, BINARY]).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("need 768 open files, and the limit is 300"), "{stderr}");
+}

@@ -1,4 +1,4 @@
-"""Runs this build beside sites and agents of the last release.
+"""Runs this build beside sites, controllers and agents of the last release.
 
 Usage, as root, with podman and runc: python3 released_peer.py BIN_DIR RELEASED_BIN_DIR
 
@@ -67,6 +67,16 @@ class Site:
         self.start(programs / "gpu-agent", "run", "--declare=b200:8", *place, *flags)
         wait_until(name, lambda: any(name in row and " ready " in row for row in self.run("node", "ls").splitlines()))
 
+    def add_controller(self, number: int, programs: Path) -> None:
+        Site.next_port += 1
+        data = f"--dir={self.directory}/controller-{number}"
+        self.run("controller", "add", f"--listen=127.0.0.1:{Site.next_port}", data)
+        self.start(programs / "federation", "serve", data)
+        wait_until("its vote", lambda: sum(it["voter"] for it in self.controllers()) == number)
+
+    def controllers(self) -> Any:
+        return json.loads(self.run("controller", "ls", "-o", "json"))["items"]
+
     def join(self, other: "Site") -> None:
         self.run("join", "-", stdin=other.run("invite"))
 
@@ -107,6 +117,28 @@ class ReleasedPeer(unittest.TestCase):
         home.wait_for(guest, "finished")
         ran = [attempt for attempt in home.job(guest)["attempts"] if attempt["started_ms"]]
         self.assertEqual([attempt["cause"] for attempt in ran[:-1]], ["evicted"] * stops)
+
+    def test_leadership_moves_between_releases_beside_agents_of_both(self) -> None:
+        berlin = Site(self, "berlin", OLD)
+        berlin.add_node("old", OLD)
+        berlin.run("site", "set", "--node-lease=15s")
+        berlin.add_controller(2, NEW)
+        berlin.add_controller(3, NEW)
+        starts = berlin.directory / "starts"
+        one_gpu = {"gpus": {"count": 1}}
+        jobs = []
+        berlin.add_node("new", NEW)
+        for _ in range(2):
+            command = f"echo long >>{starts}; sleep 1000"
+            jobs.append(berlin.submit({"command": command}, resources={"gpus": {"count": 7}}))
+            berlin.wait_for(jobs[-1], "running")
+        for leader in ["2", "1", "3", "1", "2", "3", "1", "3", "2", "1"]:
+            berlin.run("controller", "transfer", leader)
+            short = [berlin.submit({"command": f"echo short >>{starts}; sleep 2"}, resources=one_gpu) for _ in range(2)]
+            for job in short:
+                berlin.wait_for(job, "finished")
+        self.assertEqual([berlin.job(job)["state"] for job in jobs], ["running"] * 2)
+        self.assertEqual(starts.read_text().split(), ["long"] * 2 + ["short"] * 20)
 
     def test_guest_that_ignores_sigterm_leaves_within_the_notice(self) -> None:
         berlin, giga = self.sites(OLD, NEW)

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 
+use fabric_daemon::beside;
 use federation_core::{
     Alarm, Command, Effect, JobProgress, Leader, RemoveController, Standby, State,
 };
 use specs::codec::Message;
 use specs::fault::Fault;
 use specs::id::SiteId;
-use specs::unit::{Instant, Millis};
-use specs::wire::agent::Wakeup;
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
@@ -22,8 +22,9 @@ use crate::access::{list_exchange, removals};
 use crate::backup::recovery;
 use crate::locks::lock;
 use crate::raft::{Applied, MembersWithout};
-use crate::reachability::controller_calls::call_agent;
+use crate::reachability::agent_tasks;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
+use crate::reachability::peer_reports::ReportSender;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::shared::{LeaderTerm, Shared};
 
@@ -33,6 +34,8 @@ const TICK: Millis = Millis(250);
 /// of changes then results in one plan, and a single change is planned at once.
 const PLAN_GAP_MIN: Millis = Millis(2);
 const PLAN_GAP_MAX: Millis = Millis(20);
+/// Reports need the leader's lock too, and a large site has many.
+const LARGE_SITE_PLAN_GAP_MAX: Millis = Millis(200);
 /// A host reports to a home at least this often.
 const REPORT_INTERVAL: Millis = Millis(1_000);
 /// A host reports to a home at most this often.
@@ -43,8 +46,6 @@ const STANDBY_INTERVAL: Millis = Millis(1_000);
 const RECONCILE_INTERVAL: Millis = Millis(1_000);
 /// The delay after a failed confirmation of leadership.
 const CONFIRM_RETRY_DELAY: Millis = Millis(50);
-/// The timeout of a wakeup call to an agent.
-const WAKEUP_TIMEOUT: Millis = Millis(2_000);
 /// Alarms of one kind are logged at most this often.
 const ALARM_GAP: Millis = Millis(30_000);
 
@@ -103,11 +104,13 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         () = plan_loop(shared) => {}
         () = report_loops(shared, term) => {}
         () = member_loop(shared) => {}
+        () = agent_tasks::run(shared) => {}
         () = removals::complete(shared) => {}
     }
     let ended = lock(&shared.leading).take_if(|leading| leading.term == term);
     if ended.is_some() {
         shared.active_term.send_replace(0);
+        shared.connected.channels.clear();
     }
     tracing::info!(term, "the lead is over");
     ended.map(|leading| leading.leader.into_standby()).unwrap_or_default()
@@ -124,8 +127,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
         for event in progress.follow(&state, at) {
             shared.timings.count(&event);
         }
-        let polled = shared.with_leader(|leader, now| leader.poll_commands(now, at, &state));
-        let Ok((commands, alarms)) = polled else { return };
+        let Ok((commands, alarms)) = poll_commands(shared, at, &state).await else { return };
         for alarm in alarms {
             let now = shared.env.clock.now();
             let kind = discriminant(&alarm);
@@ -141,6 +143,8 @@ async fn plan_loop(shared: &Arc<Shared>) {
         if !early.is_empty() {
             tracing::warn!(count = early.len(), version = %state.version, "commands of a later version are left out");
         }
+        let suspicions = commands.iter().filter(|it| matches!(it, Command::SuspectNode(_)));
+        shared.timings.count_suspicions(suspicions.count());
         if let Err(fault) = shared.propose_all(&commands).await {
             tracing::debug!(%fault, "a proposal of the leader was not agreed on");
         }
@@ -150,11 +154,31 @@ async fn plan_loop(shared: &Arc<Shared>) {
             }
         }
         let spent = shared.env.clock.now().since(begun);
-        shared.env.sleep(spent.clamp(PLAN_GAP_MIN, PLAN_GAP_MAX)).await;
+        let gap_max = if shared.is_large_site() { LARGE_SITE_PLAN_GAP_MAX } else { PLAN_GAP_MAX };
+        shared.env.sleep(spent.clamp(PLAN_GAP_MIN, gap_max)).await;
         if shared.with_leader(|leader, _| leader.is_behind()) != Ok(true) {
             let _ = shared.env.timeout(TICK, shared.plan.notified()).await;
         }
     }
+}
+
+/// A large site is polled on a thread of its own, because one poll may outlast a Raft heartbeat.
+async fn poll_commands(
+    shared: &Arc<Shared>,
+    at: Timestamp,
+    state: &State,
+) -> Result<(Vec<Command>, Vec<Alarm>), Fault> {
+    if shared.is_large_site() {
+        let shared = shared.clone();
+        let state = state.clone();
+        let polling = beside::run("plan", move || {
+            shared.with_leader(|leader, now| leader.poll_commands(now, at, &state))
+        });
+        if let Ok(polled) = polling.await {
+            return polled;
+        }
+    }
+    shared.with_leader(|leader, now| leader.poll_commands(now, at, state))
 }
 
 fn log_alarm(alarm: &Alarm) {
@@ -226,11 +250,12 @@ async fn report_loops(shared: &Arc<Shared>, term: u64) {
 /// Reports to a home repeatedly, as its host, and applies its orders.
 async fn report_loop(shared: &Arc<Shared>, term: u64, peer: &SiteId) {
     let link = shared.peer_link(peer);
+    let mut sender = ReportSender::default();
     loop {
         // A peer with the same suspicion timeout receives two reports before it expires.
         let suspected = shared.group.state().terms().suspect_peer_after;
         let span = REPORT_INTERVAL.min(Millis(suspected.0 * 2 / 5));
-        match report_once(shared, term, peer).await {
+        match report_once(shared, term, peer, &mut sender).await {
             Ok(true) => {}
             Ok(false) => {
                 let _ = shared.env.timeout(span, link.wakeup.notified()).await;
@@ -246,7 +271,12 @@ async fn report_loop(shared: &Arc<Shared>, term: u64, peer: &SiteId) {
 
 /// Sends one report to a home. Returns true if the next report is due at once, because the orders
 /// changed something.
-async fn report_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<bool, Fault> {
+async fn report_once(
+    shared: &Arc<Shared>,
+    term: u64,
+    peer: &SiteId,
+    sender: &mut ReportSender,
+) -> Result<bool, Fault> {
     keep_linked(shared, peer);
     let state = shared.confirm().await?;
     if !leads_in(shared, term) {
@@ -256,10 +286,9 @@ async fn report_once(shared: &Arc<Shared>, term: u64, peer: &SiteId) -> Result<b
         recovery::announce(shared, &state, peer).await?;
         return Ok(false);
     };
-    let method = Method::PeerReport;
     let mut report = report.encode();
     list_exchange::append_to_report(&state, peer, &mut report);
-    let answer = call_peer(shared, peer, method, report, Millis::ZERO).await;
+    let answer = sender.send(shared, peer, report).await;
     if let Ok(orders) = &answer {
         list_exchange::handle_orders(shared, peer, orders).await?;
     }
@@ -345,20 +374,13 @@ async fn member_loop(shared: &Arc<Shared>) {
 pub(crate) async fn effects(shared: Arc<Shared>, mut applied: mpsc::UnboundedReceiver<Applied>) {
     while let Some(batch) = applied.recv().await {
         shared.applied.send_replace(batch.revision);
-        let leads = lock(&shared.leading).is_some();
+        let leads = *shared.active_term.borrow() != 0;
         for effect in batch.effects {
             match effect {
                 Effect::SyncTrust => trust_peers(&shared),
                 Effect::Plan if leads => shared.plan.notify_one(),
                 Effect::SyncMembers if leads => shared.members.notify_one(),
-                Effect::SyncNode(node) if leads => {
-                    let task = shared.clone();
-                    shared.env.spawn(async move {
-                        let method = Method::NodeNudge;
-                        let body = Wakeup {}.encode();
-                        let _ = call_agent(&task, &node, method, body, WAKEUP_TIMEOUT).await;
-                    });
-                }
+                Effect::SyncNode(node) if leads => shared.wakeups.push(node, batch.revision),
                 Effect::SyncPeer(peer) if leads => {
                     shared.peer_link(&peer).wakeup.notify_one();
                     wake_peer(&shared, peer);

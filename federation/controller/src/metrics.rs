@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use fabric_daemon::beside;
 use federation_core::{State, job_state};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{
@@ -44,7 +45,9 @@ pub(crate) async fn serve(
 }
 
 async fn scrape(AxumState(shared): AxumState<Arc<Shared>>) -> Response {
-    match gather(&shared) {
+    // A large site takes long enough to delay the other tasks of a worker thread.
+    let gathered = beside::run("metrics", move || gather(&shared)).await;
+    match gathered.unwrap_or_else(|error| Err(error.into())) {
         Ok(text) => ([(CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
@@ -269,10 +272,10 @@ fn by_lag(warnings: usize, faults: usize) -> [([String; 1], u64); 2] {
 fn nodes(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
     let mut by_state: BTreeMap<&str, u64> =
         NodeState::ALL.iter().map(|state| (state.as_str(), 0)).collect();
-    let views = shared.with_view(|leader| federation_core::node_views(state, leader));
     by_state.insert("unsound", 0);
     let mut not_ready = Vec::new();
-    for view in views {
+    for node in state.nodes.values() {
+        let view = shared.with_view(|leader| federation_core::node_view(state, node, leader));
         // A drained node is reported as draining in any case. A silent node is reported as silent,
         // even if its agent announced a stop.
         let state = match view.state {
@@ -362,7 +365,7 @@ fn recalls(state: &State, gauges: &Gauges) -> prometheus::Result<()> {
 }
 
 fn peers(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
-    let views = shared.with_view(|leader| federation_core::site_views(state, leader));
+    let views = shared.with_view(|leader| federation_core::site_views(state, Vec::new(), leader));
     views.iter().for_each(|view| shared.timings.expect_site(view.site.as_str(), !view.own));
     let peers: Vec<_> = views.into_iter().filter(|view| !view.own).collect();
     let leads = shared.with_view(|leader| leader.is_some());

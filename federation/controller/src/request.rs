@@ -1,5 +1,7 @@
 //! A request that a controller answers or forwards, and its sender.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::KeyFacts;
@@ -11,6 +13,8 @@ use specs::id::{CallId, KeyId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::Actor;
 use specs::wire::method::{Method, Plane};
+
+use crate::reachability::agent_channels::AgentChannel;
 
 /// A request that was received directly or forwarded.
 #[derive(Clone)]
@@ -32,6 +36,8 @@ pub(crate) struct ClientRequest {
     pub(crate) principal: Option<Principal>,
     /// The gateway that passed on the request.
     pub(crate) gateway: Option<Actor>,
+    /// Present for a report that came as a short one, on the connection of its agent.
+    pub(crate) channel: Option<Arc<AgentChannel>>,
 }
 
 specs::message! {
@@ -62,6 +68,7 @@ impl From<Request> for ClientRequest {
             body: request.body,
             principal: None,
             gateway: None,
+            channel: None,
         }
     }
 }
@@ -84,6 +91,7 @@ impl ClientRequest {
             call: None,
             principal: None,
             gateway: None,
+            channel: None,
         }
     }
 

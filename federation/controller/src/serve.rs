@@ -35,12 +35,14 @@ use crate::leader;
 use crate::locks::lock;
 use crate::metrics;
 use crate::progress_watchdog::{self, ProgressCounters};
+use crate::raft::shared_confirmation::SharedConfirmation;
 use crate::raft::{CutLog, RaftConfig, RaftNode};
 use crate::reachability::advertised_address;
 use crate::reachability::agent_redial;
 use crate::reachability::connections::Connections;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::removal_check;
+use crate::reachability::wakeup_queue::WakeupQueue;
 use crate::service::{ControllerService, output};
 use crate::shared::{LocalInfo, Shared};
 use crate::timings::Timings;
@@ -318,6 +320,8 @@ fn assemble(
         is_founding: AtomicBool::new(data_dir.founding.is_some()),
         revoked: Notify::new(),
         list_holders: ListHolders::default(),
+        confirmation: SharedConfirmation::default(),
+        wakeups: WakeupQueue::default(),
         pending_audit: PendingAudit::default(),
         audit_settings: Mutex::new(data_dir.config.audit.clone()),
         audit_copy_error: Mutex::default(),

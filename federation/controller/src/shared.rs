@@ -10,7 +10,7 @@ use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
-use federation_core::{Command, Leader, Reply, State};
+use federation_core::{Command, Leader, Reply, State, long_report_interval};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, KeyId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
@@ -27,10 +27,12 @@ use crate::data_dir::layout::Settings;
 use crate::data_dir::task_outputs::TaskOutputs;
 use crate::locks::lock;
 use crate::progress_watchdog::ProgressCounters;
+use crate::raft::shared_confirmation::SharedConfirmation;
 use crate::raft::{Committed, ProposeError, RaftNode};
 use crate::reachability::connections::Connections;
 use crate::reachability::peer_calls::PeerLink;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
+use crate::reachability::wakeup_queue::WakeupQueue;
 use crate::request::ClientRequest;
 use crate::timings::Timings;
 
@@ -53,10 +55,13 @@ pub(crate) struct Shared {
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) pool: Pool,
     pub(crate) group: RaftNode,
+    pub(crate) confirmation: SharedConfirmation,
     /// Present while this controller leads.
     pub(crate) leading: Mutex<Option<LeaderTerm>>,
     /// The agents and peers that are connected to this controller.
     pub(crate) connected: Arc<Connections>,
+    /// The agents that have new orders.
+    pub(crate) wakeups: WakeupQueue,
     /// Wakes the leader's loop.
     pub(crate) plan: Notify,
     /// Wakes the reconciliation of the group's members.
@@ -193,6 +198,20 @@ impl Shared {
     /// Confirms the leadership, and returns a state that includes all commits before the call.
     pub(crate) async fn confirm(&self) -> Result<State, Fault> {
         self.group.confirm().await.map_err(|error| self.propose_fault(error))
+    }
+
+    /// As [`Shared::confirm`], for the requests that every node makes.
+    pub(crate) async fn confirm_for_agent(&self) -> Result<State, Fault> {
+        if !self.is_large_site() {
+            return self.confirm().await;
+        }
+        self.confirmation.confirm(&self.group).await.map_err(|error| self.propose_fault(error))
+    }
+
+    /// True if throughput matters more than a few milliseconds of latency.
+    pub(crate) fn is_large_site(&self) -> bool {
+        self.group.inspect(|state| long_report_interval(&state.terms(), state.nodes.len()))
+            > Millis::ZERO
     }
 
     pub(crate) fn propose_fault(&self, error: ProposeError) -> Fault {

@@ -3,7 +3,9 @@
 
 use federation_core::JobEvent;
 use prometheus::proto::MetricFamily;
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
+use prometheus::{
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry,
+};
 use specs::unit::Millis;
 use specs::wire::agent::Cause;
 use specs::wire::client::JobState;
@@ -41,6 +43,8 @@ pub(crate) struct Timings {
     ended: IntCounterVec,
     failed: IntCounterVec,
     commit: Histogram,
+    suspicions: IntCounter,
+    peer_bytes: IntCounterVec,
 }
 
 fn seconds(span: Millis) -> f64 {
@@ -86,14 +90,32 @@ impl Timings {
         }
         let help = "How long this controller, as the leader, took to agree on a command.";
         let commit = Histogram::with_opts(spans("spillway_commit_seconds", help, &COMMIT_SECONDS))?;
+        let help = "Nodes that this controller, as the leader, has found silent.";
+        let suspicions = IntCounter::new("spillway_node_suspicions_total", help)?;
+        let help =
+            "Bytes of this site's reports to a peer and of its orders; counted by the leader.";
+        let opts = Opts::new("spillway_peer_report_bytes_total", help);
+        let peer_bytes = IntCounterVec::new(opts, &["peer"])?;
         let registry = Registry::new();
+        registry.register(Box::new(suspicions.clone()))?;
+        registry.register(Box::new(peer_bytes.clone()))?;
         registry.register(Box::new(queue_wait.clone()))?;
         registry.register(Box::new(start.clone()))?;
         registry.register(Box::new(handover.clone()))?;
         registry.register(Box::new(ended.clone()))?;
         registry.register(Box::new(failed.clone()))?;
         registry.register(Box::new(commit.clone()))?;
-        Ok(Self { registry, queue_wait, start, handover, ended, failed, commit })
+        Ok(Self {
+            registry,
+            queue_wait,
+            start,
+            handover,
+            ended,
+            failed,
+            commit,
+            suspicions,
+            peer_bytes,
+        })
     }
 
     pub(crate) fn count(&self, event: &JobEvent) {
@@ -127,6 +149,14 @@ impl Timings {
         if is_peer {
             self.handover.with_label_values(&[site]);
         }
+    }
+
+    pub(crate) fn count_suspicions(&self, nodes: usize) {
+        self.suspicions.inc_by(nodes as u64);
+    }
+
+    pub(crate) fn count_peer_bytes(&self, peer: &str, bytes: usize) {
+        self.peer_bytes.with_label_values(&[peer]).inc_by(bytes as u64);
     }
 
     pub(crate) fn committed(&self, took: Millis) {

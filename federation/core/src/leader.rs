@@ -39,7 +39,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::Fault;
-use specs::id::SiteId;
+use specs::id::{NodeId, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::peer::{PeerOrders, PeerReport, ProofKey, ShownProof};
@@ -59,10 +59,13 @@ use scheduler::Scheduler;
 pub use alarm::Alarm;
 pub use files::transfers::StoreNews;
 pub use indexes::Standby;
+pub use nodes::report_interval::long_report_interval;
 pub use outliers::watch::ComparedCounts;
 
 /// Interval between two checks of nodes, peers and grants. Their timeouts are seconds long.
 const CHECK_INTERVAL: Millis = Millis(200);
+/// The same at a large site, where a check may visit thousands of silent nodes.
+const LARGE_SITE_CHECK_INTERVAL: Millis = Millis(400);
 
 /// The state of a leader that is not replicated. It lasts for one reign.
 #[derive(Debug, Clone)]
@@ -126,6 +129,13 @@ impl Leader {
         self
     }
 
+    /// Sets the long interval between reports, whatever the size of the site. For simulation.
+    #[must_use]
+    pub fn with_report_interval(mut self, interval: Millis) -> Self {
+        self.nodes.fix_interval(interval);
+        self
+    }
+
     /// Sets how long a job may be passed over before nodes are held for it, however late they
     /// become free.
     #[must_use]
@@ -178,12 +188,35 @@ impl Leader {
         let mut orders = orders::node_orders(state, report, self.answer_bytes_max, |lease| {
             self.peers.guest_validity(now, lease)
         })?;
+        orders.spread = self.nodes.long_interval(state);
         if self.rollback.is_rolled_back(state) {
             return Some(NodeOrders { hold: true, leases: Vec::new(), ..orders });
         }
         orders.tell_earlier = self.nodes.outliers().requests_history(&report.node);
         orders.files = self.file_orders(state, report);
         Some(orders)
+    }
+
+    /// Lets a node of a large site report less often, if it has nothing in progress. Call it only
+    /// for a report that came on the agent's own connection. If it returns true, the caller passes
+    /// the packets of that connection, and of no other, to [`Leader::handle_node_packet`].
+    pub fn lengthen_report_interval(
+        &mut self,
+        now: Instant,
+        report: &NodeReport,
+        orders: &mut NodeOrders,
+    ) -> bool {
+        self.nodes.lengthen_interval(now, report, orders)
+    }
+
+    /// Records that the node's agent runs, although it has not reported.
+    pub fn handle_node_packet(&mut self, now: Instant, node: &NodeId) {
+        self.nodes.handle_packet(now, node);
+    }
+
+    /// Records that the node is told to fetch new orders. Its later packets do not count.
+    pub fn handle_node_wakeup(&mut self, now: Instant, node: &NodeId) {
+        self.nodes.handle_wakeup(now, node);
     }
 
     /// As a home: handles a host's report. Returns the commands to commit before it is answered.
@@ -290,7 +323,9 @@ impl Leader {
         if self.rollback.is_rolled_back(state) {
             return (commands, alarms);
         }
-        let is_check_due = self.checked_at.is_none_or(|last| now.since(last) >= CHECK_INTERVAL);
+        let is_large_site = self.nodes.long_interval(state) > Millis::ZERO;
+        let interval = if is_large_site { LARGE_SITE_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        let is_check_due = self.checked_at.is_none_or(|last| now.since(last) >= interval);
         if is_check_due {
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
             self.peers.poll_liveness(clock, state, &mut commands);
@@ -299,7 +334,7 @@ impl Leader {
                 self.scheduler.set_file_locations(self.files.stores.locations());
             }
             // Once applied, these commands start further timers, which the next poll must see.
-            self.checked_at = commands.is_empty().then_some(now);
+            self.checked_at = (is_large_site || commands.is_empty()).then_some(now);
         }
         if let Some(restored) = state.recovering {
             if clock.reign_age() >= restore::hold(state) {
@@ -326,7 +361,7 @@ impl Leader {
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));
             commands.extend(maintenance::advance_reboots(state, at));
         }
-        commands.extend(nodes.poll_burn_ins(state, is_check_due).map(Command::PermitBurnIns));
+        commands.extend(nodes.poll_burn_ins(now, state, is_check_due).map(Command::PermitBurnIns));
         commands.extend(self.archivist.poll(clock, state).map(Command::ArchiveJobs));
         (commands, alarms)
     }

@@ -88,7 +88,7 @@ pub use leader::placement::capacity_index::{
 pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::score;
 pub use leader::reservation::{ReserveAsk, choose};
-pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews};
+pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews, long_report_interval};
 pub use rules::access::{
     KeyCheck, Principal, authenticate, check_controller_key, check_node_key, first_use,
     invalid_key, principal_of,
@@ -124,7 +124,7 @@ pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
     gpu_views, gpu_views_of, grant_views, ids_from, if_submitted, job_state, job_status, job_view,
     job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs,
-    resolve_jobs_for, site_views,
+    resolve_jobs_for, site_capacity, site_views,
 };
 pub use view::files::{job_files_view, store_views};
 pub use view::isolation::{guest_uid_views, isolation_settings};

@@ -38,6 +38,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::burn_in::conclusion::BurnInConclusion;
 use crate::burn_in::measured::Compared;
+use crate::runner::Runner;
 use crate::xid::DriverEvent;
 
 mod counter_history;
@@ -299,6 +300,26 @@ impl Health {
     /// The burn-in results to store for the next incarnation.
     pub fn results(&self) -> impl Iterator<Item = (GpuIndex, &[BurnInResult])> {
         self.gpus.iter().map(|(index, gpu)| (*index, gpu.results.as_slice()))
+    }
+
+    /// Applies the runner's last orders and the passing of time. `busy` are the GPUs that attempts
+    /// use.
+    pub fn follow_runner(
+        &mut self,
+        now: Instant,
+        wall: Timestamp,
+        runner: &Runner,
+        busy: BTreeSet<GpuIndex>,
+    ) {
+        self.handle_orders(
+            runner.is_asked_for_proofs(),
+            runner.withheld(),
+            runner.released(),
+            busy,
+        );
+        self.set_reports_history(runner.tells_earlier());
+        self.handle_timeout(now);
+        self.handle_permits(now, wall, runner.permits(now));
     }
 
     /// Applies the site's orders, and records which GPUs attempts use.

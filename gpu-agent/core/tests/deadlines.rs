@@ -67,6 +67,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
         reboot: None,
         controllers: Vec::new(),
         report_after: Millis::ZERO,
+        spread: Millis::ZERO,
         files: None,
     };
     agent.handle_orders(now, Timestamp(now.0), orders);

@@ -4,7 +4,7 @@
 
 mod attempt_store;
 mod local_node;
-mod reporter;
+pub(crate) mod reporter;
 mod running_attempts;
 mod setup;
 
@@ -27,6 +27,7 @@ use crate::attempt::protocol::{Assignment, SupervisorOrders};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::gpu::health::GpuHealthTask;
 use crate::link::REPORT_DEADLINE;
+use crate::link::spread::Spread;
 use crate::metrics::Metrics;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
@@ -212,6 +213,10 @@ impl Agent {
         if !orders.controllers.is_empty() {
             let addresses = self.reporter.link().update_addresses(&orders.controllers);
             self.node.store_controllers(addresses);
+        }
+        let spread = Spread::new(orders.spread);
+        if self.reporter.link().set_spread(spread) {
+            spread.store(self.node.data_dir());
         }
         let file_orders = FileOrdersOfNode::of(&orders);
         // Also while leaving: attempts have their grace period only while their leases are renewed.

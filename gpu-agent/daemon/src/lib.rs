@@ -26,6 +26,7 @@ mod attempt;
 mod data_dir;
 mod error;
 mod gpu;
+pub mod hollow;
 mod link;
 mod metrics;
 mod node;

@@ -1,6 +1,9 @@
 //! The link to the controllers: an open connection to each of them, and one report in flight. A
 //! report is sent to the last known leader, and to the other controllers if that one is silent.
 //!
+//! At a large site, an agent starts with the one connection that its report needs, and opens the
+//! others later.
+//!
 //! Every response lists the addresses of the site's controllers. An address that is no longer
 //! listed stays in use while it works and for some time afterwards, because an operator may have
 //! configured it.
@@ -10,16 +13,19 @@ pub(crate) mod enrol;
 pub(crate) mod node_rename;
 pub(crate) mod revocations;
 pub(crate) mod service;
+pub(crate) mod spread;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use fabric_quic::backoff::Backoff;
 use fabric_quic::connection::{CallError, Connection};
+use fabric_quic::delta::{DeltaError, DigestedMessage};
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::identity::Identity;
-use fabric_quic::pool::CONTROL;
+use fabric_quic::pool::{CONTROL, SPARSE};
 use fabric_quic::search::{Ask, Pace, Search, Way};
+use fabric_quic::settings::KEEP_ALIVE_SPAN;
+use fabric_quic::short_report::LastExchange;
 use fabric_quic::verify::Expect;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -31,14 +37,26 @@ use specs::unit::{Instant, Millis};
 use specs::wire::agent::{NodeRelay, UnreachedController};
 use specs::wire::join::ADDRESSES_MAX;
 use specs::wire::method::Method;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::error;
+use spread::Spread;
 
 /// The time limit of a report, over all controllers that it is sent to.
 pub(crate) const REPORT_DEADLINE: Millis = Millis(2_000);
-/// Full jitter, so that many agents do not reconnect at once.
-const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
+/// The same at a large site, where a report may include a handshake and wait behind many others.
+const LARGE_SITE_DEADLINE: Millis = Millis(5_000);
+/// At a large site, how long one controller may be silent before the others are asked.
+const LARGE_SITE_PATIENCE: Millis = Millis(2_000);
+/// At a large site, followers relay a report only after this many have failed. A leader that is only
+/// busy then receives no copies.
+const FAILURES_BEFORE_RELAY: u32 = 2;
+/// At a large site, one in this many failing reports goes to the others although its controller is alive.
+const ASK_OTHERS_EVERY: u32 = 3;
+/// A dial in the background waits at most this many times for a busy leader.
+const DIAL_PAUSES_MAX: u32 = 10;
+/// A leader that takes longer for an answer counts as busy.
+const BUSY_ANSWER_SPAN: Millis = Millis(75);
 /// A connection that lasted this long resets the backoff.
 const GOOD_SPAN: Millis = Millis(5_000);
 /// Consecutive unanswered reports after which a connection counts as dead. The transport detects a
@@ -68,6 +86,13 @@ struct State {
     /// The index of the controller that receives the next report.
     current: usize,
     pace: Pace,
+    spread: Spread,
+    /// Consecutive reports that brought no orders.
+    failures: u32,
+    /// When the last answered report was sent, and how long its answer took.
+    reported_at: Instant,
+    answer_span: Millis,
+    exchange: LastExchange,
 }
 
 struct Controller {
@@ -81,6 +106,35 @@ struct Controller {
     lost_at: Instant,
     /// No longer dialed. The entry stays, because reports in flight refer to entries by index.
     is_forgotten: bool,
+    /// False if its release does not serve short reports.
+    takes_short_reports: bool,
+    /// Ends the pause before the next dial.
+    dial_now: Arc<Notify>,
+    /// The reports that wait for a dial. The senders are dropped when it ends.
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+/// At a large site, the connection to the only controller that has been asked. If it acknowledges
+/// packets, it is slow rather than gone, and asking the others would add to its load.
+struct WatchedConnection {
+    connection: Connection,
+    frames_before: u64,
+}
+
+impl WatchedConnection {
+    fn has_packets(&self) -> bool {
+        self.connection.frames_received() > self.frames_before && !self.connection.is_closed()
+    }
+}
+
+/// A report on its way to one controller.
+struct ReportCall<'a> {
+    ask: Ask,
+    report: &'a DigestedMessage,
+    unreached: Vec<UnreachedController>,
+    until: Instant,
+    /// The report needs this controller, even if that takes a handshake.
+    may_dial: bool,
 }
 
 /// One controller's answer, and how long it took.
@@ -91,23 +145,60 @@ struct ControllerAnswer {
 }
 
 impl Link {
-    /// Starts to connect to all addresses.
+    /// Starts to connect to all addresses, unless the site is large.
     pub(crate) fn open(
         endpoint: Endpoint,
         site: &SiteId,
         addresses: &[String],
+        spread: Spread,
         connected: Arc<Notify>,
     ) -> Self {
         let link = Self {
             endpoint,
             expect: Expect::Controller { site: site.clone() },
-            state: Arc::default(),
+            state: Arc::new(Mutex::new(State { spread, ..State::default() })),
             connected,
         };
         for address in addresses {
             link.add(address);
         }
+        link.endpoint.env().spawn(link.clone().send_heartbeats());
         link
+    }
+
+    /// Shows the leader of a large site that this agent runs between its reports.
+    async fn send_heartbeats(self) {
+        let env = self.endpoint.env();
+        let mut due_at = env.clock.now();
+        loop {
+            env.sleep(due_at.since(env.clock.now())).await;
+            let now = env.clock.now();
+            due_at = self.with(|state| state.reported_at).after(KEEP_ALIVE_SPAN);
+            if due_at > now {
+                continue;
+            }
+            due_at = now.after(KEEP_ALIVE_SPAN);
+            if let Some(connection) = self.with(|state| state.connection(state.current)) {
+                connection.send_heartbeat();
+            }
+        }
+    }
+
+    /// Follows the site's orders. Returns true if the spread has changed.
+    pub(crate) fn set_spread(&self, spread: Spread) -> bool {
+        self.with(|state| std::mem::replace(&mut state.spread, spread) != spread)
+    }
+
+    /// At a large site, the pause after a failed report.
+    pub(crate) fn retry_delay(&self) -> Option<Millis> {
+        let random = self.endpoint.env().random_u64();
+        self.with(|state| {
+            state.spread.is_large_site().then(|| state.spread.retry_delay(state.failures, random))
+        })
+    }
+
+    pub(crate) fn open_connections(&self) -> usize {
+        self.with(|state| state.open_connections().len())
     }
 
     /// Any open connection.
@@ -155,17 +246,24 @@ impl Link {
     /// A fault that is not retryable, or no orders in time.
     pub(crate) async fn send_report(&self, report: Vec<u8>) -> Result<Bytes, Fault> {
         let env = self.endpoint.env();
-        let report = Bytes::from(report);
-        let begun = env.clock.now();
-        let until = begun.after(REPORT_DEADLINE);
+        let report = DigestedMessage::new(&report);
+        let until = env.clock.now().after(self.with(|state| state.deadline()));
         let mut search = self.with(|state| state.search());
         let mut last = error::not_connected();
         let mut calls = FuturesUnordered::new();
+        let mut watched: Option<WatchedConnection> = None;
         loop {
             let now = env.clock.now();
-            while let Some(ask) = search.poll_ask(now) {
+            let is_received = watched.as_ref().is_some_and(WatchedConnection::has_packets);
+            while !is_received && let Some(ask) = search.poll_ask(now) {
+                watched = self.with(|state| state.watch(ask.server)).filter(|_| calls.is_empty());
+                if ask.way == Way::Through && !self.with(|state| state.may_relay()) {
+                    continue;
+                }
                 let unreached = self.with(|state| state.unreached(&search, now));
-                calls.push(self.call(ask, report.clone(), unreached, until.since(now)));
+                let may_dial = search.is_named_leader(ask.server) || self.any().is_none();
+                let call = ReportCall { ask, report: &report, unreached, until, may_dial };
+                calls.push(self.call(call));
             }
             let wake_at = search.poll_timeout(now).unwrap_or(until).min(until);
             if now >= until || (calls.is_empty() && wake_at == until) {
@@ -174,10 +272,14 @@ impl Link {
             tokio::select! {
                 Some(ControllerAnswer { ask, span, outcome }) = calls.next() => {
                     let now = env.clock.now();
+                    let is_alive = watched.take().is_some_and(|it| it.has_packets());
                     match outcome {
                         Ok(answer) => {
                             self.settle(&search, now, Some((ask, span)));
                             return Ok(answer);
+                        }
+                        Err(error) if is_alive && is_overload(&error) => {
+                            return Err(self.give_up(error.into_fault()));
                         }
                         Err(error) => last = self.handle_error(&mut search, now, ask, error)?,
                     }
@@ -185,33 +287,86 @@ impl Link {
                 () = env.sleep(wake_at.since(now)) => {}
             }
         }
+        if watched.is_some_and(|it| it.has_packets()) {
+            return Err(self.give_up(Fault::new(FaultCode::Timeout, "the leader is overloaded")));
+        }
         self.settle(&search, env.clock.now(), None);
         Err(last)
     }
 
+    /// Ends a report that an overloaded controller has received. Its connection stays.
+    fn give_up(&self, fault: Fault) -> Fault {
+        self.with(|state| state.failures = state.failures.saturating_add(1));
+        fault
+    }
+
     /// Sends the report to one controller.
-    async fn call(
-        &self,
-        ask: Ask,
-        report: Bytes,
-        unreached: Vec<UnreachedController>,
-        span: Millis,
-    ) -> ControllerAnswer {
+    async fn call(&self, call: ReportCall<'_>) -> ControllerAnswer {
+        let ReportCall { ask, report, unreached, until, may_dial } = call;
+        if may_dial && let Some(dialed) = self.with(|state| state.request_dial(ask.server)) {
+            let _ = dialed.await;
+        }
         let Some(connection) = self.with(|state| state.connection(ask.server)) else {
             let lost = CallError::Unreachable("no controller is connected".into());
             return ControllerAnswer { ask, span: Millis::ZERO, outcome: Err(lost) };
         };
         let clock = &self.endpoint.env().clock;
         let begun = clock.now();
-        let (method, body) = match ask.way {
-            Way::Direct => (Method::NodeReport, report),
+        let outcome = match ask.way {
+            Way::Direct => self.call_directly(ask.server, &connection, report, until).await,
             Way::Through => {
-                let relay = NodeRelay { report: Blob(report.to_vec()), unreached };
-                (Method::NodeRelay, relay.encode().into())
+                let relay = NodeRelay { report: Blob(report.as_ref().to_vec()), unreached };
+                connection.call(Method::NodeRelay, relay.encode(), Some(until.since(begun))).await
             }
         };
-        let outcome = connection.call(method, body, Some(span)).await;
         ControllerAnswer { ask, span: clock.now().since(begun), outcome }
+    }
+
+    /// Sends a short report, or the whole one to a controller of an earlier release.
+    async fn call_directly(
+        &self,
+        index: usize,
+        connection: &Connection,
+        report: &DigestedMessage,
+        until: Instant,
+    ) -> Result<Bytes, CallError> {
+        if self.with(|state| state.controllers[index].takes_short_reports) {
+            match self.call_short(connection, report, until).await {
+                Err(CallError::Fault(fault)) if fault.code == FaultCode::Unimplemented => {
+                    self.with(|state| state.controllers[index].takes_short_reports = false);
+                }
+                outcome => return outcome,
+            }
+        }
+        let body = Bytes::from_owner(report.clone());
+        connection.call(Method::NodeReport, body, Some(self.time_until(until))).await
+    }
+
+    async fn call_short(
+        &self,
+        connection: &Connection,
+        report: &DigestedMessage,
+        until: Instant,
+    ) -> Result<Bytes, CallError> {
+        let mut exchange = self.with(|state| state.exchange.clone());
+        let mut orders = Err(DeltaError::UnknownBase);
+        // The second request has no base.
+        for _ in 0..2 {
+            let request = exchange.request(report);
+            let span = Some(self.time_until(until));
+            let response = connection.call(Method::NodeShortReport, request, span).await?;
+            orders = exchange.handle_response(report, &response);
+            if !matches!(orders, Err(DeltaError::UnknownBase)) {
+                break;
+            }
+        }
+        self.with(|state| state.exchange = exchange);
+        Ok(Bytes::from_owner(orders.map_err(Fault::from)?))
+    }
+
+    /// At least a millisecond, because zero means a method's default deadline.
+    fn time_until(&self, until: Instant) -> Millis {
+        until.since(self.endpoint.env().clock.now()).max(Millis(1))
     }
 
     /// Records one controller's refusal or silence, and returns it as a fault.
@@ -281,18 +436,20 @@ impl Link {
     async fn maintain(&self, index: usize, address: &str) {
         let env = self.endpoint.env();
         let mut attempt = 0;
+        if self.with(|state| state.spread.is_large_site()) {
+            self.pause_dialing(index, attempt).await;
+        }
         while !self.with(|state| state.controllers[index].is_forgotten) {
-            match self.endpoint.reach(address, &self.expect, CONTROL).await {
+            let class =
+                if self.with(|state| state.spread.is_large_site()) { SPARSE } else { CONTROL };
+            let reached = Box::pin(self.endpoint.reach(address, &self.expect, class)).await;
+            if self.with(|state| state.handle_dial(index, reached.as_ref().ok())) {
+                self.connected.notify_one();
+            }
+            match reached {
                 Ok(connection) => {
                     tracing::info!(address, "connected to a controller");
                     let since = env.clock.now();
-                    self.with(|state| {
-                        let controller = &mut state.controllers[index];
-                        controller.id = id_of(&connection);
-                        controller.connection = Some(connection.clone());
-                        controller.silence = 0;
-                    });
-                    self.connected.notify_one();
                     let reason = connection.closed().await;
                     self.with(|state| {
                         let controller = &mut state.controllers[index];
@@ -307,8 +464,27 @@ impl Link {
                 Err(why) if attempt == 0 => tracing::warn!(address, %why, "cannot connect"),
                 Err(why) => tracing::debug!(address, %why, "cannot connect"),
             }
-            env.sleep(RECONNECT.delay(attempt, env.random_u64())).await;
+            self.pause_dialing(index, attempt).await;
             attempt = attempt.saturating_add(1);
+        }
+    }
+
+    /// Waits for the next dial in the background, or until a report needs the controller.
+    async fn pause_dialing(&self, index: usize, attempt: u32) {
+        let env = self.endpoint.env();
+        let delay = self.with(|state| state.spread.dial_delay(attempt, env.random_u64()));
+        let dial_now = self.with(|state| state.controllers[index].dial_now.clone());
+        let is_requested = async {
+            while self.with(|state| state.controllers[index].waiting.is_empty()) {
+                dial_now.notified().await;
+            }
+        };
+        let mut is_requested = std::pin::pin!(is_requested);
+        for _ in 0..DIAL_PAUSES_MAX {
+            let is_requested = env.timeout(delay, &mut is_requested).await.is_ok();
+            if is_requested || !self.with(|state| state.is_leader_busy()) {
+                return;
+            }
         }
     }
 
@@ -319,7 +495,55 @@ impl Link {
 
 impl State {
     fn search(&self) -> Search {
-        Search::new(self.controllers.len(), self.current, self.pace.patience())
+        let is_large = self.spread.is_large_site();
+        let patience = if is_large { LARGE_SITE_PATIENCE } else { self.pace.patience() };
+        Search::new(self.controllers.len(), self.current, patience)
+    }
+
+    fn deadline(&self) -> Millis {
+        if self.spread.is_large_site() { LARGE_SITE_DEADLINE } else { REPORT_DEADLINE }
+    }
+
+    /// True if a large site has no time for connections that are not needed yet.
+    fn is_leader_busy(&self) -> bool {
+        self.spread.is_large_site() && (self.failures > 0 || self.answer_span > BUSY_ANSWER_SPAN)
+    }
+
+    /// After repeated failures the others are asked too: the controller may be deposed and stuck.
+    fn watch(&self, index: usize) -> Option<WatchedConnection> {
+        let is_trusted = self.failures % ASK_OTHERS_EVERY != ASK_OTHERS_EVERY - 1;
+        let connection =
+            self.connection(index).filter(|_| self.spread.is_large_site() && is_trusted)?;
+        Some(WatchedConnection { frames_before: connection.frames_received(), connection })
+    }
+
+    fn may_relay(&self) -> bool {
+        !self.spread.is_large_site() || self.failures >= FAILURES_BEFORE_RELAY
+    }
+
+    /// At a large site, dials a controller that is not connected. The result completes with the dial.
+    fn request_dial(&mut self, index: usize) -> Option<oneshot::Receiver<()>> {
+        if !self.spread.is_large_site() || self.connection(index).is_some() {
+            return None;
+        }
+        let controller = self.controllers.get_mut(index).filter(|it| !it.is_forgotten)?;
+        let (sender, receiver) = oneshot::channel();
+        controller.waiting.push(sender);
+        controller.dial_now.notify_one();
+        Some(receiver)
+    }
+
+    /// Records the result of a dial. Returns true if a report should follow.
+    fn handle_dial(&mut self, index: usize, connection: Option<&Connection>) -> bool {
+        let was_cut_off = self.open_connections().is_empty();
+        let controller = &mut self.controllers[index];
+        let is_awaited = std::mem::take(&mut controller.waiting).iter().any(|it| !it.is_closed());
+        let Some(connection) = connection else { return false };
+        controller.id = id_of(connection);
+        controller.connection = Some(connection.clone());
+        controller.silence = 0;
+        controller.takes_short_reports = true;
+        !self.spread.is_large_site() || (was_cut_off && !is_awaited)
     }
 
     fn add(&mut self, now: Instant, address: &str) -> usize {
@@ -330,6 +554,9 @@ impl State {
             silence: 0,
             lost_at: now,
             is_forgotten: false,
+            takes_short_reports: true,
+            dial_now: Arc::default(),
+            waiting: Vec::new(),
         };
         self.controllers.push(controller);
         self.controllers.len() - 1
@@ -392,6 +619,7 @@ impl State {
         now: Instant,
         answered: Option<(Ask, Millis)>,
     ) -> Vec<Connection> {
+        self.failures = if answered.is_some() { 0 } else { self.failures.saturating_add(1) };
         let mut dead = Vec::new();
         for (index, _) in search.unreached(now) {
             let Some(controller) = self.controllers.get_mut(index) else { continue };
@@ -402,12 +630,22 @@ impl State {
         }
         if let Some((Ask { server, way }, span)) = answered {
             self.current = server;
+            self.reported_at = Instant(now.0.saturating_sub(span.0));
+            self.answer_span = span;
             self.controllers[server].silence = 0;
             if way == Way::Direct {
                 self.pace.hear(span);
             }
         }
         dead
+    }
+}
+
+fn is_overload(error: &CallError) -> bool {
+    match error {
+        CallError::Fault(fault) => matches!(fault.code, FaultCode::Busy | FaultCode::Timeout),
+        CallError::Unknown(_) => true,
+        CallError::Unreachable(_) => false,
     }
 }
 

@@ -24,6 +24,7 @@ use fabric_quic::env::{Env, abort_on_panic};
 use fabric_quic::token::Token;
 use gpu_agent_core::burn_in::Tier;
 use gpu_agent_daemon::burn_in::{self, BurnInProgress, Outcome, Stop};
+use gpu_agent_daemon::hollow::{self, HollowAction, HollowOptions};
 use gpu_agent_daemon::{
     AgentEnd, AgentOptions, AllowedMount, Attribute, ContainerOptions, Declared, Departure,
     HealthOptions, RebootOptions, Topology, inventory, remote_shell,
@@ -32,6 +33,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
 use specs::isolation::RunAs;
+use specs::node_names::NodeNames;
 use specs::unit::Millis;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -93,6 +95,19 @@ enum Command {
         /// GPUs there are.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
+    },
+    /// Plays many nodes in one process, to test a site at its real size. Jobs and GPUs are simulated.
+    Hollow(HollowArgs),
+    /// Disconnects, kills or restarts hollow nodes, or makes them sick, and prints their status as JSON.
+    HollowControl {
+        /// The socket that `gpu-agent hollow --control` has named.
+        #[arg(long, value_name = "SOCKET")]
+        control: PathBuf,
+        #[arg(value_enum)]
+        action: HollowAction,
+        /// A node, or the names of many: 'dgx[0001-0100]', '*'.
+        #[arg(value_name = "NODES")]
+        nodes: NodeNames,
     },
     /// Prints the completion script of a shell.
     Completion { shell: Shell },
@@ -225,6 +240,28 @@ struct RunArgs {
     /// Where the log goes instead of standard error; SIGHUP opens the file again.
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
+}
+
+#[derive(Args)]
+struct HollowArgs {
+    /// The names of the nodes: 'dgx[0001-1250]'.
+    #[arg(long, value_name = "NODES")]
+    nodes: NodeNames,
+    /// The number of GPUs of each node.
+    #[arg(long, value_name = "COUNT", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=64))]
+    gpus: u16,
+    /// A file with a token for these nodes; `-` reads standard input. SPILLWAY_ENROL_TOKEN if left out.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// How long each burn-in takes, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u64).range(..=3_600))]
+    burn_in_seconds: u64,
+    /// A Unix socket to create for `gpu-agent hollow-control`.
+    #[arg(long, value_name = "SOCKET")]
+    control: Option<PathBuf>,
+    /// A file to which the start and the end of each attempt are appended, as lines of JSON.
+    #[arg(long, value_name = "FILE")]
+    attempt_log: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -372,6 +409,13 @@ fn main() -> ExitCode {
         Command::Replay(args) => return exit_code(try_replay(&args)),
         Command::Emulator { dir } => emulator::write_to(&dir)
             .map_err(|error| file_fault("write the emulator to", &dir, &error)),
+        Command::Hollow(args) => run_hollow(args),
+        Command::HollowControl { control, action, nodes } => {
+            hollow::send_action(&control, action, &nodes).and_then(|status| {
+                let mut out = io::stdout().lock();
+                finish_output(writeln!(out, "{status:#}"), out)
+            })
+        }
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "gpu-agent", &mut io::stdout());
             Ok(())
@@ -474,6 +518,42 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
     Ok(if has_left { ExitCode::from(LEFT) } else { ExitCode::SUCCESS })
 }
 
+fn run_hollow(args: HollowArgs) -> Result<(), Fault> {
+    // Thousands of nodes would each log their connections and their retries.
+    let _log = start_log_at(LevelFilter::ERROR, None)?;
+    abort_on_panic();
+    let token = token(args.token_file.as_deref())?.ok_or_else(|| {
+        Fault::new(FaultCode::InvalidArgument, "hollow nodes need a token").with_hint(format!(
+            "make one with `federation node enroll '{}'`, and name it with --token-file",
+            args.nodes
+        ))
+    })?;
+    let options = HollowOptions {
+        nodes: args.nodes,
+        gpus: args.gpus,
+        token,
+        burn_in_span: Millis(args.burn_in_seconds * 1_000),
+        control: args.control,
+        attempt_log: args.attempt_log,
+    };
+    // The other half of the processors is left to the controllers under test.
+    let workers = std::thread::available_parallelism().map_or(1, |all| all.get().div_ceil(2));
+    let runtime = runtime_with(workers)?;
+    let ended = runtime.block_on(async {
+        let mut terminate = listen(SignalKind::terminate())?;
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let signalled = async {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
+        hollow::run(Env::system(), options, signalled).await
+    });
+    runtime.shutdown_background();
+    ended
+}
+
 /// A service names the token file at each start, but the file may be deleted after the first.
 fn is_spent(token_file: &Path, data_dir: &Path) -> bool {
     token_file != Path::new(STANDARD_INPUT)
@@ -504,7 +584,11 @@ fn parse_host(text: &str) -> Result<String, String> {
 }
 
 fn runtime() -> Result<Runtime, Fault> {
-    let built = Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build();
+    runtime_with(WORKERS)
+}
+
+fn runtime_with(workers: usize) -> Result<Runtime, Fault> {
+    let built = Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     built.map_err(|error| internal("start a runtime", &error))
 }
 
@@ -548,8 +632,12 @@ fn shutdown(
 }
 
 fn start_log(file: Option<PathBuf>) -> Result<Log, Fault> {
+    start_log_at(LevelFilter::INFO, file)
+}
+
+fn start_log_at(default: LevelFilter, file: Option<PathBuf>) -> Result<Log, Fault> {
     let configured = std::env::var("RUST_LOG").ok().and_then(|text| text.parse::<Targets>().ok());
-    let filter = configured.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
+    let filter = configured.unwrap_or_else(|| Targets::new().with_default(default));
     let name = file.as_ref().map_or_else(|| "log".into(), |path| path.display().to_string());
     log::start(filter, file).map_err(|error| internal(&format!("open {name}"), &error))
 }

@@ -1,9 +1,9 @@
 //! Measurements of a burn-in, and which of them a site compares between GPUs of one group.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
+use super::NamedNumbers;
 use crate::codec::Blob;
 
 /// The names of measurements end with their unit. [`cycles_of`] builds the names for kernels.
@@ -105,7 +105,7 @@ crate::message! {
         /// The version of the test inputs. Digests of different versions are not comparable.
         1 => recipe: u32,
         /// By kernel; at most [`DIGESTS_MAX`].
-        2 => by_kernel: BTreeMap<String, u64>,
+        2 => by_kernel: NamedNumbers,
     }
 
     /// A digest that differs from those of the other GPUs in the comparison group.

@@ -342,6 +342,9 @@ crate::message! {
         62 => reboot: Option<RebootOrder>,
         /// Present while the node has a job with files, or reports pending files.
         63 => files: Option<FileOrders>,
+        /// The time over which the site's agents spread their reconnections and their retries.
+        /// Zero at a small site, and from earlier releases.
+        64 => spread: Millis,
     }
 
     /// A controller that does not answer an agent.

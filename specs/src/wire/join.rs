@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use crate::codec::Blob;
 use crate::id::{Incarnation, KeyId, NodeId, SiteId, TokenId};
+use crate::unit::Millis;
 
 /// Version of [`SiteBundle`] that this build writes.
 pub const BUNDLE_VERSION: u32 = 1;
@@ -68,6 +69,8 @@ crate::message! {
         /// The last incarnation that the site knows for this node; zero if there is none. An agent
         /// with a new directory starts above it.
         5 => incarnation: Incarnation,
+        /// [`NodeOrders::spread`](super::agent::NodeOrders::spread) of a site with all the token's nodes.
+        6 => spread: Millis,
     }
 
     /// Asks for a new certificate for the same name and key.

@@ -110,6 +110,8 @@ crate::message! {
         3 => node: Option<NodeId>,
         /// Only those that accept no new jobs.
         4 => unfit: bool,
+        /// Leaves out the measurements and digests of burn-ins, which are most of the answer.
+        5 => omits_numbers: bool,
     }
 
     /// Requests a dry run of a submission.

@@ -162,6 +162,8 @@ methods! {
     202 => NodeOutput, "node.output", Agent, 0x30_0000, 10_000;
     203 => NodeName, "node.name", Agent, 16_384, 5_000;
     204 => NodeRevocations, "node.revocations", Agent, 0xf0_0000, 10_000;
+    // A short report is a `fabric_core::short_report::ShortRequest`.
+    205 => NodeShortReport, "node.short-report", Agent, 0x10_4000, 5_000;
     210 => NodeNudge, "node.nudge", Node, 64, 2_000;
     211 => NodeLogs, "node.logs", Node, 4_096, 35_000;
     // Peers. `wire::peer`.
@@ -171,6 +173,7 @@ methods! {
     303 => PeerProbe, "peer.probe", Peer, 0x11_0000, 15_000;
     304 => PeerOutput, "peer.output", Peer, 0x30_0000, 10_000;
     305 => PeerRevocations, "peer.revocations", Peer, 0xf0_0000, 10_000;
+    306 => PeerShortReport, "peer.short-report", Peer, 0x100_4000, 5_000;
     // The site's own Raft group; the bodies belong to the controller.
     400 => RaftAppend, "raft.append", Raft, 0x200_0000, 5_000;
     401 => RaftVote, "raft.vote", Raft, 0x1_0000, 2_000;

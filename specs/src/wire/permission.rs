@@ -149,6 +149,7 @@ impl Method {
             | Self::AuthorityFetch
             | Self::AuditRecord
             | Self::NodeReport
+            | Self::NodeShortReport
             | Self::NodeRelay
             | Self::NodeOutput
             | Self::NodeName
@@ -156,6 +157,7 @@ impl Method {
             | Self::NodeNudge
             | Self::NodeLogs
             | Self::PeerReport
+            | Self::PeerShortReport
             | Self::PeerNudge
             | Self::PeerLogs
             | Self::PeerProbe

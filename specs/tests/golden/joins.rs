@@ -37,6 +37,7 @@ pub(crate) fn all() -> Vec<Sample> {
             proof: Blob(vec![9; 32]),
         }),
         sample(&join::EnrolAccept {
+            spread: specs::unit::Millis(20_000),
             certificate: Blob(vec![0x30, 7]),
             ca: Blob(vec![0x30, 8]),
             controllers: vec!["c1.berlin:7000".to_owned(), "c2.berlin:7000".to_owned()],

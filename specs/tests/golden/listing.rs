@@ -33,6 +33,7 @@ pub(crate) fn all() -> Vec<Sample> {
             filter: OrDefault(filter()),
         }),
         sample(&GpuList {
+            omits_numbers: true,
             is_paged: true,
             after: Blob(vec![9]),
             node: Some(NodeId::new("n07").unwrap()),

@@ -457,6 +457,29 @@ pub(crate) fn checkpoint() -> agent::Checkpoint {
     agent::Checkpoint { lease: LeaseId(42), at: Timestamp(1_780_000_000_007) }
 }
 
+fn node_orders() -> agent::NodeOrders {
+    agent::NodeOrders {
+        node: node("n02"),
+        incarnation: Incarnation(5),
+        question: HeartbeatSeq(901),
+        revision: Revision(78),
+        lease_term: Millis(15_000),
+        leases: vec![lease_order()],
+        hold: true,
+        prove: true,
+        withheld: vec![GpuIndex(4)],
+        released: vec![GpuIndex(5)],
+        permits_only: true,
+        permits: vec![burn_in_permit()],
+        tell_earlier: true,
+        controllers: vec!["c1.berlin:7000".to_owned()],
+        report_after: Millis(2_000),
+        spread: Millis(20_000),
+        reboot: Some(super::nodes::reboot_order()),
+        files: Some(files::file_orders()),
+    }
+}
+
 pub(crate) fn agents() -> Vec<Sample> {
     vec![
         sample(&checkpoint()),
@@ -493,25 +516,7 @@ pub(crate) fn agents() -> Vec<Sample> {
         sample(&launch()),
         sample(&endpoint()),
         sample(&lease_order()),
-        sample(&agent::NodeOrders {
-            node: node("n02"),
-            incarnation: Incarnation(5),
-            question: HeartbeatSeq(901),
-            revision: Revision(78),
-            lease_term: Millis(15_000),
-            leases: vec![lease_order()],
-            hold: true,
-            prove: true,
-            withheld: vec![GpuIndex(4)],
-            released: vec![GpuIndex(5)],
-            permits_only: true,
-            permits: vec![burn_in_permit()],
-            tell_earlier: true,
-            controllers: vec!["c1.berlin:7000".to_owned()],
-            report_after: Millis(2_000),
-            reboot: Some(super::nodes::reboot_order()),
-            files: Some(files::file_orders()),
-        }),
+        sample(&node_orders()),
         sample(&unreached()),
         sample(&agent::NodeRelay { report: Blob(vec![1, 2, 3]), unreached: vec![unreached()] }),
         sample(&agent::Wakeup {}),

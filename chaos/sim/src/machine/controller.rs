@@ -6,6 +6,7 @@
 //! dropped and its leadership confirmations fail.
 
 use fabric_core::identity::Identity;
+use fabric_core::short_report::ExpandedReport;
 use federation_core::{Command, PackedSpec, Reply, State};
 use specs::codec::{DecodeError, Message};
 use specs::fault::{Fault, FaultCode};
@@ -71,6 +72,9 @@ impl World {
         if !self.controller(at).is_up {
             return;
         }
+        if packet.bytes.is_empty() {
+            return self.receive_heartbeat(at, packet.from);
+        }
         match network::open(&packet.bytes) {
             Ok(Frames::Request(method, body)) => {
                 let caller = self.machines[packet.from.0].identity.clone();
@@ -97,8 +101,15 @@ impl World {
             self.reply(at, packet.from, packet.call, network::fault(&fault));
             return;
         }
-        match self.parse(at, packet.from, method, body) {
-            Ok(Some(kind)) => self.accept_request(at, packet, kind),
+        let mut expanded = None;
+        let parsed = if method == Method::NodeShortReport {
+            let Some(report) = self.expand_report(at, packet, body) else { return };
+            self.parse(at, packet.from, Method::NodeReport, expanded.insert(report).report.as_ref())
+        } else {
+            self.parse(at, packet.from, method, body)
+        };
+        match parsed {
+            Ok(Some(kind)) => self.accept_request(at, packet, kind, expanded),
             Ok(None) => self.handle_wakeup(at, packet.from),
             Err(RequestError::Refused(fault)) => {
                 self.reply(at, packet.from, packet.call, network::fault(&fault));
@@ -163,7 +174,13 @@ impl World {
         Ok(None)
     }
 
-    fn accept_request(&mut self, at: CtlRef, packet: &Packet, kind: RequestKind) {
+    fn accept_request(
+        &mut self,
+        at: CtlRef,
+        packet: &Packet,
+        kind: RequestKind,
+        expanded: Option<ExpandedReport>,
+    ) {
         // A deposed leader does not see later commits.
         let applied = self.controller(at).applied;
         let committed = self.sites[at.site].log.committed();
@@ -176,6 +193,7 @@ impl World {
             from: packet.from,
             call: packet.call,
             kind,
+            expanded,
             stage: Stage::Confirming,
             read,
             tickets: Vec::new(),
@@ -306,11 +324,16 @@ impl World {
         let state = self.state_at(at);
         let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
         let bytes = match &it.kind {
-            RequestKind::Node(report) => leadership
-                .leader
-                .node_orders(now, &state, report)
-                .ok_or_else(not_found)
-                .and_then(|orders| network::answer(Method::NodeReport, &orders)),
+            RequestKind::Node(report) => {
+                match (leadership.leader.node_orders(now, &state, report), it.expanded) {
+                    (None, _) => Err(not_found()),
+                    (Some(orders), None) => network::answer(Method::NodeReport, &orders),
+                    (Some(mut orders), Some(expanded)) => {
+                        leadership.leader.lengthen_report_interval(now, report, &mut orders);
+                        self.answer_short_report(at, it.from, expanded, &orders)
+                    }
+                }
+            }
             RequestKind::Peer(report) => leadership
                 .leader
                 .peer_orders(&state, report)
@@ -336,7 +359,7 @@ impl World {
         self.reply(at, it.from, it.call, bytes.unwrap_or_else(|fault| network::fault(&fault)));
     }
 
-    fn reply(&mut self, at: CtlRef, to: MachineId, call: CallId, bytes: Vec<u8>) {
+    pub(super) fn reply(&mut self, at: CtlRef, to: MachineId, call: CallId, bytes: Vec<u8>) {
         let from = self.machine_of(at);
         self.send(&Packet { from, to, call, bytes });
     }

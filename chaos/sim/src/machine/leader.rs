@@ -224,6 +224,10 @@ impl World {
                 Effect::SyncNode(id) => {
                     let node = self.sites[at.site].nodes.iter().find(|node| node.id == id);
                     let Some(to) = node.map(|node| node.machine) else { continue };
+                    let now = self.clock(self.machine_of(at));
+                    if let Some(term) = &mut self.controller_mut(at).leadership {
+                        term.leader.handle_node_wakeup(now, &id);
+                    }
                     let call = CallId(self.rng.wide());
                     let bytes = network::request(Method::NodeNudge, call, &Wakeup {});
                     let from = self.machine_of(at);

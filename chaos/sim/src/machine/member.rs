@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use std::collections::BTreeMap;
+
 use federation_core::{Command, Leader, Standby, State, apply};
 use specs::id::Revision;
 
@@ -144,6 +146,7 @@ impl World {
         let retention = self.knobs.retention;
         let patience = self.knobs.patience;
         let room = self.knobs.answer_room;
+        let long_interval = self.knobs.long_interval;
         let applied = self.controller(at).applied;
         // In even terms the leader starts from a standby that has followed an older state.
         let mut standby = Standby::default();
@@ -162,8 +165,16 @@ impl World {
         if let Some(room) = room {
             leader = leader.answering_in(room);
         }
-        controller.leadership =
-            Some(LeaderTerm { term, leader, proposed: vec![], checked: Revision(0) });
+        if let Some(interval) = long_interval {
+            leader = leader.with_report_interval(interval);
+        }
+        controller.leadership = Some(LeaderTerm {
+            term,
+            leader,
+            proposed: vec![],
+            checked: Revision(0),
+            exchanges: BTreeMap::new(),
+        });
         controller.targets.clear();
         let generation = controller.generation;
         self.note(|world| format!("{} leads in term {term}", world.controller_name(at)));

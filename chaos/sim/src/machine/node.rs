@@ -4,16 +4,16 @@
 use gpu_agent_core::{Action, AdoptedAttempt, Runner};
 use specs::codec::Message;
 use specs::id::{CallId, HeartbeatSeq, Incarnation, LeaseId};
-use specs::unit::Millis;
+use specs::unit::{Instant, Millis};
 use specs::wire::agent::{AttemptReport, NodeOrders};
 use specs::wire::image::{ContainerSupport, ImageStatus};
-use specs::wire::method::Method;
 
 use super::gpu_health;
 use crate::invariant::{images, isolation, launches, s8_proven};
 use crate::workload::{driver_gangs, resumable_jobs};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
+use crate::world::node::AgentLink;
 use crate::world::process::Next;
 use crate::world::{Event, NodeRef, Notice, World, oracle};
 
@@ -106,6 +106,9 @@ impl World {
             );
         }
         self.poll_health(at);
+        if periodic && self.send_heartbeat(at) {
+            return;
+        }
         let now = self.clock(self.node(at).machine);
         let controllers = self.sites[at.site].controllers.len();
         let call = CallId(self.rng.wide());
@@ -139,7 +142,7 @@ impl World {
         let from = node.machine;
         let target = node.target;
         let to = self.sites[at.site].controllers[target].machine;
-        let bytes = network::request(Method::NodeReport, call, &report);
+        let bytes = self.encode_report(at, call, &report);
         self.note(|world| {
             let ended = report.attempts.iter().filter(|it| it.outcome.is_some()).count();
             format!(
@@ -154,7 +157,7 @@ impl World {
     }
 
     /// Schedules an extra report after a change.
-    fn report_soon(&mut self, at: NodeRef, millis: u64) {
+    pub(super) fn report_soon(&mut self, at: NodeRef, millis: u64) {
         let generation = self.node(at).generation;
         self.schedule_in(millis, Event::SendReport { at, generation, periodic: false });
     }
@@ -164,6 +167,11 @@ impl World {
             return;
         }
         match network::open(&packet.bytes) {
+            Ok(Frames::Answer(body)) if self.knobs.long_interval.is_some() => {
+                if let Some(orders) = self.expand_orders(at, packet.call, body) {
+                    self.apply_orders(at, orders);
+                }
+            }
             Ok(Frames::Answer(body)) => match NodeOrders::decode(body) {
                 Ok(orders) => self.apply_orders(at, orders),
                 Err(error) => self.violate("bytes read back", format!("orders: {error}")),
@@ -245,6 +253,7 @@ impl World {
             Notice::Ended(outcome, wall) => runner.handle_ended(lease, outcome, wall),
         }
         self.drain_actions(at);
+        self.node_mut(at).link.report_due = Instant::ZERO;
         if self.knobs.prompt {
             self.report_soon(at, 1);
         }
@@ -307,6 +316,7 @@ impl World {
         node.generation += 1;
         node.runner = None;
         node.deadlines.forget_reports();
+        node.link = AgentLink::default();
         node.paused_until = None;
         node.outlive_agent = !node.generation.is_multiple_of(KEEP_NOTHING_EVERY);
         if node.outlive_agent {

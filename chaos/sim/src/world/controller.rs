@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fabric_core::short_report::{ExpandedReport, LastExchange};
 use federation_core::{Leader, Reply, State};
 use specs::id::{CallId, JobId, Revision, SiteId, StoreId};
 use specs::wire::agent::NodeReport;
@@ -48,6 +49,8 @@ pub(crate) struct Request {
     pub(crate) from: MachineId,
     pub(crate) call: CallId,
     pub(crate) kind: RequestKind,
+    /// Present for a short report.
+    pub(crate) expanded: Option<ExpandedReport>,
     pub(crate) stage: Stage,
     /// The commit index when the request arrived.
     pub(crate) read: usize,
@@ -70,6 +73,8 @@ pub(crate) struct LeaderTerm {
     pub(crate) proposed: Vec<Ticket>,
     /// The revision at which its indexes were checked last.
     pub(crate) checked: Revision,
+    /// The last short report of each node, with its orders.
+    pub(crate) exchanges: BTreeMap<MachineId, LastExchange>,
 }
 
 #[derive(Debug, Clone)]

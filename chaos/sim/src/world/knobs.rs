@@ -53,6 +53,8 @@ pub(crate) struct Knobs {
     pub(crate) sites: usize,
     pub(crate) terms: Terms,
     pub(crate) report_every: Millis,
+    /// The sites behave like large ones: reports are short, and idle nodes report at this interval.
+    pub(crate) long_interval: Option<Millis>,
     pub(crate) peer_report_every: Millis,
     pub(crate) poll_every: Millis,
     /// Agents and leaders act on changes at once, not only at their next turn.
@@ -186,6 +188,8 @@ impl Knobs {
             sites: draw_sites(rng, seed),
             terms,
             report_every: Millis(report_every),
+            long_interval: (!is_tight && Rng::of(seed, "large sites").chance(200))
+                .then_some(Millis(node_lease * 2 / 5)),
             peer_report_every: Millis(ask_peer),
             poll_every: Millis(if is_tight { 4 } else { rng.range(200, 800) }),
             prompt: rng.chance(700),
@@ -260,6 +264,7 @@ impl Knobs {
             sites: script.scenario.sites.len(),
             terms,
             report_every: Millis(lease.0 / 6),
+            long_interval: None,
             peer_report_every: Millis(loan.0 / 12),
             poll_every: Millis(500),
             prompt: true,

@@ -1,12 +1,14 @@
 //! A node: its agent, what runs on it, and its GPUs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use fabric_core::delta::DigestedMessage;
+use fabric_core::short_report::LastExchange;
 use gpu_agent_core::Runner;
 use gpu_agent_core::health::Health;
 use specs::codec::OrDefault;
 use specs::gpu::{GpuInfo, InventorySource};
-use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId};
+use specs::id::{CallId, GpuIndex, Incarnation, LeaseId, NodeId};
 use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Inventory, NodeFacts};
 
@@ -32,6 +34,7 @@ pub(crate) struct Node {
     /// The controller that it reports to.
     pub(crate) target: usize,
     pub(crate) misses: u32,
+    pub(crate) link: AgentLink,
     /// The agent is paused until then. Its supervisor and its processes continue to run.
     pub(crate) paused_until: Option<Time>,
     pub(crate) processes: BTreeMap<LeaseId, Process>,
@@ -49,6 +52,25 @@ pub(crate) struct Node {
     pub(crate) is_old: bool,
     /// Its agent is of a release without job features.
     pub(crate) lacks_features: bool,
+}
+
+/// What an agent process knows of its short reports.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AgentLink {
+    pub(crate) exchange: LastExchange,
+    /// The latest last.
+    pub(crate) sent: VecDeque<SentReport>,
+    /// Until then it sends heartbeats instead of periodic reports.
+    pub(crate) report_due: Instant,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct SentReport {
+    pub(crate) call: CallId,
+    pub(crate) at: Instant,
+    pub(crate) report: DigestedMessage,
+    /// The base of its request.
+    pub(crate) exchange: LastExchange,
 }
 
 impl Node {
@@ -69,6 +91,7 @@ impl Node {
             runner: None,
             target: 0,
             misses: 0,
+            link: AgentLink::default(),
             paused_until: None,
             processes: BTreeMap::new(),
             deadlines: LeaseDeadlines::default(),

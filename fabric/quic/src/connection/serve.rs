@@ -1,10 +1,10 @@
 //! The lifetime of one connection: the hello exchange, serving requests, and revalidating the other
 //! end's certificate.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use fabric_core::access::{allowed, allowed_on_behalf};
@@ -15,7 +15,7 @@ use fabric_core::frame::{
 use fabric_core::identity::Identity;
 use fabric_core::join::EXPORTER_LABEL;
 use fabric_core::trust::{Refusal, identify};
-use quinn::{RecvStream, SendStream};
+use quinn::{RecvStream, SendStream, ServerConfig};
 use rustls::pki_types::CertificateDer;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
@@ -30,8 +30,11 @@ use crate::endpoint::{ConnectError, REVOKED};
 use crate::env::Env;
 use crate::lane::{End, Lane};
 use crate::pki::certificate;
+use crate::pool::SPARSE;
 use crate::service::{Request, Service};
-use crate::settings::{ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, widen};
+use crate::settings::{
+    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, SPARSE_RECHECK_SPAN, widen,
+};
 use crate::trust::{Changes, Trust, TrustStore};
 use crate::verify::{Usage, good_at, verify_chain};
 
@@ -44,14 +47,33 @@ pub(crate) struct Shared {
     pub(crate) next_id: AtomicU64,
     /// The last time that a handshake from each address timed out.
     pub(crate) unfinished: Mutex<BTreeMap<IpAddr, Instant>>,
+    /// The addresses at which this endpoint has dialed members of its own Raft group.
+    pub(crate) members: Mutex<BTreeSet<SocketAddr>>,
+    /// As a controller: how connections are accepted while there are many.
+    pub(crate) crowded: OnceLock<Arc<ServerConfig>>,
 }
 
 /// A closed direction is logged again after this long.
 const LOG_GAP: Millis = Millis(300_000);
 /// Most addresses with unfinished handshakes that are recorded.
 const UNFINISHED_MAX: usize = 1_024;
+/// Most addresses of members that are recorded.
+const MEMBERS_MAX: usize = 64;
 
 impl Shared {
+    pub(crate) fn note_member(&self, address: SocketAddr) {
+        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        if members.len() >= MEMBERS_MAX {
+            members.clear();
+        }
+        members.insert(SocketAddr::new(address.ip().to_canonical(), address.port()));
+    }
+
+    pub(crate) fn is_member(&self, address: SocketAddr) -> bool {
+        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.contains(&SocketAddr::new(address.ip().to_canonical(), address.port()))
+    }
+
     pub(crate) fn note_unfinished(&self, from: IpAddr) {
         let mut unfinished = self.unfinished.lock().unwrap_or_else(PoisonError::into_inner);
         if unfinished.len() >= UNFINISHED_MAX {
@@ -171,7 +193,10 @@ fn up(
         .export_keying_material(&mut exporter, EXPORTER_LABEL, b"")
         .map_err(|_| ConnectError::Broken("TLS gives no exporter".into()))?;
     let is_store = matches!(shared.own.identity(), Identity::Store { .. }) && peer_key.is_some();
-    if is_store || matches!(peer, Identity::Controller { .. } | Identity::Store { .. }) {
+    // Each allowed stream takes memory, and most of these connections never need many.
+    let stays_narrow = class == SPARSE || shared.own.identity() == Identity::Anonymous;
+    let is_server = matches!(peer, Identity::Controller { .. } | Identity::Store { .. });
+    if is_store || (is_server && !stays_narrow) {
         widen(&quinn);
     }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
@@ -237,10 +262,12 @@ async fn distrusted(
 ) -> Refusal {
     let chain = chain(connection.quinn());
     let mut verified = None;
+    let recheck_span =
+        if connection.class() == SPARSE { SPARSE_RECHECK_SPAN } else { RECHECK_SPAN };
     loop {
         tokio::select! {
             Ok(()) = changes.changed() => {}
-            () = shared.env.sleep(RECHECK_SPAN) => verified = None,
+            () = shared.env.sleep(recheck_span) => verified = None,
         }
         let trust = changes.borrow_and_update().clone();
         let key = connection.peer_key();
@@ -317,6 +344,9 @@ async fn answer(shared: Arc<Shared>, connection: Connection, send: SendStream, r
         return serve_lane(&shared, request, writer, reader).await;
     }
     let method = request.method;
+    if method == Method::NodeLogs && connection.class() == SPARSE {
+        widen(connection.quinn());
+    }
     let deadline = request.deadline;
     writer.prioritize(priority(method));
     let outcome = tokio::select! {

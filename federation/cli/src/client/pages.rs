@@ -52,8 +52,7 @@ pub(crate) async fn gpus(client: &mut Client, filter: GpuList) -> Outcome<GpuVie
     let mut views: GpuViews = all(client, Method::GpuList, |page| GpuList {
         is_paged: page.is_paged,
         after: page.after,
-        node: filter.node.clone(),
-        unfit: filter.unfit,
+        ..filter.clone()
     })
     .await?;
     views.gpus.retain(|gpu| filter.node.as_ref().is_none_or(|node| gpu.node == *node));

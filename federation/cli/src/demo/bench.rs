@@ -16,8 +16,9 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use super::cluster::{self, Process, Programs, Site, SitePlan, Workspace};
+use super::cluster::{self, Programs, Site, SitePlan, Workspace};
 use super::gpus::Gpus;
+use super::scale::usage::resident_kib;
 use super::{BenchArgs, await_capacity, client_of, create_dir, start_sites};
 use crate::app::App;
 use crate::client::Client;
@@ -287,14 +288,4 @@ async fn await_back(client: &mut Client, nth: usize) -> Outcome<()> {
         }
         client.env().sleep(TRY_SPAN).await;
     }
-}
-
-/// Resident memory of a process, from `/proc`.
-fn resident_kib(process: &Process) -> Outcome<u64> {
-    let pid = process.pid().unwrap_or_default();
-    let path = std::path::PathBuf::from(format!("/proc/{pid}/status"));
-    let text = fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))?;
-    let row = text.lines().find_map(|row| row.strip_prefix("VmRSS:"));
-    let kib = row.and_then(|row| row.trim().trim_end_matches(" kB").trim().parse().ok());
-    kib.ok_or_else(|| Failure::internal("/proc says nothing of memory"))
 }

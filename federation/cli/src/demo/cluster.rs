@@ -10,7 +10,7 @@ use std::process::Stdio;
 use fabric_quic::env::Env;
 use federation_controller::METRICS_FILE;
 use futures::future::{join_all, try_join_all};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use specs::fault::FaultCode;
 use specs::unit::Millis;
 use specs::wire::client::{ControllerViews, Empty, NodeState, NodeViews};
@@ -48,6 +48,8 @@ pub(crate) struct SitePlan {
     pub(super) gpu_kind: Gpus,
     /// A lending rule. With `None` the site lends nothing.
     pub(super) lend: Option<&'static str>,
+    /// With `None` the site has the default.
+    pub(super) node_lease: Option<&'static str>,
 }
 
 impl SitePlan {
@@ -87,10 +89,16 @@ impl Process {
         self.child = None;
     }
 
-    fn check_alive(&mut self) -> Outcome<()> {
-        match self.child.as_mut().map(Child::try_wait) {
-            Some(Ok(Some(_))) => Err(exit_failure(self)),
-            Some(Ok(None) | Err(_)) | None => Ok(()),
+    /// Fails if the process has exited unexpectedly.
+    pub(super) fn check_running(&self) -> Outcome<()> {
+        let id = self.child.as_ref().and_then(Child::id);
+        let Some(pid) = id.and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) else {
+            return Ok(());
+        };
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        match waitid(WaitId::Pid(pid), options) {
+            Ok(Some(_)) => Err(exit_failure(self)),
+            Ok(None) | Err(_) => Ok(()),
         }
     }
 
@@ -219,7 +227,7 @@ impl Workspace {
 
     /// Starts a daemon in its own process group, so that Ctrl-C reaches only the demo, which then
     /// stops the daemons in order.
-    async fn start(
+    pub(super) async fn start(
         &self,
         name: &str,
         program: &Path,
@@ -269,7 +277,7 @@ impl Workspace {
         Ok(Site { plan, metrics, processes })
     }
 
-    fn controller_data_dir(&self, plan: SitePlan, nth: usize) -> PathBuf {
+    pub(super) fn controller_data_dir(&self, plan: SitePlan, nth: usize) -> PathBuf {
         self.dir.join(plan.name).join(format!("controller-{nth}"))
     }
 
@@ -306,6 +314,7 @@ impl Workspace {
             Gpus::Emulated { .. } => {}
         }
         args.extend(plan.lend.iter().flat_map(|rule| ["--lend", rule]));
+        args.extend(plan.node_lease.iter().flat_map(|span| ["--node-lease", span]));
         self.run(&args).await.map(drop)
     }
 
@@ -331,7 +340,7 @@ impl Workspace {
     ) -> Outcome<()> {
         let limit = self.env.clock.now().after(SITE_SPAN);
         loop {
-            processes.iter_mut().try_for_each(Process::check_alive)?;
+            processes.iter().try_for_each(Process::check_running)?;
             let views: ControllerViews = client.read(Method::ControllerList, &Empty {}).await?;
             let voters = views.controllers.iter().filter(|view| view.voter).count();
             let leads = views.controllers.iter().any(|view| view.leader);
@@ -379,7 +388,7 @@ pub(crate) async fn stop(env: &Env, sites: &mut [Site]) {
 /// Fails if a process has exited unexpectedly.
 pub(crate) fn check_alive(sites: &mut [Site]) -> Outcome<()> {
     let mut all = sites.iter_mut().flat_map(|site| &mut site.processes);
-    all.try_for_each(Process::check_alive)
+    all.try_for_each(|process| process.check_running())
 }
 
 fn exit_failure(process: &Process) -> Failure {

@@ -10,6 +10,7 @@ mod bench;
 mod cluster;
 mod gpus;
 mod jobs;
+mod scale;
 mod verify;
 mod watch;
 
@@ -38,8 +39,6 @@ use gpus::{Admission, Gpus, SeenGpu, Sick, SickGpu};
 use jobs::Submitted;
 use verify::{Check, DemoFindings};
 
-pub(crate) use bench::measure;
-
 const HOME: SitePlan = SitePlan {
     name: "berlin",
     country: "DE",
@@ -48,6 +47,7 @@ const HOME: SitePlan = SitePlan {
     gpus_per_node: 8,
     gpu_kind: Gpus::Emulated { sick: None },
     lend: None,
+    node_lease: None,
 };
 const HOST: SitePlan = SitePlan {
     name: "gigafactory",
@@ -58,6 +58,7 @@ const HOST: SitePlan = SitePlan {
     gpus_per_node: 8,
     gpu_kind: Gpus::Emulated { sick: Some(Sick { node: 5, index: 3 }) },
     lend: Some("all=32"),
+    node_lease: None,
 };
 /// How long the sites may take to connect to each other.
 const JOIN_SPAN: Millis = Millis(60_000);
@@ -110,6 +111,13 @@ pub(crate) async fn run(app: &App, args: DemoArgs) -> Outcome<()> {
     }
     outcome?;
     if is_good { Ok(()) } else { Err(Failure::Exit(1)) }
+}
+
+pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
+    match args.scale.nodes {
+        Some(nodes) => scale::measure(app, nodes, &args.scale, args.format).await,
+        None => bench::measure(app, args).await,
+    }
 }
 
 /// Completes on SIGTERM or SIGINT.
@@ -449,11 +457,13 @@ pub(crate) struct DemoArgs {
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
     /// Jobs whose way to running is measured, at each site
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 50, conflicts_with = "nodes")]
     pub(crate) jobs: u32,
     /// How often a leader is killed
-    #[arg(long = "failovers", alias = "kills", default_value_t = 20)]
+    #[arg(long = "failovers", alias = "kills", default_value_t = 20, conflicts_with = "nodes")]
     pub(crate) kills: u32,
+    #[command(flatten)]
+    scale: scale::ScaleArgs,
     #[command(flatten)]
     pub(crate) format: FormatArgs,
 }

@@ -407,7 +407,7 @@ mod tests {
             why: String::new(),
             ended_at: Timestamp(1),
             took: Millis(1),
-            numbers: BTreeMap::new(),
+            numbers: specs::gpu::NamedNumbers::default(),
             make: None,
             capped: false,
             digests: None,

@@ -20,7 +20,7 @@ use crate::client::Stale;
 use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::node::burn_in;
-use crate::options::{FormatArgs, parse_gpu};
+use crate::options::{Format, FormatArgs, parse_gpu};
 use crate::output::{self, Item, Listed, Mood, Output, note};
 use limits::GpuLimitsArgs;
 use release::ReleaseArgs;
@@ -28,8 +28,11 @@ use release::ReleaseArgs;
 pub(crate) async fn run(app: &App, command: GpuCommand) -> Outcome<()> {
     match command {
         GpuCommand::Ls { node, unfit, format } => {
-            let (views, stale) = all(app, GpuList { node, unfit, ..GpuList::default() }).await?;
-            app.output(format).as_of(stale).list(&views.gpus, Some(views.revision))
+            let output = app.output(format);
+            let omits_numbers = output.format() != Format::Json;
+            let filter = GpuList { node, unfit, omits_numbers, ..GpuList::default() };
+            let (views, stale) = all(app, filter).await?;
+            output.as_of(stale).list(&views.gpus, Some(views.revision))
         }
         GpuCommand::Show { node, index, format } => {
             show(app, &node, index, app.output(format)).await

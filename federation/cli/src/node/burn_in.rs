@@ -1,5 +1,7 @@
 //! `federation node burn-in …`.
 
+use std::collections::BTreeMap;
+
 use clap::Subcommand;
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
@@ -70,7 +72,7 @@ fn digest(value: u64) -> String {
 
 fn digests_json(digests: &Digests) -> Value {
     let by_kernel =
-        digests.by_kernel.iter().map(|(kernel, value)| (kernel.clone(), digest(*value).into()));
+        digests.by_kernel.iter().map(|(kernel, value)| (kernel.to_owned(), digest(value).into()));
     json!({ "recipe": digests.recipe, "by_kernel": by_kernel.collect::<serde_json::Map<_, _>>() })
 }
 
@@ -82,7 +84,7 @@ pub(crate) fn result_json(result: &BurnInResult) -> Value {
         "why": result.why,
         "ended_at": output::moment_ms(result.ended_at),
         "took_ms": result.took.0,
-        "numbers": result.numbers,
+        "numbers": BTreeMap::from_iter(result.numbers.iter()),
         "make": result.make.as_ref().map(make_json),
         "capped": result.capped,
         "digests": result.digests.as_ref().map(digests_json),

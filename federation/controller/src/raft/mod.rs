@@ -43,6 +43,7 @@ mod propose;
 mod raise_version;
 mod record;
 mod serve;
+pub(crate) mod shared_confirmation;
 pub(crate) mod snapshot;
 mod snapshot_trigger;
 mod start;

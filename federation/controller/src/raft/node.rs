@@ -199,6 +199,11 @@ impl RaftNode {
         self.inner.view.borrow().clone()
     }
 
+    /// Reads the applied state without a copy. `read` must be quick: nothing is applied meanwhile.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.inner.view.borrow())
+    }
+
     /// The version of the applied state.
     #[must_use]
     pub fn version(&self) -> ClusterVersion {

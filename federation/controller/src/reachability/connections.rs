@@ -11,6 +11,7 @@ use fabric_quic::pool::PROBE;
 use specs::id::{NodeId, SiteId};
 
 use crate::locks::lock;
+use crate::reachability::agent_channels::AgentChannels;
 
 /// The part of a connection that the registry uses.
 pub(crate) trait ConnectionEnd: Clone {
@@ -81,9 +82,11 @@ impl<K: Ord + Clone, C: ConnectionEnd> ConnectionRegister<K, C> {
 }
 
 /// The connected agents and peers.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Connections {
     pub(crate) agents: ConnectionRegister<NodeId>,
+    /// Empty unless this controller leads.
+    pub(crate) channels: AgentChannels,
     /// Controllers of other sites.
     pub(crate) peers: ConnectionRegister<SiteId>,
     /// Every connection whose other end showed a certificate, by its id.
@@ -111,7 +114,10 @@ impl Connections {
         let id = connection.id();
         lock(&self.authenticated).remove(&id);
         match connection.peer() {
-            Identity::Agent { node, .. } => self.agents.remove(node, id),
+            Identity::Agent { node, .. } => {
+                self.agents.remove(node, id);
+                self.channels.remove_closed(node, connection);
+            }
             Identity::Controller { site, .. } => self.peers.remove(site, id),
             Identity::Store { .. } | Identity::User { .. } | Identity::Anonymous => {}
         }

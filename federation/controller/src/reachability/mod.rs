@@ -2,10 +2,14 @@
 //! of failures.
 
 pub(crate) mod advertised_address;
+pub(crate) mod agent_channels;
 pub(crate) mod agent_redial;
+pub(crate) mod agent_tasks;
 pub(crate) mod connections;
 pub(crate) mod controller_calls;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_link_faults;
+pub(crate) mod peer_reports;
 pub(crate) mod protocol_alarms;
 pub(crate) mod removal_check;
+pub(crate) mod wakeup_queue;

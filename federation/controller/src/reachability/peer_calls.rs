@@ -16,6 +16,7 @@ use bytes::Bytes;
 use fabric_quic::connection::{CallError, CallOptions, Connection};
 use fabric_quic::pool::{CONTROL, WAITS, class_of};
 use fabric_quic::search::Pace;
+use fabric_quic::short_report::LastExchange;
 use fabric_quic::verify::Expect;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -52,6 +53,8 @@ pub(crate) struct PeerLink {
     pub(crate) wakeup: Notify,
     pub(crate) faults: LinkFaults,
     pub(crate) recovery: PeerRecovery,
+    /// As a home: the last short report of the peer, with its orders.
+    pub(crate) exchange: Mutex<LastExchange>,
     memory: Mutex<PeerMemory>,
 }
 
@@ -224,7 +227,7 @@ fn unreachable(why: String) -> CallError {
 }
 
 fn is_exchange(method: Method) -> bool {
-    method == Method::PeerReport || method == Method::PeerNudge
+    [Method::PeerReport, Method::PeerShortReport, Method::PeerNudge].contains(&method)
 }
 
 /// True if every controller of the peer would return the same fault.

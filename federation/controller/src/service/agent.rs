@@ -9,16 +9,16 @@ use federation_core::{
 };
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::gpu::{GpuHealth, GpuReport, GpuState, HealthProof, ProofSummary, SignedProof};
-use specs::id::{GpuIndex, NodeId};
-use specs::wire::agent::{Inventory, NodeOrders, NodeReport};
+use specs::id::{NodeId, Revision};
+use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::client::KeyKind;
 
 use crate::access::authenticate::refused_node;
 use crate::access::list_holders::ListHolder;
 use crate::access::{audited, list_exchange, passwords};
 use crate::reachability::protocol_alarms::Counterpart;
-use crate::service::{ClientRequest, decode, peer, signatures, site};
+use crate::service::node_proofs::check_proofs;
+use crate::service::{ClientRequest, decode, peer, site};
 use crate::shared::Shared;
 
 /// Answers a report: confirms leadership after it has arrived, commits the changes that it implies,
@@ -45,8 +45,8 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         let message = format!("{} may not speak for node {}", request.caller, report.node);
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
-    check_proofs(shared, &mut report)?;
-    let mut state = shared.confirm().await?;
+    check_proofs(shared, request, &mut report)?;
+    let mut state = shared.confirm_for_agent().await?;
     // The key may have been revoked while leadership was confirmed.
     check_key(&state, request, &report.node)?;
     let at = shared.env.clock.wall();
@@ -54,13 +54,21 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         shared.with_leader(|leader, now| leader.handle_node_report(now, at, &state, &report))??;
     if !commands.is_empty() {
         shared.propose_all(&commands).await?;
-        state = shared.confirm().await?;
+        state = shared.confirm_for_agent().await?;
     }
     // Not a conflict: that would end the agent of a node that was just renamed.
     if !state.nodes.contains(&report.node) {
         return Err(site::no_node(&report.node));
     }
-    let orders = shared.with_leader(|leader, now| leader.node_orders(now, &state, &report))?;
+    let orders = shared.with_leader(|leader, now| {
+        let mut orders = leader.node_orders(now, &state, &report)?;
+        if let Some(channel) = &request.channel {
+            let is_quiet = leader.lengthen_report_interval(now, &report, &mut orders);
+            channel
+                .record_orders(if orders.hold { Revision(0) } else { orders.revision }, is_quiet);
+        }
+        Some(orders)
+    })?;
     let mut orders = orders.ok_or_else(|| {
         Fault::new(FaultCode::Conflict, "another life of the agent was heard meanwhile")
     })?;
@@ -122,113 +130,5 @@ fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
         let crypto = &shared.env.crypto;
         let site_key = crypto.sha256(shared.authority.private_key());
         launch.gang_key = Blob(crypto.hmac(&site_key, attempt.as_bytes()).to_vec());
-    }
-}
-
-/// Removes every proof that the node's agent has not signed, or that is for another GPU. A proof
-/// that the leader already has is not verified again.
-fn check_proofs(shared: &Arc<Shared>, report: &mut NodeReport) -> Result<(), Fault> {
-    let node = report.node.clone();
-    let known = shared.with_leader(|leader, _| {
-        let proofs = report.health.iter().map(|gpu| leader.proof(&node, gpu.health.index).cloned());
-        proofs.collect::<Vec<_>>()
-    })?;
-    for (gpu, known) in report.health.iter_mut().zip(known) {
-        gpu.passed = passed_as_proven(gpu);
-        let Some(proof) = gpu.proof.as_ref().filter(|proof| known.as_ref() != Some(*proof)) else {
-            continue;
-        };
-        if let Err(why) = check_proof(shared, &node, &report.inventory, gpu.health.index, proof) {
-            tracing::warn!(%node, gpu = %gpu.health.index, why, "a proof does not hold");
-            let why = format!("its proof does not hold: {why}");
-            gpu.health = GpuHealth::new(gpu.health.index, GpuState::Discovered, why);
-            gpu.proof = None;
-            gpu.passed = None;
-        }
-    }
-    Ok(())
-}
-
-/// The reported summary of a proof, if it matches the signed proof.
-fn passed_as_proven(gpu: &GpuReport) -> Option<ProofSummary> {
-    let passed = gpu.passed?;
-    let signed = HealthProof::decode(&gpu.proof.as_ref()?.body.0).ok()?;
-    (signed.tier == passed.tier && signed.passed_at == passed.at).then_some(passed)
-}
-
-fn check_proof(
-    shared: &Shared,
-    node: &NodeId,
-    inventory: &Inventory,
-    index: GpuIndex,
-    proof: &SignedProof,
-) -> Result<(), String> {
-    signatures::check(&shared.env, &shared.trust, &shared.site, node, proof)?;
-    let statement = HealthProof::decode(&proof.body.0).map_err(|error| error.to_string())?;
-    let info = inventory.gpus.iter().find(|gpu| gpu.index == index);
-    let is_same = info.is_some_and(|info| !info.uuid.is_empty() && info.uuid == statement.uuid);
-    if statement.site != shared.site
-        || statement.node != *node
-        || statement.index != index
-        || !is_same
-    {
-        return Err(format!(
-            "it is of GPU {} ({}) of {}",
-            statement.index, statement.uuid, statement.node
-        ));
-    }
-    if statement.tier.proves() {
-        Ok(())
-    } else {
-        Err(format!("{} proves too little", statement.tier))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use specs::codec::Blob;
-    use specs::gpu::BurnInTier;
-    use specs::unit::{Millis, Timestamp};
-
-    use super::*;
-
-    fn proof(tier: BurnInTier, passed_at: u64) -> SignedProof {
-        let statement = HealthProof {
-            site: "berlin".parse().unwrap(),
-            node: "b1".parse().unwrap(),
-            index: GpuIndex(0),
-            uuid: "GPU-a".into(),
-            product: "NVIDIA H200".into(),
-            tier,
-            kernels: Blob(vec![1]),
-            passed_at: Timestamp(passed_at),
-            valid_for: Millis(7),
-            agent: "0.1.0".into(),
-            baseline: String::new(),
-        };
-        let signature = Blob::default();
-        let certificate = Blob::default();
-        SignedProof { body: Blob(statement.encode()), signature, certificate }
-    }
-
-    #[test]
-    fn a_summary_is_accepted_only_if_it_matches_its_proof() {
-        let summary = |proof, tier, at| {
-            let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
-            let passed = Some(ProofSummary { tier, at: Timestamp(at), ago: Millis(5) });
-            let due = None;
-            let last = None;
-            passed_as_proven(&GpuReport { health, proof, due, last, passed, earlier: None })
-        };
-        let t2 = BurnInTier::T2;
-        let t3 = BurnInTier::T3;
-        let kept = summary(Some(proof(t2, 9)), t2, 9);
-        assert_eq!(kept, Some(ProofSummary { tier: t2, at: Timestamp(9), ago: Millis(5) }));
-        assert_eq!(summary(Some(proof(t2, 9)), t3, 9), None, "a better tier than was signed");
-        assert_eq!(summary(Some(proof(t2, 9)), t2, 10), None, "a later time than was signed");
-        assert_eq!(summary(None, t2, 9), None, "without a proof");
-        let body = Blob(b"no proof".to_vec());
-        let broken = SignedProof { body, ..proof(t2, 9) };
-        assert_eq!(summary(Some(broken), t2, 9), None);
     }
 }

@@ -8,7 +8,7 @@ use fabric_quic::redeem;
 use fabric_quic::token::TokenKind;
 use federation_core::{
     AcceptNode, Command, EnrolNode, IssueNodesToken, IssueToken, KeyHolder, RemoveToken, State,
-    TokenKind as AgreedKind,
+    TokenKind as AgreedKind, long_report_interval,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Incarnation, NodeId, TokenId};
@@ -30,6 +30,8 @@ use crate::shared::Shared;
 pub(crate) const INCARNATION_GAP: u64 = 1_000_000;
 /// Most nodes of one token.
 const NODES_MAX: u32 = 100_000;
+/// With more tokens, a search for each enrolment costs too much, and every node is given the gap.
+const SEARCHED_TOKENS_MAX: usize = 2_000;
 
 pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     if request.method == Method::NodeEnroll {
@@ -114,7 +116,7 @@ async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
 /// Redeems an enrolment token: issues a certificate for the key in the node's request.
 async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let args: EnrolRequest = decode(request)?;
-    let state = shared.confirm().await?;
+    let state = shared.confirm_for_agent().await?;
     let key = key_of(&state, args.token)?;
     let crypto = &shared.env.crypto;
     redeem::check_enrol(crypto, &key, &request.exporter, &args)?;
@@ -138,18 +140,21 @@ async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         shared.authority.certificate(),
         &addresses(&state),
     );
-    Ok(encode(&EnrolAccept { incarnation, ..accept }))
+    let expected = state.tokens.get(&args.token).map_or(0, |token| token.nodes_max as usize);
+    let spread = long_report_interval(&state.terms(), state.nodes.len().max(expected));
+    Ok(encode(&EnrolAccept { incarnation, spread, ..accept }))
 }
 
 /// The incarnation after which a new agent directory starts. It is above all incarnations of
 /// earlier directories, including that of a removed machine that is started again.
 fn first_incarnation(state: &State, node: &NodeId) -> Incarnation {
     let known = state.nodes.get(node).map(|node| node.incarnation).unwrap_or_default();
-    let was_enrolled = state.tokens.values().any(|token| {
-        token.kind == AgreedKind::Enrol
-            && token.bound == node.as_str()
-            && !token.used_by.0.is_empty()
-    });
+    let was_enrolled = state.tokens.len() > SEARCHED_TOKENS_MAX
+        || state.tokens.values().any(|token| {
+            token.kind == AgreedKind::Enrol
+                && token.bound == node.as_str()
+                && !token.used_by.0.is_empty()
+        });
     if !was_enrolled {
         return known;
     }

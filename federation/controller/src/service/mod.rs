@@ -10,15 +10,18 @@ use fabric_quic::env::BoxFuture;
 use fabric_quic::identity::Identity;
 use fabric_quic::lane::Lane;
 use fabric_quic::service::{Request, Service};
+use fabric_quic::short_report::ShortResponse;
 use federation_core::State;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::site::{SiteSetRequest, TermsChange};
+use specs::unit::Millis;
 use specs::wire::client::{GatewayCall, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Plane};
 
 use crate::access::authenticate::{self, Consistency};
 use crate::access::{audited, list_exchange, members};
+use crate::locks::lock;
 use crate::reachability::connections::Connections;
 use crate::reachability::controller_calls;
 use crate::shared::Shared;
@@ -44,6 +47,7 @@ mod login;
 mod logs;
 mod lookup;
 mod maintenance;
+mod node_proofs;
 pub(crate) mod output;
 mod pages;
 mod peer;
@@ -60,6 +64,8 @@ mod stores;
 mod submit;
 mod upgrade;
 mod user;
+
+const TURN_WAIT_MAX: Millis = Millis(400);
 
 /// The service of a controller's endpoint; it answers once the controller is up.
 #[derive(Default)]
@@ -98,6 +104,9 @@ impl Service for ControllerService {
             if request.method.plane() == Plane::Raft {
                 return answer_member(shared, request).await;
             }
+            if request.method == Method::NodeShortReport {
+                return answer_short_report(shared, request).await;
+            }
             if is_local(request.method) {
                 return answer(shared, request.into()).await;
             }
@@ -130,6 +139,47 @@ impl Service for ControllerService {
     fn disconnected(&self, connection: &Connection) {
         self.connected.disconnected(connection);
     }
+}
+
+/// Answers an agent's short report like the whole one that it stands for. It is never forwarded.
+async fn answer_short_report(shared: &Arc<Shared>, request: Request) -> Result<Bytes, Fault> {
+    let Identity::Agent { node, .. } = &request.caller else {
+        return Err(not_for_us(request.method));
+    };
+    if !shared.group.leadership().borrow().own {
+        return Err(shared.not_leader());
+    }
+    shed_if_overloaded(shared).await?;
+    let channel = shared.connected.channels.get_or_new(node, &request.connection);
+    let _answering = channel.answering.read().await;
+    let mut exchange = lock(&channel.exchange).clone();
+    let Some(expanded) = exchange.expand(&request.body, Method::NodeReport.request_max())? else {
+        return Ok(ShortResponse::unknown_base().into());
+    };
+    let whole = ClientRequest {
+        method: Method::NodeReport,
+        body: Bytes::from_owner(expanded.report.clone()),
+        channel: Some(channel.clone()),
+        ..request.into()
+    };
+    let response = exchange.respond(expanded, &answer(shared, whole).await?);
+    *lock(&channel.exchange) = exchange;
+    shared.connected.channels.insert(channel.clone());
+    Ok(response.into())
+}
+
+/// Refuses a report of a large site while tasks wait long for their thread. Its agent would give up
+/// before the answer, which takes several turns.
+async fn shed_if_overloaded(shared: &Shared) -> Result<(), Fault> {
+    if !shared.is_large_site() {
+        return Ok(());
+    }
+    let begun = shared.env.clock.now();
+    tokio::task::yield_now().await;
+    if shared.env.clock.now().since(begun) < TURN_WAIT_MAX {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::Busy, "the leader is overloaded"))
 }
 
 /// Refuses a caller that has a controller's certificate of this site and is not a member.
@@ -252,6 +302,7 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
     match request.method {
         Method::NodeReport => agent::report(shared, request).await,
         Method::PeerReport => peer::report(shared, request).await,
+        Method::PeerShortReport => peer::short_report(shared, request).await,
         Method::PeerNudge => peer::nudge(shared, request),
         Method::PeerLogs => logs::for_peer(shared, request).await,
         Method::NodeOutput => output::from_agent(shared, request).await,
@@ -348,6 +399,7 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         | Method::AuditFetch
         | Method::MemberCheck
         | Method::NodeRelay
+        | Method::NodeShortReport
         | Method::NodeNudge
         | Method::NodeLogs
         | Method::RaftAppend

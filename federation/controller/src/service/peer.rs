@@ -4,16 +4,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
+use fabric_quic::short_report::{ShortReportOffer, ShortResponse};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
+use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
+use specs::wire::method::Method;
 use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
 use crate::access::list_holders::ListHolder;
 use crate::access::{list_exchange, passwords};
 use crate::backup::recovery;
+use crate::locks::lock;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::service::{ClientRequest, decode, encode, signatures};
 use crate::shared::Shared;
@@ -36,6 +40,23 @@ pub(crate) fn calling_site(request: &ClientRequest) -> Result<&SiteId, Fault> {
 pub(crate) async fn report(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let host = Counterpart::Host(calling_site(request)?.clone());
     update_alarm(shared, host, answer(shared, request).await)
+}
+
+/// Answers a host's short report like the whole one that it stands for.
+pub(crate) async fn short_report(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
+    let link = shared.peer_link(calling_site(request)?);
+    let mut exchange = lock(&link.exchange).clone();
+    let Some(expanded) = exchange.expand(&request.body, Method::PeerReport.request_max())? else {
+        return Ok(ShortResponse::unknown_base().into());
+    };
+    let body = Bytes::from_owner(expanded.report.clone());
+    let whole = ClientRequest { method: Method::PeerReport, body, ..request.clone() };
+    let response = exchange.respond(expanded, &report(shared, &whole).await?);
+    *lock(&link.exchange) = exchange;
+    Ok(response.into())
 }
 
 /// Raises an alarm if a retry would fail in the same way, or clears it after a success. Returns
@@ -99,6 +120,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let mut orders = orders.encode();
     let holder = ListHolder::Peer(site.clone());
     list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);
+    ShortReportOffer { is_offered: state.version >= ClusterVersion::FILES }.encode_to(&mut orders);
     Ok(orders.into())
 }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use federation_core::{
     Command, CordonGpu, DrainNode, DrainNote, FenceNode, GrantPlace, LoanPlace, Redaction, Reply,
-    RevokeNode, State, gpu_views_of, grant_views, in_use, loan_views, node_view, site_views,
-    waits_there,
+    RevokeNode, State, gpu_views_of, grant_views, in_use, loan_views, node_view, site_capacity,
+    site_views, waits_there,
 };
 use specs::fault::{Fault, FaultCode};
+use specs::gpu::NamedNumbers;
 use specs::id::NodeId;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
@@ -215,7 +216,13 @@ pub(crate) fn gpus(
         is_next && !(args.unfit && gpu.fit)
     });
     let redaction = Redaction::new(state, request.principal()?);
-    let gpus = gpus.map(|(place, gpu)| (place, redaction.gpu(gpu)));
+    let gpus = gpus.map(|(place, mut gpu)| {
+        if let Some(last) = gpu.last.as_mut().filter(|_| args.omits_numbers) {
+            last.numbers = NamedNumbers::default();
+            last.digests = None;
+        }
+        (place, redaction.gpu(gpu))
+    });
     let page = Page { is_paged: args.is_paged, after: args.after.clone() };
     let filled = fill(PageBudget::new(&page, 0), gpus);
     Ok(encode(&GpuViews { revision: state.revision, gpus: filled.items, next: filled.next }))
@@ -252,7 +259,8 @@ pub(crate) async fn withhold(
 }
 
 pub(crate) fn sites(shared: &Shared, state: &State) -> Bytes {
-    let mut sites = shared.with_view(|leader| site_views(state, leader));
+    let capacity = site_capacity(state);
+    let mut sites = shared.with_view(|leader| site_views(state, capacity, leader));
     for view in &mut sites {
         if view.own {
             view.recovers_until = recovery::own_end(shared, state);

@@ -12,6 +12,7 @@ mod images;
 pub(crate) mod isolation;
 pub(crate) mod maintenance;
 pub(crate) mod reclaim;
+pub(crate) mod report_interval;
 mod takeover;
 pub(crate) mod tracked_node;
 
@@ -23,8 +24,8 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SignedProof;
 use specs::id::{GpuIndex, NodeId, SiteId};
-use specs::unit::{Instant, Timestamp};
-use specs::wire::agent::{AttemptReport, NodeReport};
+use specs::unit::{Instant, Millis, Timestamp};
+use specs::wire::agent::{AttemptReport, NodeOrders, NodeReport};
 use specs::wire::image::PullProgress;
 
 use super::alarm::Alarm;
@@ -40,10 +41,13 @@ use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
 use failed_gangs::FailedGangs;
+use report_interval::{is_settled, long_report_interval};
 use tracked_node::{TrackedNode, TrackedNodes};
 
 /// A site with fewer nodes reclaims a node however few of the others are heard.
 const HEARD_SHARE_FROM_NODES: usize = 4;
+/// Nodes count as arriving for this long after the last first report.
+const ARRIVAL_SPAN: Millis = Millis(2_000);
 
 /// All that the leader knows of nodes besides the replicated state.
 #[derive(Debug, Clone, Default)]
@@ -57,9 +61,78 @@ pub(crate) struct Nodes {
     checkpoints: CheckpointTimes,
     failed_gangs: FailedGangs,
     drain_deadlines: DrainDeadlines,
+    /// Replaces the long report interval that follows from the site's size.
+    fixed_interval: Option<Millis>,
+    /// When a node last sent its first report to this leader.
+    arrival_at: Option<Instant>,
 }
 
 impl Nodes {
+    /// Forgets all nodes.
+    pub(crate) fn restarted(&self) -> Self {
+        Self { fixed_interval: self.fixed_interval, ..Self::default() }
+    }
+
+    pub(crate) fn fix_interval(&mut self, interval: Millis) {
+        self.fixed_interval = Some(interval);
+    }
+
+    /// Zero at a small site.
+    pub(crate) fn long_interval(&self, state: &State) -> Millis {
+        let nodes = state.nodes.len();
+        self.fixed_interval.unwrap_or_else(|| long_report_interval(&state.terms(), nodes))
+    }
+
+    /// Until then a node may be following the long interval of an earlier leader.
+    fn first_report_due(&self, clock: LeaderClock, state: &State) -> Instant {
+        let earlier = long_report_interval(&state.longest_terms(), state.nodes.len());
+        clock.reign.after(earlier.max(self.long_interval(state)))
+    }
+
+    fn has_arrivals(&self, now: Instant) -> bool {
+        self.arrival_at.is_some_and(|at| now.since(at) < ARRIVAL_SPAN)
+    }
+
+    /// True while a new leader of a large site still works through the first reports. Suspecting the
+    /// nodes that wait would double that work.
+    fn is_catching_up(&self, clock: LeaderClock, state: &State) -> bool {
+        self.long_interval(state) > Millis::ZERO
+            && self.has_arrivals(clock.now)
+            && clock.reign_age() < state.terms().node_lease
+    }
+
+    /// Gives the orders the long interval if the node may be quiet. Returns true if it has.
+    pub(crate) fn lengthen_interval(
+        &mut self,
+        now: Instant,
+        report: &NodeReport,
+        orders: &mut NodeOrders,
+    ) -> bool {
+        let interval = orders.spread;
+        if interval == Millis::ZERO || !is_settled(report, orders, interval) {
+            return false;
+        }
+        let Some(tracked) = self.tracked.get_mut(&report.node) else { return false };
+        let has_begun = tracked.incarnation == report.incarnation
+            && tracked.quiet.begin(now, report.question, interval);
+        if has_begun {
+            orders.report_after = interval;
+        }
+        has_begun
+    }
+
+    pub(crate) fn handle_packet(&mut self, now: Instant, node: &NodeId) {
+        if let Some(tracked) = self.tracked.get_mut(node) {
+            tracked.quiet.handle_packet(now);
+        }
+    }
+
+    pub(crate) fn handle_wakeup(&mut self, now: Instant, node: &NodeId) {
+        if let Some(tracked) = self.tracked.get_mut(node) {
+            tracked.quiet.handle_wakeup(now);
+        }
+    }
+
     /// Records an agent's report. Returns the commands to commit before it is answered.
     pub(crate) fn handle_report(
         &mut self,
@@ -70,10 +143,18 @@ impl Nodes {
         let LeaderClock { now, at, .. } = clock;
         let node = self.validate(clock, state, report)?;
         let attempts = self.attempt_updates(clock, state, node, report);
+        let is_large_site = self.first_report_due(clock, state) > clock.reign;
         let tracked = self.tracked.entry(&report.node);
         tracked.identify(report)?;
         let is_late = tracked.heartbeat.is_late(report.question);
+        let is_first = tracked.heartbeat.last_question_at().is_none();
         let is_heard = tracked.heartbeat.record(now, report.question, report.answered);
+        if is_first {
+            self.arrival_at = Some(now);
+        }
+        if is_large_site && !is_late {
+            tracked.quiet.handle_report(now, report.question, is_heard || is_first);
+        }
 
         let mut commands = Vec::new();
         // Precedes the attempts that the node refused: their jobs must not be placed there again.
@@ -136,7 +217,14 @@ impl Nodes {
             let hint = "run one agent per node and directory; if it came back from a backup, start it again";
             return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
         }
-        takeover::check(clock, state, node, report, &self.tracked)?;
+        takeover::check(
+            clock.now,
+            self.first_report_due(clock, state),
+            state,
+            node,
+            report,
+            &self.tracked,
+        )?;
         if let Err(why) = report.inventory.facts.check() {
             let message = format!("what {} says of itself is wrong: {why}", report.node);
             return Err(Fault::new(FaultCode::InvalidArgument, message));
@@ -163,7 +251,8 @@ impl Nodes {
         }
         // Nothing is deferred for a new incarnation: its registration discards unrecorded attempts.
         if node.incarnation >= report.incarnation {
-            self.failed_gangs.attribute(clock, state, &self.tracked, &node.id, &mut updates);
+            let due = self.first_report_due(clock, state);
+            self.failed_gangs.attribute(clock, due, state, &self.tracked, &node.id, &mut updates);
         }
         updates
     }
@@ -186,7 +275,12 @@ impl Nodes {
             Some(until) => self.liveness.silent(until, |id| self.tracked.silent_since(id, reign)),
             None => Vec::new(),
         };
-        for node in silent.iter().filter_map(|id| state.nodes.get(id)) {
+        let may_suspect =
+            now >= self.first_report_due(clock, state).after(terms.suspect_node_after);
+        let is_catching_up = self.is_catching_up(clock, state);
+        let overdue =
+            silent.iter().filter(|id| may_suspect && (!is_catching_up || self.get(id).is_some()));
+        for node in overdue.filter_map(|id| state.nodes.get(id)) {
             if node.suspicion.is_none() {
                 commands.push(maintenance::suspect(state, node, at));
             }
@@ -244,10 +338,12 @@ impl Nodes {
     /// The burn-ins to permit: at a periodic check, or when a node has returned.
     pub(crate) fn poll_burn_ins(
         &mut self,
+        now: Instant,
         state: &State,
         is_check_due: bool,
     ) -> Option<PermitBurnIns> {
-        self.burn_ins.poll(state, is_check_due)
+        let is_large_site = self.long_interval(state) > Millis::ZERO;
+        self.burn_ins.poll(now, state, is_check_due, is_large_site, self.has_arrivals(now))
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&TrackedNode> {

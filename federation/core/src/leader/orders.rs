@@ -72,6 +72,7 @@ pub(crate) fn node_orders(
         },
         reboot: maintenance::reboot_order(state, &report.node),
         files: None,
+        spread: Millis::ZERO,
     };
     if orders.hold {
         return Some(orders);

@@ -237,8 +237,8 @@ impl Comparison {
         let make = result.make.as_ref().filter(|_| !is_known && !is_early && is_comparable(result));
         let Some(make) = make else { return };
         let numbers = result.numbers.iter().take(NUMBERS_MAX);
-        let named = numbers.filter(|(_, value)| **value > 0);
-        let numbers = named.filter_map(|(name, value)| Some((self.index_of(name)?, *value)));
+        let named = numbers.filter(|(_, value)| *value > 0);
+        let numbers = named.filter_map(|(name, value)| Some((self.index_of(name)?, value)));
         let mut numbers: Vec<(NameIndex, u64)> = numbers.collect();
         numbers.sort_unstable();
         let known = self.groups.get_key_value(make).map(|(make, _)| make.clone());

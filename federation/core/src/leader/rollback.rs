@@ -31,7 +31,6 @@ use specs::wire::method::Method;
 use specs::wire::peer::PeerReport;
 
 use super::indexes::Indexes;
-use super::nodes::Nodes;
 use super::{Alarm, Leader};
 use crate::apply::restore::{self, era};
 use crate::apply::rollback::{is_plausible, is_recoverable};
@@ -131,7 +130,7 @@ impl Leader {
         self.rollback.begin_era(next);
         self.reign = now;
         self.checked_at = None;
-        self.nodes = Nodes::default();
+        self.nodes = self.nodes.restarted();
         self.peers = self.peers.restarted(next.first_reign - last.first_reign);
         self.indexes = Indexes::default();
         self.files = super::files::Files::default();

@@ -16,7 +16,8 @@ impl RecordedProof {
         Millis(at.0.saturating_sub(self.at.0))
     }
 
-    pub(crate) fn is_of(&self, passed: &ProofSummary) -> bool {
+    #[must_use]
+    pub fn is_of(&self, passed: &ProofSummary) -> bool {
         (self.tier, self.passed_at) == (passed.tier, passed.at)
     }
 }

@@ -458,9 +458,19 @@ fn data_view(name: &DataName, set: Option<&DataSet>) -> DataView {
     DataView { name: name.clone(), set: set.cloned() }
 }
 
-/// This site and every peer.
+/// This site's GPUs by class. It visits every GPU, and needs no leader.
 #[must_use]
-pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<SiteView> {
+pub fn site_capacity(state: &State) -> Vec<ClassCapacity> {
+    capacity(state)
+}
+
+/// This site and every peer. `own_capacity` is from [`site_capacity`].
+#[must_use]
+pub fn site_views(
+    state: &State,
+    own_capacity: Vec<ClassCapacity>,
+    leader: Option<(&Leader, Instant)>,
+) -> Vec<SiteView> {
     let mut views = Vec::new();
     if let Some(site) = &state.site {
         views.push(SiteView {
@@ -471,7 +481,7 @@ pub fn site_views(state: &State, leader: Option<(&Leader, Instant)>) -> Vec<Site
             suspected: false,
             heard: None,
             addresses: own_addresses(state),
-            capacity: capacity(state),
+            capacity: own_capacity,
             loans_out: saturating_u32(state.peer_loans.len()),
             guests_in: saturating_u32(
                 state.peers.keys().flat_map(|it| state.guests_of(it)).count(),

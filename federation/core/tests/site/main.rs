@@ -17,6 +17,7 @@ mod loans;
 mod lowered_rights;
 mod maintenance;
 mod progress;
+mod quiet_nodes;
 mod recalls;
 mod reports;
 mod rollback;

@@ -1,14 +1,13 @@
 //! The health state machine of one GPU.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::codec::Message;
 use specs::gpu::{
-    BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, GpuState, HealthProof, ProofSummary,
-    SignedProof, cut_to_limit,
+    BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, GpuState, HealthProof, NamedNumbers,
+    ProofSummary, SignedProof, cut_to_limit,
 };
 use specs::id::Revision;
 use specs::unit::{Instant, Millis, Timestamp};
@@ -530,7 +529,7 @@ impl Gpu {
             why,
             ended_at,
             took,
-            numbers: BTreeMap::new(),
+            numbers: NamedNumbers::default(),
             make: None,
             capped: false,
             digests: None,

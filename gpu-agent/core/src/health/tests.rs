@@ -525,7 +525,10 @@ fn burn_in_results_survive_a_restart_and_are_reported_on_request() {
         node.health.results().map(|(index, results)| (index, results.to_vec())).collect();
     let told = |node: &Node| -> Vec<(u64, u64)> {
         let earlier = node.report().earlier.map(|it| it.results).unwrap_or_default();
-        earlier.iter().map(|it| (it.number.0, it.numbers["memoryBytesPerSecond"])).collect()
+        earlier
+            .iter()
+            .map(|it| (it.number.0, it.numbers.get("memoryBytesPerSecond").unwrap()))
+            .collect()
     };
     node.health.set_reports_history(true);
     assert_eq!(told(&node), [(3, 3), (4, 4), (5, 5)]);

@@ -22,12 +22,13 @@ const UNKNOWN_BACKOFF_MAX: Millis = Millis(60_000);
 const PAUSE_MIN: Millis = Millis(5);
 
 /// The response to a report.
-pub(super) struct ReportResult {
-    pub(super) sent_at: Instant,
+pub(crate) struct ReportResult {
+    pub(crate) sent_at: Instant,
+    ended_at: Instant,
     outcome: Result<Bytes, Fault>,
 }
 
-pub(super) struct Reporter {
+pub(crate) struct Reporter {
     link: Link,
     revocations: Revocations,
     result_sender: mpsc::Sender<ReportResult>,
@@ -46,7 +47,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     /// The first report is due at once.
-    pub(super) fn new(link: Link, revocations: Revocations, now: Instant) -> Self {
+    pub(crate) fn new(link: Link, revocations: Revocations, now: Instant) -> Self {
         let (result_sender, results) = mpsc::channel(1);
         Self {
             link,
@@ -63,30 +64,30 @@ impl Reporter {
         }
     }
 
-    pub(super) fn link(&self) -> &Link {
+    pub(crate) fn link(&self) -> &Link {
         &self.link
     }
 
-    pub(super) fn is_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
         now >= self.due_at && !self.is_in_flight
     }
 
     /// When [`Reporter::is_due`] has to be checked next.
-    pub(super) fn poll_timeout(&self, now: Instant) -> Instant {
+    pub(crate) fn poll_timeout(&self, now: Instant) -> Instant {
         if self.is_in_flight { now.after(INTERVAL) } else { self.due_at }
     }
 
     /// Makes the next report due as soon as the rate limit allows.
-    pub(super) fn report_soon(&mut self) {
+    pub(crate) fn report_soon(&mut self) {
         self.report_by(self.sent_at.after(PAUSE_MIN));
     }
 
-    pub(super) fn report_by(&mut self, at: Instant) {
+    pub(crate) fn report_by(&mut self, at: Instant) {
         self.due_at = self.due_at.min(at);
     }
 
     /// Sends a report in the background. `now` must precede the call: the lease counts from it.
-    pub(super) fn send(&mut self, env: &Env, now: Instant, mut report: Vec<u8>) {
+    pub(crate) fn send(&mut self, env: &Env, now: Instant, mut report: Vec<u8>) {
         self.revocations.append_trailer(&mut report);
         if now >= self.sent_at.after(self.interval.min(INTERVAL)) {
             self.retries_left = self.link.len().saturating_sub(1);
@@ -96,15 +97,17 @@ impl Reporter {
         self.due_at = now.after(self.interval);
         let link = self.link.clone();
         let results = self.result_sender.clone();
+        let clock = env.clock.clone();
         env.spawn(async move {
             let outcome = link.send_report(report).await;
+            let result = ReportResult { sent_at: now, ended_at: clock.now(), outcome };
             // The receiver is gone once the agent has exited.
-            let _ = results.send(ReportResult { sent_at: now, outcome }).await;
+            let _ = results.send(result).await;
         });
     }
 
     /// Waits for the response to the report in flight.
-    pub(super) async fn next_result(&mut self) -> Option<ReportResult> {
+    pub(crate) async fn next_result(&mut self) -> Option<ReportResult> {
         self.results.recv().await
     }
 
@@ -112,7 +115,7 @@ impl Reporter {
     ///
     /// # Errors
     /// The site knows another agent of this node.
-    pub(super) fn handle_result(
+    pub(crate) fn handle_result(
         &mut self,
         result: ReportResult,
         metrics: &Metrics,
@@ -134,14 +137,14 @@ impl Reporter {
                 if fault.code == FaultCode::Conflict {
                     return Err(fault);
                 }
-                self.handle_fault(&fault);
+                self.handle_fault(result.ended_at, &fault);
                 Ok(None)
             }
         }
     }
 
     /// True if the last response was that the site does not know this node.
-    pub(super) fn is_node_unknown(&self) -> bool {
+    pub(crate) fn is_node_unknown(&self) -> bool {
         self.last_fault == Some(FaultCode::NotFound)
     }
 
@@ -160,7 +163,7 @@ impl Reporter {
         }
     }
 
-    fn handle_fault(&mut self, fault: &Fault) {
+    fn handle_fault(&mut self, now: Instant, fault: &Fault) {
         if self.last_fault != Some(fault.code) {
             tracing::warn!(%fault, hint = fault.hint, "no orders came");
             self.last_fault = Some(fault.code);
@@ -173,6 +176,10 @@ impl Reporter {
             return;
         }
         self.interval = self.interval.min(INTERVAL);
+        if let Some(delay) = self.link.retry_delay() {
+            self.due_at = now.after(delay);
+            return;
+        }
         self.report_by(self.sent_at.after(INTERVAL));
         if self.retries_left > 0 {
             self.retries_left -= 1;

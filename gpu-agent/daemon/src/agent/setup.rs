@@ -37,6 +37,7 @@ use crate::link::Link;
 use crate::link::certificate_renewal::{self, SharedCredentials};
 use crate::link::revocations::Revocations;
 use crate::link::service::AgentService;
+use crate::link::spread::Spread;
 use crate::metrics::Metrics;
 use crate::node::facts;
 use crate::node::reboot::RebootCommand;
@@ -177,7 +178,9 @@ fn connect(
     let endpoint = bind(env, config, credentials, listen, service)?;
     endpoint.keep_names_in(&data_dir.join(NAMES_FILE));
     let revocations = Revocations::load(env, data_dir, credentials.ca(), endpoint.trust().clone());
-    let link = Link::open(endpoint.clone(), &config.site, &config.controllers, wake.clone());
+    let spread = Spread::load(data_dir);
+    let link =
+        Link::open(endpoint.clone(), &config.site, &config.controllers, spread, wake.clone());
     env.spawn(link.clone().connect_to_callers(callers));
     Ok(Connected { endpoint, link, revocations })
 }

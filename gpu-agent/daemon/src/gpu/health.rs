@@ -14,7 +14,7 @@
 mod gpu_tasks;
 mod kernel_log;
 mod nvml_events;
-mod proof;
+pub(crate) mod proof;
 mod results;
 mod state_file;
 
@@ -292,12 +292,7 @@ impl GpuHealthTask {
         busy: BTreeSet<GpuIndex>,
     ) -> bool {
         let is_alone = busy.is_empty();
-        let withheld = runner.withheld();
-        let released = runner.released();
-        self.health.handle_orders(runner.is_asked_for_proofs(), withheld, released, busy);
-        self.health.set_reports_history(runner.tells_earlier());
-        self.health.handle_timeout(now);
-        self.health.handle_permits(now, self.env.clock.wall(), runner.permits(now));
+        self.health.follow_runner(now, self.env.clock.wall(), runner, busy);
         while let Some(gpu) = self.health.poll_interrupt() {
             tracing::info!(%gpu, "a burn-in is no longer permitted");
             if self.end_burn_in(now, gpu).is_none() {

@@ -28,6 +28,11 @@ const EXPIRED_RETRY_PAUSE: Millis = Millis(2_000);
 pub(crate) struct SharedCredentials(Arc<RwLock<Credentials>>);
 
 impl SharedCredentials {
+    /// Credentials that are never renewed.
+    pub(crate) fn fixed(credentials: Credentials) -> Self {
+        Self(Arc::new(RwLock::new(credentials)))
+    }
+
     /// Spawns a task that renews the certificate for as long as the agent runs.
     pub(crate) fn with_renewal(
         credentials: Credentials,
@@ -35,7 +40,7 @@ impl SharedCredentials {
         link: &Link,
         data_dir: &Path,
     ) -> Self {
-        let current = Self(Arc::new(RwLock::new(credentials)));
+        let current = Self::fixed(credentials);
         let with_renewal =
             renew_when_due(current.clone(), endpoint.clone(), link.clone(), data_dir.to_owned());
         endpoint.env().spawn(with_renewal);

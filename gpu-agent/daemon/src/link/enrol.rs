@@ -29,6 +29,7 @@ use specs::wire::method::Method;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared};
 use crate::error;
+use crate::link::spread::Spread;
 use crate::node::facts::Topology;
 
 /// The file stems of a node's identity.
@@ -119,6 +120,10 @@ pub(crate) async fn enrol(
     }
     credentials.save(&directory, IDENTITY).map_err(pki_fault)?;
     data_dir.write_first_incarnation(accept.incarnation)?;
+    let spread = Spread::new(accept.spread);
+    if spread.is_large_site() {
+        spread.store(&data_dir.path);
+    }
     config.save(&data_dir.path)?;
     for ending in ["key", "csr"] {
         // A leftover file is useless but harmless.
@@ -187,7 +192,8 @@ fn pending_key(env: &Env, directory: &Path) -> Result<KeyRequest, Fault> {
     Ok(key)
 }
 
-async fn redeem_somewhere(
+/// Tries the controllers of the token until one answers.
+pub(crate) async fn redeem_somewhere(
     env: &Env,
     token: &Token,
     node: &NodeId,

@@ -19,7 +19,8 @@ const FILE: &str = "revocations";
 
 pub(crate) struct Revocations {
     env: Env,
-    path: PathBuf,
+    /// None if the list is not stored.
+    path: Option<PathBuf>,
     /// The certificate of the site's authority, DER.
     ca: Vec<u8>,
     trust: Arc<TrustStore>,
@@ -40,7 +41,12 @@ impl Revocations {
                 tracing::warn!(path = %path.display(), "the revocation list is damaged");
             }
         }
-        Self { env: env.clone(), path, ca: ca.to_vec(), trust, held }
+        Self { path: Some(path), held, ..Self::in_memory(env, ca, trust) }
+    }
+
+    /// An empty list for an agent without a disk.
+    pub(crate) fn in_memory(env: &Env, ca: &[u8], trust: Arc<TrustStore>) -> Self {
+        Self { env: env.clone(), path: None, ca: ca.to_vec(), trust, held: HeldList::default() }
     }
 
     /// Appends the digest of the list to an encoded report.
@@ -66,7 +72,9 @@ impl Revocations {
             return false;
         }
         self.trust.revoke(&update);
-        if let Err(error) = atomic_file::replace(&self.path, &self.held.encode()) {
+        if let Some(path) = &self.path
+            && let Err(error) = atomic_file::replace(path, &self.held.encode())
+        {
             tracing::warn!(%error, "cannot store the revocation list; it applies until a restart");
         }
         tracing::info!(number = update.number, "received the revocation list");

@@ -12,10 +12,12 @@ use fabric_quic::identity::Identity;
 use fabric_quic::pki::Authority;
 use fabric_quic::redeem;
 use fabric_quic::service::{Request, Service};
+use fabric_quic::short_report::{LastExchange, ShortResponse};
 use fabric_quic::token::{Token, TokenKind};
 use fabric_quic::trust::TrustStore;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
+use specs::gpu::BurnInPermit;
 use specs::id::{ControllerId, Epoch, LeaseId, NodeId, Revision};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
@@ -57,6 +59,14 @@ pub(crate) struct ControllerState {
     pub(crate) swallow: u32,
     /// The leader to which reports are relayed.
     pub(crate) relays_to: Option<Controller>,
+    /// False for a controller of an earlier release.
+    pub(crate) takes_short_reports: bool,
+    pub(crate) exchange: LastExchange,
+    /// The size of the last request with a report.
+    pub(crate) request_bytes: usize,
+    pub(crate) spread: Millis,
+    /// None if the agent needs no permits for burn-ins.
+    pub(crate) permits: Option<Vec<BurnInPermit>>,
     revision: u64,
 }
 
@@ -223,6 +233,11 @@ impl ControllerState {
             used_by: None,
             swallow: 0,
             relays_to: None,
+            takes_short_reports: true,
+            exchange: LastExchange::default(),
+            request_bytes: 0,
+            spread: Millis::ZERO,
+            permits: None,
             revision: 1,
         }
     }
@@ -245,13 +260,14 @@ impl ControllerState {
             prove: self.prove,
             withheld: Vec::new(),
             released: Vec::new(),
-            permits_only: false,
-            permits: Vec::new(),
+            permits_only: self.permits.is_some(),
+            permits: self.permits.clone().unwrap_or_default(),
             tell_earlier: false,
             reboot: None,
             controllers: Vec::new(),
             report_after: self.report_after,
             files: None,
+            spread: self.spread,
         };
         self.last = Some(report);
         orders
@@ -270,27 +286,48 @@ impl Service for Serve {
             if request.method == Method::NodeOutput {
                 return Ok(Bytes::new());
             }
-            assert_eq!(request.method, Method::NodeReport);
-            let report = NodeReport::decode(&request.body).unwrap();
-            assert_eq!(
-                request.caller.to_string(),
-                format!("spiffe://berlin/agent/{}", report.node)
-            );
-            let behaviour = {
-                let mut state = self.0.state();
-                state.connection = Some(request.connection.clone());
-                state.behaviour.clone()
-            };
-            match behaviour {
-                Behaviour::Leads => Ok(self.0.state().answer(report).encode().into()),
-                Behaviour::Silent => std::future::pending().await,
-                Behaviour::Refuses(fault) => Err(fault),
+            if request.method == Method::NodeShortReport {
+                return self.short_report(&request).await;
             }
+            assert_eq!(request.method, Method::NodeReport);
+            self.report(&request, &request.body).await
         })
     }
 }
 
 impl Serve {
+    async fn report(&self, request: &Request, report: &[u8]) -> Result<Bytes, Fault> {
+        let report = NodeReport::decode(report).unwrap();
+        assert_eq!(request.caller.to_string(), format!("spiffe://berlin/agent/{}", report.node));
+        self.admit(request).await?;
+        Ok(self.0.state().answer(report).encode().into())
+    }
+
+    async fn admit(&self, request: &Request) -> Result<(), Fault> {
+        let behaviour = {
+            let mut state = self.0.state();
+            state.connection = Some(request.connection.clone());
+            state.request_bytes = request.body.len();
+            state.behaviour.clone()
+        };
+        match behaviour {
+            Behaviour::Leads => Ok(()),
+            Behaviour::Silent => std::future::pending().await,
+            Behaviour::Refuses(fault) => Err(fault),
+        }
+    }
+
+    async fn short_report(&self, request: &Request) -> Result<Bytes, Fault> {
+        if !self.0.state().takes_short_reports {
+            return Err(Fault::new(FaultCode::Unimplemented, "an earlier release"));
+        }
+        self.admit(request).await?;
+        let expanded = self.0.state().exchange.expand(&request.body, usize::MAX).unwrap();
+        let Some(expanded) = expanded else { return Ok(ShortResponse::unknown_base().into()) };
+        let orders = self.report(request, expanded.report.as_ref()).await?;
+        Ok(self.0.state().exchange.respond(expanded, &orders).into())
+    }
+
     /// Like a controller of an earlier release, unless a test overrides it.
     fn relay(&self, request: &Request) -> Result<Bytes, Fault> {
         let Some(leader) = self.0.state().relays_to.clone() else {

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use specs::gpu::{BurnInEnd, BurnInPermit, BurnInTier, GpuReport, GpuState};
 use specs::id::{GpuIndex, Incarnation, NodeId};
+use specs::unit::{Instant, Millis};
 use specs::wire::agent::NodeReport;
 
 use crate::apply::burn_in::{SINCE, bars, kind_of, room};
@@ -14,6 +15,13 @@ use crate::state::{BurnInRequest, Gpu, Node, Permit, State};
 
 /// Most permits of one command.
 const PERMITS_MAX: usize = 1_024;
+/// At a large site, most permits that their nodes have not fetched yet. Each burn-in costs the leader
+/// three reports, so permits follow the rate at which it answers them.
+const UNFETCHED_MAX: usize = 256;
+/// The same while nodes send their first reports to this leader, which are more urgent.
+const UNFETCHED_AMONG_ARRIVALS_MAX: usize = 16;
+/// A permit counts as unfetched for at most this long.
+const UNFETCHED_SPAN: Millis = Millis(2_000);
 
 /// The burn-ins that wait for a permit.
 #[derive(Debug, Clone, Default)]
@@ -23,6 +31,8 @@ pub(super) struct PendingBurnIns {
     /// Nodes that were heard again, until their suspicion is cleared. Their burn-ins are then
     /// permitted immediately, because a flapping node may be silent at every periodic check.
     returning: BTreeSet<NodeId>,
+    /// When each node was given a permit, until its next report.
+    unfetched: BTreeMap<NodeId, Instant>,
 }
 
 /// The burn-ins that a node's GPUs need.
@@ -37,6 +47,7 @@ struct BurnInNeeds {
 
 impl PendingBurnIns {
     pub(super) fn handle_report(&mut self, state: &State, report: &NodeReport) {
+        self.unfetched.remove(&report.node);
         let needs = BurnInNeeds::of(state, report);
         if needs.requested.is_empty() && needs.due.is_empty() {
             self.needs.remove(&report.node);
@@ -55,27 +66,55 @@ impl PendingBurnIns {
     }
 
     /// The burn-ins to permit: at a periodic check, or when a node has returned.
-    pub(super) fn poll(&mut self, state: &State, is_check_due: bool) -> Option<PermitBurnIns> {
-        let before = self.returning.len();
-        self.returning.retain(|id| state.nodes.get(id).is_some_and(|it| it.suspicion.is_some()));
-        let has_returned = self.returning.len() < before;
-        if !(has_returned || is_check_due) || self.needs.is_empty() {
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        state: &State,
+        is_check_due: bool,
+        is_large_site: bool,
+        has_arrivals: bool,
+    ) -> Option<PermitBurnIns> {
+        let back = self
+            .returning
+            .extract_if(.., |id| state.nodes.get(id).is_none_or(|it| it.suspicion.is_none()));
+        let returned: BTreeSet<NodeId> = back.collect();
+        if (returned.is_empty() && !is_check_due) || self.needs.is_empty() {
             return None;
         }
-        self.plan(state)
+        if !is_large_site {
+            return self.plan(state, PERMITS_MAX, None);
+        }
+        self.unfetched.retain(|_, at| now.since(*at) < UNFETCHED_SPAN);
+        let most = if has_arrivals { UNFETCHED_AMONG_ARRIVALS_MAX } else { UNFETCHED_MAX };
+        let only = Some(&returned).filter(|_| !is_check_due);
+        let command = self.plan(state, most.saturating_sub(self.unfetched.len()), only)?;
+        self.unfetched.extend(command.permits.iter().map(|permit| (permit.node.clone(), now)));
+        Some(command)
     }
 
-    /// At most one permit for each node, and the site's requests first.
-    fn plan(&self, state: &State) -> Option<PermitBurnIns> {
+    /// At most one permit for each node, and the site's requests first. `only` limits the nodes.
+    fn plan(
+        &self,
+        state: &State,
+        permits_max: usize,
+        only: Option<&BTreeSet<NodeId>>,
+    ) -> Option<PermitBurnIns> {
         let mut available = room(state);
         let mut permits: BTreeMap<&NodeId, NewPermit> = BTreeMap::new();
         let requested = self.needs.iter().map(|(id, it)| (id, it.incarnation, &it.requested));
         let due = self.needs.iter().map(|(id, it)| (id, it.incarnation, &it.due));
         for (id, incarnation, burn_ins) in requested.chain(due) {
-            if permits.len() >= PERMITS_MAX || permits.contains_key(id) {
+            if permits.len() >= permits_max {
+                break;
+            }
+            let is_excluded = only.is_some_and(|only| !only.contains(id));
+            if is_excluded || burn_ins.is_empty() || permits.contains_key(id) {
                 continue;
             }
             let Some(node) = state.nodes.get(id) else { continue };
+            if node.suspicion.is_some() || node.gpus.iter().any(|gpu| gpu.permit.is_some()) {
+                continue;
+            }
             for &(index, tier) in burn_ins {
                 let Some(gpu) = gpu_at(node, index) else { continue };
                 let Some(left) = available.get_mut(&kind_of(gpu)) else { continue };

@@ -28,6 +28,7 @@ impl FailedGangs {
     pub(super) fn attribute(
         &mut self,
         clock: LeaderClock,
+        first_report_due: Instant,
         state: &State,
         tracked: &TrackedNodes,
         node: &NodeId,
@@ -66,7 +67,7 @@ impl FailedGangs {
             }
             let silent = running.find(|other| {
                 state.nodes.get(*other).is_none_or(|other| other.suspicion.is_some())
-                    || clock.now.since(tracked.last_report_at(other, clock.reign)) >= timeout
+                    || clock.now.since(tracked.last_contact_at(other, first_report_due)) >= timeout
             });
             let Some(silent) = silent else { return false };
             blame(outcome, silent, node);

@@ -3,11 +3,11 @@
 use alloc::format;
 
 use specs::fault::{Fault, FaultCode};
+use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 
 use super::tracked_node::TrackedNodes;
 use crate::apply::remove_node::waits_there;
-use crate::leader::clock::LeaderClock;
 use crate::state::{Node, State};
 
 /// Checks that a new incarnation may register.
@@ -15,12 +15,13 @@ use crate::state::{Node, State};
 /// A new incarnation ends the processes that an earlier one left on the same machine, but none on
 /// another machine. So an agent at another address waits until the node's leases have expired; if a
 /// job has no deadline, until the earlier machine is fenced. Cloned machines may report the same
-/// address: as long as the earlier incarnation still reports, it runs on another machine.
+/// address: as long as the earlier incarnation is in contact, it runs on another machine.
 ///
 /// # Errors
 /// The earlier machine may still run jobs. The agent retries.
 pub(super) fn check(
-    clock: LeaderClock,
+    now: Instant,
+    first_report_due: Instant,
     state: &State,
     node: &Node,
     report: &NodeReport,
@@ -40,7 +41,7 @@ pub(super) fn check(
     }
     let terms = state.longest_terms();
     let silence = if is_elsewhere { terms.release_node_after() } else { terms.suspect_node_after };
-    if clock.now.since(tracked.last_report_at(&report.node, clock.reign)) >= silence {
+    if now.since(tracked.last_contact_at(&report.node, first_report_due)) >= silence {
         return Ok(());
     }
     let name = &report.node;

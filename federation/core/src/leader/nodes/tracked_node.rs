@@ -14,6 +14,7 @@ use specs::wire::agent::NodeReport;
 use specs::wire::image::ContainerSupport;
 
 use super::maintenance::AgentAbilities;
+use super::report_interval::QuietPeriod;
 use crate::leader::heartbeat::HeartbeatTracker;
 
 /// The records of the nodes that reported, or were suspected, in this reign.
@@ -25,6 +26,10 @@ impl TrackedNodes {
         self.0.get(node)
     }
 
+    pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut TrackedNode> {
+        self.0.get_mut(node)
+    }
+
     /// The node's record, which is created if it is missing.
     pub(super) fn entry(&mut self, node: &NodeId) -> &mut TrackedNode {
         self.0.entry(node.clone()).or_default()
@@ -34,9 +39,18 @@ impl TrackedNodes {
         self.0.remove(node);
     }
 
-    /// When the node was last heard, and at the earliest `reign`.
+    /// When the node was last heard or shown to be alive, and at the earliest `reign`.
     pub(super) fn silent_since(&self, node: &NodeId, reign: Instant) -> Instant {
-        self.get(node).map_or(reign, |node| node.heartbeat.silent_since(reign))
+        let Some(node) = self.get(node) else { return reign };
+        node.heartbeat.silent_since(reign).max(node.quiet.alive_at())
+    }
+
+    /// When the node's last report arrived, or a later packet that counts. For a node that has not
+    /// reported to this leader it is `first_report_due`, which may be in the future.
+    pub(super) fn last_contact_at(&self, node: &NodeId, first_report_due: Instant) -> Instant {
+        let Some(node) = self.get(node) else { return first_report_due };
+        let arrived = node.heartbeat.last_question_at();
+        arrived.unwrap_or(first_report_due).max(node.quiet.alive_at())
     }
 
     /// When the node's last report arrived, and at the earliest `reign`.
@@ -54,6 +68,7 @@ pub(crate) struct TrackedNode {
     /// The machine of that incarnation, likewise.
     pub machine: u64,
     pub heartbeat: HeartbeatTracker,
+    pub quiet: QuietPeriod,
     pub proofs: BTreeMap<GpuIndex, SignedProof>,
     /// The last burn-in of each GPU.
     pub burn_ins: BTreeMap<GpuIndex, BurnInResult>,
@@ -108,8 +123,10 @@ impl TrackedNode {
         self.heeds_permits = report.heeds_permits;
         self.heeds_limits = report.heeds_limits;
         self.version.clone_from(&report.inventory.version);
-        self.proofs =
-            gpus.iter().filter_map(|gpu| Some((gpu.health.index, gpu.proof.clone()?))).collect();
+        let proofs = gpus.iter().filter_map(|gpu| Some((&gpu.health.index, gpu.proof.as_ref()?)));
+        if !proofs.clone().eq(&self.proofs) {
+            self.proofs = proofs.map(|(index, proof)| (*index, proof.clone())).collect();
+        }
     }
 
     /// An agent reports the burn-ins of its earlier incarnations only on request, so a stored

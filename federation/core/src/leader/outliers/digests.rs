@@ -121,7 +121,7 @@ impl Digests {
         let reported = result.digests.as_ref()?;
         let reported = reported.by_kernel.iter().take(DIGESTS_MAX);
         let mut digests: Vec<(Kernel, u64)> = reported
-            .filter_map(|(kernel, digest)| Some((self.index_of(kernel)?, *digest)))
+            .filter_map(|(kernel, digest)| Some((self.index_of(kernel)?, digest)))
             .collect();
         digests.sort_unstable();
         let group = (make.of_digests(), result.digests.as_ref()?.recipe);

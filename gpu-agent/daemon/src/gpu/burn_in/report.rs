@@ -187,8 +187,10 @@ impl GpuReport {
         let sampled = numbers.wave.as_ref().and_then(|it| it.throttle);
         let is_capped = counters::is_capped(counted) || counters::is_capped(sampled);
         let digests = first.filter(|it| *it == FIRST_SEED);
-        let digests = digests
-            .map(|_| Digests { recipe: RECIPE, by_kernel: numbers.comparable_digests.clone() });
+        let digests = digests.map(|_| Digests {
+            recipe: RECIPE,
+            by_kernel: numbers.comparable_digests.clone().into_iter().collect(),
+        });
         Compared { measured: numbers.compared.clone(), digests, make, is_capped }
     }
 }

@@ -12,22 +12,22 @@ use crate::gpu::burn_in;
 use crate::link::certificate_renewal::SharedCredentials;
 
 /// Signs with the agent's own key, so that any site that trusts the agent's site can verify it.
-pub(super) struct Signer {
+pub(crate) struct Signer {
     node: NodeId,
     credentials: SharedCredentials,
 }
 
 /// SHA-256 of the list of the kernels' hashes.
-pub(super) fn kernels(env: &Env) -> Blob {
+pub(crate) fn kernels(env: &Env) -> Blob {
     Blob(env.crypto.sha256(burn_in::MANIFEST.as_bytes()).to_vec())
 }
 
 impl Signer {
-    pub(super) fn new(node: NodeId, credentials: SharedCredentials) -> Self {
+    pub(crate) fn new(node: NodeId, credentials: SharedCredentials) -> Self {
         Self { node, credentials }
     }
 
-    pub(super) fn sign(
+    pub(crate) fn sign(
         &self,
         env: &Env,
         info: &GpuInfo,
@@ -55,12 +55,12 @@ impl Signer {
     }
 
     /// The certificate that proofs are signed with at present.
-    pub(super) fn certificate(&self) -> Vec<u8> {
+    pub(crate) fn certificate(&self) -> Vec<u8> {
         self.credentials.get().certificate().to_vec()
     }
 
     /// Signs with the current certificate and the current name of the node.
-    pub(super) fn sign_again(&self, proof: &HealthProof) -> Result<SignedProof, PkiError> {
+    pub(crate) fn sign_again(&self, proof: &HealthProof) -> Result<SignedProof, PkiError> {
         signed(&self.credentials.get(), &HealthProof { node: self.node.clone(), ..proof.clone() })
     }
 }

@@ -1,0 +1,198 @@
+//! `federation bench --nodes N`: measures a site of hollow nodes. The controllers and the nodes share
+//! this machine's processors.
+
+mod failure_rows;
+mod load_rows;
+mod row;
+mod site;
+pub(super) mod usage;
+
+use std::fs;
+
+use clap::{Args, ValueEnum};
+use serde_json::json;
+use specs::fault::FaultCode;
+use specs::unit::Millis;
+
+use super::cluster::{Programs, SitePlan, Workspace};
+use super::gpus::Gpus;
+use super::{create_dir, stop_signal};
+use crate::app::App;
+use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
+use crate::options::{Format, FormatArgs};
+use crate::output::{line, note};
+use row::BenchRow;
+use site::HollowSite;
+
+const MAIN: SitePlan = SitePlan {
+    nodes: 0,
+    gpu_kind: Gpus::Emulated { sick: None },
+    lend: Some("all=160000"),
+    ..super::HOST
+};
+const PEER: SitePlan = SitePlan { name: super::HOME.name, lend: None, ..MAIN };
+const SHORT_LEASE: SitePlan = SitePlan { name: "short-lease", node_lease: Some("30s"), ..PEER };
+
+/// The memory for one node in its hollow agent and in three controllers, and for all else.
+const NODE_KIB: u64 = 640;
+const BASE_KIB: u64 = 512 << 10;
+
+#[derive(Debug, Args)]
+pub(super) struct ScaleArgs {
+    /// Measure a site of this many hollow nodes with eight GPUs each
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(8..=20_000))]
+    pub(super) nodes: Option<u32>,
+    /// Join a second site of this many nodes, fill it, and spill as many jobs as it has GPUs
+    #[arg(long, value_name = "M", requires = "nodes", value_parser = clap::value_parser!(u32).range(1..=5_000))]
+    peer_nodes: Option<u32>,
+    /// Measure load for ten minutes and memory after an hour instead of 20 s, with ten failovers
+    /// instead of two
+    #[arg(long, requires = "nodes")]
+    long: bool,
+    /// Leave out these rows
+    #[arg(long, value_name = "ROWS", requires = "nodes", value_delimiter = ',')]
+    skip: Vec<OptionalRow>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OptionalRow {
+    Idle,
+    Busy,
+    Listings,
+    Failover,
+    Restart,
+    Memory,
+    Silence,
+}
+
+/// The sites that run, and the rows so far.
+struct ScaleRun<'a> {
+    workspace: &'a Workspace,
+    args: &'a ScaleArgs,
+    is_printing: bool,
+    sites: Vec<HollowSite>,
+    rows: Vec<BenchRow>,
+}
+
+pub(super) async fn measure(
+    app: &App,
+    nodes: u32,
+    args: &ScaleArgs,
+    format: FormatArgs,
+) -> Outcome<()> {
+    check_resources(nodes, args)?;
+    let output = app.output(format);
+    let programs = Programs::find()?;
+    let (dir, _) = create_dir(app, None)?;
+    let workspace = Workspace::new(app.env(), &dir, programs)?;
+    let is_printing = output.format() != Format::Json;
+    let mut run =
+        ScaleRun { workspace: &workspace, args, is_printing, sites: Vec::new(), rows: Vec::new() };
+    let outcome = tokio::select! {
+        outcome = Box::pin(run.all_rows(nodes)) => outcome,
+        () = stop_signal() => Err(Failure::Exit(EXIT_INTERRUPTED)),
+    };
+    run.stop_sites().await;
+    if !is_printing {
+        let rows: Vec<_> = run.rows.iter().map(BenchRow::to_json).collect();
+        let body = json!({ "nodes": nodes, "peer_nodes": args.peer_nodes, "rows": rows });
+        output.document("ScaleBench", body)?;
+    }
+    if outcome.is_err() {
+        note(&format!("the logs are kept in {}/logs", dir.display()));
+        return outcome;
+    }
+    fs::remove_dir_all(&dir).map_err(|error| Failure::file("remove", &dir, &error))
+}
+
+fn check_resources(nodes: u32, args: &ScaleArgs) -> Outcome<()> {
+    let peer_nodes = args.peer_nodes.unwrap_or(0);
+    if peer_nodes > nodes {
+        return Err(Failure::usage("--peer-nodes must not exceed --nodes, which takes its jobs"));
+    }
+    site::nodes_per_process()?;
+    let all = nodes + peer_nodes;
+    let needed_mib = (u64::from(all) * NODE_KIB + BASE_KIB) >> 10;
+    let available_mib = usage::available_kib()? >> 10;
+    if needed_mib > available_mib {
+        let message = format!(
+            "{all} nodes need {needed_mib} MiB of memory, and {available_mib} MiB are free"
+        );
+        return Err(Failure::new(FaultCode::InvalidArgument, message).with_hint("use fewer nodes"));
+    }
+    Ok(())
+}
+
+impl ScaleRun<'_> {
+    async fn all_rows(&mut self, nodes: u32) -> Outcome<()> {
+        let is_long = self.args.long;
+        let load_span = Millis(if is_long { 600_000 } else { 20_000 });
+        let row = self.start_site(MAIN, nodes).await?;
+        self.add(row)?;
+        if self.includes(OptionalRow::Idle) {
+            self.add(load_rows::steady("idle", &self.sites[0], load_span).await?)?;
+        }
+        if let Some(peer_nodes) = self.args.peer_nodes {
+            self.start_site(PEER, peer_nodes).await?;
+            self.add(load_rows::spill(&self.sites[1], &self.sites[0], load_span).await?)?;
+            self.sites.remove(1).stop().await;
+        }
+        self.add(load_rows::arrays(&self.sites[0]).await?)?;
+        if self.includes(OptionalRow::Busy) {
+            self.add(load_rows::steady("busy", &self.sites[0], load_span).await?)?;
+        }
+        if self.includes(OptionalRow::Listings) {
+            self.add(load_rows::listings(&self.sites[0]).await?)?;
+        }
+        if self.includes(OptionalRow::Failover) {
+            let kills = if is_long { 10 } else { 2 };
+            let row = failure_rows::failover(&mut self.sites[0], kills).await?;
+            self.add(row)?;
+        }
+        if self.includes(OptionalRow::Restart) {
+            let row = failure_rows::restart(&mut self.sites[0]).await?;
+            self.add(row)?;
+        }
+        if self.includes(OptionalRow::Memory) {
+            let span = Millis(if is_long { 3_600_000 } else { 20_000 });
+            self.add(load_rows::memory(&self.sites[0], span).await?)?;
+        }
+        if self.includes(OptionalRow::Silence) {
+            self.stop_sites().await;
+            self.start_site(SHORT_LEASE, nodes).await?;
+            self.add(failure_rows::silence(&self.sites[0]).await?)?;
+        }
+        match self.rows.iter().find(|row| row.has_harmed_jobs()) {
+            Some(row) => Err(Failure::internal(format!("jobs were lost or disturbed: {row}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn includes(&self, row: OptionalRow) -> bool {
+        !self.args.skip.contains(&row)
+    }
+
+    /// Returns the row of its enrolment.
+    async fn start_site(&mut self, plan: SitePlan, nodes: u32) -> Outcome<BenchRow> {
+        note(&format!("starting {}: 3 controllers, {nodes} hollow nodes", plan.name));
+        let index = self.sites.len();
+        self.sites.push(HollowSite::found(self.workspace, plan, nodes).await?);
+        load_rows::enrolment(&mut self.sites[index]).await
+    }
+
+    fn add(&mut self, row: BenchRow) -> Outcome<()> {
+        if self.is_printing {
+            line(&row.to_string(), "\n")?;
+        } else {
+            note(&row.to_string());
+        }
+        self.rows.push(row);
+        Ok(())
+    }
+
+    async fn stop_sites(&mut self) {
+        while let Some(site) = self.sites.pop() {
+            site.stop().await;
+        }
+    }
+}

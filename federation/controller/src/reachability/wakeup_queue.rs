@@ -1,0 +1,53 @@
+//! The agents that are to be told about new orders, each at most once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+
+use specs::id::{NodeId, Revision};
+use tokio::sync::Notify;
+
+use crate::locks::lock;
+
+#[derive(Default)]
+pub(crate) struct WakeupQueue {
+    queued: Mutex<QueuedNodes>,
+    added: Notify,
+}
+
+#[derive(Default)]
+struct QueuedNodes {
+    order: VecDeque<NodeId>,
+    revisions: BTreeMap<NodeId, Revision>,
+}
+
+pub(crate) struct QueuedWakeup {
+    pub(crate) node: NodeId,
+    /// Orders of this revision have all changes for the node.
+    pub(crate) revision: Revision,
+}
+
+impl WakeupQueue {
+    pub(crate) fn push(&self, node: NodeId, revision: Revision) {
+        let mut queued = lock(&self.queued);
+        if queued.revisions.insert(node.clone(), revision).is_none() {
+            queued.order.push_back(node);
+            self.added.notify_one();
+        }
+    }
+
+    /// Waits for the node that was added first.
+    pub(crate) async fn next(&self) -> QueuedWakeup {
+        loop {
+            if let Some(wakeup) = self.pop() {
+                return wakeup;
+            }
+            self.added.notified().await;
+        }
+    }
+
+    fn pop(&self) -> Option<QueuedWakeup> {
+        let mut queued = lock(&self.queued);
+        let node = queued.order.pop_front()?;
+        Some(QueuedWakeup { revision: queued.revisions.remove(&node)?, node })
+    }
+}

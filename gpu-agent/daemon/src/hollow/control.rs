@@ -1,0 +1,139 @@
+//! The control socket of hollow agents. A request is one line, `ACTION NODES`. The response is one
+//! line of JSON: the status, or an object with `error`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use serde_json::{Value, json};
+use specs::fault::{Fault, FaultCode};
+use specs::id::NodeId;
+use specs::node_names::{NodeNames, PatternError};
+use specs::unit::Millis;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
+
+use super::action::HollowAction;
+use super::fleet::Fleet;
+use super::status::NodeStatus;
+use crate::error;
+
+const REQUEST_BYTES_MAX: u64 = 1_024;
+const REQUEST_SPAN: Millis = Millis(5_000);
+const ACCEPT_PAUSE: Millis = Millis(100);
+
+pub(super) struct NodeHandle {
+    pub(super) actions: mpsc::UnboundedSender<HollowAction>,
+    pub(super) status: Arc<NodeStatus>,
+}
+
+/// Removes its socket when it is dropped.
+pub(super) struct ControlSocket {
+    socket: UnixListener,
+    path: PathBuf,
+}
+
+impl ControlSocket {
+    /// Replaces a socket that a killed process has left.
+    pub(super) fn bind(path: &Path) -> Result<Self, Fault> {
+        let is_socket = fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_socket());
+        if is_socket && std::os::unix::net::UnixStream::connect(path).is_err() {
+            let _ = fs::remove_file(path);
+        }
+        let socket = UnixListener::bind(path).map_err(|error| {
+            error::invalid_argument(format!("cannot listen on {}: {error}", path.display()))
+                .with_hint("name an unused path in an existing directory with --control")
+        })?;
+        let listener = Self { socket, path: path.to_owned() };
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600))
+            .map_err(error::disk("protect", path))?;
+        Ok(listener)
+    }
+}
+
+impl Drop for ControlSocket {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Answers requests, one at a time. It never completes.
+pub(super) async fn serve(
+    listener: Option<&ControlSocket>,
+    fleet: &Fleet,
+    nodes: &BTreeMap<NodeId, NodeHandle>,
+) {
+    let Some(listener) = listener else { return std::future::pending().await };
+    loop {
+        let Ok((stream, _)) = listener.socket.accept().await else {
+            fleet.env.sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let _ = fleet.env.timeout(REQUEST_SPAN, answer(stream, fleet, nodes)).await;
+    }
+}
+
+async fn answer(
+    mut stream: UnixStream,
+    fleet: &Fleet,
+    nodes: &BTreeMap<NodeId, NodeHandle>,
+) -> io::Result<()> {
+    let mut request = String::new();
+    BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).read_line(&mut request).await?;
+    let response = apply(&request, fleet, nodes).unwrap_or_else(|why| json!({ "error": why }));
+    stream.write_all(format!("{response}\n").as_bytes()).await
+}
+
+fn apply(
+    request: &str,
+    fleet: &Fleet,
+    nodes: &BTreeMap<NodeId, NodeHandle>,
+) -> Result<Value, String> {
+    let (action, pattern) = request.trim().split_once(' ').ok_or("write `ACTION NODES`")?;
+    let action = HollowAction::from_str(action, false)?;
+    let names: NodeNames = pattern.parse().map_err(|error: PatternError| error.to_string())?;
+    let chosen = nodes.iter().filter(|(name, _)| pattern == "*" || names.matches(name.as_str()));
+    let chosen: Vec<&NodeHandle> = chosen.map(|(_, node)| node).collect();
+    if chosen.is_empty() {
+        return Err(format!("no node of this process matches `{pattern}`"));
+    }
+    for node in chosen.iter().filter(|_| action != HollowAction::Status) {
+        // The receiver is gone once the process is ending.
+        let _ = node.actions.send(action);
+    }
+    let statuses = chosen.iter().map(|node| &*node.status);
+    Ok(fleet.counters.to_json(fleet.env.clock.now(), statuses))
+}
+
+/// Applies an action to nodes of the process that listens on `socket`. Returns the status from before
+/// the action.
+///
+/// # Errors
+/// No process listens there, or none of its nodes matches.
+pub fn send_action(socket: &Path, action: HollowAction, nodes: &NodeNames) -> Result<Value, Fault> {
+    let name = action.to_possible_value().unwrap_or_default();
+    let response =
+        exchange(socket, &format!("{} {nodes}\n", name.get_name())).map_err(|error| {
+            let message = format!("cannot reach hollow agents at {}: {error}", socket.display());
+            Fault::new(FaultCode::Unreachable, message)
+                .with_hint("start them with `gpu-agent hollow --control SOCKET`")
+        })?;
+    let response: Value = serde_json::from_str(&response).map_err(error::internal)?;
+    match response["error"].as_str() {
+        Some(why) => Err(Fault::new(FaultCode::NotFound, why)),
+        None => Ok(response),
+    }
+}
+
+fn exchange(socket: &Path, request: &str) -> io::Result<String> {
+    let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}

@@ -1,0 +1,86 @@
+//! What the hollow nodes of one process have done, and their present state.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use fabric_quic::env::SentBytes;
+use serde_json::{Value, json};
+use specs::unit::Instant;
+use specs::wire::agent::Ending;
+
+use crate::link::Link;
+
+/// Totals since the process started.
+#[derive(Debug, Default)]
+pub(super) struct FleetCounters {
+    started: AtomicU64,
+    ended: Mutex<BTreeMap<&'static str, u64>>,
+    pub(super) sent_bytes: Arc<SentBytes>,
+}
+
+/// The state of one node. None while its agent does not run.
+#[derive(Default)]
+pub(super) struct NodeStatus(Mutex<Option<AgentStatus>>);
+
+pub(super) struct AgentStatus {
+    pub(super) link: Link,
+    /// When the report was sent that the last orders answered.
+    pub(super) renewed_at: Option<Instant>,
+    pub(super) running: usize,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl NodeStatus {
+    pub(super) fn set(&self, status: Option<AgentStatus>) {
+        *lock(&self.0) = status;
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut AgentStatus)) {
+        if let Some(status) = lock(&self.0).as_mut() {
+            change(status);
+        }
+    }
+}
+
+impl FleetCounters {
+    pub(super) fn count_start(&self) {
+        self.started.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_end(&self, ending: Ending) {
+        *lock(&self.ended).entry(ending.as_str()).or_default() += 1;
+    }
+
+    /// The totals, and the state of these nodes.
+    pub(super) fn to_json<'a>(
+        &self,
+        now: Instant,
+        nodes: impl Iterator<Item = &'a NodeStatus>,
+    ) -> Value {
+        let mut agents = 0;
+        let mut connections = 0;
+        let mut running = 0;
+        let mut ages = Vec::new();
+        for node in nodes {
+            let Some(status) = &*lock(&node.0) else { continue };
+            agents += 1;
+            connections += status.link.open_connections();
+            running += status.running;
+            ages.extend(status.renewed_at.map(|at| now.since(at).0));
+        }
+        json!({
+            "agents": agents,
+            "agents_with_orders": ages.len(),
+            "oldest_orders_ms": ages.iter().max().unwrap_or(&0),
+            "connections": connections,
+            "attempts_running": running,
+            "attempts_started": self.started.load(Ordering::Relaxed),
+            "attempts_ended": *lock(&self.ended),
+            "sent_bytes": self.sent_bytes.by_destination(),
+        })
+    }
+}

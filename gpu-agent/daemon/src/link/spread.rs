@@ -1,0 +1,87 @@
+//! The time over which a large site wants its agents to spread their reconnections and retries, and
+//! the timing that follows from it. It is stored, because a whole hall may start at once.
+
+use std::fs;
+use std::path::Path;
+
+use fabric_quic::backoff::Backoff;
+use specs::unit::Millis;
+
+use crate::data_dir::atomic_file;
+
+/// The file in the agent's directory. It holds milliseconds.
+const FILE: &str = "spread";
+/// A longer spread in orders or in the file is cut to this.
+const SPREAD_MAX: Millis = Millis(60_000);
+/// Full jitter, so that many agents do not reconnect at once.
+const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
+/// The longest pause after the first failed report at a large site.
+const RETRY_FIRST: Millis = Millis(4_000);
+
+/// Zero at a small site.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Spread(Millis);
+
+impl Spread {
+    pub(crate) fn new(span: Millis) -> Self {
+        Self(span.min(SPREAD_MAX))
+    }
+
+    /// A missing or damaged file means a small site.
+    pub(crate) fn load(data_dir: &Path) -> Self {
+        let text = fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
+        Self::new(Millis(text.trim().parse().unwrap_or_default()))
+    }
+
+    pub(crate) fn store(self, data_dir: &Path) {
+        let text = format!("{}\n", self.0.0);
+        if let Err(error) = atomic_file::replace(&data_dir.join(FILE), text.as_bytes()) {
+            tracing::warn!(%error, "cannot store the site's spread of reconnections");
+        }
+    }
+
+    pub(crate) fn is_large_site(self) -> bool {
+        self.0 > Millis::ZERO
+    }
+
+    /// The pause before a controller is dialed in the background. At a large site, a report dials
+    /// the controller that it needs, and the others are dialed after all agents have reported.
+    pub(crate) fn dial_delay(self, failures: u32, random: u64) -> Millis {
+        if !self.is_large_site() {
+            return RECONNECT.delay(failures, random);
+        }
+        let least = self.0;
+        least.plus(Backoff { base: least.times(2), cap: least.times(4) }.delay(failures, random))
+    }
+
+    /// At a large site, the pause after this many failed reports in a row.
+    pub(crate) fn retry_delay(self, failures: u32, random: u64) -> Millis {
+        Backoff { base: RETRY_FIRST, cap: self.0.times(2) }
+            .delay(failures.saturating_sub(1), random)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_grow_with_the_failures_and_follow_the_spread() {
+        let spread = Spread::new(Millis(10_000));
+        let longest = [1, 2, 9].map(|failures| {
+            (0..=20_000).map(|random| spread.retry_delay(failures, random).0).max().unwrap()
+        });
+        assert_eq!(longest, [4_000, 8_000, 20_000]);
+        assert_eq!(spread.dial_delay(0, 0), Millis(10_000));
+        assert_eq!(spread.dial_delay(0, 20_000), Millis(30_000));
+        assert_eq!(Spread::default().dial_delay(0, 250), Millis(250));
+    }
+
+    #[test]
+    fn stored_spread_is_loaded() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(!Spread::load(directory.path()).is_large_site());
+        Spread::new(Millis(u64::MAX)).store(directory.path());
+        assert_eq!(Spread::load(directory.path()), Spread(SPREAD_MAX));
+    }
+}

@@ -1,0 +1,68 @@
+//! Short reports, and the connections of an agent at a large site.
+
+use fabric_quic::short_report::LastExchange;
+use specs::fault::{Fault, FaultCode};
+use specs::unit::Millis;
+
+use crate::controller::{Behaviour, Controller};
+use crate::running::Agent;
+use crate::support::{directory, eventually};
+
+/// Waits for that many further reports, and returns the size of the last request.
+fn request_bytes_after(controller: &Controller, reports: u64) -> usize {
+    let wanted = controller.state().reports + reports;
+    eventually("further reports", || {
+        let state = controller.state();
+        (state.reports >= wanted).then_some(state.request_bytes)
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn report_is_short_unless_the_controller_lacks_its_base_or_the_method() {
+    let controller = Controller::start();
+    controller.state().report_after = Millis(100);
+    let (_guard, directory) = directory();
+    let _agent = Agent::start_with(&directory, Some(&controller.mint()), &["--declare", "b200:64"]);
+    let short = eventually("a short report", || {
+        Some(request_bytes_after(&controller, 1)).filter(|bytes| *bytes < 200)
+    });
+
+    controller.state().exchange = LastExchange::default();
+    request_bytes_after(&controller, 2);
+    assert_eq!(controller.wait("a report", |report| Some(report.inventory.gpus.len())), 64);
+
+    controller.state().takes_short_reports = false;
+    assert!(request_bytes_after(&controller, 2) > 3 * short);
+}
+
+fn redirect(from: &Controller, to: &Controller) {
+    let fault = Fault::new(FaultCode::NotLeader, "").with_hint(format!("leader={}", to.address()));
+    from.state().behaviour = Behaviour::Refuses(fault);
+    to.state().behaviour = Behaviour::Leads;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_of_a_large_site_dials_the_controller_that_it_needs() {
+    let leader = Controller::start();
+    let follower = leader.fellow(2);
+    leader.tell_addresses(vec![leader.address(), follower.address()]);
+    leader.state().spread = Millis(10_000);
+    redirect(&follower, &leader);
+    let (_guard, directory) = directory();
+    let agent = Agent::start(&directory, Some(&leader.mint()));
+    eventually("the stored spread", || directory.join("spread").exists().then_some(()));
+    drop(agent);
+
+    redirect(&leader, &follower);
+    follower.state().spread = Millis(10_000);
+    follower.state().report_after = Millis(600_000);
+    let _agent = Agent::start(&directory, None);
+    follower.wait("the second incarnation", |report| (report.incarnation.0 == 2).then_some(()));
+
+    let connection = follower.state().connection.clone().unwrap();
+    assert_eq!(connection.class(), fabric_quic::pool::SPARSE);
+    for _ in 0..3 {
+        let before = connection.frames_received();
+        eventually("a heartbeat", || (connection.frames_received() > before).then_some(()));
+    }
+}
