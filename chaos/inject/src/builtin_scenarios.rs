@@ -36,6 +36,7 @@ const BUILTIN: &[(&str, &str)] = builtin! {
     "gpu-morning"
     "guest-holds-the-grant"
     "guests-recalled"
+    "hollow-site"
     "host-is-busy"
     "job-crashes-often"
     "jobs-that-stay"

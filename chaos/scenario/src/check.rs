@@ -13,6 +13,8 @@ use crate::scenario::{Load, Scenario, SiteShape};
 /// The most that a two-processor machine can run without causing faults by overload.
 const CONTROLLERS_MAX: u32 = 5;
 const NODES_MAX: u32 = 24;
+const HOLLOW_NODES_MAX: u32 = 2_000;
+const HOLLOW_GPUS_MAX: u32 = 64;
 const NEW_NODES_MAX: u32 = 1_000;
 const GPUS_MAX: u32 = 72;
 const JOBS_MAX: u32 = 10_000;
@@ -35,14 +37,16 @@ impl Scenario {
         for (name, site) in &self.sites {
             SiteId::new(name).map_err(|error| format!("sites.{name}: {error}"))?;
             let controllers = site.controllers;
-            let nodes = site.nodes;
+            if site.hollow {
+                self.check_hollow_site(name, site)?;
+            }
             if !(1..=CONTROLLERS_MAX).contains(&controllers)
-                || nodes > NODES_MAX
+                || (site.nodes > NODES_MAX && !site.hollow)
                 || site.gpus > GPUS_MAX
             {
                 return Err(format!(
                     "sites.{name}: 1 to {CONTROLLERS_MAX} controllers and up to {NODES_MAX} nodes with up to \
-                     {GPUS_MAX} GPUs run here"
+                     {GPUS_MAX} GPUs run here; more nodes need `hollow: true`"
                 ));
             }
         }
@@ -67,6 +71,50 @@ impl Scenario {
             );
         }
         Ok(())
+    }
+
+    fn check_hollow_site(&self, name: &str, site: &SiteShape) -> Result<(), String> {
+        let is_in_range = (1..=HOLLOW_NODES_MAX).contains(&site.nodes)
+            && (1..=HOLLOW_GPUS_MAX).contains(&site.gpus);
+        if !is_in_range {
+            return Err(format!(
+                "sites.{name}: a hollow site has 1 to {HOLLOW_NODES_MAX} nodes with 1 to {HOLLOW_GPUS_MAX} GPUs"
+            ));
+        }
+        if self.random.is_some() {
+            return Err(format!("random: `{name}` is hollow, so its faults must be in `faults`"));
+        }
+        if let Some(nth) = self.load.iter().position(|it| it.saves.is_some() || it.falls_together) {
+            return Err(format!(
+                "load[{nth}]: the hollow nodes of `{name}` simulate neither `saves` nor `fallsTogether`"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses a fault that needs the process, the disk or the address of a single hollow node.
+    fn check_hollow_fault(
+        &self,
+        place: &str,
+        fault: &Fault,
+        action: FaultAction<'_>,
+    ) -> Result<(), String> {
+        let is_hollow = |site: &str| self.sites.get(site).is_some_and(|it| it.hollow);
+        let is_supported = |target: &Target| match action {
+            _ if !is_hollow(&target.site) => true,
+            FaultAction::Gpu(_) => false,
+            FaultAction::Cut(_) | FaultAction::Link(_) => target.which != Which::Node,
+            FaultAction::Machine(MachineFault::PowerOff, _) => target.which != Which::All,
+            _ => matches!(target.which, Which::Leader | Which::Follower | Which::Controllers),
+        };
+        let adds_nodes = matches!(action, FaultAction::NewNodes(new) if is_hollow(&new.site));
+        if !adds_nodes && fault.targets().into_iter().all(is_supported) {
+            return Ok(());
+        }
+        Err(format!(
+            "{place}: hollow nodes take only `powerOff` of `node` or `nodes`, and `cut` or `link` of \
+             `nodes` or the whole site"
+        ))
     }
 
     fn site(&self, place: &str, name: &str) -> Result<&SiteShape, String> {
@@ -136,6 +184,7 @@ impl Scenario {
                  cut, link, disk, clock, gpu and newNodes"
             ));
         };
+        self.check_hollow_fault(place, fault, action)?;
         match action {
             FaultAction::Machine(kind, target) => self.check_machines(place, kind, target),
             FaultAction::Cut(cut) => self.check_sides(place, &cut.from.0, &cut.to.0),

@@ -322,6 +322,7 @@ mod tests {
             gpus: 2,
             lends: true,
             emulated: false,
+            hollow: false,
             quota: None,
         };
         for (site, node) in [("berlin", "n1"), ("giga", "n2")] {

@@ -69,7 +69,7 @@ fn heal_span() -> Span {
 pub struct SiteShape {
     /// 1 to 5.
     pub controllers: u32,
-    /// Up to 24; none if absent.
+    /// Up to 24, or 2,000 hollow ones; none if absent.
     #[serde(default)]
     pub nodes: u32,
     /// On each node.
@@ -81,6 +81,9 @@ pub struct SiteShape {
     /// Whether GPUs are emulated and have to pass a burn-in. They are taken for granted if absent.
     #[serde(default)]
     pub emulated: bool,
+    /// Whether the nodes are hollow: one process plays them all, and simulates their jobs.
+    #[serde(default)]
+    pub hollow: bool,
     /// GPUs that the jobs submitted here may use at all sites together.
     #[serde(default)]
     pub quota: Option<u32>,
@@ -241,6 +244,33 @@ mod tests {
             assert!(error.contains("write it as `1s`"), "{error}");
         }
         assert!(scenario("").unwrap_err().contains("it shows nothing"));
+    }
+
+    #[test]
+    fn hollow_nodes_take_only_the_faults_that_they_simulate() {
+        let hollow = |fault: &str| {
+            let mut read = scenario(&format!(r#"{{"at": "1s", "for": "2s", {fault}}}"#)).unwrap();
+            let site = read.sites.get_mut("b").unwrap();
+            site.hollow = true;
+            site.nodes = 2_000;
+            read.check()
+        };
+        for fault in [
+            r#""powerOff": "b/node""#,
+            r#""kill": "b/controllers""#,
+            r#""kill": "a/all""#,
+            r#""cut": {"from": "b/nodes", "to": "b/leader"}"#,
+        ] {
+            assert_eq!(hollow(fault), Ok(()));
+        }
+        for fault in [
+            r#""pause": "b/nodes""#,
+            r#""powerOff": "b/all""#,
+            r#""cut": {"from": "b/node", "to": "a"}"#,
+            r#""newNodes": {"site": "b", "count": 5}"#,
+        ] {
+            assert!(hollow(fault).unwrap_err().contains("hollow nodes take only"), "{fault}");
+        }
     }
 
     fn times(scenario: &Scenario, seed: u64) -> Vec<u64> {

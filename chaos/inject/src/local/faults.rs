@@ -30,7 +30,7 @@ const COPY_AHEAD: Duration = Duration::from_millis(1_500);
 #[derive(Default)]
 pub(super) struct Impact {
     /// The names of the machines.
-    hit: Vec<String>,
+    pub(super) hit: Vec<String>,
     /// Why the fault may have had no relevant effect. Empty if it had one.
     missed: &'static str,
 }
@@ -180,7 +180,10 @@ impl Run<'_> {
         kind: MachineFault,
         target: &Target,
     ) -> anyhow::Result<Impact> {
+        let is_hollow = self.world.hollow_sites.contains_key(&target.site)
+            && matches!(target.which, Which::Node | Which::Nodes);
         match kind {
+            MachineFault::PowerOff if is_hollow => self.power_off_hollow(fault, target),
             MachineFault::Kill => self.strike(fault, target, |it| Ok(it.kill()), Machine::start),
             MachineFault::Stop => self.strike(fault, target, |it| Ok(it.stop()), Machine::start),
             MachineFault::Pause => self.suspend(fault, target, Machine::signal),

@@ -3,6 +3,7 @@
 pub(crate) mod disk;
 pub(crate) mod faults;
 mod gpu_faults;
+mod hollow;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod run;

@@ -1,6 +1,6 @@
 //! The local sites of a run: founded, joined and queried with the commands that an operator types.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -53,6 +53,8 @@ pub(crate) struct RunWorld {
     pub(crate) programs: Programs,
     /// The programs that an upgrade installs.
     pub(crate) next: Programs,
+    /// The number of nodes of each site whose nodes are hollow.
+    pub(super) hollow_sites: BTreeMap<String, u32>,
     dir: PathBuf,
     clock_library: Option<PathBuf>,
     settings: &'static str,
@@ -90,7 +92,10 @@ impl RunWorld {
         let network = Network::new(seed)?;
         let machines = Mutex::default();
         let dir = dir.to_owned();
-        let world = Self { machines, network, programs, next, dir, clock_library, settings };
+        let hollow = scenario.sites.iter().filter(|(_, shape)| shape.hollow);
+        let hollow_sites = hollow.map(|(site, shape)| (site.clone(), shape.nodes)).collect();
+        let world =
+            Self { machines, network, programs, next, hollow_sites, dir, clock_library, settings };
         fs::create_dir(world.beats())?;
         for (site, shape) in &scenario.sites {
             world.network.add(&operator_machine(site))?;
@@ -184,6 +189,9 @@ impl RunWorld {
             if nth == 1 {
                 self.await_that(&format!("{site} answers"), || self.leader(site).is_some())?;
             }
+        }
+        if shape.hollow {
+            return self.start_hollow_nodes(site, shape);
         }
         for nth in 1..=shape.nodes {
             let name = format!("{site}-n{nth}");
@@ -300,7 +308,7 @@ impl RunWorld {
         Ok(())
     }
 
-    fn finish(&self, mut command: Command) -> anyhow::Result<String> {
+    pub(super) fn finish(&self, mut command: Command) -> anyhow::Result<String> {
         let output = command.output()?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -344,6 +352,9 @@ impl Sites for RunWorld {
     }
 
     fn nodes(&self, site: &str) -> Vec<String> {
+        if let Some(count) = self.hollow_sites.get(site) {
+            return (1..=*count).map(|nth| format!("{site}-n{nth}")).collect();
+        }
         let agents = self.machines().into_iter();
         agents
             .filter(|it| it.site == *site && it.role == Role::Agent)
@@ -354,11 +365,21 @@ impl Sites for RunWorld {
     fn beat(&self, milliseconds: u64) -> anyhow::Result<Vec<String>> {
         let program = std::env::current_exe().context("this program does not find itself")?;
         let [program, beats] = [program, self.beats()].map(|it| it.display().to_string());
-        Ok(vec![program, "beat".into(), beats, milliseconds.to_string()])
+        let command = vec![program, "beat".into(), beats, milliseconds.to_string()];
+        if self.hollow_sites.is_empty() {
+            return Ok(command);
+        }
+        // A real node never reaches the `sleep`, and a hollow one reads only that.
+        let seconds = Duration::from_millis(milliseconds).as_secs_f64();
+        let script = format!("exec \"$@\"; sleep {seconds}");
+        Ok([vec!["/bin/sh".into(), "-c".into(), script, "beat".into()], command].concat())
     }
 
     fn traces(&self, run: &RunClient<'_>) -> anyhow::Result<Vec<AttemptTrace>> {
-        heartbeat_job::read(&self.beats(), run.start)
+        let mut traces = heartbeat_job::read(&self.beats(), run.start)?;
+        traces.extend(self.hollow_traces(run.start)?);
+        traces.sort_by_key(AttemptTrace::first);
+        Ok(traces)
     }
 
     fn controller(&self, address: &str) -> String {

@@ -83,10 +83,10 @@ impl Script {
             return Err(format!("the simulator has up to {SITES_MAX} sites"));
         }
         if let Some((site, _)) =
-            scenario.sites.iter().find(|(_, it)| it.emulated || it.quota.is_some())
+            scenario.sites.iter().find(|(_, it)| it.emulated || it.hollow || it.quota.is_some())
         {
             return Err(format!(
-                "sites.{site}: the simulator has neither `emulated` nor `quota` in scenarios: run it on processes"
+                "sites.{site}: the simulator has no `emulated`, `hollow` or `quota` in scenarios: run it on processes"
             ));
         }
         Ok(Self {
