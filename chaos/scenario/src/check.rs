@@ -101,14 +101,16 @@ impl Scenario {
     ) -> Result<(), String> {
         let is_hollow = |site: &str| self.sites.get(site).is_some_and(|it| it.hollow);
         let is_supported = |target: &Target| match action {
-            _ if !is_hollow(&target.site) => true,
-            FaultAction::Gpu(_) => false,
+            FaultAction::Gpu(_) | FaultAction::NewNodes(_) => false,
             FaultAction::Cut(_) | FaultAction::Link(_) => target.which != Which::Node,
             FaultAction::Machine(MachineFault::PowerOff, _) => target.which != Which::All,
-            _ => matches!(target.which, Which::Leader | Which::Follower | Which::Controllers),
+            FaultAction::Machine(..) | FaultAction::Disk(_) | FaultAction::Clock(_) => {
+                matches!(target.which, Which::Leader | Which::Follower | Which::Controllers)
+            }
         };
         let adds_nodes = matches!(action, FaultAction::NewNodes(new) if is_hollow(&new.site));
-        if !adds_nodes && fault.targets().into_iter().all(is_supported) {
+        let mut hollow_targets = fault.targets().into_iter().filter(|it| is_hollow(&it.site));
+        if !adds_nodes && hollow_targets.all(is_supported) {
             return Ok(());
         }
         Err(format!(

@@ -80,10 +80,8 @@ impl Run<'_> {
     ) -> anyhow::Result<Impact> {
         let site = &target.site;
         let busy = self.running()?.into_iter().find(|it| it.site == *site);
-        let nodes = match target.which {
-            Which::Node => busy.map(|it| it.node),
-            _ => Some("*".to_owned()),
-        };
+        let is_one = target.which == Which::Node;
+        let nodes = if is_one { busy.map(|it| it.node) } else { Some("*".to_owned()) };
         let control = |action: &str| match &nodes {
             Some(nodes) => self.world.control_hollow_nodes(site, action, nodes),
             None => Ok(false),
@@ -91,7 +89,7 @@ impl Run<'_> {
         let machine = Target { site: site.clone(), which: Which::Nodes };
         let mut impact =
             self.strike(fault, &machine, |_| control("kill"), |_| control("restart").map(drop))?;
-        if target.which == Which::Node && !impact.hit.is_empty() {
+        if is_one && !impact.hit.is_empty() {
             impact.hit = nodes.into_iter().collect();
         }
         Ok(impact)
