@@ -99,24 +99,19 @@ impl Scenario {
         fault: &Fault,
         action: FaultAction<'_>,
     ) -> Result<(), String> {
-        let is_hollow = |site: &str| self.sites.get(site).is_some_and(|it| it.hollow);
-        let is_supported = |target: &Target| match action {
-            FaultAction::Gpu(_) | FaultAction::NewNodes(_) => false,
-            FaultAction::Cut(_) | FaultAction::Link(_) => target.which != Which::Node,
-            FaultAction::Machine(MachineFault::PowerOff, _) => target.which != Which::All,
-            FaultAction::Machine(..) | FaultAction::Disk(_) | FaultAction::Clock(_) => {
-                matches!(target.which, Which::Leader | Which::Follower | Which::Controllers)
-            }
-        };
-        let adds_nodes = matches!(action, FaultAction::NewNodes(new) if is_hollow(&new.site));
-        let mut hollow_targets = fault.targets().into_iter().filter(|it| is_hollow(&it.site));
-        if !adds_nodes && hollow_targets.all(is_supported) {
+        let adds_nodes = matches!(action, FaultAction::NewNodes(new) if self.is_hollow(&new.site));
+        let mut hollow_targets = fault.targets().into_iter().filter(|it| self.is_hollow(&it.site));
+        if !adds_nodes && hollow_targets.all(|target| hollow_site_supports(&action, target)) {
             return Ok(());
         }
         Err(format!(
             "{place}: hollow nodes take only `powerOff` of `node` or `nodes`, and `cut` or `link` of \
              `nodes` or the whole site"
         ))
+    }
+
+    fn is_hollow(&self, site: &str) -> bool {
+        self.sites.get(site).is_some_and(|it| it.hollow)
     }
 
     fn site(&self, place: &str, name: &str) -> Result<&SiteShape, String> {
@@ -246,5 +241,16 @@ impl Scenario {
             return Err(format!("{place}: a link has two different ends"));
         }
         Ok(())
+    }
+}
+
+fn hollow_site_supports(action: &FaultAction<'_>, target: &Target) -> bool {
+    match action {
+        FaultAction::Gpu(_) | FaultAction::NewNodes(_) => false,
+        FaultAction::Cut(_) | FaultAction::Link(_) => target.which != Which::Node,
+        FaultAction::Machine(MachineFault::PowerOff, _) => target.which != Which::All,
+        FaultAction::Machine(..) | FaultAction::Disk(_) | FaultAction::Clock(_) => {
+            matches!(target.which, Which::Leader | Which::Follower | Which::Controllers)
+        }
     }
 }

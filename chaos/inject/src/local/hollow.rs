@@ -82,17 +82,30 @@ impl Run<'_> {
         let busy = self.running()?.into_iter().find(|it| it.site == *site);
         let is_one = target.which == Which::Node;
         let nodes = if is_one { busy.map(|it| it.node) } else { Some("*".to_owned()) };
-        let control = |action: &str| match &nodes {
-            Some(nodes) => self.world.control_hollow_nodes(site, action, nodes),
-            None => Ok(false),
-        };
         let machine = Target { site: site.clone(), which: Which::Nodes };
-        let mut impact =
-            self.strike(fault, &machine, |_| control("kill"), |_| control("restart").map(drop))?;
+        let mut impact = self.strike(
+            fault,
+            &machine,
+            |_| self.control_if_any(site, "kill", nodes.as_deref()),
+            |_| self.control_if_any(site, "restart", nodes.as_deref()).map(drop),
+        )?;
         if is_one && !impact.hit.is_empty() {
             impact.hit = nodes.into_iter().collect();
         }
         Ok(impact)
+    }
+
+    /// Returns false if no node was chosen.
+    fn control_if_any(
+        &self,
+        site: &str,
+        action: &str,
+        nodes: Option<&str>,
+    ) -> anyhow::Result<bool> {
+        let Some(nodes) = nodes else {
+            return Ok(false);
+        };
+        self.world.control_hollow_nodes(site, action, nodes)
     }
 }
 
