@@ -105,7 +105,7 @@ impl Node {
     }
 
     fn scrape(&self) -> String {
-        let log = self.agent.log();
+        let log = self.agent.wait_for_log("/metrics");
         let (_, rest) = log.split_once("metrics=http://").unwrap();
         let mut stream = TcpStream::connect(rest.split_once("/metrics").unwrap().0).unwrap();
         write!(stream, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
@@ -269,7 +269,9 @@ async fn event_from_both_sources_counts_once() {
     eventually("both to tell", || (both() == (1, 1)).then_some(()));
     let why = node.await_state(0, GpuState::Suspect);
     assert!(why.contains("Xid 92"), "{why}");
-    assert_eq!(node.agent.log().matches("the driver reports an event").count(), 1);
+    // Lines are written in order, and the check follows the event.
+    let log = node.agent.wait_for_log("tier=t1");
+    assert_eq!(log.matches("the driver reports an event").count(), 1);
 }
 
 /// Prints the UUID of each device that CUDA shows to a task. The emulator puts a GPU's index into

@@ -84,6 +84,12 @@ impl Agent {
         fs::read_to_string(&self.log).unwrap()
     }
 
+    /// Returns the log as soon as it contains `text`. A thread of its own writes the log, so a line
+    /// can appear after the effects of its event.
+    pub(crate) fn wait_for_log(&self, text: &str) -> String {
+        eventually(text, || Some(self.log()).filter(|log| log.contains(text)))
+    }
+
     /// The live processes that it started.
     pub(crate) fn processes(&self) -> Vec<i32> {
         alive_with(&format!("SPILLWAY_AGENT_DIR={}", self.directory.display()))

@@ -47,6 +47,9 @@ impl Prometheus {
                 controllers += &target(fs::read_to_string(file).unwrap().trim());
             }
             for agent in &site.agents {
+                await_that("the agent logs its address", PATIENCE, || {
+                    agent.log_text().contains("/metrics")
+                });
                 let log = agent.log_text();
                 let (_, rest) = log.split_once("metrics=http://").unwrap();
                 agents += &target(rest.split_once("/metrics").unwrap().0);
