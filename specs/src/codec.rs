@@ -18,6 +18,9 @@ use alloc::vec::Vec;
 
 /// Nested messages deeper than this are refused, so that hostile bytes cannot exhaust the stack.
 pub const DEPTH_MAX: u32 = 24;
+/// An encoding starts with room for this many bytes, which saves four reallocations.
+const FIRST_CAPACITY: usize = 128;
+const VARINT_BYTES_MAX: usize = 10;
 
 /// Why bytes are not a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -96,7 +99,17 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
+    #[inline]
     fn varint(&mut self) -> Result<u64, DecodeError> {
+        // Most keys and lengths have one byte.
+        if let [byte @ 0..0x80, tail @ ..] = self.rest {
+            self.rest = tail;
+            return Ok(u64::from(*byte));
+        }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for shift in (0..70).step_by(7) {
             let (&byte, tail) = self.rest.split_first().ok_or(DecodeError::Truncated)?;
@@ -198,7 +211,7 @@ pub trait Message: Sized {
 
     /// The bytes of this message.
     fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(FIRST_CAPACITY);
         self.encode_to(&mut out);
         out
     }
@@ -419,9 +432,14 @@ pub fn put_message<M: Message>(message: &M, out: &mut Vec<u8>) {
     match (u8::try_from(len), out.get_mut(at)) {
         (Ok(short @ 0..0x80), Some(place)) => *place = short,
         _ => {
-            let mut head = Vec::new();
-            put_varint(len as u64, &mut head);
-            out.splice(at..begin, head);
+            let end = out.len();
+            put_varint(len as u64, out);
+            let mut head = [0; VARINT_BYTES_MAX];
+            let head = &mut head[..out.len() - end];
+            head.copy_from_slice(&out[end..]);
+            out.copy_within(begin..end, at + head.len());
+            out[at..at + head.len()].copy_from_slice(head);
+            out.pop();
         }
     }
 }

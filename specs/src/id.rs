@@ -118,7 +118,7 @@ impl<const ROOM: usize> Text<ROOM> {
 
 impl<const ROOM: usize> PartialEq for Text<ROOM> {
     fn eq(&self, other: &Self) -> bool {
-        self.as_bytes() == other.as_bytes()
+        self.cmp(other).is_eq()
     }
 }
 
@@ -132,8 +132,30 @@ impl<const ROOM: usize> PartialOrd for Text<ROOM> {
 
 impl<const ROOM: usize> Ord for Text<ROOM> {
     fn cmp(&self, other: &Self) -> Ordering {
+        if let Self::Short { len, bytes } = self
+            && let Self::Short { len: other_len, bytes: other_bytes } = other
+        {
+            return compare_padded(bytes, other_bytes).then(len.cmp(other_len));
+        }
         self.as_bytes().cmp(other.as_bytes())
     }
+}
+
+/// Compares texts that are padded with zeros, eight bytes at a time. Every lookup in a table of ids
+/// compares a dozen of them, and a call of `memcmp` costs more than the comparison.
+fn compare_padded<const ROOM: usize>(left: &[u8; ROOM], right: &[u8; ROOM]) -> Ordering {
+    for (left, right) in left.as_chunks::<8>().0.iter().zip(right.as_chunks::<8>().0) {
+        if left != right {
+            return u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right));
+        }
+    }
+    last_word(left).cmp(&last_word(right))
+}
+
+/// It overlaps the previous word unless the size is a multiple of eight.
+fn last_word<const ROOM: usize>(bytes: &[u8; ROOM]) -> u64 {
+    const { assert!(ROOM >= 8) };
+    bytes.last_chunk().map_or(0, |word| u64::from_be_bytes(*word))
 }
 
 impl<const ROOM: usize> Hash for Text<ROOM> {

@@ -21,7 +21,14 @@ fn names_of_every_length_are_kept_and_travel() {
 
 proptest! {
     #[test]
-    fn names_are_ordered_as_their_texts(one in "[a-b0]{1,63}", another in "[a-b0]{1,63}") {
+    fn names_are_ordered_as_their_texts(
+        prefix in "[a-b0]{0,40}",
+        one in "[a-b0]{1,23}",
+        another in "[a-b0]{1,23}",
+    ) {
+        // Texts are compared by words, so they must differ in any word.
+        let one = format!("{prefix}{one}");
+        let another = format!("{prefix}{another}");
         let a = NodeId::new(&one).unwrap();
         let b = NodeId::new(&another).unwrap();
         prop_assert_eq!(a.cmp(&b), one.cmp(&another));

@@ -347,6 +347,10 @@ impl<K, V> Inner<K, V> {
     where
         K: Borrow<Q>,
     {
+        // New ids are the greatest, and a submission looks them up a dozen times.
+        if self.keys.last().is_none_or(|last| last.borrow() <= key) {
+            return self.keys.len();
+        }
         self.keys.partition_point(|it| it.borrow() <= key)
     }
 }
