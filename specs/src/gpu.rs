@@ -1,6 +1,7 @@
 //! GPU classes, inventories and health reports.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
@@ -157,8 +158,9 @@ crate::message! {
         2 => proof: Option<SignedProof>,
         /// The burn-in that it needs, where the site permits them; none if it needs none.
         3 => due: Option<BurnInTier>,
-        /// The last permitted burn-in of this incarnation.
-        4 => last: Option<BurnInResult>,
+        /// The last permitted burn-in of this incarnation. It is shared, because it is most of a
+        /// report and rarely changes.
+        4 => last: Option<Arc<BurnInResult>>,
         /// The burn-in behind its proof. Absent without one, and from an agent of an earlier
         /// release.
         20 => passed: Option<ProofSummary>,

@@ -92,7 +92,7 @@ fn report(n: u64, number: u64) -> NodeReport {
         health: GpuHealth::new(GpuIndex(index), GpuState::Healthy, ""),
         proof: None,
         due: None,
-        last: Some(result(number, n * 64 + u64::from(index) + number)),
+        last: Some(result(number, n * 64 + u64::from(index) + number).into()),
         passed: None,
         earlier: None,
     };

@@ -27,6 +27,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::gpu::{
@@ -438,6 +439,7 @@ impl Health {
         // The measurements of an idle check belong to no result.
         let is_expected = core::mem::take(&mut gpu.is_to_be_measured);
         let Some(last) = gpu.last.as_mut().filter(|_| is_expected) else { return false };
+        let last = Arc::make_mut(last);
         last.numbers = compared.measured.0.into_iter().take(NUMBERS_MAX).collect();
         last.make = compared.make;
         last.capped = compared.is_capped;
@@ -648,7 +650,7 @@ impl Health {
             due: gpu.needed_permit(self.now, self.policy).filter(|_| requests_permits),
             last: gpu.last.clone(),
             passed: proof.as_ref().and_then(|proof| gpu.proof_summary(self.now, proof)),
-            earlier: self.tells_earlier.then(|| results::before(&gpu.results, gpu.last.as_ref())),
+            earlier: self.tells_earlier.then(|| results::before(&gpu.results, gpu.last.as_deref())),
             proof,
         }
     }

@@ -319,7 +319,7 @@ pub(crate) fn gpu_report() -> GpuReport {
         health: gpu_health(),
         proof: Some(signed_proof()),
         due: Some(BurnInTier::T1),
-        last: Some(burn_in_result()),
+        last: Some(burn_in_result().into()),
         passed: Some(passed()),
         earlier: Some(earlier_results()),
     }

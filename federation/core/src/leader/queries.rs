@@ -81,7 +81,7 @@ impl Leader {
     /// The result of the GPU's last permitted burn-in, according to its node's last report.
     #[must_use]
     pub fn last_burn_in(&self, node: &NodeId, gpu: GpuIndex) -> Option<&BurnInResult> {
-        self.nodes.get(node)?.burn_ins.get(&gpu)
+        self.nodes.get(node)?.burn_ins.get(&gpu).map(AsRef::as_ref)
     }
 
     /// The metrics in which the GPU is slower than its comparison group, the most severe first.

@@ -41,7 +41,7 @@ fn report_result(site: &mut Site, nth: usize, last: BurnInResult) {
     let proof = SignedProof { body: blob(), signature: blob(), certificate: blob() };
     let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
     let proof = Some(proof);
-    let last = Some(last);
+    let last = Some(last.into());
     report_health(
         site,
         &format!("n{nth}"),

@@ -40,7 +40,7 @@ impl Site {
 
     fn set_result(&mut self, index: u16, number: Revision, end: BurnInEnd) {
         let it = self.health.iter_mut().find(|it| it.health.index == GpuIndex(index)).unwrap();
-        it.last = Some(BurnInResult {
+        let result = BurnInResult {
             number,
             tier: BurnInTier::T2,
             end,
@@ -51,7 +51,8 @@ impl Site {
             make: None,
             capped: false,
             digests: None,
-        });
+        };
+        it.last = Some(result.into());
     }
 
     /// The node's burn-in permits after half a second.

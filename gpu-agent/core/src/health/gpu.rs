@@ -2,6 +2,7 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::codec::Message;
@@ -75,7 +76,7 @@ pub(super) struct Gpu {
     /// The jitter of the renewal of its proof.
     pub(super) renewed_earlier: Millis,
     /// The answer to the last permit of this incarnation.
-    pub(super) last: Option<BurnInResult>,
+    pub(super) last: Option<Arc<BurnInResult>>,
     /// That burn-in has just ended, and its measurements are expected next.
     pub(super) is_to_be_measured: bool,
     /// Burn-ins with a verdict, including those of earlier incarnations, the latest last.
@@ -522,7 +523,7 @@ impl Gpu {
         let number = permit.number;
         let tier = permit.tier;
         let why = cut_to_limit(why);
-        self.last = Some(BurnInResult {
+        self.last = Some(Arc::new(BurnInResult {
             number,
             tier,
             end,
@@ -533,7 +534,7 @@ impl Gpu {
             make: None,
             capped: false,
             digests: None,
-        });
+        }));
     }
 
     /// The burn-in that it needs, or needs before its proof expires.

@@ -391,7 +391,7 @@ fn a_warning_of_a_passed_burn_in_is_only_reported() {
     assert_eq!(node.due(), Some(BurnInTier::T2));
     let warning: String = "the slot is slow".into();
     node.learn(Evidence::Passed { tier: BurnInTier::T2, proof: proof(), warning: warning.clone() });
-    let last = node.report().last.unwrap();
+    let last = BurnInResult::clone(&node.report().last.unwrap());
     assert_eq!((last.end, last.why), (BurnInEnd::Passed, warning));
     assert_eq!(node.state(), GpuState::Healthy);
 }

@@ -4,6 +4,7 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
@@ -71,7 +72,7 @@ pub(crate) struct TrackedNode {
     pub quiet: QuietPeriod,
     pub proofs: BTreeMap<GpuIndex, SignedProof>,
     /// The last burn-in of each GPU.
-    pub burn_ins: BTreeMap<GpuIndex, BurnInResult>,
+    pub burn_ins: BTreeMap<GpuIndex, Arc<BurnInResult>>,
     pub heeds_permits: bool,
     pub heeds_limits: bool,
     /// The release of the agent. An incarnation can continue under another release.
@@ -112,7 +113,7 @@ impl TrackedNode {
         self.abilities = Some(AgentAbilities::of(report));
         self.burn_ins = gpus
             .iter()
-            .filter_map(|gpu| Some((gpu.health.index, self.last_burn_in(gpu)?.clone())))
+            .filter_map(|gpu| Some((gpu.health.index, self.last_burn_in(gpu)?)))
             .collect();
         self.awaiting_output.clone_from(&report.awaiting_output);
         if self.containers != report.containers {
@@ -131,8 +132,13 @@ impl TrackedNode {
 
     /// An agent reports the burn-ins of its earlier incarnations only on request, so a stored
     /// result remains until the report has another.
-    fn last_burn_in<'a>(&'a self, gpu: &'a GpuReport) -> Option<&'a BurnInResult> {
-        let reported = gpu.last.as_ref().or_else(|| gpu.earlier.as_ref()?.results.last());
-        reported.or_else(|| self.burn_ins.get(&gpu.health.index))
+    fn last_burn_in(&self, gpu: &GpuReport) -> Option<Arc<BurnInResult>> {
+        let stored = self.burn_ins.get(&gpu.health.index);
+        if let Some(last) = &gpu.last {
+            // Keeping an equal result lets the allocator reuse the memory of this report.
+            return Some(stored.filter(|stored| *stored == last).unwrap_or(last).clone());
+        }
+        let earlier = gpu.earlier.as_ref().and_then(|earlier| earlier.results.last());
+        earlier.cloned().map(Arc::new).or_else(|| stored.cloned())
     }
 }

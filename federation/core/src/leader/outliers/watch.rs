@@ -173,7 +173,8 @@ impl OutlierWatch {
             let gpus = node.gpus.iter().map(|gpu| {
                 let index = gpu.info.index;
                 let earlier = history.get(&index).into_iter().flatten();
-                let results = earlier.chain(tracked.burn_ins.get(&index)).collect();
+                let results =
+                    earlier.chain(tracked.burn_ins.get(&index).map(AsRef::as_ref)).collect();
                 GpuResults { index, uuid: &gpu.info.uuid, results }
             });
             self.comparison.import(&id, &gpus.collect::<Vec<_>>());
