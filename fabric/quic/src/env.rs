@@ -19,7 +19,7 @@ mod powered;
 mod system;
 
 pub(crate) use bulkhead::Berth;
-pub use bulkhead::Bulkhead;
+pub use bulkhead::{Bulkhead, lowered_niceness};
 pub use powered::{PoweredEnv, SentBytes};
 pub use system::{abort_because, abort_on_panic};
 
@@ -68,6 +68,11 @@ pub trait Spawn: Debug + Send + Sync {
     fn spawn_home(&self, task: BoxFuture<'static, ()>) {
         self.spawn(task);
     }
+
+    /// Calls `work` once, on this thread.
+    fn block_in_place(&self, work: &mut dyn FnMut()) {
+        work();
+    }
 }
 
 /// A future that did not end within its span.
@@ -108,6 +113,16 @@ impl Env {
     /// Spawns a task on the main runtime, where incoming connections cannot delay it.
     pub(crate) fn spawn_home(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn.spawn_home(Box::pin(task));
+    }
+
+    /// Runs code that computes or waits for long. With a [`Bulkhead`], another thread runs the other
+    /// tasks of the main runtime meanwhile.
+    #[expect(clippy::missing_panics_doc, reason = "every spawner calls the work once")]
+    pub fn block_in_place<T>(&self, work: impl FnOnce() -> T) -> T {
+        let mut work = Some(work);
+        let mut output = None;
+        self.spawn.block_in_place(&mut || output = work.take().map(|work| work()));
+        output.expect("the spawner has called the work")
     }
 
     /// Ends after a span.

@@ -20,7 +20,6 @@ use tokio::sync::mpsc;
 use crate::access::passwords;
 use crate::access::{list_exchange, removals};
 use crate::backup::recovery;
-use crate::locks::lock;
 use crate::raft::{Applied, MembersWithout};
 use crate::reachability::agent_tasks;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
@@ -34,12 +33,17 @@ const TICK: Millis = Millis(250);
 /// of changes then results in one plan, and a single change is planned at once.
 const PLAN_GAP_MIN: Millis = Millis(2);
 const PLAN_GAP_MAX: Millis = Millis(20);
+/// The pause doubles with each plan in a row that proposes nothing, at most this often.
+const PLAN_GAP_DOUBLINGS_MAX: u32 = 5;
 /// Reports need the leader's lock too, and a large site has many.
 const LARGE_SITE_PLAN_GAP_MAX: Millis = Millis(200);
 /// A host reports to a home at least this often.
 const REPORT_INTERVAL: Millis = Millis(1_000);
 /// A host reports to a home at most this often.
 const REPORT_GAP: Millis = Millis(20);
+/// At a large site, the pause between two reports equals the duration of the last one, up to this. A
+/// report about thousands of guests holds the leader's lock.
+const LARGE_SITE_REPORT_GAP_MAX: Millis = Millis(500);
 /// A follower updates its standby indexes this often.
 const STANDBY_INTERVAL: Millis = Millis(1_000);
 /// The Raft membership is reconciled with the committed list of controllers this often.
@@ -62,7 +66,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             match shared.env.timeout(STANDBY_INTERVAL, leadership.changed()).await {
                 Ok(Ok(())) => break,
                 Ok(Err(_closed)) => return,
-                Err(_elapsed) => standby.follow(&shared.group.state()),
+                Err(_elapsed) => shared.run_long(|| standby.follow(&shared.group.state())),
             }
         }
     }
@@ -88,7 +92,8 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         .archiving(shared.settings().retention);
     drop(state);
     shared.alarms.clear();
-    *lock(&shared.leading) = Some(LeaderTerm { term, since: shared.env.clock.now(), leader });
+    let begun = LeaderTerm { since: shared.env.clock.now(), leader };
+    shared.leading.with(|leading| *leading = Some(begun));
     shared.active_term.send_replace(term);
     tracing::info!(term, "leading");
     let lost = async {
@@ -107,26 +112,29 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         () = agent_tasks::run(shared) => {}
         () = removals::complete(shared) => {}
     }
-    let ended = lock(&shared.leading).take_if(|leading| leading.term == term);
-    if ended.is_some() {
-        shared.active_term.send_replace(0);
-        shared.connected.channels.clear();
-    }
+    shared.active_term.send_replace(0);
     tracing::info!(term, "the lead is over");
-    ended.map(|leading| leading.leader.into_standby()).unwrap_or_default()
+    shared.run_long(|| {
+        let ended = shared.leading.with(Option::take);
+        shared.connected.channels.clear();
+        ended.map(|leading| leading.leader.into_standby()).unwrap_or_default()
+    })
 }
 
 async fn plan_loop(shared: &Arc<Shared>) {
     let mut alarmed: Vec<(Discriminant<Alarm>, Instant)> = Vec::new();
-    let mut progress = JobProgress::new(&shared.group.state());
+    let mut progress = shared.run_long(|| JobProgress::new(&shared.group.state()));
+    let mut empty_plans: u32 = 0;
     loop {
         shared.progress.beat();
         let begun = shared.env.clock.now();
         let state = shared.group.state();
         let at = shared.env.clock.wall();
-        for event in progress.follow(&state, at) {
-            shared.timings.count(&event);
-        }
+        shared.run_long(|| {
+            for event in progress.follow(&state, at) {
+                shared.timings.count(&event);
+            }
+        });
         let Ok((commands, alarms)) = poll_commands(shared, at, &state).await else { return };
         for alarm in alarms {
             let now = shared.env.clock.now();
@@ -154,12 +162,20 @@ async fn plan_loop(shared: &Arc<Shared>) {
             }
         }
         let spent = shared.env.clock.now().since(begun);
-        let gap_max = if shared.is_large_site() { LARGE_SITE_PLAN_GAP_MAX } else { PLAN_GAP_MAX };
-        shared.env.sleep(spent.clamp(PLAN_GAP_MIN, gap_max)).await;
+        empty_plans = if commands.is_empty() { empty_plans.saturating_add(1) } else { 0 };
+        shared.env.sleep(plan_gap(spent, empty_plans, shared.is_large_site())).await;
         if shared.with_leader(|leader, _| leader.is_behind()) != Ok(true) {
             let _ = shared.env.timeout(TICK, shared.plan.notified()).await;
         }
     }
+}
+
+/// The pause after a plan. At a full site, each submission causes a plan that visits a thousand
+/// waiting jobs and places none. Without a longer pause, such plans take half of the main thread.
+fn plan_gap(spent: Millis, empty_plans: u32, is_large_site: bool) -> Millis {
+    let gap_max = if is_large_site { LARGE_SITE_PLAN_GAP_MAX } else { PLAN_GAP_MAX };
+    let backoff = spent.times(1 << empty_plans.min(PLAN_GAP_DOUBLINGS_MAX)).min(PLAN_GAP_MAX);
+    spent.max(backoff).clamp(PLAN_GAP_MIN, gap_max)
 }
 
 /// A large site is polled on a thread of its own, because one poll may outlast a Raft heartbeat.
@@ -172,7 +188,12 @@ async fn poll_commands(
         let shared = shared.clone();
         let state = state.clone();
         let polling = beside::run("plan", move || {
-            shared.with_leader(|leader, now| leader.poll_commands(now, at, &state))
+            shared.with_leader(|leader, now| {
+                if shared.agent_load.is_overloaded(now) {
+                    leader.handle_overload(now);
+                }
+                leader.poll_commands(now, at, &state)
+            })
         });
         if let Ok(polled) = polling.await {
             return polled;
@@ -255,7 +276,10 @@ async fn report_loop(shared: &Arc<Shared>, term: u64, peer: &SiteId) {
         // A peer with the same suspicion timeout receives two reports before it expires.
         let suspected = shared.group.state().terms().suspect_peer_after;
         let span = REPORT_INTERVAL.min(Millis(suspected.0 * 2 / 5));
-        match report_once(shared, term, peer, &mut sender).await {
+        let begun = shared.env.clock.now();
+        let outcome = report_once(shared, term, peer, &mut sender).await;
+        let spent = shared.env.clock.now().since(begun);
+        match outcome {
             Ok(true) => {}
             Ok(false) => {
                 let _ = shared.env.timeout(span, link.wakeup.notified()).await;
@@ -265,7 +289,8 @@ async fn report_loop(shared: &Arc<Shared>, term: u64, peer: &SiteId) {
                 shared.env.sleep(span).await;
             }
         }
-        shared.env.sleep(REPORT_GAP).await;
+        let gap_max = if shared.is_large_site() { LARGE_SITE_REPORT_GAP_MAX } else { REPORT_GAP };
+        shared.env.sleep(spent.clamp(REPORT_GAP, gap_max)).await;
     }
 }
 
@@ -282,18 +307,21 @@ async fn report_once(
     if !leads_in(shared, term) {
         return Err(shared.not_leader());
     }
-    let Some(report) = shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer))? else {
+    let report = shared.run_long(|| {
+        let report = shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer))?;
+        Ok::<_, Fault>(report.as_ref().map(Message::encode))
+    });
+    let Some(mut report) = report? else {
         recovery::announce(shared, &state, peer).await?;
         return Ok(false);
     };
-    let mut report = report.encode();
     list_exchange::append_to_report(&state, peer, &mut report);
     let answer = sender.send(shared, peer, report).await;
     if let Ok(orders) = &answer {
         list_exchange::handle_orders(shared, peer, orders).await?;
     }
     let orders = answer.and_then(|answer| {
-        PeerOrders::decode(&answer).map_err(|error| {
+        shared.run_long(|| PeerOrders::decode(&answer)).map_err(|error| {
             let message = format!("its orders cannot be read: {error}");
             Fault::new(specs::fault::FaultCode::InvalidArgument, message)
         })
@@ -321,8 +349,9 @@ async fn report_once(
     passwords::seal_from_home(shared, &mut orders);
     let state = shared.group.state();
     let at = shared.env.clock.wall();
-    let commands =
-        shared.with_leader(|leader, now| leader.handle_peer_orders(now, at, &state, &orders))?;
+    let commands = shared.run_long(|| {
+        shared.with_leader(|leader, now| leader.handle_peer_orders(now, at, &state, &orders))
+    })?;
     // Proofs that the home has requested are sent at once.
     let is_to_show = shared.with_leader(|leader, _| leader.is_to_show(peer))?;
     let changed = !commands.is_empty() || is_to_show;
@@ -332,7 +361,7 @@ async fn report_once(
 }
 
 fn leads_in(shared: &Shared, term: u64) -> bool {
-    lock(&shared.leading).as_ref().is_some_and(|leading| leading.term == term)
+    *shared.active_term.borrow() == term
 }
 
 /// Removes each replaced controller as soon as its replacement is a voter.
@@ -415,4 +444,18 @@ pub(crate) fn trust_peers(shared: &Shared) {
     }
     removals::trust_peer_lists(shared, &state);
     shared.revoked.notify_one();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_only_while_costly_plans_propose_nothing() {
+        assert_eq!(plan_gap(Millis(3), 0, false), Millis(3));
+        assert_eq!(plan_gap(Millis(3), 2, false), Millis(12));
+        assert_eq!(plan_gap(Millis(1), u32::MAX, false), PLAN_GAP_MAX);
+        assert_eq!(plan_gap(Millis::ZERO, u32::MAX, false), PLAN_GAP_MIN);
+        assert_eq!(plan_gap(Millis(50), 3, true), Millis(50));
+    }
 }

@@ -27,6 +27,7 @@ mod data_dir;
 mod error;
 mod founding;
 mod leader;
+mod leader_lock;
 mod locks;
 mod metrics;
 mod progress_watchdog;

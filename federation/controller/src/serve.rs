@@ -32,12 +32,14 @@ use crate::data_dir::task_outputs::TaskOutputs;
 use crate::error::ControllerError;
 use crate::founding;
 use crate::leader;
+use crate::leader_lock::LeaderLock;
 use crate::locks::lock;
 use crate::metrics;
 use crate::progress_watchdog::{self, ProgressCounters};
 use crate::raft::shared_confirmation::SharedConfirmation;
 use crate::raft::{CutLog, RaftConfig, RaftNode};
 use crate::reachability::advertised_address;
+use crate::reachability::agent_load::AgentLoad;
 use crate::reachability::agent_redial;
 use crate::reachability::connections::Connections;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
@@ -296,7 +298,7 @@ fn assemble(
         trust,
         pool,
         group,
-        leading: Mutex::new(None),
+        leading: LeaderLock::new(env, None),
         connected,
         plan: Notify::new(),
         members: Notify::new(),
@@ -322,6 +324,7 @@ fn assemble(
         list_holders: ListHolders::default(),
         confirmation: SharedConfirmation::default(),
         wakeups: WakeupQueue::default(),
+        agent_load: AgentLoad::default(),
         pending_audit: PendingAudit::default(),
         audit_settings: Mutex::new(data_dir.config.audit.clone()),
         audit_copy_error: Mutex::default(),

@@ -10,7 +10,7 @@ use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
-use federation_core::{Command, Leader, Reply, State, long_report_interval};
+use federation_core::{Command, Leader, Reply, State, is_large_site};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, KeyId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
@@ -25,10 +25,12 @@ use crate::data_dir::config_file::AuditSettings;
 use crate::data_dir::file_system::FreeSpaceHistory;
 use crate::data_dir::layout::Settings;
 use crate::data_dir::task_outputs::TaskOutputs;
+use crate::leader_lock::LeaderLock;
 use crate::locks::lock;
 use crate::progress_watchdog::ProgressCounters;
 use crate::raft::shared_confirmation::SharedConfirmation;
 use crate::raft::{Committed, ProposeError, RaftNode};
+use crate::reachability::agent_load::AgentLoad;
 use crate::reachability::connections::Connections;
 use crate::reachability::peer_calls::PeerLink;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
@@ -41,7 +43,6 @@ const ACTIVATION_TIMEOUT: Millis = Millis(2_000);
 
 /// One term in which this controller leads, with the leader's in-memory state.
 pub(crate) struct LeaderTerm {
-    pub(crate) term: u64,
     pub(crate) since: Instant,
     pub(crate) leader: Leader,
 }
@@ -57,11 +58,12 @@ pub(crate) struct Shared {
     pub(crate) group: RaftNode,
     pub(crate) confirmation: SharedConfirmation,
     /// Present while this controller leads.
-    pub(crate) leading: Mutex<Option<LeaderTerm>>,
+    pub(crate) leading: LeaderLock<Option<LeaderTerm>>,
     /// The agents and peers that are connected to this controller.
     pub(crate) connected: Arc<Connections>,
     /// The agents that have new orders.
     pub(crate) wakeups: WakeupQueue,
+    pub(crate) agent_load: AgentLoad,
     /// Wakes the leader's loop.
     pub(crate) plan: Notify,
     /// Wakes the reconciliation of the group's members.
@@ -138,15 +140,30 @@ impl Shared {
         &self,
         f: impl FnOnce(&mut Leader, Instant) -> T,
     ) -> Result<T, Fault> {
-        let mut leading = lock(&self.leading);
-        let leading = leading.as_mut().ok_or_else(|| self.not_leader())?;
-        Ok(f(&mut leading.leader, self.env.clock.now()))
+        self.leading.with(|leading| {
+            let leading = leading.as_mut().ok_or_else(|| self.not_leader())?;
+            Ok(f(&mut leading.leader, self.env.clock.now()))
+        })
     }
 
     /// Calls `f` with the leader's in-memory state and the time, or with `None` on a follower.
     pub(crate) fn with_view<T>(&self, f: impl FnOnce(Option<(&Leader, Instant)>) -> T) -> T {
-        let leading = lock(&self.leading);
-        f(leading.as_ref().map(|leading| (&leading.leader, self.env.clock.now())))
+        self.leading
+            .with(|leading| f(leading.as_ref().map(|it| (&it.leader, self.env.clock.now()))))
+    }
+
+    /// Refuses a request unless this controller is the active leader. It takes no lock.
+    pub(crate) fn check_leads(&self) -> Result<(), Fault> {
+        if *self.active_term.borrow() == 0 {
+            return Err(self.not_leader());
+        }
+        Ok(())
+    }
+
+    /// Runs work whose duration grows with the site. At a large site, Raft continues on another
+    /// thread meanwhile.
+    pub(crate) fn run_long<T>(&self, work: impl FnOnce() -> T) -> T {
+        if self.is_large_site() { self.env.block_in_place(work) } else { work() }
     }
 
     /// The `NotLeader` fault, with the leader's address if it is known.
@@ -210,8 +227,7 @@ impl Shared {
 
     /// True if throughput matters more than a few milliseconds of latency.
     pub(crate) fn is_large_site(&self) -> bool {
-        self.group.inspect(|state| long_report_interval(&state.terms(), state.nodes.len()))
-            > Millis::ZERO
+        self.group.inspect(is_large_site)
     }
 
     pub(crate) fn propose_fault(&self, error: ProposeError) -> Fault {

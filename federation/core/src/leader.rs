@@ -59,7 +59,7 @@ use scheduler::Scheduler;
 pub use alarm::Alarm;
 pub use files::transfers::StoreNews;
 pub use indexes::Standby;
-pub use nodes::report_interval::long_report_interval;
+pub use nodes::report_interval::{is_large_site, long_report_interval};
 pub use outliers::watch::ComparedCounts;
 
 /// Interval between two checks of nodes, peers and grants. Their timeouts are seconds long.
@@ -198,8 +198,9 @@ impl Leader {
     }
 
     /// Lets a node of a large site report less often, if it has nothing in progress. Call it only
-    /// for a report that came on the agent's own connection. If it returns true, the caller passes
-    /// the packets of that connection, and of no other, to [`Leader::handle_node_packet`].
+    /// for a report that came on the agent's own connection. The caller then passes the packets of
+    /// that connection, and of no other, to [`Leader::handle_node_packet`]. Returns true if the
+    /// interval is long.
     pub fn lengthen_report_interval(
         &mut self,
         now: Instant,
@@ -217,6 +218,13 @@ impl Leader {
     /// Records that the node is told to fetch new orders. Its later packets do not count.
     pub fn handle_node_wakeup(&mut self, now: Instant, node: &NodeId) {
         self.nodes.handle_wakeup(now, node);
+    }
+
+    /// Records that this leader does not keep up with its agents, so that their silence may be its
+    /// own fault. For the next suspicion timeout, only nodes that are silent for a lease are
+    /// suspected.
+    pub fn handle_overload(&mut self, now: Instant) {
+        self.nodes.handle_overload(now);
     }
 
     /// As a home: handles a host's report. Returns the commands to commit before it is answered.

@@ -88,7 +88,9 @@ pub use leader::placement::capacity_index::{
 pub use leader::placement::fragmentation::FragmentationScorer;
 pub use leader::placement::score;
 pub use leader::reservation::{ReserveAsk, choose};
-pub use leader::{Alarm, ComparedCounts, Leader, Standby, StoreNews, long_report_interval};
+pub use leader::{
+    Alarm, ComparedCounts, Leader, Standby, StoreNews, is_large_site, long_report_interval,
+};
 pub use rules::access::{
     KeyCheck, Principal, authenticate, check_controller_key, check_node_key, first_use,
     invalid_key, principal_of,

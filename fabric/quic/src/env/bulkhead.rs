@@ -11,6 +11,7 @@
 #![expect(clippy::disallowed_methods, reason = "this is what the bans point to")]
 
 use std::cell::RefCell;
+use std::fs;
 use std::future::Future;
 use std::io;
 use std::net::UdpSocket;
@@ -22,9 +23,13 @@ use std::time::Instant;
 
 use futures::task::AtomicWaker;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
-use tokio::runtime::{Builder, Handle, Runtime as Threads};
+use rustix::process::{getpriority_process, setpriority_process};
+use tokio::runtime::{Builder, Handle, Runtime as Threads, RuntimeFlavor};
 
 use super::{BoxFuture, Env, Spawn};
+
+/// With this much more niceness, a thread has a third of the weight.
+const NICENESS_STEP: i32 = 5;
 
 /// The threads behind the bulkhead. Dropping this cancels their tasks.
 #[derive(Debug)]
@@ -37,13 +42,32 @@ impl Bulkhead {
     /// The system grants no threads.
     pub fn add(env: Env, threads: usize) -> io::Result<(Env, Self)> {
         let mut builder = Builder::new_multi_thread();
-        let built =
-            builder.worker_threads(threads).thread_name("newcomers").enable_all().build()?;
+        builder.worker_threads(threads).thread_name("newcomers").on_thread_start(lower_priority);
+        let built = builder.enable_all().build()?;
         let home = Handle::current();
         let spawn = Split { home: home.clone(), apart: built.handle().clone() };
         let runtime = Arc::new(SplitRuntime { home });
         Ok((Env { runtime, spawn: Arc::new(spawn), ..env }, Self(Some(built))))
     }
+}
+
+/// Lets the main runtime precede this thread when processors are scarce. The thread gives up only
+/// priority that the process has gained, so other programs do not starve it.
+fn lower_priority() {
+    // Only on Linux does the niceness belong to a thread. A system call filter, such as that of a
+    // systemd unit, may kill a process that changes it.
+    let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
+    if status.lines().any(|line| line == "Seccomp:\t0")
+        && let Ok(niceness @ ..0) = getpriority_process(None)
+    {
+        let _ = setpriority_process(None, lowered_niceness(niceness));
+    }
+}
+
+/// The niceness of the threads behind the bulkhead, in a process with this niceness.
+#[must_use]
+pub fn lowered_niceness(niceness: i32) -> i32 {
+    (niceness + NICENESS_STEP).min(0).max(niceness)
 }
 
 impl Drop for Bulkhead {
@@ -72,6 +96,15 @@ impl Spawn for Split {
 
     fn spawn_home(&self, task: BoxFuture<'static, ()>) {
         self.home.spawn(task);
+    }
+
+    fn block_in_place(&self, work: &mut dyn FnMut()) {
+        // Behind the bulkhead, each of thousands of tasks would take a thread.
+        let is_home = Handle::try_current().is_ok_and(|current| current.id() == self.home.id());
+        if is_home && self.home.runtime_flavor() == RuntimeFlavor::MultiThread {
+            return tokio::task::block_in_place(work);
+        }
+        work();
     }
 }
 

@@ -66,6 +66,7 @@ impl Probe {
         let (view_sender, view) = watch::channel(State::default());
         let (applied_sender, applied) = mpsc::unbounded_channel();
         let outputs = Outputs {
+            env: env.clone(),
             windows: super::verify::Windows::default(),
             archive,
             audit_log,

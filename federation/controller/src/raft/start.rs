@@ -231,6 +231,7 @@ impl RaftNode {
         let is_live = Arc::new(AtomicBool::new(false));
         let windows = Windows::default();
         let outputs = Outputs {
+            env: env.clone(),
             windows: windows.clone(),
             archive: archive.clone(),
             audit_log: audit_log.clone(),

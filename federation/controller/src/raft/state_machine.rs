@@ -14,7 +14,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use federation_core::{Command, Effect, Reply, State, apply_with_audit, leaving};
+use fabric_quic::env::Env;
+use federation_core::{Command, Effect, Reply, State, apply_with_audit, is_large_site, leaving};
 use futures::{Stream, StreamExt};
 use openraft::storage::{
     ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot,
@@ -26,7 +27,7 @@ use super::archive::Archive;
 use super::config::SnapshotRule;
 use super::snapshot::{Image, Latest, LogGrowth, SnapshotContent, Snapshots, is_full};
 use super::types::{
-    Answer, CommandReader, CommittedLeaderId, Entry, EntryPayload, LogId, OnFatal, PayloadError,
+    Answer, CommittedLeaderId, Entry, EntryPayload, LogId, OnFatal, Payload, PayloadError,
     SnapshotMeta, StoredMembership, Types,
 };
 use super::verify::Windows;
@@ -34,6 +35,10 @@ use super::version_gate::Gate;
 use crate::audit::store::AuditStore;
 
 pub(crate) type RaftSnapshot = Snapshot<CommittedLeaderId, u64, openraft::BasicNode, Image>;
+
+/// At a large site, an entry of this size concerns hundreds of jobs or nodes. Raft continues on another
+/// thread while it is applied.
+const LONG_ENTRY_BYTES: usize = 16 << 10;
 
 /// The effects of applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +49,7 @@ pub struct Applied {
 
 /// Where applied entries go.
 pub(crate) struct Outputs {
+    pub(crate) env: Env,
     /// The state that is published after each batch.
     pub(crate) view: watch::Sender<State>,
     pub(crate) applied: mpsc::UnboundedSender<Applied>,
@@ -126,7 +132,11 @@ impl StateMachine {
             }
             EntryPayload::Normal(payload) => {
                 bytes = payload.len();
-                let applied = payload.commands().and_then(|all| self.apply_commands(all));
+                let applied = if bytes >= LONG_ENTRY_BYTES && is_large_site(&self.state) {
+                    self.outputs.env.clone().block_in_place(|| self.apply_payload(&payload))
+                } else {
+                    self.apply_payload(&payload)
+                };
                 Answer::Applied(applied.map_err(|error| self.unreadable(&at, error))?)
             }
         };
@@ -154,14 +164,11 @@ impl StateMachine {
     }
 
     /// After an error the state must not be used: only some of the commands were applied.
-    fn apply_commands(
-        &mut self,
-        commands: CommandReader<'_>,
-    ) -> Result<Vec<(Reply, Revision)>, PayloadError> {
+    fn apply_payload(&mut self, payload: &Payload) -> Result<Vec<(Reply, Revision)>, PayloadError> {
         let mut effects = BTreeSet::new();
         let mut answers = Vec::new();
         let mut audit = Vec::new();
-        for command in commands {
+        for command in payload.commands()? {
             let command = command?;
             self.gate.admit(&self.state, &command)?;
             if let Command::ArchiveJobs(it) = &command {

@@ -22,8 +22,8 @@ pub(crate) struct AgentChannel {
     pub(crate) node: NodeId,
     connection: Connection,
     pub(crate) exchange: Mutex<LastExchange>,
-    /// The last orders had a long interval.
-    is_quiet: AtomicBool,
+    /// The last orders were those of a large site.
+    is_watched: AtomicBool,
     frames_seen: AtomicU64,
     /// The revision of the last orders that renewed anything.
     ordered: AtomicU64,
@@ -32,9 +32,9 @@ pub(crate) struct AgentChannel {
 }
 
 impl AgentChannel {
-    pub(crate) fn record_orders(&self, revision: Revision, is_quiet: bool) {
+    pub(crate) fn record_orders(&self, revision: Revision, is_watched: bool) {
         self.ordered.store(revision.0, Ordering::Relaxed);
-        self.is_quiet.store(is_quiet, Ordering::Relaxed);
+        self.is_watched.store(is_watched, Ordering::Relaxed);
     }
 
     /// Waits for the answer to the report in progress. True if the agent's orders then include the
@@ -44,9 +44,9 @@ impl AgentChannel {
         self.ordered.load(Ordering::Relaxed) >= revision.0
     }
 
-    /// True if the agent is quiet, and a packet has arrived since the last call.
+    /// True if the connection is watched, and a packet has arrived since the last call.
     pub(crate) fn poll_packets(&self) -> bool {
-        if !self.is_quiet.load(Ordering::Relaxed) {
+        if !self.is_watched.load(Ordering::Relaxed) {
             return false;
         }
         let frames = self.connection.frames_received();
@@ -69,7 +69,7 @@ impl AgentChannels {
             node: node.clone(),
             connection: connection.clone(),
             exchange: Mutex::default(),
-            is_quiet: AtomicBool::new(false),
+            is_watched: AtomicBool::new(false),
             frames_seen: AtomicU64::new(0),
             ordered: AtomicU64::new(0),
             answering: RwLock::default(),

@@ -65,13 +65,18 @@ async fn wake(shared: &Shared, wakeup: QueuedWakeup) {
     {
         return;
     }
-    let _ = shared.with_leader(|leader, now| leader.handle_node_wakeup(now, &node));
+    // An overloaded leader may refuse the report that it asks for.
+    if !shared.agent_load.is_overloaded(shared.env.clock.now()) {
+        let _ = shared.with_leader(|leader, now| leader.handle_node_wakeup(now, &node));
+    }
     let _ = call_agent(shared, &node, Method::NodeNudge, Wakeup {}.encode(), WAKEUP_TIMEOUT).await;
 }
 
 /// Tells the leader about the packets of quiet agents.
 async fn poll_packets(shared: &Shared) {
     loop {
+        let now = shared.env.clock.now();
+        shared.agent_load.record_poll(now, now.after(PACKET_POLL_INTERVAL));
         shared.env.sleep(PACKET_POLL_INTERVAL).await;
         for batch in shared.connected.channels.all().chunks(BATCH_SIZE) {
             let alive: Vec<_> = batch.iter().filter(|channel| channel.poll_packets()).collect();

@@ -3,6 +3,7 @@
 
 pub(crate) mod advertised_address;
 pub(crate) mod agent_channels;
+pub(crate) mod agent_load;
 pub(crate) mod agent_redial;
 pub(crate) mod agent_tasks;
 pub(crate) mod connections;

@@ -10,6 +10,7 @@ use federation_core::{
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, Revision};
+use specs::unit::Millis;
 use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::client::KeyKind;
 
@@ -63,9 +64,11 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let orders = shared.with_leader(|leader, now| {
         let mut orders = leader.node_orders(now, &state, &report)?;
         if let Some(channel) = &request.channel {
-            let is_quiet = leader.lengthen_report_interval(now, &report, &mut orders);
-            channel
-                .record_orders(if orders.hold { Revision(0) } else { orders.revision }, is_quiet);
+            leader.lengthen_report_interval(now, &report, &mut orders);
+            channel.record_orders(
+                if orders.hold { Revision(0) } else { orders.revision },
+                orders.spread > Millis::ZERO,
+            );
         }
         Some(orders)
     })?;

@@ -314,7 +314,7 @@ fn check_has_moved(shared: &Shared, id: ControllerId, address: &str) -> Result<(
 /// A new leader has heard from few members yet, so their silence proves nothing.
 fn check_leader_has_listened(shared: &Shared, id: ControllerId) -> Result<(), Fault> {
     let now = shared.env.clock.now();
-    let since = lock(&shared.leading).as_ref().map(|leading| leading.since);
+    let since = shared.leading.with(|leading| leading.as_ref().map(|it| it.since));
     if since.is_none_or(|since| now.since(since) < REACHABLE_SPAN) {
         let message = format!("this leader does not know yet whether controller {id} is at work");
         return Err(Fault::new(FaultCode::Busy, message));

@@ -61,6 +61,16 @@ async fn cancel(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
             open.into_iter().map(|job| Command::CancelJob(CancelJob { job, at })).collect();
         shared.propose_all(&commands).await?;
     }
+    Ok(shared.run_long(|| encode(&cancelled(shared, principal, found, ended_before))))
+}
+
+/// The answer to a cancellation, with the jobs as they are now.
+fn cancelled(
+    shared: &Shared,
+    principal: &Principal,
+    found: Vec<FoundJob<'_>>,
+    ended_before: usize,
+) -> JobCancelled {
     let after = shared.group.state();
     let found: Vec<FoundJob<'_>> = found
         .into_iter()
@@ -70,11 +80,11 @@ async fn cancel(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let views =
         found.iter().map(|it| found_view(shared, principal, &after, it, outlines.of(&it.job)));
     let views = views.map(|view| (Page::default(), view));
-    Ok(encode(&JobCancelled {
+    JobCancelled {
         jobs: fill(PageBudget::new(&Page::default(), 0), views).items,
         ended_before: u32::try_from(ended_before).unwrap_or(u32::MAX),
         states: count_states(&after, found.iter().map(|it| it.job.as_ref())),
-    }))
+    }
 }
 
 /// Changes the time limit of jobs that have not ended. The answer names the agents and sites that
@@ -133,10 +143,12 @@ async fn to_cancel<'a>(
             let message = "neither a job nor a filter is given";
             return Err(Fault::new(FaultCode::InvalidArgument, message));
         }
-        let mut jobs: Vec<FoundJob<'_>> =
-            matching(request.principal()?, state, filter, |job| !job.has_ended())
+        let principal = request.principal()?;
+        let mut jobs: Vec<FoundJob<'_>> = shared.run_long(|| {
+            matching(principal, state, filter, |job| !job.has_ended())
                 .map(|listed| FoundJob::in_state(listed.job))
-                .collect();
+                .collect()
+        });
         jobs.reverse();
         return Ok(jobs);
     }

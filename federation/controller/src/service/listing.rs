@@ -156,7 +156,7 @@ pub(crate) async fn list_any(
     let args: JobList = decode(request)?;
     let state = shared.confirm().await?;
     if !args.archived {
-        return list(shared, request, &state);
+        return shared.run_long(|| list(shared, request, &state));
     }
     check_filter(&args.filter)?;
     let before: Option<JobPlace> = place(&args.page.after)?;
@@ -198,9 +198,11 @@ pub(crate) async fn count(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
         let is_all = principal.sees_all_accounts && *args.filter == JobFilter::default();
         return Ok(encode(&JobCount { total: is_all.then_some(held) }));
     }
-    let jobs =
-        matching(principal, &state, &args.filter, |job| !(args.active_only && job.has_ended()));
-    Ok(encode(&JobCount { total: Some(jobs.count() as u64) }))
+    let total = shared.run_long(|| {
+        matching(principal, &state, &args.filter, |job| !(args.active_only && job.has_ended()))
+            .count()
+    });
+    Ok(encode(&JobCount { total: Some(total as u64) }))
 }
 
 fn next_before(number: u64) -> Blob {

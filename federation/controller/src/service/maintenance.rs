@@ -61,7 +61,8 @@ pub(crate) async fn rename(shared: &Arc<Shared>, request: &ClientRequest) -> Res
     let node = &args.node;
     if !shared.with_leader(|leader, _| leader.may_follow_rename(node))? {
         let message = format!("the agent of {node} is too old to adopt a new name");
-        return Err(Fault::new(FaultCode::Conflict, message).with_hint("upgrade it first"));
+        let hint = "upgrade it first; a hollow node cannot be renamed";
+        return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
     let command = RenameNode {
         node: node.clone(),

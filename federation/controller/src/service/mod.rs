@@ -15,7 +15,6 @@ use federation_core::State;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::site::{SiteSetRequest, TermsChange};
-use specs::unit::Millis;
 use specs::wire::client::{GatewayCall, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Plane};
 
@@ -64,8 +63,6 @@ mod stores;
 mod submit;
 mod upgrade;
 mod user;
-
-const TURN_WAIT_MAX: Millis = Millis(400);
 
 /// The service of a controller's endpoint; it answers once the controller is up.
 #[derive(Default)]
@@ -168,15 +165,15 @@ async fn answer_short_report(shared: &Arc<Shared>, request: Request) -> Result<B
     Ok(response.into())
 }
 
-/// Refuses a report of a large site while tasks wait long for their thread. Its agent would give up
-/// before the answer, which takes several turns.
+/// Refuses a report of a large site while tasks wait long for their thread.
 async fn shed_if_overloaded(shared: &Shared) -> Result<(), Fault> {
     if !shared.is_large_site() {
         return Ok(());
     }
     let begun = shared.env.clock.now();
     tokio::task::yield_now().await;
-    if shared.env.clock.now().since(begun) < TURN_WAIT_MAX {
+    let now = shared.env.clock.now();
+    if !shared.agent_load.record_turn(now, now.since(begun)) {
         return Ok(());
     }
     Err(Fault::new(FaultCode::Busy, "the leader is overloaded"))
@@ -254,7 +251,7 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
     if !is_local(request.method) {
         shared.wait_until_active().await;
         // A follower's state may lack a new key, so it must not refuse one.
-        shared.with_leader(|_, _| ())?;
+        shared.check_leads()?;
         consistency = Consistency::Leader;
     }
     let state = shared.group.state();
@@ -343,7 +340,10 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         | Method::TokenList
         | Method::UserList
         | Method::UserWhoami
-        | Method::HealthLimitsShow => read(shared, request, &shared.confirm().await?),
+        | Method::HealthLimitsShow => {
+            let state = shared.confirm().await?;
+            shared.run_long(|| read(shared, request, &state))
+        }
         Method::JobWait => job::wait(shared, request).await,
         Method::JobWhy => job::why_not(shared, request).await,
         Method::JobCheck => job_check::check(shared, request).await,
@@ -393,7 +393,7 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         | Method::LinkSet => signals::answer(shared, request).await,
         Method::UpgradeStatus => upgrade::status(shared, request).await,
         Method::UpgradeFinalize | Method::UpgradeRehearse => upgrade::change(shared, request).await,
-        Method::StaleRead => stale(shared, request),
+        Method::StaleRead => shared.run_long(|| stale(shared, request)),
         Method::BackupOpen | Method::BackupRead => backup::answer(shared, request).await,
         Method::GatewayCall
         | Method::AuditFetch

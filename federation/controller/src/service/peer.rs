@@ -83,7 +83,7 @@ pub(crate) fn update_alarm(
 }
 
 async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let report: PeerReport = decode(request)?;
+    let report: PeerReport = shared.run_long(|| decode(request))?;
     let site = calling_site(request)?;
     if *site != report.host {
         let message = format!("{site} may not speak for {}", report.host);
@@ -98,18 +98,21 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     drop(known);
     let mut state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let (commands, refused) = shared.with_leader(|leader, now| {
-        let mut commands = leader.handle_peer_report(now, at, &state, &report)?;
-        let (proofs, refused) = leader.handle_proofs(now, at, &report, checked);
-        commands.extend(proofs);
-        Ok::<_, Fault>((commands, refused))
+    let (commands, refused) = shared.run_long(|| {
+        shared.with_leader(|leader, now| {
+            let mut commands = leader.handle_peer_report(now, at, &state, &report)?;
+            let (proofs, refused) = leader.handle_proofs(now, at, &report, checked);
+            commands.extend(proofs);
+            Ok::<_, Fault>((commands, refused))
+        })
     })??;
     warn(site, &refused);
     if !commands.is_empty() {
         shared.propose_all(&commands).await?;
         state = shared.confirm().await?;
     }
-    let orders = shared.with_leader(|leader, _| leader.peer_orders(&state, &report))?;
+    let orders =
+        shared.run_long(|| shared.with_leader(|leader, _| leader.peer_orders(&state, &report)))?;
     let mut orders =
         orders.ok_or_else(|| Fault::new(FaultCode::Forbidden, format!("{site} is not joined")))?;
     // The first report after a recovery is answered while the peer is still suspected.

@@ -125,7 +125,7 @@ async fn authorize(
     request: &mut ClientRequest,
 ) -> Result<(), Fault> {
     shared.check_founded(state)?;
-    shared.with_leader(|_, _| ())?;
+    shared.check_leads()?;
     authenticate::admit(shared, state, request, Consistency::Leader).await
 }
 

@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SignedProof;
 use specs::id::{GpuIndex, NodeId, SiteId};
+use specs::site::Terms;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, NodeOrders, NodeReport};
 use specs::wire::image::PullProgress;
@@ -41,13 +42,15 @@ use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
 use failed_gangs::FailedGangs;
-use report_interval::{is_settled, long_report_interval};
+use report_interval::{is_settled, long_report_interval, packet_span};
 use tracked_node::{TrackedNode, TrackedNodes};
 
 /// A site with fewer nodes reclaims a node however few of the others are heard.
 const HEARD_SHARE_FROM_NODES: usize = 4;
 /// Nodes count as arriving for this long after the last first report.
 const ARRIVAL_SPAN: Millis = Millis(2_000);
+/// Most suspicions of one check. Thousands in one entry would stall every controller.
+const SUSPICIONS_MAX: usize = 512;
 
 /// All that the leader knows of nodes besides the replicated state.
 #[derive(Debug, Clone, Default)]
@@ -65,6 +68,8 @@ pub(crate) struct Nodes {
     fixed_interval: Option<Millis>,
     /// When a node last sent its first report to this leader.
     arrival_at: Option<Instant>,
+    /// When this leader last failed to keep up with its agents.
+    overloaded_at: Option<Instant>,
 }
 
 impl Nodes {
@@ -99,6 +104,36 @@ impl Nodes {
         self.long_interval(state) > Millis::ZERO
             && self.has_arrivals(clock.now)
             && clock.reign_age() < state.terms().node_lease
+    }
+
+    pub(crate) fn handle_overload(&mut self, now: Instant) {
+        self.overloaded_at = Some(now);
+    }
+
+    /// How long a node must have been silent to be suspected now.
+    fn suspicion_timeout(&self, now: Instant, terms: &Terms) -> Millis {
+        let usual = terms.suspect_node_after;
+        let is_overloaded = self.overloaded_at.is_some_and(|at| now.since(at) < usual);
+        if is_overloaded { terms.node_lease.max(usual) } else { usual }
+    }
+
+    /// Suspects those of the silent nodes that have had their time to report.
+    fn suspicions(&self, clock: LeaderClock, state: &State, silent: &[NodeId]) -> Vec<Command> {
+        let terms = state.longest_terms();
+        if clock.now < self.first_report_due(clock, state).after(terms.suspect_node_after) {
+            return Vec::new();
+        }
+        let is_catching_up = self.is_catching_up(clock, state);
+        let timeout = self.suspicion_timeout(clock.now, &terms);
+        silent
+            .iter()
+            .filter(|id| !is_catching_up || self.get(id).is_some())
+            .filter(|id| clock.now.since(self.silent_since(id, clock.reign)) >= timeout)
+            .filter_map(|id| state.nodes.get(id))
+            .filter(|node| node.suspicion.is_none())
+            .take(SUSPICIONS_MAX)
+            .map(|node| maintenance::suspect(state, node, clock.at))
+            .collect()
     }
 
     /// Gives the orders the long interval if the node may be quiet. Returns true if it has.
@@ -144,6 +179,7 @@ impl Nodes {
         let node = self.validate(clock, state, report)?;
         let attempts = self.attempt_updates(clock, state, node, report);
         let is_large_site = self.first_report_due(clock, state) > clock.reign;
+        let span = packet_span(&state.terms(), self.long_interval(state));
         let tracked = self.tracked.entry(&report.node);
         tracked.identify(report)?;
         let is_late = tracked.heartbeat.is_late(report.question);
@@ -153,7 +189,7 @@ impl Nodes {
             self.arrival_at = Some(now);
         }
         if is_large_site && !is_late {
-            tracked.quiet.handle_report(now, report.question, is_heard || is_first);
+            tracked.quiet.handle_report(now, report.question, is_heard || is_first, span);
         }
 
         let mut commands = Vec::new();
@@ -275,16 +311,7 @@ impl Nodes {
             Some(until) => self.liveness.silent(until, |id| self.tracked.silent_since(id, reign)),
             None => Vec::new(),
         };
-        let may_suspect =
-            now >= self.first_report_due(clock, state).after(terms.suspect_node_after);
-        let is_catching_up = self.is_catching_up(clock, state);
-        let overdue =
-            silent.iter().filter(|id| may_suspect && (!is_catching_up || self.get(id).is_some()));
-        for node in overdue.filter_map(|id| state.nodes.get(id)) {
-            if node.suspicion.is_none() {
-                commands.push(maintenance::suspect(state, node, at));
-            }
-        }
+        commands.extend(self.suspicions(clock, state, &silent));
         let mut reclaims = Vec::new();
         for (node, suspicion) in self.liveness.suspected() {
             let suspected_for = self.tracked.entry(node).heartbeat.suspected_for(now, suspicion);

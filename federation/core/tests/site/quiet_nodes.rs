@@ -84,8 +84,38 @@ fn quiet_node_without_packets_is_suspected_as_soon_as_any_other() {
 }
 
 #[test]
-fn packets_count_only_until_the_next_report_is_due() {
-    assert_eq!(seconds_until_suspected(&mut quiet_site(), true), Some(15));
+fn overloaded_leader_suspects_a_silent_node_after_a_lease() {
+    let mut site = quiet_site();
+    let seconds = (1..400).find(|_| {
+        site.leader.handle_overload(site.instant());
+        pass_second(&mut site, false);
+        is_suspected(&site)
+    });
+    assert_eq!(seconds, Some(300));
+}
+
+#[test]
+fn silent_node_is_suspected_soon_after_an_overload() {
+    let mut site = quiet_site();
+    site.advance(INTERVAL);
+    site.leader.handle_overload(site.instant());
+    assert_eq!(seconds_until_suspected(&mut site, false), Some(5));
+}
+
+#[test]
+fn packets_count_only_for_three_intervals() {
+    assert_eq!(seconds_until_suspected(&mut quiet_site(), true), Some(35));
+}
+
+#[test]
+fn packets_count_after_a_report_with_work_in_progress() {
+    let mut site = quiet_site();
+    site.submit(2, gang(1, 1));
+    let attempts = running_attempts(&site);
+    site.poll();
+    site.leader.handle_node_wakeup(site.instant(), &node());
+    assert!(report(&mut site, attempts).report_after < INTERVAL);
+    assert_eq!(seconds_until_suspected(&mut site, true), Some(35));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use fabric_quic::env::lowered_niceness;
 use federation_controller::METRICS_FILE;
 use rustix::process::{Pid, Resource, getpriority_process, getrlimit, setpriority_process};
 use serde::Deserialize;
@@ -28,8 +29,6 @@ const SPARE_DESCRIPTORS: u64 = 512;
 const NODES_PER_PROCESS_MIN: u64 = 256;
 /// An agent postpones its further connections at random, so the last ones come much later.
 const CONNECTED_PERCENT: u64 = 97;
-/// With this much less niceness, one thread has the weight of three.
-const PRIORITY_LEAD: i32 = 5;
 /// How long the site may take for any one step.
 const STEP_SPAN: Millis = Millis(900_000);
 /// The pause between two looks is this many times as long as a look takes, within the bounds below.
@@ -140,8 +139,8 @@ impl HollowSite {
         Ok(())
     }
 
-    /// Hollow nodes stand for machines with processors of their own, so controllers that have raised
-    /// their priority must not starve them.
+    /// Hollow nodes stand for machines with processors of their own, so they get the priority of
+    /// a controller's threads for agents.
     fn raise_priority(&self, hollow: &Process) {
         let controller = self.controllers.first().and_then(Process::pid).and_then(pid_of);
         let Ok(niceness) = getpriority_process(controller) else { return };
@@ -149,7 +148,7 @@ impl HollowSite {
         let threads = fs::read_dir(format!("/proc/{}/task", hollow.pid().unwrap_or_default()));
         for thread in threads.into_iter().flatten().flatten() {
             if let Some(id) = thread.file_name().to_str().and_then(|it| pid_of(it.parse().ok()?)) {
-                let _ = setpriority_process(Some(id), niceness - PRIORITY_LEAD);
+                let _ = setpriority_process(Some(id), lowered_niceness(niceness));
             }
         }
     }

@@ -90,6 +90,7 @@ pub(super) fn machine(disk: Arc<dyn Disk>) -> Machine {
     let archive = Arc::new(SimDisk::new(ROOM));
     let archive = crate::raft::archive::Archive::open(archive, threads(), 64 << 10);
     let outputs = Outputs {
+        env: fabric_quic::env::Env::system(),
         archive,
         audit_log: crate::audit::store::AuditStore::open("/nonexistent".as_ref(), threads()),
         view: view_sender,

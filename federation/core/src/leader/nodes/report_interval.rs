@@ -1,13 +1,15 @@
 //! Long intervals between the reports of a large site's nodes.
 //!
-//! A node with nothing in progress is told to report only every few seconds. Until that report is
-//! due, packets on the connection that brought the last one show that its agent runs. They delay a
+//! A node with nothing in progress is told to report only every few seconds. For a few such intervals
+//! after a report, packets on the connection that brought it show that the agent runs. They delay a
 //! suspicion and a takeover. They renew no lease and clear no suspicion.
 
 use specs::id::HeartbeatSeq;
 use specs::site::Terms;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{AttemptPhase, DesiredState, NodeOrders, NodeReport, ValidityKind};
+
+use crate::state::State;
 
 /// The nodes of a site send about this many periodic reports a second.
 const REPORTS_PER_SECOND: u64 = 250;
@@ -17,6 +19,9 @@ const INTERVAL_MIN: Millis = Millis(3_000);
 const INTERVAL_MAX: Millis = Millis(20_000);
 /// A lease is renewed at least this often within its term.
 const RENEWALS_PER_TERM: u64 = 6;
+/// Packets count for this many intervals after a report. An overloaded leader refuses reports, and
+/// each suspicion would cost it two commits and two further reports.
+const PACKET_INTERVALS: u64 = 3;
 /// Agents send a keep-alive every 3 s. A site that suspects sooner than this needs reports.
 const SUSPECT_AFTER_MIN: Millis = Millis(5_000);
 
@@ -33,11 +38,22 @@ pub fn long_report_interval(terms: &Terms, nodes: usize) -> Millis {
     interval
 }
 
+/// True if the site's nodes have a long interval.
+#[must_use]
+pub fn is_large_site(state: &State) -> bool {
+    long_report_interval(&state.terms(), state.nodes.len()) > Millis::ZERO
+}
+
+/// How long packets count after a report: at most half a lease, unless the interval is longer.
+pub(super) fn packet_span(terms: &Terms, interval: Millis) -> Millis {
+    interval.times(PACKET_INTERVALS).min(Millis(terms.node_lease.0 / 2)).max(interval)
+}
+
 /// The time in which a node may be quiet, and the evidence that its agent runs meanwhile.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QuietPeriod {
-    /// When the next report is due. None unless the last orders had a long interval.
-    until: Option<Instant>,
+    /// Packets count until then.
+    until: Instant,
     /// Invariant: it never decreases.
     alive_at: Instant,
     /// The latest report, if it shows that answers reach the agent or is its first to this leader.
@@ -45,34 +61,38 @@ pub(crate) struct QuietPeriod {
 }
 
 impl QuietPeriod {
-    /// Records the node's latest report. One that is in step ends the period.
-    pub(super) fn handle_report(&mut self, now: Instant, question: HeartbeatSeq, is_in_step: bool) {
+    /// Records the node's latest report. One that is in step begins a period of that span.
+    pub(super) fn handle_report(
+        &mut self,
+        now: Instant,
+        question: HeartbeatSeq,
+        is_in_step: bool,
+        span: Millis,
+    ) {
         self.in_step = is_in_step.then_some(question);
         if is_in_step {
-            self.until = None;
+            self.until = now.after(span);
             self.alive_at = now;
         }
     }
 
-    /// Begins a period with the answer to a report. False if that report does not allow one.
+    /// Begins a long interval with the answer to a report. False if that report does not allow one.
     pub(super) fn begin(&mut self, now: Instant, question: HeartbeatSeq, interval: Millis) -> bool {
         if self.in_step != Some(question) {
             return false;
         }
-        self.until = Some(now.after(interval));
+        self.until = self.until.max(now.after(interval));
         self.alive_at = now;
         true
     }
 
     pub(super) fn handle_packet(&mut self, now: Instant) {
-        if let Some(until) = self.until {
-            self.alive_at = self.alive_at.max(now.min(until));
-        }
+        self.alive_at = self.alive_at.max(now.min(self.until));
     }
 
     /// The node has new orders, so its report is due now.
     pub(super) fn handle_wakeup(&mut self, now: Instant) {
-        self.until = self.until.map(|until| until.min(now));
+        self.until = self.until.min(now);
     }
 
     pub(super) fn alive_at(&self) -> Instant {

@@ -1,0 +1,74 @@
+//! Detects that the threads for agents are overloaded. The silence of a node then says little about
+//! the node.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use specs::unit::{Instant, Millis};
+
+/// A report is refused if its task has waited this long for a turn. Its agent would give up before
+/// the answer, which takes several turns.
+const TURN_WAIT_MAX: Millis = Millis(400);
+/// The leader counts as overloaded for this long after a turn that took too long.
+const OVERLOAD_SPAN: Millis = Millis(5_000);
+
+#[derive(Default)]
+pub(crate) struct AgentLoad {
+    overloaded_until: AtomicU64,
+    /// When the packets of quiet agents are to be polled next. Zero before the first poll.
+    poll_due: AtomicU64,
+}
+
+impl AgentLoad {
+    /// Records how long a task has waited for its turn. Returns true if that is too long.
+    pub(crate) fn record_turn(&self, now: Instant, waited: Millis) -> bool {
+        if waited < TURN_WAIT_MAX {
+            return false;
+        }
+        self.overloaded_until.fetch_max(now.after(OVERLOAD_SPAN).0, Ordering::Relaxed);
+        true
+    }
+
+    /// Records that the packets of quiet agents have been polled, and when that is due again.
+    pub(crate) fn record_poll(&self, now: Instant, next: Instant) {
+        self.record_turn(now, self.poll_delay(now));
+        self.poll_due.store(next.0, Ordering::Relaxed);
+    }
+
+    /// It is also true while the threads are so busy that they record nothing.
+    pub(crate) fn is_overloaded(&self, now: Instant) -> bool {
+        now.0 < self.overloaded_until.load(Ordering::Relaxed)
+            || self.poll_delay(now) >= TURN_WAIT_MAX
+    }
+
+    fn poll_delay(&self, now: Instant) -> Millis {
+        match self.poll_due.load(Ordering::Relaxed) {
+            0 => Millis::ZERO,
+            due => now.since(Instant(due)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_lasts_for_a_while_after_a_slow_turn() {
+        let load = AgentLoad::default();
+        assert!(!load.record_turn(Instant(1_000), Millis(399)));
+        assert!(!load.is_overloaded(Instant(1_000)));
+        assert!(load.record_turn(Instant(2_000), Millis(400)));
+        assert!(load.is_overloaded(Instant(6_999)));
+        assert!(!load.is_overloaded(Instant(7_000)));
+    }
+
+    #[test]
+    fn late_poll_is_an_overload_before_and_after_it_happens() {
+        let load = AgentLoad::default();
+        load.record_poll(Instant(1_000), Instant(1_500));
+        assert!(!load.is_overloaded(Instant(1_899)));
+        assert!(load.is_overloaded(Instant(1_900)));
+        load.record_poll(Instant(2_000), Instant(2_500));
+        assert!(load.is_overloaded(Instant(2_001)));
+    }
+}
