@@ -24,6 +24,7 @@ mod node_constraints;
 mod observer;
 pub(crate) mod peer_proofs;
 pub(crate) mod preemption;
+pub(crate) mod quiet_nodes;
 mod reboots;
 mod reserved_nodes;
 mod s1_one_copy;

@@ -289,6 +289,7 @@ impl World {
         };
         match kind {
             RequestKind::Node(report) => {
+                leadership.quiet_nodes.on_report(now, &state, &report.node);
                 leadership.leader.handle_node_report(now, wall, &state, report)
             }
             RequestKind::Peer(report) => self.receive_peer_report(at, report, now, wall),
@@ -329,7 +330,10 @@ impl World {
                     (None, _) => Err(not_found()),
                     (Some(orders), None) => network::answer(Method::NodeReport, &orders),
                     (Some(mut orders), Some(expanded)) => {
-                        leadership.leader.lengthen_report_interval(now, report, &mut orders);
+                        if leadership.leader.lengthen_report_interval(now, report, &mut orders) {
+                            let report_due = now.after(orders.report_after);
+                            leadership.quiet_nodes.on_long_interval(report, report_due);
+                        }
                         self.answer_short_report(at, it.from, expanded, &orders)
                     }
                 }

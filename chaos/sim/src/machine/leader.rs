@@ -227,6 +227,7 @@ impl World {
                     let now = self.clock(self.machine_of(at));
                     if let Some(term) = &mut self.controller_mut(at).leadership {
                         term.leader.handle_node_wakeup(now, &id);
+                        term.quiet_nodes.on_wakeup(now, &id);
                     }
                     let call = CallId(self.rng.wide());
                     let bytes = network::request(Method::NodeNudge, call, &Wakeup {});

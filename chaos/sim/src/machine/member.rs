@@ -1,14 +1,14 @@
 //! A controller as a Raft member: proposing, committing, applying, changes of role, crashes and
 //! restarts.
 
-use std::sync::Arc;
-
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use federation_core::{Command, Leader, Standby, State, apply};
 use specs::id::Revision;
 
 use super::log::Ticket;
+use crate::invariant::quiet_nodes::QuietNodes;
 use crate::world::controller::LeaderTerm;
 use crate::world::coverage::Mark;
 use crate::world::{CtlRef, Event, World};
@@ -174,6 +174,7 @@ impl World {
             proposed: vec![],
             checked: Revision(0),
             exchanges: BTreeMap::new(),
+            quiet_nodes: QuietNodes::default(),
         });
         controller.targets.clear();
         let generation = controller.generation;

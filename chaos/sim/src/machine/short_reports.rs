@@ -34,8 +34,14 @@ impl World {
     pub(super) fn receive_heartbeat(&mut self, at: CtlRef, from: MachineId) {
         let now = self.clock(self.machine_of(at));
         let Some(node) = self.node_id_of(at, from) else { return };
+        let wall = self.wall(self.machine_of(at));
+        let state = self.state_at(at);
         let Some(term) = &mut self.controller_mut(at).leadership else { return };
+        let silence = term.leader.silent_for(now, &node);
         term.leader.handle_node_packet(now, &node);
+        let mut broken = term.quiet_nodes.check_silence(&term.leader, now, &node, silence);
+        broken.extend(term.quiet_nodes.check_takeover(&term.leader, now, wall, &state, &node));
+        self.violate_all(broken);
         self.mark(Mark::Heartbeats);
     }
 

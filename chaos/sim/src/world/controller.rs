@@ -11,6 +11,7 @@ use specs::wire::peer::PeerReport;
 use specs::wire::store::{AccessQuery, StoreRecord, StoreReport};
 
 use super::network::MachineId;
+use crate::invariant::quiet_nodes::QuietNodes;
 use crate::machine::clock::Time;
 use crate::machine::log::Ticket;
 
@@ -75,6 +76,7 @@ pub(crate) struct LeaderTerm {
     pub(crate) checked: Revision,
     /// The last short report of each node, with its orders.
     pub(crate) exchanges: BTreeMap<MachineId, LastExchange>,
+    pub(crate) quiet_nodes: QuietNodes,
 }
 
 #[derive(Debug, Clone)]
