@@ -15,6 +15,8 @@ use crate::error::{Failure, Outcome};
 
 /// The shell command up to the interpreter. `$0` is the file name and `$1` the script. The
 /// interpreter is executed explicitly because the agent's directory may be mounted `noexec`.
+///
+/// Hollow agents recognise it by the assignment in its first line.
 const LAUNCHER: &str = r#"SPILLWAY_SCRIPT=$SPILLWAY_ATTEMPT_DIR/.script-$RANK/$0
 command -p mkdir -p "${SPILLWAY_SCRIPT%/*}" && printf %s "$1" >"$SPILLWAY_SCRIPT" || exit 126
 command -p chmod u+x "$SPILLWAY_SCRIPT"

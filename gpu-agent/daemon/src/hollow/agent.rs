@@ -84,7 +84,11 @@ impl HollowAgent {
         let signer =
             Signer::new(disk.name.clone(), SharedCredentials::fixed(disk.credentials.clone()));
         let span = fleet.options.burn_in_span;
-        let gpus = HollowGpus::new(env, inventory.gpus.clone(), signer, span, disk.health.take());
+        let mut gpus =
+            HollowGpus::new(env, inventory.gpus.clone(), signer, span, disk.health.take());
+        if disk.is_sick {
+            gpus.fail_first(now);
+        }
         let unreported = std::mem::take(&mut disk.unreported);
         let mut runner = Runner::new(disk.name.clone(), disk.incarnation, inventory, unreported)
             .of_process(env.random_u64(), env.random_u64())
@@ -102,7 +106,7 @@ impl HollowAgent {
     /// The site knows another agent of this node.
     pub(super) async fn run(
         &mut self,
-        actions: &mut mpsc::UnboundedReceiver<HollowAction>,
+        actions: &mut mpsc::Receiver<HollowAction>,
     ) -> Result<HollowAction, Fault> {
         loop {
             if self.reporter.is_due(self.powered.env.clock.now()) {
@@ -160,6 +164,7 @@ impl HollowAgent {
         if self.reporter.is_due(now) {
             let mut report = self.runner.ask(now);
             report.features.retain(|feature| feature != JobFeature::Files.as_str());
+            report.follows_renames = false;
             self.reporter.send(&self.powered.env, now, report.encode());
         }
     }

@@ -1,15 +1,8 @@
-//! The attempts of a hollow node. No command is run; its words give a duration, an exit code and
-//! output:
-//!
-//! | words | meaning |
-//! | --- | --- |
-//! | `sleep SECONDS` | it runs that much longer |
-//! | `exit CODE`, `false` | it ends with that code, or with 1 |
-//! | `echo TEXT` | its first task writes a line, which is uploaded when it ends |
+//! The attempts of a hollow node. The first task of each writes the output of its command, which is
+//! uploaded when it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_quic::backoff::Backoff;
@@ -25,6 +18,7 @@ use specs::wire::method::Method;
 use specs::wire::output::{NodeOutput, OutputPiece, OutputTail};
 use tokio::sync::Notify;
 
+use super::command::HollowCommand;
 use crate::error;
 use crate::link::Link;
 
@@ -32,41 +26,6 @@ use crate::link::Link;
 const OUTPUTS_KEPT: usize = 16;
 const UPLOAD_RETRY: Backoff = Backoff { base: Millis(500), cap: Millis(60_000) };
 const UPLOAD_TRIES: u32 = 10;
-
-/// The behaviour of a command.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct HollowCommand {
-    duration: Millis,
-    exit_code: i32,
-    output: String,
-}
-
-impl HollowCommand {
-    fn parse(command: &[String]) -> Self {
-        let script = match command {
-            [_, flag, script, ..] if flag.starts_with('-') && flag.ends_with('c') => script.clone(),
-            words => words.join(" "),
-        };
-        let mut parsed = Self::default();
-        for statement in script.split([';', '&', '\n']).map(str::trim) {
-            let (program, argument) = statement.split_once(' ').unwrap_or((statement, ""));
-            match program {
-                "sleep" => parsed.duration = parsed.duration.plus(parse_seconds(argument)),
-                "echo" => parsed.output += &format!("{argument}\n"),
-                "false" => return Self { exit_code: 1, ..parsed },
-                "exit" => return Self { exit_code: argument.parse().unwrap_or(0), ..parsed },
-                _ => {}
-            }
-        }
-        parsed
-    }
-}
-
-fn parse_seconds(text: &str) -> Millis {
-    let seconds = text.trim().parse().unwrap_or(0.0_f64).max(0.0);
-    let duration = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
-    Millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-}
 
 struct HollowAttempt {
     gpus: Vec<GpuIndex>,
@@ -250,24 +209,5 @@ impl Service for HollowService {
                 .map_err(|why| error::invalid_argument(why.to_string()))?;
             Ok(self.read_logs(&query).await?.encode().into())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(words: &[&str]) -> HollowCommand {
-        HollowCommand::parse(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())
-    }
-
-    #[test]
-    fn command_gives_duration_exit_code_and_output() {
-        let script = parse(&["/bin/sh", "-c", "echo a b; sleep 1.5 && sleep 1\nexit 3; echo c"]);
-        let output = "a b\n".to_owned();
-        assert_eq!(script, HollowCommand { duration: Millis(2_500), exit_code: 3, output });
-        assert_eq!(parse(&["sleep", "infinity"]).duration, Millis(u64::MAX));
-        assert_eq!(parse(&["false"]).exit_code, 1);
-        assert_eq!(parse(&["python", "train.py"]), HollowCommand::default());
     }
 }

@@ -7,6 +7,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
@@ -25,10 +26,15 @@ use crate::error;
 
 const REQUEST_BYTES_MAX: u64 = 1_024;
 const REQUEST_SPAN: Millis = Millis(5_000);
+/// A node that is still enrolling takes its actions later.
+const ACTION_SPAN: Millis = Millis(3_000);
+pub(super) const ACTIONS_QUEUED_MAX: usize = 32;
+/// A process with 25,000 nodes may be busy for some seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const ACCEPT_PAUSE: Millis = Millis(100);
 
 pub(super) struct NodeHandle {
-    pub(super) actions: mpsc::UnboundedSender<HollowAction>,
+    pub(super) actions: mpsc::Sender<HollowAction>,
     pub(super) status: Arc<NodeStatus>,
 }
 
@@ -85,11 +91,12 @@ async fn answer(
 ) -> io::Result<()> {
     let mut request = String::new();
     BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).read_line(&mut request).await?;
-    let response = apply(&request, fleet, nodes).unwrap_or_else(|why| json!({ "error": why }));
+    let response =
+        apply(&request, fleet, nodes).await.unwrap_or_else(|why| json!({ "error": why }));
     stream.write_all(format!("{response}\n").as_bytes()).await
 }
 
-fn apply(
+async fn apply(
     request: &str,
     fleet: &Fleet,
     nodes: &BTreeMap<NodeId, NodeHandle>,
@@ -102,16 +109,35 @@ fn apply(
     if chosen.is_empty() {
         return Err(format!("no node of this process matches `{pattern}`"));
     }
-    for node in chosen.iter().filter(|_| action != HollowAction::Status) {
-        // The receiver is gone once the process is ending.
-        let _ = node.actions.send(action);
+    if action != HollowAction::Status {
+        deliver(fleet, action, &chosen).await?;
     }
     let statuses = chosen.iter().map(|node| &*node.status);
     Ok(fleet.counters.to_json(fleet.env.clock.now(), statuses))
 }
 
-/// Applies an action to nodes of the process that listens on `socket`. Returns the status from before
-/// the action.
+/// Queues an action at the nodes, and waits until it has taken effect.
+async fn deliver(fleet: &Fleet, action: HollowAction, nodes: &[&NodeHandle]) -> Result<(), String> {
+    if nodes.iter().any(|node| node.actions.capacity() < 2) {
+        return Err("a node has not enrolled yet, and has too many actions queued".to_owned());
+    }
+    for node in nodes {
+        // The receiver is gone once the process is ending.
+        let _ = node.actions.try_send(action);
+        // A node takes this from its queue when the action is complete.
+        let _ = node.actions.try_send(HollowAction::Status);
+    }
+    let emptied = async {
+        for node in nodes {
+            drop(node.actions.reserve_many(ACTIONS_QUEUED_MAX).await);
+        }
+    };
+    let _ = fleet.env.timeout(ACTION_SPAN, emptied).await;
+    Ok(())
+}
+
+/// Applies an action to nodes of the process that listens on `socket`. Returns the status after the
+/// action.
 ///
 /// # Errors
 /// No process listens there, or none of its nodes matches.
@@ -119,6 +145,11 @@ pub fn send_action(socket: &Path, action: HollowAction, nodes: &NodeNames) -> Re
     let name = action.to_possible_value().unwrap_or_default();
     let response =
         exchange(socket, &format!("{} {nodes}\n", name.get_name())).map_err(|error| {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                let message = format!("the hollow agents at {} do not answer", socket.display());
+                return Fault::new(FaultCode::Unreachable, message)
+                    .with_hint("the action takes effect if their process continues");
+            }
             let message = format!("cannot reach hollow agents at {}: {error}", socket.display());
             Fault::new(FaultCode::Unreachable, message)
                 .with_hint("start them with `gpu-agent hollow --control SOCKET`")
@@ -132,6 +163,7 @@ pub fn send_action(socket: &Path, action: HollowAction, nodes: &NodeNames) -> Re
 
 fn exchange(socket: &Path, request: &str) -> io::Result<String> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

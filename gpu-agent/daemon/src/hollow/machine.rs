@@ -24,7 +24,7 @@ pub(super) async fn run(
     fleet: Arc<Fleet>,
     name: NodeId,
     status: Arc<NodeStatus>,
-    mut actions: mpsc::UnboundedReceiver<HollowAction>,
+    mut actions: mpsc::Receiver<HollowAction>,
 ) -> Result<(), Fault> {
     let mut disk = enrol_node(&fleet, &name).await.map_err(|fault| of_node(&name, fault))?;
     loop {

@@ -10,6 +10,7 @@ mod action;
 mod agent;
 mod attempt_log;
 mod attempts;
+mod command;
 mod control;
 mod fleet;
 mod gpus;
@@ -69,7 +70,7 @@ pub async fn run(
     let mut nodes = BTreeMap::new();
     let mut failures = FuturesUnordered::new();
     for name in names {
-        let (actions, receiver) = mpsc::unbounded_channel();
+        let (actions, receiver) = mpsc::channel(control::ACTIONS_QUEUED_MAX);
         let (fail, failure) = oneshot::channel();
         let status = Arc::new(NodeStatus::default());
         let machine = machine::run(fleet.clone(), name.clone(), status.clone(), receiver);
@@ -86,6 +87,10 @@ pub async fn run(
 
 fn node_names(options: &HollowOptions) -> Result<Vec<NodeId>, Fault> {
     let pattern = &options.nodes;
+    if pattern.to_string().contains('*') {
+        return Err(error::invalid_argument(format!("`{pattern}` does not name each node"))
+            .with_hint("use ranges instead of `*`, as in 'dgx[0001-1250]'"));
+    }
     let texts = pattern.expand(NODES_MAX).ok_or_else(|| {
         error::invalid_argument(format!("`{pattern}` names more than {NODES_MAX} nodes"))
             .with_hint("use ranges, as in 'dgx[0001-1250]', and several processes for more nodes")

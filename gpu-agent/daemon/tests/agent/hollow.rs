@@ -68,7 +68,7 @@ struct ObservedLife {
     proof_tier: BurnInTier,
     attempts: Vec<AttemptReport>,
     output: Vec<u8>,
-    heeds: [bool; 3],
+    heeds: [bool; 2],
 }
 
 /// Proves a GPU, and runs a job that fails and one that is stopped. Also returns the size of the
@@ -101,7 +101,7 @@ async fn live(controller: &Controller) -> (ObservedLife, usize) {
         proof_tier: proven.health[0].passed.unwrap().tier,
         attempts: attempts.into(),
         output,
-        heeds: [proven.heeds_permits, proven.heeds_limits, proven.follows_renames],
+        heeds: [proven.heeds_permits, proven.heeds_limits],
     };
     (life, proven.health[0].encode().len())
 }
@@ -149,13 +149,25 @@ async fn hollow_node_is_disconnected_killed_restarted_and_made_sick() {
 
     controller.order(LeaseId(8), script("sleep 100000"));
     controller.wait_for_phase(LeaseId(8), AttemptPhase::Running);
-    hollow.status("kill");
-    eventually("no agent", || (hollow.status("status")["agents"] == 0).then_some(()));
-    hollow.status("restart");
+    assert_eq!(hollow.status("kill")["agents"], 0);
+    assert_eq!(hollow.status("restart")["agents"], 1);
     let lost = controller.wait_for_phase(LeaseId(8), AttemptPhase::Ended);
     assert_eq!(lost.outcome.unwrap().ending, Ending::Lost);
     assert_eq!(wait_for_gpu(&controller, GpuState::Healthy).incarnation.0, 2);
 
     hollow.status("sicken");
     wait_for_gpu(&controller, GpuState::Quarantined);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hollow_node_is_made_sick_without_power_and_follows_no_rename() {
+    let (_guard, directory) = directory();
+    let controller = Controller::start();
+    controller.state().prove = true;
+    let hollow = HollowProcess::start(&controller, &directory);
+    wait_for_gpu(&controller, GpuState::Healthy);
+    for action in ["kill", "sicken", "restart"] {
+        hollow.status(action);
+    }
+    assert!(!wait_for_gpu(&controller, GpuState::Quarantined).follows_renames);
 }
