@@ -33,13 +33,16 @@ const BLOCK_BYTES: u64 = 512;
 /// Deletes old output periodically, and measures the free space.
 pub(crate) struct Sweeper {
     due_at: Instant,
+    /// No output expires before then. The wall clock may be wrong after a boot, and the owners of
+    /// output on a node that was off for long have had no chance to read it.
+    deletes_from: Instant,
     is_running: Arc<AtomicBool>,
 }
 
 impl Sweeper {
-    /// The first sweep is due at once.
+    /// The first sweep is due at once, and only measures.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { due_at: now, is_running: Arc::default() }
+        Self { due_at: now, deletes_from: now.after(SWEEP_SPAN), is_running: Arc::default() }
     }
 
     /// Starts a sweep if one is due. Uses a thread, because disks are slow.
@@ -62,8 +65,12 @@ impl Sweeper {
         let log_index = log_index.clone();
         let metrics = metrics.clone();
         let is_running = self.is_running.clone();
+        let deletes = now >= self.deletes_from;
         let spawned = thread::Builder::new().name("sweep".into()).spawn(move || {
-            sweep(&attempts, &log_index, &metrics, wall);
+            if deletes {
+                delete_expired(&attempts, &log_index, wall);
+            }
+            measure_free_space(&attempts, &metrics);
             is_running.store(false, Ordering::Relaxed);
         });
         if let Err(error) = spawned {
@@ -73,7 +80,7 @@ impl Sweeper {
     }
 }
 
-fn sweep(attempts: &Attempts, log_index: &LogIndex, metrics: &Metrics, wall: Timestamp) {
+fn delete_expired(attempts: &Attempts, log_index: &LogIndex, wall: Timestamp) {
     let expired = attempts.expired(wall).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot look for old output");
         Vec::new()
@@ -84,6 +91,9 @@ fn sweep(attempts: &Attempts, log_index: &LogIndex, metrics: &Metrics, wall: Tim
             tracing::warn!(%lease, %error, "cannot delete old output");
         }
     }
+}
+
+fn measure_free_space(attempts: &Attempts, metrics: &Metrics) {
     let Some(free) = attempts.disk_free() else { return };
     metrics.disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
     if free < DISK_LOW_BYTES {
