@@ -17,8 +17,9 @@ use crate::connection::stream::Writer;
 use crate::env::Env;
 use crate::settings::LANE_QUEUE;
 
-/// Bytes that are asked of the stream at a time.
-const READ_SIZE: usize = 64 * 1024;
+/// The most chunks of one read. A chunk is at most the content of one packet, so with a single one
+/// [`LaneReceiver::recv_many`] would return only a few of the frames that have arrived.
+const READ_CHUNKS: usize = 32;
 
 /// A frame that was not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +48,8 @@ pub struct LaneSender {
 #[derive(Debug)]
 pub struct LaneReceiver {
     stream: RecvStream,
+    /// The buffer of one read.
+    chunks: Vec<Bytes>,
     arrived: BytesMut,
     frame_max: usize,
     ended: bool,
@@ -79,6 +82,7 @@ impl Lane {
             sender: LaneSender { queue: Some(queue), frame_max: send_max },
             receiver: LaneReceiver {
                 stream,
+                chunks: vec![Bytes::new(); READ_CHUNKS],
                 arrived: BytesMut::new(),
                 frame_max: receive_max,
                 ended: false,
@@ -154,10 +158,19 @@ impl LaneReceiver {
             if self.ended {
                 return None;
             }
-            match self.stream.read_chunk(READ_SIZE, true).await {
-                Ok(Some(chunk)) => self.arrived.extend_from_slice(&chunk.bytes),
-                Ok(None) | Err(_) => self.ended = true,
-            }
+            self.read().await;
+        }
+    }
+
+    async fn read(&mut self) {
+        let Ok(Some(count)) = self.stream.read_chunks(&mut self.chunks).await else {
+            self.ended = true;
+            return;
+        };
+        let chunks = &mut self.chunks[..count];
+        self.arrived.reserve(chunks.iter().map(Bytes::len).sum());
+        for chunk in chunks {
+            self.arrived.extend_from_slice(&std::mem::take(chunk));
         }
     }
 
