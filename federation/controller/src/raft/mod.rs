@@ -24,6 +24,7 @@
 
 mod abstain;
 mod archive;
+mod commit_notices;
 mod config;
 mod disk_watchdog;
 mod divergence;

@@ -32,6 +32,7 @@ use specs::codec::{Blob, Message};
 use specs::unit::Millis;
 use specs::wire::method::Method;
 
+use super::commit_notices;
 use super::links::Links;
 use super::snapshot::{Image, read_piece};
 use super::state_machine::RaftSnapshot;
@@ -333,7 +334,8 @@ impl RaftNetworkV2<Types> for Peer {
             // it arrives would retry in a busy loop.
             let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
             let lane = Some(self.open_lane().await?);
-            let requests = Some(stream::iter([first]).chain(requests));
+            let rest = commit_notices::merge(self.links.env().clone(), requests).boxed();
+            let requests = Some(stream::iter([first]).chain(rest));
             let session = Session { peer: self, lane, requests, in_flight: 0 };
             let answers = stream::unfold(session, |mut session| async {
                 session.next().await.map(|answer| (answer, session))
