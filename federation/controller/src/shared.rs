@@ -29,7 +29,7 @@ use crate::leader_lock::LeaderLock;
 use crate::locks::lock;
 use crate::progress_watchdog::ProgressCounters;
 use crate::raft::shared_confirmation::SharedConfirmation;
-use crate::raft::{Committed, ProposeError, RaftNode};
+use crate::raft::{Committed, ProposeError, RaftNode, Urgency};
 use crate::reachability::agent_load::AgentLoad;
 use crate::reachability::connections::Connections;
 use crate::reachability::peer_calls::PeerLink;
@@ -191,21 +191,30 @@ impl Shared {
     /// Commits commands in order. Fails with the first refusal; the other commands still take
     /// effect.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Result<(), Fault> {
-        for committed in self.agree(commands).await? {
-            if let Reply::Refused(fault) = committed.reply {
-                return Err(fault);
-            }
-        }
-        Ok(())
+        check_refusals(self.agree(commands).await?)
+    }
+
+    /// As [`Shared::propose_all`], for the commands of a node's report.
+    pub(crate) async fn propose_for_agent(&self, commands: &[Command]) -> Result<(), Fault> {
+        let urgency = if self.is_large_site() { Urgency::Batched } else { Urgency::Immediate };
+        check_refusals(self.agree_with(commands, urgency).await?)
     }
 
     /// Commits commands in order, and returns one outcome for each.
     pub(crate) async fn agree(&self, commands: &[Command]) -> Result<Vec<Committed>, Fault> {
+        self.agree_with(commands, Urgency::Immediate).await
+    }
+
+    async fn agree_with(
+        &self,
+        commands: &[Command],
+        urgency: Urgency,
+    ) -> Result<Vec<Committed>, Fault> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
         let begun = self.env.clock.now();
-        let committed = self.group.propose_all(commands).await;
+        let committed = self.group.propose_with(commands, urgency).await;
         if committed.is_ok() {
             self.timings.committed(self.env.clock.now().since(begun));
         }
@@ -278,4 +287,13 @@ impl Shared {
     pub(crate) fn peer_link(&self, peer: &SiteId) -> Arc<PeerLink> {
         lock(&self.peers).entry(peer.clone()).or_default().clone()
     }
+}
+
+fn check_refusals(outcomes: Vec<Committed>) -> Result<(), Fault> {
+    for committed in outcomes {
+        if let Reply::Refused(fault) = committed.reply {
+            return Err(fault);
+        }
+    }
+    Ok(())
 }

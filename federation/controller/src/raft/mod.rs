@@ -68,6 +68,7 @@ pub use node::{FoundError, Leadership, RaftMetricsView, RaftNode};
 pub(crate) use offline::holder;
 pub use offline::{Look, found_with, look};
 pub use propose::ProposeError;
+pub(crate) use propose::Urgency;
 pub use raise_version::{MemberVersion, MemberVersions, RaiseError};
 pub use snapshot::{SnapshotLook, Threads};
 pub use start::{StartError, Storage};

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use super::config::COMMAND_MAX_BYTES;
 use super::member_calls::MemberCalls;
 use super::members::{self, Member};
-use super::propose::{ProposeError, Proposer};
+use super::propose::{ProposeError, Proposer, Urgency};
 use super::serve::{MemberParts, Server};
 use super::state_machine::Raft;
 use super::wire::{WireLogId, WireVote, WireVoteRequest};
@@ -144,6 +144,15 @@ impl RaftNode {
     /// # Errors
     /// As [`RaftNode::propose`], for all of them.
     pub async fn propose_all(&self, commands: &[Command]) -> Result<Vec<Committed>, ProposeError> {
+        self.propose_with(commands, Urgency::Immediate).await
+    }
+
+    /// As [`RaftNode::propose_all`].
+    pub(crate) async fn propose_with(
+        &self,
+        commands: &[Command],
+        urgency: Urgency,
+    ) -> Result<Vec<Committed>, ProposeError> {
         if self.inner.own.log.is_full() {
             return Err(ProposeError::DiskFull);
         }
@@ -161,11 +170,11 @@ impl RaftNode {
         if commands.iter().map(Vec::len).sum::<usize>() > COMMAND_MAX_BYTES {
             let mut outcomes = Vec::new();
             for command in commands {
-                outcomes.extend(self.inner.proposer.propose(vec![command]).await?);
+                outcomes.extend(self.inner.proposer.propose(vec![command], urgency).await?);
             }
             return Ok(outcomes);
         }
-        let outcome = self.inner.proposer.propose(commands).await;
+        let outcome = self.inner.proposer.propose(commands, urgency).await;
         match outcome {
             Err(ProposeError::Unknown(_)) if self.inner.own.log.is_full() => {
                 Err(ProposeError::Unknown("the disk is full".to_owned()))

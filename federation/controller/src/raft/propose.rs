@@ -8,9 +8,8 @@
 //!   propose ──┘                      └─ entry ─▶ ...          at most IN_FLIGHT_MAX at a time
 //! ```
 //!
-//! There is no batching delay: as soon as another entry may be in flight, it is made of the queued
-//! commands. The commands of an entry are applied in order and independently, each with its own
-//! reply and revision.
+//! Each [`Urgency`] has its own queue and task. The commands of an entry are applied in order and
+//! independently, each with its own reply and revision.
 
 use fabric_quic::env::Env;
 use federation_core::{Committed, Reply};
@@ -27,7 +26,7 @@ use super::types::{Answer, Payload, Types};
 
 /// The limit of entries in flight. More than one, so that the log is not idle during replication;
 /// few, so that the commands that arrive in the meantime share the next entry.
-const IN_FLIGHT_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 2;
 /// The limit of commands in one entry, unless they belong to one proposal. It is low enough that a
 /// burst makes several entries, and followers process the first while the leader builds the last.
 /// It is high enough that the overhead of an entry is small.
@@ -38,6 +37,18 @@ const ENTRY_BYTES: usize = 1 << 20;
 const QUEUE: usize = 8_192;
 /// How long a command may wait for its majority.
 const PROPOSE_TIMEOUT: Millis = Millis(10_000);
+/// How long a batched proposal waits for others.
+const BATCH_DELAY: Millis = Millis(15);
+
+/// When a proposal becomes an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// As soon as another entry may be in flight.
+    Immediate,
+    /// After [`BATCH_DELAY`]. The reports of a large site would otherwise cause hundreds of entries
+    /// a second, each with a sync on every member.
+    Batched,
+}
 
 type ProposalOutcome = Result<Vec<Committed>, ProposeError>;
 
@@ -52,23 +63,34 @@ struct Proposal {
 #[derive(Clone)]
 pub(crate) struct Proposer {
     env: Env,
-    queue: mpsc::Sender<Proposal>,
+    immediate: mpsc::Sender<Proposal>,
+    batched: mpsc::Sender<Proposal>,
 }
 
 impl Proposer {
     pub(crate) fn new(env: &Env, raft: Raft) -> Self {
-        let (queue, proposals) = mpsc::channel(QUEUE);
-        env.spawn(run(raft, proposals));
-        Self { env: env.clone(), queue }
+        let (immediate, proposals) = mpsc::channel(QUEUE);
+        env.spawn(run(raft.clone(), proposals));
+        let (batched, proposals) = mpsc::channel(QUEUE);
+        env.spawn(run_batched(env.clone(), raft, proposals));
+        Self { env: env.clone(), immediate, batched }
     }
 
     /// Commits encoded commands, all in one entry. Returns one outcome for each.
-    pub(crate) async fn propose(&self, commands: Vec<Vec<u8>>) -> ProposalOutcome {
+    pub(crate) async fn propose(
+        &self,
+        commands: Vec<Vec<u8>>,
+        urgency: Urgency,
+    ) -> ProposalOutcome {
+        let queue = match urgency {
+            Urgency::Immediate => &self.immediate,
+            Urgency::Batched => &self.batched,
+        };
         let bytes = commands.iter().map(Vec::len).sum();
         let (answer, outcome) = oneshot::channel();
         let proposed = async {
             let proposal = Proposal { commands, bytes, answer };
-            self.queue.send(proposal).await.map_err(|_| stopped())?;
+            queue.send(proposal).await.map_err(|_| stopped())?;
             outcome.await.unwrap_or_else(|_| Err(stopped()))
         };
         let outcome = self.env.timeout(PROPOSE_TIMEOUT, proposed).await;
@@ -94,9 +116,7 @@ async fn run(raft: Raft, mut proposals: mpsc::Receiver<Proposal>) {
                 if taken == 0 {
                     break;
                 }
-                // A proposer that has timed out was given an unknown outcome, so its commands may
-                // be skipped.
-                waiting.retain(|proposal: &Proposal| !proposal.answer.is_closed());
+                drop_abandoned(&mut waiting);
                 for entry in entries(&mut waiting) {
                     in_flight.push(write(raft.clone(), entry));
                 }
@@ -104,6 +124,22 @@ async fn run(raft: Raft, mut proposals: mpsc::Receiver<Proposal>) {
         }
     }
     while let Some(()) = in_flight.next().await {}
+}
+
+async fn run_batched(env: Env, raft: Raft, mut proposals: mpsc::Receiver<Proposal>) {
+    while let Some(first) = proposals.recv().await {
+        env.sleep(BATCH_DELAY).await;
+        let mut waiting = vec![first];
+        waiting.extend(std::iter::from_fn(|| proposals.try_recv().ok()).take(QUEUE));
+        drop_abandoned(&mut waiting);
+        let batch = futures::stream::iter(entries(&mut waiting));
+        batch.for_each_concurrent(IN_FLIGHT_MAX, |entry| write(raft.clone(), entry)).await;
+    }
+}
+
+/// A proposer that has timed out was given an unknown outcome, so its commands may be skipped.
+fn drop_abandoned(waiting: &mut Vec<Proposal>) {
+    waiting.retain(|proposal| !proposal.answer.is_closed());
 }
 
 /// Groups proposals, in order.

@@ -54,8 +54,9 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let commands =
         shared.with_leader(|leader, now| leader.handle_node_report(now, at, &state, &report))??;
     if !commands.is_empty() {
-        shared.propose_all(&commands).await?;
-        state = shared.confirm_for_agent().await?;
+        shared.propose_for_agent(&commands).await?;
+        // The commit has confirmed the leadership again, and is applied.
+        state = shared.group.state();
     }
     // Not a conflict: that would end the agent of a node that was just renamed.
     if !state.nodes.contains(&report.node) {

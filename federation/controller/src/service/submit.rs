@@ -151,13 +151,15 @@ async fn admit(
         };
     }
     let at = shared.env.clock.wall();
-    let mut commands = Vec::new();
-    let mut checked = Vec::new();
+    let mut commands = Vec::with_capacity(submits.len());
+    let mut checked = Vec::with_capacity(submits.len());
     for submit in submits {
         let id = submit.request.clone();
         let command = prepare(shared, request, &state, submit, at).await;
         checked.push(command.map(|command| commands.push(command)).map(|()| id));
     }
+    // A state that is held during the commit makes `apply` keep the nodes that it replaces.
+    drop(state);
     let count = commands.len();
     let mut agreed = match audited::agree(shared, request, commands).await {
         Ok(agreed) => agreed.into_iter().map(submitted).collect::<Vec<_>>(),
