@@ -93,6 +93,7 @@ impl<'a> Reader<'a> {
         self.rest
     }
 
+    #[inline]
     fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         let (head, tail) = self.rest.split_at_checked(len).ok_or(DecodeError::Truncated)?;
         self.rest = tail;
@@ -130,6 +131,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// A length that is malformed or beyond the end.
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Range)?;
         self.take(len)
@@ -148,6 +150,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next field's tag and wire type, or none at the end.
+    #[inline]
     pub fn field(&mut self) -> Result<Option<(u32, Wire)>, DecodeError> {
         if self.is_empty() {
             return Ok(None);
@@ -170,6 +173,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips a field that this version does not know.
+    #[inline]
     pub fn skip(&mut self, wire: Wire) -> Result<(), DecodeError> {
         match wire {
             Wire::Varint => self.varint().map(drop),
@@ -180,6 +184,7 @@ impl<'a> Reader<'a> {
     }
 }
 
+#[inline]
 fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     loop {
         let low = value.to_le_bytes()[0] & 0x7f;
@@ -192,6 +197,7 @@ fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     }
 }
 
+#[inline]
 fn put_key(tag: u32, wire: Wire, out: &mut Vec<u8>) {
     put_varint(u64::from(tag) << 3 | u64::from(wire.number()), out);
 }

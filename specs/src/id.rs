@@ -50,13 +50,19 @@ impl ParseIdError {
 }
 
 fn is_name(text: &str) -> bool {
-    text.len() <= NAME_LEN_MAX
-        && text.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
-        && text.ends_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
-        && text
-            .bytes()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' || c == b'.')
-        && !text.contains("..")
+    is_name_bytes(text.as_bytes())
+}
+
+fn is_name_bytes(name: &[u8]) -> bool {
+    // A name begins neither with a dot nor with a hyphen.
+    let mut previous = b'.';
+    for &byte in name {
+        if !matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.') || [previous, byte] == *b".." {
+            return false;
+        }
+        previous = byte;
+    }
+    name.len() <= NAME_LEN_MAX && name.first() != Some(&b'-') && previous.is_ascii_alphanumeric()
 }
 
 fn is_job_name(text: &str) -> bool {
@@ -65,9 +71,10 @@ fn is_job_name(text: &str) -> bool {
 }
 
 fn is_account(text: &str) -> bool {
+    let mut names = text.as_bytes().split(|byte| *byte == b'/');
     text.len() <= ACCOUNT_LEN_MAX
-        && text.split('/').count() <= ACCOUNT_DEPTH_MAX
-        && text.split('/').all(is_name)
+        && names.by_ref().take(ACCOUNT_DEPTH_MAX).all(is_name_bytes)
+        && names.next().is_none()
 }
 
 fn is_request_id(text: &str) -> bool {
@@ -144,10 +151,17 @@ impl<const ROOM: usize> Ord for Text<ROOM> {
 /// Compares texts that are padded with zeros, eight bytes at a time. Every lookup in a table of ids
 /// compares a dozen of them, and a call of `memcmp` costs more than the comparison.
 fn compare_padded<const ROOM: usize>(left: &[u8; ROOM], right: &[u8; ROOM]) -> Ordering {
-    for (left, right) in left.as_chunks::<8>().0.iter().zip(right.as_chunks::<8>().0) {
-        if left != right {
-            return u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right));
+    let mut left_rest = left.as_slice();
+    let mut right_rest = right.as_slice();
+    while let Some((left_word, left_tail)) = left_rest.split_first_chunk()
+        && let Some((right_word, right_tail)) = right_rest.split_first_chunk()
+    {
+        let order = u64::from_be_bytes(*left_word).cmp(&u64::from_be_bytes(*right_word));
+        if order.is_ne() {
+            return order;
         }
+        left_rest = left_tail;
+        right_rest = right_tail;
     }
     last_word(left).cmp(&last_word(right))
 }
@@ -273,8 +287,10 @@ impl AccountId {
     /// This account and its ancestors, the root first: `acme`, `acme/vision`, `acme/vision/ada`.
     pub fn line(&self) -> impl Iterator<Item = Self> + '_ {
         let text = self.as_str();
-        let ends = text.match_indices('/').map(|(at, _)| at).chain([text.len()]);
-        ends.filter_map(move |end| text.get(..end).and_then(|text| Self::new(text).ok()))
+        let ends =
+            (0..=text.len()).filter(|end| text.as_bytes().get(*end).is_none_or(|it| *it == b'/'));
+        // The ancestors of a valid account are valid.
+        ends.filter_map(move |end| text.get(..end).map(Text::new).map(Self))
     }
 }
 

@@ -327,13 +327,14 @@ impl Leader {
         self.follow_era(now, state);
         let clock = self.clock(now);
         let mut alarms = Vec::new();
-        let mut commands = Vec::from_iter(self.rollback.poll(state, &mut alarms));
+        let mut commands = Vec::new();
+        if let Some(recovery) = self.rollback.poll(state, &mut alarms) {
+            commands.push(recovery);
+        }
         if self.rollback.is_rolled_back(state) {
             return (commands, alarms);
         }
-        let is_large_site = self.nodes.long_interval(state) > Millis::ZERO;
-        let interval = if is_large_site { LARGE_SITE_CHECK_INTERVAL } else { CHECK_INTERVAL };
-        let is_check_due = self.checked_at.is_none_or(|last| now.since(last) >= interval);
+        let is_check_due = self.is_check_due(now, state);
         if is_check_due {
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
             self.peers.poll_liveness(clock, state, &mut commands);
@@ -342,7 +343,8 @@ impl Leader {
                 self.scheduler.set_file_locations(self.files.stores.locations());
             }
             // Once applied, these commands start further timers, which the next poll must see.
-            self.checked_at = (is_large_site || commands.is_empty()).then_some(now);
+            self.checked_at =
+                (self.nodes.is_large_site(state) || commands.is_empty()).then_some(now);
         }
         if let Some(restored) = state.recovering {
             if clock.reign_age() >= restore::hold(state) {
@@ -369,8 +371,12 @@ impl Leader {
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));
             commands.extend(maintenance::advance_reboots(state, at));
         }
-        commands.extend(nodes.poll_burn_ins(now, state, is_check_due).map(Command::PermitBurnIns));
-        commands.extend(self.archivist.poll(clock, state).map(Command::ArchiveJobs));
+        if let Some(permits) = nodes.poll_burn_ins(now, state, is_check_due) {
+            commands.push(Command::PermitBurnIns(permits));
+        }
+        if let Some(archive) = self.archivist.poll(clock, state) {
+            commands.push(Command::ArchiveJobs(archive));
+        }
         (commands, alarms)
     }
 
@@ -378,6 +384,13 @@ impl Leader {
     /// peers, so that they report.
     pub fn waits_anew(&mut self) -> bool {
         self.scheduler.take_new_demand()
+    }
+
+    fn is_check_due(&self, now: Instant, state: &State) -> bool {
+        let Some(last) = self.checked_at else { return true };
+        let elapsed = now.since(last);
+        elapsed >= LARGE_SITE_CHECK_INTERVAL
+            || (elapsed >= CHECK_INTERVAL && !self.nodes.is_large_site(state))
     }
 
     fn clock(&self, now: Instant) -> LeaderClock {

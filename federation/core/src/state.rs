@@ -457,7 +457,7 @@ impl State {
         keys.into_iter().filter_map(|id| {
             let job = self.jobs.get(&id)?;
             match &job.phase {
-                JobPhase::Loaned(loan) => Some((job, loan)),
+                JobPhase::Loaned(loan) => Some((job, loan.as_ref())),
                 JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Ended(_) => None,
             }
         })

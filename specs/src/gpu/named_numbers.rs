@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
+use core::ops::Range;
 
 use crate::codec::{
     DecodeError, Field, Reader, Value, Wire, put_delimited, put_encoded, put_present,
@@ -16,6 +17,8 @@ const NUMBER_TAG: u32 = 2;
 /// The same tags as they are encoded, with their wire types.
 const NAME_KEY: u8 = 0x0a;
 const NUMBER_KEY: u8 = 0x10;
+/// The measurements of one burn-in fit into this.
+const USUAL_BYTES: usize = 2_048;
 
 /// Immutable, and cheap to clone. It is encoded like a `BTreeMap<String, u64>`.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -55,14 +58,14 @@ fn read_entries(entries: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
     })
 }
 
-/// True for a pair as this release writes it, with a short name in ASCII. It is stored as it is.
-fn is_plain(pair: &[u8]) -> bool {
-    let [NAME_KEY, len @ 0..0x80, rest @ ..] = pair else { return false };
+/// The name in a pair as this release writes it: short, and in ASCII. Such a pair is stored as it is.
+fn plain_name(pair: &[u8]) -> Option<&[u8]> {
+    let [NAME_KEY, len @ 0..0x80, rest @ ..] = pair else { return None };
     let Some((name, [NUMBER_KEY, number @ ..])) = rest.split_at_checked(usize::from(*len)) else {
-        return false;
+        return None;
     };
     let mut number = Reader::new(number);
-    name.is_ascii() && u64::get(&mut number).is_ok() && number.is_empty()
+    (name.is_ascii() && u64::get(&mut number).is_ok() && number.is_empty()).then_some(name)
 }
 
 fn append_entry(name: &str, number: u64, slot: &mut DecodedNumbers) {
@@ -78,6 +81,23 @@ pub struct DecodedNumbers {
     entries: Vec<u8>,
     /// A buffer for one entry.
     pair: Vec<u8>,
+    /// The position in `entries` of the last plain name.
+    last_name: Range<usize>,
+    /// False while the names are known to increase.
+    needs_sorting: bool,
+}
+
+impl DecodedNumbers {
+    fn append_plain(&mut self, name: &[u8], pair: &[u8]) {
+        if self.entries.is_empty() {
+            self.entries.reserve(USUAL_BYTES);
+        }
+        self.needs_sorting |= self.entries.get(self.last_name.clone()) >= Some(name);
+        put_delimited(pair, &mut self.entries);
+        // The name follows its key and its length.
+        let start = self.entries.len() - pair.len() + 2;
+        self.last_name = start..start + name.len();
+    }
 }
 
 /// The last entry with a name counts.
@@ -120,10 +140,11 @@ impl Field for NamedNumbers {
             return Err(DecodeError::WireType { tag, wire: wire.number() });
         }
         let pair = reader.bytes()?;
-        if is_plain(pair) {
-            put_delimited(pair, &mut slot.entries);
+        if let Some(name) = plain_name(pair) {
+            slot.append_plain(name, pair);
             return Ok(());
         }
+        slot.needs_sorting = true;
         let mut pair = Reader::new(pair);
         let mut name = "";
         let mut number = 0;
@@ -143,7 +164,7 @@ impl Field for NamedNumbers {
 
     fn finish(slot: DecodedNumbers, _name: &'static str) -> Result<Self, DecodeError> {
         let numbers = Self { entries: slot.entries.into() };
-        if read_entries(&numbers.entries).is_sorted_by(|one, next| one.0 < next.0) {
+        if !slot.needs_sorting {
             return Ok(numbers);
         }
         Ok(numbers.iter().collect())
@@ -176,5 +197,17 @@ mod tests {
         assert_eq!(packed.encode(), AsTree::decode(&bytes).unwrap().encode());
         assert_eq!(packed.numbers.get("b"), Some(300));
         assert_eq!(AsPacked::decode(&packed.encode()).unwrap(), packed);
+    }
+
+    #[test]
+    fn plain_names_out_of_order_or_repeated_are_sorted() {
+        for names in [["a", "b", "c"], ["a", "c", "b"], ["a", "b", "b"], ["ab", "a", "b"]] {
+            let mut bytes = Vec::new();
+            for (number, name) in (1_u64..).zip(names) {
+                put_entry(&String::from(name), &number, 7, &mut bytes);
+            }
+            let packed = AsPacked::decode(&bytes).unwrap();
+            assert_eq!(packed.encode(), AsTree::decode(&bytes).unwrap().encode(), "{names:?}");
+        }
     }
 }

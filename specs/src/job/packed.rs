@@ -58,8 +58,8 @@ const FOR_NO_PLACE: [u32; 17] = [
     63,
     81,
 ];
-/// The fields that an outline leaves out, because they may be large.
-const NOT_IN_OUTLINE: [u32; 4] = [FOR_TASKS[0], FOR_TASKS[1], FOR_TASKS[2], AFTER_TAG];
+/// A spec without an environment rarely has more.
+const USUAL_SPEC_BYTES: usize = 512;
 
 /// The bytes of a [`JobSpec`], shared by the jobs of an array.
 #[derive(Debug, Clone)]
@@ -167,34 +167,36 @@ impl PackedSpec {
     /// # Errors
     /// As [`Self::read`].
     pub fn read_outline(&self) -> Result<JobSpec, DecodeError> {
-        JobSpec::decode(&self.without(&NOT_IN_OUTLINE)?)
+        let mut kept = Vec::with_capacity(self.0.len() - self.0.layout.for_tasks.len());
+        // Dependencies may be large.
+        self.append_except(&[AFTER_TAG], &mut kept)?;
+        JobSpec::decode(&kept)
     }
 
-    /// The bytes without the given fields, which must include the task fields.
-    fn without(&self, left_out: &[u32]) -> Result<Vec<u8>, DecodeError> {
-        let mut kept = Vec::with_capacity(self.0.len() - self.0.layout.for_tasks.len());
+    /// Appends all fields except the task fields and the given ones.
+    fn append_except(&self, left_out: &[u32], kept: &mut Vec<u8>) -> Result<(), DecodeError> {
         for part in self.0.beside_tasks() {
             let mut reader = Reader::new(part);
             loop {
                 let before = reader.rest();
                 let Some((tag, wire)) = reader.field()? else { break };
                 reader.skip(wire)?;
-                if !left_out.contains(&tag) {
+                if !left_out.contains(&tag) && !FOR_TASKS.contains(&tag) {
                     let len = before.len() - reader.rest().len();
                     kept.extend_from_slice(before.get(..len).unwrap_or_default());
                 }
             }
         }
-        Ok(kept)
+        Ok(())
     }
 
-    /// The fields that decide where and when a job may run, except for its account, priority and
-    /// array limit. Jobs with equal bytes fit the same nodes. This is cheaper than decoding the
+    /// Appends the fields that decide where and when a job may run, except for its account, priority
+    /// and array limit. Jobs with equal bytes fit the same nodes. This is cheaper than decoding the
     /// spec.
-    #[must_use]
-    pub fn place_bytes(&self) -> Vec<u8> {
-        let left_out: Vec<u32> = FOR_TASKS.into_iter().chain(FOR_NO_PLACE).collect();
-        self.without(&left_out).unwrap_or_else(|_| self.0.to_vec())
+    pub fn append_placement_fields(&self, out: &mut Vec<u8>) {
+        if self.append_except(&FOR_NO_PLACE, out).is_err() {
+            out.extend_from_slice(&self.0);
+        }
     }
 
     /// Most elements of the array that hold GPUs at a time; zero for no limit. Decodes only this
@@ -345,7 +347,9 @@ fn letters_and_digits(name: &[u8]) -> impl Iterator<Item = u8> {
 
 impl From<&JobSpec> for PackedSpec {
     fn from(spec: &JobSpec) -> Self {
-        Self(Arc::new(Packed::new(&spec.encode())))
+        let mut bytes = Vec::with_capacity(USUAL_SPEC_BYTES);
+        spec.encode_to(&mut bytes);
+        Self(Arc::new(Packed::new(&bytes)))
     }
 }
 

@@ -174,7 +174,7 @@ pub(super) fn mark_ended(
 ) {
     let Some(job) = state.agreed.jobs.get_mut(&id) else { return };
     let key = job.queue_key();
-    job.phase = JobPhase::Ended(Ended { state: end, outcome, at });
+    job.phase = JobPhase::Ended(Box::new(Ended { state: end, outcome, at }));
     state.ended.insert(EndKey { at, job: id }, ());
     let leases: Vec<LeaseId> = job.attempts.iter().map(|attempt| attempt.lease).collect();
     state.queue.remove(&key);
@@ -191,6 +191,8 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         job.attempts.remove(0);
     }
     // Most jobs never have a second attempt.
+    job.attempts.reserve_exact(1);
+    // Most jobs have one attempt, and a vector would allocate four.
     job.attempts.reserve_exact(1);
     job.attempts.push(Attempt {
         epoch: job.epoch,

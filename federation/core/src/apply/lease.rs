@@ -126,6 +126,7 @@ pub(crate) fn open(state: &mut State, fx: &mut Effects, mut lease: Lease, parts:
             lease.hosts = hosts(state, parts);
         }
     }
+    lease.parts.reserve_exact(parts.len());
     for plan in parts {
         let incarnation = take_gpus(state, &lease, plan, milli);
         state.node_leases.insert((plan.node.clone(), lease.id), ());

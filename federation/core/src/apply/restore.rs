@@ -278,7 +278,7 @@ fn reset_jobs(
             job.phase = JobPhase::Queued(Queued {});
             continue;
         };
-        job.phase = JobPhase::Ended(Ended { state, outcome, at });
+        job.phase = JobPhase::Ended(Ended { state, outcome, at }.into());
         ended.push(id);
     }
     ended

@@ -88,6 +88,10 @@ impl Nodes {
         self.fixed_interval.unwrap_or_else(|| long_report_interval(&state.terms(), nodes))
     }
 
+    pub(crate) fn is_large_site(&self, state: &State) -> bool {
+        self.long_interval(state) > Millis::ZERO
+    }
+
     /// Until then a node may be following the long interval of an earlier leader.
     fn first_report_due(&self, clock: LeaderClock, state: &State) -> Instant {
         let earlier = long_report_interval(&state.longest_terms(), state.nodes.len());
@@ -101,7 +105,7 @@ impl Nodes {
     /// True while a new leader of a large site still works through the first reports. Suspecting the
     /// nodes that wait would double that work.
     fn is_catching_up(&self, clock: LeaderClock, state: &State) -> bool {
-        self.long_interval(state) > Millis::ZERO
+        self.is_large_site(state)
             && self.has_arrivals(clock.now)
             && clock.reign_age() < state.terms().node_lease
     }
@@ -369,7 +373,10 @@ impl Nodes {
         state: &State,
         is_check_due: bool,
     ) -> Option<PermitBurnIns> {
-        let is_large_site = self.long_interval(state) > Millis::ZERO;
+        if self.burn_ins.is_empty() {
+            return None;
+        }
+        let is_large_site = self.is_large_site(state);
         self.burn_ins.poll(now, state, is_check_due, is_large_site, self.has_arrivals(now))
     }
 

@@ -310,6 +310,9 @@ pub(crate) fn refuses(
     priority: u32,
 ) -> Option<Fault> {
     let Some(account) = account else {
+        if state.quotas.is_empty() {
+            return None;
+        }
         return refuses_priority(state, &account_of(submitter), priority);
     };
     refuses_unknown(state, account, submitter)

@@ -141,8 +141,8 @@ specs::choice! {
     pub enum JobPhase {
         1 => Queued(Queued),
         2 => Leased(Leased),
-        3 => Loaned(Loan),
-        4 => Ended(Ended),
+        3 => Loaned(Box<Loan>),
+        4 => Ended(Box<Ended>),
     }
 }
 

@@ -61,9 +61,12 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     }
 
     /// Visits the keys of records that only one of the tables has, or that were written since one
-    /// was cloned from the other. The cost is proportional to the writes.
-    pub(crate) fn changed_since<'a>(&'a self, other: &'a Self, visit: impl FnMut(&'a K)) {
-        btree::diff(&self.0, &other.0, Arc::ptr_eq, visit);
+    /// was cloned from the other, each with its record in this table. The cost is proportional to
+    /// the writes.
+    pub(crate) fn diff<'a>(&'a self, other: &'a Self, mut visit: impl FnMut(&'a K, Option<&'a V>)) {
+        btree::diff(&self.0, &other.0, Arc::ptr_eq, |key, value| {
+            visit(key, value.map(Self::value))
+        });
     }
 
     fn value(stored: &Arc<V>) -> &V {
@@ -77,8 +80,8 @@ impl<K: Ord + Clone, V: Clone> Index<K, V> {
         self.0.is_same(&other.0)
     }
 
-    /// Like [`Table::changed_since`], but compares the values.
-    pub(crate) fn changed_since<'a>(&'a self, other: &'a Self, visit: impl FnMut(&'a K))
+    /// Like [`Table::diff`], but compares the values.
+    pub(crate) fn diff<'a>(&'a self, other: &'a Self, visit: impl FnMut(&'a K, Option<&'a V>))
     where
         V: PartialEq,
     {
@@ -105,6 +108,14 @@ pub(crate) struct Changes<K, T> {
 macro_rules! reads {
     ($($name:ident),*) => {$(
         impl<K: Ord + Clone, V: Clone> $name<K, V> {
+            /// Like [`Self::diff`], for the keys alone.
+            pub(crate) fn changed_since<'a>(&'a self, other: &'a Self, mut visit: impl FnMut(&'a K))
+            where
+                V: PartialEq,
+            {
+                self.diff(other, |key, _| visit(key));
+            }
+
             /// Returns the writes since the version `seen`, and replaces `seen` with this table.
             /// The cost is proportional to the writes.
             pub(crate) fn changes(&self, seen: &mut Self) -> Changes<K, Self>

@@ -56,8 +56,11 @@ impl JobProgress {
     /// The events since the last call. The cost is proportional to the writes.
     pub fn follow(&mut self, state: &State, at: Timestamp) -> Vec<JobEvent> {
         let mut changed = BTreeSet::new();
-        state.jobs.changed_since(&self.jobs, |id| {
-            changed.insert(*id);
+        state.jobs.diff(&self.jobs, |id, job| {
+            // A submission is no event.
+            if !job.is_some_and(|job| job.is_queued() && job.epoch == Epoch(0)) {
+                changed.insert(*id);
+            }
         });
         state.leases.changed_since(&self.leases, |id| {
             let lease = state.leases.get(id).filter(|lease| state.is_own(&lease.home));

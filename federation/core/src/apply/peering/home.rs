@@ -51,7 +51,7 @@ pub(crate) fn assign_there(
     state.queue.remove(&key);
     state.peer_loans.insert((plan.peer.clone(), job.id), ());
     draw(state, &plan.peer, &plan.slots, &spec.needs);
-    job.phase = JobPhase::Loaned(Loan {
+    let loan = Loan {
         peer: plan.peer.clone(),
         slots: plan.slots.clone(),
         stop: None,
@@ -60,7 +60,8 @@ pub(crate) fn assign_there(
         notice: (state.version >= rules::recall::SINCE)
             .then(|| rules::recall::notice_of(state, plan)),
         files: apply::files::waits::handle_placement(state, &job),
-    });
+    };
+    job.phase = JobPhase::Loaned(loan.into());
     apply::quota::charge(state, &job);
     // The loan carries the generation of the account's identity.
     uid_pool::for_job(state, &job.account());

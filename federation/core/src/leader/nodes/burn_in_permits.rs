@@ -56,6 +56,10 @@ impl PendingBurnIns {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.needs.is_empty() && self.returning.is_empty()
+    }
+
     pub(super) fn mark_returning(&mut self, node: NodeId) {
         self.returning.insert(node);
     }

@@ -1,6 +1,7 @@
 //! The leader's cache of the waiting jobs that plans have visited: each job's request, and since
 //! when it waits. With it, a plan decodes no spec twice and answers equal requests once.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -9,7 +10,7 @@ use specs::codec::put_present;
 use specs::id::{Epoch, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
-use specs::unit::Instant;
+use specs::unit::{Instant, Timestamp};
 
 use super::capacity::plan_view::AskKey;
 use crate::leader::queue::fair_share::FairShareInputs;
@@ -20,6 +21,7 @@ use crate::state::{Job, State};
 /// The maximum number of job groups that a plan visits, and also of further jobs from groups that
 /// did not fit. It bounds the cost of a plan, however long the queue is.
 pub(crate) const LOOKED_AT_MAX: usize = 1_024;
+const USUAL_ASK_BYTES: usize = 64;
 
 /// A queued job with its cache entry: the input of the planner.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +35,7 @@ pub(crate) struct Request<'a> {
 pub(crate) struct PendingJob {
     /// The start of its wait, as far as this leader knows.
     pub since: Instant,
+    pub submitted_at: Timestamp,
     pub spec: Arc<JobSpec>,
     packed: PackedSpec,
     /// The quota that it would use, without a class.
@@ -54,6 +57,7 @@ impl PendingJob {
         let waited = if job.epoch == Epoch(0) { since_submitted } else { 0 };
         Self {
             since: Instant(inputs.now.0.saturating_sub(waited)).max(inputs.reign).min(inputs.now),
+            submitted_at: job.submitted_at,
             ask: ask(&spec).into(),
             charge: Charge::new(job, &spec, None),
             spec,
@@ -71,7 +75,8 @@ impl PendingJob {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PendingJobs {
-    jobs: BTreeMap<JobId, PendingJob>,
+    /// Boxed, because an insertion moves the neighbouring entries.
+    jobs: BTreeMap<JobId, Box<PendingJob>>,
     /// The number of the current plan.
     plan: u64,
     /// The key after which the next plan visits groups that the last plan did not reach.
@@ -81,10 +86,11 @@ pub(crate) struct PendingJobs {
 impl PendingJobs {
     /// Returns the job's up-to-date entry and marks it as visited by the current plan.
     pub(crate) fn visit(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {
-        let pending = self.jobs.entry(job.id).or_insert_with(|| PendingJob::new(inputs, job));
+        let pending =
+            self.jobs.entry(job.id).or_insert_with(|| PendingJob::new(inputs, job).into());
         // The job's limits may have changed.
         if !pending.packed.is_same(&job.spec) {
-            *pending = PendingJob { since: pending.since, ..PendingJob::new(inputs, job) };
+            **pending = PendingJob { since: pending.since, ..PendingJob::new(inputs, job) };
         }
         pending.last_plan = self.plan;
         pending
@@ -102,7 +108,7 @@ impl PendingJobs {
     }
 
     pub(crate) fn get(&self, job: JobId) -> Option<&PendingJob> {
-        self.jobs.get(&job)
+        self.jobs.get(&job).map(Box::as_ref)
     }
 
     pub(crate) fn set_excluded(&mut self, job: JobId, nodes: Vec<NodeId>) {
@@ -118,7 +124,7 @@ impl PendingJobs {
 
 /// Encodes the fields of a spec that decide where it fits.
 pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(USUAL_ASK_BYTES);
     put_present(&spec.nodes, 1, &mut bytes);
     put_present(&spec.gpus_per_node, 2, &mut bytes);
     for class in &spec.gpu_classes {

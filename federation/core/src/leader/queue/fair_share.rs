@@ -357,6 +357,9 @@ impl<'a> FairShareQueue<'a> {
 
     /// The account whose job comes next.
     fn first_account(&self) -> Option<AccountId> {
+        if self.accounts.len() == 1 {
+            return self.accounts.keys().next().cloned();
+        }
         let mut parent = None;
         loop {
             let child = self.children.get(&parent)?.first()?;
@@ -370,21 +373,23 @@ impl<'a> FairShareQueue<'a> {
     /// Moves on to the account's next job.
     fn advance(&mut self, account: &AccountId, visit: Visit) {
         let misses_max = (self.inputs.visits_max / self.accounts.len().max(1)).max(MISSES_MIN);
-        let Some(mut own) = self.accounts.remove(account) else { return };
+        let Some(mut own) = self.accounts.get(account).cloned() else { return };
         if self.continued.remove(&own.next).is_none() {
             own.head = own.next.clone();
         }
         if self.count(&mut own, visit, misses_max)
             && let Some(alike) = self.groups.next_alike(&own.next, own.group)
         {
-            self.continued.insert(alike.clone(), own.group);
+            self.continued.insert(alike, own.group);
         }
-        if let Some((next, group)) = self.next_of(&own) {
-            if own.misses < misses_max {
-                self.accounts.insert(account.clone(), AccountQueue { next, group, ..own });
-            } else {
-                self.deferred = Deferred::Groups;
-            }
+        let mut following = self.next_of(&own);
+        if own.misses >= misses_max && following.take().is_some() {
+            self.deferred = Deferred::Groups;
+        }
+        if let Some((next, group)) = following {
+            self.accounts.insert(account.clone(), AccountQueue { next, group, ..own });
+        } else {
+            self.accounts.remove(account);
         }
         self.reorder(account, false);
     }
@@ -434,6 +439,10 @@ impl<'a> FairShareQueue<'a> {
     /// Updates the positions of the account and its ancestors in the tree. Their shares are
     /// recomputed only if `use_changed`.
     fn reorder(&mut self, account: &AccountId, use_changed: bool) {
+        // The last account with jobs of this priority is first, wherever it is in the tree.
+        if self.accounts.len() <= 1 {
+            return;
+        }
         let mut line: Vec<AccountId> = account.line().collect();
         let age = self.accounts.get(account).map(|own| own.next.order);
         self.update_child(Some(account.clone()), account, true, age, use_changed);
@@ -455,18 +464,24 @@ impl<'a> FairShareQueue<'a> {
     ) {
         let key = (account.clone(), is_own);
         let siblings = self.children.entry(parent).or_default();
-        let old = self.entries.remove(&key);
-        if let Some(old) = &old {
-            siblings.remove(old);
-        }
-        let Some(age) = age else { return };
-        let standing = match old {
-            Some(old) if !use_changed => old.standing,
-            Some(_) | None => standing(self.state, self.inputs, &self.taken, account),
+        let Some(age) = age else {
+            if let Some(old) = self.entries.remove(&key) {
+                siblings.remove(&old);
+            }
+            return;
         };
-        let child = Child { standing, age, account: account.clone(), is_own };
+        let child = self.entries.entry(key).and_modify(|child| {
+            siblings.remove(child);
+            child.age = age;
+            if use_changed {
+                child.standing = standing(self.state, self.inputs, &self.taken, account);
+            }
+        });
+        let child = child.or_insert_with(|| {
+            let standing = standing(self.state, self.inputs, &self.taken, account);
+            Child { standing, age, account: account.clone(), is_own }
+        });
         siblings.insert(child.clone());
-        self.entries.insert(key, child);
     }
 }
 

@@ -15,8 +15,7 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
 use specs::id::{JobId, Revision};
-use specs::job::packed::PackedSpec;
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 
 use crate::state::charge::is_own;
 use crate::state::index::QueueKey;
@@ -26,6 +25,7 @@ use crate::state::{Job, State};
 /// The maximum number of queued jobs that one `follow` adds. The controller does nothing else
 /// meanwhile, and its followers start an election after 250 ms. A batch takes a tenth of that.
 const BATCH_MAX: usize = 8_192;
+const USUAL_COMMON_BYTES: usize = 128;
 
 /// The number of a group. Invariant: no number is used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -37,6 +37,8 @@ pub(crate) struct JobGroups {
     seen: Index<QueueKey, Millis>,
     /// Newly queued jobs that are in no group yet. They may have left the queue since.
     new: VecDeque<QueueKey>,
+    /// A job has left the queue while `new` was not empty.
+    has_departures: bool,
     last: GroupId,
     /// By the encoded fields that the jobs of a group share.
     by_common: BTreeMap<Arc<[u8]>, GroupId>,
@@ -52,12 +54,42 @@ pub(crate) struct JobGroups {
 struct GroupMembers {
     common: Arc<[u8]>,
     /// Invariant: not empty.
-    jobs: BTreeSet<QueueKey>,
+    jobs: BTreeSet<QueuePosition>,
+}
+
+/// The fields of a [`QueueKey`] in which the jobs of a group differ, in the same order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct QueuePosition {
+    should_start: Timestamp,
+    order: Revision,
+    array_index: u32,
+    job: JobId,
+}
+
+impl QueuePosition {
+    fn of(key: &QueueKey) -> Self {
+        let QueueKey { should_start, order, array_index, job, .. } = *key;
+        Self { should_start, order, array_index, job }
+    }
+
+    /// The key of this job, given that of any job of its group.
+    fn key(self, member: &QueueKey) -> QueueKey {
+        let Self { should_start, order, array_index, job } = self;
+        QueueKey { should_start, order, array_index, job, ..member.clone() }
+    }
+}
+
+/// True if the jobs certainly have the same group, as those of an array do.
+fn is_repetition(job: &Job, previous: &Job) -> bool {
+    job.spec.is_same(&previous.spec)
+        && job.submitter == previous.submitter
+        && (job.order == previous.order || job.spec.array_running_max() == 0)
 }
 
 fn common(key: &QueueKey, job: &Job) -> Vec<u8> {
     let spec = &job.spec;
-    let mut bytes = key.rank.to_be_bytes().to_vec();
+    let mut bytes = Vec::with_capacity(USUAL_COMMON_BYTES);
+    bytes.extend_from_slice(&key.rank.to_be_bytes());
     bytes.extend_from_slice(key.account.as_str().as_bytes());
     bytes.push(0);
     // A removed account blocks all jobs except those of its own user.
@@ -67,7 +99,7 @@ fn common(key: &QueueKey, job: &Job) -> Vec<u8> {
     if limit > 0 {
         bytes.extend_from_slice(&key.order.0.to_be_bytes());
     }
-    bytes.extend_from_slice(&spec.place_bytes());
+    spec.append_placement_fields(&mut bytes);
     bytes
 }
 
@@ -75,17 +107,18 @@ impl JobGroups {
     /// Applies the changes of the queue since the last call, or one batch of them. Returns false if
     /// some queued jobs are still in no group.
     pub(crate) fn follow(&mut self, state: &State) -> bool {
-        let changes = state.queue.changes(&mut self.seen);
-        for key in changes.keys {
-            if state.queue.contains(&key) {
-                self.new.push_back(key);
+        let was_behind = self.is_behind();
+        self.has_departures &= was_behind;
+        let before = core::mem::replace(&mut self.seen, state.queue.clone());
+        state.queue.diff(&before, |key, queued| {
+            if queued.is_some() {
+                self.new.push_back(key.clone());
             } else {
-                self.remove(&key);
+                self.has_departures |= was_behind;
+                self.remove(key);
             }
-        }
-        let count = self.new.len().min(BATCH_MAX);
-        let batch: Vec<QueueKey> = self.new.drain(..count).collect();
-        self.add_batch(state, batch);
+        });
+        self.add_batch(state);
         !self.is_behind()
     }
 
@@ -98,25 +131,24 @@ impl JobGroups {
         !self.new.is_empty()
     }
 
-    fn add_batch(&mut self, state: &State, batch: Vec<QueueKey>) {
-        // The jobs of an array are adjacent and share their spec.
-        let mut last: Option<(Revision, &PackedSpec, GroupId)> = None;
-        for key in batch {
-            // The job may have left the queue since.
-            if !state.queue.contains(&key) {
+    fn add_batch(&mut self, state: &State) {
+        let mut last: Option<(&Job, GroupId)> = None;
+        for _ in 0..BATCH_MAX {
+            let Some(key) = self.new.pop_front() else { return };
+            if self.has_departures && !state.queue.contains(&key) {
                 continue;
             }
             // A changed time limit moves the job to another group.
             self.remove(&key);
             let Some(job) = state.jobs.get(&key.job) else { continue };
-            let known = last.filter(|(order, spec, group)| {
-                *order == key.order && spec.is_same(&job.spec) && self.members.contains_key(group)
+            let known = last.filter(|(previous, group)| {
+                is_repetition(job, previous) && self.members.contains_key(group)
             });
             let group = match known {
-                Some((_, _, group)) => group,
+                Some((_, group)) => group,
                 None => self.group(&key, job),
             };
-            last = Some((key.order, &job.spec, group));
+            last = Some((job, group));
             self.add(key, group);
         }
     }
@@ -141,23 +173,24 @@ impl JobGroups {
     fn add(&mut self, key: QueueKey, group: GroupId) {
         let Some(members) = self.members.get_mut(&group) else { return };
         self.group_of.insert(key.job, group);
-        if members.jobs.first().is_none_or(|first| key < *first) {
+        let position = QueuePosition::of(&key);
+        if members.jobs.first().is_none_or(|first| position < *first) {
             if let Some(first) = members.jobs.first() {
-                self.heads.remove(first);
+                self.heads.remove(&first.key(&key));
             }
-            self.heads.insert(key.clone(), group);
+            self.heads.insert(key, group);
         }
-        members.jobs.insert(key);
+        members.jobs.insert(position);
     }
 
     fn remove(&mut self, key: &QueueKey) {
         let Some(group) = self.group_of.remove(&key.job) else { return };
         let Some(members) = self.members.get_mut(&group) else { return };
-        members.jobs.remove(key);
+        members.jobs.remove(&QueuePosition::of(key));
         let was_first = self.heads.remove(key).is_some();
         if let Some(first) = members.jobs.first() {
             if was_first {
-                self.heads.insert(first.clone(), group);
+                self.heads.insert(first.key(key), group);
             }
         } else {
             self.by_common.remove(&members.common);
@@ -188,9 +221,10 @@ impl JobGroups {
     }
 
     /// The next job of the group after `key`.
-    pub(crate) fn next_alike(&self, key: &QueueKey, group: GroupId) -> Option<&QueueKey> {
+    pub(crate) fn next_alike(&self, key: &QueueKey, group: GroupId) -> Option<QueueKey> {
         let members = self.members.get(&group)?;
-        members.jobs.range::<QueueKey, _>((Excluded(key), Unbounded)).next()
+        let next = members.jobs.range((Excluded(QueuePosition::of(key)), Unbounded)).next()?;
+        Some(next.key(key))
     }
 
     /// Lists entries that contradict the state. Linear in the queue: for tests and simulation.

@@ -174,9 +174,8 @@ impl UnplacedJobs {
         let classes: Vec<GpuClass> = free.iter().map(|(class, _)| class.clone()).collect();
         let mut ages = WaitingAges::default();
         for id in self.ids() {
-            let Some(job) = state.jobs.get(&id) else { continue };
             let Some(pending) = pending_jobs.get(id) else { continue };
-            ages.add(&pending.spec, &classes, Millis(at.0.saturating_sub(job.submitted_at.0)));
+            ages.add(&pending.spec, &classes, Millis(at.0.saturating_sub(pending.submitted_at.0)));
         }
         outlook(state, free, &self.history, &ages)
     }

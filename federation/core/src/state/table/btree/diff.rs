@@ -16,13 +16,16 @@ enum Piece<'a, K, V> {
 }
 
 /// Calls `visit` with each key that only one version has, or with values that are not the `same`,
-/// in order.
+/// in order. Its second argument is the value in `one`.
 pub(in crate::state::table) fn diff<'a, K: Ord, V>(
     one: &'a Tree<K, V>,
     other: &'a Tree<K, V>,
     same: impl Fn(&V, &V) -> bool,
-    mut visit: impl FnMut(&'a K),
+    mut visit: impl FnMut(&'a K, Option<&'a V>),
 ) {
+    if one.is_same(other) {
+        return;
+    }
     let mut one = TreeRemainder::of(one);
     let mut other = TreeRemainder::of(other);
     loop {
@@ -46,22 +49,25 @@ pub(in crate::state::table) fn diff<'a, K: Ord, V>(
             }
             (Some(Piece::Node(_)), _) => one.open(),
             (_, Some(Piece::Node(_))) => other.open(),
-            (Some(Piece::Entries(..)), None) => one.step().into_iter().for_each(&mut visit),
-            (None, Some(Piece::Entries(..))) => other.step().into_iter().for_each(&mut visit),
-            (Some(Piece::Entries(keys, values)), Some(Piece::Entries(others, against))) => {
+            (Some(Piece::Entries(..)), None) => one.step(|key, value| visit(key, Some(value))),
+            (None, Some(Piece::Entries(..))) => other.step(|key, _| visit(key, None)),
+            (Some(Piece::Entries(keys, _)), Some(Piece::Entries(others, _))) => {
                 let order = match (keys.first(), others.first()) {
                     (Some(key), Some(other)) => key.cmp(other),
                     (None, _) => Ordering::Less,
                     (_, None) => Ordering::Greater,
                 };
-                let is_same = order == Ordering::Equal
-                    && values.first().zip(against.first()).is_some_and(|(a, b)| same(a, b));
-                let stepped = match order {
-                    Ordering::Less => one.step(),
-                    Ordering::Greater => other.step(),
-                    Ordering::Equal => one.step().and(other.step()),
-                };
-                stepped.filter(|_| !is_same).into_iter().for_each(&mut visit);
+                match order {
+                    Ordering::Less => one.step(|key, value| visit(key, Some(value))),
+                    Ordering::Greater => other.step(|key, _| visit(key, None)),
+                    Ordering::Equal => one.step(|key, value| {
+                        other.step(|_, against| {
+                            if !same(value, against) {
+                                visit(key, Some(value));
+                            }
+                        });
+                    }),
+                }
             }
         }
     }
@@ -94,15 +100,16 @@ impl<'a, K, V> TreeRemainder<'a, K, V> {
         }
     }
 
-    /// Skips the first entry and returns its key, if there is one.
-    fn step(&mut self) -> Option<&'a K> {
-        let Some(Piece::Entries(keys, values)) = self.0.last_mut() else { return None };
-        let first = keys.first();
+    /// Visits the first entry, if there is one, and skips it.
+    fn step(&mut self, visit: impl FnOnce(&'a K, &'a V)) {
+        let Some(Piece::Entries(keys, values)) = self.0.last_mut() else { return };
+        if let Some((key, value)) = keys.first().zip(values.first()) {
+            visit(key, value);
+        }
         *keys = keys.get(1..).unwrap_or_default();
         *values = values.get(1..).unwrap_or_default();
         if keys.is_empty() {
             self.0.pop();
         }
-        first
     }
 }
