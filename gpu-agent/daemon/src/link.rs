@@ -169,15 +169,16 @@ impl Link {
     /// Shows the leader of a large site that this agent runs between its reports.
     async fn send_heartbeats(self) {
         let env = self.endpoint.env();
-        let mut due_at = env.clock.now();
+        let mut sent_at = env.clock.now();
         loop {
-            env.sleep(due_at.since(env.clock.now())).await;
-            let now = env.clock.now();
-            due_at = self.with(|state| state.reported_at).after(KEEP_ALIVE_SPAN);
-            if due_at > now {
+            let remaining = sent_at.after(KEEP_ALIVE_SPAN).since(env.clock.now());
+            env.sleep(spread::align_heartbeat(env.clock.wall(), remaining)).await;
+            let reported_at = self.with(|state| state.reported_at);
+            if reported_at > sent_at {
+                sent_at = reported_at;
                 continue;
             }
-            due_at = now.after(KEEP_ALIVE_SPAN);
+            sent_at = env.clock.now();
             if let Some(connection) = self.with(|state| state.connection(state.current)) {
                 connection.send_heartbeat();
             }
@@ -198,7 +199,7 @@ impl Link {
     }
 
     pub(crate) fn open_connections(&self) -> usize {
-        self.with(|state| state.open_connections().len())
+        self.with(|state| state.controllers.iter().filter(|it| it.connection.is_some()).count())
     }
 
     /// Any open connection.

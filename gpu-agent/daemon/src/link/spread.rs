@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use fabric_quic::backoff::Backoff;
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 
 use crate::data_dir::atomic_file;
 
@@ -17,6 +17,9 @@ const SPREAD_MAX: Millis = Millis(60_000);
 const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
 /// The longest pause after the first failed report at a large site.
 const RETRY_FIRST: Millis = Millis(4_000);
+/// Heartbeats are sent at multiples of this on the wall clock. With 12,500 nodes, about 80 then
+/// arrive together, which fits into the default buffer of a socket.
+const HEARTBEAT_GRID: Millis = Millis(20);
 
 /// Zero at a small site.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -61,6 +64,12 @@ impl Spread {
     }
 }
 
+/// Shortens the delay of a heartbeat, so that it coincides with those of other nodes. Waking up costs
+/// the leader more than a heartbeat does. Clocks that differ only lose this saving.
+pub(super) fn align_heartbeat(wall: Timestamp, delay: Millis) -> Millis {
+    delay.minus(Millis(wall.0.saturating_add(delay.0) % HEARTBEAT_GRID.0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,5 +92,13 @@ mod tests {
         assert!(!Spread::load(directory.path()).is_large_site());
         Spread::new(Millis(u64::MAX)).store(directory.path());
         assert_eq!(Spread::load(directory.path()), Spread(SPREAD_MAX));
+    }
+
+    #[test]
+    fn heartbeats_of_different_nodes_coincide_and_are_never_late() {
+        for wall in 1_000..1_020 {
+            assert_eq!(wall + align_heartbeat(Timestamp(wall), Millis(3_000)).0, 4_000);
+        }
+        assert_eq!(align_heartbeat(Timestamp(1_010), Millis(5)), Millis::ZERO);
     }
 }
