@@ -1,6 +1,9 @@
 """Compares the time from submission to start under `run_as = pool` and `agent`, on one node.
 
-Usage, as root: python3 start_latency.py BIN_DIR [--jobs N] [--rounds N] [--wait]
+Usage, as root: python3 start_latency.py BIN_DIR [--jobs N] [--rounds N] [--wait] [--parallel N]
+
+By default all 20 submitters run at once and do not wait. They may outpace the node, and the time
+is then mostly spent in the queue. With `--wait --parallel 8` or less, a GPU is free for each job.
 """
 
 import argparse
@@ -62,22 +65,23 @@ class Site:
             raise RuntimeError(f"{arguments}: {done.stderr}")
         return done.stdout
 
-    def submit(self, user: str, jobs: int, waits: bool) -> list[str]:
+    def submit(self, user: str, waits: bool) -> str:
         arguments = ["job", "run", "-", "-o", "name", *(["--wait"] if waits else [])]
-        return [self.run(user, *arguments, stdin=JOB).split()[0] for _ in range(jobs)]
+        return self.run(user, *arguments, stdin=JOB).split()[0]
 
-    def median_millis(self, run_as: str, jobs: int, waits: bool) -> float:
+    def median_millis(self, run_as: str, jobs: int, waits: bool, parallel: int) -> float:
         self.run("admin", "site", "set", "--run-as", run_as)
-        with ThreadPoolExecutor(SUBMITTERS) as threads:
-            batches = threads.map(lambda user: self.submit(user, jobs // SUBMITTERS, waits), submitters())
-            ids = {job for batch in batches for job in batch}
+        users = submitters() * (jobs // SUBMITTERS)
+        with ThreadPoolExecutor(parallel) as threads:
+            ids = set(threads.map(lambda user: self.submit(user, waits), users))
         while self.run("admin", "job", "ls", "-o", "name"):
             time.sleep(0.2)
         listed = json.loads(self.run("admin", "job", "ls", "--all", "-o", "json"))["items"]
         measured = [job for job in listed if job["id"] in ids]
         if [job["exit_code"] for job in measured] != [0] * len(ids):
             raise RuntimeError("some jobs have failed")
-        return statistics.median(float(job["started_ms"] - job["submitted_ms"]) for job in measured)
+        # The times are whole milliseconds, so the median is interpolated.
+        return statistics.median_grouped(float(job["started_ms"] - job["submitted_ms"]) for job in measured)
 
     def leftovers(self) -> int:
         cgroups = Path("/sys/fs/cgroup").rglob("spillway-jobs-lab-n1-*-lease-*")
@@ -94,15 +98,16 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=1000, help="jobs for each mode and round")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--wait", action="store_true", help="each submitter waits for its job's end")
+    parser.add_argument("--parallel", type=int, default=SUBMITTERS, help="concurrent submissions")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
         site = Site(options.programs.resolve(), Path(directory))
         try:
             site.start()
             for _ in range(options.rounds):
-                agent = site.median_millis("agent", options.jobs, options.wait)
-                pool = site.median_millis("pool", options.jobs, options.wait)
-                print(f"agent_ms={agent:.0f} pool_ms={pool:.0f} ratio={pool / agent:.2f}", flush=True)
+                agent = site.median_millis("agent", options.jobs, options.wait, options.parallel)
+                pool = site.median_millis("pool", options.jobs, options.wait, options.parallel)
+                print(f"agent_ms={agent:.1f} pool_ms={pool:.1f} ratio={pool / agent:.2f}", flush=True)
             print(f"leftovers={site.leftovers()}")
         finally:
             site.stop()
