@@ -3,7 +3,9 @@
 
 use proptest::prelude::*;
 use specs::codec::{Reader, Value};
-use specs::id::{NAME_LEN_MAX, NodeId, REQUEST_ID_LEN_MAX, RequestId};
+use specs::id::{
+    ACCOUNT_DEPTH_MAX, AccountId, NAME_LEN_MAX, NodeId, REQUEST_ID_LEN_MAX, RequestId,
+};
 
 #[test]
 fn names_of_every_length_are_kept_and_travel() {
@@ -17,6 +19,33 @@ fn names_of_every_length_are_kept_and_travel() {
         assert_eq!(NodeId::new(&text).is_ok(), len <= NAME_LEN_MAX);
     }
     assert!(RequestId::new(&"x".repeat(REQUEST_ID_LEN_MAX + 1)).is_err());
+}
+
+/// The rule as the manual states it, for short texts.
+fn is_name(text: &str) -> bool {
+    !text.is_empty()
+        && text.trim_matches(['-', '.']) == text
+        && !text.contains("..")
+        && text.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '-' | '.'))
+}
+
+#[test]
+fn all_short_texts_follow_the_rules_of_names_and_accounts() {
+    let mut texts = vec![String::new(), "a/b/c".to_owned()];
+    for _ in 0..=5 {
+        for text in &texts {
+            assert_eq!(NodeId::new(text).is_ok(), is_name(text), "{text}");
+            let names: Vec<&str> = text.split('/').collect();
+            let is_account = names.len() <= ACCOUNT_DEPTH_MAX && names.iter().all(|it| is_name(it));
+            assert_eq!(AccountId::new(text).is_ok(), is_account, "{text}");
+            let Ok(account) = AccountId::new(text) else { continue };
+            let ancestors = (1..=names.len()).map(|depth| names[..depth].join("/"));
+            assert!(account.line().map(|it| it.to_string()).eq(ancestors), "{text}");
+        }
+        let longer =
+            texts.iter().flat_map(|text| "a0-./A".chars().map(move |it| format!("{text}{it}")));
+        texts = longer.collect();
+    }
 }
 
 proptest! {

@@ -47,6 +47,23 @@ async fn frames_arrive_whole_and_in_order() {
 }
 
 #[tokio::test]
+async fn frames_of_several_packets_are_received_together() {
+    let (_server, _client, _events, connection) = member().await;
+    let (sender, mut receiver) = connection.open_lane(Method::RaftAppend).await.unwrap().split();
+    for _ in 0..200 {
+        sender.send(vec![0; 1_000]).await.unwrap();
+    }
+    let mut frames = Vec::new();
+    let mut largest = 0;
+    while frames.len() < 200 {
+        let count = receiver.recv_many(&mut frames, 4).await;
+        assert_ne!(count, 0);
+        largest = largest.max(count);
+    }
+    assert_eq!(largest, 4, "one packet completes at most two frames");
+}
+
+#[tokio::test]
 async fn cancelling_an_operation_loses_and_repeats_nothing() {
     let (_server, client, _events, connection) = member().await;
     let env = client.env().clone();

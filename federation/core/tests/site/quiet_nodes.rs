@@ -103,6 +103,20 @@ fn silent_node_is_suspected_soon_after_an_overload() {
 }
 
 #[test]
+fn many_silent_nodes_are_suspected_over_several_checks() {
+    let mut site = quiet_site();
+    for number in 2..=600 {
+        site.add_node(&format!("n{number}"), "b200", 1);
+    }
+    site.advance(INTERVAL);
+    for expected in [512, 600] {
+        pass_second(&mut site, false);
+        let suspected = site.state.nodes.values().filter(|node| node.suspicion.is_some());
+        assert_eq!(suspected.count(), expected);
+    }
+}
+
+#[test]
 fn packets_count_only_for_three_intervals() {
     assert_eq!(seconds_until_suspected(&mut quiet_site(), true), Some(35));
 }

@@ -245,3 +245,52 @@ impl JobGroups {
         self.members.values().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use specs::job::JobSpec;
+    use specs::job::packed::PackedSpec;
+
+    use super::*;
+
+    fn enqueue(state: &mut State, number: u64, spec: &JobSpec, submitter: &str) -> QueueKey {
+        let id = JobId(number.into());
+        let job =
+            Job::queued(id, PackedSpec::from(spec), submitter, Timestamp(0), Revision(number));
+        let key = job.queue_key();
+        state.queue.insert(key.clone(), Millis::ZERO);
+        state.agreed.jobs.insert(id, job);
+        key
+    }
+
+    #[test]
+    fn job_that_leaves_before_its_batch_joins_no_group() {
+        let mut state = State::default();
+        let spec = JobSpec::sample();
+        let last = 2 * BATCH_MAX as u64;
+        for number in 0..last {
+            enqueue(&mut state, number, &spec, "ada");
+        }
+        let leaving = enqueue(&mut state, last, &spec, "ada");
+        let mut groups = JobGroups::default();
+        assert!(!groups.follow(&state));
+        state.queue.remove(&leaving);
+        assert!(groups.violations(&state).is_empty());
+    }
+
+    #[test]
+    fn equal_specs_share_a_group_except_across_users_and_limited_arrays() {
+        let mut state = State::default();
+        let plain = JobSpec::sample();
+        let limited = JobSpec { array_running_max: 1, ..JobSpec::sample() };
+        let first = enqueue(&mut state, 1, &plain, "ada");
+        let second = enqueue(&mut state, 2, &plain, "ada");
+        enqueue(&mut state, 3, &plain, "bob");
+        enqueue(&mut state, 4, &limited, "bob");
+        enqueue(&mut state, 5, &limited, "bob");
+        let mut groups = JobGroups::default();
+        groups.follow_all(&state);
+        assert_eq!(groups.len(), 4);
+        assert_eq!(groups.next_alike(&first, groups.group_of[&first.job]), Some(second));
+    }
+}

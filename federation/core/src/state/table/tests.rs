@@ -113,7 +113,15 @@ fn assert_as_a_btree_map(steps: &[Step]) {
     for pair in kept.windows(2) {
         assert_eq!(pair[0].0 == pair[1].0, pair[0].1 == pair[1].1);
         let mut differing = Vec::new();
-        diff(&pair[0].0, &pair[1].0, |a, b| a == b, |key| differing.push(*key));
+        diff(
+            &pair[0].0,
+            &pair[1].0,
+            |a, b| a == b,
+            |key, value| {
+                assert_eq!(value, pair[0].1.get(key));
+                differing.push(*key);
+            },
+        );
         let keys: BTreeSet<u16> = pair[0].1.keys().chain(pair[1].1.keys()).copied().collect();
         let differs = |key: &u16| pair[0].1.get(key) != pair[1].1.get(key);
         assert!(differing.into_iter().eq(keys.into_iter().filter(differs)));
@@ -241,7 +249,7 @@ fn diff_skips_shared_nodes() {
         looked_at.set(looked_at.get() + 1);
         a == b
     };
-    diff(&before.0, &after.0, same, |key| found.push(*key));
+    diff(&before.0, &after.0, same, |key, _| found.push(*key));
     assert_eq!(found, [5, 77_777, 100_000]);
     assert!(*looked_at.get_mut() <= 6 * LEAF_MAX, "{looked_at:?}");
 }
