@@ -43,7 +43,7 @@ mod timings;
 pub use audit::json::audit_json;
 pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
 pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};
-pub use data_dir::doctor::{Finding, Findings, Level, certificate, examine, room};
+pub use data_dir::doctor::{Finding, Findings, Level, certificate, disk_space, examine};
 pub use data_dir::file_system::disk_name;
 pub use data_dir::layout::{
     ADMIN, InitOptions, Initialised, Joining, NewAdmin, address_of, check_init, discard_member,

@@ -142,7 +142,7 @@ impl Writer {
         sync: bool,
     ) -> Result<Seq, DiskError> {
         let records: usize = payloads.clone().map(|payload| record_bytes(payload.len())).sum();
-        if BATCH_HEADER_BYTES + records + BATCH_HEADER_BYTES > self.current.room() {
+        if BATCH_HEADER_BYTES + records + BATCH_HEADER_BYTES > self.current.free_bytes() {
             self.roll()?;
         }
         let first_seq = self.next_seq;
@@ -187,7 +187,7 @@ impl Writer {
         if !self.needs_seal() {
             return Ok(());
         }
-        if self.current.room() < BATCH_HEADER_BYTES {
+        if self.current.free_bytes() < BATCH_HEADER_BYTES {
             return self.roll();
         }
         if self.durable_upto + 1 < self.next_seq {
@@ -246,7 +246,7 @@ impl Writer {
 }
 
 impl Segment {
-    fn room(&self) -> usize {
+    fn free_bytes(&self) -> usize {
         self.capacity.saturating_sub(self.end)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
-use federation_controller::{Finding, Findings, Level, certificate, examine, room};
+use federation_controller::{Finding, Findings, Level, certificate, disk_space, examine};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::ControllerId;
@@ -342,7 +342,7 @@ fn controller(findings: &mut Findings, row: &ControllerRow, now: Timestamp, can_
         );
     }
     if let Some(free) = status.disk_free {
-        room(findings, free);
+        disk_space(findings, free);
     }
     if status.still_for > Millis::ZERO {
         let detail = format!("it leads, and has planned nothing for {}", span(status.still_for));

@@ -145,7 +145,7 @@ pub fn certificate(findings: &mut Findings, until: Timestamp, now: Timestamp) {
 }
 
 /// Checks the free disk space.
-pub fn room(findings: &mut Findings, free: u64) {
+pub fn disk_space(findings: &mut Findings, free: u64) {
     let mib = free >> 20;
     let advice = "make room on the disk: without it the controller agrees on nothing";
     match free {
@@ -277,7 +277,7 @@ fn file_system(findings: &mut Findings, env: &Env, dir: &Path) {
         Err(error) => findings.warn("file system", format!("unknown: {error}"), advice),
     }
     if let Some(free) = file_system::free_bytes(dir) {
-        room(findings, free);
+        disk_space(findings, free);
     }
     let advice = "use a faster disk, and share it with fewer";
     match file_system::sync_times(env, dir, SYNCS) {

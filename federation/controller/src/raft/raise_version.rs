@@ -31,17 +31,17 @@ pub struct MemberVersion {
 pub struct MemberVersions {
     pub member: Member,
     /// None if it did not answer.
-    pub told: Option<MemberVersion>,
+    pub reported: Option<MemberVersion>,
 }
 
 impl MemberVersions {
     /// Why this member prevents the site from having `version`.
     #[must_use]
     pub fn hinders(&self, version: ClusterVersion) -> Option<String> {
-        match &self.told {
+        match &self.reported {
             None => Some("it does not answer".to_owned()),
-            Some(told) if told.known.has(version) => None,
-            Some(told) => Some(format!("it knows {}", told.known)),
+            Some(reported) if reported.known.has(version) => None,
+            Some(reported) => Some(format!("it knows {}", reported.known)),
         }
     }
 }
@@ -67,12 +67,12 @@ impl RaftNode {
 
     async fn versions_of(&self, members: Vec<Member>) -> Vec<MemberVersions> {
         let query = members.into_iter().map(|member| async move {
-            let told = if member.id == self.inner.id {
+            let reported = if member.id == self.inner.id {
                 Some(MemberVersion { known: self.inner.own.gate.known, build: BUILD.to_owned() })
             } else {
                 self.query_version(member.clone()).await
             };
-            MemberVersions { member, told }
+            MemberVersions { member, reported }
         });
         join_all(query).await
     }
@@ -132,7 +132,7 @@ impl RaftNode {
         for versions in self.versions_of(learners).await {
             let Some(why) = versions.hinders(version) else { continue };
             let id = versions.member.id;
-            if versions.told.is_some() {
+            if versions.reported.is_some() {
                 tracing::info!(%id, %version, why, "a controller cannot become a member");
             }
             unfit.push(id);

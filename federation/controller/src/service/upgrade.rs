@@ -29,13 +29,13 @@ pub(crate) async fn status(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 
 fn view(versions: MemberVersions, next: ClusterVersion) -> ControllerVersions {
     let hinders = versions.hinders(next).unwrap_or_default();
-    let known = versions.told.as_ref().map(|told| told.known);
+    let known = versions.reported.as_ref().map(|reported| reported.known);
     ControllerVersions {
         id: versions.member.id,
         address: versions.member.address,
         leader: versions.member.leader,
-        heard: versions.told.is_some(),
-        build: versions.told.map(|told| told.build).unwrap_or_default(),
+        heard: versions.reported.is_some(),
+        build: versions.reported.map(|reported| reported.build).unwrap_or_default(),
         oldest: known.map_or(ClusterVersion::FIRST, |known| known.oldest),
         newest: known.map_or(ClusterVersion::FIRST, |known| known.newest),
         hinders,

@@ -54,7 +54,7 @@ fn count_permits(state: &State, kind: PermitKind) -> u32 {
 }
 
 /// How many more burn-ins of each kind may be permitted.
-pub(crate) fn room(state: &State) -> BTreeMap<PermitKind, u32> {
+pub(crate) fn permit_budget(state: &State) -> BTreeMap<PermitKind, u32> {
     let limits = breaker::limits(state);
     let gpus = state.gpus;
     let (retests, admissions) = permitted(state);
@@ -105,7 +105,7 @@ fn changed(state: &State, fx: &mut Effects, node: &NodeId) {
 }
 
 /// True if the burn-in may not be permitted at present.
-pub(crate) fn bars(node: &Node, permit: &NewPermit) -> bool {
+pub(crate) fn is_forbidden(node: &Node, permit: &NewPermit) -> bool {
     let Some(gpu) = node.gpus.iter().find(|gpu| gpu.info.index == permit.index) else {
         return true;
     };
@@ -122,13 +122,13 @@ pub(crate) fn permit(state: &mut State, fx: &mut Effects, command: &PermitBurnIn
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    let mut budget = room(state);
+    let mut budget = permit_budget(state);
     let number = state.revision;
     let mut taken = 0;
     let mut dropped = 0;
     for new in &command.permits {
         dropped += 1;
-        let Some(node) = state.nodes.get(&new.node).filter(|node| !bars(node, new)) else {
+        let Some(node) = state.nodes.get(&new.node).filter(|node| !is_forbidden(node, new)) else {
             continue;
         };
         let gpu = node.gpus.iter().find(|gpu| gpu.info.index == new.index);

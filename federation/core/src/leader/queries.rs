@@ -140,7 +140,7 @@ impl Leader {
     }
 
     /// The peer's capacity, costs, data sets and forecasts, according to its last report.
-    pub(crate) fn told(&self, peer: &SiteId) -> Option<&PeerStatus> {
+    pub(crate) fn host_status(&self, peer: &SiteId) -> Option<&PeerStatus> {
         self.peers.host(peer).map(TrackedHost::status)
     }
 
@@ -222,7 +222,7 @@ impl Leader {
     pub(crate) fn pull_progress(&self, state: &State, job: &Job) -> Option<PullProgress> {
         match &job.phase {
             JobPhase::Leased(leased) => self.nodes.pull_progress(state.leases.get(&leased.lease)?),
-            JobPhase::Loaned(loan) => self.told(&loan.peer)?.pulls.get(&job.id).copied(),
+            JobPhase::Loaned(loan) => self.host_status(&loan.peer)?.pulls.get(&job.id).copied(),
             JobPhase::Queued(_) | JobPhase::Ended(_) => None,
         }
     }

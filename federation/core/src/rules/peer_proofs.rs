@@ -27,7 +27,7 @@ const CLOCKS_APART_MAX: u64 = DAY;
 const VALID_MAX: u64 = 31 * DAY;
 
 /// At the host: the GPUs of a slot, as they are reported to the home.
-pub(crate) fn told<'a>(
+pub(crate) fn for_report<'a>(
     version: ClusterVersion,
     gpus: impl Iterator<Item = &'a Gpu>,
 ) -> Vec<SlotGpu> {

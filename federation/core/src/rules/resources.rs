@@ -78,7 +78,7 @@ pub(crate) fn held(state: &State, host: &SiteId, node: &NodeId) -> CpuMemory {
 
 /// The sum over the slots.
 fn sum<'a>(slots: impl Iterator<Item = &'a Slot>) -> CpuMemory {
-    slots.fold(CpuMemory::default(), |sum, slot| sum.plus(CpuMemory::told(slot)))
+    slots.fold(CpuMemory::default(), |sum, slot| sum.plus(CpuMemory::of_slot(slot)))
 }
 
 /// At the home: the total request of its loans on the host's node.

@@ -37,7 +37,7 @@ impl CpuMemory {
     }
 
     /// The CPU and memory that a slot includes.
-    pub(crate) fn told(slot: &Slot) -> Self {
+    pub(crate) fn of_slot(slot: &Slot) -> Self {
         Self { cpu_milli: slot.cpu_milli.into(), memory_mib: slot.memory_mib.into() }
     }
 

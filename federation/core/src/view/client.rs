@@ -501,7 +501,7 @@ pub fn site_views(
         let heard = leader.and_then(|(leader, now)| leader.peer_silence(now, &peer.site));
         let capacity: Vec<ClassCapacity> =
             leader.map(|(leader, _)| leader.peer_capacity(&peer.site).to_vec()).unwrap_or_default();
-        let told = leader.and_then(|(leader, _)| leader.told(&peer.site));
+        let reported = leader.and_then(|(leader, _)| leader.host_status(&peer.site));
         views.push(SiteView {
             site: peer.site.clone(),
             country: Some(peer.country),
@@ -514,10 +514,14 @@ pub fn site_views(
             loans_out: saturating_u32(state.loans_to(&peer.site).count()),
             guests_in: saturating_u32(state.guests_of(&peer.site).count()),
             signals: leader.and_then(|(leader, now)| leader.peer_signals(now, &peer.site)),
-            data: told.iter().flat_map(|it| &it.data).map(|name| data_view(name, None)).collect(),
+            data: reported
+                .iter()
+                .flat_map(|it| &it.data)
+                .map(|name| data_view(name, None))
+                .collect(),
             link: state.links.get(&peer.site).cloned(),
             weights: None,
-            outlook: told.map(|it| it.outlook.clone()).unwrap_or_default(),
+            outlook: reported.map(|it| it.outlook.clone()).unwrap_or_default(),
             trouble: String::new(),
             link_errors: Vec::new(),
             recovers_until: None,

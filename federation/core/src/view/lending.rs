@@ -168,7 +168,7 @@ pub(crate) fn peering_view(
 ) -> Option<PeeringView> {
     let peering = state.peering(peer);
     let at = leader.map_or(Timestamp(0), Leader::wall);
-    let peer_stage = leader.and_then(|leader| leader.told(peer)?.stage);
+    let peer_stage = leader.and_then(|leader| leader.host_status(peer)?.stage);
     let is_draining = peering.stage >= PeeringStage::Draining;
     (state.version >= SINCE).then(|| PeeringView {
         stage: peering.stage,

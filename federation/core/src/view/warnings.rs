@@ -35,7 +35,8 @@ pub fn check_data(
     if foreign.peek().is_none() {
         return Ok(());
     }
-    let reported = state.peers.keys().filter_map(|peer| leader.told(peer)).map(|told| &told.data);
+    let reported =
+        state.peers.keys().filter_map(|peer| leader.host_status(peer)).map(|status| &status.data);
     let reported: Vec<&BTreeSet<DataName>> = reported.collect();
     let Some(unknown) = foreign.find(|name| !reported.iter().any(|names| names.contains(*name)))
     else {

@@ -8,7 +8,7 @@ use specs::id::{GpuIndex, Incarnation, NodeId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::NodeReport;
 
-use crate::apply::burn_in::{SINCE, bars, kind_of, room};
+use crate::apply::burn_in::{SINCE, is_forbidden, kind_of, permit_budget};
 use crate::command::{NewPermit, PermitBurnIns, PermitEnd};
 use crate::rules;
 use crate::state::{BurnInRequest, Gpu, Node, Permit, State};
@@ -103,7 +103,7 @@ impl PendingBurnIns {
         permits_max: usize,
         only: Option<&BTreeSet<NodeId>>,
     ) -> Option<PermitBurnIns> {
-        let mut available = room(state);
+        let mut available = permit_budget(state);
         let mut permits: BTreeMap<&NodeId, NewPermit> = BTreeMap::new();
         let requested = self.needs.iter().map(|(id, it)| (id, it.incarnation, &it.requested));
         let due = self.needs.iter().map(|(id, it)| (id, it.incarnation, &it.due));
@@ -123,7 +123,7 @@ impl PendingBurnIns {
                 let Some(gpu) = gpu_at(node, index) else { continue };
                 let Some(left) = available.get_mut(&kind_of(gpu)) else { continue };
                 let permit = NewPermit { node: id.clone(), incarnation, index, tier };
-                if *left > 0 && !bars(node, &permit) {
+                if *left > 0 && !is_forbidden(node, &permit) {
                     *left -= 1;
                     permits.insert(id, permit);
                     break;

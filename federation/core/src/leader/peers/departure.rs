@@ -38,8 +38,8 @@ pub(super) struct DepartureTimers {
 
 /// The command with which this side follows a peer that leaves.
 pub(super) fn follow(state: &State, report: &PeerReport) -> Option<SetPeering> {
-    let told = report.stage.filter(|stage| *stage >= PeeringStage::Leaving)?;
-    let stage = if told == PeeringStage::Forced { told } else { PeeringStage::Leaving };
+    let reported = report.stage.filter(|stage| *stage >= PeeringStage::Leaving)?;
+    let stage = if reported == PeeringStage::Forced { reported } else { PeeringStage::Leaving };
     let follows = state.version >= SINCE && state.peering(&report.host).stage < stage;
     follows.then(|| SetPeering { peer: report.host.clone(), stage, deadline: None })
 }

@@ -112,7 +112,7 @@ fn slot_report(state: &State, home: &SiteId, slot: &GrantSlot) -> Slot {
         cpu_milli,
         memory_mib,
         node_gpus: GpuCount(node_gpus.unwrap_or(0)),
-        which: peer_proofs::told(state.version, gpus),
+        which: peer_proofs::for_report(state.version, gpus),
         notice: lend::terms(state, home, &slot.class).notice,
     }
 }

@@ -63,7 +63,7 @@ impl<'a> BorrowedGpus<'a> {
             for slot in &grant.slots {
                 let node = borrowed.nodes.entry(&slot.node).or_default();
                 node.facts = slot.facts.as_deref().or(node.facts);
-                node.free = node.free.plus(CpuMemory::told(slot));
+                node.free = node.free.plus(CpuMemory::of_slot(slot));
                 node.machine_gpus = slot.node_gpus.0;
                 let key = (slot.class.clone(), slot.node.clone());
                 let total = borrowed.totals.entry(key.clone()).or_default();

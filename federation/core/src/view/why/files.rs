@@ -63,7 +63,7 @@ pub(super) fn name_nodes(state: &State, spec: &JobSpec, reason: &mut Reason) {
 
 /// The peer takes no job with files.
 pub(super) fn no_store_at(leader: &Leader, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
-    let status = leader.told(&peer.site).filter(|_| spec.files.is_some())?;
+    let status = leader.host_status(&peer.site).filter(|_| spec.files.is_some())?;
     if status.has_store {
         return None;
     }

@@ -51,7 +51,7 @@ fn obstacle<'a>(leader: &'a Leader, node: &Node) -> &'a str {
 
 /// The peer has reported, and does not know images.
 pub(super) fn earlier_release(leader: &Leader, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
-    let status = leader.told(&peer.site).filter(|status| !status.capacity.is_empty())?;
+    let status = leader.host_status(&peer.site).filter(|status| !status.capacity.is_empty())?;
     if spec.container.is_none() || status.runs_images {
         return None;
     }

@@ -308,7 +308,7 @@ impl<'a> Sites<'a> {
                 continue;
             }
             let free = capacity.map_or(GpuCount::ZERO, |it| it.free);
-            let (has_room, wait) = self.room(spec, free, status.outlook_of(class));
+            let (has_room, wait) = self.availability(spec, free, status.outlook_of(class));
             let wait = if is_held { Millis::ZERO } else { wait };
             let key = (peer.site.clone(), class.clone());
             let (rate, stale) = rates.of.get(&key).cloned().unwrap_or_default();
@@ -338,7 +338,7 @@ impl<'a> Sites<'a> {
     }
 
     /// Whether the site has room for the gang, and the forecast wait for room.
-    fn room(
+    fn availability(
         &self,
         spec: &JobSpec,
         free: GpuCount,
