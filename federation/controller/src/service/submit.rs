@@ -11,7 +11,7 @@ use federation_core::{
 };
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use specs::codec::{Message, OrDefault};
+use specs::codec::{DecodeError, Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, RequestId, Revision};
 use specs::job::dependency::Condition;
@@ -29,7 +29,9 @@ use crate::shared::Shared;
 
 /// The limit of a lane's submissions that are committed together.
 const GROUP_SIZE_MAX: usize = 256;
-/// The limit of a lane's groups in flight. At the limit the lane is not read.
+/// The limit of their jobs. Every controller applies a group without a pause.
+const GROUP_JOBS_MAX: u32 = 10_000;
+/// A lane is not read while it has this many groups in flight.
 const GROUPS_MAX: usize = 8;
 /// Most sites whose reasons a refusal names.
 const SITES_NAMED_MAX: usize = 8;
@@ -75,14 +77,12 @@ pub(crate) async fn lane(shared: &Arc<Shared>, request: &ClientRequest, lane: La
                 if count == 0 {
                     break;
                 }
-                let read: Result<Vec<_>, _> =
-                    frames.drain(..).map(|frame| SubmitFrame::decode(&frame)).collect();
-                match read {
-                    Ok(group) => in_flight.push(answer(shared, request, group)),
-                    Err(error) => {
-                        tracing::warn!(%error, submitter = request.user(), "a submission could not be read");
-                        break;
-                    }
+                let mut groups = Vec::new();
+                let decoded = decode_groups(&mut frames, &mut groups);
+                in_flight.extend(groups.into_iter().map(|group| answer(shared, request, group)));
+                if let Err(error) = decoded {
+                    tracing::warn!(%error, submitter = request.user(), "a submission could not be read");
+                    break;
                 }
             }
         }
@@ -93,6 +93,26 @@ pub(crate) async fn lane(shared: &Arc<Shared>, request: &ClientRequest, lane: La
             return;
         }
     }
+}
+
+/// Empties `frames` into groups. After an error, `groups` has the submissions before the bad frame.
+fn decode_groups(
+    frames: &mut Vec<Bytes>,
+    groups: &mut Vec<Vec<SubmitFrame>>,
+) -> Result<(), DecodeError> {
+    let mut jobs: u32 = 0;
+    for bytes in frames.drain(..) {
+        let frame = SubmitFrame::decode(&bytes)?;
+        let elements = frame.submit.spec.array;
+        jobs = jobs.saturating_add(elements);
+        if let Some(group) = groups.last_mut().filter(|_| jobs <= GROUP_JOBS_MAX) {
+            group.push(frame);
+            continue;
+        }
+        jobs = elements;
+        groups.push(vec![frame]);
+    }
+    Ok(())
 }
 
 async fn send(sender: &LaneSender, answers: Vec<SubmitAnswer>) -> Option<()> {
@@ -406,4 +426,31 @@ pub(super) fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Resul
         None => "see `federation capacity` for what each site has".to_owned(),
     };
     Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(array: u32) -> Bytes {
+        let spec = Arc::new(JobSpec { array, ..JobSpec::sample() });
+        let submit = JobSubmit { request: "request".parse().unwrap(), spec };
+        SubmitFrame { number: 1, submit }.encode().into()
+    }
+
+    #[test]
+    fn large_arrays_do_not_share_a_group() {
+        let mut frames = [1, 1, 10_000, 6_000, 4_000, 1, u32::MAX, 1].map(frame).to_vec();
+        let mut groups = Vec::new();
+        decode_groups(&mut frames, &mut groups).unwrap();
+        assert_eq!(groups.iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 2, 1, 1, 1]);
+    }
+
+    #[test]
+    fn submissions_before_a_bad_frame_are_kept() {
+        let mut frames = vec![frame(1), frame(1), Bytes::from_static(b"\xff"), frame(1)];
+        let mut groups = Vec::new();
+        assert!(decode_groups(&mut frames, &mut groups).is_err());
+        assert_eq!(groups.concat().len(), 2);
+    }
 }

@@ -192,8 +192,6 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
     }
     // Most jobs never have a second attempt.
     job.attempts.reserve_exact(1);
-    // Most jobs have one attempt, and a vector would allocate four.
-    job.attempts.reserve_exact(1);
     job.attempts.push(Attempt {
         epoch: job.epoch,
         host,
