@@ -40,7 +40,7 @@ mod tests {
     use crate::raft::types::{CommittedLeaderId, Entry, EntryPayload, LogId, Vote};
 
     fn request(commit: u64, entries: usize) -> AppendEntriesRequest<Types> {
-        let log_id = LogId::new(CommittedLeaderId::default(), commit);
+        let log_id = LogId::new(CommittedLeaderId::new(1), commit);
         AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,
