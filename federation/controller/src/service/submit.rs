@@ -178,7 +178,7 @@ async fn admit(
         let command = prepare(shared, request, &state, submit, at).await;
         checked.push(command.map(|command| commands.push(command)).map(|()| id));
     }
-    // A state that is held during the commit makes `apply` keep the nodes that it replaces.
+    // Holding it during the commit would keep old versions of its tables in memory.
     drop(state);
     let count = commands.len();
     let mut agreed = match audited::agree(shared, request, commands).await {
