@@ -23,6 +23,7 @@
 //! Deliberately absent: clock-based reads (leader leases), witnesses, and the meaning of commands.
 
 mod abstain;
+mod append_acks;
 mod archive;
 mod commit_notices;
 mod config;

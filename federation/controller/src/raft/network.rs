@@ -12,6 +12,7 @@
 //! answer.
 
 use std::future::Future;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,7 @@ use specs::codec::{Blob, Message};
 use specs::unit::Millis;
 use specs::wire::method::Method;
 
+use super::append_acks::{Ack, AppendAcks, ReadCounter};
 use super::commit_notices;
 use super::links::Links;
 use super::snapshot::{Image, read_piece};
@@ -41,6 +43,7 @@ use super::wire::{
     AppendRequest, AppendResponse, SnapshotAck, SnapshotPiece, TransferResponse,
     WireTransferRequest, WireVoteRequest, WireVoteResponse,
 };
+use crate::locks::lock;
 
 /// The limit of unanswered appends on one lane. openraft's own pipeline holds as many.
 const WINDOW: usize = 64;
@@ -62,11 +65,13 @@ type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, Error>>
 /// Creates the clients for the other members.
 pub(crate) struct Network {
     pub(crate) links: Links,
+    pub(super) reads: ReadCounter,
 }
 
 /// The client for one member, over connections of one class.
 pub(crate) struct Peer {
     links: Links,
+    reads: ReadCounter,
     id: u64,
     class: &'static str,
     /// Reused between sessions; `None` while a session uses it.
@@ -76,7 +81,7 @@ pub(crate) struct Peer {
 impl Network {
     fn peer(&self, id: u64, node: &BasicNode, class: &'static str) -> Peer {
         self.links.learn(id, &node.addr);
-        Peer { links: self.links.clone(), id, class, lane: None }
+        Peer { links: self.links.clone(), reads: self.reads.clone(), id, class, lane: None }
     }
 }
 
@@ -211,6 +216,8 @@ struct Session<'s, S> {
     /// None once it has ended.
     requests: Option<S>,
     in_flight: usize,
+    /// Shared with `requests`, which records each request before commit notices are merged.
+    acks: Arc<Mutex<AppendAcks>>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
@@ -246,7 +253,10 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                     if answer.is_ok() {
                         self.in_flight = self.in_flight.saturating_sub(1);
                     }
-                    return Some(answer);
+                    let Ok(Ok(matching)) = answer else { return Some(answer) };
+                    if let Some(Ack(matching)) = lock(&self.acks).handle(Ack(matching)) {
+                        return Some(Ok(Ok(matching)));
+                    }
                 }
                 request = next_of(&mut self.requests), if may_send && self.requests.is_some() => {
                     let Some(request) = request else {
@@ -254,6 +264,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'_, S> {
                         continue;
                     };
                     let frame = frame_of(&request);
+                    lock(&self.acks).record_sent();
                     match env.timeout(ACK_TIMEOUT, sender.send(frame)).await {
                         Ok(Ok(())) => self.in_flight += 1,
                         Ok(Err(error)) => return Some(Err(unreachable(&error))),
@@ -329,14 +340,17 @@ impl RaftNetworkV2<Types> for Peer {
         S: Stream<Item = AppendEntriesRequest<Types>> + openraft::OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let mut requests = requests;
+            let acks = Arc::new(Mutex::new(AppendAcks::new(self.reads.clone())));
+            let recorder = acks.clone();
+            let mut requests =
+                requests.inspect(move |request| lock(&recorder).record_created(request));
             // openraft holds back the first request while a member is unreachable. Dialing before
             // it arrives would retry in a busy loop.
             let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
             let lane = Some(self.open_lane().await?);
             let rest = commit_notices::merge(self.links.env().clone(), requests).boxed();
             let requests = Some(stream::iter([first]).chain(rest));
-            let session = Session { peer: self, lane, requests, in_flight: 0 };
+            let session = Session { peer: self, lane, requests, in_flight: 0, acks };
             let answers = stream::unfold(session, |mut session| async {
                 session.next().await.map(|answer| (answer, session))
             });

@@ -21,6 +21,7 @@ use specs::version::ClusterVersion;
 use specs::wire::method::Method;
 use tokio::sync::watch;
 
+use super::append_acks::ReadCounter;
 use super::config::COMMAND_MAX_BYTES;
 use super::member_calls::MemberCalls;
 use super::members::{self, Member};
@@ -54,6 +55,7 @@ pub(crate) struct NodeInner {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) is_stopping: Arc<AtomicBool>,
     pub(super) calls: MemberCalls,
+    pub(super) reads: ReadCounter,
     pub(super) changing: tokio::sync::Mutex<members::CaughtUpSince>,
 }
 
@@ -188,6 +190,7 @@ impl RaftNode {
     /// # Errors
     /// See [`ProposeError`]. The call never has an effect.
     pub async fn confirm(&self) -> Result<State, ProposeError> {
+        self.inner.reads.increment();
         let confirmed = Box::pin(self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex));
         let Ok(confirmed) = self.inner.env.timeout(CONFIRM_TIMEOUT, confirmed).await else {
             return Err(ProposeError::NotLeader { leader: None });

@@ -18,6 +18,7 @@ use specs::version::{ClusterVersion, Versions};
 use tokio::sync::{mpsc, watch};
 
 use super::abstain::{TailRecovery, VoteGuard};
+use super::append_acks::ReadCounter;
 use super::archive::Archive;
 use super::archive::fetch::watch_archive;
 use super::archive::store::FILE_BYTES;
@@ -243,7 +244,8 @@ impl RaftNode {
         let machine = StateMachine::new(snapshots.clone(), newest, config.snapshot_rule(), outputs)
             .guarded_by(gate.clone());
         let links = Links::new(env.clone(), site, pool);
-        let network = Network { links: links.clone() };
+        let reads = ReadCounter::default();
+        let network = Network { links: links.clone(), reads: reads.clone() };
         let raft = Box::pin(Raft::build(id.0, settings, network, log.clone(), machine))
             .await
             .map_err(|error| StartError::Rebuild(error.to_string()))?;
@@ -271,6 +273,7 @@ impl RaftNode {
             leadership,
             is_stopping,
             calls: MemberCalls::new(env, links.clone()),
+            reads,
             changing: tokio::sync::Mutex::default(),
         };
         let inner = Arc::new(inner);

@@ -121,7 +121,7 @@ pub(crate) struct Cluster {
     authority: Authority,
     trust: Arc<TrustStore>,
     pub(crate) root: TempDir,
-    addresses: BTreeMap<u64, SocketAddr>,
+    pub(crate) addresses: BTreeMap<u64, SocketAddr>,
     pub(crate) members: BTreeMap<u64, Member>,
     tweak: fn(&mut RaftConfig),
     pub(crate) cuts: Cuts,

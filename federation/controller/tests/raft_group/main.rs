@@ -6,6 +6,7 @@ mod archive;
 mod catch_up;
 mod cluster;
 mod cut;
+mod delayed_ack;
 mod disk;
 mod diverge;
 mod gate;
