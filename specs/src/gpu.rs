@@ -158,8 +158,8 @@ crate::message! {
         2 => proof: Option<SignedProof>,
         /// The burn-in that it needs, where the site permits them; none if it needs none.
         3 => due: Option<BurnInTier>,
-        /// The last permitted burn-in of this incarnation. It is shared, because it is most of a
-        /// report and rarely changes.
+        /// The last permitted burn-in of this incarnation. It may be absent if the last orders list
+        /// it as known. It is shared, because it is most of a report and rarely changes.
         4 => last: Option<Arc<BurnInResult>>,
         /// The burn-in behind its proof. Absent without one, and from an agent of an earlier
         /// release.

@@ -194,6 +194,7 @@ impl Leader {
         }
         orders.tell_earlier = self.nodes.outliers().requests_history(&report.node);
         orders.files = self.file_orders(state, report);
+        orders.known_results = self.nodes.known_results(state, report);
         Some(orders)
     }
 

@@ -674,7 +674,7 @@ impl Health {
     }
 }
 
-fn is_same_report(report: &GpuReport, sent: &GpuReport) -> bool {
+pub(crate) fn is_same_report(report: &GpuReport, sent: &GpuReport) -> bool {
     let GpuReport { health, proof, due, last, passed, earlier } = report;
     *health == sent.health
         && *proof == sent.proof

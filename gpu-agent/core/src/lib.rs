@@ -24,6 +24,7 @@ extern crate alloc;
 pub mod burn_in;
 pub mod health;
 mod reboot;
+mod report_filter;
 mod runner;
 pub mod xid;
 

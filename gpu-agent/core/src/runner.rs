@@ -20,6 +20,7 @@ use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
 use specs::wire::parts::PendingFiles;
 
 use crate::reboot::Rebooter;
+use crate::report_filter::ReportFilter;
 
 /// Most reports that are remembered while their answers are pending.
 const ASKED_MAX: usize = 64;
@@ -167,6 +168,7 @@ pub struct Runner {
     obeyed: Revision,
     attempts: BTreeMap<LeaseId, Attempt>,
     health: Vec<GpuReport>,
+    health_filter: ReportFilter,
     checkpoints: Vec<Checkpoint>,
     trouble: Option<NodeTrouble>,
     is_asked_for_proofs: bool,
@@ -222,6 +224,7 @@ impl Runner {
             obeyed: Revision(0),
             attempts: attempts.collect(),
             health: Vec::new(),
+            health_filter: ReportFilter::default(),
             checkpoints: Vec::new(),
             trouble: None,
             is_asked_for_proofs: false,
@@ -320,6 +323,12 @@ impl Runner {
         self.health = health;
     }
 
+    /// True if a change to this health can wait for the next periodic report.
+    #[must_use]
+    pub fn may_defer_health(&self, health: &[GpuReport]) -> bool {
+        self.health_filter.may_defer(&self.health, health)
+    }
+
     /// Sets the reason why no new attempt can start here, or clears it.
     pub fn set_trouble(&mut self, trouble: Option<NodeTrouble>) {
         self.trouble = trouble;
@@ -386,7 +395,7 @@ impl Runner {
             answered: self.answered,
             inventory: self.inventory.clone(),
             attempts: self.attempts.iter().map(|(lease, it)| report(*lease, it)).collect(),
-            health: self.health.clone(),
+            health: self.health.iter().map(|gpu| self.health_filter.apply(gpu)).collect(),
             heeds_permits: true,
             checkpoints: self.checkpoints.clone(),
             trouble: self.trouble.clone().or_else(|| self.reboot_trouble()),
@@ -463,6 +472,7 @@ impl Runner {
         let Some(asked) = self.asked.remove(&orders.question) else { return };
         self.obeyed = orders.revision;
         self.is_asked_for_proofs = orders.prove;
+        self.health_filter = ReportFilter::of(&orders);
         self.withheld = orders.withheld.iter().copied().collect();
         self.released = orders.released.iter().copied().collect();
         let covered_until = asked.at.after(orders.lease_term);

@@ -64,6 +64,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
         permits_only: false,
         permits: Vec::new(),
         tell_earlier: false,
+        known_results: Vec::new(),
         reboot: None,
         controllers: Vec::new(),
         report_after: Millis::ZERO,

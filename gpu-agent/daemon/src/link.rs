@@ -458,6 +458,7 @@ impl Link {
                         controller.lost_at = env.clock.now();
                     });
                     tracing::info!(address, reason, "lost a controller");
+                    self.probe_connections();
                     if env.clock.now().since(since) >= GOOD_SPAN {
                         attempt = 0;
                     }
@@ -467,6 +468,14 @@ impl Link {
             }
             self.pause_dialing(index, attempt).await;
             attempt = attempt.saturating_add(1);
+        }
+    }
+
+    /// Makes other restarted controllers reset their connections now. A report would otherwise fail on
+    /// them instead of dialing.
+    fn probe_connections(&self) {
+        for connection in self.with(|state| state.open_connections()) {
+            connection.send_heartbeat();
         }
     }
 

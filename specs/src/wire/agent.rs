@@ -345,6 +345,9 @@ crate::message! {
         /// The time over which the site's agents spread their reconnections and their retries.
         /// Zero at a small site, and from earlier releases.
         64 => spread: Millis,
+        /// The numbers of the results in [`GpuReport::last`] that this leader has, and that the next
+        /// reports may omit. Empty at a small site, and from earlier releases.
+        65 => known_results: Vec<Revision>,
     }
 
     /// A controller that does not answer an agent.

@@ -472,6 +472,7 @@ fn node_orders() -> agent::NodeOrders {
         permits_only: true,
         permits: vec![burn_in_permit()],
         tell_earlier: true,
+        known_results: Vec::new(),
         controllers: vec!["c1.berlin:7000".to_owned()],
         report_after: Millis(2_000),
         spread: Millis(20_000),

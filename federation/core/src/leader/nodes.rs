@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SignedProof;
-use specs::id::{GpuIndex, NodeId, SiteId};
+use specs::id::{GpuIndex, NodeId, Revision, SiteId};
 use specs::site::Terms;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, NodeOrders, NodeReport};
@@ -51,6 +51,9 @@ const HEARD_SHARE_FROM_NODES: usize = 4;
 const ARRIVAL_SPAN: Millis = Millis(2_000);
 /// Most suspicions of one check. Thousands in one entry would stall every controller.
 const SUSPICIONS_MAX: usize = 512;
+/// No GPU is cordoned earlier in a reign, because many of the first GPUs to report may have the
+/// same defect. After this long all running agents have reported.
+const CORDON_DELAY: Millis = Millis(30_000);
 
 /// All that the leader knows of nodes besides the replicated state.
 #[derive(Debug, Clone, Default)]
@@ -358,7 +361,12 @@ impl Nodes {
         commands: &mut Vec<Command>,
         alarms: &mut Vec<Alarm>,
     ) {
-        self.outliers.poll(clock, state, &self.tracked, commands, alarms);
+        self.outliers.compare(state, &self.tracked);
+        // A node's first report to this leader may omit its results, and its second has them.
+        let results_span = self.long_interval(state).times(2);
+        if clock.reign_age() >= CORDON_DELAY.plus(results_span) {
+            self.outliers.poll_cordons(clock.now, state, commands, alarms);
+        }
     }
 
     /// The nodes from which jobs must be evicted now.
@@ -382,6 +390,15 @@ impl Nodes {
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&TrackedNode> {
         self.tracked.get(node)
+    }
+
+    /// The burn-in results that the node's reports may omit.
+    pub(crate) fn known_results(&self, state: &State, report: &NodeReport) -> Vec<Revision> {
+        let Some(node) = self.get(&report.node) else { return Vec::new() };
+        if !self.is_large_site(state) || node.incarnation != report.incarnation {
+            return Vec::new();
+        }
+        node.burn_ins.values().map(|result| result.number).collect()
     }
 
     /// The GPU's proof, according to its node's last report.

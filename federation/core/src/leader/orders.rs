@@ -64,6 +64,7 @@ pub(crate) fn node_orders(
         permits_only: state.version >= apply::burn_in::SINCE,
         permits: burn_in_permits::permits_of(node),
         tell_earlier: false,
+        known_results: Vec::new(),
         controllers: own_addresses(state),
         report_after: if report_after < DEFAULT_REPORT_INTERVAL {
             report_after

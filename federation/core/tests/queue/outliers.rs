@@ -356,3 +356,28 @@ fn the_order_of_reports_does_not_decide_the_majority() {
     let nodes: Vec<&str> = held.iter().map(|it| it.node.as_str()).collect();
     assert_eq!(nodes, ["n0", "n1", "n2", "n3", "n4", "n5"], "a tenth of the class");
 }
+
+#[test]
+fn large_site_lists_the_results_that_its_leader_has() {
+    let mut site = fleet(1, 0);
+    assert_eq!(orders(&site, "n0").known_results, []);
+    site.leader = Leader::new(Instant(site.now), 1).with_report_interval(Millis(20_000));
+    report_earlier(&mut site, 0, Vec::new());
+    assert_eq!(orders(&site, "n0").known_results, []);
+    report_result(&mut site, 0, result(4, SOUND));
+    // This report omits the result.
+    report_earlier(&mut site, 0, Vec::new());
+    assert_eq!(orders(&site, "n0").known_results, [Revision(4)]);
+}
+
+#[test]
+fn new_leader_of_a_large_site_waits_two_intervals_for_results_before_it_cordons() {
+    let mut site = fleet(12, 1);
+    site.leader = Leader::new(Instant(site.now), 1).with_report_interval(Millis(15_000));
+    site.now += HOLD_AFTER;
+    for nth in 0..12 {
+        report_result(&mut site, nth, result(1, if nth == 0 { SLOW } else { SOUND }));
+    }
+    assert_eq!(poll_cordons(&mut site).0.len(), 0);
+    assert_eq!(poll_cordons(&mut site).0.len(), 1);
+}

@@ -284,7 +284,7 @@ impl GpuHealthTask {
     }
 
     /// Starts the work that is due, and passes the GPUs' health to the runner. Returns true if
-    /// there is something new to report.
+    /// there is a change to report at once.
     pub(crate) fn handle_timeout(
         &mut self,
         now: Instant,
@@ -315,13 +315,14 @@ impl GpuHealthTask {
             self.metrics.exporter.set_states(&reports);
             self.store_state(now);
         }
+        let is_urgent = has_changed && !runner.may_defer_health(&reports);
         runner.set_health(reports);
         // Store the state first: the reset may reboot the machine.
         if let Some(reset) = reset {
             self.writer.flush();
             self.tasks.reset(reset);
         }
-        has_changed
+        is_urgent
     }
 
     /// Signs proofs again whose dates or certificates are out of date.

@@ -157,7 +157,7 @@ impl HollowGpus {
     }
 
     /// Ends and begins burn-ins, and passes the GPUs' health to the runner. Returns true if there is
-    /// something new to report.
+    /// a change to report at once.
     pub(super) fn handle_timeout(
         &mut self,
         now: Instant,
@@ -187,8 +187,9 @@ impl HollowGpus {
         if has_changed {
             self.last_reports.clone_from(&reports);
         }
+        let is_urgent = has_changed && !runner.may_defer_health(&reports);
         runner.set_health(reports);
-        has_changed
+        is_urgent
     }
 
     fn pass(&mut self, now: Instant, gpu: GpuIndex, tier: BurnInTier) {

@@ -59,8 +59,7 @@ impl Spread {
 
     /// At a large site, the pause after this many failed reports in a row.
     pub(crate) fn retry_delay(self, failures: u32, random: u64) -> Millis {
-        Backoff { base: RETRY_FIRST, cap: self.0.times(2) }
-            .delay(failures.saturating_sub(1), random)
+        Backoff { base: RETRY_FIRST, cap: self.0 }.delay(failures.saturating_sub(1), random)
     }
 }
 
@@ -80,7 +79,7 @@ mod tests {
         let longest = [1, 2, 9].map(|failures| {
             (0..=20_000).map(|random| spread.retry_delay(failures, random).0).max().unwrap()
         });
-        assert_eq!(longest, [4_000, 8_000, 20_000]);
+        assert_eq!(longest, [4_000, 8_000, 10_000]);
         assert_eq!(spread.dial_delay(0, 0), Millis(10_000));
         assert_eq!(spread.dial_delay(0, 20_000), Millis(30_000));
         assert_eq!(Spread::default().dial_delay(0, 250), Millis(250));

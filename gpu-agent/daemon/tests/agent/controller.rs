@@ -263,6 +263,7 @@ impl ControllerState {
             permits_only: self.permits.is_some(),
             permits: self.permits.clone().unwrap_or_default(),
             tell_earlier: false,
+            known_results: Vec::new(),
             reboot: None,
             controllers: Vec::new(),
             report_after: self.report_after,

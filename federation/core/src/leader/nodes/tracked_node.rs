@@ -130,8 +130,8 @@ impl TrackedNode {
         }
     }
 
-    /// An agent reports the burn-ins of its earlier incarnations only on request, so a stored
-    /// result remains until the report has another.
+    /// An agent reports the burn-ins of its earlier incarnations only on request, and omits those
+    /// that the leader has. So a stored result remains until the report has another.
     fn last_burn_in(&self, gpu: &GpuReport) -> Option<Arc<BurnInResult>> {
         let stored = self.burn_ins.get(&gpu.health.index);
         if let Some(last) = &gpu.last {

@@ -17,7 +17,6 @@ use super::cordon::{self, CordonCandidate};
 use super::{Comparison, GpuResults};
 use crate::command::Command;
 use crate::leader::alarm::Alarm;
-use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::tracked_node::TrackedNodes;
 use crate::rules;
 use crate::state::State;
@@ -28,9 +27,6 @@ const IMPORTED_MAX: usize = 16;
 const REEVALUATED_MAX: usize = 16;
 /// Interval between two decisions on cordons.
 const CORDON_INTERVAL: Millis = Millis(1_000);
-/// No GPU is cordoned earlier in a reign, because many of the first GPUs to report may have the
-/// same defect. After this long all running agents have reported.
-const CORDON_DELAY: Millis = Millis(30_000);
 /// A cordon that is not committed after this long is proposed again.
 const CORDON_RETRY: Millis = Millis(30_000);
 
@@ -117,24 +113,25 @@ impl OutlierWatch {
         self.history_requested.contains_key(node)
     }
 
-    /// Continues the comparison, and cordons the faulty GPUs.
-    pub(crate) fn poll(
-        &mut self,
-        clock: LeaderClock,
-        state: &State,
-        nodes: &TrackedNodes,
-        commands: &mut Vec<Command>,
-        alarms: &mut Vec<Alarm>,
-    ) {
-        let now = clock.now;
+    /// Continues the comparison.
+    pub(crate) fn compare(&mut self, state: &State, nodes: &TrackedNodes) {
         self.import_pending(state, nodes);
         self.comparison.advance(REEVALUATED_MAX, |node, index, uuid| {
             let mut gpus = state.nodes.get(node).into_iter().flat_map(|node| &node.gpus);
             gpus.any(|gpu| gpu.info.index == index && gpu.info.uuid == uuid)
         });
+    }
+
+    /// Cordons the faulty GPUs, once all reported results are compared.
+    pub(crate) fn poll_cordons(
+        &mut self,
+        now: Instant,
+        state: &State,
+        commands: &mut Vec<Command>,
+        alarms: &mut Vec<Alarm>,
+    ) {
         let is_due = self.decided_at.is_none_or(|at| now.since(at) >= CORDON_INTERVAL);
-        let is_complete = clock.reign_age() >= CORDON_DELAY && self.pending.is_empty();
-        if !is_due || !is_complete || !rules::health::asks_for_proofs(state) {
+        if !is_due || !self.pending.is_empty() || !rules::health::asks_for_proofs(state) {
             return;
         }
         self.decided_at = Some(now);
