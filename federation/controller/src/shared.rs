@@ -196,8 +196,12 @@ impl Shared {
 
     /// As [`Shared::propose_all`], for the commands of a node's report.
     pub(crate) async fn propose_for_agent(&self, commands: &[Command]) -> Result<(), Fault> {
-        let urgency = if self.is_large_site() { Urgency::Batched } else { Urgency::Immediate };
-        check_refusals(self.agree_with(commands, urgency).await?)
+        check_refusals(self.agree_with(commands, self.agent_urgency()).await?)
+    }
+
+    /// The urgency of the commands for reports and enrolments.
+    pub(crate) fn agent_urgency(&self) -> Urgency {
+        if self.is_large_site() { Urgency::Batched } else { Urgency::Immediate }
     }
 
     /// Commits commands in order, and returns one outcome for each.
@@ -205,7 +209,7 @@ impl Shared {
         self.agree_with(commands, Urgency::Immediate).await
     }
 
-    async fn agree_with(
+    pub(crate) async fn agree_with(
         &self,
         commands: &[Command],
         urgency: Urgency,

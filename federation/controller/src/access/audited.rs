@@ -3,7 +3,9 @@
 use federation_core::{Audited, Command, Committed, Reply};
 use specs::fault::{Fault, FaultCode};
 use specs::version::ClusterVersion;
+use specs::wire::method::Method;
 
+use crate::raft::Urgency;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
 
@@ -38,10 +40,11 @@ pub(crate) async fn agree(
     let batches = batches(commands);
     let sizes: Vec<usize> = batches.iter().map(Vec::len).collect();
     let envelopes = batches.into_iter().map(|batch| Command::Audited(request.envelope(at, batch)));
+    let envelopes: Vec<Command> = envelopes.collect();
+    let is_enrolment = request.method == Method::EnrolRedeem;
+    let urgency = if is_enrolment { shared.agent_urgency() } else { Urgency::Immediate };
     let mut outcomes = Vec::with_capacity(sizes.iter().sum());
-    for (committed, size) in
-        shared.agree(&envelopes.collect::<Vec<_>>()).await?.into_iter().zip(sizes)
-    {
+    for (committed, size) in shared.agree_with(&envelopes, urgency).await?.into_iter().zip(sizes) {
         if let Reply::Each(each) = committed.reply {
             outcomes.extend(each);
         } else {
