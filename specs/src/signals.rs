@@ -35,7 +35,7 @@ crate::message! {
     pub struct CostFigure {
         1 => value: u64,
         /// By the wall clock of the site's own controllers; no other site compares it.
-        2 => said_at: Timestamp,
+        2 => set_at: Timestamp,
         /// The age of the figure when the message was sent. Zero in the site's own state.
         3 => age: Millis,
     }

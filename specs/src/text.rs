@@ -167,11 +167,11 @@ mod tests {
 
     #[test]
     fn binary_input_is_reported_with_its_format_or_line() {
-        let told = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err();
-        assert_eq!(told(b"\x28\xb5\x2f\xfd\0").hint(), "unpack it first");
-        assert_eq!(told(b"PK\x03\x04...").hint(), "save it as plain text");
-        assert_eq!(told(b"a: 1\nb: Zo\xeb\n"), NotText::Encoding { line: 2 });
-        assert_eq!(told(&[0; 9]), NotText::Binary);
-        assert_eq!(told(b"abc\0"), NotText::Binary);
+        let error_of = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err();
+        assert_eq!(error_of(b"\x28\xb5\x2f\xfd\0").hint(), "unpack it first");
+        assert_eq!(error_of(b"PK\x03\x04...").hint(), "save it as plain text");
+        assert_eq!(error_of(b"a: 1\nb: Zo\xeb\n"), NotText::Encoding { line: 2 });
+        assert_eq!(error_of(&[0; 9]), NotText::Binary);
+        assert_eq!(error_of(b"abc\0"), NotText::Binary);
     }
 }

@@ -155,13 +155,13 @@ fn tables(manifest: &str) -> Vec<(String, Vec<(String, String)>)> {
 fn dependency(key: &str, value: &str, is_dev: bool) -> Dependency {
     // `name.workspace = true` and `name = { workspace = true, … }` say the same.
     let (name, dotted) = key.split_once('.').unwrap_or((key, ""));
-    let said = format!("{dotted} {value}").replace(' ', "");
-    let renamed = said.split_once("package=\"").and_then(|(_, rest)| rest.split_once('"'));
+    let declared = format!("{dotted} {value}").replace(' ', "");
+    let renamed = declared.split_once("package=\"").and_then(|(_, rest)| rest.split_once('"'));
     Dependency {
         name: renamed.map_or(name, |(name, _)| name).to_owned(),
         is_dev,
-        is_optional: said.contains("optional=true"),
-        is_inherited: said.contains("workspace=true") || said == "workspacetrue",
+        is_optional: declared.contains("optional=true"),
+        is_inherited: declared.contains("workspace=true") || declared == "workspacetrue",
     }
 }
 
@@ -172,9 +172,9 @@ fn dependencies(manifest: &str) -> Vec<Dependency> {
         if header.ends_with("dependencies") {
             found.extend(lines.iter().map(|(key, value)| dependency(key, value, is_dev)));
         } else if let Some((_, name)) = header.rsplit_once("dependencies.") {
-            let said: Vec<String> =
+            let declared: Vec<String> =
                 lines.iter().map(|(key, value)| format!("{key}={value}")).collect();
-            found.push(dependency(name, &said.join(","), is_dev));
+            found.push(dependency(name, &declared.join(","), is_dev));
         }
     }
     found
@@ -185,16 +185,16 @@ fn manifest_faults(rule: &Rule, manifest: &str) -> Vec<String> {
     let ours: BTreeSet<String> = CRATES.iter().map(|rule| crate_name(rule.path)).collect();
     let mut faults = Vec::new();
     let tables = tables(manifest);
-    let says = |table: &str, key: &str, value: &str| {
+    let declares = |table: &str, key: &str, value: &str| {
         tables.iter().any(|(header, lines)| {
             header == table && lines.iter().any(|(k, v)| k == key && v == value)
         })
     };
     let name = crate_name(rule.path);
-    if !says("package", "name", &format!("\"{name}\"")) {
+    if !declares("package", "name", &format!("\"{name}\"")) {
         faults.push(format!("{}: the crate must be called `{name}`, as its path", rule.path));
     }
-    if !says("lints", "workspace", "true") {
+    if !declares("lints", "workspace", "true") {
         faults.push(format!("{}: the manifest does not inherit the workspace's lints", rule.path));
     }
     for dependency in dependencies(manifest) {

@@ -64,11 +64,11 @@ fn outcome(cause: Cause) -> Outcome {
 #[test]
 fn an_earlier_release_reads_ends_with_causes() {
     for cause in Cause::ALL.iter().copied() {
-        let told = outcome(cause);
+        let reported = outcome(cause);
         let attempt = AttemptReport {
             lease: LeaseId(7),
             phase: AttemptPhase::Ended,
-            outcome: Some(told.clone()),
+            outcome: Some(reported.clone()),
             started_at: Timestamp(1),
             ended_at: Timestamp(2),
         };
@@ -76,7 +76,7 @@ fn an_earlier_release_reads_ends_with_causes() {
             job: JobId(5),
             epoch: Epoch(2),
             phase: GuestPhase::Ended,
-            outcome: Some(told.clone()),
+            outcome: Some(reported.clone()),
             started_at: Timestamp(1),
             ended_at: Timestamp(2),
             nodes: Vec::new(),
@@ -89,7 +89,7 @@ fn an_earlier_release_reads_ends_with_causes() {
         let guest = EarlierGuest::decode(&guest.encode()).unwrap().outcome.unwrap();
         assert_eq!(attempt, guest);
         let read = (attempt.ending, attempt.exit_code, attempt.detail);
-        assert_eq!(read, (told.ending, told.exit_code, told.detail));
+        assert_eq!(read, (reported.ending, reported.exit_code, reported.detail));
     }
 }
 
@@ -102,8 +102,9 @@ fn a_cause_that_a_later_release_adds_is_read_as_none() {
 
 #[test]
 fn outcome_of_an_earlier_release_has_the_implied_cause() {
-    let said = |ending| EarlierOutcome { ending, exit_code: 0, signal: 0, detail: String::new() };
-    let read = |ending| Outcome::decode(&said(ending).encode()).unwrap().cause();
+    let earlier_outcome =
+        |ending| EarlierOutcome { ending, exit_code: 0, signal: 0, detail: String::new() };
+    let read = |ending| Outcome::decode(&earlier_outcome(ending).encode()).unwrap().cause();
     let all = [Ending::Exited, Ending::Stopped, Ending::Fenced, Ending::Refused, Ending::Lost];
     let causes = [None, None, Some(Cause::Lease), None, Some(Cause::Node)];
     assert_eq!(all.map(read), causes);

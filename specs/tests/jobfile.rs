@@ -43,7 +43,7 @@ fn with(lines: &str) -> Result<JobSpec, JobFileError> {
 }
 
 /// Checks an error's path, what its caret stands under, and a piece of its first line.
-fn assert_told(result: Result<JobSpec, JobFileError>, path: &str, under: &str, reason: &str) {
+fn assert_error(result: Result<JobSpec, JobFileError>, path: &str, under: &str, reason: &str) {
     let error = result.expect_err("the file has a mistake");
     let place = error.place().expect("a text has places");
     assert_eq!(error.path().to_string(), path, "{error}");
@@ -143,13 +143,13 @@ fn a_signal_comes_before_a_limit_and_not_without_one() {
     let spec = with("  time: {limit: 1h, signal: {name: TERM}}").unwrap();
     assert_eq!(spec.signal.unwrap().before, Millis(60_000));
     let path = "spec.time.signal";
-    assert_told(with("  time: {signal: {name: USR1}}"), path, "signal", "there is no limit");
+    assert_error(with("  time: {signal: {name: USR1}}"), path, "signal", "there is no limit");
     let late = with("  time: {limit: 5m, signal: {name: USR1, before: 5m}}");
-    assert_told(late, "spec.time.signal.before", "5m", "no shorter than the limit");
+    assert_error(late, "spec.time.signal.before", "5m", "no shorter than the limit");
     let short = with("  time: {limit: 30s, signal: {name: USR1}}");
-    assert_told(short, "spec.time.signal.before", "signal", "is 1m if absent");
+    assert_error(short, "spec.time.signal.before", "signal", "is 1m if absent");
     let other = with("  time: {limit: 1h, signal: {name: KILL}}");
-    assert_told(other, "spec.time.signal.name", "KILL", "KILL");
+    assert_error(other, "spec.time.signal.name", "KILL", "KILL");
 }
 
 #[test]
@@ -157,9 +157,9 @@ fn a_job_may_begin_again_sooner_than_its_site_would_let_it() {
     let spec = with("  time: {restartAfter: 30s}").unwrap();
     assert_eq!(spec.restart_after, Some(Millis(30_000)));
     let path = "spec.time.restartAfter";
-    assert_told(with("  time: {restartAfter: 9s}"), path, "9s", "shorter than 10 s");
+    assert_error(with("  time: {restartAfter: 9s}"), path, "9s", "shorter than 10 s");
     let waits = with("  time: {restartAfter: 30s}\n  onPartition: wait");
-    assert_told(waits, path, "30s", "does not begin again");
+    assert_error(waits, path, "30s", "does not begin again");
 }
 
 #[test]
@@ -171,9 +171,9 @@ fn a_resume_policy_needs_a_scope_and_a_preemptible_job() {
     assert_eq!(spec.resume, None);
     let spec = with("  resume: {scope: site, minRun: 1h}").unwrap();
     assert_eq!(spec.resume.map(|it| (it.scope(), it.min_run)), Some(("site", Millis(3_600_000))));
-    assert_told(with("  resume: {scope: node}"), "spec.resume.scope", "node", "node");
+    assert_error(with("  resume: {scope: node}"), "spec.resume.scope", "node", "node");
     let short = with("  resume: {scope: site, minRun: 0s}");
-    assert_told(short, "spec.resume.minRun", "0s", "shorter than 1 s");
+    assert_error(short, "spec.resume.minRun", "0s", "shorter than 1 s");
     assert!(with("  resume: {scope: site}\n  preemptible: false").is_err());
 }
 
@@ -238,7 +238,7 @@ fn invalid_node_requirements_are_refused() {
         ),
     ];
     for (lines, path, under, reason) in cases {
-        assert_told(with(lines), path, under, reason);
+        assert_error(with(lines), path, under, reason);
     }
 }
 
@@ -295,7 +295,7 @@ fn a_mistake_is_told_with_its_path_and_place() {
         ("run: {}", "", "run", "`run` is there twice"),
     ];
     for (lines, path, under, reason) in cases {
-        assert_told(with(&format!("  {lines}")), path, under, reason);
+        assert_error(with(&format!("  {lines}")), path, under, reason);
     }
 }
 
@@ -329,7 +329,7 @@ fn a_mistake_in_the_fixed_part_is_told_with_its_path_and_place() {
         ("name: small", "name: small\n  name: b", "", "name: b", "`name` is there twice"),
     ];
     for (from, to, path, under, reason) in cases {
-        assert_told(yaml(&MINIMAL.replace(from, to)), path, under, reason);
+        assert_error(yaml(&MINIMAL.replace(from, to)), path, under, reason);
     }
 }
 
@@ -347,7 +347,7 @@ fn error_in_the_run_section_has_its_path_and_position() {
         ("a\n    workdir: out", "spec.run.workdir", "out", "absolute"),
     ];
     for (to, path, under, reason) in cases {
-        assert_told(yaml(&MINIMAL.replace("[sleep, '1']", to)), path, under, reason);
+        assert_error(yaml(&MINIMAL.replace("[sleep, '1']", to)), path, under, reason);
     }
 }
 
@@ -366,7 +366,7 @@ fn a_mistake_in_toml_is_told_with_its_path_and_place() {
         ("[spec.time\n", "", "", "a bracket is not closed"),
     ];
     for (lines, path, under, reason) in cases {
-        assert_told(read(&format!("{good}{lines}")), path, under, reason);
+        assert_error(read(&format!("{good}{lines}")), path, under, reason);
     }
 }
 
@@ -399,7 +399,7 @@ fn invalid_data_sets_and_deadlines_are_refused() {
         ("time: {finishBy: x, finishWithin: 1h}", "spec.time.finishBy", "x", "is given, too"),
     ];
     for (line, path, under, reason) in wrong {
-        assert_told(with(&format!("  {line}")), path, under, reason);
+        assert_error(with(&format!("  {line}")), path, under, reason);
     }
 }
 
@@ -483,7 +483,7 @@ fn the_manual_s_job_files_are_read() {
 }
 
 /// The error for a text that is no job: the first line, and the hint.
-fn told(text: &str) -> (String, String) {
+fn diagnosis(text: &str) -> (String, String) {
     let error = yaml(text).expect_err("it is no job");
     (error.to_string().lines().next().unwrap().to_owned(), error.hint().to_owned())
 }
@@ -564,10 +564,12 @@ fn a_file_of_another_program_is_told_by_its_name() {
         ("apiVersion: spillway/v1\nkind: Simulation\nspec: {sites: []}\n", "scenario", "simulate"),
     ];
     for (text, what, hint) in cases {
-        let (reason, told) = told(text);
-        assert!(reason.contains(what) && told.contains(hint), "{reason}: {told}");
+        let (reason, diagnosis) = diagnosis(text);
+        assert!(reason.contains(what) && diagnosis.contains(hint), "{reason}: {diagnosis}");
     }
-    assert!(told(slurm).1.contains("specs/examples/") && told(sky).1.contains("job schema"));
+    assert!(
+        diagnosis(slurm).1.contains("specs/examples/") && diagnosis(sky).1.contains("job schema")
+    );
 }
 
 #[test]
@@ -614,7 +616,7 @@ fn no_message_has_the_words_of_a_library() {
 
 #[test]
 fn two_dots_of_a_name_are_told() {
-    let (reason, _) = told(&MINIMAL.replace("small", "a..b"));
+    let (reason, _) = diagnosis(&MINIMAL.replace("small", "a..b"));
     assert!(reason.contains("two dots"), "{reason}");
 }
 
@@ -844,7 +846,7 @@ fn paths_outside_the_work_folder_are_refused() {
         ["checkpoint: {path: /scratch/ckpt}", "spec.checkpoint.path", outside],
         ["checkpoint: {path: ../ckpt}", "spec.checkpoint.path", outside],
     ]);
-    assert_told(with("  outputs: [a, /etc]"), "spec.outputs[1]", "/etc", outside);
+    assert_error(with("  outputs: [a, /etc]"), "spec.outputs[1]", "/etc", outside);
 }
 
 #[test]
@@ -931,7 +933,7 @@ fn limits_of_files_are_met_and_not_passed() {
 fn workdir_together_with_files_is_refused() {
     for line in ["inputs: [{from: a}]", "outputs: a", "checkpoint: {path: a}"] {
         let spec = with(&format!("    workdir: /scratch\n  {line}"));
-        assert_told(spec, "spec.run.workdir", "/scratch", "leave `workdir` out");
+        assert_error(spec, "spec.run.workdir", "/scratch", "leave `workdir` out");
     }
 }
 

@@ -122,7 +122,7 @@ impl Node {
                 continue;
             }
             let counters = Counters { throttle: Some(self.throttle), ..Counters::default() };
-            let told = match self.driver {
+            let evidence = match self.driver {
                 _ if self.lost == Some(gpu) => vec![Evidence::Silent],
                 Driver::Upgraded => vec![Evidence::Refused("it is of another version".into())],
                 Driver::Ready | Driver::NotReady => {
@@ -130,24 +130,24 @@ impl Node {
                 }
             };
             // After a missing reading, that GPU and all others of the node are read again at once.
-            let is_silent = told == [Evidence::Silent];
+            let is_silent = evidence == [Evidence::Silent];
             if is_silent {
                 self.read_at.iter_mut().for_each(|at| *at = second.min(*at));
             }
             self.read_at[nth] = second + if is_silent { 1 } else { READ_EVERY };
             let at = instant(second).after(Millis(u64::from(!is_silent)));
-            for it in told {
+            for it in evidence {
                 self.health.handle_evidence(at, gpu, it);
             }
         }
     }
 
-    fn event(&mut self, second: u64, gpu: GpuIndex, said: &str, submitter: String) {
-        let line = format!("6,1,2,-;NVRM: Xid (PCI:0000:{:02x}:00): {said}", gpu.0);
+    fn event(&mut self, second: u64, gpu: GpuIndex, message: &str, submitter: String) {
+        let line = format!("6,1,2,-;NVRM: Xid (PCI:0000:{:02x}:00): {message}", gpu.0);
         let event = xid::parse(&line).unwrap().event;
         if self.heard.handle_event(instant(second), gpu, event, Source::KernelLog) {
-            let told = Evidence::Event { event, submitter };
-            self.health.handle_evidence(instant(second), gpu, told);
+            let evidence = Evidence::Event { event, submitter };
+            self.health.handle_evidence(instant(second), gpu, evidence);
         }
     }
 
@@ -161,7 +161,7 @@ impl Node {
             self.runner.handle_ended(lease, Outcome::exited(1, 0), wall(second));
         }
         let Some((it, _)) = self.burning.take_if(|(_, ends)| *ends <= second) else { return };
-        let told = match self.driver {
+        let evidence = match self.driver {
             _ if self.lost == Some(it.gpu) => Evidence::Fault("it does not answer".into()),
             Driver::Ready => Evidence::Passed {
                 tier: it.tier,
@@ -173,7 +173,7 @@ impl Node {
                 Evidence::Hindered { why, stops_jobs: true }
             }
         };
-        self.health.handle_evidence(instant(second), it.gpu, told);
+        self.health.handle_evidence(instant(second), it.gpu, evidence);
     }
 
     fn proof(&self, second: u64, it: &BurnIn) -> SignedProof {

@@ -7,13 +7,13 @@ use specs::unit::Millis;
 /// Reports readiness and a status text for `systemctl status`. Starts a task that pings the
 /// watchdog twice per interval.
 pub fn ready(env: &Env, status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+    notify_manager(&[NotifyState::Ready, NotifyState::Status(status)]);
     let Some(span) = sd_notify::watchdog_enabled() else { return };
     let half = Millis(u64::try_from(span.as_millis() / 2).unwrap_or(u64::MAX).max(1));
     let ticker = env.clone();
     env.spawn(async move {
         loop {
-            tell(&[NotifyState::Watchdog]);
+            notify_manager(&[NotifyState::Watchdog]);
             ticker.sleep(half).await;
         }
     });
@@ -33,10 +33,10 @@ pub fn is_service() -> bool {
 
 /// Reports that the daemon is shutting down on request.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    notify_manager(&[NotifyState::Stopping]);
 }
 
-fn tell(news: &[NotifyState<'_>]) {
+fn notify_manager(news: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(news) {
         tracing::debug!(%error, "systemd cannot be told");
     }

@@ -30,7 +30,7 @@ use crate::settings::{
     crowded_server_config, endpoint_config, server_config,
 };
 use crate::trust::TrustStore;
-use crate::verify::{Expect, Usage, Verifier, unwrap_told};
+use crate::verify::{Expect, Usage, Verifier, unwrap_refusal};
 
 /// TLS requires a server name. The verifier ignores it.
 const SERVER_NAME: &str = "spillway";
@@ -111,7 +111,7 @@ impl ConnectError {
             ConnectionError::ConnectionClosed(close)
                 if TLS_ALERTS.contains(&u64::from(close.error_code)) =>
             {
-                Self::Rejected(unwrap_told(&String::from_utf8_lossy(&close.reason)).to_owned())
+                Self::Rejected(unwrap_refusal(&String::from_utf8_lossy(&close.reason)).to_owned())
             }
             ConnectionError::ApplicationClosed(close)
                 if close.reason.starts_with(REVOKED.as_bytes()) =>

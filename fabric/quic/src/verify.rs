@@ -230,11 +230,13 @@ impl fmt::Display for PlainRefusal {
 impl std::error::Error for PlainRefusal {}
 
 /// The text that rustls puts around a refusal.
-const TOLD: (&str, &str) = ("invalid peer certificate: Other(OtherError(", "))");
+const REFUSAL_WRAPPER: (&str, &str) = ("invalid peer certificate: Other(OtherError(", "))");
 
 /// Extracts the refusal from the close reason that the other side's verifier sent.
-pub(crate) fn unwrap_told(reason: &str) -> &str {
-    let inner = reason.strip_prefix(TOLD.0).and_then(|rest| rest.strip_suffix(TOLD.1));
+pub(crate) fn unwrap_refusal(reason: &str) -> &str {
+    let inner = reason
+        .strip_prefix(REFUSAL_WRAPPER.0)
+        .and_then(|rest| rest.strip_suffix(REFUSAL_WRAPPER.1));
     inner.unwrap_or(reason)
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Output {
 
 /// Selects the colour of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum CellStyle {
     Plain,
     Good,
     Busy,
@@ -48,16 +48,16 @@ pub(crate) enum Mood {
 #[derive(Debug, Clone)]
 pub(crate) struct Item {
     text: String,
-    mood: Mood,
+    cell_style: CellStyle,
 }
 
 impl Item {
     pub(crate) fn of(text: impl ToString) -> Self {
-        Self { text: clean(&text.to_string()), mood: Mood::Plain }
+        Self { text: clean(&text.to_string()), cell_style: CellStyle::Plain }
     }
 
-    pub(crate) fn with(mood: Mood, text: impl ToString) -> Self {
-        Self { mood, ..Self::of(text) }
+    pub(crate) fn with(cell_style: CellStyle, text: impl ToString) -> Self {
+        Self { cell_style, ..Self::of(text) }
     }
 
     /// A dash for `None`.
@@ -207,11 +207,11 @@ impl Output {
 
     fn cell(&self, item: Item) -> Cell {
         let cell = Cell::new(item.text);
-        match item.mood {
-            Mood::Plain => cell,
-            Mood::Good => cell.fg(Color::Green),
-            Mood::Busy => cell.fg(Color::Yellow),
-            Mood::Bad => cell.fg(Color::Red),
+        match item.cell_style {
+            CellStyle::Plain => cell,
+            CellStyle::Good => cell.fg(Color::Green),
+            CellStyle::Busy => cell.fg(Color::Yellow),
+            CellStyle::Bad => cell.fg(Color::Red),
         }
     }
 
@@ -378,7 +378,7 @@ mod tests {
         const KIND: &'static str = "Pet";
         const HEADERS: &'static [&'static str] = &["NAME", "AGE"];
         fn row(&self, now: Timestamp) -> Vec<Item> {
-            vec![Item::of(self.0), Item::with(Mood::Good, age(Timestamp(self.1), now))]
+            vec![Item::of(self.0), Item::with(CellStyle::Good, age(Timestamp(self.1), now))]
         }
         fn name(&self) -> String {
             self.0.into()

@@ -319,9 +319,9 @@ fn start_again(dir: &Path, applied: &str) -> String {
     let mut process = Process::new(env::current_exe().unwrap());
     let output = process.arg(RESTART).arg(dir).arg(applied).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let said = String::from_utf8(output.stdout).unwrap();
-    print!("{said}");
-    said.lines().last().unwrap().to_owned()
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    print!("{stdout}");
+    stdout.lines().last().unwrap().to_owned()
 }
 
 /// In a process of its own.

@@ -40,7 +40,7 @@ fn main() {
         .collect();
     let proof = |nth: usize| {
         let by = &agents[nth % NODES];
-        let said = HealthProof {
+        let proof_body = HealthProof {
             site: site.clone(),
             node: format!("g{}", nth % NODES).parse().unwrap(),
             index: GpuIndex(u16::try_from(nth / NODES).unwrap()),
@@ -53,7 +53,7 @@ fn main() {
             agent: "0.1.0".into(),
             baseline: String::new(),
         };
-        let statement = HealthProof::signed_bytes(&Blob(said.encode()));
+        let statement = HealthProof::signed_bytes(&Blob(proof_body.encode()));
         let signature = by.sign(&statement).unwrap();
         Proof { statement, signature, certificate: by.certificate().to_vec() }
     };

@@ -156,7 +156,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
         if let Err(fault) = shared.propose_all(&commands).await {
             tracing::debug!(%fault, "a proposal of the leader was not agreed on");
         }
-        if shared.with_leader(|leader, _| leader.waits_anew()) == Ok(true) {
+        if shared.with_leader(|leader, _| leader.take_new_demand()) == Ok(true) {
             for peer in state.peers.keys() {
                 wake_peer(shared, peer.clone());
             }

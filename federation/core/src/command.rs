@@ -642,7 +642,7 @@ specs::message! {
     /// Sets the costs of running here. Since [`ClusterVersion::SITES`], like the next four
     /// commands.
     pub struct SetCosts {
-        1 => said: SetCostsRequest,
+        1 => request: SetCostsRequest,
         2 => at: Timestamp,
     }
 

@@ -192,7 +192,7 @@ impl Leader {
         if self.rollback.is_rolled_back(state) {
             return Some(NodeOrders { hold: true, leases: Vec::new(), ..orders });
         }
-        orders.tell_earlier = self.nodes.outliers().requests_history(&report.node);
+        orders.send_history = self.nodes.outliers().requests_history(&report.node);
         orders.files = self.file_orders(state, report);
         orders.known_results = self.nodes.known_results(state, report);
         Some(orders)
@@ -383,7 +383,7 @@ impl Leader {
 
     /// True if a job has begun to wait for a peer since the last call. The shell then wakes the
     /// peers, so that they report.
-    pub fn waits_anew(&mut self) -> bool {
+    pub fn take_new_demand(&mut self) -> bool {
         self.scheduler.take_new_demand()
     }
 

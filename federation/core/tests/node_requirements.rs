@@ -134,11 +134,11 @@ fn a_gang_that_requires_one_rack_lands_in_one() {
     assert_eq!(site.nodes_of(gang_in_rack), ["b1", "b2"]);
     let second = site.run(gang(2, 8, in_racks(0)));
     assert_eq!(site.allocation(second), []);
-    let said = site.why(second);
+    let explanation = site.why(second);
     let expected =
         "rack-local: the job asks 2 nodes with 8 GPUs free in one rack, and none has more than 1";
-    assert!(said.starts_with(expected), "{said}");
-    assert!(said.contains(&format!("the end of {}", JobId(small))), "{said}");
+    assert!(explanation.starts_with(expected), "{explanation}");
+    assert!(explanation.contains(&format!("the end of {}", JobId(small))), "{explanation}");
     site.exit(small);
     site.poll();
     assert_eq!(site.nodes_of(second), ["a1", "a2"]);
@@ -258,10 +258,10 @@ fn cpu_memory_and_attributes_are_counted_and_matched() {
     let jobs: Vec<u128> = (0..5).map(|_| site.run(needs(half.clone()))).collect();
     let nodes: Vec<String> = jobs.iter().flat_map(|job| site.nodes_of(*job)).collect();
     assert_eq!(nodes, ["n1", "n1", "n2", "n2"]);
-    let said = site.why(jobs[4]);
+    let explanation = site.why(jobs[4]);
     let expected =
         "too little CPU: of the nodes with 1 GPU free none has any left, the job asks 8 CPUs";
-    assert!(said.starts_with(expected), "{said}");
+    assert!(explanation.starts_with(expected), "{explanation}");
     site.exit(jobs[0]);
     site.poll();
     assert_eq!(site.nodes_of(jobs[4]), ["n1"]);

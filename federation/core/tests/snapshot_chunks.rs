@@ -261,9 +261,9 @@ fn chunks_out_of_order_are_refused() {
     assert_eq!(with(&|it| it.insert(1, it[0].clone())), Err(ChunkError::Order(0)));
     assert_eq!(with(&|it| drop(it.remove(0))), Err(ChunkError::First));
     let found = chunks[jobs].records;
-    let said = found + 1;
-    let miscounted = Err(ChunkError::Count { table: 3, said, found });
-    assert_eq!(with(&|it| it[jobs].records = said), miscounted);
+    let declared = found + 1;
+    let miscounted = Err(ChunkError::Count { table: 3, declared, found });
+    assert_eq!(with(&|it| it[jobs].records = declared), miscounted);
     // The first chunk must not contain a table.
     let whole = large().encode();
     assert_eq!(with(&|it| it[0].bytes.clone_from(&whole)), Err(ChunkError::Order(0)));

@@ -234,7 +234,7 @@ pub struct Health {
     is_asked: bool,
     policy: Policy,
     /// The site requests the results of earlier burn-ins.
-    tells_earlier: bool,
+    sends_history: bool,
     /// GPUs that attempts use.
     busy: BTreeSet<GpuIndex>,
     burning: BTreeMap<GpuIndex, Burning>,
@@ -259,7 +259,7 @@ impl Health {
             is_asked: false,
             busy: BTreeSet::new(),
             policy: Policy::default(),
-            tells_earlier: false,
+            sends_history: false,
             burning: BTreeMap::new(),
             permits: None,
             now,
@@ -294,8 +294,8 @@ impl Health {
     }
 
     /// Sets whether reports include the results of earlier burn-ins.
-    pub fn set_reports_history(&mut self, tells_earlier: bool) {
-        self.tells_earlier = tells_earlier;
+    pub fn set_reports_history(&mut self, sends_history: bool) {
+        self.sends_history = sends_history;
     }
 
     /// The burn-in results to store for the next incarnation.
@@ -318,7 +318,7 @@ impl Health {
             runner.released(),
             busy,
         );
-        self.set_reports_history(runner.tells_earlier());
+        self.set_reports_history(runner.sends_history());
         self.handle_timeout(now);
         self.handle_permits(now, wall, runner.permits(now));
     }
@@ -650,7 +650,7 @@ impl Health {
             due: gpu.needed_permit(self.now, self.policy).filter(|_| requests_permits),
             last: gpu.last.clone(),
             passed: proof.as_ref().and_then(|proof| gpu.proof_summary(self.now, proof)),
-            earlier: self.tells_earlier.then(|| results::before(&gpu.results, gpu.last.as_deref())),
+            earlier: self.sends_history.then(|| results::before(&gpu.results, gpu.last.as_deref())),
             proof,
         }
     }

@@ -176,7 +176,7 @@ pub struct Runner {
     released: BTreeSet<GpuIndex>,
     /// None if the site does not support permits.
     permits: Option<Vec<BurnInPermit>>,
-    tells_earlier: bool,
+    sends_history: bool,
     /// When the last applied orders expire.
     covered_until: Instant,
     rebooter: Rebooter,
@@ -231,7 +231,7 @@ impl Runner {
             withheld: BTreeSet::new(),
             released: BTreeSet::new(),
             permits: None,
-            tells_earlier: false,
+            sends_history: false,
             covered_until: Instant::ZERO,
             rebooter: Rebooter::default(),
             actions: VecDeque::new(),
@@ -354,8 +354,8 @@ impl Runner {
 
     /// True if the last orders request the results of earlier burn-ins.
     #[must_use]
-    pub fn tells_earlier(&self) -> bool {
-        self.tells_earlier
+    pub fn sends_history(&self) -> bool {
+        self.sends_history
     }
 
     /// The quarantined GPUs that an operator has released, according to the last orders.
@@ -396,10 +396,10 @@ impl Runner {
             inventory: self.inventory.clone(),
             attempts: self.attempts.iter().map(|(lease, it)| report(*lease, it)).collect(),
             health: self.health.iter().map(|gpu| self.health_filter.apply(gpu)).collect(),
-            heeds_permits: true,
+            supports_permits: true,
             checkpoints: self.checkpoints.clone(),
             trouble: self.trouble.clone().or_else(|| self.reboot_trouble()),
-            heeds_limits: true,
+            supports_limits: true,
             process: self.process,
             machine: self.machine,
             features: self.features(),
@@ -477,7 +477,7 @@ impl Runner {
         self.released = orders.released.iter().copied().collect();
         let covered_until = asked.at.after(orders.lease_term);
         self.permits = orders.permits_only.then_some(orders.permits);
-        self.tells_earlier = orders.tell_earlier;
+        self.sends_history = orders.send_history;
         self.covered_until = self.covered_until.max(covered_until);
         let mut named = BTreeSet::new();
         for order in orders.leases {

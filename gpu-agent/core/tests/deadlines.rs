@@ -63,7 +63,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
         released: Vec::new(),
         permits_only: false,
         permits: Vec::new(),
-        tell_earlier: false,
+        send_history: false,
         known_results: Vec::new(),
         reboot: None,
         controllers: Vec::new(),

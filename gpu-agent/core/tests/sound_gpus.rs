@@ -46,7 +46,7 @@ const LINES: &[&str] = &[
 ];
 
 static EVENTS: LazyLock<Vec<DriverEvent>> = LazyLock::new(|| {
-    let line = |said: &&str| format!("6,1,2,-;NVRM: Xid (PCI:0000:01:00): {said}");
+    let line = |message: &&str| format!("6,1,2,-;NVRM: Xid (PCI:0000:01:00): {message}");
     LINES.iter().map(|it| xid::parse(&line(it)).unwrap().event).collect()
 });
 
@@ -168,8 +168,8 @@ impl Machine {
             ecc_enabled: Some(!gpu.0.is_multiple_of(3)),
             ..Counters::default()
         };
-        for told in self.counters[usize::from(gpu.0)].handle_reading(&it, Some(0)) {
-            self.learn(gpu, told);
+        for finding in self.counters[usize::from(gpu.0)].handle_reading(&it, Some(0)) {
+            self.learn(gpu, finding);
         }
         true
     }

@@ -421,7 +421,7 @@ fn main() -> ExitCode {
             Ok(())
         }
         Command::Manual { dir } => write_manual(&dir),
-        Command::Bars { reports } => return show_bars(&reports),
+        Command::Bars { reports } => return show_criteria(&reports),
         Command::Check => burn_in::answer_stdin(),
         Command::Listen { gpus } => burn_in::listen(&gpus, &mut io::stdout().lock()),
         Command::Supervise { probe, of: _ } => supervise(probe),
@@ -811,7 +811,7 @@ fn try_replay(args: &ReplayArgs) -> Result<Outcome, Fault> {
     Ok(report.outcome())
 }
 
-fn show_bars(reports: &Path) -> ExitCode {
+fn show_criteria(reports: &Path) -> ExitCode {
     match gpu_agent_daemon::acceptance::judge(reports, &mut io::stdout().lock()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) | Err(_) => ExitCode::FAILURE,

@@ -55,15 +55,15 @@ fn gpu(faults: Vec<Fault>) -> Gpu {
     Gpu { memory_kib: 512, sms: 4, faults, ..Gpu::default() }
 }
 
-fn said(done: &Output) -> String {
+fn printed(done: &Output) -> String {
     String::from_utf8_lossy(&done.stderr).into_owned()
 }
 
 fn assert_clean(done: &Output, code: i32, words: &[&str]) {
-    let said = said(done);
-    assert_eq!(done.status.code(), Some(code), "{said}");
-    assert!(words.iter().all(|word| said.contains(word)), "{said}");
-    assert!(!said.contains("panicked"), "{said}");
+    let printed = printed(done);
+    assert_eq!(done.status.code(), Some(code), "{printed}");
+    assert!(words.iter().all(|word| printed.contains(word)), "{printed}");
+    assert!(!printed.contains("panicked"), "{printed}");
 }
 
 #[test]
@@ -259,8 +259,8 @@ fn gpu_below_its_baseline_passes_with_a_warning() {
     let it = &report["gpus"][0];
     assert_eq!((code, &it["baseline"]), (0, &"h200-1".into()), "{report}");
     let findings = it["findings"].as_array().unwrap();
-    let said: Vec<&str> = findings.iter().map(|it| it["message"].as_str().unwrap()).collect();
-    assert!(said[0].starts_with("SMs: 4, and h200-1 has at least 132"), "{said:?}");
+    let printed: Vec<&str> = findings.iter().map(|it| it["message"].as_str().unwrap()).collect();
+    assert!(printed[0].starts_with("SMs: 4, and h200-1 has at least 132"), "{printed:?}");
     assert!(findings.iter().all(|it| it["check"] == "baseline"), "{findings:?}");
     let (_, report) = Node::new(vec![gpu(Vec::new())]).burn_in(&[]);
     assert!(report["gpus"][0]["baseline"].is_null(), "{report}");
@@ -300,9 +300,9 @@ fn missing_driver_is_reported() {
     }
     assert_clean(&run(&["inventory"]), 3, &["there is no NVIDIA driver", "--declare"]);
     assert_clean(&run(&["inventory", "--declare", "b200:2"]), 0, &[]);
-    let told = run(&["listen", "GPU-0"]);
-    assert_clean(&told, 0, &[]);
-    assert!(String::from_utf8_lossy(&told.stdout).starts_with("{\"deaf\":"), "{told:?}");
+    let listened = run(&["listen", "GPU-0"]);
+    assert_clean(&listened, 0, &[]);
+    assert!(String::from_utf8_lossy(&listened.stdout).starts_with("{\"deaf\":"), "{listened:?}");
 }
 
 #[test]
@@ -338,8 +338,8 @@ fn foreign_library_does_not_panic_the_agent() {
     assert_clean(&burn_in, 4, &["library cannot be used", "cuInit"]);
     let inventory = agent(folder.path()).arg("inventory").output().unwrap();
     assert_clean(&inventory, 3, &["lacks a function"]);
-    let told = agent(folder.path()).args(["listen", "GPU-0"]).output().unwrap();
-    assert_clean(&told, 0, &[]);
+    let listened = agent(folder.path()).args(["listen", "GPU-0"]).output().unwrap();
+    assert_clean(&listened, 0, &[]);
 }
 
 #[test]

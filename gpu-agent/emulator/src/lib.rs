@@ -89,6 +89,6 @@ pub fn stage(library: &Path, folder: &Path) -> io::Result<()> {
 }
 
 #[expect(clippy::print_stderr, reason = "a library that stands in for a driver has no log")]
-fn say(line: &str) {
+fn print_line(line: &str) {
     eprintln!("{line}");
 }

@@ -37,12 +37,12 @@ static CONTROL: Mutex<Option<Control>> = Mutex::new(None);
 /// Writes a null-terminated string, if it fits.
 ///
 /// # Safety
-/// `out` is null, or `room` bytes may be written.
-pub(crate) unsafe fn put_text(out: *mut c_char, room: usize, text: &str) -> Option<()> {
-    if out.is_null() || room <= text.len() {
+/// `out` is null, or `capacity` bytes may be written.
+pub(crate) unsafe fn put_text(out: *mut c_char, capacity: usize, text: &str) -> Option<()> {
+    if out.is_null() || capacity <= text.len() {
         return None;
     }
-    // SAFETY: the caller guarantees `room` bytes, which is more than the text has.
+    // SAFETY: the caller guarantees `capacity` bytes, which is more than the text has.
     unsafe {
         std::ptr::copy_nonoverlapping(text.as_ptr().cast(), out, text.len());
         out.add(text.len()).write(0);
@@ -103,7 +103,7 @@ pub extern "C" fn nvmlInit_v2() -> c_uint {
     let loaded = match Control::from_environment() {
         Ok(loaded) => loaded,
         Err(error) => {
-            crate::say(&format!("emulated management library: {error}"));
+            crate::print_line(&format!("emulated management library: {error}"));
             return UNKNOWN;
         }
     };
@@ -149,9 +149,9 @@ pub extern "C" fn nvmlErrorString(error: c_uint) -> *const c_char {
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn nvmlSystemGetDriverVersion(out: *mut c_char, room: c_uint) -> c_uint {
+pub unsafe extern "C" fn nvmlSystemGetDriverVersion(out: *mut c_char, capacity: c_uint) -> c_uint {
     // SAFETY: the library's contract.
-    let put = unsafe { put_text(out, room as usize, "570.00.00-emulated") };
+    let put = unsafe { put_text(out, capacity as usize, "570.00.00-emulated") };
     put.map_or(INSUFFICIENT_SIZE, |()| SUCCESS)
 }
 
@@ -218,11 +218,11 @@ pub(crate) fn uuid_text(gpu: &Gpu, index: usize) -> String {
 pub unsafe extern "C" fn nvmlDeviceGetName(
     device: *mut c_void,
     out: *mut c_char,
-    room: c_uint,
+    capacity: c_uint,
 ) -> c_uint {
     with_gpu(device, |gpu, _| {
         // SAFETY: the library's contract.
-        unsafe { put_text(out, room as usize, &gpu.name) }.ok_or(INSUFFICIENT_SIZE)
+        unsafe { put_text(out, capacity as usize, &gpu.name) }.ok_or(INSUFFICIENT_SIZE)
     })
 }
 
@@ -230,11 +230,11 @@ pub unsafe extern "C" fn nvmlDeviceGetName(
 pub unsafe extern "C" fn nvmlDeviceGetUUID(
     device: *mut c_void,
     out: *mut c_char,
-    room: c_uint,
+    capacity: c_uint,
 ) -> c_uint {
     with_gpu(device, |gpu, index| {
         // SAFETY: the library's contract.
-        unsafe { put_text(out, room as usize, &uuid_text(gpu, index)) }.ok_or(INSUFFICIENT_SIZE)
+        unsafe { put_text(out, capacity as usize, &uuid_text(gpu, index)) }.ok_or(INSUFFICIENT_SIZE)
     })
 }
 
@@ -251,11 +251,11 @@ pub unsafe extern "C" fn nvmlDeviceGetMinorNumber(device: *mut c_void, out: *mut
 pub unsafe extern "C" fn nvmlDeviceGetVbiosVersion(
     device: *mut c_void,
     out: *mut c_char,
-    room: c_uint,
+    capacity: c_uint,
 ) -> c_uint {
     with_gpu(device, |_, _| {
         // SAFETY: the library's contract.
-        unsafe { put_text(out, room as usize, "00.00.00.00.01") }.ok_or(INSUFFICIENT_SIZE)
+        unsafe { put_text(out, capacity as usize, "00.00.00.00.01") }.ok_or(INSUFFICIENT_SIZE)
     })
 }
 

@@ -189,8 +189,8 @@ mod tests {
             permille: 91,
             runs: 1,
         };
-        let said = "memoryBytesPerSecond is 9.1 % low: 909, median 1000 of 12 peers";
-        assert_eq!(it.to_string(), said);
+        let expected = "memoryBytesPerSecond is 9.1 % low: 909, median 1000 of 12 peers";
+        assert_eq!(it.to_string(), expected);
         let again = SlowMetric { value: 1_050, permille: 50, runs: 3, ..it };
         assert!(
             again
@@ -209,7 +209,7 @@ mod tests {
             same: 8,
             peers: 9,
         };
-        let said = "golden_bf16 gives 00000000000000ab, and 8 of 9 peers ffffffffffffffff";
-        assert_eq!(it.to_string(), said);
+        let expected = "golden_bf16 gives 00000000000000ab, and 8 of 9 peers ffffffffffffffff";
+        assert_eq!(it.to_string(), expected);
     }
 }

@@ -91,21 +91,21 @@ fn together(written: &RawTopology) -> Result<Option<Colocation>, JobFileError> {
         ("sameHall", &written.same_hall, TopologyLevel::Hall),
     ];
     let path = Path::of("spec.placement.topology");
-    let mut said = levels.into_iter().filter(|(_, wish, _)| wish.is_some());
+    let mut given = levels.into_iter().filter(|(_, preference, _)| preference.is_some());
     let group_nodes = stated("spec.placement.topology.groupSize", written.group_size)?;
-    let Some((name, wish, level)) = said.next() else {
+    let Some((name, preference, level)) = given.next() else {
         if group_nodes > 0 {
             return Err(JobFileError::new(path.key("groupSize"), "says not where a group stands")
                 .with_hint("add `sameRack: require`"));
         }
         return Ok(None);
     };
-    if let Some((other, _, _)) = said.next() {
+    if let Some((other, _, _)) = given.next() {
         let reason = format!("`{name}` is given, too; at most one of them can be met");
         return Err(JobFileError::new(path.key(other), reason));
     }
     let at = format!("spec.placement.topology.{name}");
-    let required = match wish.as_deref() {
+    let required = match preference.as_deref() {
         None | Some("require") => true,
         Some("prefer") => false,
         Some(other) => return Err(not_one_of(&at, other, &["require", "prefer"])),

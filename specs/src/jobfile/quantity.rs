@@ -279,8 +279,8 @@ mod tests {
             ("99999999999999999999 days", "`30s`, `5m` or `1h30m`"),
         ];
         for (text, hint) in hints {
-            let told = span_or_hint(text);
-            assert_eq!(told, Err(format!("write it as {hint}")), "{text:?}");
+            let parsed = span_or_hint(text);
+            assert_eq!(parsed, Err(format!("write it as {hint}")), "{text:?}");
         }
         assert_eq!(span_or_hint("0"), Ok(Millis::ZERO));
     }

@@ -210,13 +210,13 @@ crate::message! {
         8 => health: Vec<GpuReport>,
         /// The agent starts no burn-in without a permit if the orders require permits. Agents of
         /// earlier releases ignore permits.
-        9 => heeds_permits: bool,
+        9 => supports_permits: bool,
         /// The last checkpoints of the running attempts.
         10 => checkpoints: Vec<Checkpoint>,
         /// None if new attempts can start, and from an agent that does not check.
         20 => trouble: Option<NodeTrouble>,
         /// It obeys [`LeaseOrder::time_limit`].
-        21 => heeds_limits: bool,
+        21 => supports_limits: bool,
         /// A random number for each agent process, which distinguishes agents that run from copies
         /// of one directory. Zero from an agent of an earlier release.
         22 => process: u64,
@@ -333,7 +333,7 @@ crate::message! {
         /// The burn-ins that may start or continue. A burn-in that is not listed must stop.
         12 => permits: Vec<BurnInPermit>,
         /// Requests [`GpuReport::earlier`] in the next reports.
-        50 => tell_earlier: bool,
+        50 => send_history: bool,
         /// The addresses of the site's controllers, `host:port`. Empty from earlier releases.
         60 => controllers: Vec<String>,
         /// How long the agent may delay its next report if nothing has changed; zero for the

@@ -38,7 +38,7 @@ pub const PROOFS_SHOWN_MAX: usize = 128;
 pub const PROBE_BYTES_MAX: usize = 1 << 20;
 
 /// Most attributes that a site reports for its nodes of one class.
-pub const ATTRIBUTES_TOLD_MAX: usize = 256;
+pub const REPORTED_ATTRIBUTES_MAX: usize = 256;
 
 crate::message! {
     /// A GPU of a slot, and which proof its host has of it.
@@ -161,11 +161,11 @@ crate::message! {
         34 => node_cpu_milli_max: u32,
         35 => node_memory_mib_max: u32,
         /// Attributes of its nodes, each `name=value` once and in order; at most
-        /// [`ATTRIBUTES_TOLD_MAX`].
+        /// [`REPORTED_ATTRIBUTES_MAX`].
         36 => attributes: Vec<String>,
         /// The list of attributes is complete. False from earlier releases, and if there are too
         /// many.
-        37 => tells_attributes: bool,
+        37 => reports_attributes: bool,
         /// In a report: the notice for guests of its recipient, as in [`Slot::notice`].
         40 => notice: Option<Millis>,
     }
@@ -206,7 +206,7 @@ crate::message! {
         /// It reads [`Loans`] that share their specs.
         40 => reads_shared: bool,
         /// It obeys [`LoanOrder::time_limit`].
-        41 => heeds_limits: bool,
+        41 => supports_limits: bool,
         /// The addresses of the host's controllers, `host:port`. Empty from earlier releases.
         50 => addresses: Vec<String>,
         /// Absent if the host has no sized class, and from a host below `ClusterVersion::WORKFLOWS`.

@@ -132,7 +132,7 @@ fn peer_report() -> peer::PeerReport {
         shows: true,
         proofs: vec![shown_proof()],
         reads_shared: true,
-        heeds_limits: true,
+        supports_limits: true,
         addresses: vec!["g1.giga:7000".to_owned()],
         sized: Some(sized_classes()),
         runs_images: true,

@@ -58,7 +58,7 @@ pub(crate) fn data_need() -> DataNeed {
 }
 
 fn signal(value: u64) -> CostFigure {
-    CostFigure { value, said_at: Timestamp(1_780_000_000_011), age: Millis(60_000) }
+    CostFigure { value, set_at: Timestamp(1_780_000_000_011), age: Millis(60_000) }
 }
 
 fn price() -> Price {

@@ -471,7 +471,7 @@ fn node_orders() -> agent::NodeOrders {
         released: vec![GpuIndex(5)],
         permits_only: true,
         permits: vec![burn_in_permit()],
-        tell_earlier: true,
+        send_history: true,
         known_results: Vec::new(),
         controllers: vec!["c1.berlin:7000".to_owned()],
         report_after: Millis(2_000),
@@ -498,10 +498,10 @@ pub(crate) fn agents() -> Vec<Sample> {
             inventory: inventory(),
             attempts: vec![attempt_report()],
             health: vec![gpu_report()],
-            heeds_permits: true,
+            supports_permits: true,
             checkpoints: vec![checkpoint()],
             trouble: Some(trouble()),
-            heeds_limits: true,
+            supports_limits: true,
             process: 77,
             machine: 78,
             features: vec!["starts-on-first".to_owned()],
@@ -765,7 +765,7 @@ pub(crate) fn capacity() -> peer::ClassCapacity {
         node_cpu_milli_max: 0,
         node_memory_mib_max: 0,
         attributes: vec![],
-        tells_attributes: false,
+        reports_attributes: false,
         notice: lending::SPAN,
     }
 }
@@ -779,7 +779,7 @@ pub(crate) fn telling_capacity() -> peer::ClassCapacity {
         node_cpu_milli_max: 224_000,
         node_memory_mib_max: 2_097_152,
         attributes: vec!["fabric=ndr".to_owned()],
-        tells_attributes: true,
+        reports_attributes: true,
         ..carrying_capacity()
     }
 }

@@ -99,9 +99,9 @@ impl World {
             let leadership = self.controller_mut(at).leadership.as_mut();
             if let (Some(job), Some(leadership)) = (state.jobs.get(&id), leadership) {
                 let whys = federation_core::why(&state, &mut leadership.leader, now, job);
-                let said =
+                let description =
                     whys.into_iter().map(|why| format!("{id} at {}: {}", why.site, why.constraint));
-                all.extend(said);
+                all.extend(description);
             }
         }
         all

@@ -99,7 +99,7 @@ fn stopped(before: &State, after: &State) -> Vec<JobId> {
 
 fn is_preemptible(spec: &JobSpec) -> bool {
     match (spec.preemptible, spec.class) {
-        (Some(said), _) => said,
+        (Some(description), _) => description,
         (None, JobClass::Training | JobClass::Simulation) => true,
         (None, JobClass::Service | JobClass::Interactive) => false,
     }

@@ -28,7 +28,7 @@ const FAIL_EVERY: u64 = 9_000;
 
 /// Reduces a report to what an agent of a release without permits would send.
 pub(crate) fn forget_permits(report: &mut NodeReport) {
-    report.heeds_permits = false;
+    report.supports_permits = false;
     for gpu in &mut report.health {
         (gpu.due, gpu.last, gpu.passed, gpu.earlier) = (None, None, None, None);
     }
@@ -86,7 +86,7 @@ impl World {
         let withheld = runner.withheld();
         let released = runner.released();
         node.health.handle_orders(runner.is_asked_for_proofs(), withheld, released, busy);
-        node.health.set_reports_history(runner.tells_earlier());
+        node.health.set_reports_history(runner.sends_history());
         node.health.handle_timeout(now);
         let permits = runner.permits(now).filter(|_| !node.is_old);
         node.health.handle_permits(now, wall, permits);
@@ -293,11 +293,11 @@ impl World {
         let knows = reports_bad(&self.node(at).health.reports(), gpu);
         let state = self.sites[at.site].log.latest();
         let gpus = state.nodes.get(&id).map(|node| node.gpus.as_slice()).unwrap_or_default();
-        let told = gpus.iter().any(|it| {
+        let is_reported = gpus.iter().any(|it| {
             it.info.index == gpu
                 && it.condition.as_ref().is_some_and(|condition| is_quarantined(condition.state))
         });
-        if !knows && !told {
+        if !knows && !is_reported {
             return;
         }
         self.schedule_in(1_000, Event::Repair { at, gpu });

@@ -45,7 +45,7 @@ impl World {
         let image = chosen.or_else(|| pull.image.clone()).unwrap_or(tagged);
         let before = pull.image.replace(image.clone());
         let is_news = before.as_ref() != Some(&image);
-        if pull.told_generation.replace(generation) != Some(generation) || is_news {
+        if pull.notified_generation.replace(generation) != Some(generation) || is_news {
             let notice = Notice::Image(image.clone());
             self.schedule_in(1, Event::Notice { at, generation, lease, notice });
         }

@@ -145,7 +145,7 @@ impl World {
         let now = self.clock(self.machine_of(at));
         let retention = self.knobs.retention;
         let patience = self.knobs.patience;
-        let room = self.knobs.answer_room;
+        let bytes_max = self.knobs.answer_bytes_max;
         let long_interval = self.knobs.long_interval;
         let applied = self.controller(at).applied;
         // In even terms the leader starts from a standby that has followed an older state.
@@ -162,8 +162,8 @@ impl World {
         if let Some(retention) = retention {
             leader = leader.archiving(retention);
         }
-        if let Some(room) = room {
-            leader = leader.answering_in(room);
+        if let Some(bytes_max) = bytes_max {
+            leader = leader.answering_in(bytes_max);
         }
         if let Some(interval) = long_interval {
             leader = leader.with_report_interval(interval);

@@ -221,7 +221,7 @@ impl World {
         if orders.permits_only {
             self.poll_at_expiry(at, orders.lease_term);
         }
-        let told = orders.clone();
+        let received = orders.clone();
         let node = self.node_mut(at);
         node.misses = 0;
         if let Some(runner) = &mut node.runner {
@@ -229,8 +229,8 @@ impl World {
             runner.handle_orders(now, wall, orders);
         }
         self.drain_actions(at);
-        self.follow_file_orders(at, &told);
-        self.node_mut(at).deadlines.record_orders(&told);
+        self.follow_file_orders(at, &received);
+        self.node_mut(at).deadlines.record_orders(&received);
     }
 
     pub(crate) fn agent_noticed(

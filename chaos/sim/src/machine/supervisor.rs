@@ -107,8 +107,8 @@ impl World {
             Next::Spawn if lacks_image => self.advance_pull(at, lease),
             Next::Spawn if self.rng.chance(self.knobs.start_fails_permille) => {
                 let refused = Outcome::of(Ending::Refused, "does not start");
-                let is_told = self.knobs.records_causes;
-                let cause = is_told.then(|| time_limits::refusal(&mut self.rng_limits));
+                let records_causes = self.knobs.records_causes;
+                let cause = records_causes.then(|| time_limits::refusal(&mut self.rng_limits));
                 self.end_process(at, lease, cause.map_or(refused.clone(), |it| refused.by(it)));
             }
             Next::Spawn => self.spawn_process(at, lease),

@@ -84,7 +84,7 @@ pub(crate) fn draw_update(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) ->
         return Command::SetLink(SetLink { peer, link });
     }
     let price = SetPriceRequest { class: None, price: MicroEuro(rng.range(0, 4_000_000)) };
-    let said = SetCostsRequest {
+    let request = SetCostsRequest {
         prices: if rng.chance(700) { vec![price] } else { Vec::new() },
         energy: rng.chance(500).then(|| MicroEuro(rng.range(0, 400_000))),
         pue: rng.chance(500).then(|| rng.range(1_000, 2_000)),
@@ -92,7 +92,7 @@ pub(crate) fn draw_update(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) ->
         water: rng.chance(500).then(|| rng.range(0, 9_000)),
         clear: rng.chance(200),
     };
-    Command::SetCosts(SetCosts { said, at })
+    Command::SetCosts(SetCosts { request, at })
 }
 
 /// Draws a job's data sets and deadline, which only a site of version `SITES` or later stores.

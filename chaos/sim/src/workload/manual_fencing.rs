@@ -37,9 +37,9 @@ impl World {
         };
         let down = self.rng_fences.skewed(200, 8_000);
         self.lose_power(NodeRef { site, node }, Millis(down));
-        let said = self.rng_fences.skewed(1, 8_000);
+        let delay = self.rng_fences.skewed(1, 8_000);
         let operation = Operation::DeclareFenced { node, suspicion };
-        self.schedule_in(said, Event::Operate { site, operation });
+        self.schedule_in(delay, Event::Operate { site, operation });
     }
 
     pub(crate) fn declare_fenced(&mut self, site: usize, node: usize, suspicion: Revision) {

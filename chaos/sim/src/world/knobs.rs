@@ -87,7 +87,7 @@ pub(crate) struct Knobs {
     /// The share of submissions that are directed to the first site.
     pub(crate) busy_permille: u64,
     /// The bytes that a response may use for the specs of new jobs. None: the default limit.
-    pub(crate) answer_room: Option<usize>,
+    pub(crate) answer_bytes_max: Option<usize>,
     /// Most sites have the version whose arrays share their specs.
     pub(crate) shares_specs: bool,
     /// Which ended jobs stay in a site's state; none: all.
@@ -214,7 +214,7 @@ impl Knobs {
             busy_permille: if is_spilling { 850 } else { 0 },
             is_spilling,
             // One spec per response.
-            answer_room: Rng::of(seed, "room").chance(300).then_some(1),
+            answer_bytes_max: Rng::of(seed, "room").chance(300).then_some(1),
             shares_specs: Rng::of(seed, "endings").chance(400),
             retention: draw_retention(seed),
             accounts: accounts::QuotaHabits::draw(seed),
@@ -246,9 +246,9 @@ impl Knobs {
 
     /// The knobs for a scenario: only machine behaviour and normal network delays are random.
     pub(crate) fn of_script(seed: u64, script: &Script) -> Self {
-        let said = script.scenario.terms;
-        let lease = said.node_lease.0;
-        let loan = said.loan.0;
+        let scripted = script.scenario.terms;
+        let lease = scripted.node_lease.0;
+        let loan = scripted.loan.0;
         let terms = Terms {
             node_lease: lease,
             loan_term: loan,
@@ -284,7 +284,7 @@ impl Knobs {
             submits: 0,
             busy_permille: 0,
             is_spilling: false,
-            answer_room: None,
+            answer_bytes_max: None,
             retention: None,
             accounts: None,
             costs: None,

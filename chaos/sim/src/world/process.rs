@@ -53,7 +53,7 @@ pub(crate) struct Pull {
     pub(crate) image: Option<ResolvedImage>,
     pub(crate) order: Option<ImageOrder>,
     /// The agent process that was told of `image`.
-    pub(crate) told_generation: Option<u64>,
+    pub(crate) notified_generation: Option<u64>,
 }
 
 impl Process {

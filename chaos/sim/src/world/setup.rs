@@ -277,8 +277,8 @@ fn found_site(world: &mut World, index: usize) {
     // Sometimes a peer has the previous version.
     if world.knobs.costs.is_some() && (index == 0 || world.rng_costs.chance(800)) {
         raise_to(world, index, ClusterVersion::SITES);
-        for said in costs::found(&mut world.rng_costs) {
-            world.append_directly(index, said);
+        for request in costs::found(&mut world.rng_costs) {
+            world.append_directly(index, request);
         }
     }
     if world.knobs.reservations.is_some() || world.knobs.demands {

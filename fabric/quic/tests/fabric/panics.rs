@@ -19,7 +19,7 @@ async fn a_panic_in_a_task_ends_the_process_with_a_message() {
     let name = "panics::a_panic_in_a_task_ends_the_process_with_a_message";
     let mut child = Command::new(std::env::current_exe().unwrap());
     let ended = child.args(["--exact", name, "--nocapture"]).env(VARIABLE, "1").output().unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert_eq!(ended.status.signal(), Some(SIGABRT), "{said}");
-    assert!(said.contains("a part is broken"), "{said}");
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.signal(), Some(SIGABRT), "{stderr}");
+    assert!(stderr.contains("a part is broken"), "{stderr}");
 }

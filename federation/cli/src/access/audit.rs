@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::controller::status::survey;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
-use crate::output::{Item, Listed, Mood, moment, note};
+use crate::output::{CellStyle, Item, Listed, moment, note};
 use crate::reservation::args::{Moment, parse_moment};
 
 /// The default of `--limit` for a table without `--since`.
@@ -140,7 +140,7 @@ impl Listed for AuditEntry {
             Item::maybe(Some(&self.actor.address).filter(|address| !address.is_empty())),
             Item::of(&self.verb),
             Item::with(
-                if is_accepted { Mood::Plain } else { Mood::Bad },
+                if is_accepted { CellStyle::Plain } else { CellStyle::Bad },
                 self.outcome.clone() + &times,
             ),
             Item::of(objects.join("; ")),
@@ -227,12 +227,14 @@ impl Listed for VerifiedCopy {
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let verified = self.outcome.as_ref().ok();
         let result = match &self.outcome {
-            Ok(verified) if verified.defects.is_empty() => Item::with(Mood::Good, "intact"),
+            Ok(verified) if verified.defects.is_empty() => Item::with(CellStyle::Good, "intact"),
             Ok(verified) => {
                 let defects: Vec<String> = verified.defects.iter().map(describe_defect).collect();
-                Item::with(Mood::Bad, defects.join("; "))
+                Item::with(CellStyle::Bad, defects.join("; "))
             }
-            Err(failure) => Item::with(Mood::Busy, format!("not verified: {}", failure.message())),
+            Err(failure) => {
+                Item::with(CellStyle::Busy, format!("not verified: {}", failure.message()))
+            }
         };
         vec![
             Item::of(self.controller),

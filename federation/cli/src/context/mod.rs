@@ -19,7 +19,7 @@ use crate::app::App;
 use crate::client::Target;
 use crate::error::{Failure, Outcome, chain, refused};
 use crate::options::{FormatArgs, Global};
-use crate::output::{Item, Listed, Mood, joined, note};
+use crate::output::{CellStyle, Item, Listed, joined, note};
 use config::beside;
 
 pub(crate) use config::{Config, Context, path};
@@ -285,7 +285,7 @@ impl Listed for ContextRow {
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         vec![
-            Item::with(Mood::Good, if self.is_current { "*" } else { "" }),
+            Item::with(CellStyle::Good, if self.is_current { "*" } else { "" }),
             Item::of(&self.name),
             Item::of(joined(&self.context.servers)),
             Item::of(&self.context.user),

@@ -19,7 +19,7 @@ use crate::client::Stale;
 use crate::error::{Failure, Outcome};
 use crate::node;
 use crate::options::{Format, FormatArgs};
-use crate::output::{Item, Listed, Mood, heard, joined, note, span};
+use crate::output::{CellStyle, Item, Listed, heard, joined, note, span};
 use crate::site::{is_unreachable, recovery};
 
 /// A controller that lags by more entries than this is slow or was down.
@@ -393,13 +393,13 @@ impl Listed for Finding {
     const HEADERS: &'static [&'static str] = &["", "PLACE", "CHECK", "FOUND"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let (mood, word) = match self.level {
-            Level::Ok => (Mood::Good, "ok"),
-            Level::Warn => (Mood::Busy, "warn"),
-            Level::Bad => (Mood::Bad, "bad"),
+        let (cell_style, word) = match self.level {
+            Level::Ok => (CellStyle::Good, "ok"),
+            Level::Warn => (CellStyle::Busy, "warn"),
+            Level::Bad => (CellStyle::Bad, "bad"),
         };
         vec![
-            Item::with(mood, word),
+            Item::with(cell_style, word),
             Item::of(&self.place),
             Item::of(self.check),
             Item::of(&self.detail),

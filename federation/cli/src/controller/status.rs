@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use crate::app::App;
 use crate::client::Stale;
 use crate::error::Outcome;
-use crate::output::{Item, Listed, Mood};
+use crate::output::{CellStyle, Item, Listed};
 
 /// How long a listing of the controllers waits for a leader before it accepts stale data.
 const LEADER_SPAN: Millis = Millis(4_000);
@@ -79,13 +79,13 @@ impl ControllerRow {
         }
     }
 
-    fn state(&self) -> (Mood, &'static str) {
+    fn state(&self) -> (CellStyle, &'static str) {
         match &self.status {
-            None => (Mood::Bad, "unreachable"),
-            Some(status) if status.is_full => (Mood::Bad, "disk full"),
-            Some(status) if status.recovering => (Mood::Busy, "restored"),
-            Some(_) if !self.view.voter => (Mood::Busy, "catching up"),
-            Some(_) => (Mood::Good, "ready"),
+            None => (CellStyle::Bad, "unreachable"),
+            Some(status) if status.is_full => (CellStyle::Bad, "disk full"),
+            Some(status) if status.recovering => (CellStyle::Busy, "restored"),
+            Some(_) if !self.view.voter => (CellStyle::Busy, "catching up"),
+            Some(_) => (CellStyle::Good, "ready"),
         }
     }
 }
@@ -96,13 +96,13 @@ impl Listed for ControllerRow {
         &["ID", "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "SNAPSHOT", "ASKED"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let (mood, state) = self.state();
+        let (cell_style, state) = self.state();
         let status = self.status.as_ref();
         vec![
             Item::of(self.view.id),
             Item::of(&self.view.address),
             Item::of(self.role()),
-            Item::with(mood, state),
+            Item::with(cell_style, state),
             Item::maybe(self.lag),
             Item::maybe(status.map(|status| status.applied)),
             Item::maybe(status.map(|status| status.snapshot)),

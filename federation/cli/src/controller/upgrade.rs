@@ -13,7 +13,7 @@ use specs::wire::method::Method;
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::{Format, FormatArgs};
-use crate::output::{self, Item, Listed, Mood, Output, note};
+use crate::output::{self, CellStyle, Item, Listed, Output, note};
 
 pub(crate) async fn run(app: &App, command: UpgradeCommand) -> Outcome<()> {
     match command {
@@ -125,7 +125,7 @@ impl Listed for VersionRow {
             Item::maybe((!controller.build.is_empty()).then_some(&controller.build)),
             Item::maybe(controller.heard.then_some(known)),
             Item::of(version),
-            hinders.map_or_else(|| Item::of("-"), |why| Item::with(Mood::Busy, why)),
+            hinders.map_or_else(|| Item::of("-"), |why| Item::with(CellStyle::Busy, why)),
         ]
     }
 

@@ -33,7 +33,7 @@ use crate::context::{self, Config};
 use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::job::logs::{self, Source};
 use crate::options::{Format, FormatArgs, Global};
-use crate::output::{self, Item, Listed, Mood, Output, moment_ms, note, raw_note, span};
+use crate::output::{self, CellStyle, Item, Listed, Output, moment_ms, note, raw_note, span};
 use cluster::{POLL_INTERVAL, Programs, Site, SitePlan, Workspace};
 use gpus::{Admission, Gpus, SeenGpu, Sick, SickGpu};
 use jobs::Submitted;
@@ -339,9 +339,9 @@ impl Listed for Check {
 
     fn row(&self, _now: specs::unit::Timestamp) -> Vec<Item> {
         let mark = if self.has_passed {
-            Item::with(Mood::Good, "✓")
+            Item::with(CellStyle::Good, "✓")
         } else {
-            Item::with(Mood::Bad, "✗")
+            Item::with(CellStyle::Bad, "✗")
         };
         vec![mark, Item::of(self.name), Item::of(&self.detail)]
     }

@@ -16,7 +16,7 @@ use crate::demo;
 use crate::error::{Failure, Outcome};
 use crate::job::list::{ListQuery, read};
 use crate::job::view::state_text;
-use crate::output::{Item, Listed, Mood, joined, note, span};
+use crate::output::{CellStyle, Item, Listed, joined, note, span};
 
 /// How long all jobs may take.
 const JOBS_SPAN: Millis = Millis(300_000);
@@ -62,7 +62,7 @@ impl Listed for WatchedJob<'_> {
             Item::of(name_of(view)),
             Item::of(view.spec.gpus()),
             Item::of(state_text(view)),
-            Item::with(if is_spilled(view) { Mood::Good } else { Mood::Plain }, site),
+            Item::with(if is_spilled(view) { CellStyle::Good } else { CellStyle::Plain }, site),
             Item::of(joined(&view.nodes)),
             Item::of(view.epoch),
             Item::of(between(view.submitted_at, view.started_at)),

@@ -21,7 +21,7 @@ use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::node::burn_in;
 use crate::options::{Format, FormatArgs, parse_gpu};
-use crate::output::{self, Item, Listed, Mood, Output, note};
+use crate::output::{self, CellStyle, Item, Listed, Output, note};
 use limits::GpuLimitsArgs;
 use release::ReleaseArgs;
 
@@ -138,16 +138,18 @@ impl Listed for GpuView {
         &["NODE", "GPU", "CLASS", "STATE", "FIT", "JOB", "GRANTED TO", "PROOF", "AGE", "WHY"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
-        let mood = match self.state {
-            Some(GpuState::Healthy) | None => Mood::Good,
-            Some(GpuState::Discovered | GpuState::BurningIn | GpuState::Resetting) => Mood::Busy,
-            Some(GpuState::Suspect | GpuState::Quarantined | GpuState::Rma) => Mood::Bad,
+        let cell_style = match self.state {
+            Some(GpuState::Healthy) | None => CellStyle::Good,
+            Some(GpuState::Discovered | GpuState::BurningIn | GpuState::Resetting) => {
+                CellStyle::Busy
+            }
+            Some(GpuState::Suspect | GpuState::Quarantined | GpuState::Rma) => CellStyle::Bad,
         };
         vec![
             Item::of(&self.node),
             Item::of(self.index),
             Item::of(&self.class),
-            Item::with(mood, state(self)),
+            Item::with(cell_style, state(self)),
             Item::of(self.fit),
             Item::maybe(self.job.as_ref()),
             Item::maybe(self.granted_to.as_ref()),

@@ -9,17 +9,17 @@ use specs::wire::agent::{Cause, JobEndpoint};
 use specs::wire::client::{AttemptView, JobState, JobView};
 use specs::wire::listing::JobStatus;
 
-use crate::output::{self, Item, Listed, Mood, age, joined, moment, moment_ms, texts};
+use crate::output::{self, CellStyle, Item, Listed, age, joined, moment, moment_ms, texts};
 
 /// A loan's status is shown with its age once the last report is older than this.
 const STALE_AFTER: Millis = Millis(5_000);
 
-fn state_mood(state: JobState) -> Mood {
+fn state_style(state: JobState) -> CellStyle {
     match state {
-        JobState::Queued | JobState::Starting | JobState::Stopping => Mood::Busy,
-        JobState::Running => Mood::Good,
-        JobState::Finished | JobState::Cancelled => Mood::Plain,
-        JobState::Lost | JobState::Refused => Mood::Bad,
+        JobState::Queued | JobState::Starting | JobState::Stopping => CellStyle::Busy,
+        JobState::Running => CellStyle::Good,
+        JobState::Finished | JobState::Cancelled => CellStyle::Plain,
+        JobState::Lost | JobState::Refused => CellStyle::Bad,
     }
 }
 
@@ -97,15 +97,15 @@ impl Listed for JobView {
         &["ID", "NAME", "STATE", "SITE", "NODES", "GPUS", "EPOCH", "AGE", "REASON"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
-        let mood = match (self.state, self.exit_code) {
-            (JobState::Finished, Some(0)) => Mood::Good,
-            (JobState::Finished, _) => Mood::Bad,
-            (state, _) => state_mood(state),
+        let cell_style = match (self.state, self.exit_code) {
+            (JobState::Finished, Some(0)) => CellStyle::Good,
+            (JobState::Finished, _) => CellStyle::Bad,
+            (state, _) => state_style(state),
         };
         vec![
             Item::of(self.id),
             Item::of(name(self)),
-            Item::with(mood, state_text(self)),
+            Item::with(cell_style, state_text(self)),
             Item::of(host_text(self)),
             Item::of(if self.nodes.is_empty() { "-".into() } else { joined(&self.nodes) }),
             Item::of(self.spec.gpus()),

@@ -18,7 +18,7 @@ use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::gpu::state;
 use crate::options::{FormatArgs, parse_gpu};
-use crate::output::{self, Item, Listed, Mood, note};
+use crate::output::{self, CellStyle, Item, Listed, note};
 
 pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
     match command {
@@ -149,10 +149,10 @@ impl Listed for BurnInRow {
     fn row(&self, now: Timestamp) -> Vec<Item> {
         let view = &self.0;
         let last = self.0.last.as_ref();
-        let mood = last.map_or(Mood::Busy, |last| match last.end {
-            BurnInEnd::Passed => Mood::Good,
-            BurnInEnd::Fault => Mood::Bad,
-            BurnInEnd::Unknown | BurnInEnd::Interrupted => Mood::Busy,
+        let cell_style = last.map_or(CellStyle::Busy, |last| match last.end {
+            BurnInEnd::Passed => CellStyle::Good,
+            BurnInEnd::Fault => CellStyle::Bad,
+            BurnInEnd::Unknown | BurnInEnd::Interrupted => CellStyle::Busy,
         });
         let remark = last.map(|last| last.why.clone()).filter(|why| !why.is_empty());
         let compared = differs(view).or_else(|| behind(view));
@@ -166,7 +166,10 @@ impl Listed for BurnInRow {
             Item::maybe(view.wanted),
             Item::maybe(view.permitted),
             Item::maybe(last.map(|last| last.tier)),
-            Item::with(mood, last.map_or_else(|| "-".to_owned(), |last| last.end.to_string())),
+            Item::with(
+                cell_style,
+                last.map_or_else(|| "-".to_owned(), |last| last.end.to_string()),
+            ),
             Item::maybe(last.map(|last| output::age(last.ended_at, now))),
             Item::maybe(last.map(|last| output::span(last.took))),
             Item::of(why),

@@ -31,7 +31,7 @@ use crate::client::Stale;
 use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
-use crate::output::{self, Item, Listed, Mood, Output, heard, joined, note, texts};
+use crate::output::{self, CellStyle, Item, Listed, Output, heard, joined, note, texts};
 use crate::site::capacity::{cpus, memory};
 use crate::site::settings;
 use burn_in::BurnInCommand;
@@ -257,15 +257,15 @@ impl Listed for NodeView {
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let mood = match self.state {
-            _ if !self.unsound.is_empty() => Mood::Bad,
-            NodeState::Ready => Mood::Good,
-            NodeState::Suspected => Mood::Bad,
-            NodeState::Draining | NodeState::Awaited => Mood::Busy,
+        let cell_style = match self.state {
+            _ if !self.unsound.is_empty() => CellStyle::Bad,
+            NodeState::Ready => CellStyle::Good,
+            NodeState::Suspected => CellStyle::Bad,
+            NodeState::Draining | NodeState::Awaited => CellStyle::Busy,
         };
         vec![
             Item::of(&self.node),
-            Item::with(mood, state_text(self)),
+            Item::with(cell_style, state_text(self)),
             Item::maybe(self.class.as_ref()),
             Item::of(self.gpus),
             Item::of(self.gpus_leased),

@@ -16,7 +16,7 @@ use specs::wire::method::Method;
 use crate::access::hidden::jobs_text;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
-use crate::output::{self, Item, Listed, Mood, Output, joined, note, texts};
+use crate::output::{self, CellStyle, Item, Listed, Output, joined, note, texts};
 use args::{CreateArgs, Moment, ReservationCommand, repeated};
 
 /// The default of `--until`.
@@ -152,7 +152,7 @@ impl Listed for ReservationView {
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let mood = if self.is_on { Mood::Good } else { Mood::Busy };
+        let cell_style = if self.is_on { CellStyle::Good } else { CellStyle::Busy };
         vec![
             Item::of(&self.name),
             Item::of(&self.account),
@@ -160,7 +160,7 @@ impl Listed for ReservationView {
             Item::of(self.gpus),
             Item::of(self.used),
             Item::of(self.nodes.len()),
-            Item::with(mood, state(self)),
+            Item::with(cell_style, state(self)),
             Item::of(output::moment(self.start)),
             Item::of(output::moment(self.end)),
             Item::of(self.others.len() + self.hidden_others as usize),

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use specs::unit::{Millis, Timestamp};
 
 use super::KIND;
-use crate::output::{Item, Listed, Mood, span};
+use crate::output::{CellStyle, Item, Listed, span};
 
 /// Formats a wait. `None` is an infinite wait.
 fn wait(seconds: Option<f64>) -> Item {
     match seconds {
         Some(seconds) if seconds >= 1.0 || seconds == 0.0 => Item::of(span(millis(seconds))),
         Some(_) => Item::of("<1s"),
-        None => Item::with(Mood::Bad, "never"),
+        None => Item::with(CellStyle::Bad, "never"),
     }
 }
 
@@ -177,8 +177,8 @@ impl Listed for TrialLine<'_> {
     fn row(&self, _: Timestamp) -> Vec<Item> {
         let site = self.site;
         let met = match self.trial.met {
-            Some(true) => Item::with(Mood::Good, "yes"),
-            Some(false) => Item::with(Mood::Bad, "no"),
+            Some(true) => Item::with(CellStyle::Good, "yes"),
+            Some(false) => Item::with(CellStyle::Bad, "no"),
             None => Item::of("-"),
         };
         vec![

@@ -88,7 +88,7 @@ pub(super) fn capacity_json(class: &ClassCapacity) -> Value {
         "memory_mib": class.memory_mib,
         "memory_mib_free": class.memory_mib_free,
         "memory_mib_per_node_max": class.node_memory_mib_max,
-        "attributes": class.tells_attributes.then_some(&class.attributes),
+        "attributes": class.reports_attributes.then_some(&class.attributes),
     })
 }
 

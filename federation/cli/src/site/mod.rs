@@ -26,7 +26,7 @@ use specs::wire::peer::ClassCapacity;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
-use crate::output::{self, Item, Listed, Mood, Output, heard, joined, moment_ms, note};
+use crate::output::{self, CellStyle, Item, Listed, Output, heard, joined, moment_ms, note};
 use capacity::{capacity_json, rows};
 use costs::CostsCommand;
 use data::DataCommand;
@@ -148,23 +148,23 @@ fn link_error(view: &SiteView, inbound: bool, now: Timestamp) -> String {
     format!("{} ({ago} ago, {}){state}", error.why, error.controller)
 }
 
-fn state(view: &SiteView) -> (Mood, &'static str) {
+fn state(view: &SiteView) -> (CellStyle, &'static str) {
     if !view.trouble.is_empty() {
-        return (Mood::Bad, "in trouble");
+        return (CellStyle::Bad, "in trouble");
     }
     if view.recovers_until.is_some() {
-        return (Mood::Busy, "recovering");
+        return (CellStyle::Busy, "recovering");
     }
     if let Some(word) = view.peering.as_ref().and_then(|it| stages::stage_word(it.stage))
         && !view.suspected
     {
-        return (Mood::Busy, word);
+        return (CellStyle::Busy, word);
     }
     match (view.own, view.suspected, view.connected) {
-        (true, _, _) => (Mood::Good, "own"),
-        (false, true, _) => (Mood::Bad, "suspected"),
-        (false, false, true) => (Mood::Good, "connected"),
-        (false, false, false) => (Mood::Busy, "not connected"),
+        (true, _, _) => (CellStyle::Good, "own"),
+        (false, true, _) => (CellStyle::Bad, "suspected"),
+        (false, false, true) => (CellStyle::Good, "connected"),
+        (false, false, false) => (CellStyle::Busy, "not connected"),
     }
 }
 
@@ -174,10 +174,10 @@ impl Listed for SiteView {
         &["SITE", "STATE", "COUNTRY", "GPUS", "FREE", "LOANS", "GUESTS", "HEARD", "CONTROLLERS"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let (mood, state) = state(self);
+        let (cell_style, state) = state(self);
         vec![
             Item::of(&self.site),
-            Item::with(mood, state),
+            Item::with(cell_style, state),
             Item::maybe(self.country),
             Item::of(sum_gpus(&self.capacity, |class| class.total)),
             Item::of(sum_gpus(&self.capacity, |class| class.free)),

@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::error::Outcome;
 use crate::node::wait::wait_for;
 use crate::options::FormatArgs;
-use crate::output::{Item, Listed, Mood, heard, note};
+use crate::output::{CellStyle, Item, Listed, heard, note};
 
 const FEATURE: &str = "stores";
 const POLL_INTERVAL: Millis = Millis(500);
@@ -120,7 +120,7 @@ impl Listed for StoreView {
         let store = &self.store;
         vec![
             Item::of(&store.name),
-            Item::with(if self.is_up { Mood::Good } else { Mood::Bad }, state_word(self)),
+            Item::with(if self.is_up { CellStyle::Good } else { CellStyle::Bad }, state_word(self)),
             Item::maybe(Some(&store.address).filter(|address| !address.is_empty())),
             Item::maybe(self.heard.map(|_| size_text(self.used_bytes))),
             Item::of(size_text(self.max_bytes)),

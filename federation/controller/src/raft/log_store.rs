@@ -287,22 +287,22 @@ impl LogShared {
             finish(&shared, Pending { record, kind, durability, on_written }, result);
         });
         loop {
-            let room = {
+            let space_freed = {
                 let wal = self.wal.read().unwrap_or_else(PoisonError::into_inner);
                 let Some(wal) = wal.as_ref() else { break };
                 match wal.try_append(record, durability, done) {
                     Ok(()) => return,
                     Err(back) => (record, done) = back,
                 }
-                let (notify, room) = oneshot::channel();
+                let (notify, space_freed) = oneshot::channel();
                 wal.when_room(Box::new(move || {
                     // The waiting task has gone away.
                     let _ = notify.send(());
                 }));
-                room
+                space_freed
             };
             // Retry in either case: the next attempt also detects a closed log.
-            let _ = room.await;
+            let _ = space_freed.await;
         }
         done(Err(WriteError::Closed), record);
     }

@@ -33,9 +33,9 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 }
 
 async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let said: SetCostsRequest = decode(request)?;
+    let costs: SetCostsRequest = decode(request)?;
     let at = shared.env.clock.wall();
-    propose(shared, request, Command::SetCosts(SetCosts { said, at })).await
+    propose(shared, request, Command::SetCosts(SetCosts { request: costs, at })).await
 }
 
 async fn set_weights(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {

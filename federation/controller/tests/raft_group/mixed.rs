@@ -139,8 +139,8 @@ fn an_old_release_refuses_the_directory_of_a_raised_member_and_changes_nothing()
     cluster.retweak(old);
     let refused = cluster.try_start_on(3, Storage::real(&dir).unwrap()).unwrap_err();
     assert!(matches!(refused, StartError::Version { found: TWO, .. }), "{refused}");
-    let said = refused.to_string();
-    assert_eq!(said, "the site has version 2, and this build of a controller knows version 1");
+    let reason = refused.to_string();
+    assert_eq!(reason, "the site has version 2, and this build of a controller knows version 1");
     assert!(refused.hint().contains("install a release"), "{}", refused.hint());
     assert!(files(&dir) == before, "the directory has changed");
     cluster.retweak(new);

@@ -91,9 +91,9 @@ async fn queued_array_elements_are_folded_on_request() {
             folded,
         };
         let views: JobViews = ask(&client, Method::JobList, &list).await;
-        let told: Vec<(u32, u32)> =
+        let reported: Vec<(u32, u32)> =
             views.jobs.iter().map(|job| (job.array_index, job.further)).collect();
-        assert_eq!(told, expected);
+        assert_eq!(reported, expected);
     }
 }
 

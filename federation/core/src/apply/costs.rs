@@ -41,7 +41,7 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Re
     if state.version < SINCE {
         return TOO_EARLY;
     }
-    let request = &command.said;
+    let request = &command.request;
     let prices = request.prices.iter().map(|price| ("a price", price.price.0, 0, PRICE_MAX.0));
     let energy = request.energy.map(|price| ("a price of energy", price.0, 0, PRICE_MAX.0));
     let others = [
@@ -81,8 +81,8 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Re
     Reply::Done
 }
 
-fn figure(value: u64, said_at: Timestamp) -> CostFigure {
-    CostFigure { value, said_at, age: Millis::ZERO }
+fn figure(value: u64, set_at: Timestamp) -> CostFigure {
+    CostFigure { value, set_at, age: Millis::ZERO }
 }
 
 fn sync_peers(state: &State, fx: &mut Effects) {
@@ -190,7 +190,7 @@ mod tests {
         state
     }
 
-    fn said() -> SetCostsRequest {
+    fn request() -> SetCostsRequest {
         SetCostsRequest {
             prices: vec![],
             energy: None,
@@ -201,14 +201,14 @@ mod tests {
         }
     }
 
-    fn say(state: &mut State, said: SetCostsRequest, at: u64) -> Reply {
-        apply(state, &Command::SetCosts(SetCosts { said, at: Timestamp(at) })).0
+    fn submit(state: &mut State, request: SetCostsRequest, at: u64) -> Reply {
+        apply(state, &Command::SetCosts(SetCosts { request, at: Timestamp(at) })).0
     }
 
     #[test]
     fn costs_are_ignored_below_their_version() {
         let mut state = State::default();
-        assert!(matches!(say(&mut state, said(), 1), Reply::NoOp(_)));
+        assert!(matches!(submit(&mut state, request(), 1), Reply::NoOp(_)));
         let set = SetWeights { weights: Weights::default() };
         assert!(matches!(apply(&mut state, &Command::SetWeights(set)).0, Reply::NoOp(_)));
         assert_eq!(state.signals, None);
@@ -224,21 +224,21 @@ mod tests {
         let first = SetCostsRequest {
             prices: vec![price(Some("h200"), 3), price(None, 2)],
             carbon: Some(213),
-            ..said()
+            ..request()
         };
-        assert_eq!(say(&mut state, first, 1_000), Reply::Done);
-        say(
+        assert_eq!(submit(&mut state, first, 1_000), Reply::Done);
+        submit(
             &mut state,
-            SetCostsRequest { prices: vec![price(None, 5)], pue: Some(1_100), ..said() },
+            SetCostsRequest { prices: vec![price(None, 5)], pue: Some(1_100), ..request() },
             9,
         );
         let kept = state.signals.clone().unwrap();
         let prices: Vec<u64> = kept.prices.iter().map(|price| price.signal.value).collect();
         assert_eq!(prices, [5, 3], "that for all classes stands first");
-        assert_eq!(kept.carbon.map(|it| (it.value, it.said_at)), Some((213, Timestamp(1_000))));
-        assert_eq!(kept.pue.map(|it| it.said_at), Some(Timestamp(9)));
+        assert_eq!(kept.carbon.map(|it| (it.value, it.set_at)), Some((213, Timestamp(1_000))));
+        assert_eq!(kept.pue.map(|it| it.set_at), Some(Timestamp(9)));
         assert_eq!(kept.revision, state.revision);
-        say(&mut state, SetCostsRequest { clear: true, ..said() }, 10);
+        submit(&mut state, SetCostsRequest { clear: true, ..request() }, 10);
         assert_eq!(state.signals, None);
     }
 
@@ -246,12 +246,12 @@ mod tests {
     fn invalid_commands_are_refused_and_change_nothing() {
         let mut state = site();
         for wrong in [
-            SetCostsRequest { pue: Some(999), ..said() },
-            SetCostsRequest { carbon: Some(CARBON_MAX + 1), ..said() },
-            SetCostsRequest { water: Some(WATER_MAX + 1), ..said() },
-            SetCostsRequest { energy: Some(MicroEuro(PRICE_MAX.0 + 1)), ..said() },
+            SetCostsRequest { pue: Some(999), ..request() },
+            SetCostsRequest { carbon: Some(CARBON_MAX + 1), ..request() },
+            SetCostsRequest { water: Some(WATER_MAX + 1), ..request() },
+            SetCostsRequest { energy: Some(MicroEuro(PRICE_MAX.0 + 1)), ..request() },
         ] {
-            assert!(matches!(say(&mut state, wrong, 1), Reply::Refused(_)));
+            assert!(matches!(submit(&mut state, wrong, 1), Reply::Refused(_)));
         }
         let link = Some(Link { mbit_per_second: 10 });
         let link = SetLink { peer: "giga".parse().unwrap(), link };
@@ -281,8 +281,10 @@ mod tests {
 
     #[test]
     fn the_commands_keep_their_bytes() {
-        let signals =
-            SetCosts { said: SetCostsRequest { pue: Some(1_100), ..said() }, at: Timestamp(7) };
+        let signals = SetCosts {
+            request: SetCostsRequest { pue: Some(1_100), ..request() },
+            at: Timestamp(7),
+        };
         let name: specs::id::DataName = "a".parse().unwrap();
         let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![] };
         let peer: specs::id::SiteId = "giga".parse().unwrap();

@@ -217,12 +217,12 @@ mod tests {
     #[test]
     fn raised_by_reports_only_the_next_version() {
         let mut state = State::default();
-        let told = |state: &State, version| {
+        let reported = |state: &State, version| {
             raised_by(state, &Command::SetVersion(SetVersion { version: ClusterVersion(version) }))
         };
-        assert_eq!([1, 2, 3].map(|it| told(&state, it)), [None, Some(ClusterVersion(2)), None]);
+        assert_eq!([1, 2, 3].map(|it| reported(&state, it)), [None, Some(ClusterVersion(2)), None]);
         set_to(&mut state, 2);
-        assert_eq!([1, 2, 3].map(|it| told(&state, it)), [None, None, Some(ClusterVersion(3))]);
+        assert_eq!([1, 2, 3].map(|it| reported(&state, it)), [None, None, Some(ClusterVersion(3))]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use specs::id::GpuClass;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
-use specs::wire::peer::{ATTRIBUTES_TOLD_MAX, ClassCapacity};
+use specs::wire::peer::{ClassCapacity, REPORTED_ATTRIBUTES_MAX};
 
 use crate::rules::capacity::attribute;
 use crate::rules::{peer_proofs, resources};
@@ -33,7 +33,7 @@ pub(crate) fn empty(class: &GpuClass) -> ClassCapacity {
         node_cpu_milli_max: 0,
         node_memory_mib_max: 0,
         attributes: Vec::new(),
-        tells_attributes: true,
+        reports_attributes: true,
         notice: None,
     }
 }
@@ -118,8 +118,8 @@ pub(crate) fn set_attributes(
     class: &mut ClassCapacity,
     attributes: impl ExactSizeIterator<Item = String>,
 ) {
-    class.tells_attributes = attributes.len() <= ATTRIBUTES_TOLD_MAX;
-    if class.tells_attributes {
+    class.reports_attributes = attributes.len() <= REPORTED_ATTRIBUTES_MAX;
+    if class.reports_attributes {
         class.attributes = attributes.collect();
     }
 }

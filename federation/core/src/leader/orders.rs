@@ -60,10 +60,10 @@ pub(crate) fn node_orders(
         prove: rules::health::asks_for_proofs(state),
         withheld: apply::health::withheld(node),
         // Agents gained both features in the same release.
-        released: apply::health::released(node, report.heeds_limits),
+        released: apply::health::released(node, report.supports_limits),
         permits_only: state.version >= apply::burn_in::SINCE,
         permits: burn_in_permits::permits_of(node),
-        tell_earlier: false,
+        send_history: false,
         known_results: Vec::new(),
         controllers: own_addresses(state),
         report_after: if report_after < DEFAULT_REPORT_INTERVAL {

@@ -67,9 +67,9 @@ impl Leader {
 
     /// True if attempts on the node obey a time limit that is changed while they run. Also true
     /// for a node that was never heard: it receives the limit later.
-    pub(crate) fn heeds_limits(&self, node: &NodeId) -> bool {
+    pub(crate) fn supports_limits(&self, node: &NodeId) -> bool {
         let node = self.nodes.get(node);
-        node.is_none_or(|node| node.heartbeat.heard().is_none() || node.heeds_limits)
+        node.is_none_or(|node| node.heartbeat.heard().is_none() || node.supports_limits)
     }
 
     /// The GPU's proof, according to its node's last report.
@@ -156,8 +156,8 @@ impl Leader {
         self.peers.host(peer)?.costs(now)
     }
 
-    /// Like [`Leader::heeds_limits`], for this site's jobs at a peer.
-    pub(crate) fn host_heeds_limits(&self, peer: &SiteId) -> bool {
+    /// Like [`Leader::supports_limits`], for this site's jobs at a peer.
+    pub(crate) fn host_supports_limits(&self, peer: &SiteId) -> bool {
         self.peers.host(peer).is_none_or(TrackedHost::may_heed_limits)
     }
 

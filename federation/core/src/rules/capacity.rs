@@ -21,7 +21,7 @@ pub(crate) fn may_have_attributes(
     capacity: &ClassCapacity,
     needs: &specs::job::NodeRequirements,
 ) -> bool {
-    !capacity.tells_attributes
+    !capacity.reports_attributes
         || needs
             .attributes
             .iter()

@@ -22,7 +22,7 @@ const ALLOWANCE_PARTS: u64 = 8;
 
 /// The use of a node's CPU and memory, as CPU jobs see it.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct CpuJobRoom {
+pub(crate) struct CpuJobCapacity {
     /// The requests of the CPU jobs on the node.
     pub used: CpuMemory,
     /// The most that CPU jobs may hold together.
@@ -31,7 +31,7 @@ pub(crate) struct CpuJobRoom {
     pub kept_for_gpus: CpuMemory,
 }
 
-impl CpuJobRoom {
+impl CpuJobCapacity {
     pub(crate) fn of(state: &State, node: &Node) -> Self {
         Self::after(state, node, |_| false)
     }

@@ -11,7 +11,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot, SlotGpu};
 
-use super::cpu_jobs::{self, CpuJobRoom};
+use super::cpu_jobs::{self, CpuJobCapacity};
 use super::{peer_proofs, proofs, residency, resources};
 use crate::command::{LeasePlan, LoanPlan};
 use crate::state::cpu_memory::{CpuMemory, loan_nodes};
@@ -173,7 +173,7 @@ fn needs_fit(state: &State, spec: &JobSpec, node: &Node) -> bool {
     }
     if spec.is_cpu_only() {
         return (!needs.exclusive || node.gpus.is_empty())
-            && CpuJobRoom::of(state, node).left().covers(CpuMemory::asked(needs));
+            && CpuJobCapacity::of(state, node).left().covers(CpuMemory::asked(needs));
     }
     if !needs.ask_beside_gpus() {
         return true;
@@ -192,7 +192,7 @@ pub(crate) fn has_attributes(needs: &NodeRequirements, facts: &NodeFacts) -> boo
 /// describes its nodes.
 pub(crate) fn loans_carry(state: &State, needs: &NodeRequirements) -> bool {
     needs.fit_a_loan()
-        || (state.version >= ClusterVersion::SITES && needs.fit_a_told_loan())
+        || (state.version >= ClusterVersion::SITES && needs.fit_a_loan_by_attributes())
         || (state.version >= ClusterVersion::DEMANDS && needs.fit_a_carrying_loan())
         || (state.version >= peer_proofs::SINCE && needs.fit_a_proven_loan())
 }

@@ -77,7 +77,7 @@ pub(crate) fn are_shown(state: &State, host: &SiteId) -> bool {
 }
 
 /// True if the slot lists each of its GPUs once, in order. Otherwise its list is ignored.
-pub(crate) fn is_told_well(slot: &Slot) -> bool {
+pub(crate) fn lists_its_gpus(slot: &Slot) -> bool {
     slot.which.len() as u64 == u64::from(slot.gpus.0)
         && slot.which.is_sorted_by(|one, other| one.index < other.index)
 }

@@ -45,8 +45,8 @@ pub enum ChunkError {
     Table(u16),
     #[error("a record of table {0} stands in the wrong place")]
     Order(u16),
-    #[error("a chunk of table {table} holds {found} records instead of {said}")]
-    Count { table: u16, said: u32, found: u32 },
+    #[error("a chunk of table {table} holds {found} records instead of {declared}")]
+    Count { table: u16, declared: u32, found: u32 },
     #[error("the first chunk is missing")]
     First,
     #[error("a record of table {table} cannot be read")]
@@ -313,7 +313,7 @@ impl StateBuilder {
         };
         self.table = table;
         if found != records {
-            return Err(ChunkError::Count { table, said: records, found });
+            return Err(ChunkError::Count { table, declared: records, found });
         }
         Ok(())
     }

@@ -152,11 +152,11 @@ pub fn keep_old_limits(state: &State, leader: &Leader, jobs: &[JobId]) -> Vec<St
         match &job.phase {
             JobPhase::Leased(leased) => {
                 let parts = state.leases.get(&leased.lease).into_iter().flat_map(|it| &it.parts);
-                for part in parts.filter(|part| !leader.heeds_limits(&part.node)) {
+                for part in parts.filter(|part| !leader.supports_limits(&part.node)) {
                     push_unique(&mut found, alloc::format!("the agent of {}", part.node));
                 }
             }
-            JobPhase::Loaned(loan) if !leader.host_heeds_limits(&loan.peer) => {
+            JobPhase::Loaned(loan) if !leader.host_supports_limits(&loan.peer) => {
                 push_unique(&mut found, alloc::format!("site {}", loan.peer));
             }
             JobPhase::Queued(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => {}

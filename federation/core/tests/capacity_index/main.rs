@@ -364,16 +364,19 @@ fn a_shortage_reports_the_binding_constraint() {
     for node in [0, 4] {
         fleet.set_busy(NodeIndex(node), &Busy { gpus: GpuMask::first(1), ..Busy::default() });
     }
-    let said = |ask: &Ask| fleet.shortage(ask);
-    assert_eq!(said(&Ask::whole(6, 8)), None);
-    assert_eq!(said(&Ask::whole(7, 8)), Some(Shortage::Gpus { nodes: 6, free: 62, total: 64 }));
-    assert_eq!(said(&Ask::whole(9, 8)), Some(Shortage::TooFewNodes { nodes: 8 }));
+    let shortage_of = |ask: &Ask| fleet.shortage(ask);
+    assert_eq!(shortage_of(&Ask::whole(6, 8)), None);
     assert_eq!(
-        said(&in_one_rack(4, 8)),
+        shortage_of(&Ask::whole(7, 8)),
+        Some(Shortage::Gpus { nodes: 6, free: 62, total: 64 })
+    );
+    assert_eq!(shortage_of(&Ask::whole(9, 8)), Some(Shortage::TooFewNodes { nodes: 8 }));
+    assert_eq!(
+        shortage_of(&in_one_rack(4, 8)),
         Some(Shortage::Group { level: Level::Rack, nodes: 3, wanted: 4, free: 31 })
     );
     let other = Ask { classes: vec![ClassIndex(7)], ..Ask::whole(1, 1) };
-    assert_eq!(said(&other), Some(Shortage::NoNode { of_class: 0 }));
+    assert_eq!(shortage_of(&other), Some(Shortage::NoNode { of_class: 0 }));
     let mut fleet = eights(2, 2);
     let busy = Busy { cpu_milli: 127_000, ..Busy::default() };
     fleet.set_busy(NodeIndex(0), &busy);

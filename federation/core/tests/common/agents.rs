@@ -146,7 +146,7 @@ impl Site {
             inventory: inventory((0..gpus).map(|_| "b200"), NodeFacts::default()),
             attempts,
             health: self.health.clone(),
-            heeds_permits: self.heeds_permits,
+            supports_permits: self.supports_permits,
             ..node_report(node)
         }
     }
@@ -222,10 +222,10 @@ pub(crate) fn node_report(node: &str) -> NodeReport {
         inventory: inventory([], NodeFacts::default()),
         attempts: Vec::new(),
         health: Vec::new(),
-        heeds_permits: true,
+        supports_permits: true,
         checkpoints: Vec::new(),
         trouble: None,
-        heeds_limits: true,
+        supports_limits: true,
         process: 0,
         machine: 0,
         reboot: None,

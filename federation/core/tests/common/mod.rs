@@ -37,7 +37,7 @@ pub(crate) struct Site {
     /// The GPU health in each of [`Site::next_report`]'s reports.
     pub(crate) health: Vec<GpuReport>,
     /// False to simulate agents of a release without burn-in permits.
-    pub(crate) heeds_permits: bool,
+    pub(crate) supports_permits: bool,
     /// The sequence numbers of the agents' last report, and of the last one that was answered.
     question: u64,
     answered: u64,
@@ -111,7 +111,7 @@ impl SiteBuilder<'_> {
             leader: Leader::new(Instant(0), 1),
             now: if self.options.fixed_wall_clock { 0 } else { AT.0 },
             health: Vec::new(),
-            heeds_permits: true,
+            supports_permits: true,
             question: 0,
             answered: 0,
             options: self.options,

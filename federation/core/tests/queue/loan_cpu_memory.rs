@@ -48,9 +48,12 @@ fn a_loan_gets_at_most_the_cpu_and_memory_of_its_gpus() {
     exchange(&mut berlin, &mut giga);
     assert_eq!(berlin.holding([2, 3, 4, 5]), [2, 5]);
     assert_eq!(guests(&giga), [2, 5]);
-    let said = why_at_giga(&mut berlin, 3);
-    assert!(said.contains("2 GPUs of a node carry 32000 milli-CPU and 200000 MiB there"), "{said}");
-    assert!(said.ends_with("at most 32000 milli-CPU and 200000 MiB per node"), "{said}");
+    let reason = why_at_giga(&mut berlin, 3);
+    assert!(
+        reason.contains("2 GPUs of a node carry 32000 milli-CPU and 200000 MiB there"),
+        "{reason}"
+    );
+    assert!(reason.ends_with("at most 32000 milli-CPU and 200000 MiB per node"), "{reason}");
 }
 
 #[test]
@@ -69,8 +72,8 @@ fn an_exclusive_loan_needs_all_gpus_of_its_nodes() {
         let node = giga.state.nodes.get(&node.parse().unwrap()).unwrap();
         assert!(node.alone.is_some());
     }
-    let said = why_at_giga(&mut berlin, 3);
-    assert!(said.contains("they have 2, the job asks 1: 2 GPUs per node"), "{said}");
+    let reason = why_at_giga(&mut berlin, 3);
+    assert!(reason.contains("they have 2, the job asks 1: 2 GPUs per node"), "{reason}");
     giga.finish_guest(2);
     assert!(giga.state.nodes.values().all(|node| node.alone.is_none()));
 }
@@ -181,9 +184,9 @@ fn below_the_version_at_either_side_cpu_and_memory_stay_at_home() {
         );
         exchange(&mut berlin, &mut giga);
         assert_eq!(berlin.holding([2, 3, 4]), [3], "of a home at {home:?} and a host at {host:?}");
-        let said = why_at_giga(&mut berlin, 2);
+        let reason = why_at_giga(&mut berlin, 2);
         let wanted = if home == old { "from version 7" } else { "its version is older" };
-        assert!(said.contains(wanted), "{said}");
+        assert!(reason.contains(wanted), "{reason}");
         let site = if home == old { &mut berlin } else { &mut giga };
         let held = site.state.held.values().flat_map(|held| &held.slots);
         assert!(held.into_iter().all(|slot| slot.cpu_milli == 0 && slot.node_gpus.0 == 0));

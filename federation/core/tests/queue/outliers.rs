@@ -60,7 +60,7 @@ fn report_earlier(site: &mut Site, nth: usize, results: Vec<BurnInResult>) {
     };
     report_health(site, &node, health(None));
     let orders = orders(site, &node);
-    if orders.tell_earlier {
+    if orders.send_history {
         report_health(site, &node, health(Some(EarlierResults { results })));
     }
 }
@@ -144,8 +144,8 @@ fn disabling_outlier_cordons_lifts_only_automatic_ones() {
     let mut site = fleet(12, 1);
     assert_eq!(poll_cordons(&mut site).0.len(), 1);
     withhold(&mut site, false);
-    let (told, alarms) = poll_cordons(&mut site);
-    assert!(matches!(&told[..], [CordonGpu { why: None, .. }]), "{told:?}");
+    let (reported, alarms) = poll_cordons(&mut site);
+    assert!(matches!(&reported[..], [CordonGpu { why: None, .. }]), "{reported:?}");
     assert_eq!((alarms, behind(&site)), (vec![], (12, 0, 1)));
     // An operator's cordon is not lifted.
     let node = "n3".parse().unwrap();
@@ -187,8 +187,8 @@ fn cordons_of_slow_gpus_are_limited_and_raise_an_alarm() {
     assert_eq!(held.len(), 4, "a tenth of the class");
     assert_eq!(alarms, [Alarm::GpusBehind { gpus: 5 }]);
     // The next leader counts the existing cordons, and adds none.
-    let told = (0..40).map(|nth| (nth, 1, if nth < 9 { SLOW } else { SOUND }));
-    new_leader_with(&mut site, told);
+    let reported = (0..40).map(|nth| (nth, 1, if nth < 9 { SLOW } else { SOUND }));
+    new_leader_with(&mut site, reported);
     let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), alarms), (0, vec![Alarm::GpusBehind { gpus: 5 }]));
 }
@@ -200,8 +200,8 @@ fn a_released_gpu_is_judged_by_its_next_burn_in() {
     release(&mut site, 0);
     assert_eq!(poll_cordons(&mut site).0.len(), 0, "it is to be burnt in first");
     // The next leader receives the old result again.
-    let told = (0..12).map(|nth| (nth, 1, if nth < 1 { SLOW } else { SOUND }));
-    new_leader_with(&mut site, told);
+    let reported = (0..12).map(|nth| (nth, 1, if nth < 1 { SLOW } else { SOUND }));
+    new_leader_with(&mut site, reported);
     assert_eq!(poll_cordons(&mut site).0.len(), 0);
     let node = "n0".parse().unwrap();
     let number = |site: &Site| {
@@ -250,7 +250,7 @@ fn earlier_results_survive_restarts_of_agents_and_leaders() {
     let last = site.leader.last_burn_in(&held[0].node, GpuIndex(0)).unwrap();
     assert_eq!((last.number, &last.numbers), (Revision(3), &low(3).numbers));
     let orders = orders(&site, "n0");
-    assert!(!orders.tell_earlier, "once told it is not asked for again");
+    assert!(!orders.send_history, "once told it is not asked for again");
     assert_eq!(behind(&site), (12, 0, 1));
 }
 
@@ -259,7 +259,7 @@ fn requests_for_earlier_results_are_limited_and_time_out() {
     let mut site = fleet(150, 0);
     new_leader(&mut site);
     let asked = |site: &Site| {
-        (0..150).filter(|nth| orders(site, &format!("n{nth}")).tell_earlier).collect::<Vec<_>>()
+        (0..150).filter(|nth| orders(site, &format!("n{nth}")).send_history).collect::<Vec<_>>()
     };
     let hear = |site: &mut Site, nodes: std::ops::Range<usize>| {
         nodes.for_each(|nth| report_result(site, nth, result(1, SOUND)));
@@ -300,9 +300,9 @@ fn a_gpu_with_a_different_digest_is_cordoned_until_repaired() {
     let mut site = wrong_fleet(12, 1);
     let (held, alarms) = poll_cordons(&mut site);
     assert_eq!((held.len(), held[0].node.as_str(), &alarms[..]), (1, "n0", &[][..]));
-    let said = "differs from its fleet: golden_bf16 gives 0000000000000006, and 11 of 11 peers \
+    let expected = "differs from its fleet: golden_bf16 gives 0000000000000006, and 11 of 11 peers \
                 0000000000000007";
-    assert_eq!(held[0].why.as_deref(), Some(said));
+    assert_eq!(held[0].why.as_deref(), Some(expected));
     let found = site.leader.differs(&held[0].node, GpuIndex(0));
     assert_eq!(
         (found.len(), found[0].lag, found[0].kernel.as_str()),

@@ -92,27 +92,27 @@ fn rounds(
     seconds: u64,
     spoil: impl Fn(&mut PeerReport),
 ) -> (Vec<String>, usize) {
-    let mut said = Vec::new();
+    let mut statement = Vec::new();
     let mut shown = 0;
     for _ in 0..seconds {
         let mut report = asks(giga, berlin);
         spoil(&mut report);
         shown += report.proofs.len();
-        said.extend(berlin.receive(&report));
+        statement.extend(berlin.receive(&report));
         answers(berlin, giga, &report);
         berlin.poll();
         giga.poll();
         (berlin.now, giga.now) = (berlin.now + 1_000, giga.now + 1_000);
     }
-    (said, shown)
+    (statement, shown)
 }
 
 #[test]
 fn a_home_uses_a_grant_only_after_verifying_its_proofs() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 2, 2));
-    let (said, shown) = rounds(&mut berlin, &mut giga, 8, |report| report.proofs.clear());
-    assert_eq!((said, shown), (vec![], 0));
+    let (statement, shown) = rounds(&mut berlin, &mut giga, 8, |report| report.proofs.clear());
+    assert_eq!((statement, shown), (vec![], 0));
     assert_eq!(giga.state.grants.len(), 1, "it was granted");
     assert_eq!(berlin.holding([2]), [], "and not used");
     assert_eq!(
@@ -131,24 +131,28 @@ fn a_home_uses_a_grant_only_after_verifying_its_proofs() {
 fn a_grant_view_counts_its_verified_gpus() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 2, 2));
-    let told = |site: &Site, at: u64| {
+    let verified_counts = |site: &Site, at: u64| {
         let views = grant_views(&site.state, Timestamp(at));
         views.iter().map(|it| (it.gpus.0, it.gpus_verified.map(|it| it.0))).collect::<Vec<_>>()
     };
     rounds(&mut berlin, &mut giga, 3, |report| report.proofs.clear());
-    assert_eq!(told(&berlin, berlin.now), [(4, Some(0))]);
+    assert_eq!(verified_counts(&berlin, berlin.now), [(4, Some(0))]);
     rounds(&mut berlin, &mut giga, 3, |report| report.proofs.truncate(1));
-    let some = told(&berlin, berlin.now);
+    let some = verified_counts(&berlin, berlin.now);
     assert!(matches!(some[..], [(4, Some(1..4))]), "{some:?}");
     exchange(&mut berlin, &mut giga);
-    assert_eq!(told(&berlin, berlin.now), [(4, Some(4))]);
-    assert_eq!(told(&berlin, berlin.now + 32 * 24 * HOUR), [(4, Some(0))], "they have expired");
-    assert_eq!(told(&giga, giga.now), [(4, None)], "its host has verified none");
+    assert_eq!(verified_counts(&berlin, berlin.now), [(4, Some(4))]);
+    assert_eq!(
+        verified_counts(&berlin, berlin.now + 32 * 24 * HOUR),
+        [(4, Some(0))],
+        "they have expired"
+    );
+    assert_eq!(verified_counts(&giga, giga.now), [(4, None)], "its host has verified none");
     // A host of an earlier version shows none.
     let (mut berlin, mut giga) = sites(NEW, ClusterVersion::DEMANDS);
     berlin.submit(2, job("acme", 2, 2));
     exchange(&mut berlin, &mut giga);
-    assert_eq!(told(&berlin, berlin.now), [(4, None)]);
+    assert_eq!(verified_counts(&berlin, berlin.now), [(4, None)]);
 }
 
 #[test]
@@ -173,26 +177,32 @@ fn a_loan_uses_gpus_that_meet_its_demand() {
 fn an_invalid_proof_is_refused_and_rarely_requested_again() {
     type Spoil = fn(&mut HealthProof);
     let wrong: [(Spoil, &str); 7] = [
-        (|said| said.index = GpuIndex(said.index.0 ^ 1), "it is of GPU"),
-        (|said| said.node = "g9".parse().unwrap(), "of g9 at giga"),
-        (|said| said.site = "paris".parse().unwrap(), "at paris"),
-        (|said| said.tier = BurnInTier::T1, "t1 proves too little"),
-        (|said| said.passed_at.0 -= 200 * HOUR, "h apart from the age that is told"),
-        (|said| said.valid_for = Millis(HOUR), "it has expired"),
-        (|said| said.agent = KERNELS[0].0.into(), "its kernels are not those of agents of"),
+        (|statement| statement.index = GpuIndex(statement.index.0 ^ 1), "it is of GPU"),
+        (|statement| statement.node = "g9".parse().unwrap(), "of g9 at giga"),
+        (|statement| statement.site = "paris".parse().unwrap(), "at paris"),
+        (|statement| statement.tier = BurnInTier::T1, "t1 proves too little"),
+        (|statement| statement.passed_at.0 -= 200 * HOUR, "h apart from the age that is told"),
+        (|statement| statement.valid_for = Millis(HOUR), "it has expired"),
+        (
+            |statement| statement.agent = KERNELS[0].0.into(),
+            "its kernels are not those of agents of",
+        ),
     ];
     for (spoil, expected) in wrong {
         let (mut berlin, mut giga) = sites(NEW, NEW);
         berlin.submit(2, job("acme", 1, 1));
         let spoil_all = |report: &mut PeerReport| {
             for shown in &mut report.proofs {
-                let mut said = HealthProof::decode(&shown.proof.body.0).unwrap();
-                spoil(&mut said);
-                shown.proof.body = Blob(said.encode());
+                let mut statement = HealthProof::decode(&shown.proof.body.0).unwrap();
+                spoil(&mut statement);
+                shown.proof.body = Blob(statement.encode());
             }
         };
-        let (said, shown) = rounds(&mut berlin, &mut giga, 300, spoil_all);
-        assert!(!said.is_empty() && said.iter().all(|why| why.contains(expected)), "{said:?}");
+        let (statement, shown) = rounds(&mut berlin, &mut giga, 300, spoil_all);
+        assert!(
+            !statement.is_empty() && statement.iter().all(|why| why.contains(expected)),
+            "{statement:?}"
+        );
         assert!(shown <= 4 * 6, "asked {shown} times in five minutes for {expected}");
         assert_eq!((berlin.holding([2]), verified(&berlin.state)), (vec![], 0));
     }
@@ -340,10 +350,13 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
         exchange(&mut berlin, &mut giga);
         assert_eq!(berlin.holding([2, 3]), [2], "home {home:?}, host {host:?}");
         assert_eq!(named(&berlin, 2)[0].1, Vec::<u16>::new(), "the host chooses");
-        let said = why_at_giga(&mut berlin, 3);
+        let statement = why_at_giga(&mut berlin, 3);
         let expected = if home == old { "from version 8" } else { "its version is older" };
         let expected = if home == old { "a loan carries" } else { expected };
-        assert!(said.contains(expected) || said.contains("from version 8"), "{said}");
+        assert!(
+            statement.contains(expected) || statement.contains("from version 8"),
+            "{statement}"
+        );
         let slots = berlin.state.held.values().flat_map(|held| &held.slots);
         assert!(slots.into_iter().all(|slot| slot.which.is_empty()));
         assert!(!berlin.state.peers.values().any(|peer| peer.shows));

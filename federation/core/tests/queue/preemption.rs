@@ -544,8 +544,8 @@ fn views_name_both_the_victim_and_the_preemptor() {
     assert!(why(&site, 9)[0].constraint.contains(&victim), "{:?}", why(&site, 9));
     site.end(0, Millis(10), &stopped());
     site.poll();
-    let told = why(&site, 0);
-    assert!(told.iter().any(|it| it.constraint.contains(&preemptor)), "{told:?}");
+    let answer = why(&site, 0);
+    assert!(answer.iter().any(|it| it.constraint.contains(&preemptor)), "{answer:?}");
     let view =
         |site: &Site, id| job_view(&site.state, site.state.jobs.get(&JobId(id)).unwrap(), None);
     let first = view(&site, 0);

@@ -38,7 +38,7 @@ pub(crate) fn demands(nodes: u32, gpus: u32, tier: BurnInTier, hours: u64) -> Jo
 
 /// The signed proof of a GPU.
 pub(crate) fn proof_of(site: &Site, node: &str, index: u16, passed: &ProofSummary) -> SignedProof {
-    let said = HealthProof {
+    let statement = HealthProof {
         site: site.state.own().unwrap().clone(),
         node: node.parse().unwrap(),
         index: GpuIndex(index),
@@ -52,7 +52,7 @@ pub(crate) fn proof_of(site: &Site, node: &str, index: u16, passed: &ProofSummar
         baseline: String::new(),
     };
     let blob = Blob::default;
-    SignedProof { body: Blob(said.encode()), signature: blob(), certificate: blob() }
+    SignedProof { body: Blob(statement.encode()), signature: blob(), certificate: blob() }
 }
 
 /// The node's agent reports, for each GPU, the tier that it passed and how many hours ago.
@@ -119,10 +119,10 @@ fn a_job_starts_only_on_gpus_that_meet_its_demand() {
     site.submit(2, demands(1, 1, T3, 24));
     site.submit(3, demands(1, 2, T2, 24));
     site.poll();
-    let told = [1, 2, 3].map(|id| gpus_of(&site, id));
+    let reported = [1, 2, 3].map(|id| gpus_of(&site, id));
     let on = |gpus: &[u16]| gpus.iter().map(|gpu| ("n1".to_owned(), *gpu)).collect::<Vec<_>>();
-    assert_eq!(told[..2], [on(&[1]), on(&[2])], "by tier, then by tier and age");
-    assert_eq!(told[2], [], "one young GPU is not two");
+    assert_eq!(reported[..2], [on(&[1]), on(&[2])], "by tier, then by tier and age");
+    assert_eq!(reported[2], [], "one young GPU is not two");
     site.submit(4, job("acme", 1, 1));
     site.poll();
     assert_eq!(gpus_of(&site, 4), on(&[0]), "who demands nothing takes any that is not wished for");
@@ -170,9 +170,9 @@ fn missing_proofs_are_reported_and_requested() {
     site.submit(1, demands(1, 2, T3, 24));
     let commands = site.proposals();
     let job = site.state.jobs.get(&JobId(1)).unwrap().clone();
-    let told = why(&site.state, &mut site.leader, Instant(site.now), &job).remove(0);
+    let reported = why(&site.state, &mut site.leader, Instant(site.now), &job).remove(0);
     let expected = "4 of 4 free GPUs have no t3 proof younger than 24 h";
-    assert_eq!(told.constraint, expected, "{told:?}");
+    assert_eq!(reported.constraint, expected, "{reported:?}");
     let requested = burn_in_requests(&commands);
     assert_eq!(requested, [("n1".to_owned(), vec![0, 1], T3)], "as many as it needs, on one node");
     for command in commands {
@@ -252,7 +252,7 @@ fn proofs_are_not_recorded_below_their_version() {
     report(&mut site, "n1", &[(T3, 1)]);
     assert_eq!(site.state.revision, before, "and taken in once");
     let discovered = GpuHealth::new(GpuIndex(0), GpuState::Discovered, "its proof has expired");
-    let told = GpuReport {
+    let reported = GpuReport {
         health: discovered,
         proof: None,
         due: None,
@@ -260,7 +260,7 @@ fn proofs_are_not_recorded_below_their_version() {
         passed: None,
         earlier: None,
     };
-    report_health(&mut site, "n1", vec![told]);
+    report_health(&mut site, "n1", vec![reported]);
     assert_eq!(proven(&site), 0, "and forgotten with the proof");
 }
 
@@ -268,7 +268,7 @@ fn proofs_are_not_recorded_below_their_version() {
 fn a_proof_is_shown_once_the_log_agrees_with_it() {
     let mut site = proving("berlin", ClusterVersion::DEMANDS);
     site.add_node("n1", "b200", 1);
-    let said = HealthProof {
+    let statement = HealthProof {
         site: "berlin".parse().unwrap(),
         node: "n1".parse().unwrap(),
         index: GpuIndex(0),
@@ -282,15 +282,15 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
         baseline: String::new(),
     };
     let blob = Blob::default;
-    let body = Blob(said.encode());
+    let body = Blob(statement.encode());
     let proof = Some(SignedProof { body, signature: blob(), certificate: blob() });
     let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
-    let told = GpuReport { health, proof, due: None, last: None, passed: None, earlier: None };
+    let reported = GpuReport { health, proof, due: None, last: None, passed: None, earlier: None };
     let shown = |site: &Site| {
         let view = gpu_views(&site.state, Some(&site.leader)).remove(0);
         (view.state, view.proof.map(|proof| proof.tier), view.fit)
     };
-    let report = report_of("n1", vec![told]);
+    let report = report_of("n1", vec![reported]);
     let now = Instant(site.now);
     let at = Timestamp(site.now);
     let commands = site.leader.handle_node_report(now, at, &site.state, &report).unwrap();
@@ -316,7 +316,7 @@ fn the_age_of_a_proof_is_corrected_after_a_clock_change() {
     let mut site = proving("berlin", ClusterVersion::PEER_PROOFS);
     site.add_node("n1", "b200", 1);
     let passed_at = Timestamp(site.now - HOUR);
-    let tell = |site: &mut Site, minutes: u64| {
+    let report_age = |site: &mut Site, minutes: u64| {
         let ago = Millis(HOUR + minutes * 60_000);
         let passed = ProofSummary { tier: T2, at: passed_at, ago };
         let proof = Some(proof_of(site, "n1", 0, &passed));
@@ -327,15 +327,15 @@ fn the_age_of_a_proof_is_corrected_after_a_clock_change() {
         let node = site.state.nodes.values().next().unwrap();
         node.gpus[0].proven.clone().unwrap()
     };
-    let first = tell(&mut site, 0);
+    let first = report_age(&mut site, 0);
     assert_eq!(first.at, passed_at);
     site.now += 30 * 60_000;
-    assert_eq!(tell(&mut site, 0), first, "clocks that differ a little change nothing");
+    assert_eq!(report_age(&mut site, 0), first, "clocks that differ a little change nothing");
     for set_to in [site.now + 22 * 24 * HOUR, site.now - 7 * HOUR] {
         site.now = set_to;
-        let told = tell(&mut site, 30);
-        assert_eq!(told.at, Timestamp(site.now - HOUR - 30 * 60_000));
-        assert!(told.number > first.number, "a home asks for it again");
+        let reported = report_age(&mut site, 30);
+        assert_eq!(reported.at, Timestamp(site.now - HOUR - 30 * 60_000));
+        assert!(reported.number > first.number, "a home asks for it again");
     }
 }
 
@@ -343,7 +343,7 @@ fn the_age_of_a_proof_is_corrected_after_a_clock_change() {
 fn releasing_a_suspect_gpu_does_not_cover_a_later_fault() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     site.add_node("n1", "b200", 1);
-    let say = |site: &mut Site, state| {
+    let report_state = |site: &mut Site, state| {
         let health = GpuHealth::new(GpuIndex(0), state, "why");
         let none =
             GpuReport { health, proof: None, due: None, last: None, passed: None, earlier: None };
@@ -353,16 +353,16 @@ fn releasing_a_suspect_gpu_does_not_cover_a_later_fault() {
         let it = CordonGpu { node: "n1".parse().unwrap(), index: GpuIndex(0), why: None };
         site.apply(Command::CordonGpu(it));
     };
-    let told = |site: &Site, heeds_limits: bool| {
-        let report = NodeReport { heeds_limits, ..report_of("n1", vec![]) };
+    let reported = |site: &Site, supports_limits: bool| {
+        let report = NodeReport { supports_limits, ..report_of("n1", vec![]) };
         site.leader.node_orders(Instant(site.now), &site.state, &report).unwrap().released
     };
-    say(&mut site, GpuState::Suspect);
+    report_state(&mut site, GpuState::Suspect);
     let_go(&mut site);
     let all = vec![GpuIndex(0)];
-    assert_eq!((told(&site, true), told(&site, false)), (all.clone(), vec![]));
-    say(&mut site, GpuState::Quarantined);
-    assert_eq!(told(&site, true), vec![]);
+    assert_eq!((reported(&site, true), reported(&site, false)), (all.clone(), vec![]));
+    report_state(&mut site, GpuState::Quarantined);
+    assert_eq!(reported(&site, true), vec![]);
     let_go(&mut site);
-    assert_eq!((told(&site, true), told(&site, false)), (all.clone(), all));
+    assert_eq!((reported(&site, true), reported(&site, false)), (all.clone(), all));
 }

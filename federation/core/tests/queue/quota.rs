@@ -455,9 +455,9 @@ fn an_account_similar_to_one_with_a_quota_gets_a_warning() {
     for account in ["acme", "acme/vision", "beta/vision"] {
         site.set_quota(account, None, 0, 4);
     }
-    let said = |account: &str| account_remark(&site.state, &job(account, 1, 1));
-    assert!(said("acme/visoin").contains("acme/vision has one"), "{}", said("acme/visoin"));
+    let remark = |account: &str| account_remark(&site.state, &job(account, 1, 1));
+    assert!(remark("acme/visoin").contains("acme/vision has one"), "{}", remark("acme/visoin"));
     for account in ["acme", "acme/vision", "acme/vision/ada", "acme/speech"] {
-        assert_eq!(said(account), "");
+        assert_eq!(remark(account), "");
     }
 }

@@ -77,8 +77,11 @@ fn inside_its_window_only_the_account_s_jobs_run() {
     assert_eq!(nodes_of(&site, 20), reserved, "its own before everybody's");
     let job = site.state.jobs.get(&JobId(10)).unwrap();
     let why = queue_why(&site.state, &site.leader, Timestamp(site.now), job);
-    let told: Vec<&str> = why.iter().map(|it| it.constraint.as_str()).collect();
-    assert!(told.contains(&"1 nodes are reserved for acme (demo) for 100 s more"), "{told:?}");
+    let constraints: Vec<&str> = why.iter().map(|it| it.constraint.as_str()).collect();
+    assert!(
+        constraints.contains(&"1 nodes are reserved for acme (demo) for 100 s more"),
+        "{constraints:?}"
+    );
 }
 
 #[test]
@@ -139,8 +142,8 @@ fn apply_rechecks_the_chosen_nodes() {
     site.submit(0, job("beta/b", 1, 2));
     site.poll();
     let refused = |reply: &Reply, what: &str| {
-        let is_told = matches!(reply, Reply::Refused(fault) if fault.message.contains(what));
-        assert!(is_told, "{reply:?}");
+        let is_refused = matches!(reply, Reply::Refused(fault) if fault.message.contains(what));
+        assert!(is_refused, "{reply:?}");
     };
     refused(&site.apply(Command::CreateReservation(it.clone())), "may run into that time");
     let named = CreateReservation { nodes: vec!["n9".parse().unwrap()], ..it.clone() };

@@ -166,8 +166,11 @@ fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
         Reply::Done
     );
     assert!(could_ever_run(&site.state, &mut site.leader, &asks(with_memory(24_105))));
-    let said = site.refuses(&asks(with_memory(921_600)));
-    assert!(said[0].ends_with("921600 MiB (n1 is silent; what it last told counts)"), "{said:?}");
+    let explanation = site.refuses(&asks(with_memory(921_600)));
+    assert!(
+        explanation[0].ends_with("921600 MiB (n1 is silent; what it last told counts)"),
+        "{explanation:?}"
+    );
 }
 
 #[test]
@@ -258,9 +261,9 @@ fn a_time_limit_that_ends_before_a_reservation_is_suggested() {
     let mut site = site();
     site.add_node("n1", "b200", 2);
     reserve(&mut site, "n1", 9 * 86_400_000 + 3_600_000);
-    let said = site.waits_for(1, job("acme", 1, 1));
+    let explanation = site.waits_for(1, job("acme", 1, 1));
     let expected = ("its free nodes are reserved for ops (works)", "spec.time.limit of 9d at most");
-    assert_eq!((said.0.as_str(), said.1.as_str()), expected);
+    assert_eq!((explanation.0.as_str(), explanation.1.as_str()), expected);
 }
 
 #[test]
@@ -383,11 +386,11 @@ proptest! {
         let ids = 1..=specs.len() as u128;
         for (id, (spec, ends)) in (1u128..).zip(specs) {
             site.submit(id, spec.clone());
-            let (said, _) = site.why_at(id, "berlin");
+            let (explanation, _) = site.why_at(id, "berlin");
             let could = could_ever_run(&site.state, &mut site.leader, &spec);
             site.poll();
             let is_placed = site.holding([id]) == [id];
-            prop_assert_eq!(said.starts_with("fits"), is_placed, "{}: {:?}", said, spec);
+            prop_assert_eq!(explanation.starts_with("fits"), is_placed, "{}: {:?}", explanation, spec);
             prop_assert!(could || !is_placed, "refused, and runs: {spec:?}");
             if let Some(running) = site.holding(1..=id).first().filter(|_| ends) {
                 site.finish(*running);
@@ -397,8 +400,8 @@ proptest! {
                 if site.holding([waiting]).is_empty()
                     && site.state_of(waiting) == specs::wire::client::JobState::Queued
                 {
-                    let (said, _) = site.why_at(waiting, "berlin");
-                    prop_assert!(!said.starts_with("fits"), "{waiting} waits, and {said}");
+                    let (explanation, _) = site.why_at(waiting, "berlin");
+                    prop_assert!(!explanation.starts_with("fits"), "{waiting} waits, and {explanation}");
                 }
             }
         }

@@ -101,10 +101,10 @@ impl Site {
 
     /// Asserts why a job waits and the hint for it, and that following the hint starts the job.
     fn waits_until(&mut self, id: u128, spec: JobSpec, expected: (&str, &str)) {
-        let said = self.waits_for(id, spec);
-        assert_eq!((said.0.as_str(), short(&said.1).as_str()), expected);
-        self.follow_hint(id, &said.1);
-        assert_eq!(self.holding([id]), [id], "after `{}`", said.1);
+        let reason = self.waits_for(id, spec);
+        assert_eq!((reason.0.as_str(), short(&reason.1).as_str()), expected);
+        self.follow_hint(id, &reason.1);
+        assert_eq!(self.holding([id]), [id], "after `{}`", reason.1);
     }
 }
 
@@ -138,12 +138,12 @@ fn quota_is_raised_at_every_account_that_binds() {
     site.set_quota("acme/vision", Some("b200"), 0, 2);
     site.submit(2, job("acme", 1, 2));
     site.poll();
-    let said = site.waits_for(
+    let reason = site.waits_for(
         3,
         JobSpec { account: Some("acme/vision".parse().unwrap()), ..of("b200", 1, 2) },
     );
-    assert_eq!(said.1, "`federation quota set acme --max 4`, or 1 GPU less in use by acme");
-    site.follow_hint(3, &said.1);
+    assert_eq!(reason.1, "`federation quota set acme --max 4`, or 1 GPU less in use by acme");
+    site.follow_hint(3, &reason.1);
     assert_eq!(site.holding([3]), [3]);
 }
 
@@ -307,8 +307,8 @@ fn a_demand_that_declared_gpus_can_never_meet_is_refused() {
     let never = "its GPUs were only declared: nothing can burn them in, so they never have a proof";
     let spec = demands(1, 1, BurnInTier::T3, 24);
     assert_eq!(site.refuses(&spec), [format!("berlin: {never}")]);
-    let said = site.waits_for(1, spec);
-    assert_eq!((said.0.as_str(), said.1.contains("burn-in")), (never, false));
+    let reason = site.waits_for(1, spec);
+    assert_eq!((reason.0.as_str(), reason.1.contains("burn-in")), (never, false));
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn a_gpu_that_returns_with_a_burn_in_request_takes_no_job() {
 #[test]
 fn an_agent_without_permits_satisfies_no_burn_in_request() {
     let mut site = permitting();
-    site.heeds_permits = false;
+    site.supports_permits = false;
     site.set_health(0, GpuState::Healthy);
     site.start_agent("n1", 1);
     site.request_burn_in(0, BurnInTier::T2);
@@ -171,7 +171,7 @@ fn an_agent_without_permits_satisfies_no_burn_in_request() {
     site.set_health(0, GpuState::Healthy);
     assert_eq!(site.permits(1), []);
     assert!(!site.runs_something(1));
-    site.heeds_permits = true;
+    site.supports_permits = true;
     assert_eq!(site.permits(1).len(), 1);
 }
 

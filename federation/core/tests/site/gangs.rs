@@ -75,6 +75,6 @@ fn an_error_beside_a_lost_node_costs_a_retry() {
     }
     assert_eq!(site.state_of(1), JobState::Queued);
     let attempts = &site.state.jobs.get(&JobId(1)).unwrap().attempts;
-    let said = attempts[0].outcome.as_ref().unwrap();
-    assert!(said.detail.contains("n02 was gone"), "{said:?}");
+    let outcome = attempts[0].outcome.as_ref().unwrap();
+    assert!(outcome.detail.contains("n02 was gone"), "{outcome:?}");
 }

@@ -36,6 +36,6 @@ fn gpu_health_in_a_late_report_is_ignored() {
     let late = site.next_report("n1", 1, 1, vec![]);
     site.set_health(0, GpuState::Quarantined);
     site.heartbeat("n1", 1, 1, vec![]);
-    let told = site.leader.handle_node_report(site.instant(), AT, &site.state, &late).unwrap();
-    assert!(!told.iter().any(|it| matches!(it, Command::RecordHealth(_))), "{told:?}");
+    let commands = site.leader.handle_node_report(site.instant(), AT, &site.state, &late).unwrap();
+    assert!(!commands.iter().any(|it| matches!(it, Command::RecordHealth(_))), "{commands:?}");
 }

@@ -40,9 +40,9 @@ fn a_job_waits_at_home_as_long_as_its_data_would_take() {
     all.submit(2, reads("acme/corpus"));
     all.pass(290);
     assert_eq!(all.berlin.loaned_to(2), None);
-    let told = all.berlin.why_at(2, "iris");
-    assert!(told.constraint.starts_with("data: 75.0 GB would take 5 min"), "{told:?}");
-    let cost = told.cost.unwrap();
+    let answer = all.berlin.why_at(2, "iris");
+    assert!(answer.constraint.starts_with("data: 75.0 GB would take 5 min"), "{answer:?}");
+    let cost = answer.cost.unwrap();
     assert_eq!((cost.missing_bytes, cost.bring.0, cost.best), (75_000_000_000, 300_000, true));
     assert_eq!(all.berlin.why_at(2, "giga").cost.unwrap().bring.0, 600_000);
     all.pass(30);
@@ -56,8 +56,8 @@ fn data_residency_restricts_the_host() {
     all.exchange();
     all.submit(2, reads("acme/secret"));
     assert_eq!(all.goes_to(2).as_deref(), Some("iris"), "giga is in Finland");
-    let told = all.berlin.state.loans_to(&"giga".parse().unwrap()).count();
-    assert_eq!(told, 0);
+    let answer = all.berlin.state.loans_to(&"giga".parse().unwrap()).count();
+    assert_eq!(answer, 0);
 }
 
 #[test]
@@ -69,8 +69,8 @@ fn a_job_with_data_that_no_site_may_use_waits_with_a_reason() {
     all.pass(60);
     assert_eq!(all.berlin.state_of(2), JobState::Queued, "not even at home, which is free");
     for site in ["berlin", "giga", "iris"] {
-        let told = all.berlin.why_at(2, site);
-        assert_eq!(told.constraint, "data: acme/secret may only be used in US");
+        let answer = all.berlin.why_at(2, site);
+        assert_eq!(answer.constraint, "data: acme/secret may only be used in US");
     }
 }
 

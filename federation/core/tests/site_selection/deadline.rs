@@ -61,16 +61,19 @@ fn why_reports_whether_a_deadline_can_be_met() {
     let mut all = Federation::found();
     all.submit(2, at_home(within(2, job("acme", 1, 8))));
     all.exchange();
-    let told = |all: &Federation| all.berlin.waits_for(2).join("; ");
-    assert!(told(&all).contains("has to start within 60 min"), "{}", told(&all));
+    let explain = |all: &Federation| all.berlin.waits_for(2).join("; ");
+    assert!(explain(&all).contains("has to start within 60 min"), "{}", explain(&all));
     all.berlin.now += HOUR + 600_000;
     all.berlin.poll();
-    let said = told(&all);
-    assert!(said.contains("cannot be expected to end by its deadline in 50 min"), "{said}");
+    let reasons = explain(&all);
+    assert!(reasons.contains("cannot be expected to end by its deadline in 50 min"), "{reasons}");
     all.berlin.now += HOUR;
     all.berlin.poll();
-    let said = told(&all);
-    assert!(said.contains("its deadline passed 10 min ago; it still runs when it can"), "{said}");
+    let reasons = explain(&all);
+    assert!(
+        reasons.contains("its deadline passed 10 min ago; it still runs when it can"),
+        "{reasons}"
+    );
     all.berlin.finish(1);
     all.berlin.poll();
     assert_eq!(all.berlin.holding([2]), [2], "who is late is not stopped");

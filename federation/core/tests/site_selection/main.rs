@@ -27,9 +27,9 @@ struct Federation {
 }
 
 impl Site {
-    fn set_costs(&mut self, said: SetCostsRequest) -> Reply {
+    fn set_costs(&mut self, request: SetCostsRequest) -> Reply {
         let at = Timestamp(self.now);
-        self.apply(Command::SetCosts(SetCosts { said, at }))
+        self.apply(Command::SetCosts(SetCosts { request, at }))
     }
 
     fn set_price(&mut self, cents: u64) {

@@ -119,10 +119,10 @@ fn a_job_waits_at_home_until_waiting_costs_more_than_spilling() {
     all.submit(2, JobSpec { time_limit: Millis(3_600_000), ..job("acme", 1, 8) });
     all.pass(700);
     assert_eq!(all.berlin.loaned_to(2), None);
-    let told = all.berlin.why_at(2, "giga");
-    assert!(told.constraint.contains("2.20 € a GPU-hour, at home 2.00 €"), "{told:?}");
-    assert!(told.constraint.contains("waits 12 min at home first"), "{told:?}");
-    assert_eq!(told.cost.unwrap().patience, Millis(720_000));
+    let answer = all.berlin.why_at(2, "giga");
+    assert!(answer.constraint.contains("2.20 € a GPU-hour, at home 2.00 €"), "{answer:?}");
+    assert!(answer.constraint.contains("waits 12 min at home first"), "{answer:?}");
+    assert_eq!(answer.cost.unwrap().patience, Millis(720_000));
     all.pass(40);
     assert_eq!(all.berlin.loaned_to(2), Some("giga"));
 }
@@ -213,9 +213,9 @@ fn a_host_reports_free_nodes_and_waiting_times() {
     spec.placement.sites = vec!["giga".parse().unwrap()];
     all.submit(2, spec);
     all.exchange();
-    let told = all.berlin.why_at(2, "giga");
-    assert_eq!(told.constraint, "1 nodes with 8 free b200, the job needs 3");
-    assert_eq!(told.change, "2 more nodes with 8 free b200");
+    let answer = all.berlin.why_at(2, "giga");
+    assert_eq!(answer.constraint, "1 nodes with 8 free b200, the job needs 3");
+    assert_eq!(answer.change, "2 more nodes with 8 free b200");
 }
 
 #[test]
@@ -225,12 +225,12 @@ fn a_binding_quota_is_reported_for_every_site() {
     all.submit(2, job("acme", 1, 8));
     all.exchange();
     for site in ["berlin", "giga", "iris"] {
-        let told = all.berlin.why_at(2, site);
+        let answer = all.berlin.why_at(2, site);
         assert!(
-            told.constraint.starts_with("quota: acme may hold 12 GPUs and holds 8"),
-            "{told:?}"
+            answer.constraint.starts_with("quota: acme may hold 12 GPUs and holds 8"),
+            "{answer:?}"
         );
-        assert!(told.change.contains("federation quota set acme --max 16"), "{told:?}");
+        assert!(answer.change.contains("federation quota set acme --max 16"), "{answer:?}");
     }
     let state = &all.berlin.state;
     let view = federation_core::job_view(state, state.jobs.get(&JobId(2)).unwrap(), None);

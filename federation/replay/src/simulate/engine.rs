@@ -341,7 +341,7 @@ impl<'a> SimulatedWorld<'a> {
                 for event in std::mem::take(&mut self.sites[nth].attempt_events) {
                     self.handle_attempt_event(nth, event);
                 }
-                if self.sites[nth].leader.waits_anew() {
+                if self.sites[nth].leader.take_new_demand() {
                     self.request_reports(nth);
                 }
                 for peer in std::mem::take(&mut self.sites[nth].peers_due) {

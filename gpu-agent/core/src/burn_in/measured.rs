@@ -111,20 +111,23 @@ mod tests {
 
     #[test]
     fn only_the_first_round_of_a_kernel_is_compared() {
-        let says = |digest: u64| {
+        let finding = |digest: u64| {
             let mut it = round(1);
             it.votes[0].digest = digest;
             it
         };
-        let mut told = BTreeMap::new();
-        add_digest(&mut told, &Round { canary: Some(0), ..says(1) });
+        let mut collected = BTreeMap::new();
+        add_digest(&mut collected, &Round { canary: Some(0), ..finding(1) });
         let expected = Expected { by_warp: vec![2], if_most_differ: Severity::Fault };
-        add_digest(&mut told, &Round { expected: Some(expected), ..says(2) });
-        add_digest(&mut told, &Round { votes: vec![], refused: Some("no".into()), ..says(3) });
-        assert_eq!(told, BTreeMap::new());
-        add_digest(&mut told, &says(4));
-        add_digest(&mut told, &says(5));
-        assert_eq!(told, [("unit_x".into(), vote::digest(&says(4)).unwrap())].into());
+        add_digest(&mut collected, &Round { expected: Some(expected), ..finding(2) });
+        add_digest(
+            &mut collected,
+            &Round { votes: vec![], refused: Some("no".into()), ..finding(3) },
+        );
+        assert_eq!(collected, BTreeMap::new());
+        add_digest(&mut collected, &finding(4));
+        add_digest(&mut collected, &finding(5));
+        assert_eq!(collected, [("unit_x".into(), vote::digest(&finding(4)).unwrap())].into());
     }
 
     #[test]

@@ -204,11 +204,11 @@ mod tests {
         assert_eq!(node.reset(), Some(ResetLevel::Machine));
         let lost = Evidence::Fault("the GPU has fallen off the bus".into());
         let asks = Evidence::Recovery(Recovery::NodeReboot);
-        for said in [lost, asks, Evidence::event(79)]
+        for trigger in [lost, asks, Evidence::event(79)]
             .into_iter()
             .chain(core::iter::repeat_n(Evidence::Silent, 4))
         {
-            node.learn(GPU, said);
+            node.learn(GPU, trigger);
             assert_eq!((node.state(), node.reset()), (GpuState::Resetting, None));
         }
         node.health.handle_reset(GPU, Ok(()));

@@ -262,8 +262,8 @@ fn a_silent_gpu_is_quarantined_only_if_others_answer() {
         for _ in 0..=SILENCES_MAX {
             at = at.after(Millis(6_000));
             it.handle_evidence(at, GPU, Evidence::Silent);
-            let told = if answers { Evidence::Answered } else { Evidence::Silent };
-            it.handle_evidence(at.after(Millis(1)), other, told);
+            let reported = if answers { Evidence::Answered } else { Evidence::Silent };
+            it.handle_evidence(at.after(Millis(1)), other, reported);
         }
         let states: Vec<GpuState> = it.reports().iter().map(|it| it.health.state).collect();
         let suspect = GpuState::Suspect;
@@ -523,7 +523,7 @@ fn burn_in_results_survive_a_restart_and_are_reported_on_request() {
     assert_eq!((node.last(), node.report().earlier), (Some((6, BurnInEnd::Interrupted)), None));
     let kept: BTreeMap<GpuIndex, Vec<BurnInResult>> =
         node.health.results().map(|(index, results)| (index, results.to_vec())).collect();
-    let told = |node: &Node| -> Vec<(u64, u64)> {
+    let reported = |node: &Node| -> Vec<(u64, u64)> {
         let earlier = node.report().earlier.map(|it| it.results).unwrap_or_default();
         earlier
             .iter()
@@ -531,19 +531,19 @@ fn burn_in_results_survive_a_restart_and_are_reported_on_request() {
             .collect()
     };
     node.health.set_reports_history(true);
-    assert_eq!(told(&node), [(3, 3), (4, 4), (5, 5)]);
+    assert_eq!(reported(&node), [(3, 3), (4, 4), (5, 5)]);
     let last = node.report().earlier.unwrap().results.pop().unwrap();
     assert_eq!((last.digests, last.capped), (compared(5).digests, true));
 
     let mut next = Node::new();
     next.health = next.health.remembering(kept);
     next.health.set_reports_history(true);
-    assert_eq!((next.last(), told(&next)), (None, vec![(3, 3), (4, 4), (5, 5)]));
+    assert_eq!((next.last(), reported(&next)), (None, vec![(3, 3), (4, 4), (5, 5)]));
     // A site that was founded anew counts from the beginning.
     next.permit(&[(4, BurnInTier::T2)]);
     next.burn_in(BurnInTier::T2);
     next.health.handle_numbers(GPU, compared(40));
-    assert_eq!((next.last(), told(&next)), (Some((4, BurnInEnd::Passed)), vec![(3, 3)]));
+    assert_eq!((next.last(), reported(&next)), (Some((4, BurnInEnd::Passed)), vec![(3, 3)]));
 }
 
 #[test]

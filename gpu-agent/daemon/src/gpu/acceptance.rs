@@ -25,7 +25,7 @@ const EXACT: [(&str, &str); 6] = [
 const RUNS: usize = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum BarStatus {
+enum CriterionStatus {
     Pass,
     Fail,
     /// There is no measurement.
@@ -35,28 +35,28 @@ enum BarStatus {
 }
 
 #[derive(Debug, PartialEq)]
-struct Bar {
+struct Criterion {
     name: &'static str,
     measured: String,
-    bar: &'static str,
-    status: BarStatus,
+    target: &'static str,
+    status: CriterionStatus,
 }
 
 /// The criteria that are evaluated so far.
 struct Checklist {
     is_emulated: bool,
-    bars: Vec<Bar>,
+    criteria: Vec<Criterion>,
 }
 
 impl Checklist {
     /// `measured` is the value as text, and whether it meets the criterion.
-    fn add(&mut self, name: &'static str, measured: Option<(String, bool)>, bar: &'static str) {
+    fn add(&mut self, name: &'static str, measured: Option<(String, bool)>, target: &'static str) {
         let (measured, status) = match measured {
-            None => ("-".to_owned(), BarStatus::NotRun),
-            Some((text, true)) => (text, BarStatus::Pass),
-            Some((text, false)) => (text, BarStatus::Fail),
+            None => ("-".to_owned(), CriterionStatus::NotRun),
+            Some((text, true)) => (text, CriterionStatus::Pass),
+            Some((text, false)) => (text, CriterionStatus::Fail),
         };
-        self.bars.push(Bar { name, measured, bar, status });
+        self.criteria.push(Criterion { name, measured, target, status });
     }
 
     /// Adds a criterion that only a real GPU can meet.
@@ -64,13 +64,18 @@ impl Checklist {
         &mut self,
         name: &'static str,
         measured: Option<(String, bool)>,
-        bar: &'static str,
+        target: &'static str,
     ) {
         match measured {
             Some((measured, _)) if self.is_emulated => {
-                self.bars.push(Bar { name, measured, bar, status: BarStatus::NotApplicable });
+                self.criteria.push(Criterion {
+                    name,
+                    measured,
+                    target,
+                    status: CriterionStatus::NotApplicable,
+                });
             }
-            measured => self.add(name, measured, bar),
+            measured => self.add(name, measured, target),
         }
     }
 }
@@ -80,21 +85,25 @@ impl Checklist {
 /// # Errors
 /// Writing to `out` fails.
 pub fn judge(folder: &Path, out: &mut impl Write) -> io::Result<bool> {
-    let bars = bars(folder);
-    for bar in &bars {
-        let status = match bar.status {
-            BarStatus::Pass => "PASS",
-            BarStatus::Fail => "FAIL",
-            BarStatus::NotRun => "NOT RUN",
-            BarStatus::NotApplicable => "not applicable",
+    let criteria = criteria(folder);
+    for criterion in &criteria {
+        let status = match criterion.status {
+            CriterionStatus::Pass => "PASS",
+            CriterionStatus::Fail => "FAIL",
+            CriterionStatus::NotRun => "NOT RUN",
+            CriterionStatus::NotApplicable => "not applicable",
         };
-        writeln!(out, "{status:<15} {:<34} {:<24} bar: {}", bar.name, bar.measured, bar.bar)?;
+        writeln!(
+            out,
+            "{status:<15} {:<34} {:<24} bar: {}",
+            criterion.name, criterion.measured, criterion.target
+        )?;
     }
     writeln!(out)?;
     for line in evidence(folder) {
         writeln!(out, "{line}")?;
     }
-    Ok(bars.iter().all(|it| it.status != BarStatus::Fail))
+    Ok(criteria.iter().all(|it| it.status != CriterionStatus::Fail))
 }
 
 /// Details that only a real GPU can provide: all findings, the duration of each check, the spread
@@ -148,12 +157,12 @@ fn report(folder: &Path, name: &str) -> Value {
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
-fn bars(folder: &Path) -> Vec<Bar> {
+fn criteria(folder: &Path) -> Vec<Criterion> {
     let t1 = report(folder, "t1");
     let t2 = report(folder, "t2");
     let gpu = &t2["gpus"][0];
     let is_emulated = gpu["name"].as_str().is_some_and(|it| it.contains("emulated"));
-    let mut list = Checklist { is_emulated, bars: Vec::new() };
+    let mut list = Checklist { is_emulated, criteria: Vec::new() };
     let measured = &gpu["measured"];
     list.add("memory under test", coverage(measured), "at least 99 % of what is free");
     list.add_for_hardware(
@@ -178,7 +187,7 @@ fn bars(folder: &Path) -> Vec<Bar> {
     ] {
         list.add_for_hardware(name, sanitizer(folder, tool), "exit 0");
     }
-    list.bars
+    list.criteria
 }
 
 fn sanitizer(folder: &Path, tool: &str) -> Option<(String, bool)> {
@@ -301,34 +310,34 @@ mod tests {
         );
     }
 
-    fn judged(name: &str) -> Vec<(&'static str, BarStatus)> {
+    fn judged(name: &str) -> Vec<(&'static str, CriterionStatus)> {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("t2.out"), t2(name).to_string()).unwrap();
         fs::write(folder.path().join("sanitizer-memcheck.code"), "9\n").unwrap();
-        bars(folder.path()).into_iter().map(|it| (it.name, it.status)).collect()
+        criteria(folder.path()).into_iter().map(|it| (it.name, it.status)).collect()
     }
 
     #[test]
     fn each_criterion_has_a_measurement_or_was_not_run() {
-        let bars = judged("NVIDIA H200");
-        let status = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
-        assert_eq!(status("memory under test"), BarStatus::Pass);
-        assert_eq!(status("memory beside a copy"), BarStatus::Fail);
-        assert_eq!(status("14 passes over the memory"), BarStatus::Pass);
-        assert_eq!(status("wgmma, each clock and SM"), BarStatus::Pass);
-        assert_eq!(status("wgmma as the processor computes"), BarStatus::Pass);
-        assert_eq!(status("t1"), BarStatus::NotRun);
-        assert_eq!(status("digests of 10 runs"), BarStatus::NotRun);
-        assert_eq!(status("compute-sanitizer memcheck"), BarStatus::Fail);
-        assert_eq!(status("compute-sanitizer racecheck"), BarStatus::NotRun);
+        let criteria = judged("NVIDIA H200");
+        let status = |name: &str| criteria.iter().find(|it| it.0 == name).unwrap().1;
+        assert_eq!(status("memory under test"), CriterionStatus::Pass);
+        assert_eq!(status("memory beside a copy"), CriterionStatus::Fail);
+        assert_eq!(status("14 passes over the memory"), CriterionStatus::Pass);
+        assert_eq!(status("wgmma, each clock and SM"), CriterionStatus::Pass);
+        assert_eq!(status("wgmma as the processor computes"), CriterionStatus::Pass);
+        assert_eq!(status("t1"), CriterionStatus::NotRun);
+        assert_eq!(status("digests of 10 runs"), CriterionStatus::NotRun);
+        assert_eq!(status("compute-sanitizer memcheck"), CriterionStatus::Fail);
+        assert_eq!(status("compute-sanitizer racecheck"), CriterionStatus::NotRun);
     }
 
     #[test]
     fn hardware_criteria_do_not_apply_to_an_emulator() {
-        let bars = judged("NVIDIA H200 (emulated)");
-        let status = |name: &str| bars.iter().find(|it| it.0 == name).unwrap().1;
-        assert_eq!(status("memory under test"), BarStatus::Pass);
-        assert_eq!(status("memory beside a copy"), BarStatus::NotApplicable);
-        assert_eq!(status("t2"), BarStatus::NotApplicable);
+        let criteria = judged("NVIDIA H200 (emulated)");
+        let status = |name: &str| criteria.iter().find(|it| it.0 == name).unwrap().1;
+        assert_eq!(status("memory under test"), CriterionStatus::Pass);
+        assert_eq!(status("memory beside a copy"), CriterionStatus::NotApplicable);
+        assert_eq!(status("t2"), CriterionStatus::NotApplicable);
     }
 }

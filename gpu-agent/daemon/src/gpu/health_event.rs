@@ -229,8 +229,8 @@ mod tests {
         ORIGIN.write_pass(&mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<Value> = text.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
-        let said: Vec<_> = lines.iter().map(|it| (&it["isFatal"], &it["isHealthy"])).collect();
-        assert_eq!(said, [(&false.into(), &false.into()), (&false.into(), &true.into())]);
+        let flags: Vec<_> = lines.iter().map(|it| (&it["isFatal"], &it["isHealthy"])).collect();
+        assert_eq!(flags, [(&false.into(), &false.into()), (&false.into(), &true.into())]);
         assert!(lines.iter().all(|it| it["recommendedAction"] == "NONE"));
     }
 

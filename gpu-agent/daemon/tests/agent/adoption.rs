@@ -306,9 +306,9 @@ async fn an_agent_does_not_start_beside_jobs_of_another_user() {
     give(guard.path(), NOBODY);
     let mut command = Command::new(program);
     command.args(["run", "--declare", "b200:4", "--dir"]).arg(&directory);
-    let said = std::os::unix::process::CommandExt::uid(&mut command, NOBODY).output().unwrap();
-    let text = String::from_utf8(said.stderr).unwrap();
-    assert!(said.status.code() == Some(5) && text.contains("run as another user"), "{text}");
+    let finished = std::os::unix::process::CommandExt::uid(&mut command, NOBODY).output().unwrap();
+    let text = String::from_utf8(finished.stderr).unwrap();
+    assert!(finished.status.code() == Some(5) && text.contains("run as another user"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -323,9 +323,9 @@ async fn a_node_without_an_agent_can_still_leave() {
     agent.wait_for_output("ready");
     agent.signal(Signal::KILL);
     agent.wait();
-    let said = Command::new(AGENT).args(["leave", "--dir"]).arg(&directory).output().unwrap();
-    let text = String::from_utf8(said.stderr).unwrap();
-    assert!(said.status.code() == Some(3) && text.contains("1 of its jobs did"), "{text}");
+    let finished = Command::new(AGENT).args(["leave", "--dir"]).arg(&directory).output().unwrap();
+    let text = String::from_utf8(finished.stderr).unwrap();
+    assert!(finished.status.code() == Some(3) && text.contains("1 of its jobs did"), "{text}");
     assert_eq!(agent.processes(), Vec::<i32>::new());
     agent.wait_for_output("saved");
 }

@@ -91,7 +91,7 @@ impl Controller {
     }
 
     /// Another controller of the same site.
-    pub(crate) fn fellow(&self, id: u64) -> Self {
+    pub(crate) fn other_member(&self, id: u64) -> Self {
         Self::member(&self.env, &self.authority, id)
     }
 
@@ -122,7 +122,7 @@ impl Controller {
         self.endpoint.lock().unwrap().as_ref().unwrap().local_address().to_string()
     }
 
-    pub(crate) fn tell_addresses(&self, addresses: Vec<String>) {
+    pub(crate) fn advertise_addresses(&self, addresses: Vec<String>) {
         *self.addresses.lock().unwrap() = addresses;
     }
 
@@ -262,7 +262,7 @@ impl ControllerState {
             released: Vec::new(),
             permits_only: self.permits.is_some(),
             permits: self.permits.clone().unwrap_or_default(),
-            tell_earlier: false,
+            send_history: false,
             known_results: Vec::new(),
             reboot: None,
             controllers: Vec::new(),

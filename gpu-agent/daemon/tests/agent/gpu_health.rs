@@ -354,8 +354,8 @@ async fn an_upgraded_driver_stops_no_job_and_keeps_new_ones_away_until_it_fits_a
 async fn a_gpu_waits_for_a_fabric_manager_that_starts_late() {
     let late = || gpu(vec![Fault::Refusal { code: 802 }]);
     let node = Node::start(vec![late()], &[]);
-    let said = || node.agent.log().matches("could not be burnt in").count();
-    eventually("two tries", || (said() >= 2).then_some(()));
+    let logged = || node.agent.log().matches("could not be burnt in").count();
+    eventually("two tries", || (logged() >= 2).then_some(()));
     node.await_reason(0, GpuState::Discovered, "fabric manager");
     plant(&node.directory, vec![gpu(Vec::new())]);
     node.await_state(0, GpuState::Healthy);
@@ -406,9 +406,11 @@ async fn agent_without_a_usable_driver_exits_with_a_message_and_a_code() {
         (one(&[Fault::Refusal { code: 803 }]), "mismatch"),
         (Vec::new(), "no usable GPU"),
     ] {
-        let (code, said) = ends(gpus, is_kept);
-        assert_eq!(code, Some(3), "{said}");
-        assert!(said.contains(word) && said.contains("--declare") && !said.contains("panicked"));
+        let (code, logged) = ends(gpus, is_kept);
+        assert_eq!(code, Some(3), "{logged}");
+        assert!(
+            logged.contains(word) && logged.contains("--declare") && !logged.contains("panicked")
+        );
     }
 }
 

@@ -63,7 +63,7 @@ fn wait_for_gpu(controller: &Controller, state: GpuState) -> NodeReport {
 
 /// What a site sees of an agent, without times, ids and measurements.
 #[derive(Debug, PartialEq)]
-struct ObservedLife {
+struct ObservedLifecycle {
     due: BurnInTier,
     proof_tier: BurnInTier,
     attempts: Vec<AttemptReport>,
@@ -73,7 +73,7 @@ struct ObservedLife {
 
 /// Proves a GPU, and runs a job that fails and one that is stopped. Also returns the size of the
 /// report of the GPU.
-async fn live(controller: &Controller) -> (ObservedLife, usize) {
+async fn live(controller: &Controller) -> (ObservedLifecycle, usize) {
     let due = controller.wait("a due burn-in", |report| report.health.first()?.due);
     let permit = BurnInPermit { index: GpuIndex(0), number: Revision(1), tier: due };
     controller.state().permits = Some(vec![permit]);
@@ -96,14 +96,14 @@ async fn live(controller: &Controller) -> (ObservedLife, usize) {
         ended_at: attempt.ended_at.min(Timestamp(1)),
         ..attempt
     });
-    let life = ObservedLife {
+    let lifecycle = ObservedLifecycle {
         due,
         proof_tier: proven.health[0].passed.unwrap().tier,
         attempts: attempts.into(),
         output,
-        heeds: [proven.heeds_permits, proven.heeds_limits],
+        heeds: [proven.supports_permits, proven.supports_limits],
     };
-    (life, proven.health[0].encode().len())
+    (lifecycle, proven.health[0].encode().len())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use specs::job::JobSpec;
 use specs::unit::Millis;
 use specs::wire::agent::Ending;
 
-use crate::supervisor::{SupervisorProcess, TOLD_TWICE, assignment, begin, begin_with};
+use crate::supervisor::{QUITS_ON_SECOND_SIGNAL, SupervisorProcess, assignment, begin, begin_with};
 use crate::support::{alive_with, clock, eventually, script, unmistakable};
 
 /// Below the ports that sites assign.
@@ -34,7 +34,7 @@ impl Gang {
         spec.launch.0.starts_on_first = true;
         spec.require_features();
         spec.env.insert("WORKER".into(), format!("{}.2", self.network));
-        spec.env.insert("TRAINER".into(), TOLD_TWICE.into());
+        spec.env.insert("TRAINER".into(), QUITS_ON_SECOND_SIGNAL.into());
         let mut assignment = assignment(spec, None);
         assignment.launch.node_rank = node_rank;
         assignment.launch.master_port = FIRST_PORT;

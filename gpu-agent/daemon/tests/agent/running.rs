@@ -353,9 +353,9 @@ async fn unread_log_does_not_block_the_agent() {
 async fn the_leader_is_found_among_others() {
     let first = Controller::start();
     let (_guard, directory) = directory();
-    let second = first.fellow(2);
-    let third = first.fellow(3);
-    first.tell_addresses([&first, &second, &third].map(Controller::address).into());
+    let second = first.other_member(2);
+    let third = first.other_member(3);
+    first.advertise_addresses([&first, &second, &third].map(Controller::address).into());
     let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
     first.state().behaviour = Behaviour::Refuses(fault.clone());
     second.state().behaviour = Behaviour::Silent;
@@ -372,8 +372,8 @@ async fn the_leader_is_found_among_others() {
 async fn unreachable_leader_is_reached_through_another_controller() {
     let leader = Controller::start();
     let (_guard, directory) = directory();
-    let follower = leader.fellow(2);
-    leader.tell_addresses([&leader, &follower].map(Controller::address).into());
+    let follower = leader.other_member(2);
+    leader.advertise_addresses([&leader, &follower].map(Controller::address).into());
     let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
     let hint = format!("leader={}", leader.address());
     follower.state().behaviour = Behaviour::Refuses(fault.with_hint(hint));

@@ -44,8 +44,8 @@ fn redirect(from: &Controller, to: &Controller) {
 #[tokio::test(flavor = "multi_thread")]
 async fn agent_of_a_large_site_dials_the_controller_that_it_needs() {
     let leader = Controller::start();
-    let follower = leader.fellow(2);
-    leader.tell_addresses(vec![leader.address(), follower.address()]);
+    let follower = leader.other_member(2);
+    leader.advertise_addresses(vec![leader.address(), follower.address()]);
     leader.state().spread = Millis(10_000);
     redirect(&follower, &leader);
     let (_guard, directory) = directory();

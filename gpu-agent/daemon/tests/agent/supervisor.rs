@@ -475,8 +475,8 @@ pub(crate) fn trainer_saves_behind_shells_and_filters() {
     let outcome = Outcome::of(Ending::Stopped, "");
     supervisor.started().orders(None, Some(End { outcome, grace: Millis(30_000) }));
     assert_eq!(supervisor.ended().ending, Ending::Stopped);
-    let said = supervisor.stdout(0);
-    assert!(said.contains("saving 19\nsaved"), "{said}");
+    let printed = supervisor.stdout(0);
+    assert!(printed.contains("saving 19\nsaved"), "{printed}");
     let log =
         fs::read_to_string(supervisor.directory.join("attempts/lease-7/work").join("log")).unwrap();
     assert!(log.ends_with("saved\n"), "{log}");
@@ -521,7 +521,7 @@ pub(crate) fn data_loader_is_signalled_only_after_its_trainer_has_saved() {
 }
 
 /// A trainer that quits at once on a second signal.
-pub(crate) const TOLD_TWICE: &str = r#"
+pub(crate) const QUITS_ON_SECOND_SIGNAL: &str = r#"
 import signal, sys, time
 def save(number, _):
     signal.signal(number, signal.SIG_DFL)
@@ -536,7 +536,7 @@ while True: time.sleep(0.01)
 
 #[test]
 pub(crate) fn script_is_paused_while_its_trainer_saves_and_does_not_continue() {
-    let trainer = format!("python3 -c '{TOLD_TWICE}' SIGTERM");
+    let trainer = format!("python3 -c '{QUITS_ON_SECOND_SIGNAL}' SIGTERM");
     let cases = [
         ("sh", format!("{trainer}; echo behind"), ""),
         ("sh", format!("{trainer} && echo behind | tee log"), ""),
@@ -576,7 +576,7 @@ fn a_launcher_exits_by_itself_before_the_trap_of_its_shell_runs() {
                     print(\"launcher exits\")";
     let mut supervisor = begin(script(&format!(
         "echo '{launcher}' >torchrun; trap 'echo trap; exit' TERM; \
-         python3 torchrun python3 -c '{TOLD_TWICE}' SIGTERM; echo next step"
+         python3 torchrun python3 -c '{QUITS_ON_SECOND_SIGNAL}' SIGTERM; echo next step"
     )));
     supervisor.started().wait_for_output("ready\n");
     supervisor.stop(Millis(60_000));
@@ -587,8 +587,9 @@ fn a_launcher_exits_by_itself_before_the_trap_of_its_shell_runs() {
 #[test]
 pub(crate) fn a_signal_before_the_limit_ends_neither_the_shell_nor_the_launcher_of_a_trainer() {
     for (name, number) in [("SIGUSR1", 10), ("SIGINT", 2)] {
-        let mut spec =
-            script(&format!("timeout 1h python3 -c '{TOLD_TWICE}' {name}; echo ended with $?"));
+        let mut spec = script(&format!(
+            "timeout 1h python3 -c '{QUITS_ON_SECOND_SIGNAL}' {name}; echo ended with $?"
+        ));
         spec.time_limit = NOTICE.times(2);
         spec.signal = Some(LimitSignal { number, before: NOTICE });
         let mut supervisor = begin(spec);

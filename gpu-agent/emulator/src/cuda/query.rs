@@ -74,9 +74,9 @@ pub unsafe extern "C" fn cuDeviceGet(out: *mut c_int, ordinal: c_int) -> u32 {
 pub unsafe extern "C" fn cuDeviceGetName(out: *mut c_char, length: c_int, number: c_int) -> u32 {
     with(|driver| {
         let name = &device(driver, number)?.gpu.name;
-        let room = usize::try_from(length).map_err(|_| code::INVALID_VALUE)?;
+        let capacity = usize::try_from(length).map_err(|_| code::INVALID_VALUE)?;
         // SAFETY: the driver's contract: there is room for that many.
-        unsafe { crate::nvml::put_text(out, room, name) }.ok_or(code::INVALID_VALUE)
+        unsafe { crate::nvml::put_text(out, capacity, name) }.ok_or(code::INVALID_VALUE)
     })
 }
 

@@ -174,8 +174,8 @@ fn a_power_loss_loses_no_job_from_both_the_state_and_the_archive() {
         let disk = SimDisk::new(ROOM);
         let mut snapshot = whole.clone();
         let mut random = seed;
-        for life in 0..4_u64 {
-            disk.cut_power_after(2 + (seed * 7 + life * 13) % 60);
+        for restart in 0..4_u64 {
+            disk.cut_power_after(2 + (seed * 7 + restart * 13) % 60);
             let it = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
             let mut state = snapshot.clone();
             while state.archived < JOBS {
@@ -192,16 +192,16 @@ fn a_power_loss_loses_no_job_from_both_the_state_and_the_archive() {
                 }
             }
             drop(it);
-            disk.power_loss(seed ^ life << 32);
+            disk.power_loss(seed ^ restart << 32);
             let it = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
             let missing = it.missing(0, snapshot.archived, 1).unwrap();
-            assert_eq!(missing, None, "seed {seed}, life {life}");
+            assert_eq!(missing, None, "seed {seed}, life {restart}");
             let held = it.read(1, snapshot.archived, usize::MAX).unwrap();
             let ids: Vec<u128> = held.iter().map(|record| record.job.0).collect();
             let expected: Vec<u128> = (1..=u128::from(snapshot.archived)).collect();
-            assert_eq!(ids, expected, "seed {seed}, life {life}");
+            assert_eq!(ids, expected, "seed {seed}, life {restart}");
             let left = snapshot.jobs.len() as u64;
-            assert_eq!(left + snapshot.archived, JOBS, "seed {seed}, life {life}");
+            assert_eq!(left + snapshot.archived, JOBS, "seed {seed}, life {restart}");
         }
     }
     assert!(cut_after_a_snapshot > 500, "{cut_after_a_snapshot}");

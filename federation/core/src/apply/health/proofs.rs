@@ -82,14 +82,14 @@ mod tests {
     #[test]
     fn recorded_proofs_keep_their_bytes() {
         let passed = ProofSummary { tier: BurnInTier::T3, at: Timestamp(7), ago: Millis(5) };
-        let told = |index, passed| GpuPassed { index: GpuIndex(index), passed };
+        let entry = |index, passed| GpuPassed { index: GpuIndex(index), passed };
         let command = Command::RecordHealth(RecordHealth {
             node: "n1".parse().expect("the name is valid"),
             incarnation: Incarnation(1),
             gpus: Vec::new(),
             ended: Vec::new(),
             at: Timestamp(9),
-            proven: [told(3, Some(passed)), told(4, None)].into(),
+            proven: [entry(3, Some(passed)), entry(4, None)].into(),
         });
         let record = [0x0a, 2, b'n', b'1', 0x10, 1, 0x28, 9];
         let young = [0xa2, 1, 10, 0x08, 3, 0x12, 6, 0x08, 4, 0x10, 7, 0x18, 5];

@@ -109,7 +109,7 @@ impl QuietPeriod {
 /// True if neither side waits for the other, and every lease outlasts several intervals.
 pub(super) fn is_settled(report: &NodeReport, orders: &NodeOrders, interval: Millis) -> bool {
     let has_other_work = orders.hold
-        || orders.tell_earlier
+        || orders.send_history
         || orders.reboot.is_some()
         || !report.images.is_empty()
         || !report.pending_files.is_empty()

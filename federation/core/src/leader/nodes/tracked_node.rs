@@ -73,8 +73,8 @@ pub(crate) struct TrackedNode {
     pub proofs: BTreeMap<GpuIndex, SignedProof>,
     /// The last burn-in of each GPU.
     pub burn_ins: BTreeMap<GpuIndex, Arc<BurnInResult>>,
-    pub heeds_permits: bool,
-    pub heeds_limits: bool,
+    pub supports_permits: bool,
+    pub supports_limits: bool,
     /// The release of the agent. An incarnation can continue under another release.
     pub version: String,
     pub abilities: Option<AgentAbilities>,
@@ -121,8 +121,8 @@ impl TrackedNode {
         }
         self.downloaded_bytes =
             report.images.iter().map(|status| (status.lease, status.downloaded_bytes)).collect();
-        self.heeds_permits = report.heeds_permits;
-        self.heeds_limits = report.heeds_limits;
+        self.supports_permits = report.supports_permits;
+        self.supports_limits = report.supports_limits;
         self.version.clone_from(&report.inventory.version);
         let proofs = gpus.iter().filter_map(|gpu| Some((&gpu.health.index, gpu.proof.as_ref()?)));
         if !proofs.clone().eq(&self.proofs) {

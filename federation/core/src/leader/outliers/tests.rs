@@ -41,7 +41,7 @@ fn result(number: u64, numbers: &[(&str, u64)]) -> BurnInResult {
     }
 }
 
-fn tell(it: &mut Comparison, nth: usize, results: &[BurnInResult]) {
+fn import_results(it: &mut Comparison, nth: usize, results: &[BurnInResult]) {
     let results = results.iter().collect();
     it.import(&node(nth), &[GpuResults { index: GpuIndex(0), uuid: "GPU-a", results }]);
     it.advance(0, |_, _, _| true);
@@ -76,7 +76,7 @@ fn fleet(nodes: usize) -> Comparison {
     for nth in 0..nodes {
         let cycles = 10_000 + nth as u64;
         let numbers = [(MEMORY, 4_000_000), (CLOCK, 1_900_000), (&cycles_of(CYCLES), cycles)];
-        tell(&mut it, nth, &[result(1, &numbers)]);
+        import_results(&mut it, nth, &[result(1, &numbers)]);
     }
     it
 }
@@ -84,10 +84,10 @@ fn fleet(nodes: usize) -> Comparison {
 #[test]
 fn a_slow_gpu_is_found_even_if_it_reported_first() {
     let mut it = Comparison::default();
-    tell(&mut it, 99, &[result(1, &[(MEMORY, 3_600_000)])]);
+    import_results(&mut it, 99, &[result(1, &[(MEMORY, 3_600_000)])]);
     for nth in 0..8 {
         assert_eq!(behind(&it, 99), [], "with {nth} peers");
-        tell(&mut it, nth, &[result(1, &[(MEMORY, 4_000_000 + nth as u64)])]);
+        import_results(&mut it, nth, &[result(1, &[(MEMORY, 4_000_000 + nth as u64)])]);
     }
     settle(&mut it);
     let found = &behind(&it, 99)[0];
@@ -101,11 +101,15 @@ fn a_slow_gpu_is_found_even_if_it_reported_first() {
 fn other_groups_are_not_compared() {
     let mut it = fleet(12);
     let other = BurnInResult { make: Some(make(580)), ..result(1, &[(MEMORY, 100)]) };
-    tell(&mut it, 99, &[other]);
+    import_results(&mut it, 99, &[other]);
     settle(&mut it);
     assert_eq!(behind(&it, 99), []);
-    tell(&mut it, 98, &[BurnInResult { make: None, ..result(1, &[(MEMORY, 100)]) }]);
-    tell(&mut it, 97, &[BurnInResult { end: BurnInEnd::Fault, ..result(1, &[(MEMORY, 100)]) }]);
+    import_results(&mut it, 98, &[BurnInResult { make: None, ..result(1, &[(MEMORY, 100)]) }]);
+    import_results(
+        &mut it,
+        97,
+        &[BurnInResult { end: BurnInEnd::Fault, ..result(1, &[(MEMORY, 100)]) }],
+    );
     assert_eq!(it.gpus(), 13, "what cannot be compared is not known");
 }
 
@@ -113,11 +117,11 @@ fn other_groups_are_not_compared() {
 fn more_cycles_are_worse_and_a_cap_of_power_is_no_fault() {
     let mut it = fleet(12);
     let cycles = cycles_of(CYCLES);
-    tell(&mut it, 50, &[result(1, &[(&cycles, 11_000), (CLOCK, 1_900_000)])]);
-    tell(&mut it, 51, &[result(1, &[(&cycles, 9_000)])]);
+    import_results(&mut it, 50, &[result(1, &[(&cycles, 11_000), (CLOCK, 1_900_000)])]);
+    import_results(&mut it, 51, &[result(1, &[(&cycles, 9_000)])]);
     let slow = result(1, &[(CLOCK, 1_600_000), (&cycles, 10_003)]);
-    tell(&mut it, 52, &[BurnInResult { capped: true, ..slow.clone() }]);
-    tell(&mut it, 53, &[slow]);
+    import_results(&mut it, 52, &[BurnInResult { capped: true, ..slow.clone() }]);
+    import_results(&mut it, 53, &[slow]);
     settle(&mut it);
     assert_eq!(
         behind(&it, 50).iter().map(|it| it.lag).collect::<Vec<_>>(),
@@ -132,23 +136,23 @@ fn more_cycles_are_worse_and_a_cap_of_power_is_no_fault() {
 fn three_warnings_in_a_row_are_a_fault_in_any_order_of_arrival() {
     let low = |number| result(number, &[(MEMORY, 3_800_000)]);
     let short = BurnInResult { tier: BurnInTier::T4, ..result(6, &[("x", 1)]) };
-    for told in [vec![low(3), low(5), low(7)], vec![low(7), low(5), low(3)]] {
+    for reported in [vec![low(3), low(5), low(7)], vec![low(7), low(5), low(3)]] {
         let mut it = fleet(12);
-        tell(&mut it, 60, &told[..2]);
+        import_results(&mut it, 60, &reported[..2]);
         settle(&mut it);
         assert_eq!(
             (behind(&it, 60)[0].lag, behind(&it, 60)[0].runs),
             (OutlierSeverity::Warning, 2)
         );
-        tell(&mut it, 60, &told[2..]);
+        import_results(&mut it, 60, &reported[2..]);
         settle(&mut it);
         assert_eq!((behind(&it, 60)[0].lag, behind(&it, 60)[0].runs), (OutlierSeverity::Fault, 3));
     }
     let mut it = fleet(12);
-    tell(&mut it, 60, &[low(3), short, low(7)]);
+    import_results(&mut it, 60, &[low(3), short, low(7)]);
     settle(&mut it);
     assert_eq!(behind(&it, 60)[0].runs, 2, "a run without the number is none");
-    tell(&mut it, 60, &[result(8, &[(MEMORY, 4_000_000)])]);
+    import_results(&mut it, 60, &[result(8, &[(MEMORY, 4_000_000)])]);
     assert_eq!(behind(&it, 60), [], "its latest word is what counts");
 }
 
@@ -156,10 +160,10 @@ fn three_warnings_in_a_row_are_a_fault_in_any_order_of_arrival() {
 fn a_wrong_digest_is_a_fault_at_once_even_if_reported_first() {
     let mut it = Comparison::default();
     let wrong = giving(1, &[("golden", 6), ("unit", 5)]);
-    tell(&mut it, 99, core::slice::from_ref(&wrong));
+    import_results(&mut it, 99, core::slice::from_ref(&wrong));
     for nth in 0..8 {
         assert_eq!(differing(&it, 99), [], "with {nth} peers");
-        tell(&mut it, nth, &[giving(1, &[("golden", 7), ("unit", 5)])]);
+        import_results(&mut it, nth, &[giving(1, &[("golden", 7), ("unit", 5)])]);
     }
     settle(&mut it);
     assert_eq!(differing(&it, 99), [("golden", OutlierSeverity::Fault)]);
@@ -168,9 +172,9 @@ fn a_wrong_digest_is_a_fault_at_once_even_if_reported_first() {
     assert_eq!((it.all_findings().count(), it.violations()), (1, vec![]));
 
     // A digest remains if a shorter burn-in lacks it. Otherwise the latest one counts.
-    tell(&mut it, 99, &[giving(2, &[("unit", 5)])]);
+    import_results(&mut it, 99, &[giving(2, &[("unit", 5)])]);
     assert_eq!(differing(&it, 99), [("golden", OutlierSeverity::Fault)]);
-    tell(&mut it, 99, &[giving(3, &[("golden", 7), ("unit", 4)]), wrong]);
+    import_results(&mut it, 99, &[giving(3, &[("golden", 7), ("unit", 4)]), wrong]);
     assert_eq!(differing(&it, 99), [("unit", OutlierSeverity::Fault)]);
     assert_eq!(it.violations(), Vec::<String>::new());
 }
@@ -186,14 +190,14 @@ fn digests_are_compared_only_within_their_group() {
         make(580),
     ];
     for (nth, make) in (50..).zip(other_work) {
-        tell(&mut it, nth, &[of(make)]);
+        import_results(&mut it, nth, &[of(make)]);
     }
     let mut recipe = of(make(570));
     recipe.digests.as_mut().unwrap().recipe = 2;
-    tell(&mut it, 53, &[recipe]);
+    import_results(&mut it, 53, &[recipe]);
     let same = ComparisonGroup { vbios: "97".into(), power_limit_milliwatts: 600_000, ..make(570) };
-    tell(&mut it, 60, &[of(same)]);
-    (0..9).for_each(|nth| tell(&mut it, nth, &[giving(1, &[("golden", 7)])]));
+    import_results(&mut it, 60, &[of(same)]);
+    (0..9).for_each(|nth| import_results(&mut it, nth, &[giving(1, &[("golden", 7)])]));
     settle(&mut it);
     assert_eq!(
         differing(&it, 60),
@@ -208,14 +212,14 @@ fn digests_are_bounded_and_a_few_of_them_are_named() {
     let mut it = Comparison::default();
     let names: Vec<String> = (0..2 * DIGESTS_MAX).map(|nth| format!("k{nth:03}")).collect();
     let all = |digest| names.iter().map(|name| (name.as_str(), digest)).collect::<Vec<_>>();
-    (0..9).for_each(|nth| tell(&mut it, nth, &[giving(1, &all(7))]));
-    tell(&mut it, 60, &[giving(1, &all(6))]);
+    (0..9).for_each(|nth| import_results(&mut it, nth, &[giving(1, &all(7))]));
+    import_results(&mut it, 60, &[giving(1, &all(6))]);
     settle(&mut it);
     assert_eq!(differing(&it, 60).len(), digests::DIFFERS_MAX);
     for nth in 0..40 {
         let names: Vec<String> = (0..DIGESTS_MAX).map(|n| format!("x{nth}y{n}")).collect();
-        let told: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), nth)).collect();
-        tell(&mut it, 61, &[giving(nth, &told)]);
+        let reported: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), nth)).collect();
+        import_results(&mut it, 61, &[giving(nth, &reported)]);
     }
     assert_eq!((it.violations(), it.gpus()), (vec![], 11));
     let alone = BurnInResult { numbers: [].into(), ..giving(1, &[("k000", 6)]) };
@@ -225,10 +229,10 @@ fn digests_are_bounded_and_a_few_of_them_are_named() {
 #[test]
 fn removed_gpus_are_forgotten() {
     let mut it = fleet(12);
-    tell(&mut it, 60, &[result(1, &[(MEMORY, 3_000_000)])]);
+    import_results(&mut it, 60, &[result(1, &[(MEMORY, 3_000_000)])]);
     it.import(&node(60), &[GpuResults { index: GpuIndex(0), uuid: "GPU-b", results: vec![] }]);
     assert_eq!((behind(&it, 60), it.gpus()), (&[][..], 12), "another device is there");
-    tell(&mut it, 61, &[result(1, &[(MEMORY, 3_000_000)])]);
+    import_results(&mut it, 61, &[result(1, &[(MEMORY, 3_000_000)])]);
     it.advance(40, |id, _, _| *id != node(61));
     settle(&mut it);
     assert_eq!((it.all_findings().count(), it.gpus()), (0, 12));
@@ -241,20 +245,20 @@ fn the_memory_for_reported_results_is_bounded() {
     for nth in 0..20 {
         let names: Vec<String> = (0..200).map(|n| format!("x{nth}y{n}")).collect();
         let numbers: Vec<(&str, u64)> = names.iter().map(|name| (name.as_str(), 7)).collect();
-        tell(&mut it, 0, &[result(nth, &numbers)]);
+        import_results(&mut it, 0, &[result(nth, &numbers)]);
     }
     assert_eq!(it.meanings.len(), NAMES_MAX);
     let runs = &it.nodes[&node(0)][&GpuIndex(0)].runs;
     assert!(runs.len() == RUNS && runs.iter().all(|run| run.numbers.len() <= NUMBERS_MAX));
     let long = ComparisonGroup { vbios: "x".repeat(200), ..make(570) };
-    tell(&mut it, 1, &[BurnInResult { make: Some(long), ..result(1, &[("x", 1)]) }]);
+    import_results(&mut it, 1, &[BurnInResult { make: Some(long), ..result(1, &[("x", 1)]) }]);
     assert_eq!(it.gpus(), 1);
 }
 
 proptest! {
     #[test]
     fn findings_do_not_depend_on_the_order_of_reports(
-        told in prop::collection::vec((0_usize..16, 1_u64..9), 1..80),
+        reported in prop::collection::vec((0_usize..16, 1_u64..9), 1..80),
         turn in any::<prop::sample::Index>(),
     ) {
         // A result has one content, however often it is reported.
@@ -270,16 +274,16 @@ proptest! {
         };
         let mut first = Comparison::default();
         let mut second = Comparison::default();
-        for (nth, number) in &told {
-            tell(&mut first, *nth, &[of(*nth, *number)]);
+        for (nth, number) in &reported {
+            import_results(&mut first, *nth, &[of(*nth, *number)]);
         }
         // Now each agent reports all its results at once, starting with another node.
-        let mut other = told.clone();
-        other.rotate_left(turn.index(told.len()));
+        let mut other = reported.clone();
+        other.rotate_left(turn.index(reported.len()));
         for (nth, _) in &other {
             let all: Vec<BurnInResult> =
-                told.iter().filter(|it| it.0 == *nth).map(|it| of(*nth, it.1)).collect();
-            tell(&mut second, *nth, &all);
+                reported.iter().filter(|it| it.0 == *nth).map(|it| of(*nth, it.1)).collect();
+            import_results(&mut second, *nth, &all);
         }
         settle(&mut first);
         settle(&mut second);

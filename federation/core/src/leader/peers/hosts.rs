@@ -9,7 +9,7 @@ use specs::signals::{DATA_SETS_MAX, PRICES_MAX, SiteCosts};
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::peer::{
-    ATTRIBUTES_TOLD_MAX, Demand, GrantReport, GuestReport, PeerOrders, PeerReport, ProofKey,
+    Demand, GrantReport, GuestReport, PeerOrders, PeerReport, ProofKey, REPORTED_ATTRIBUTES_MAX,
     ShownProof, Slot,
 };
 
@@ -32,7 +32,7 @@ pub(crate) struct TrackedHost {
     heartbeat: HeartbeatTracker,
     /// According to its last report.
     status: PeerStatus,
-    heeds_limits: bool,
+    supports_limits: bool,
     proof_requests: ProofRequests,
     /// The last loan whose spec was sent. The next answer continues after it.
     last_spec_sent: Option<JobId>,
@@ -49,7 +49,7 @@ impl TrackedHost {
     ) -> Vec<Command> {
         let is_heard = self.heartbeat.record(clock.now, report.question, report.answered);
         self.status = status_of(clock.now, report);
-        self.heeds_limits = report.heeds_limits;
+        self.supports_limits = report.supports_limits;
 
         let mut commands = Vec::new();
         let guests = guest_updates(state, report);
@@ -153,7 +153,7 @@ impl TrackedHost {
 
     /// False if the host is known to ignore a time limit that is changed while a guest runs.
     pub(crate) fn may_heed_limits(&self) -> bool {
-        self.heard().is_none() || self.heeds_limits
+        self.heard().is_none() || self.supports_limits
     }
 
     pub(crate) fn proof_requests(&self) -> &ProofRequests {
@@ -168,9 +168,11 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
         signals.prices.truncate(PRICES_MAX);
     }
     let mut capacity = report.capacity.clone();
-    for class in capacity.iter_mut().filter(|class| class.attributes.len() > ATTRIBUTES_TOLD_MAX) {
+    for class in
+        capacity.iter_mut().filter(|class| class.attributes.len() > REPORTED_ATTRIBUTES_MAX)
+    {
         class.attributes = Vec::new();
-        class.tells_attributes = false;
+        class.reports_attributes = false;
     }
     PeerStatus {
         capacity,
@@ -246,7 +248,7 @@ fn storable_grants<'a>(state: &State, reports: &'a [GrantReport]) -> Cow<'a, [Gr
 }
 
 fn is_well_formed(slot: &Slot) -> bool {
-    slot.which.is_empty() || peer_proofs::is_told_well(slot)
+    slot.which.is_empty() || peer_proofs::lists_its_gpus(slot)
 }
 
 fn grants_differ(state: &State, host: &SiteId, reports: &[GrantReport]) -> bool {

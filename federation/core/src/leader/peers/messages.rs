@@ -75,7 +75,7 @@ pub(super) fn report(
         shows: state.version >= peer_proofs::SINCE,
         proofs: Vec::new(),
         reads_shared: true,
-        heeds_limits: state.version >= ClusterVersion::ENDINGS,
+        supports_limits: state.version >= ClusterVersion::ENDINGS,
         addresses: own_addresses(state),
         sized: None,
         runs_images: state.version >= ClusterVersion::IMAGES,

@@ -83,11 +83,11 @@ fn add(sum: &mut ClassCapacity, part: &ClassCapacity) {
     sum.node_cpu_milli_max = sum.node_cpu_milli_max.max(part.node_cpu_milli_max);
     sum.node_memory_mib_max = sum.node_memory_mib_max.max(part.node_memory_mib_max);
     let own = take(&mut sum.attributes);
-    if sum.tells_attributes && part.tells_attributes {
+    if sum.reports_attributes && part.reports_attributes {
         let all: BTreeSet<String> = own.into_iter().chain(part.attributes.clone()).collect();
         class_capacity::set_attributes(sum, all.into_iter());
     } else {
-        sum.tells_attributes = false;
+        sum.reports_attributes = false;
     }
 }
 

@@ -12,7 +12,7 @@ use specs::job::{GPU_MILLI, JobSpec, TopologyLevel};
 use super::capacity_index::number;
 use super::pending_jobs::ask;
 use crate::apply::peering;
-use crate::rules::cpu_jobs::{self, CpuJobRoom};
+use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::fits::{self, NodeRequests};
 use crate::rules::resources;
 use crate::state::cpu_memory::CpuMemory;
@@ -129,7 +129,7 @@ impl NodeView<'_> {
             return CpuMemory::default();
         }
         if spec.is_cpu_only() {
-            return CpuJobRoom::after(state, node, |lease| ended.contains(&lease)).left();
+            return CpuJobCapacity::after(state, node, |lease| ended.contains(&lease)).left();
         }
         let lent = resources::carried(node, |gpu| {
             state.version < peering::reclaim::SINCE

@@ -102,8 +102,8 @@ fn gpus_to_test(
     part: &PartPlan,
 ) -> Vec<GpuIndex> {
     let Some(node) = state.nodes.get(&part.node) else { return Vec::new() };
-    let heeds_permits = nodes.get(&part.node).is_some_and(|node| node.heeds_permits);
-    if !heeds_permits || rules::health::are_taken_as_declared(state, node) {
+    let supports_permits = nodes.get(&part.node).is_some_and(|node| node.supports_permits);
+    if !supports_permits || rules::health::are_taken_as_declared(state, node) {
         return Vec::new();
     }
     node.gpus

@@ -11,7 +11,7 @@ use super::blocking_leases;
 use super::home_site::Hint;
 use super::messages::{self, Reason};
 use crate::leader::placement::feasibility::{NodeView, feasible_nodes};
-use crate::rules::cpu_jobs::{CpuJobRoom, allowance};
+use crate::rules::cpu_jobs::{CpuJobCapacity, allowance};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Node, State};
 
@@ -41,9 +41,11 @@ pub(super) fn why(state: &State, at: Timestamp, spec: &JobSpec, nodes: &[&Node])
 fn kept_for_gpus(state: &State, spec: &JobSpec, nodes: &[&Node]) -> String {
     let asked = CpuMemory::asked(&spec.needs);
     for node in nodes.iter().filter(|node| node.alone.is_none()) {
-        let room = CpuJobRoom::of(state, node);
-        if !room.left().covers(asked) && room.left().plus(room.kept_for_gpus).covers(asked) {
-            let (cpu_milli, memory_mib) = room.kept_for_gpus.numbers();
+        let capacity = CpuJobCapacity::of(state, node);
+        if !capacity.left().covers(asked)
+            && capacity.left().plus(capacity.kept_for_gpus).covers(asked)
+        {
+            let (cpu_milli, memory_mib) = capacity.kept_for_gpus.numbers();
             let cpus = messages::cores(cpu_milli);
             let id = &node.id;
             return format!("; {id} keeps {cpus} and {memory_mib} MiB for idle or lent GPUs");

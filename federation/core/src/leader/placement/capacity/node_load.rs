@@ -8,7 +8,7 @@ use super::fit_gpus;
 use crate::leader::placement::capacity_index::{
     Busy, CapacityIndex, GpuMask, NodeIndex, Restriction,
 };
-use crate::rules::cpu_jobs::{self, CpuJobRoom};
+use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::fits;
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Node, State};
@@ -22,7 +22,7 @@ pub(super) struct NodeLoad {
 impl NodeLoad {
     pub(super) fn of(state: &State, node: &Node, class: &GpuClass, is_for_cpu_jobs: bool) -> Self {
         if is_for_cpu_jobs {
-            let left = CpuJobRoom::of(state, node).left();
+            let left = CpuJobCapacity::of(state, node).left();
             let busy = busy_without_gpus(node, CpuMemory::of_node(&node.facts).minus(left));
             return Self { busy, restriction: Restriction::default() };
         }

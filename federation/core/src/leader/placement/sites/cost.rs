@@ -48,7 +48,7 @@ pub(crate) fn signals_of(signals: &mut SiteCosts) -> impl Iterator<Item = &mut C
 pub(crate) fn aged(costs: &SiteCosts, at: Timestamp) -> SiteCosts {
     let mut signals = costs.clone();
     for signal in signals_of(&mut signals) {
-        signal.age = Millis(at.0.saturating_sub(signal.said_at.0));
+        signal.age = Millis(at.0.saturating_sub(signal.set_at.0));
     }
     signals
 }
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     fn signal(value: u64, age: u64) -> CostFigure {
-        CostFigure { value, said_at: Timestamp(0), age: Millis(age) }
+        CostFigure { value, set_at: Timestamp(0), age: Millis(age) }
     }
 
     fn class() -> GpuClass {

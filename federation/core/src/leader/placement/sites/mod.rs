@@ -167,7 +167,7 @@ impl<'a> Sites<'a> {
     ) -> Self {
         let rates = OnceCell::new();
         let scores = RefCell::default();
-        let own = state.signals.as_deref().map(|said| cost::aged(said, at));
+        let own = state.signals.as_deref().map(|own_signals| cost::aged(own_signals, at));
         Self { state, statuses: statuses.collect(), own, now, at, rates, scores }
     }
 

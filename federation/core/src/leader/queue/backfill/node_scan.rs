@@ -12,7 +12,7 @@ use specs::unit::Timestamp;
 
 use crate::leader::queue::held_nodes::BackfillHold;
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
-use crate::rules::cpu_jobs::{self, CpuJobRoom};
+use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
 use crate::state::cpu_memory::CpuMemory;
@@ -210,18 +210,18 @@ impl NodeScan {
     fn room_at(&mut self, state: &State, at: Timestamp, node: &Node) -> Option<u64> {
         let exclusive = self.spec.needs.exclusive;
         let asked = CpuMemory::asked(&self.spec.needs);
-        let mut room = CpuJobRoom::of(state, node);
-        if !room.budget.covers(asked) || (exclusive && !node.gpus.is_empty()) {
+        let mut capacity = CpuJobCapacity::of(state, node);
+        if !capacity.budget.covers(asked) || (exclusive && !node.gpus.is_empty()) {
             return None;
         }
         let mut time = node.alone.map_or(at.0, |lease| self.end(state, at, lease));
         for (end, lease) in self.own_leases_by_end(state, at, node) {
-            if !exclusive && room.left().covers(asked) {
+            if !exclusive && capacity.left().covers(asked) {
                 break;
             }
             if lease.spec.is_cpu_only() {
                 time = time.max(end);
-                room.used = room.used.minus(CpuMemory::asked(&lease.spec.needs));
+                capacity.used = capacity.used.minus(CpuMemory::asked(&lease.spec.needs));
             }
         }
         Some(time)
