@@ -35,6 +35,7 @@ impl Proxy {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the proxy is a part of the network")]
 fn start_behind_proxy(cluster: &mut Cluster, id: u64, is_cut: Arc<AtomicBool>) -> GatedDisk {
     let disk = GatedDisk::new();
     cluster.start_on(id, disk.storage());
