@@ -39,7 +39,7 @@ use alloc::vec::Vec;
 use bitset::at;
 use node_record::{NO_GROUP, NodeRecord, NodeStatus, Topology};
 use restriction::Restrictions;
-use shape::{Class, Key, Kind};
+use shape::{Class, Kind};
 use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 
 pub(super) use bitset::number;
@@ -280,15 +280,9 @@ impl CapacityIndex {
         let record = &mut self.records[at(node)];
         let kind = &mut self.kinds[at(record.kind)];
         let class = &mut self.classes[at(kind.class.0.into())];
-        let before = record.is_listed().then(|| record.free.count());
-        if before.is_some() {
-            class.unlist(&Key::of(record.kind, &record.free), &record.free, node);
-        }
+        let before = record.is_listed().then(|| class.unlist(record, node));
         how(record);
-        let after = record.is_listed().then(|| record.free.count());
-        if after.is_some() {
-            class.list(Key::of(record.kind, &record.free), &record.free, node);
-        }
+        let after = record.is_listed().then(|| class.list(record, node));
         if before == after {
             return;
         }

@@ -48,23 +48,36 @@ pub struct NodeRemainder<'a> {
     pub gpus: &'a [u32],
 }
 
+/// A node's GPUs, divided by whether they have a number of free shares.
+#[derive(Clone, Copy)]
+struct GpuSplit {
+    large_enough: u32,
+    /// The free shares of the other GPUs.
+    too_small: u64,
+}
+
 impl NodeRemainder<'_> {
-    /// The free shares that a pod of this shape could not use. `all` is [`Self::shares`].
-    fn unusable_by(&self, shape: &Shape, all: u64) -> u64 {
+    /// The free shares that a pod of this shape could not use. `all` is [`Self::shares`], and `whole`
+    /// is the split for whole GPUs, which most shapes request.
+    fn unusable_by(&self, shape: &Shape, all: u64, whole: GpuSplit) -> u64 {
         let is_accessible = shape.models.as_ref().is_none_or(|models| models.contains(&self.model));
         if shape.gpus == 0 || shape.cpu_milli > self.cpu_milli || !is_accessible {
             return all;
         }
-        let mut large_enough = 0;
-        let mut too_small = 0;
+        let split = if shape.gpu_milli == WHOLE_GPU { whole } else { self.split(shape.gpu_milli) };
+        if split.large_enough >= shape.gpus { split.too_small } else { all }
+    }
+
+    fn split(&self, gpu_milli: u32) -> GpuSplit {
+        let mut split = GpuSplit { large_enough: 0, too_small: 0 };
         for &shares in self.gpus {
-            if shares >= shape.gpu_milli {
-                large_enough += 1;
+            if shares >= gpu_milli {
+                split.large_enough += 1;
             } else {
-                too_small += u64::from(shares);
+                split.too_small += u64::from(shares);
             }
         }
-        if large_enough >= shape.gpus { too_small } else { all }
+        split
     }
 
     fn shares(&self) -> u64 {
@@ -105,12 +118,10 @@ impl Mix {
         if all == 0 || self.shapes.is_empty() {
             return all as f64;
         }
-        let sum: f64 = self
-            .shapes
-            .iter()
-            .map(|shape| shape.count as f64 * left.unusable_by(shape, all) as f64)
-            .sum();
-        sum / self.count.max(1.0)
+        let whole = left.split(WHOLE_GPU);
+        let sum: u64 =
+            self.shapes.iter().map(|shape| shape.count * left.unusable_by(shape, all, whole)).sum();
+        sum as f64 / self.count.max(1.0)
     }
 
     /// The free shares that are expected to be lost in the end. The free CPU is divided among the

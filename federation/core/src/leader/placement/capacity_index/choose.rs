@@ -81,12 +81,22 @@ impl CapacityIndex {
 
     /// Allocates the request's part on one node.
     pub(super) fn commit(&mut self, ask: &Ask, chosen: ChosenNode) -> TakenPart {
+        self.allocate(ask, chosen, ask.exclusive)
+    }
+
+    /// As [`CapacityIndex::commit`]. With `is_unlisted`, later searches skip the node.
+    pub(super) fn allocate(
+        &mut self,
+        ask: &Ask,
+        chosen: ChosenNode,
+        is_unlisted: bool,
+    ) -> TakenPart {
         let part = self.allocation(ask, chosen);
         if let Some((gpu, _)) = part.share {
             self.record_account(ask, chosen.node, gpu);
         }
         self.change(chosen.node, |record| {
-            record.status.set_alone(part.exclusive);
+            record.status.set_alone(is_unlisted);
             record.free.take(&part);
         });
         part
@@ -229,6 +239,7 @@ impl CapacityIndex {
     }
 
     /// The resources that the request would allocate on a node that fits.
+    #[inline]
     fn allocation(&self, ask: &Ask, chosen: ChosenNode) -> TakenPart {
         let NodeRecord { free, kind, .. } = &self.records[at(chosen.node)];
         let (gpus, share) = match ask.gpus {

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::bitset::at;
+use super::bitset::{at, number};
 use super::choose::ChosenNode;
 use super::types::{Ask, Fill, Placement, TakenPart};
 use super::{CapacityIndex, GROUPS_LOOKED_AT_MAX};
@@ -20,13 +20,10 @@ impl CapacityIndex {
                 }
                 return None;
             };
-            for node in chosen {
-                parts.push(self.commit(ask, node));
-                left -= 1;
-            }
-            if left > 0 {
-                self.exclude_nodes(&parts);
-            }
+            left -= number(chosen.len());
+            // The gang's next group must not use these nodes again.
+            let is_unlisted = left > 0 || ask.exclusive;
+            parts.extend(chosen.into_iter().map(|node| self.allocate(ask, node, is_unlisted)));
         }
         self.readmit_nodes(&parts);
         Some(Placement { parts: parts.into() })
@@ -42,15 +39,6 @@ impl CapacityIndex {
             self.in_one_group(class, ask, wanted)
         };
         chosen.or_else(|| self.in_few_groups(class, ask, left))
-    }
-
-    /// Unlists the nodes, so that the gang's next group does not use them again.
-    fn exclude_nodes(&mut self, parts: &[TakenPart]) {
-        for part in parts {
-            if !self.records[at(part.node.0)].status.is_alone() {
-                self.change(part.node.0, |record| record.status.set_alone(true));
-            }
-        }
     }
 
     fn readmit_nodes(&mut self, parts: &[TakenPart]) {
@@ -95,7 +83,7 @@ impl CapacityIndex {
     /// The suitable nodes of a group, in the order of the request's [`Fill`].
     fn fitting(&self, class: usize, ask: &Ask, level: usize, group: u32) -> Vec<ChosenNode> {
         let members = self.groups[level].get(at(group)).map_or(&[][..], Vec::as_slice);
-        let mut fitting: Vec<(u32, ChosenNode)> = Vec::new();
+        let mut fitting: Vec<(u32, ChosenNode)> = Vec::with_capacity(members.len());
         for &node in members {
             if let Some(chosen) = self.try_node(class, ask, node) {
                 let whole = self.records[at(node)].free.count();

@@ -145,7 +145,10 @@ impl FreeResources {
 
     /// Thousandths left of each shared GPU.
     pub(super) fn lefts(&self) -> Box<[u16]> {
-        self.shared().iter().map(|(left, _)| *left).collect()
+        match &self.gpus {
+            FreeGpus::Whole(_) => Box::default(),
+            FreeGpus::Mixed(mixed) => mixed.shared.iter().map(|(left, _)| *left).collect(),
+        }
     }
 
     /// Thousandths left of a GPU.

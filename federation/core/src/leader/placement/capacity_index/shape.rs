@@ -1,13 +1,14 @@
 //! Shapes: nodes of a class in the same state, in the order in which they fill up.
 
 use alloc::boxed::Box;
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
 use super::CapacityIndex;
 use super::bitset::{self, NodeSet};
-use super::node_record::FreeResources;
+use super::node_record::{FreeResources, NodeRecord};
 use super::topology_groups::TopologyGroups;
 use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
 
@@ -67,6 +68,7 @@ impl Key {
             | u128::from(cpu)
     }
 
+    #[inline]
     pub(super) fn of(kind: u32, free: &FreeResources) -> Self {
         let packed = Self::packed(free.count(), kind, bin(free.cpu), free.memory, free.cpu);
         Self { packed, shared: free.lefts() }
@@ -147,10 +149,11 @@ pub(crate) fn each_whole<'a>(
     left: &mut u32,
     visit: &mut dyn FnMut(&'a Key, &'a NodeSet) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let end = Key::floor(level + 1, 0, 0, 0);
     let mut from = Key::floor(level, 0, bin(ask.cpu_milli), ask.memory_mib);
     'seek: loop {
-        for (key, members) in class.shapes.range(&from..&end) {
+        for (key, members) in
+            class.shapes.range(&from..).take_while(|(key, _)| key.whole() == level)
+        {
             let Some(fewer) = left.checked_sub(1) else { return ControlFlow::Break(()) };
             *left = fewer;
             match judge(index, ask, key) {
@@ -198,28 +201,31 @@ pub(crate) fn each_shared<'a>(
 }
 
 impl Class {
-    pub(super) fn list(&mut self, key: Key, free: &FreeResources, node: u32) {
-        if let Some(members) = self.shapes.get_mut(&key) {
-            members.insert(node);
-            return;
-        }
-        for (left, _) in free.shared() {
-            self.shared.insert((*left, key.clone()));
-        }
-        let mut members = NodeSet::default();
+    /// Adds the node to its shape. Returns its free whole GPUs.
+    pub(super) fn list(&mut self, record: &NodeRecord, node: u32) -> u32 {
+        let key = Key::of(record.kind, &record.free);
+        let whole = key.whole();
+        let members = self.shapes.entry(key).or_insert_with_key(|key| {
+            self.shared.extend(key.shared().iter().map(|left| (*left, key.clone())));
+            NodeSet::default()
+        });
         members.insert(node);
-        self.shapes.insert(key, members);
+        whole
     }
 
-    pub(super) fn unlist(&mut self, key: &Key, free: &FreeResources, node: u32) {
-        let Some(members) = self.shapes.get_mut(key) else { return };
-        if !members.remove(node) {
-            return;
+    /// Removes the node from its shape. Returns its free whole GPUs.
+    pub(super) fn unlist(&mut self, record: &NodeRecord, node: u32) -> u32 {
+        let key = Key::of(record.kind, &record.free);
+        let whole = key.whole();
+        if let Entry::Occupied(mut members) = self.shapes.entry(key)
+            && members.get_mut().remove(node)
+        {
+            let (key, _) = members.remove_entry();
+            for left in key.shared() {
+                self.shared.remove(&(*left, key.clone()));
+            }
         }
-        self.shapes.remove(key);
-        for (left, _) in free.shared() {
-            self.shared.remove(&(*left, key.clone()));
-        }
+        whole
     }
 }
 

@@ -62,6 +62,7 @@ impl TopologyGroups {
     }
 
     /// Grows the tables to include `group` and nodes with `gpus` GPUs.
+    #[cold]
     fn grow(&mut self, group: u32, gpus: u32) {
         if gpus >= self.width {
             let width = gpus + 1;
@@ -86,6 +87,7 @@ impl TopologyGroups {
     }
 
     /// Records that the free GPUs of a node changed. `None` stands for a node that is not listed.
+    #[inline]
     pub(super) fn shift(&mut self, group: u32, from: Option<u32>, to: Option<u32>) {
         let most = from.max(to).unwrap_or(0);
         if most >= self.width || group >= self.groups() {
