@@ -6,7 +6,8 @@
 #
 # SHARE=2/5 checks those that the last commit changed, and of the others the second, the seventh, …, without those that
 # are marked as rare. Whatever is checked, every patch must apply.
-# Who survives SEEDS has three times as many more to survive.
+# A seed that the comment of a patch names ("seed 42") is tried first. A mutant that survives SEEDS runs on three times
+# as many further seeds. A patch with a line "# Test: ARGUMENTS" must fail that `cargo test` instead.
 # UNTIL, in seconds since 1970, is when no further one is begun.
 # SEEDS (default 0..1000), JOBS (default: all processors) and CARGO_TARGET_DIR may be set.
 set -euo pipefail
@@ -78,9 +79,29 @@ else
     fail "the tree" "is not clean: $(grep -m1 violates "$copy/log")"
 fi
 
+survives() { # patch
+    local seed sim="$CARGO_TARGET_DIR/release/sim"
+    while read -r _ seed; do
+        "$sim" --seed "$seed" || return 1
+    done < <(grep '^#' "$1" | grep -oE '[Ss]eed [0-9]+')
+    "$sim" --seeds "$seeds" --jobs "$jobs" && "$sim" --seeds "$further" --jobs "$jobs"
+}
+
+check_by_test() { # name, arguments of cargo test…
+    local name=$1 found
+    shift
+    (cd "$copy" && cargo test --release "$@") >"$copy/log" 2>&1 || true
+    found="$(sed -n 's/^test \(.*\) \.\.\. FAILED$/found by the test \1/p' "$copy/log")"
+    if [[ -z $found ]]; then
+        fail "$name" "FAILS NO TEST: $(grep -m1 -E '^(error|test result)' "$copy/log")"
+        return
+    fi
+    printf '%-52s %s\n' "$name" "$(head -n1 <<<"$found")"
+}
+
 touched=()
 check() { # patch
-    local name found
+    local name found test_arguments
     name="$(basename "$1" .patch)"
     if (($(date +%s) > ${UNTIL:-$(date +%s)})); then
         printf '%-52s left out: time is up\n' "$name"
@@ -95,12 +116,16 @@ check() { # patch
         restore "${touched[@]}"
         return
     fi
+    read -ra test_arguments <<<"$(sed -n 's/^# Test: //p' "$1")"
+    if ((${#test_arguments[@]} > 0)); then
+        check_by_test "$name" "${test_arguments[@]}"
+        return
+    fi
     if ! build; then
         fail "$name" "DOES NOT BUILD: $(grep -m1 '^error' "$copy/log")"
         return
     fi
-    if "$CARGO_TARGET_DIR/release/sim" --seeds "$seeds" --jobs "$jobs" >"$copy/log" 2>&1 &&
-        "$CARGO_TARGET_DIR/release/sim" --seeds "$further" --jobs "$jobs" >"$copy/log" 2>&1; then
+    if survives "$1" >"$copy/log" 2>&1; then
         fail "$name" "SURVIVES seeds $seeds and $further"
         return
     fi
