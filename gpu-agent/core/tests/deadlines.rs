@@ -7,7 +7,7 @@ use specs::gpu::InventorySource;
 use specs::id::{Epoch, HeartbeatSeq, Incarnation, JobId, LeaseId, Revision};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{
-    DesiredState, Inventory, LeaseOrder, LeaseValidity, NodeOrders, ValidityKind,
+    DesiredState, Inventory, LeaseOrder, LeaseValidity, NodeOrders, NodeReport, ValidityKind,
 };
 
 const LEASE: LeaseId = LeaseId(7);
@@ -38,7 +38,11 @@ fn agent() -> Runner {
 /// The agent reports, and is answered at once.
 fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidity) {
     let now = Instant(second * SECOND);
-    let report = agent.ask(now);
+    let orders = orders_for(agent.ask(now), lease_term, validity);
+    agent.handle_orders(now, Timestamp(now.0), orders);
+}
+
+fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> NodeOrders {
     let order = LeaseOrder {
         lease: LEASE,
         home: "berlin".parse().unwrap(),
@@ -50,7 +54,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
         time_limit: None,
         image: None,
     };
-    let orders = NodeOrders {
+    NodeOrders {
         node: report.node,
         incarnation: report.incarnation,
         question: report.question,
@@ -70,8 +74,19 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
         report_after: Millis::ZERO,
         spread: Millis::ZERO,
         files: None,
-    };
+    }
+}
+
+#[test]
+fn answer_to_a_duplicate_report_renews_after_a_hold() {
+    let mut agent = agent();
+    let now = Instant(SECOND);
+    let validity = LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
+    let orders = orders_for(agent.ask(now), 300, &validity);
+    agent.handle_orders(now, Timestamp(now.0), NodeOrders { hold: true, ..orders.clone() });
+    assert_eq!(agent.warn_at(LEASE), Some(Instant(10 * SECOND)));
     agent.handle_orders(now, Timestamp(now.0), orders);
+    assert_eq!(agent.warn_at(LEASE), Some(Instant(271 * SECOND)));
 }
 
 #[test]

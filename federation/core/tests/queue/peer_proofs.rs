@@ -92,27 +92,27 @@ fn rounds(
     seconds: u64,
     spoil: impl Fn(&mut PeerReport),
 ) -> (Vec<String>, usize) {
-    let mut statement = Vec::new();
+    let mut refusals = Vec::new();
     let mut shown = 0;
     for _ in 0..seconds {
         let mut report = asks(giga, berlin);
         spoil(&mut report);
         shown += report.proofs.len();
-        statement.extend(berlin.receive(&report));
+        refusals.extend(berlin.receive(&report));
         answers(berlin, giga, &report);
         berlin.poll();
         giga.poll();
         (berlin.now, giga.now) = (berlin.now + 1_000, giga.now + 1_000);
     }
-    (statement, shown)
+    (refusals, shown)
 }
 
 #[test]
 fn a_home_uses_a_grant_only_after_verifying_its_proofs() {
     let (mut berlin, mut giga) = sites(NEW, NEW);
     berlin.submit(2, job("acme", 2, 2));
-    let (statement, shown) = rounds(&mut berlin, &mut giga, 8, |report| report.proofs.clear());
-    assert_eq!((statement, shown), (vec![], 0));
+    let (refusals, shown) = rounds(&mut berlin, &mut giga, 8, |report| report.proofs.clear());
+    assert_eq!((refusals, shown), (vec![], 0));
     assert_eq!(giga.state.grants.len(), 1, "it was granted");
     assert_eq!(berlin.holding([2]), [], "and not used");
     assert_eq!(
@@ -198,10 +198,10 @@ fn an_invalid_proof_is_refused_and_rarely_requested_again() {
                 shown.proof.body = Blob(statement.encode());
             }
         };
-        let (statement, shown) = rounds(&mut berlin, &mut giga, 300, spoil_all);
+        let (refusals, shown) = rounds(&mut berlin, &mut giga, 300, spoil_all);
         assert!(
-            !statement.is_empty() && statement.iter().all(|why| why.contains(expected)),
-            "{statement:?}"
+            !refusals.is_empty() && refusals.iter().all(|why| why.contains(expected)),
+            "{refusals:?}"
         );
         assert!(shown <= 4 * 6, "asked {shown} times in five minutes for {expected}");
         assert_eq!((berlin.holding([2]), verified(&berlin.state)), (vec![], 0));
@@ -350,13 +350,10 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
         exchange(&mut berlin, &mut giga);
         assert_eq!(berlin.holding([2, 3]), [2], "home {home:?}, host {host:?}");
         assert_eq!(named(&berlin, 2)[0].1, Vec::<u16>::new(), "the host chooses");
-        let statement = why_at_giga(&mut berlin, 3);
+        let reason = why_at_giga(&mut berlin, 3);
         let expected = if home == old { "from version 8" } else { "its version is older" };
         let expected = if home == old { "a loan carries" } else { expected };
-        assert!(
-            statement.contains(expected) || statement.contains("from version 8"),
-            "{statement}"
-        );
+        assert!(reason.contains(expected) || reason.contains("from version 8"), "{reason}");
         let slots = berlin.state.held.values().flat_map(|held| &held.slots);
         assert!(slots.into_iter().all(|slot| slot.which.is_empty()));
         assert!(!berlin.state.peers.values().any(|peer| peer.shows));
@@ -433,4 +430,18 @@ fn a_host_recalls_the_guest_on_the_gpus_that_meet_its_own_demand() {
     giga.end_guest(recalled.job.0, Outcome::of(Ending::Stopped, ""));
     rounds(&mut berlin, &mut giga, 2, |_| {});
     assert_eq!(runs_on(&giga, 9), [("g1".to_owned(), vec![0, 1])]);
+}
+
+#[test]
+fn an_idle_grant_is_returned_although_its_proofs_keep_changing() {
+    let (mut berlin, mut giga) = sites(NEW, NEW);
+    berlin.submit(2, job("acme", 2, 2));
+    exchange(&mut berlin, &mut giga);
+    assert_eq!(giga.state.grants.len(), 1);
+    giga.finish_guest(2);
+    for _ in 0..berlin.state.terms().grant_idle.0 / 1_000 {
+        rounds(&mut berlin, &mut giga, 3, |_| {});
+        report(&mut giga, "g1", &[(T3, 1), (T3, 1)]);
+    }
+    assert_eq!(giga.state.grants.len(), 0);
 }

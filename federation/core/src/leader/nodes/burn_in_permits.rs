@@ -16,7 +16,7 @@ use crate::state::{BurnInRequest, Gpu, Node, Permit, State};
 /// Most permits of one command.
 const PERMITS_MAX: usize = 1_024;
 /// At a large site, most permits that their nodes have not fetched yet. Each burn-in costs the leader
-/// three reports, so permits follow the rate at which it answers them.
+/// two reports, so permits follow the rate at which it answers them.
 const UNFETCHED_MAX: usize = 256;
 /// The same while nodes send their first reports to this leader, which are more urgent.
 const UNFETCHED_AMONG_ARRIVALS_MAX: usize = 16;
