@@ -54,6 +54,8 @@ const SUSPICIONS_MAX: usize = 512;
 /// No GPU is cordoned earlier in a reign, because many of the first GPUs to report may have the
 /// same defect. After this long all running agents have reported.
 const CORDON_DELAY: Millis = Millis(30_000);
+/// Nodes that keep arriving at a large site delay cordons for at most this long.
+const CORDON_DELAY_MAX: Millis = Millis(300_000);
 
 /// All that the leader knows of nodes besides the replicated state.
 #[derive(Debug, Clone, Default)]
@@ -362,11 +364,18 @@ impl Nodes {
         alarms: &mut Vec<Alarm>,
     ) {
         self.outliers.compare(state, &self.tracked);
-        // A node's first report to this leader may omit its results, and its second has them.
-        let results_span = self.long_interval(state).times(2);
-        if clock.reign_age() >= CORDON_DELAY.plus(results_span) {
+        if self.has_all_results(clock, state) {
             self.outliers.poll_cordons(clock.now, state, commands, alarms);
         }
+    }
+
+    /// True once the running agents have had the time to report their burn-ins. At a large site, a
+    /// node's first report to this leader may omit them, and its second has them.
+    fn has_all_results(&self, clock: LeaderClock, state: &State) -> bool {
+        let interval = self.long_interval(state);
+        let awaits_second_report = self.arrival_at.is_some_and(|at| clock.now.since(at) < interval)
+            && clock.reign_age() < CORDON_DELAY_MAX;
+        clock.reign_age() >= CORDON_DELAY.plus(interval) && !awaits_second_report
     }
 
     /// The nodes from which jobs must be evicted now.

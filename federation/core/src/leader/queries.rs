@@ -78,7 +78,7 @@ impl Leader {
         self.nodes.proof(node, gpu)
     }
 
-    /// The result of the GPU's last permitted burn-in, according to its node's last report.
+    /// The result of the GPU's last permitted burn-in, as its node has reported it to this leader.
     #[must_use]
     pub fn last_burn_in(&self, node: &NodeId, gpu: GpuIndex) -> Option<&BurnInResult> {
         self.nodes.get(node)?.burn_ins.get(&gpu).map(AsRef::as_ref)

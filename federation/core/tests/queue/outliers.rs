@@ -371,10 +371,10 @@ fn large_site_lists_the_results_that_its_leader_has() {
 }
 
 #[test]
-fn new_leader_of_a_large_site_waits_two_intervals_for_results_before_it_cordons() {
+fn new_leader_of_a_large_site_waits_for_second_reports_before_it_cordons() {
     let mut site = fleet(12, 1);
-    site.leader = Leader::new(Instant(site.now), 1).with_report_interval(Millis(15_000));
-    site.now += HOLD_AFTER;
+    site.leader = Leader::new(Instant(site.now), 1).with_report_interval(Millis(25_000));
+    site.now += 3 * HOLD_AFTER;
     for nth in 0..12 {
         report_result(&mut site, nth, result(1, if nth == 0 { SLOW } else { SOUND }));
     }

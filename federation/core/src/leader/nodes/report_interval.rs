@@ -19,9 +19,6 @@ const INTERVAL_MIN: Millis = Millis(3_000);
 const INTERVAL_MAX: Millis = Millis(20_000);
 /// A lease is renewed at least this often within its term.
 const RENEWALS_PER_TERM: u64 = 6;
-/// Where that would take more than [`REPORTS_PER_SECOND_MAX`], it is renewed at least this often.
-const RENEWALS_PER_TERM_MIN: u64 = 3;
-const REPORTS_PER_SECOND_MAX: u64 = 1_000;
 /// Packets count for this many intervals after a report. An overloaded leader refuses reports, and
 /// each suspicion would cost it two commits and two further reports.
 const PACKET_INTERVALS: u64 = 3;
@@ -38,10 +35,7 @@ pub fn long_report_interval(terms: &Terms, nodes: usize) -> Millis {
     if interval < INTERVAL_MIN || terms.suspect_node_after < SUSPECT_AFTER_MIN {
         return Millis::ZERO;
     }
-    let sustainable = Millis((nodes as u64 / REPORTS_PER_SECOND_MAX).saturating_mul(1_000))
-        .min(INTERVAL_MAX)
-        .min(Millis(terms.node_lease.0 / RENEWALS_PER_TERM_MIN));
-    interval.max(sustainable)
+    interval
 }
 
 /// True if the site's nodes have a long interval.
@@ -142,9 +136,7 @@ mod tests {
             [700, 750, 1_250, 12_500].map(|it| long_report_interval(&terms, it).0 / 1_000);
         assert_eq!(seconds, [0, 3, 5, 20]);
         let short_lease = Terms { node_lease: Millis(30_000), ..Terms::of_new_site() };
-        let seconds =
-            [5_000, 7_000, 12_500].map(|it| long_report_interval(&short_lease, it).0 / 1_000);
-        assert_eq!(seconds, [5, 7, 10]);
+        assert_eq!(long_report_interval(&short_lease, 12_500), Millis(5_000));
         let hasty = Terms { suspect_node_after: Millis(4_000), ..Terms::of_new_site() };
         assert_eq!(long_report_interval(&hasty, 12_500), Millis::ZERO);
     }
