@@ -390,7 +390,7 @@ impl NodeRequirements {
     /// True if a loan can meet these requirements when the host reports the topology and attributes
     /// of its nodes. A host does not report what else runs on them.
     #[must_use]
-    pub fn fit_a_loan_by_attributes(&self) -> bool {
+    pub fn fit_a_described_loan(&self) -> bool {
         !self.ask_beside_gpus() && !self.exclusive && self.fit_a_carrying_loan()
     }
 

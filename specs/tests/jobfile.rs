@@ -268,7 +268,7 @@ fn error_shows_the_line_a_caret_and_a_hint() {
 }
 
 #[test]
-fn a_mistake_is_told_with_its_path_and_place() {
+fn a_mistake_is_reported_with_its_path_and_place() {
     let cases = [
         ("replicas: {nodes: 0}", "spec.replicas.nodes", "0}", "0 is not between 1 and"),
         ("replicas: {nodes: -1}", "spec.replicas.nodes", "-1", "a whole number, zero or more"),
@@ -316,7 +316,7 @@ fn foreign_array_and_retry_syntax_gets_a_hint() {
 }
 
 #[test]
-fn a_mistake_in_the_fixed_part_is_told_with_its_path_and_place() {
+fn a_mistake_in_the_fixed_part_is_reported_with_its_path_and_place() {
     let cases = [
         ("spillway/v1", "spillway/v9", "apiVersion", "spillway/v9", "not known"),
         ("kind: Job", "kind: Pod", "kind", "Pod", "not known"),
@@ -352,7 +352,7 @@ fn error_in_the_run_section_has_its_path_and_position() {
 }
 
 #[test]
-fn a_mistake_in_toml_is_told_with_its_path_and_place() {
+fn a_mistake_in_toml_is_reported_with_its_path_and_place() {
     let good = "apiVersion = \"spillway/v1\"\nkind = \"Job\"\nmetadata.name = \"a\"\n\
                 [spec.run]\ncommand = [\"true\"]\n";
     let read = |text: &str| jobfile::read(text, Format::Toml, "job.toml");
@@ -547,7 +547,7 @@ fn a_class_of_gpus_may_be_written_as_its_maker_does() {
 }
 
 #[test]
-fn a_file_of_another_program_is_told_by_its_name() {
+fn a_file_of_another_program_is_recognised_by_its_name() {
     let slurm =
         "#!/bin/bash\n#SBATCH --nodes=2\n\nmodule load cuda\nsrun python train.py --lr 0.1\n";
     let kubernetes = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: a}\n\
@@ -615,7 +615,7 @@ fn no_message_has_the_words_of_a_library() {
 }
 
 #[test]
-fn two_dots_of_a_name_are_told() {
+fn two_dots_in_a_name_are_reported() {
     let (reason, _) = diagnosis(&MINIMAL.replace("small", "a..b"));
     assert!(reason.contains("two dots"), "{reason}");
 }

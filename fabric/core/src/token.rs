@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wrong_kind_is_said_to_be_so() {
+    fn the_wrong_kind_is_reported() {
         let invite = token(TokenKind::Invite).to_text();
         assert_eq!(Token::parse_as(TokenKind::Enrol, &invite), Err(TokenError::IsInvite));
         let enrol = token(TokenKind::Enrol).to_text();

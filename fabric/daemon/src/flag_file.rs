@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_file_and_key() {
-        for (text, answer) in [
+        for (text, expected) in [
             ("dir = '/a'\nburn_in = 5", "did you mean `burn_in_seconds`?"),
             ("dir = '/a'\nburn_in_seconds = 'long'", "agent.toml:2:19"),
             ("dir = '/a'\nburn_in_seconds = 1.5", "`burn_in_seconds`: expected a whole number"),
@@ -237,7 +237,7 @@ mod tests {
             ("", "agent.toml: `dir` is missing"),
         ] {
             let error = run(text, &[]).unwrap_err();
-            assert!(error.contains(answer), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 

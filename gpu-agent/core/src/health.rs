@@ -294,7 +294,7 @@ impl Health {
     }
 
     /// Sets whether reports include the results of earlier burn-ins.
-    pub fn set_reports_history(&mut self, sends_history: bool) {
+    pub fn set_sends_history(&mut self, sends_history: bool) {
         self.sends_history = sends_history;
     }
 
@@ -318,7 +318,7 @@ impl Health {
             runner.released(),
             busy,
         );
-        self.set_reports_history(runner.sends_history());
+        self.set_sends_history(runner.sends_history());
         self.handle_timeout(now);
         self.handle_permits(now, wall, runner.permits(now));
     }

@@ -109,7 +109,7 @@ pub extern "C" fn cuInit(_flags: u32) -> u32 {
     let control = match Control::from_environment() {
         Ok(control) => control,
         Err(error) => {
-            crate::print_line(&format!("emulated driver: {error}"));
+            crate::eprint_line(&format!("emulated driver: {error}"));
             return code::UNKNOWN;
         }
     };

@@ -198,7 +198,7 @@ impl Device {
         let flaky = under.map_or(&mut self.flaky, |(_, flaky)| flaky);
         let mut sms = Sms { count: self.gpu.sms, flaky, pace: &self.pace };
         if let Err(stop) = machine::run(launch, &mut self.memory, pinned, &mut sms) {
-            crate::print_line(&format!("emulated GPU {}: {name}: {stop}", self.index));
+            crate::eprint_line(&format!("emulated GPU {}: {name}: {stop}", self.index));
             self.broken = Some(code::ILLEGAL_ADDRESS);
         }
     }

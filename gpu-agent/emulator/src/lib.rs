@@ -89,6 +89,6 @@ pub fn stage(library: &Path, folder: &Path) -> io::Result<()> {
 }
 
 #[expect(clippy::print_stderr, reason = "a library that stands in for a driver has no log")]
-fn print_line(line: &str) {
+fn eprint_line(line: &str) {
     eprintln!("{line}");
 }

@@ -103,7 +103,7 @@ pub extern "C" fn nvmlInit_v2() -> c_uint {
     let loaded = match Control::from_environment() {
         Ok(loaded) => loaded,
         Err(error) => {
-            crate::print_line(&format!("emulated management library: {error}"));
+            crate::eprint_line(&format!("emulated management library: {error}"));
             return UNKNOWN;
         }
     };

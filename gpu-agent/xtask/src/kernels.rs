@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use crate::assembler::Wanted;
 use crate::nvrtc::{Compiler, Source};
 use crate::wheels::{self, Tools};
-use crate::{NoTools, assembler, print_line};
+use crate::{NoTools, assembler, eprint_line};
 
 /// Floating point is rounded after each operation, as written: digests are compared bit by bit.
 const OPTIONS: &[&str] = &["--std=c++17", "--fmad=false"];
@@ -122,7 +122,7 @@ pub(crate) fn run(root: &Path, check: bool) -> Result<()> {
         .map(|(p, _)| p)
         .collect();
     if stale.is_empty() {
-        print_line(&format!("{} files are what their sources give", made.len()));
+        eprint_line(&format!("{} files are what their sources give", made.len()));
         return Ok(());
     }
     if check {
@@ -132,7 +132,7 @@ pub(crate) fn run(root: &Path, check: bool) -> Result<()> {
         let path = folder.join(path);
         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    print_line(&format!("{} of {} files written", stale.len(), made.len()));
+    eprint_line(&format!("{} of {} files written", stale.len(), made.len()));
     Ok(())
 }
 
@@ -162,7 +162,7 @@ fn compile(tools: &Tools, folder: &Path, work: &Path) -> Result<BTreeMap<String,
             let wanted = Wanted { anywhere: kernel.instructions, each: kernel.each };
             assembler::check(tools, &path, architecture, &wanted, work)?;
         }
-        print_line(&format!("{name}: {} bytes of PTX, for {}", ptx.len(), kernel.on.join(", ")));
+        eprint_line(&format!("{name}: {} bytes of PTX, for {}", ptx.len(), kernel.on.join(", ")));
         sources.insert(name, text);
         made.insert(format!("ptx/{}.ptx", kernel.name), ptx);
     }

@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     match kernels::run(&root(), check) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_line(&format!("error: {error:#}"));
+            eprint_line(&format!("error: {error:#}"));
             let is_without_tools = error.downcast_ref::<NoTools>().is_some();
             if is_without_tools { ExitCode::from(NO_TOOLS) } else { ExitCode::FAILURE }
         }
@@ -74,6 +74,6 @@ fn root() -> PathBuf {
 }
 
 #[expect(clippy::print_stderr, reason = "a task of development speaks to its terminal")]
-fn print_line(line: &str) {
+fn eprint_line(line: &str) {
     eprintln!("{line}");
 }

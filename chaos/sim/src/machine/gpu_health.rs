@@ -86,7 +86,7 @@ impl World {
         let withheld = runner.withheld();
         let released = runner.released();
         node.health.handle_orders(runner.is_asked_for_proofs(), withheld, released, busy);
-        node.health.set_reports_history(runner.sends_history());
+        node.health.set_sends_history(runner.sends_history());
         node.health.handle_timeout(now);
         let permits = runner.permits(now).filter(|_| !node.is_old);
         node.health.handle_permits(now, wall, permits);

@@ -192,7 +192,7 @@ pub(crate) fn has_attributes(needs: &NodeRequirements, facts: &NodeFacts) -> boo
 /// describes its nodes.
 pub(crate) fn loans_carry(state: &State, needs: &NodeRequirements) -> bool {
     needs.fit_a_loan()
-        || (state.version >= ClusterVersion::SITES && needs.fit_a_loan_by_attributes())
+        || (state.version >= ClusterVersion::SITES && needs.fit_a_described_loan())
         || (state.version >= ClusterVersion::DEMANDS && needs.fit_a_carrying_loan())
         || (state.version >= peer_proofs::SINCE && needs.fit_a_proven_loan())
 }

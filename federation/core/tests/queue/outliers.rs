@@ -144,8 +144,8 @@ fn disabling_outlier_cordons_lifts_only_automatic_ones() {
     let mut site = fleet(12, 1);
     assert_eq!(poll_cordons(&mut site).0.len(), 1);
     withhold(&mut site, false);
-    let (reported, alarms) = poll_cordons(&mut site);
-    assert!(matches!(&reported[..], [CordonGpu { why: None, .. }]), "{reported:?}");
+    let (cordons, alarms) = poll_cordons(&mut site);
+    assert!(matches!(&cordons[..], [CordonGpu { why: None, .. }]), "{cordons:?}");
     assert_eq!((alarms, behind(&site)), (vec![], (12, 0, 1)));
     // An operator's cordon is not lifted.
     let node = "n3".parse().unwrap();

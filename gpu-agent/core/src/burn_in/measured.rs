@@ -111,23 +111,26 @@ mod tests {
 
     #[test]
     fn only_the_first_round_of_a_kernel_is_compared() {
-        let finding = |digest: u64| {
+        let round_with_digest = |digest: u64| {
             let mut it = round(1);
             it.votes[0].digest = digest;
             it
         };
         let mut collected = BTreeMap::new();
-        add_digest(&mut collected, &Round { canary: Some(0), ..finding(1) });
+        add_digest(&mut collected, &Round { canary: Some(0), ..round_with_digest(1) });
         let expected = Expected { by_warp: vec![2], if_most_differ: Severity::Fault };
-        add_digest(&mut collected, &Round { expected: Some(expected), ..finding(2) });
+        add_digest(&mut collected, &Round { expected: Some(expected), ..round_with_digest(2) });
         add_digest(
             &mut collected,
-            &Round { votes: vec![], refused: Some("no".into()), ..finding(3) },
+            &Round { votes: vec![], refused: Some("no".into()), ..round_with_digest(3) },
         );
         assert_eq!(collected, BTreeMap::new());
-        add_digest(&mut collected, &finding(4));
-        add_digest(&mut collected, &finding(5));
-        assert_eq!(collected, [("unit_x".into(), vote::digest(&finding(4)).unwrap())].into());
+        add_digest(&mut collected, &round_with_digest(4));
+        add_digest(&mut collected, &round_with_digest(5));
+        assert_eq!(
+            collected,
+            [("unit_x".into(), vote::digest(&round_with_digest(4)).unwrap())].into()
+        );
     }
 
     #[test]

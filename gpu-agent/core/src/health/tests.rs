@@ -262,8 +262,8 @@ fn a_silent_gpu_is_quarantined_only_if_others_answer() {
         for _ in 0..=SILENCES_MAX {
             at = at.after(Millis(6_000));
             it.handle_evidence(at, GPU, Evidence::Silent);
-            let reported = if answers { Evidence::Answered } else { Evidence::Silent };
-            it.handle_evidence(at.after(Millis(1)), other, reported);
+            let evidence = if answers { Evidence::Answered } else { Evidence::Silent };
+            it.handle_evidence(at.after(Millis(1)), other, evidence);
         }
         let states: Vec<GpuState> = it.reports().iter().map(|it| it.health.state).collect();
         let suspect = GpuState::Suspect;
@@ -530,14 +530,14 @@ fn burn_in_results_survive_a_restart_and_are_reported_on_request() {
             .map(|it| (it.number.0, it.numbers.get("memoryBytesPerSecond").unwrap()))
             .collect()
     };
-    node.health.set_reports_history(true);
+    node.health.set_sends_history(true);
     assert_eq!(reported(&node), [(3, 3), (4, 4), (5, 5)]);
     let last = node.report().earlier.unwrap().results.pop().unwrap();
     assert_eq!((last.digests, last.capped), (compared(5).digests, true));
 
     let mut next = Node::new();
     next.health = next.health.remembering(kept);
-    next.health.set_reports_history(true);
+    next.health.set_sends_history(true);
     assert_eq!((next.last(), reported(&next)), (None, vec![(3, 3), (4, 4), (5, 5)]));
     // A site that was founded anew counts from the beginning.
     next.permit(&[(4, BurnInTier::T2)]);

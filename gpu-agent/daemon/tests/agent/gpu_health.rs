@@ -354,8 +354,8 @@ async fn an_upgraded_driver_stops_no_job_and_keeps_new_ones_away_until_it_fits_a
 async fn a_gpu_waits_for_a_fabric_manager_that_starts_late() {
     let late = || gpu(vec![Fault::Refusal { code: 802 }]);
     let node = Node::start(vec![late()], &[]);
-    let logged = || node.agent.log().matches("could not be burnt in").count();
-    eventually("two tries", || (logged() >= 2).then_some(()));
+    let failure_count = || node.agent.log().matches("could not be burnt in").count();
+    eventually("two tries", || (failure_count() >= 2).then_some(()));
     node.await_reason(0, GpuState::Discovered, "fabric manager");
     plant(&node.directory, vec![gpu(Vec::new())]);
     node.await_state(0, GpuState::Healthy);

@@ -68,7 +68,7 @@ struct ObservedLifecycle {
     proof_tier: BurnInTier,
     attempts: Vec<AttemptReport>,
     output: Vec<u8>,
-    heeds: [bool; 2],
+    supports: [bool; 2],
 }
 
 /// Proves a GPU, and runs a job that fails and one that is stopped. Also returns the size of the
@@ -101,7 +101,7 @@ async fn live(controller: &Controller) -> (ObservedLifecycle, usize) {
         proof_tier: proven.health[0].passed.unwrap().tier,
         attempts: attempts.into(),
         output,
-        heeds: [proven.supports_permits, proven.supports_limits],
+        supports: [proven.supports_permits, proven.supports_limits],
     };
     (lifecycle, proven.health[0].encode().len())
 }

@@ -52,12 +52,12 @@ pub unsafe extern "C" fn cuModuleLoadData(out: *mut *mut c_void, image: *const c
         };
         let text = text.to_str().map_err(|_| code::INVALID_PTX)?;
         let module = Module::load(text).map_err(|error| {
-            crate::print_line(&format!("emulated driver: PTX, {error}"));
+            crate::eprint_line(&format!("emulated driver: PTX, {error}"));
             code::INVALID_PTX
         })?;
         let compute = driver.devices[index].gpu.compute;
         if !module.runs_on(compute.0, compute.1) {
-            crate::print_line(&format!("emulated driver: PTX, not for a GPU of {compute:?}"));
+            crate::eprint_line(&format!("emulated driver: PTX, not for a GPU of {compute:?}"));
             return Err(code::INVALID_PTX);
         }
         driver.modules.push(Some(module));

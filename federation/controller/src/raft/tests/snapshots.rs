@@ -280,7 +280,7 @@ fn a_transfer_resumes_from_the_verified_prefix_after_a_restart() {
 }
 
 #[test]
-fn another_file_is_begun_anew_and_a_wrong_one_is_refused_and_removed() {
+fn another_file_restarts_the_transfer_and_a_wrong_one_is_refused_and_removed() {
     let (_, file, offer) = source(90, 9);
     let (_, other_file, other) = source(91, 9);
     let disk = SimDisk::new(ROOM);
