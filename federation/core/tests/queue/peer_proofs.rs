@@ -445,3 +445,20 @@ fn an_idle_grant_is_returned_although_its_proofs_keep_changing() {
     }
     assert_eq!(giga.state.grants.len(), 0);
 }
+
+#[test]
+fn a_grant_is_not_idle_while_its_proofs_are_expected() {
+    let (mut berlin, mut giga) = sites(NEW, NEW);
+    berlin.submit(2, job("acme", 2, 2));
+    let idle_seconds = berlin.state.terms().grant_idle.0 / 1_000;
+    let mut held_seconds = 0;
+    for _ in 0..2 * idle_seconds {
+        rounds(&mut berlin, &mut giga, 1, |report| report.proofs.clear());
+        let Some(grant) = berlin.state.held.values().next() else { continue };
+        if grant.returned {
+            break;
+        }
+        held_seconds += 1;
+    }
+    assert!(held_seconds > idle_seconds + 1, "{held_seconds}");
+}

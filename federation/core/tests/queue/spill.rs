@@ -84,6 +84,13 @@ fn exchange_once(berlin: &mut Site, giga: &mut Site) {
 
 /// Draws a loan, and cuts giga off before or after the loan was sent to it.
 fn cut(is_heard: bool) -> Site {
+    let mut berlin = cut_until_withdrawal(is_heard);
+    berlin.poll();
+    berlin
+}
+
+/// Stops before the poll that would withdraw the loan.
+fn cut_until_withdrawal(is_heard: bool) -> Site {
     let (mut berlin, mut giga) = granted(Millis(0));
     berlin.submit(4, job("acme", 1, 1));
     exchange(&mut berlin, &mut giga);
@@ -114,8 +121,18 @@ fn cut(is_heard: bool) -> Site {
     berlin.poll();
     assert_eq!(nodes_of(&berlin, 5).len(), 1, "a short silence costs nothing");
     berlin.now += 2 * berlin.state.terms().suspect_peer_after.0;
-    berlin.poll();
     berlin
+}
+
+#[test]
+fn a_withdrawal_for_an_earlier_suspicion_does_nothing() {
+    let mut berlin = cut_until_withdrawal(false);
+    let proposed =
+        berlin.proposals().into_iter().find(|it| matches!(it, Command::WithdrawLoans(_)));
+    let Some(Command::WithdrawLoans(mut withdrawal)) = proposed else { panic!("no withdrawal") };
+    withdrawal.suspicion.0 -= 1;
+    assert!(matches!(berlin.apply(Command::WithdrawLoans(withdrawal)), Reply::NoOp(_)));
+    assert_eq!(nodes_of(&berlin, 5).len(), 1);
 }
 
 #[test]
