@@ -274,6 +274,13 @@ impl<'a> Sites<'a> {
         key.and_then(|key| self.rates().of.get(&key)).map_or(MicroEuro::ZERO, |(rate, _)| *rate)
     }
 
+    /// True if the peer offers the proofs, the store and the containers that the job needs.
+    fn supports(&self, peer: &Peer, status: &PeerStatus, spec: &JobSpec) -> bool {
+        (spec.needs.proof.is_none() || peer_proofs::are_shown(self.state, &peer.site))
+            && (spec.files.is_none() || status.has_store)
+            && (spec.container.is_none() || status.runs_images)
+    }
+
     fn add_candidates(
         &self,
         job: &Job,
@@ -282,17 +289,13 @@ impl<'a> Sites<'a> {
         run: Millis,
         candidates: &mut Vec<SiteCandidate>,
     ) {
-        let needs_proof = spec.needs.proof.is_some();
-        if needs_proof && !peer_proofs::are_shown(self.state, &peer.site) {
-            return;
-        }
-        let asks_for_proofs = needs_proof || peer_proofs::are_required(self.state, &peer.site);
         let no_report = PeerStatus::default();
         let status = self.status(&peer.site).unwrap_or(&no_report);
-        let lacks_store = spec.files.is_some() && !status.has_store;
-        if lacks_store || (spec.container.is_some() && !status.runs_images) {
+        if !self.supports(peer, status, spec) {
             return;
         }
+        let asks_for_proofs =
+            spec.needs.proof.is_some() || peer_proofs::are_required(self.state, &peer.site);
         let rates = self.rates();
         let mut classes: BTreeSet<&GpuClass> = rates.held_at(&peer.site).collect();
         classes.extend(status.capacity.iter().map(|it| &it.class));
