@@ -39,6 +39,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::burn_in::conclusion::BurnInConclusion;
 use crate::burn_in::measured::Compared;
+use crate::report_filter::is_same_report;
 use crate::runner::Runner;
 use crate::xid::DriverEvent;
 
@@ -672,16 +673,6 @@ impl Health {
         });
         kept.collect()
     }
-}
-
-pub(crate) fn is_same_report(report: &GpuReport, sent: &GpuReport) -> bool {
-    let GpuReport { health, proof, due, last, passed, earlier } = report;
-    *health == sent.health
-        && *proof == sent.proof
-        && *due == sent.due
-        && *last == sent.last
-        && passed.map(|it| (it.tier, it.at)) == sent.passed.map(|it| (it.tier, it.at))
-        && *earlier == sent.earlier
 }
 
 impl Burning {

@@ -7,8 +7,6 @@ use specs::id::{GpuIndex, Revision};
 use specs::unit::Millis;
 use specs::wire::agent::NodeOrders;
 
-use crate::health::is_same_report;
-
 /// Follows from the last orders. The default leaves out nothing.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReportFilter {
@@ -57,6 +55,17 @@ impl ReportFilter {
             && before.last == after.last
             && before.earlier == after.earlier
     }
+}
+
+/// True if the reports are equal, apart from the age of the proof.
+pub(crate) fn is_same_report(report: &GpuReport, sent: &GpuReport) -> bool {
+    let GpuReport { health, proof, due, last, passed, earlier } = report;
+    *health == sent.health
+        && *proof == sent.proof
+        && *due == sent.due
+        && *last == sent.last
+        && passed.map(|it| (it.tier, it.at)) == sent.passed.map(|it| (it.tier, it.at))
+        && *earlier == sent.earlier
 }
 
 #[cfg(test)]
