@@ -472,7 +472,7 @@ fn node_orders() -> agent::NodeOrders {
         permits_only: true,
         permits: vec![burn_in_permit()],
         send_history: true,
-        known_results: Vec::new(),
+        known_results: vec![Revision(77)],
         controllers: vec!["c1.berlin:7000".to_owned()],
         report_after: Millis(2_000),
         spread: Millis(20_000),
