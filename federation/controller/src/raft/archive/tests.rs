@@ -195,13 +195,13 @@ fn a_power_loss_loses_no_job_from_both_the_state_and_the_archive() {
             disk.power_loss(seed ^ restart << 32);
             let it = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
             let missing = it.missing(0, snapshot.archived, 1).unwrap();
-            assert_eq!(missing, None, "seed {seed}, life {restart}");
+            assert_eq!(missing, None, "seed {seed}, restart {restart}");
             let held = it.read(1, snapshot.archived, usize::MAX).unwrap();
             let ids: Vec<u128> = held.iter().map(|record| record.job.0).collect();
             let expected: Vec<u128> = (1..=u128::from(snapshot.archived)).collect();
-            assert_eq!(ids, expected, "seed {seed}, life {restart}");
+            assert_eq!(ids, expected, "seed {seed}, restart {restart}");
             let left = snapshot.jobs.len() as u64;
-            assert_eq!(left + snapshot.archived, JOBS, "seed {seed}, life {restart}");
+            assert_eq!(left + snapshot.archived, JOBS, "seed {seed}, restart {restart}");
         }
     }
     assert!(cut_after_a_snapshot > 500, "{cut_after_a_snapshot}");
