@@ -1,9 +1,9 @@
 """Compares the time from submission to start under `run_as = pool` and `agent`, on one node.
 
-Usage, as root: python3 start_latency.py BIN_DIR [--jobs N] [--rounds N] [--wait] [--parallel N]
+Usage, as root: python3 start_latency.py BIN_DIR [OPTIONS]
 
 By default all 20 submitters run at once and do not wait. They may outpace the node, and the time
-is then mostly spent in the queue. With `--wait --parallel 8` or less, a GPU is free for each job.
+is then mostly spent in the queue. With `--gpus 32`, a GPU is usually free for each job.
 """
 
 import argparse
@@ -28,21 +28,21 @@ spec: {run: {command: "exit 0"}}
 
 
 class Site:
-    """One controller, one node with eight declared GPUs, and submitters with an account each."""
+    """One controller, one node with declared GPUs, and submitters with an account each."""
 
     def __init__(self, programs: Path, directory: Path) -> None:
         self.programs = programs
         self.directory = directory
         self.daemons: list[subprocess.Popen[bytes]] = []
 
-    def start(self, *agent_flags: str) -> None:
+    def start(self, *agent_flags: str, gpus: int = 8) -> None:
         site = str(self.directory / "site")
         self.run("admin", "init", "--site=lab", "--trust=declared", "--listen", ADDRESS, "--dir", site)
         self.start_daemon("federation", "serve", "--dir", site)
         token = self.directory / "token"
         token.write_text(self.run("admin", "node", "enroll", "n1"))
         agent = ["--dir", str(self.directory / "n1"), "--token-file", str(token), *agent_flags]
-        self.start_daemon("gpu-agent", "run", *agent, "--declare=b200:8", "--listen=127.0.0.1:0")
+        self.start_daemon("gpu-agent", "run", *agent, f"--declare=b200:{gpus}", "--listen=127.0.0.1:0")
         for user in submitters():
             login = self.run("admin", "user", "add", user, "--role=submitter", "--account", user)
             self.run(user, "login", "-", stdin=login)
@@ -97,13 +97,14 @@ def main() -> None:
     parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--jobs", type=int, default=1000, help="jobs for each mode and round")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--gpus", type=int, default=8, help="GPUs of the node")
     parser.add_argument("--wait", action="store_true", help="each submitter waits for its job's end")
     parser.add_argument("--parallel", type=int, default=SUBMITTERS, help="concurrent submissions")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
         site = Site(options.programs.resolve(), Path(directory))
         try:
-            site.start()
+            site.start(gpus=options.gpus)
             for _ in range(options.rounds):
                 agent = site.median_millis("agent", options.jobs, options.wait, options.parallel)
                 pool = site.median_millis("pool", options.jobs, options.wait, options.parallel)
