@@ -84,15 +84,20 @@ pub(super) async fn restart(site: &mut HollowSite) -> Outcome<BenchRow> {
     for index in 0..site.controllers.len() {
         site.controllers[index] = start_controller(site, index).await?;
     }
+    commit(site).await?;
+    let first_commit = site.now().since(begun);
     wait_for_orders(site, begun).await?;
     site.wait_for_gauge(READY_NODES, site.nodes.into()).await?;
     Ok(BenchRow::new("restart")
         .with("ready_ms", site.now().since(begun).0)
+        .with("first_commit_ms", first_commit.0)
+        .with("suspicions", site.total(SUSPICIONS).await?)
         .with(DISTURBED, site.status().await?.ended() - before.ended()))
 }
 
 /// Fills half the GPUs, and disconnects nodes until their jobs run elsewhere.
 pub(super) async fn silence(site: &HollowSite) -> Outcome<BenchRow> {
+    site.wait_for_connections().await?;
     let jobs = site.gpus() / 2;
     submit(site, jobs, ENDLESS).await?;
     site.wait_for_running(jobs).await?;

@@ -35,6 +35,8 @@ const STEP_SPAN: Millis = Millis(900_000);
 const POLL_FACTOR: u64 = 8;
 const POLL_PAUSE_MIN: Millis = Millis(200);
 const POLL_PAUSE_MAX: Millis = Millis(2_000);
+/// No count of nodes, GPUs or jobs is expected to change faster.
+const CHANGES_PER_MILLI_MAX: u64 = 20;
 
 /// The number of nodes for which the limit of open files suffices.
 pub(super) fn nodes_per_process() -> Outcome<u32> {
@@ -260,13 +262,29 @@ impl HollowSite {
 
     pub(super) async fn wait_for_running(&self, attempts: u64) -> Outcome<()> {
         let what = format!("{attempts} running jobs");
-        self.wait_until(&what, async || Ok(self.status().await?.attempts_running == attempts)).await
+        self.wait_for_count(&what, attempts, async || Ok(self.status().await?.attempts_running))
+            .await
     }
 
     /// Waits until a gauge of the leader has a value.
     pub(super) async fn wait_for_gauge(&self, series: &str, value: u64) -> Outcome<()> {
-        self.wait_until(&format!("{series} = {value}"), async || {
-            Ok(self.scrape(self.leader().await?.index).await?.get(series) == value)
+        self.wait_for_count(&format!("{series} = {value}"), value, async || {
+            Ok(self.scrape(self.leader().await?.index).await?.get(series))
+        })
+        .await
+    }
+
+    /// Waits until a count has a value. Each look loads the site, so they are rare while it is far off.
+    async fn wait_for_count(
+        &self,
+        what: &str,
+        value: u64,
+        count: impl AsyncFn() -> Outcome<u64>,
+    ) -> Outcome<()> {
+        self.wait_until(what, async || {
+            let missing = count().await?.abs_diff(value);
+            self.workspace.env.sleep(Millis(missing / CHANGES_PER_MILLI_MAX)).await;
+            Ok(missing == 0)
         })
         .await
     }
