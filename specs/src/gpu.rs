@@ -119,8 +119,8 @@ crate::message! {
         /// A [`HealthProof`].
         1 => body: Blob,
         2 => signature: Blob,
-        /// The certificate of the agent whose key signed, DER.
-        3 => certificate: Blob,
+        /// The certificate of the agent whose key signed, DER. The proofs of a node can share it.
+        3 => certificate: Arc<Blob>,
     }
 
     /// The health of a GPU.

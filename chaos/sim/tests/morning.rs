@@ -192,7 +192,7 @@ impl Node {
         };
         let body = Blob(proof.encode());
         let signature = Blob::default();
-        SignedProof { body, signature, certificate: Blob::default() }
+        SignedProof { body, signature, certificate: Blob::default().into() }
     }
 
     fn tend(&mut self, second: u64) {

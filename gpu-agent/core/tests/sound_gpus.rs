@@ -202,7 +202,7 @@ impl Machine {
                 }
             };
             let blob = Blob::default;
-            let proof = SignedProof { body: blob(), signature: blob(), certificate: blob() };
+            let proof = SignedProof { body: blob(), signature: blob(), certificate: blob().into() };
             let sound = |warning| Evidence::Passed { tier: it.tier, proof, warning };
             self.learn(it.gpu, Evidence::of_burn_in(conclude(&findings), sound));
         }

@@ -1,12 +1,11 @@
-//! A map from names to numbers in one shared allocation. A leader holds two for each GPU of its
-//! site; as trees of strings they would take four times the memory.
+//! A compact map from names to numbers. A leader holds two for each GPU of its site, and most have
+//! the same names.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
-use core::ops::Range;
 
 use crate::codec::{
     DecodeError, Field, Reader, Value, Wire, put_delimited, put_encoded, put_present,
@@ -14,24 +13,22 @@ use crate::codec::{
 
 const NAME_TAG: u32 = 1;
 const NUMBER_TAG: u32 = 2;
-/// The same tags as they are encoded, with their wire types.
-const NAME_KEY: u8 = 0x0a;
-const NUMBER_KEY: u8 = 0x10;
 /// The measurements of one burn-in fit into this.
-const USUAL_BYTES: usize = 2_048;
+const USUAL_ENTRIES: usize = 32;
+const USUAL_ENTRY_BYTES: usize = 48;
 
 /// Immutable, and cheap to clone. It is encoded like a `BTreeMap<String, u64>`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct NamedNumbers {
-    /// Each entry is a delimited pair of a map. Invariant: the names strictly increase.
-    entries: Arc<[u8]>,
+    /// Each is preceded by its length. Invariant: they strictly increase.
+    names: Arc<[u8]>,
+    numbers: Arc<[u64]>,
 }
 
 impl NamedNumbers {
     /// In the order of the names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
-        let entries = read_entries(&self.entries);
-        entries.filter_map(|(name, number)| Some((core::str::from_utf8(name).ok()?, number)))
+        self.entries().filter_map(|(name, number)| Some((core::str::from_utf8(name).ok()?, number)))
     }
 
     #[must_use]
@@ -41,62 +38,43 @@ impl NamedNumbers {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.numbers.is_empty()
     }
-}
 
-fn read_pairs(entries: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut reader = Reader::new(entries);
-    core::iter::from_fn(move || reader.bytes().ok())
-}
+    /// Uses the memory of the other map's names if they are equal. The content does not change.
+    pub fn share_names(&mut self, other: &Self) {
+        if self.names == other.names {
+            self.names = other.names.clone();
+        }
+    }
 
-fn read_entries(entries: &[u8]) -> impl Iterator<Item = (&[u8], u64)> {
-    read_pairs(entries).filter_map(|pair| {
-        let mut pair = Reader::new(pair.get(1..)?);
-        let name = pair.bytes().ok()?;
-        Some((name, u64::get(&mut Reader::new(pair.rest().get(1..)?)).ok()?))
-    })
-}
-
-/// The name in a pair as this release writes it: short, and in ASCII. Such a pair is stored as it is.
-fn plain_name(pair: &[u8]) -> Option<&[u8]> {
-    let [NAME_KEY, len @ 0..0x80, rest @ ..] = pair else { return None };
-    let Some((name, [NUMBER_KEY, number @ ..])) = rest.split_at_checked(usize::from(*len)) else {
-        return None;
-    };
-    let mut number = Reader::new(number);
-    (name.is_ascii() && u64::get(&mut number).is_ok() && number.is_empty()).then_some(name)
-}
-
-fn append_entry(name: &str, number: u64, slot: &mut DecodedNumbers) {
-    slot.pair.clear();
-    put_encoded(name.as_bytes(), NAME_TAG, &mut slot.pair);
-    put_present(&number, NUMBER_TAG, &mut slot.pair);
-    put_delimited(&slot.pair, &mut slot.entries);
+    fn entries(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let mut names = Reader::new(&self.names);
+        self.numbers.iter().map_while(move |number| Some((names.bytes().ok()?, *number)))
+    }
 }
 
 /// The entries of a [`NamedNumbers`] in the order of their arrival.
 #[derive(Debug, Default)]
 pub struct DecodedNumbers {
-    entries: Vec<u8>,
-    /// A buffer for one entry.
-    pair: Vec<u8>,
-    /// The position in `entries` of the last plain name.
-    last_name: Range<usize>,
-    /// False while the names are known to increase.
+    names: Vec<u8>,
+    numbers: Vec<u64>,
+    /// The position in `names` at which the text of the last one begins.
+    last_name: usize,
     needs_sorting: bool,
 }
 
 impl DecodedNumbers {
-    fn append_plain(&mut self, name: &[u8], pair: &[u8]) {
-        if self.entries.is_empty() {
-            self.entries.reserve(USUAL_BYTES);
+    fn append(&mut self, name: &str, number: u64) {
+        if self.numbers.is_empty() {
+            self.names.reserve(USUAL_ENTRIES * USUAL_ENTRY_BYTES);
+            self.numbers.reserve(USUAL_ENTRIES);
+        } else {
+            self.needs_sorting |= self.names.get(self.last_name..) >= Some(name.as_bytes());
         }
-        self.needs_sorting |= self.entries.get(self.last_name.clone()) >= Some(name);
-        put_delimited(pair, &mut self.entries);
-        // The name follows its key and its length.
-        let start = self.entries.len() - pair.len() + 2;
-        self.last_name = start..start + name.len();
+        put_delimited(name.as_bytes(), &mut self.names);
+        self.last_name = self.names.len() - name.len();
+        self.numbers.push(number);
     }
 }
 
@@ -105,9 +83,9 @@ impl<S: AsRef<str> + Ord> FromIterator<(S, u64)> for NamedNumbers {
     fn from_iter<I: IntoIterator<Item = (S, u64)>>(pairs: I) -> Self {
         let mut slot = DecodedNumbers::default();
         for (name, number) in BTreeMap::from_iter(pairs) {
-            append_entry(name.as_ref(), number, &mut slot);
+            slot.append(name.as_ref(), number);
         }
-        Self { entries: slot.entries.into() }
+        Self { names: slot.names.into(), numbers: slot.numbers.into() }
     }
 }
 
@@ -127,7 +105,13 @@ impl Field for NamedNumbers {
     type Slot = DecodedNumbers;
 
     fn put_field(&self, tag: u32, out: &mut Vec<u8>) {
-        read_pairs(&self.entries).for_each(|pair| put_encoded(pair, tag, out));
+        let mut pair = Vec::with_capacity(USUAL_ENTRY_BYTES);
+        for (name, number) in self.entries() {
+            pair.clear();
+            put_encoded(name, NAME_TAG, &mut pair);
+            put_present(&number, NUMBER_TAG, &mut pair);
+            put_encoded(&pair, tag, out);
+        }
     }
 
     fn fill(
@@ -139,13 +123,7 @@ impl Field for NamedNumbers {
         if wire != Wire::Bytes {
             return Err(DecodeError::WireType { tag, wire: wire.number() });
         }
-        let pair = reader.bytes()?;
-        if let Some(name) = plain_name(pair) {
-            slot.append_plain(name, pair);
-            return Ok(());
-        }
-        slot.needs_sorting = true;
-        let mut pair = Reader::new(pair);
+        let mut pair = Reader::new(reader.bytes()?);
         let mut name = "";
         let mut number = 0;
         while let Some((tag, wire)) = pair.field()? {
@@ -158,12 +136,12 @@ impl Field for NamedNumbers {
                 _ => pair.skip(wire)?,
             }
         }
-        append_entry(name, number, slot);
+        slot.append(name, number);
         Ok(())
     }
 
     fn finish(slot: DecodedNumbers, _name: &'static str) -> Result<Self, DecodeError> {
-        let numbers = Self { entries: slot.entries.into() };
+        let numbers = Self { names: slot.names.into(), numbers: slot.numbers.into() };
         if !slot.needs_sorting {
             return Ok(numbers);
         }
@@ -200,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_names_out_of_order_or_repeated_are_sorted() {
+    fn names_out_of_order_or_repeated_are_sorted() {
         for names in [["a", "b", "c"], ["a", "c", "b"], ["a", "b", "b"], ["ab", "a", "b"]] {
             let mut bytes = Vec::new();
             for (number, name) in (1_u64..).zip(names) {
@@ -208,6 +186,17 @@ mod tests {
             }
             let packed = AsPacked::decode(&bytes).unwrap();
             assert_eq!(packed.encode(), AsTree::decode(&bytes).unwrap().encode(), "{names:?}");
+        }
+    }
+
+    #[test]
+    fn only_equal_names_are_shared() {
+        let mut numbers = NamedNumbers::from_iter([("a", 1)]);
+        for (name, is_shared) in [("b", false), ("a", true)] {
+            let other = NamedNumbers::from_iter([(name, 2)]);
+            numbers.share_names(&other);
+            assert_eq!(Arc::ptr_eq(&numbers.names, &other.names), is_shared);
+            assert_eq!(numbers.get("a"), Some(1));
         }
     }
 }

@@ -188,7 +188,7 @@ impl World {
             baseline: String::new(),
         };
         let signature = world::proofs::signature(&proof.site, &proof.node);
-        SignedProof { body: Blob(proof.encode()), signature, certificate: Blob::default() }
+        SignedProof { body: Blob(proof.encode()), signature, certificate: Blob::default().into() }
     }
 
     /// An operator requests a burn-in, or cordons a GPU and uncordons it after a while.

@@ -129,7 +129,7 @@ mod tests {
         };
         let signature = Blob::default();
         let certificate = Blob::default();
-        SignedProof { body: Blob(statement.encode()), signature, certificate }
+        SignedProof { body: Blob(statement.encode()), signature, certificate: certificate.into() }
     }
 
     #[test]

@@ -246,6 +246,7 @@ impl Comparison {
         let number = result.number;
         let is_capped = result.capped;
         let digests = self.digests.read(result);
+        runs.reserve_exact(1);
         runs.insert(at, BurnInRun { number, make, is_capped, numbers, digests });
         runs.drain(..runs.len().saturating_sub(RUNS));
         digests::keep_latest(runs.iter_mut().map(|run| &mut run.digests));

@@ -38,7 +38,7 @@ fn result(number: u64, rate: u64) -> BurnInResult {
 /// The node's agent reports the last burn-in result of its only GPU.
 fn report_result(site: &mut Site, nth: usize, last: BurnInResult) {
     let blob = Blob::default;
-    let proof = SignedProof { body: blob(), signature: blob(), certificate: blob() };
+    let proof = SignedProof { body: blob(), signature: blob(), certificate: blob().into() };
     let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
     let proof = Some(proof);
     let last = Some(last.into());
@@ -55,7 +55,8 @@ fn report_earlier(site: &mut Site, nth: usize, results: Vec<BurnInResult>) {
     let health = |earlier| {
         let blob = Blob::default;
         let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
-        let proof = Some(SignedProof { body: blob(), signature: blob(), certificate: blob() });
+        let proof =
+            Some(SignedProof { body: blob(), signature: blob(), certificate: blob().into() });
         vec![GpuReport { health, proof, due: None, last: None, passed: None, earlier }]
     };
     report_health(site, &node, health(None));

@@ -52,7 +52,7 @@ pub(crate) fn proof_of(site: &Site, node: &str, index: u16, passed: &ProofSummar
         baseline: String::new(),
     };
     let blob = Blob::default;
-    SignedProof { body: Blob(statement.encode()), signature: blob(), certificate: blob() }
+    SignedProof { body: Blob(statement.encode()), signature: blob(), certificate: blob().into() }
 }
 
 /// The node's agent reports, for each GPU, the tier that it passed and how many hours ago.
@@ -283,7 +283,7 @@ fn a_proof_is_shown_once_the_log_agrees_with_it() {
     };
     let blob = Blob::default;
     let body = Blob(statement.encode());
-    let proof = Some(SignedProof { body, signature: blob(), certificate: blob() });
+    let proof = Some(SignedProof { body, signature: blob(), certificate: blob().into() });
     let health = GpuHealth::new(GpuIndex(0), GpuState::Healthy, "");
     let reported = GpuReport { health, proof, due: None, last: None, passed: None, earlier: None };
     let shown = |site: &Site| {

@@ -15,7 +15,7 @@ impl Site {
         let proof = SignedProof {
             body: Blob::default(),
             signature: Blob::default(),
-            certificate: Blob::default(),
+            certificate: Blob::default().into(),
         };
         let health = GpuHealth::new(GpuIndex(index), state, "as told");
         self.health.retain(|it| it.health.index != health.index);

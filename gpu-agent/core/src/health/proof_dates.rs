@@ -78,7 +78,7 @@ mod tests {
     fn signed(body: &HealthProof) -> SignedProof {
         let signature = Blob::default();
         let certificate = Blob(vec![1]);
-        SignedProof { body: Blob(body.encode()), signature, certificate }
+        SignedProof { body: Blob(body.encode()), signature, certificate: certificate.into() }
     }
 
     #[test]

@@ -154,7 +154,7 @@ mod tests {
 
         fn pass(&mut self, it: BurnIn) {
             let blob = Blob::default;
-            let proof = SignedProof { body: blob(), signature: blob(), certificate: blob() };
+            let proof = SignedProof { body: blob(), signature: blob(), certificate: blob().into() };
             self.learn(it.gpu, Evidence::Passed { tier: it.tier, proof, warning: String::new() });
         }
 

@@ -11,7 +11,7 @@ const GPU: GpuIndex = GpuIndex(0);
 
 fn proof() -> SignedProof {
     let blob = Blob::default;
-    SignedProof { body: blob(), signature: blob(), certificate: blob() }
+    SignedProof { body: blob(), signature: blob(), certificate: blob().into() }
 }
 
 fn passed(tier: BurnInTier) -> Evidence {

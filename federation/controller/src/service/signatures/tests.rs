@@ -1,5 +1,7 @@
 //! Tests with forged proofs.
 
+use std::sync::Arc;
+
 use fabric_quic::pki::{Authority, Credentials};
 use specs::codec::{Blob, Message};
 use specs::gpu::BurnInTier;
@@ -46,7 +48,7 @@ fn statement(index: u16) -> HealthProof {
 fn signed(by: &Credentials, statement: &HealthProof) -> SignedProof {
     let body = Blob(statement.encode());
     let signature = Blob(by.sign(&HealthProof::signed_bytes(&body)).unwrap());
-    SignedProof { body, signature, certificate: Blob(by.certificate().to_vec()) }
+    SignedProof { body, signature, certificate: Blob(by.certificate().to_vec()).into() }
 }
 
 impl World {
@@ -163,7 +165,7 @@ fn altering_any_field_invalidates_the_signature() {
     }
     for at in 0..sound.certificate.0.len() {
         let mut proof = sound.clone();
-        proof.certificate.0[at] ^= 1;
+        Arc::make_mut(&mut proof.certificate).0[at] ^= 1;
         assert_ne!(world.refused(&proof), "", "byte {at} of the certificate");
     }
 }
@@ -187,11 +189,12 @@ fn malformed_proofs_are_refused_without_a_panic() {
     let sound = signed(&world.agent("g1"), &statement(0));
     let of = |which: usize, bytes: Vec<u8>| {
         let mut proof = sound.clone();
-        [&mut proof.body, &mut proof.signature, &mut proof.certificate][which].0 = bytes;
+        [&mut proof.body, &mut proof.signature, Arc::make_mut(&mut proof.certificate)][which].0 =
+            bytes;
         proof
     };
     let blob = Blob::default;
-    let empty = SignedProof { body: blob(), signature: blob(), certificate: blob() };
+    let empty = SignedProof { body: blob(), signature: blob(), certificate: blob().into() };
     assert_eq!(world.refused(&empty), "the certificate cannot be read");
     for which in 0..3 {
         let whole = [&sound.body, &sound.signature, &sound.certificate][which].0.clone();

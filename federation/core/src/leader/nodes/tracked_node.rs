@@ -111,10 +111,8 @@ impl TrackedNode {
     pub(super) fn update(&mut self, report: &NodeReport) {
         let gpus = &report.health;
         self.abilities = Some(AgentAbilities::of(report));
-        self.burn_ins = gpus
-            .iter()
-            .filter_map(|gpu| Some((gpu.health.index, self.last_burn_in(gpu)?)))
-            .collect();
+        self.burn_ins.retain(|index, _| gpus.iter().any(|gpu| gpu.health.index == *index));
+        gpus.iter().for_each(|gpu| self.store_burn_in(gpu));
         self.awaiting_output.clone_from(&report.awaiting_output);
         if self.containers != report.containers {
             self.containers.clone_from(&report.containers);
@@ -127,18 +125,33 @@ impl TrackedNode {
         let proofs = gpus.iter().filter_map(|gpu| Some((&gpu.health.index, gpu.proof.as_ref()?)));
         if !proofs.clone().eq(&self.proofs) {
             self.proofs = proofs.map(|(index, proof)| (*index, proof.clone())).collect();
+            self.share_certificates();
+        }
+    }
+
+    fn share_certificates(&mut self) {
+        let mut proofs = self.proofs.values_mut();
+        let Some(first) = proofs.next() else { return };
+        for proof in proofs.filter(|proof| proof.certificate == first.certificate) {
+            proof.certificate = first.certificate.clone();
         }
     }
 
     /// An agent reports the burn-ins of its earlier incarnations only on request, and omits those
     /// that the leader has. So a stored result remains until the report has another.
-    fn last_burn_in(&self, gpu: &GpuReport) -> Option<Arc<BurnInResult>> {
-        let stored = self.burn_ins.get(&gpu.health.index);
-        if let Some(last) = &gpu.last {
-            // Keeping an equal result lets the allocator reuse the memory of this report.
-            return Some(stored.filter(|stored| *stored == last).unwrap_or(last).clone());
-        }
+    fn store_burn_in(&mut self, gpu: &GpuReport) {
         let earlier = gpu.earlier.as_ref().and_then(|earlier| earlier.results.last());
-        earlier.cloned().map(Arc::new).or_else(|| stored.cloned())
+        let Some(reported) = gpu.last.as_deref().or(earlier) else { return };
+        if self.burn_ins.get(&gpu.health.index).is_some_and(|stored| **stored == *reported) {
+            return;
+        }
+        let mut result = reported.clone();
+        if let Some(other) = self.burn_ins.values().next() {
+            result.numbers.share_names(&other.numbers);
+            if let Some((digests, others)) = result.digests.as_mut().zip(other.digests.as_ref()) {
+                digests.by_kernel.share_names(&others.by_kernel);
+            }
+        }
+        self.burn_ins.insert(gpu.health.index, Arc::new(result));
     }
 }

@@ -69,7 +69,7 @@ fn signed(credentials: &Credentials, proof: &HealthProof) -> Result<SignedProof,
     let body = Blob(proof.encode());
     let signature = credentials.sign(&HealthProof::signed_bytes(&body))?;
     let certificate = Blob(credentials.certificate().to_vec());
-    Ok(SignedProof { body, signature: Blob(signature), certificate })
+    Ok(SignedProof { body, signature: Blob(signature), certificate: certificate.into() })
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ fn raw_gpu(stored: &KeptHealth, gpus: &[GpuInfo]) -> Option<StoredGpu> {
     let proof = stored.proof.clone().map(|proof| RawProof {
         body: proof.body.0,
         signature: proof.signature.0,
-        certificate: proof.certificate.0,
+        certificate: proof.certificate.0.clone(),
     });
     Some(StoredGpu {
         uuid: info.uuid.clone(),
@@ -166,7 +166,7 @@ pub(super) fn load(
         let proof = stored.proof.map(|proof| SignedProof {
             body: Blob(proof.body),
             signature: Blob(proof.signature),
-            certificate: Blob(proof.certificate),
+            certificate: Blob(proof.certificate).into(),
         });
         let health = GpuHealth::new(gpu.index, *state, stored.why);
         let history = history(&stored.history, passed.unwrap_or(0), is_restarted);
@@ -188,7 +188,7 @@ mod tests {
         let proof = SignedProof {
             body: Blob(vec![1]),
             signature: Blob(vec![2]),
-            certificate: Blob(vec![3]),
+            certificate: Blob(vec![3]).into(),
         };
         let health = GpuHealth::new(GpuIndex(index), state, "as it was");
         let history = History {
