@@ -97,16 +97,17 @@ impl Delta {
             (Some(digest), Some(known)) if digest == known.digest => &known.bytes,
             (Some(_), _) => return Err(DeltaError::UnknownBase),
         };
-        let mut bytes = Vec::with_capacity(base.len());
+        let mut parts = Vec::new();
+        let mut len = 0;
         for piece in &self.pieces {
             let copied = piece.range_of(base).ok_or(DeltaError::Invalid)?;
-            if bytes.len() + piece.literal.0.len() + copied.len() > bytes_max {
+            len += piece.literal.0.len() + copied.len();
+            if len > bytes_max {
                 return Err(DeltaError::Invalid);
             }
-            bytes.extend_from_slice(&piece.literal.0);
-            bytes.extend_from_slice(copied);
+            parts.extend([&piece.literal.0, copied]);
         }
-        let message = DigestedMessage::new(&bytes);
+        let message = DigestedMessage::new(&parts.concat());
         if message.digest != self.digest {
             return Err(DeltaError::Invalid);
         }

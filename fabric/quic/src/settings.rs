@@ -116,10 +116,11 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
 }
 
 /// The configuration for an endpoint that holds thousands of connections. They do not search for a
-/// larger packet size, which takes more packets than the handshake.
+/// larger packet size, which takes more packets than the handshake. With segmentation offload, each
+/// would retain a buffer for ten packets.
 pub(crate) fn crowded_server_config(usual: &ServerConfig, role: Role) -> ServerConfig {
     let mut transport = transport(None, role);
-    transport.mtu_discovery_config(None);
+    transport.mtu_discovery_config(None).enable_segmentation_offload(false);
     let mut config = usual.clone();
     config.transport_config(Arc::new(transport));
     config

@@ -92,6 +92,10 @@ pub(crate) use peer_probe::{link_errors, remark};
 
 impl Service for ControllerService {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        // A large site has thousands of these in progress, and the future below has 10 KB.
+        if request.method == Method::NodeShortReport {
+            return Box::pin(async move { answer_short_report(self.shared()?, request).await });
+        }
         Box::pin(async move {
             let shared = self.shared()?;
             check_member(shared, &request).await?;
@@ -100,9 +104,6 @@ impl Service for ControllerService {
             }
             if request.method.plane() == Plane::Raft {
                 return answer_member(shared, request).await;
-            }
-            if request.method == Method::NodeShortReport {
-                return answer_short_report(shared, request).await;
             }
             if is_local(request.method) {
                 return answer(shared, request.into()).await;
@@ -153,13 +154,14 @@ async fn answer_short_report(shared: &Arc<Shared>, request: Request) -> Result<B
     let Some(expanded) = exchange.expand(&request.body, Method::NodeReport.request_max())? else {
         return Ok(ShortResponse::unknown_base().into());
     };
-    let whole = ClientRequest {
+    let mut whole = ClientRequest {
         method: Method::NodeReport,
         body: Bytes::from_owner(expanded.report.clone()),
         channel: Some(channel.clone()),
         ..request.into()
     };
-    let response = exchange.respond(expanded, &answer(shared, whole).await?);
+    admit(shared, &mut whole).await?;
+    let response = exchange.respond(expanded, &agent::report(shared, &whole).await?);
     *lock(&channel.exchange) = exchange;
     shared.connected.channels.insert(channel.clone());
     Ok(response.into())
