@@ -136,6 +136,7 @@ async fn plan_loop(shared: &Arc<Shared>) {
             }
         });
         let Ok((commands, alarms)) = poll_commands(shared, at, &state).await else { return };
+        let planned_at = shared.env.clock.now();
         for alarm in alarms {
             let now = shared.env.clock.now();
             let kind = discriminant(&alarm);
@@ -161,7 +162,9 @@ async fn plan_loop(shared: &Arc<Shared>) {
                 wake_peer(shared, peer.clone());
             }
         }
-        let spent = shared.env.clock.now().since(begun);
+        // At a large site the pause is for reports, which had the lock during the commit.
+        let ended_at = if shared.is_large_site() { planned_at } else { shared.env.clock.now() };
+        let spent = ended_at.since(begun);
         empty_plans = if commands.is_empty() { empty_plans.saturating_add(1) } else { 0 };
         shared.env.sleep(plan_gap(spent, empty_plans, shared.is_large_site())).await;
         if shared.with_leader(|leader, _| leader.is_behind()) != Ok(true) {

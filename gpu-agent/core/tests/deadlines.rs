@@ -69,6 +69,7 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
         permits: Vec::new(),
         send_history: false,
         known_results: Vec::new(),
+        postpones_dials: false,
         reboot: None,
         controllers: Vec::new(),
         report_after: Millis::ZERO,

@@ -87,6 +87,8 @@ struct State {
     current: usize,
     pace: Pace,
     spread: Spread,
+    /// As in the last orders.
+    postpones_dials: bool,
     /// Consecutive reports that brought no orders.
     failures: u32,
     /// When the last answered report was sent, and how long its answer took.
@@ -190,6 +192,10 @@ impl Link {
         self.with(|state| std::mem::replace(&mut state.spread, spread) != spread)
     }
 
+    pub(crate) fn postpone_dials(&self, is_postponed: bool) {
+        self.with(|state| state.postpones_dials = is_postponed);
+    }
+
     /// At a large site, the pause after a failed report.
     pub(crate) fn retry_delay(&self) -> Option<Millis> {
         let random = self.endpoint.env().random_u64();
@@ -256,13 +262,16 @@ impl Link {
         loop {
             let now = env.clock.now();
             let is_received = watched.as_ref().is_some_and(WatchedConnection::has_packets);
+            // The only connected controller has acknowledged nothing, so it cannot name a leader.
+            let is_cut_off = watched.is_some() && self.open_connections() <= 1;
             while !is_received && let Some(ask) = search.poll_ask(now) {
                 watched = self.with(|state| state.watch(ask.server)).filter(|_| calls.is_empty());
                 if ask.way == Way::Through && !self.with(|state| state.may_relay()) {
                     continue;
                 }
                 let unreached = self.with(|state| state.unreached(&search, now));
-                let may_dial = search.is_named_leader(ask.server) || self.any().is_none();
+                let may_dial =
+                    is_cut_off || search.is_named_leader(ask.server) || self.any().is_none();
                 let call = ReportCall { ask, report: &report, unreached, until, may_dial };
                 calls.push(self.call(call));
             }
@@ -516,7 +525,8 @@ impl State {
 
     /// True if a large site has no time for connections that are not needed yet.
     fn is_leader_busy(&self) -> bool {
-        self.spread.is_large_site() && (self.failures > 0 || self.answer_span > BUSY_ANSWER_SPAN)
+        self.spread.is_large_site()
+            && (self.postpones_dials || self.failures > 0 || self.answer_span > BUSY_ANSWER_SPAN)
     }
 
     /// After repeated failures the others are asked too: the controller may be deposed and stuck.

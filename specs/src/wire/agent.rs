@@ -348,6 +348,9 @@ crate::message! {
         /// The numbers of the results in [`GpuReport::last`] that this leader has, and that the next
         /// reports may omit. Empty at a small site, and from earlier releases.
         65 => known_results: Vec<Revision>,
+        /// A large site is busy with arriving nodes, burn-ins or starts. The agent postpones
+        /// the connections that its reports do not need.
+        66 => postpones_dials: bool,
     }
 
     /// A controller that does not answer an agent.

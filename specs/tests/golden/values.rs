@@ -302,7 +302,7 @@ pub(crate) fn signed_proof() -> SignedProof {
     SignedProof {
         body: Blob(vec![12, 13]),
         signature: Blob(vec![14, 15]),
-        certificate: Blob(vec![16, 17]),
+        certificate: Blob(vec![16, 17]).into(),
     }
 }
 
@@ -473,6 +473,7 @@ fn node_orders() -> agent::NodeOrders {
         permits: vec![burn_in_permit()],
         send_history: true,
         known_results: vec![Revision(77)],
+        postpones_dials: true,
         controllers: vec!["c1.berlin:7000".to_owned()],
         report_after: Millis(2_000),
         spread: Millis(20_000),

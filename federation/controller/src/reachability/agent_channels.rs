@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use fabric_quic::connection::Connection;
 use fabric_quic::short_report::LastExchange;
 use specs::id::{NodeId, Revision};
-use tokio::sync::RwLock;
+use tokio::sync::{Notify, RwLock};
 
 use crate::locks::lock;
 
@@ -27,6 +27,8 @@ pub(crate) struct AgentChannel {
     frames_seen: AtomicU64,
     /// The revision of the last orders that renewed anything.
     ordered: AtomicU64,
+    /// Notifies its waiters of each answer with orders.
+    pub(crate) answered: Notify,
     /// Read-locked while a report is being answered.
     pub(crate) answering: RwLock<()>,
 }
@@ -35,6 +37,7 @@ impl AgentChannel {
     pub(crate) fn record_orders(&self, revision: Revision, is_watched: bool) {
         self.ordered.store(revision.0, Ordering::Relaxed);
         self.is_watched.store(is_watched, Ordering::Relaxed);
+        self.answered.notify_waiters();
     }
 
     /// Waits for the answer to the report in progress. True if the agent's orders then include the
@@ -72,6 +75,7 @@ impl AgentChannels {
             is_watched: AtomicBool::new(false),
             frames_seen: AtomicU64::new(0),
             ordered: AtomicU64::new(0),
+            answered: Notify::new(),
             answering: RwLock::default(),
         });
         lock(&self.by_node).entry(node.clone()).or_insert_with(|| channel.clone());

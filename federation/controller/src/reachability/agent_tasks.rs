@@ -14,7 +14,7 @@ use crate::reachability::wakeup_queue::QueuedWakeup;
 use crate::shared::Shared;
 
 const WAKEUP_TIMEOUT: Millis = Millis(2_000);
-/// One plan may concern every node, so wakeups follow the rate at which agents answer them.
+/// One plan may concern every node, so wakeups follow the rate at which agents fetch orders.
 const WAKEUPS_IN_FLIGHT_MAX: usize = 128;
 /// A wakeup stops counting as in flight after this long, so that dead nodes delay no others.
 const IN_FLIGHT_SPAN: Millis = Millis(500);
@@ -59,8 +59,9 @@ async fn send_wakeups(shared: &Arc<Shared>) {
 
 async fn wake(shared: &Shared, wakeup: QueuedWakeup) {
     let QueuedWakeup { node, revision } = wakeup;
+    let channel = shared.connected.channels.get(&node).filter(|_| shared.is_large_site());
     // Most changes come from the node's own report, whose answer includes them.
-    if let Some(channel) = shared.connected.channels.get(&node).filter(|_| shared.is_large_site())
+    if let Some(channel) = &channel
         && channel.has_orders_of(revision).await
     {
         return;
@@ -69,7 +70,12 @@ async fn wake(shared: &Shared, wakeup: QueuedWakeup) {
     if !shared.agent_load.is_overloaded(shared.env.clock.now()) {
         let _ = shared.with_leader(|leader, now| leader.handle_node_wakeup(now, &node));
     }
+    let answered = channel.as_ref().map(|channel| channel.answered.notified());
     let _ = call_agent(shared, &node, Method::NodeNudge, Wakeup {}.encode(), WAKEUP_TIMEOUT).await;
+    // The report that follows costs more than the wakeup.
+    if let Some(answered) = answered {
+        let _ = shared.env.timeout(IN_FLIGHT_SPAN, answered).await;
+    }
 }
 
 /// Tells the leader about the packets of quiet agents.

@@ -8,6 +8,9 @@ use tokio::sync::Notify;
 
 use crate::locks::lock;
 
+/// One log entry seldom concerns more nodes.
+const BACKLOG_MIN: usize = 128;
+
 #[derive(Default)]
 pub(crate) struct WakeupQueue {
     queued: Mutex<QueuedNodes>,
@@ -43,6 +46,10 @@ impl WakeupQueue {
             }
             self.added.notified().await;
         }
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        lock(&self.queued).order.len() >= BACKLOG_MIN
     }
 
     fn pop(&self) -> Option<QueuedWakeup> {

@@ -78,6 +78,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     })?;
     check_key(&state, request, &report.node)?;
     record_key(shared, &state, request, &report.node).await?;
+    orders.postpones_dials |= shared.wakeups.has_backlog();
     add_gang_keys(shared, &mut orders);
     passwords::open_for_node(shared, &mut orders);
     let mut orders = orders.encode();

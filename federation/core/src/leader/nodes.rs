@@ -42,7 +42,7 @@ use burn_in_permits::PendingBurnIns;
 use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
 use failed_gangs::FailedGangs;
-use report_interval::{is_settled, long_report_interval, packet_span};
+use report_interval::{idle_report_interval, is_settled, long_report_interval, packet_span};
 use tracked_node::{TrackedNode, TrackedNodes};
 
 /// A site with fewer nodes reclaims a node however few of the others are heard.
@@ -97,21 +97,32 @@ impl Nodes {
         self.long_interval(state) > Millis::ZERO
     }
 
+    /// The longest interval that this leader or an earlier one may have ordered.
+    fn longest_interval(&self, state: &State) -> Millis {
+        let terms = state.longest_terms();
+        let nodes = state.nodes.len();
+        let interval = long_report_interval(&terms, nodes).max(self.long_interval(state));
+        idle_report_interval(interval, terms.node_lease, nodes)
+    }
+
     /// Until then a node may be following the long interval of an earlier leader.
     fn first_report_due(&self, clock: LeaderClock, state: &State) -> Instant {
-        let earlier = long_report_interval(&state.longest_terms(), state.nodes.len());
-        clock.reign.after(earlier.max(self.long_interval(state)))
+        clock.reign.after(self.longest_interval(state))
     }
 
     fn has_arrivals(&self, now: Instant) -> bool {
         self.arrival_at.is_some_and(|at| now.since(at) < ARRIVAL_SPAN)
     }
 
+    /// True while nodes arrive, or many burn-ins begin.
+    pub(crate) fn is_busy(&self, now: Instant) -> bool {
+        self.has_arrivals(now) || self.burn_ins.is_busy()
+    }
+
     /// True while a new leader of a large site still works through the first reports. Suspecting the
-    /// nodes that wait would double that work.
+    /// nodes that wait would double that work. One whose report has failed waits for up to an interval.
     fn is_catching_up(&self, clock: LeaderClock, state: &State) -> bool {
-        self.is_large_site(state)
-            && self.has_arrivals(clock.now)
+        self.arrival_at.is_some_and(|at| clock.now.since(at) < self.long_interval(state))
             && clock.reign_age() < state.terms().node_lease
     }
 
@@ -152,9 +163,12 @@ impl Nodes {
         report: &NodeReport,
         orders: &mut NodeOrders,
     ) -> bool {
-        let interval = orders.spread;
+        let mut interval = orders.spread;
         if interval == Millis::ZERO || !is_settled(report, orders, interval) {
             return false;
+        }
+        if orders.leases.is_empty() && orders.permits.is_empty() {
+            interval = idle_report_interval(interval, orders.lease_term, self.liveness.nodes());
         }
         let Some(tracked) = self.tracked.get_mut(&report.node) else { return false };
         let has_begun = tracked.incarnation == report.incarnation
@@ -239,12 +253,26 @@ impl Nodes {
         tracked.update(report);
         self.outliers.handle_report(now, report);
         self.checkpoints.handle_report(state, report);
-        self.burn_ins.handle_report(state, report);
+        commands.extend(self.next_burn_in(now, state, report).map(Command::PermitBurnIns));
         match breaker::spared(node) {
             0 => self.spared_gpus.remove(&report.node),
             gpus => self.spared_gpus.insert(report.node.clone(), gpus),
         };
         Ok(commands)
+    }
+
+    /// Records the burn-ins that the node needs. At a large site, the answer may permit the next one.
+    fn next_burn_in(
+        &mut self,
+        now: Instant,
+        state: &State,
+        report: &NodeReport,
+    ) -> Option<PermitBurnIns> {
+        self.burn_ins.handle_report(state, report);
+        if !self.is_large_site(state) || self.has_arrivals(now) {
+            return None;
+        }
+        self.burn_ins.permit_next(now, state, report)
     }
 
     /// Returns the reporting node, or the reason to refuse its report.
@@ -372,7 +400,7 @@ impl Nodes {
     /// True once the running agents have had the time to report their burn-ins. At a large site, a
     /// node's first report to this leader may omit them, and its second has them.
     fn has_all_results(&self, clock: LeaderClock, state: &State) -> bool {
-        let interval = self.long_interval(state);
+        let interval = self.longest_interval(state);
         let awaits_second_report = self.arrival_at.is_some_and(|at| clock.now.since(at) < interval)
             && clock.reign_age() < CORDON_DELAY_MAX;
         clock.reign_age() >= CORDON_DELAY.plus(interval) && !awaits_second_report

@@ -65,6 +65,7 @@ pub(crate) fn node_orders(
         permits: burn_in_permits::permits_of(node),
         send_history: false,
         known_results: Vec::new(),
+        postpones_dials: false,
         controllers: own_addresses(state),
         report_after: if report_after < DEFAULT_REPORT_INTERVAL {
             report_after

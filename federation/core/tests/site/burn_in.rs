@@ -265,3 +265,36 @@ fn burn_ins_are_ignored_below_their_version() {
     site.heartbeat("n1", 1, 1, vec![]);
     assert!(site.runs_something(1), "as before");
 }
+
+/// A large site whose node has two GPUs that are due for a burn-in. The first one has a result.
+fn site_with_first_result(state: GpuState, end: BurnInEnd) -> Site {
+    let mut site = permitting();
+    site.leader = Leader::new(site.instant(), 1).with_report_interval(Millis(10_000));
+    for index in 0..2 {
+        site.set_health(index, state);
+        site.set_due(index, Some(BurnInTier::T2));
+    }
+    site.start_agent("n1", 2);
+    site.advance(Millis(2_000));
+    let [(0, number)] = site.permits(2)[..] else { panic!("it is permitted") };
+    site.set_health(0, GpuState::Healthy);
+    site.set_result(0, number, end);
+    site
+}
+
+#[test]
+fn answer_to_a_result_permits_the_next_unproven_gpu_once() {
+    let mut site = site_with_first_result(GpuState::Discovered, BurnInEnd::Passed);
+    let permits = site.heartbeat("n1", 1, 2, vec![]).permits;
+    assert_eq!(permits.iter().map(|it| it.index).collect::<Vec<_>>(), [GpuIndex(1)]);
+    assert_eq!(site.heartbeat("n1", 1, 2, vec![]).permits, permits);
+}
+
+#[test]
+fn answer_permits_no_retest_and_nothing_after_an_interruption() {
+    let retested = site_with_first_result(GpuState::Healthy, BurnInEnd::Passed);
+    let interrupted = site_with_first_result(GpuState::Discovered, BurnInEnd::Interrupted);
+    for mut site in [retested, interrupted] {
+        assert_eq!(site.heartbeat("n1", 1, 2, vec![]).permits, []);
+    }
+}

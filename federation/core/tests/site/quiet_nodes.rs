@@ -187,3 +187,35 @@ fn new_leader_waits_for_the_reports_that_the_last_one_has_scheduled() {
     assert_eq!(take_over(&mut site), Err(FaultCode::Busy));
     assert_eq!(seconds_until_suspected(&mut site, false), Some(1));
 }
+
+#[test]
+fn new_leader_waits_for_retries_after_the_last_arrival() {
+    let mut site = quiet_site();
+    elect(&mut site, 2);
+    (0..14).for_each(|_| pass_second(&mut site, false));
+    site.start_agent("n2", 1);
+    assert_eq!(seconds_until_suspected(&mut site, false), Some(10));
+}
+
+#[test]
+fn dials_are_postponed_while_nodes_arrive() {
+    let mut site = quiet_site();
+    assert!(report_running(&mut site).postpones_dials);
+    site.advance(SECOND.times(2));
+    assert!(!report_running(&mut site).postpones_dials);
+}
+
+#[test]
+fn short_lease_shortens_only_the_interval_of_a_node_with_attempts() {
+    let mut site = new_site("berlin");
+    let terms = TermsChange { node_lease: Some(Millis(18_000)), ..TermsChange::default() };
+    site.apply(Command::SetSite(SetSite { terms, lend: None }));
+    (1..=1_000).for_each(|number| site.enrol(&format!("n{number}")));
+    report(&mut site, Vec::new());
+    pass_second(&mut site, true);
+    assert_eq!(report(&mut site, Vec::new()).report_after, Millis(4_000));
+    site.submit(1, gang(1, 1));
+    site.poll();
+    report(&mut site, Vec::new());
+    assert_eq!(report_running(&mut site).report_after, Millis(3_000));
+}

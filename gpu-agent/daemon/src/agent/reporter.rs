@@ -153,6 +153,7 @@ impl Reporter {
             tracing::info!("a controller gives orders again");
         }
         self.unknown_backoff = Millis::ZERO;
+        self.link.postpone_dials(orders.postpones_dials);
         let has_news = self.due_at < sent_at.after(self.interval);
         self.interval = match orders.report_after {
             Millis::ZERO => INTERVAL,

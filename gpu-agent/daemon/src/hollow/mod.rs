@@ -41,7 +41,7 @@ use status::{FleetCounters, NodeStatus};
 /// Most nodes of one process. Each takes an ephemeral port.
 const NODES_MAX: u32 = 25_000;
 /// Most nodes that enrol at once. Each has a second socket meanwhile.
-const ENROLMENTS_MAX: usize = 64;
+const ENROLMENTS_MAX: usize = 128;
 const TURNS_PER_PASS: usize = 8;
 /// The file descriptors that a process needs besides one for each node.
 const SPARE_DESCRIPTORS: u64 = 512;

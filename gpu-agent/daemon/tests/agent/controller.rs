@@ -85,14 +85,17 @@ struct Serve(Controller);
 
 impl Controller {
     pub(crate) fn start() -> Self {
-        let env = Env::system();
-        let authority = Authority::create(&env, &site()).unwrap();
-        Self::member(&env, &authority, 1)
+        Self::start_in(&Env::system())
+    }
+
+    pub(crate) fn start_in(env: &Env) -> Self {
+        let authority = Authority::create(env, &site()).unwrap();
+        Self::member(env, &authority, 1)
     }
 
     /// Another controller of the same site.
     pub(crate) fn other_member(&self, id: u64) -> Self {
-        Self::member(&self.env, &self.authority, id)
+        Self::member(&Env::system(), &self.authority, id)
     }
 
     fn member(env: &Env, authority: &Authority, id: u64) -> Self {
@@ -264,6 +267,7 @@ impl ControllerState {
             permits: self.permits.clone().unwrap_or_default(),
             send_history: false,
             known_results: Vec::new(),
+            postpones_dials: false,
             reboot: None,
             controllers: Vec::new(),
             report_after: self.report_after,

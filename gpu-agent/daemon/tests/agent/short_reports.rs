@@ -1,5 +1,8 @@
 //! Short reports, and the connections of an agent at a large site.
 
+use std::sync::Arc;
+
+use fabric_quic::env::{Env, PoweredEnv};
 use fabric_quic::short_report::LastExchange;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
@@ -65,4 +68,27 @@ async fn agent_of_a_large_site_dials_the_controller_that_it_needs() {
         let before = connection.frames_received();
         eventually("a heartbeat", || (connection.frames_received() > before).then_some(()));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_whose_only_connection_is_silent_dials_the_others_with_the_same_report() {
+    let machine = PoweredEnv::new(&Env::system(), &Arc::default());
+    let leader = Controller::start_in(&machine.env);
+    let follower = leader.other_member(2);
+    leader.advertise_addresses(vec![leader.address(), follower.address()]);
+    leader.state().spread = Millis(60_000);
+    redirect(&follower, &leader);
+    let (_guard, directory) = directory();
+    let agent = Agent::start(&directory, Some(&leader.mint()));
+    eventually("the stored spread", || directory.join("spread").exists().then_some(()));
+    drop(agent);
+    let _agent = Agent::start(&directory, None);
+    leader.wait("the second incarnation", |report| (report.incarnation.0 == 2).then_some(()));
+
+    follower.state().report_after = Millis(600_000);
+    follower.state().behaviour = Behaviour::Leads;
+    machine.set_connected(false);
+    let answered = follower.wait("a report", |report| Some(report.question.0));
+    let last_received = leader.wait("a report", |report| Some(report.question.0));
+    assert!(answered <= last_received + 2, "report {answered} after {last_received}");
 }

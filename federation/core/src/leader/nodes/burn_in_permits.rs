@@ -15,13 +15,19 @@ use crate::state::{BurnInRequest, Gpu, Node, Permit, State};
 
 /// Most permits of one command.
 const PERMITS_MAX: usize = 1_024;
-/// At a large site, most permits that their nodes have not fetched yet. Each burn-in costs the leader
-/// two reports, so permits follow the rate at which it answers them.
+/// At a large site, most permits that their nodes have not fetched yet. Each costs the leader a wakeup
+/// and a report, so permits follow the rate at which it answers them.
 const UNFETCHED_MAX: usize = 256;
 /// The same while nodes send their first reports to this leader, which are more urgent.
 const UNFETCHED_AMONG_ARRIVALS_MAX: usize = 16;
 /// A permit counts as unfetched for at most this long.
 const UNFETCHED_SPAN: Millis = Millis(2_000);
+/// At a large site, most permits of the last [`RECENT_SPAN`] whose burn-ins have not ended. Short
+/// burn-ins then follow the rate at which the leader answers their results.
+const RECENT_MAX: usize = 768;
+const RECENT_SPAN: Millis = Millis(3_000);
+/// With this many recent permits, the leader counts as busy.
+const RECENT_BUSY: usize = RECENT_MAX / 4;
 
 /// The burn-ins that wait for a permit.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +39,8 @@ pub(super) struct PendingBurnIns {
     returning: BTreeSet<NodeId>,
     /// When each node was given a permit, until its next report.
     unfetched: BTreeMap<NodeId, Instant>,
+    /// The same until the burn-in's result.
+    recent: BTreeMap<NodeId, Instant>,
 }
 
 /// The burn-ins that a node's GPUs need.
@@ -48,6 +56,9 @@ struct BurnInNeeds {
 impl PendingBurnIns {
     pub(super) fn handle_report(&mut self, state: &State, report: &NodeReport) {
         self.unfetched.remove(&report.node);
+        if self.recent.contains_key(&report.node) && !ends(state, report).is_empty() {
+            self.recent.remove(&report.node);
+        }
         let needs = BurnInNeeds::of(state, report);
         if needs.requested.is_empty() && needs.due.is_empty() {
             self.needs.remove(&report.node);
@@ -56,8 +67,33 @@ impl PendingBurnIns {
         }
     }
 
+    /// After a report with a verdict: the permit for another GPU of the node that is out of service
+    /// until its burn-in. It saves a wakeup and a report. The site's limits apply when it is committed.
+    pub(super) fn permit_next(
+        &mut self,
+        now: Instant,
+        state: &State,
+        report: &NodeReport,
+    ) -> Option<PermitBurnIns> {
+        let needs = self.needs.get(&report.node).filter(|it| it.requested.is_empty())?;
+        let node = state.nodes.get(&report.node)?;
+        if self.recent.len() >= RECENT_MAX || !ends(state, report).iter().any(|end| end.judged) {
+            return None;
+        }
+        let &(index, tier) = needs.due.first()?;
+        gpu_at(node, index).filter(|gpu| !gpu.is_fit() && gpu.permit.is_none())?;
+        let permit =
+            NewPermit { node: node.id.clone(), incarnation: needs.incarnation, index, tier };
+        self.recent.insert(node.id.clone(), now);
+        Some(PermitBurnIns { permits: [permit].into() })
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.needs.is_empty() && self.returning.is_empty()
+        self.needs.is_empty() && self.returning.is_empty() && self.recent.is_empty()
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.recent.len() >= RECENT_BUSY
     }
 
     pub(super) fn mark_returning(&mut self, node: NodeId) {
@@ -78,6 +114,7 @@ impl PendingBurnIns {
         is_large_site: bool,
         has_arrivals: bool,
     ) -> Option<PermitBurnIns> {
+        self.recent.retain(|_, at| now.since(*at) < RECENT_SPAN);
         let back = self
             .returning
             .extract_if(.., |id| state.nodes.get(id).is_none_or(|it| it.suspicion.is_none()));
@@ -91,8 +128,14 @@ impl PendingBurnIns {
         self.unfetched.retain(|_, at| now.since(*at) < UNFETCHED_SPAN);
         let most = if has_arrivals { UNFETCHED_AMONG_ARRIVALS_MAX } else { UNFETCHED_MAX };
         let only = Some(&returned).filter(|_| !is_check_due);
-        let command = self.plan(state, most.saturating_sub(self.unfetched.len()), only)?;
-        self.unfetched.extend(command.permits.iter().map(|permit| (permit.node.clone(), now)));
+        let room = most
+            .saturating_sub(self.unfetched.len())
+            .min(RECENT_MAX.saturating_sub(self.recent.len()));
+        let command = self.plan(state, room, only)?;
+        for permit in &command.permits {
+            self.unfetched.insert(permit.node.clone(), now);
+            self.recent.insert(permit.node.clone(), now);
+        }
         Some(command)
     }
 
