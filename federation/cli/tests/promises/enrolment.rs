@@ -41,6 +41,8 @@ fn a_token_enrols_up_to_its_count_of_machines() {
     await_that("it is back", PATIENCE, || {
         agents[0].log_text().contains("enrolled") && ready(&berlin) == 4
     });
+    let listed = berlin.list(&["node", "token", "ls"]);
+    assert_eq!(listed.len(), 1, "the token still enrols, so it can be found and removed");
 }
 
 #[test]

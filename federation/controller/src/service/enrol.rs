@@ -87,7 +87,8 @@ pub(crate) fn list(shared: &Shared, state: &State) -> Bytes {
     let views = state.tokens.iter().filter_map(|(id, token)| {
         let nodes_max = token.nodes_max.max(1);
         let nodes = token.nodes.max(u32::from(!token.used_by.0.is_empty()));
-        let is_open = nodes < nodes_max && now <= token.expires_at;
+        // A token for many nodes also enrols them again after a reinstallation.
+        let is_open = (token.nodes_max > 0 || nodes == 0) && now <= token.expires_at;
         (token.kind == AgreedKind::Enrol && is_open).then(|| TokenView {
             token: *id,
             names: token.bound.clone(),
