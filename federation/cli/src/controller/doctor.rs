@@ -86,8 +86,9 @@ async fn health(app: &App) -> Vec<Finding> {
     match view {
         Ok(HealthLimitsView { spared: 0, .. }) => findings.ok(name, "no failed GPU runs jobs"),
         Ok(HealthLimitsView { spared, .. }) => {
-            let detail =
-                format!("{spared} failed GPUs are over the quarantine limit and still run jobs");
+            let detail = format!(
+                "{spared} failed GPUs are over the quarantine limit and may still run jobs"
+            );
             let advice = "see `federation gpu ls --unfit`; quarantine those that are bad, or release \
                           them and go back to the agents' release before this one";
             findings.bad(name, detail, advice);
