@@ -25,7 +25,10 @@ pub(super) struct HollowCommand {
 impl HollowCommand {
     pub(super) fn parse(command: &[String]) -> Self {
         let mut parsed = Self::default();
-        for statement in script_of(command).split([';', '&', '\n']).map(str::trim) {
+        let script = script_of(command);
+        let lines = script.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let lines = lines.map(|line| line.split_once(" #").map_or(line, |(code, _)| code));
+        for statement in lines.flat_map(|line| line.split([';', '&'])).map(str::trim) {
             let (program, argument) = statement.split_once(' ').unwrap_or((statement, ""));
             match program.rsplit('/').next().unwrap_or(program) {
                 "sleep" => parsed.duration = parsed.duration.plus(parse_duration(argument.trim())),
@@ -80,6 +83,7 @@ mod tests {
         assert_eq!(parse(&["sleep", "infinity"]).duration, Millis(u64::MAX));
         assert_eq!(parse(&["/bin/sleep", "2m"]).duration, Millis(120_000));
         assert_eq!(parse(&["/usr/bin/env", "bash", "-eu", "-c", "false"]).exit_code, 1);
+        assert_eq!(parse(&["sh", "-c", "# a; exit 9\nexit 2 # b"]).exit_code, 2);
         assert_eq!(parse(&["python", "train.py"]), HollowCommand::default());
     }
 }
