@@ -210,7 +210,8 @@ fn short_lease_shortens_only_the_interval_of_a_node_with_attempts() {
     let mut site = new_site("berlin");
     let terms = TermsChange { node_lease: Some(Millis(18_000)), ..TermsChange::default() };
     site.apply(Command::SetSite(SetSite { terms, lend: None }));
-    (1..=1_000).for_each(|number| site.enrol(&format!("n{number}")));
+    (2..=1_000).for_each(|number| site.add_node(&format!("n{number}"), "b200", 0));
+    site.enrol("n1");
     report(&mut site, Vec::new());
     pass_second(&mut site, true);
     assert_eq!(report(&mut site, Vec::new()).report_after, Millis(4_000));
