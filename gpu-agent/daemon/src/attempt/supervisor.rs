@@ -281,7 +281,7 @@ impl Supervisor {
                 self.started_at = self.env.clock.wall();
                 self.connection.send(&Notice::Started(Started { at: self.started_at }));
             }
-            if let Some(outcome) = self.sandbox.as_mut().and_then(Sandbox::poll_violation) {
+            if let Some(outcome) = self.sandbox.as_ref().and_then(Sandbox::violation) {
                 attempt.handle_violation(now, outcome);
             }
             self.receive(attempt);
@@ -448,7 +448,7 @@ impl Supervisor {
     ) -> SupervisorSocket {
         let lease = self.assignment.lease;
         // No cgroup is left when the end is reported.
-        let _namespaces = self.sandbox.take().and_then(Sandbox::close);
+        self.sandbox = None;
         for note in notes {
             // The outcome has the same information.
             let _ = note.write(attempts, lease);

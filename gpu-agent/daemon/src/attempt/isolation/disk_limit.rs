@@ -4,6 +4,7 @@
 //! when it started. That holds whatever it has requested, because no space is reserved.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use fabric_quic::env::Env;
 use specs::id::LeaseId;
-use specs::unit::{Instant, Millis};
+use specs::unit::Millis;
 use specs::wire::agent::{Cause, Outcome};
 
 use super::cgroup::exceeded;
@@ -22,7 +23,6 @@ use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
 use crate::attempt::protocol::Assignment;
 
-const FIRST_DELAY: Millis = Millis(100);
 const POLL_INTERVAL: Millis = Millis(250);
 /// The pause after a measurement is this many times its duration.
 const PAUSE_FACTOR: u64 = 10;
@@ -31,11 +31,8 @@ const SHARE_BYTES_MIN: u64 = 16 << 20;
 
 /// Measures on a thread, because a disk may hang. The thread ends when this is dropped.
 pub(super) struct DiskLimit {
-    env: Env,
     meter: Arc<DiskMeter>,
-    /// An attempt that ends before this needs no thread.
-    first_due: Instant,
-    thread: Option<Thread>,
+    thread: Thread,
 }
 
 struct DiskMeter {
@@ -54,7 +51,7 @@ impl DiskLimit {
         attempts: &Attempts,
         assignment: &Assignment,
         share_ppm: u64,
-    ) -> Self {
+    ) -> io::Result<Self> {
         let spec = &assignment.launch.spec;
         let share = attempts.disk_free().unwrap_or(u64::MAX) / MILLION * share_ppm;
         let meter = Arc::new(DiskMeter {
@@ -67,47 +64,45 @@ impl DiskLimit {
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
-        let first_due = env.clock.now().after(FIRST_DELAY);
-        Self { env: env.clone(), meter, first_due, thread: None }
+        let shared = meter.clone();
+        let env = env.clone();
+        let thread = thread::Builder::new().name("disk-limit".into());
+        let thread = thread.spawn(move || shared.run(&env))?.thread().clone();
+        Ok(Self { meter, thread })
     }
 
-    /// The result of the measurements so far. To be called regularly. Never blocks.
-    pub(super) fn poll_violation(&mut self) -> Option<Outcome> {
-        if self.thread.is_none() && self.env.clock.now() >= self.first_due {
-            let meter = self.meter.clone();
-            let env = self.env.clone();
-            let builder = thread::Builder::new().name("disk-limit".into());
-            // After a failure, the next call tries again.
-            self.thread = builder.spawn(move || meter.run(&env)).ok().map(|it| it.thread().clone());
-        }
+    /// The result of the measurements so far. Never blocks.
+    pub(super) fn violation(&self) -> Option<Outcome> {
         self.meter.violation.get().cloned()
     }
 
     /// Measures once more, for a job that has ended between two measurements.
     pub(super) fn final_violation(&self) -> Option<Outcome> {
-        self.meter.violation.get().cloned().or_else(|| self.meter.measure())
+        self.violation().or_else(|| self.meter.measure())
     }
 }
 
 impl Drop for DiskLimit {
     fn drop(&mut self) {
         self.meter.is_stopped.store(true, Ordering::Relaxed);
-        if let Some(thread) = &self.thread {
-            thread.unpark();
-        }
+        self.thread.unpark();
     }
 }
 
 impl DiskMeter {
     fn run(&self, env: &Env) {
-        while !self.is_stopped.load(Ordering::Relaxed) {
+        let mut pause = POLL_INTERVAL;
+        loop {
+            thread::park_timeout(Duration::from_millis(pause.0));
+            if self.is_stopped.load(Ordering::Relaxed) {
+                return;
+            }
             let begun = env.clock.now();
             if let Some(outcome) = self.measure() {
                 self.violation.get_or_init(|| outcome);
                 return;
             }
-            let pause = env.clock.now().since(begun).times(PAUSE_FACTOR).max(POLL_INTERVAL);
-            thread::park_timeout(Duration::from_millis(pause.0));
+            pause = Millis(env.clock.now().since(begun).0 * PAUSE_FACTOR).max(POLL_INTERVAL);
         }
     }
 

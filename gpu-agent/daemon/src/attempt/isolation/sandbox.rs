@@ -94,18 +94,13 @@ impl Sandbox {
             },
             unlimits_locked_memory: container.is_some(),
         };
-        let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm);
+        let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm)
+            .map_err(cannot_isolate)?;
         Ok(Self { entry: Arc::new(entry), cgroups, disk, home, container })
     }
 
     pub(crate) fn entry(&self) -> Arc<SandboxEntry> {
         self.entry.clone()
-    }
-
-    /// Removes the cgroups and the container. Returns the other namespaces: releasing them waits for
-    /// the kernel, so the attempt's end should be reported first.
-    pub(crate) fn close(self) -> Option<Arc<SandboxEntry>> {
-        self.container.is_none().then_some(self.entry)
     }
 
     pub(crate) fn user(&self) -> &JobUser {
@@ -136,9 +131,9 @@ impl Sandbox {
         std::env::join_paths(usable).unwrap_or_else(|_| path.to_owned())
     }
 
-    /// The outcome of an attempt that has exceeded a limit. To be called regularly. Never blocks.
-    pub(crate) fn poll_violation(&mut self) -> Option<Outcome> {
-        self.cgroups.violation().or_else(|| self.disk.poll_violation())
+    /// The outcome of an attempt that has exceeded a limit. Never blocks.
+    pub(crate) fn violation(&self) -> Option<Outcome> {
+        self.cgroups.violation().or_else(|| self.disk.violation())
     }
 
     /// The same when all processes have ended. May block on the disk.
