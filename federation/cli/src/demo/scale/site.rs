@@ -234,22 +234,36 @@ impl HollowSite {
         what: &str,
         is_done: impl AsyncFn() -> Outcome<bool>,
     ) -> Outcome<()> {
+        self.wait_for_count(what, 1, async || is_done().await.map(u64::from)).await
+    }
+
+    /// Waits until a count has a value. Each look loads the site, so they are rare while it is far off.
+    async fn wait_for_count(
+        &self,
+        what: &str,
+        value: u64,
+        count: impl AsyncFn() -> Outcome<u64>,
+    ) -> Outcome<()> {
         let limit = self.now().after(STEP_SPAN);
         loop {
             let begun = self.now();
-            let look = is_done().await;
-            if matches!(look, Ok(true)) {
+            let missing = count().await.map(|count| count.abs_diff(value));
+            if matches!(missing, Ok(0)) {
                 return Ok(());
             }
             let mut processes = self.hollow.iter().map(|it| &it.process).chain(&self.controllers);
             processes.try_for_each(Process::check_running)?;
             if self.now() >= limit {
-                look?;
+                missing?;
                 let message = format!("{what}: not reached in {} s", STEP_SPAN.0 / 1_000);
                 return Err(Failure::new(FaultCode::Timeout, message));
             }
             let pause = self.now().since(begun).times(POLL_FACTOR);
-            self.workspace.env.sleep(pause.clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
+            let earliest = Millis(missing.unwrap_or(0) / CHANGES_PER_MILLI_MAX);
+            self.workspace
+                .env
+                .sleep(pause.clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX).max(earliest))
+                .await;
         }
     }
 
@@ -270,21 +284,6 @@ impl HollowSite {
     pub(super) async fn wait_for_gauge(&self, series: &str, value: u64) -> Outcome<()> {
         self.wait_for_count(&format!("{series} = {value}"), value, async || {
             Ok(self.scrape(self.leader().await?.index).await?.get(series))
-        })
-        .await
-    }
-
-    /// Waits until a count has a value. Each look loads the site, so they are rare while it is far off.
-    async fn wait_for_count(
-        &self,
-        what: &str,
-        value: u64,
-        count: impl AsyncFn() -> Outcome<u64>,
-    ) -> Outcome<()> {
-        self.wait_until(what, async || {
-            let missing = count().await?.abs_diff(value);
-            self.workspace.env.sleep(Millis(missing / CHANGES_PER_MILLI_MAX)).await;
-            Ok(missing == 0)
         })
         .await
     }
