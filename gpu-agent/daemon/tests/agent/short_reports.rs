@@ -1,5 +1,6 @@
 //! Short reports, and the connections of an agent at a large site.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use fabric_quic::env::{Env, PoweredEnv};
@@ -38,6 +39,12 @@ async fn report_is_short_unless_the_controller_lacks_its_base_or_the_method() {
     assert!(request_bytes_after(&controller, 2) > 3 * short);
 }
 
+/// Runs an agent until it has stored the site's spread.
+fn enrol_at_large_site(directory: &Path, leader: &Controller) {
+    let _agent = Agent::start(directory, Some(&leader.mint()));
+    eventually("the stored spread", || directory.join("spread").exists().then_some(()));
+}
+
 fn redirect(from: &Controller, to: &Controller) {
     let fault = Fault::new(FaultCode::NotLeader, "").with_hint(format!("leader={}", to.address()));
     from.state().behaviour = Behaviour::Refuses(fault);
@@ -52,9 +59,7 @@ async fn agent_of_a_large_site_dials_the_controller_that_it_needs() {
     leader.state().spread = Millis(10_000);
     redirect(&follower, &leader);
     let (_guard, directory) = directory();
-    let agent = Agent::start(&directory, Some(&leader.mint()));
-    eventually("the stored spread", || directory.join("spread").exists().then_some(()));
-    drop(agent);
+    enrol_at_large_site(&directory, &leader);
 
     redirect(&leader, &follower);
     follower.state().spread = Millis(10_000);
@@ -79,9 +84,7 @@ async fn agent_whose_only_connection_is_silent_dials_the_others_with_the_same_re
     leader.state().spread = Millis(60_000);
     redirect(&follower, &leader);
     let (_guard, directory) = directory();
-    let agent = Agent::start(&directory, Some(&leader.mint()));
-    eventually("the stored spread", || directory.join("spread").exists().then_some(()));
-    drop(agent);
+    enrol_at_large_site(&directory, &leader);
     let _agent = Agent::start(&directory, None);
     leader.wait("the second incarnation", |report| (report.incarnation.0 == 2).then_some(()));
 
