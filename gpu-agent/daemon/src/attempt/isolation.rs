@@ -22,6 +22,7 @@ mod hierarchies;
 pub(crate) mod isolator;
 mod limits;
 mod mount_calls;
+pub(crate) mod mount_thread;
 mod mounts;
 pub(crate) mod sandbox;
 mod systemd_unit;

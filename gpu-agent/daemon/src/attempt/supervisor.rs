@@ -30,6 +30,7 @@ use specs::wire::image::ImageStatus;
 
 use crate::attempt::checkpoints::saved_at;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::mount_thread::MountThread;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::protocol::{
     Assignment, Attendance, ExitRecord, Inbox, Notice, Started, SupervisorOrders,
@@ -85,8 +86,12 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let mut connection = SupervisorSocket::new(UnixStream::from(socket));
     let disk_watch = DiskFullWatch::below(&directory);
-    let mut next = Some(connection.assignment()?);
-    while let Some(assignment) = next {
+    let attempts = Attempts::below(&directory);
+    let mut assignment = connection.assignment()?;
+    let mut spare_thread = None;
+    loop {
+        let needs_mounts =
+            assignment.isolation.is_some() && assignment.launch.spec.container.is_none();
         let supervisor = Supervisor {
             env: env.clone(),
             directory: directory.clone(),
@@ -94,16 +99,24 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             connection,
             listener: None,
             output_copy: None,
+            mount_thread: spare_thread.take().filter(|_| needs_mounts),
             sandbox: None,
             image_status: None,
             disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
         };
         connection = supervisor.run();
+        if !connection.awaits_next {
+            return Ok(());
+        }
+        if needs_mounts {
+            // The next attempt is probably of the same kind.
+            spare_thread = MountThread::start(&attempts).ok();
+        }
         // An agent that has exited sends no more assignments.
-        next = if connection.awaits_next { connection.assignment().ok() } else { None };
+        let Ok(next) = connection.assignment() else { return Ok(()) };
+        assignment = next;
     }
-    Ok(())
 }
 
 /// The socket to the agent; none while there is no agent.
@@ -196,6 +209,8 @@ struct Supervisor {
     /// The socket for the agent's next process; none if the attempt ends with its agent.
     listener: Option<UnixListener>,
     output_copy: Option<OutputCopy>,
+    /// Started while the supervisor was idle.
+    mount_thread: Option<MountThread>,
     /// None if the attempt is not isolated.
     sandbox: Option<Sandbox>,
     /// The last notice about the attempt's image, for the agent's next process.
@@ -251,7 +266,8 @@ impl Supervisor {
         if self.assignment.launch.spec.container.is_some() && image.is_none() {
             return Ok(None);
         }
-        let mut plan = task::prepare(&self.env, attempts, &self.assignment, image)?;
+        let mount_thread = self.mount_thread.take();
+        let mut plan = task::prepare(&self.env, attempts, &self.assignment, image, mount_thread)?;
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
         self.receive(attempt);

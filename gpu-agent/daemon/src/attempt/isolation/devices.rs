@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::mount::MsFlags;
 use rustix::fs::{CWD, Dev, FileType, Mode, chmod, mknodat};
@@ -32,38 +32,52 @@ const LINKS: [[&str; 2]; 5] = [
     ["ptmx", "pts/ptmx"],
 ];
 
-/// Mounts the attempt's `/dev` on `dev`, with the GPUs of those minor numbers. The calling thread
-/// needs its own mount namespace and umask; the umask is 022 afterwards.
-pub(super) fn create(plan: &IsolationPlan, dev: &Path, gpu_minors: &[u32]) -> io::Result<()> {
-    rustix::process::umask(Mode::from_raw_mode(0o022));
-    let node_dev = PathHandle::open(DEV)?;
-    let node_path = node_dev.path();
-    mount_new("tmpfs", dev, MsFlags::MS_NOEXEC, "mode=755")?;
-    for name in device_names(plan, gpu_minors, &node_path) {
-        copy_device(&node_path.join(&name), &dev.join(&name))?;
-    }
-    let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
-    for name in COMMON_PATHS.into_iter().chain(driver_paths) {
-        if node_path.join(name).exists() {
-            bind(&node_path.join(name), &dev.join(name))?;
-        }
-    }
-    for [name, target] in LINKS {
-        symlink(target, dev.join(name))?;
-    }
-    fs::create_dir(dev.join("pts"))?;
-    mount_new("devpts", &dev.join("pts"), MsFlags::MS_NOEXEC, "newinstance,ptmxmode=666,mode=600")?;
-    fs::create_dir(dev.join("shm"))?;
-    let options = format!("mode=1777,size={}m", plan.limits.memory_mib);
-    mount_new("tmpfs", &dev.join("shm"), MsFlags::MS_NODEV, &options)
+/// A new `/dev`, with the devices that every attempt has.
+pub(super) struct PrivateDev {
+    node_dev: PathHandle,
+    path: PathBuf,
 }
 
-fn device_names(plan: &IsolationPlan, gpu_minors: &[u32], node_dev: &Path) -> Vec<String> {
-    let mut names: Vec<String> = COMMON_DEVICES.map(str::to_owned).into();
-    if !plan.has_gpus {
-        return names;
+impl PrivateDev {
+    /// The calling thread needs its own mount namespace and umask; the umask is 022 afterwards.
+    pub(super) fn mount(path: &Path) -> io::Result<Self> {
+        rustix::process::umask(Mode::from_raw_mode(0o022));
+        let node_dev = PathHandle::open(DEV)?;
+        mount_new("tmpfs", path, MsFlags::MS_NOEXEC, "mode=755")?;
+        for name in COMMON_DEVICES {
+            copy_device(&node_dev.path().join(name), &path.join(name))?;
+        }
+        for [name, target] in LINKS {
+            symlink(target, path.join(name))?;
+        }
+        let pts = path.join("pts");
+        fs::create_dir(&pts)?;
+        mount_new("devpts", &pts, MsFlags::MS_NOEXEC, "newinstance,ptmxmode=666,mode=600")?;
+        fs::create_dir(path.join("shm"))?;
+        Ok(Self { node_dev, path: path.to_owned() })
     }
-    names.extend(DRIVER_DEVICES.map(str::to_owned));
+
+    /// Adds the devices of an attempt, with the GPUs of those minor numbers, and its `/dev/shm`.
+    pub(super) fn complete(&self, plan: &IsolationPlan, gpu_minors: &[u32]) -> io::Result<()> {
+        let node_dev = self.node_dev.path();
+        if plan.has_gpus {
+            for name in gpu_device_names(gpu_minors, &node_dev) {
+                copy_device(&node_dev.join(&name), &self.path.join(&name))?;
+            }
+        }
+        let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
+        for name in COMMON_PATHS.into_iter().chain(driver_paths) {
+            if self.node_dev.contains(name) {
+                bind(&node_dev.join(name), &self.path.join(name))?;
+            }
+        }
+        let options = format!("mode=1777,size={}m", plan.limits.memory_mib);
+        mount_new("tmpfs", &self.path.join("shm"), MsFlags::MS_NODEV, &options)
+    }
+}
+
+fn gpu_device_names(gpu_minors: &[u32], node_dev: &Path) -> Vec<String> {
+    let mut names: Vec<String> = DRIVER_DEVICES.map(str::to_owned).into();
     names.extend(gpu_minors.iter().map(|minor| format!("nvidia{minor}")));
     let storage = (0..).map(|number: u32| format!("{STORAGE_PREFIX}{number}"));
     names.extend(storage.take_while(|name| node_dev.join(name).exists()));

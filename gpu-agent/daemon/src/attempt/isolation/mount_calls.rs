@@ -8,7 +8,7 @@ use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use rustix::fs::{Mode, OFlags, open};
+use rustix::fs::{AtFlags, Mode, OFlags, open, statat};
 
 /// An open file or directory. It stays reachable when a mount covers its path.
 pub(super) struct PathHandle(OwnedFd);
@@ -27,6 +27,11 @@ impl PathHandle {
         format!("/proc/thread-self/fd/{}", self.0.as_raw_fd()).into()
     }
 
+    /// True if the relative path exists in this directory.
+    pub(super) fn contains(&self, path: &str) -> bool {
+        statat(&self.0, path, AtFlags::empty()).is_ok()
+    }
+
     /// The path without symbolic links.
     pub(super) fn resolved(&self) -> io::Result<PathBuf> {
         fs::read_link(self.path())
@@ -43,14 +48,19 @@ impl From<OwnedFd> for PathHandle {
     }
 }
 
-/// Runs `work` on a thread with its own mount and IPC namespaces, umask and working directory.
+/// Gives the calling thread its own mount and IPC namespaces, umask and working directory.
+pub(super) fn enter_private_namespace() -> io::Result<()> {
+    unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
+    stop_propagation_to_node()
+}
+
+/// Runs `work` on a new thread, after [`enter_private_namespace`].
 pub(super) fn in_private_namespace<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("mounts".into()).spawn_scoped(scope, || {
-            unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
-            stop_propagation_to_node()?;
+            enter_private_namespace()?;
             work()
         })?;
         thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))

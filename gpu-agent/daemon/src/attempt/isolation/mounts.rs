@@ -2,7 +2,7 @@
 //!
 //! | path | content |
 //! | --- | --- |
-//! | `/dev` | see [`devices`] |
+//! | `/dev` | see [`super::devices`] |
 //! | `/tmp`, `/var/tmp` | the attempt's own, on the agent's disk |
 //! | `/run` | only [`RUN_PATHS`], so no socket of D-Bus, systemd or a container engine |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use specs::id::LeaseId;
 
-use super::devices;
+use super::devices::PrivateDev;
 use super::entry::Namespaces;
-use super::mount_calls::{PathHandle, bind, cover, in_private_namespace};
+use super::mount_calls::{PathHandle, bind, cover, enter_private_namespace};
 use super::user::JobUser;
 use crate::THIS_PROGRAM;
 use crate::attempt::files::{self, Attempts};
@@ -56,15 +56,22 @@ const HIDDEN_DIRECTORIES: [&str; 7] = [
     "/var/snap/lxd",
 ];
 
+/// The part of the namespaces that is the same for all attempts.
+pub(super) struct CommonMounts {
+    dev: PrivateDev,
+    /// The directory of all attempts, which `dev` covers if it is below `/dev/shm`.
+    attempts: PathHandle,
+}
+
 /// Describes the namespaces of one attempt.
-pub(super) struct MountPlan<'a> {
-    pub(super) plan: &'a IsolationPlan,
-    pub(super) user: &'a JobUser,
-    pub(super) attempts: &'a Attempts,
+pub(super) struct MountPlan {
+    pub(super) plan: IsolationPlan,
+    pub(super) user: JobUser,
+    pub(super) attempts: Attempts,
     pub(super) lease: LeaseId,
     /// Resolved directories that stay visible even if they are below a temporary directory.
     pub(super) shared: Vec<PathBuf>,
-    pub(super) workdir: &'a Path,
+    pub(super) workdir: PathBuf,
 }
 
 pub(super) enum MountError {
@@ -84,26 +91,34 @@ pub(super) fn is_below_temporary_directory(path: &Path) -> bool {
     TEMPORARY_DIRECTORIES.iter().any(|[_, target]| path.starts_with(target) && path != *target)
 }
 
-impl MountPlan<'_> {
-    /// Builds the namespaces on a thread of their own, which is the only one that enters them.
-    pub(super) fn create(&self) -> Result<Namespaces, MountError> {
-        in_private_namespace(|| Ok(self.build())).map_err(MountError::Node)?
+impl CommonMounts {
+    /// Moves the calling thread into new namespaces.
+    pub(super) fn create(attempts: &Attempts) -> io::Result<Self> {
+        enter_private_namespace()?;
+        let attempts = PathHandle::open(attempts.directory())?;
+        let dev = PrivateDev::mount(Path::new("/dev"))?;
+        Ok(Self { dev, attempts })
     }
+}
 
-    fn build(&self) -> Result<Namespaces, MountError> {
-        let namespaces = self.mount_all().map_err(MountError::Node)?;
+impl MountPlan {
+    /// Completes the namespaces, on the thread that has created the common mounts.
+    pub(super) fn build(&self, common: &CommonMounts) -> Result<Namespaces, MountError> {
+        let namespaces = self.mount_all(common).map_err(MountError::Node)?;
         let _rights = self.user.assume_rights().map_err(MountError::Node)?;
-        PathHandle::enter(self.workdir).map_err(MountError::Workdir)?;
+        PathHandle::enter(&self.workdir).map_err(MountError::Workdir)?;
         Ok(namespaces)
     }
 
-    fn mount_all(&self) -> io::Result<Namespaces> {
-        // The sources of mounts are opened before anything covers them.
-        let attempt = PathHandle::open(self.attempts.path(self.lease))?;
+    fn mount_all(&self, common: &CommonMounts) -> io::Result<Namespaces> {
+        // The sources of mounts are opened before the mounts below cover them.
+        let attempt = self.open_attempt(common)?;
         let shared = self.open_shared()?;
-        let program = open_program();
+        let is_gang = attempt.contains(files::GANG);
+        let program = is_gang.then(open_program).flatten();
 
-        devices::create(self.plan, Path::new("/dev"), &self.plan.gpu_minors)?;
+        // This precedes the new `/run`, because `/dev/log` may be a link into the old one.
+        common.dev.complete(&self.plan, &self.plan.gpu_minors)?;
         for [name, target] in TEMPORARY_DIRECTORIES {
             if Path::new(target).is_dir() {
                 bind(&attempt.path().join(name), Path::new(target))?;
@@ -129,6 +144,12 @@ impl MountPlan<'_> {
             root: PathHandle::open("/")?.into_fd(),
             user: None,
         })
+    }
+
+    /// Prefers the path, because the directory of all attempts may have been replaced meanwhile.
+    fn open_attempt(&self, common: &CommonMounts) -> io::Result<PathHandle> {
+        PathHandle::open(self.attempts.path(self.lease))
+            .or_else(|_| PathHandle::open(common.attempts.path().join(self.lease.to_string())))
     }
 
     /// Opens the shared directories as the job's user. One that was replaced by a link since it was
@@ -159,9 +180,8 @@ impl MountPlan<'_> {
         cover(run)?;
         let for_named_user = self.user.home.is_some().then_some(RUN_PATH_OF_NAMED_USERS);
         for name in RUN_PATHS.into_iter().chain(for_named_user) {
-            let source = node_run.path().join(name);
-            if source.exists() {
-                bind(&source, &run.join(name))?;
+            if node_run.contains(name) {
+                bind(&node_run.path().join(name), &run.join(name))?;
             }
         }
         let lock = run.join("lock");
@@ -193,7 +213,7 @@ impl MountPlan<'_> {
 
     /// Programs such as `whoami`, `ssh` and PyTorch look up their user.
     fn add_pool_user(&self) -> io::Result<()> {
-        let JobUser { name, shell, .. } = self.user;
+        let JobUser { name, shell, .. } = &self.user;
         let id = self.user.uid.as_raw();
         let home = self.attempts.work(self.lease);
         let user = format!("{name}:x:{id}:{id}:{name}:{}:{}\n", home.display(), shell.display());

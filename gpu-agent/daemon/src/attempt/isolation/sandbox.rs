@@ -1,7 +1,7 @@
 //! The sandbox of one attempt, as its supervisor creates and watches it.
 
 use std::ffi::{CString, OsStr, OsString};
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -16,8 +16,9 @@ use specs::wire::agent::{Cause, Outcome};
 use super::cgroup::AttemptCgroups;
 use super::container::{Container, ContainerBuilder, CreatedContainer};
 use super::disk_limit::DiskLimit;
-use super::entry::{Namespaces, SandboxEntry};
+use super::entry::SandboxEntry;
 use super::mount_calls::PathHandle;
+use super::mount_thread::{MountThread, PendingNamespaces};
 use super::mounts::{MountError, MountPlan, is_below_temporary_directory};
 use super::user::JobUser;
 use crate::attempt::files::{self, Attempts};
@@ -41,10 +42,16 @@ pub(crate) struct Sandbox {
 
 /// The file systems as the tasks see them.
 struct SandboxView {
-    namespaces: Namespaces,
+    namespaces: PendingNamespaces,
     home: PathBuf,
     workdir: PathBuf,
     container: Option<Container>,
+}
+
+struct SandboxLimits {
+    cgroups: AttemptCgroups,
+    membership_files: Vec<File>,
+    disk: DiskLimit,
 }
 
 /// The directories of the node that a job starts with.
@@ -63,6 +70,7 @@ impl Sandbox {
         assignment: &Assignment,
         plan: &IsolationPlan,
         image: Option<HeldImage>,
+        mount_thread: Option<MountThread>,
     ) -> Result<Self, Refusal> {
         let lease = assignment.lease;
         let node = &assignment.node;
@@ -75,14 +83,20 @@ impl Sandbox {
             let why = format!("the agent's container on {node} has no user id {}", user.uid);
             Refusal::new(Cause::User, why)
         })?;
-        let SandboxView { namespaces, home, workdir, container } = match image {
+        let view = match image {
             Some(image) => SandboxView::of_image(attempts, assignment, plan, &user, image)?,
-            None => SandboxView::of_node(attempts, assignment, plan, &user)?,
+            None => SandboxView::of_node(attempts, assignment, plan, &user, mount_thread)?,
         };
-        let cgroups =
-            AttemptCgroups::create(plan, attempts.cgroup_record(lease)).map_err(cannot_isolate)?;
+        let SandboxView { namespaces, home, workdir, container } = view;
+        let limits = SandboxLimits::create(env, attempts, assignment, plan);
+        // No mount is in progress when a refused attempt is cleaned up.
+        let namespaces = namespaces.wait().map_err(|error| match error {
+            MountError::Workdir(error) => closed_workdir(assignment, &user, &error),
+            MountError::Node(error) => cannot_isolate(error),
+        })?;
+        let SandboxLimits { cgroups, membership_files, disk } = limits.map_err(cannot_isolate)?;
         let entry = SandboxEntry {
-            cgroups: cgroups.membership_files().map_err(cannot_isolate)?,
+            cgroups: membership_files,
             namespaces,
             user,
             workdir: CString::new(workdir.as_os_str().as_bytes())
@@ -94,8 +108,6 @@ impl Sandbox {
             },
             unlimits_locked_memory: container.is_some(),
         };
-        let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm)
-            .map_err(cannot_isolate)?;
         Ok(Self { entry: Arc::new(entry), cgroups, disk, home, container })
     }
 
@@ -142,21 +154,40 @@ impl Sandbox {
     }
 }
 
+impl SandboxLimits {
+    fn create(
+        env: &Env,
+        attempts: &Attempts,
+        assignment: &Assignment,
+        plan: &IsolationPlan,
+    ) -> io::Result<Self> {
+        let cgroups = AttemptCgroups::create(plan, attempts.cgroup_record(assignment.lease))?;
+        let membership_files = cgroups.membership_files()?;
+        let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm)?;
+        Ok(Self { cgroups, membership_files, disk })
+    }
+}
+
 impl SandboxView {
     fn of_node(
         attempts: &Attempts,
         assignment: &Assignment,
         plan: &IsolationPlan,
         user: &JobUser,
+        thread: Option<MountThread>,
     ) -> Result<Self, Refusal> {
         let JobDirectories { home, workdir, shared } =
             JobDirectories::find(attempts, assignment, user)?;
-        let lease = assignment.lease;
-        let mounts = MountPlan { plan, user, attempts, lease, shared, workdir: &workdir };
-        let namespaces = mounts.create().map_err(|error| match error {
-            MountError::Workdir(error) => closed_workdir(assignment, user, &error),
-            MountError::Node(error) => cannot_isolate(error),
-        })?;
+        let prepared = thread.filter(|it| !it.has_failed());
+        let thread = prepared.map_or_else(|| MountThread::start(attempts), Ok);
+        let namespaces = thread.map_err(cannot_isolate)?.build(MountPlan {
+            plan: plan.clone(),
+            user: user.clone(),
+            attempts: attempts.clone(),
+            lease: assignment.lease,
+            shared,
+            workdir: workdir.clone(),
+        });
         Ok(Self { namespaces, home, workdir, container: None })
     }
 
@@ -173,6 +204,7 @@ impl SandboxView {
         };
         let builder = ContainerBuilder { attempts, assignment, isolation, plan, spec, user };
         let CreatedContainer { container, namespaces, home, workdir } = builder.create(image)?;
+        let namespaces = PendingNamespaces::Complete(namespaces);
         Ok(Self { namespaces, home, workdir, container: Some(container) })
     }
 }

@@ -18,6 +18,7 @@ use specs::wire::agent::{Cause, LogStream, Outcome};
 use crate::attempt::files::Attempts;
 use crate::attempt::image::store::HeldImage;
 use crate::attempt::isolation::entry::SandboxEntry;
+use crate::attempt::isolation::mount_thread::MountThread;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
@@ -91,6 +92,7 @@ pub(super) fn prepare(
     attempts: &Attempts,
     assignment: &Assignment,
     image: Option<HeldImage>,
+    mount_thread: Option<MountThread>,
 ) -> Result<Plan, Refusal> {
     let spec = &assignment.launch.spec;
     let own = attempts.work(assignment.lease);
@@ -102,7 +104,7 @@ pub(super) fn prepare(
         Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
     })?;
     let sandbox = match &assignment.isolation {
-        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan, image)?),
+        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan, image, mount_thread)?),
         None if image.is_some() => return Err(Refusal::new(None, "a container needs a user")),
         None => {
             check_workdir(&workdir, assignment)?;
