@@ -19,6 +19,8 @@ use crate::error::Outcome;
 /// How long a controller may be silent, beyond the wait of a long poll, before the request is also
 /// sent to the others.
 const HEDGE_AFTER: Millis = Millis(500);
+/// The time for an attempt doubles after each one that has used it up, to at most this.
+const TRY_SPAN_MAX: Millis = Millis(40_000);
 /// The backoff stays short for this long after the first attempt, because a new leader is elected
 /// within a second or two.
 const ELECTION_SPAN: Millis = Millis(3_000);
@@ -39,8 +41,28 @@ pub(crate) struct Call {
     pub(super) effect: Effect,
     /// How long the controller may hold the response (a long poll).
     pub(super) wait: Millis,
-    /// How long one attempt may take in addition to `wait`.
+    /// How long the first attempt may take in addition to `wait`.
     pub(super) span: Millis,
+}
+
+/// The time limits of one attempt, in addition to the wait of a long poll.
+#[derive(Clone, Copy)]
+struct AttemptLimits {
+    span: Millis,
+    hedge_after: Millis,
+}
+
+impl AttemptLimits {
+    /// The limits after an attempt that failed after `spent`. An overloaded leader may need longer
+    /// than an attempt for a large request, and every copy of the request adds to its load.
+    fn after_failure(self, call: &Call, spent: Millis) -> Self {
+        // A controller reports its own timeout slightly before the deadline.
+        let has_timed_out = spent.plus(HEDGE_AFTER) >= self.span;
+        if !has_timed_out || call.wait > Millis::ZERO || call.span > TRY_SPAN {
+            return self;
+        }
+        Self { span: self.span.times(2).min(TRY_SPAN_MAX), hedge_after: TRY_SPAN }
+    }
 }
 
 /// The result of one attempt.
@@ -77,10 +99,12 @@ impl Client {
         let mut is_unsure = false;
         let mut pause = PAUSE;
         let mut last_returned = None;
+        let mut limits = AttemptLimits { span: call.span, hedge_after: HEDGE_AFTER };
         loop {
-            let left = limit.since(self.env.clock.now());
+            let sent_at = self.env.clock.now();
+            let left = limit.since(sent_at);
             let AttemptResult { outcome, held, is_from_controller } =
-                self.attempt(call, left).await;
+                self.attempt(call, limits, left).await;
             let fault = match outcome {
                 Ok(answer) => return Ok(answer),
                 Err(fault) => fault,
@@ -111,6 +135,7 @@ impl Client {
                     is_unsure,
                 ));
             }
+            limits = limits.after_failure(call, now.since(sent_at));
             self.env.sleep(jittered).await;
             let is_electing = now.since(begun) < ELECTION_SPAN;
             let longest = if is_electing { ELECTION_PAUSE_MAX } else { PAUSE_MAX };
@@ -119,7 +144,7 @@ impl Client {
     }
 
     /// Sends the request to one controller, and to the others too if that one is silent.
-    async fn attempt(&mut self, call: &Call, left: Millis) -> AttemptResult {
+    async fn attempt(&mut self, call: &Call, limits: AttemptLimits, left: Millis) -> AttemptResult {
         let dialed = self.env.clone().timeout(left, self.connection()).await;
         let dialed = dialed.unwrap_or_else(|_| {
             Err(Fault::new(FaultCode::Unreachable, "no controller was reached in time"))
@@ -135,7 +160,7 @@ impl Client {
             }
         };
         let begun = self.env.clock.now();
-        let span = call.wait.plus(left.min(call.span));
+        let span = call.wait.plus(left.min(limits.span));
         // A slow method is not hedged: its silence is expected.
         let (outcome, is_from_controller) = if call.span > TRY_SPAN {
             let answer = send_once(&connection, call, span).await;
@@ -143,7 +168,8 @@ impl Client {
             (self.settle(answer), is_from_controller)
         } else {
             let env = self.env.clone();
-            let hedged = env.timeout(span, self.send_hedged(call, connection, span)).await;
+            let sending = self.send_hedged(call, connection, span, limits.hedge_after);
+            let hedged = env.timeout(span, sending).await;
             let outcome = hedged.unwrap_or_else(|_| {
                 self.settle(Err(CallError::Unknown("no controller answered in time".into())))
             });
@@ -158,9 +184,10 @@ impl Client {
         call: &Call,
         connection: Connection,
         span: Millis,
+        hedge_after: Millis,
     ) -> Result<Bytes, Fault> {
         let mut first = pin!(send_once(&connection, call, span));
-        if let Ok(outcome) = self.env.timeout(call.wait.plus(HEDGE_AFTER), &mut first).await {
+        if let Ok(outcome) = self.env.timeout(call.wait.plus(hedge_after), &mut first).await {
             return self.settle(outcome);
         }
         let hedger = self.clone();

@@ -160,6 +160,15 @@ async fn a_returned_fault_is_preferred_to_a_timeout() {
 }
 
 #[tokio::test]
+async fn a_request_that_takes_longer_than_the_first_attempt_is_answered() {
+    let mut site = Site::new();
+    let slow = site.run_slow(vec![Ok(Bytes::new())], TRY_SPAN.plus(Millis(500)));
+    let mut client = site.client(vec![slow], LONG);
+    let Empty {} = client.change(Method::NodeDrain, &drain()).await.unwrap();
+    assert!(site.calls(0).len() > 1);
+}
+
+#[tokio::test]
 async fn a_request_is_hedged_while_a_controller_is_silent() {
     let mut site = Site::new();
     let silent = site.run_slow(vec![Ok(Bytes::new())], Millis(60_000));

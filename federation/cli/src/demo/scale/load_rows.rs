@@ -55,7 +55,7 @@ pub(super) async fn submit(site: &HollowSite, jobs: u64, command: &str) -> Outco
 }
 
 async fn cancel_all(site: &HollowSite) -> Outcome<()> {
-    site.run(&["job", "cancel", "--label", "bench=scale"]).await?;
+    site.run(&["job", "cancel", "--label", "bench=scale", "--timeout", "5m"]).await?;
     site.wait_for_running(0).await
 }
 
