@@ -47,12 +47,12 @@ pub(crate) struct Call {
 
 /// The time limits of one attempt, in addition to the wait of a long poll.
 #[derive(Clone, Copy)]
-struct AttemptLimits {
+struct RequestTimeouts {
     span: Millis,
     hedge_after: Millis,
 }
 
-impl AttemptLimits {
+impl RequestTimeouts {
     /// The limits after an attempt that failed after `spent`. An overloaded leader may need longer
     /// than an attempt for a large request, and every copy of the request adds to its load.
     fn after_failure(self, call: &Call, spent: Millis) -> Self {
@@ -99,12 +99,12 @@ impl Client {
         let mut is_unsure = false;
         let mut pause = PAUSE;
         let mut last_returned = None;
-        let mut limits = AttemptLimits { span: call.span, hedge_after: HEDGE_AFTER };
+        let mut timeouts = RequestTimeouts { span: call.span, hedge_after: HEDGE_AFTER };
         loop {
             let sent_at = self.env.clock.now();
             let left = limit.since(sent_at);
             let AttemptResult { outcome, held, is_from_controller } =
-                self.attempt(call, limits, left).await;
+                self.attempt(call, timeouts, left).await;
             let fault = match outcome {
                 Ok(answer) => return Ok(answer),
                 Err(fault) => fault,
@@ -135,7 +135,7 @@ impl Client {
                     is_unsure,
                 ));
             }
-            limits = limits.after_failure(call, now.since(sent_at));
+            timeouts = timeouts.after_failure(call, now.since(sent_at));
             self.env.sleep(jittered).await;
             let is_electing = now.since(begun) < ELECTION_SPAN;
             let longest = if is_electing { ELECTION_PAUSE_MAX } else { PAUSE_MAX };
@@ -144,7 +144,12 @@ impl Client {
     }
 
     /// Sends the request to one controller, and to the others too if that one is silent.
-    async fn attempt(&mut self, call: &Call, limits: AttemptLimits, left: Millis) -> AttemptResult {
+    async fn attempt(
+        &mut self,
+        call: &Call,
+        timeouts: RequestTimeouts,
+        left: Millis,
+    ) -> AttemptResult {
         let dialed = self.env.clone().timeout(left, self.connection()).await;
         let dialed = dialed.unwrap_or_else(|_| {
             Err(Fault::new(FaultCode::Unreachable, "no controller was reached in time"))
@@ -160,7 +165,7 @@ impl Client {
             }
         };
         let begun = self.env.clock.now();
-        let span = call.wait.plus(left.min(limits.span));
+        let span = call.wait.plus(left.min(timeouts.span));
         // A slow method is not hedged: its silence is expected.
         let (outcome, is_from_controller) = if call.span > TRY_SPAN {
             let answer = send_once(&connection, call, span).await;
@@ -168,7 +173,7 @@ impl Client {
             (self.settle(answer), is_from_controller)
         } else {
             let env = self.env.clone();
-            let sending = self.send_hedged(call, connection, span, limits.hedge_after);
+            let sending = self.send_hedged(call, connection, span, timeouts.hedge_after);
             let hedged = env.timeout(span, sending).await;
             let outcome = hedged.unwrap_or_else(|_| {
                 self.settle(Err(CallError::Unknown("no controller answered in time".into())))
