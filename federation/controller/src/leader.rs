@@ -162,11 +162,14 @@ async fn plan_loop(shared: &Arc<Shared>) {
                 wake_peer(shared, peer.clone());
             }
         }
-        // At a large site the pause is for reports, which had the lock during the commit.
-        let ended_at = if shared.is_large_site() { planned_at } else { shared.env.clock.now() };
-        let spent = ended_at.since(begun);
         empty_plans = if commands.is_empty() { empty_plans.saturating_add(1) } else { 0 };
-        shared.env.sleep(plan_gap(spent, empty_plans, shared.is_large_site())).await;
+        let gap = plan_gap(planned_at.since(begun), empty_plans, shared.is_large_site());
+        // The commit counts as a pause, except at a large site, whose reports need more time.
+        let now = shared.env.clock.now();
+        let pause = if shared.is_large_site() { gap } else { planned_at.after(gap).since(now) };
+        if pause > Millis::ZERO {
+            shared.env.sleep(pause).await;
+        }
         if shared.with_leader(|leader, _| leader.is_behind()) != Ok(true) {
             let _ = shared.env.timeout(TICK, shared.plan.notified()).await;
         }
