@@ -116,7 +116,7 @@ expect "the layout is detected" "federation node show n1" v2
 start_sleepers
 expect "a controller is enabled for the jobs" 'cd /sys/fs/cgroup
     for cgroup in . system.slice system.slice/spillway-jobs-*; do echo +hugetlb >$cgroup/cgroup.subtree_control; done
-    ls system.slice/spillway-jobs-*/*lease*' hugetlb
+    ls system.slice/spillway-jobs-*/spillway-jobs-*' hugetlb
 test_restarts
 test_departure
 test_controllers_below_the_service

@@ -4,6 +4,7 @@
 
 mod attempt_store;
 mod local_node;
+mod priority;
 pub(crate) mod reporter;
 mod running_attempts;
 mod setup;
@@ -126,8 +127,8 @@ impl Agent {
     }
 
     /// Releases what only running attempts need, if there are none.
-    pub(crate) fn release_if_idle(&self) {
-        self.running.release_if_empty();
+    pub(crate) async fn release_if_idle(&self) {
+        self.running.release_if_empty().await;
     }
 
     /// Does the work that is due in each part, and carries out the runner's actions.
@@ -332,6 +333,7 @@ impl Agent {
             },
             outlives_agent: true,
             awaits_next: true,
+            supervisor_pid: 0,
             cuda_devices: Vec::new(),
             isolation: None,
             container,

@@ -112,7 +112,7 @@ pub async fn run(
     };
     systemd::ready(&env, &status);
     let ended = agent.run(&data_dir, shutdown).await;
-    agent.release_if_idle();
+    agent.release_if_idle().await;
     if ended.is_err() {
         // The site knows a later incarnation, or another machine with this name.
         data_dir.end_lifetime();

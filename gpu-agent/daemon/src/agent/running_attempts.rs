@@ -13,6 +13,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::image::ImageOrder;
 use tokio::sync::{mpsc, watch};
 
+use super::priority;
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
 use crate::attempt::files::Attempts;
@@ -66,6 +67,9 @@ impl RunningAttempts {
 
     pub(super) fn start(&mut self, mut assignment: Assignment, download: Option<Download>) {
         assignment.isolation = self.isolator.plan(&assignment);
+        if assignment.isolation.is_some() {
+            priority::raise();
+        }
         let lease = assignment.lease;
         let grace = assignment.launch.spec.grace;
         let gpus = assignment.launch.gpus.clone();
@@ -160,7 +164,8 @@ impl RunningAttempts {
         self.attempts.keys().copied()
     }
 
-    pub(super) fn release_if_empty(&self) {
+    pub(super) async fn release_if_empty(&self) {
+        self.engine.stop_idle_supervisors().await;
         if self.is_empty() {
             self.isolator.release();
         }

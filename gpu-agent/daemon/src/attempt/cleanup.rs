@@ -1,9 +1,10 @@
 //! Removes what isolated attempts leave behind: their temporary directories, the work folder of one
-//! that exceeded its disk limit, and the cgroups of a supervisor that was killed.
+//! that exceeded its disk limit, and the cgroups and the spare sandbox of a killed supervisor.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::mpsc::{self, Sender};
+use std::path::Path;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +18,13 @@ use crate::attempt::isolation::cgroup;
 /// A cgroup is busy for a moment after its last process was killed.
 const CGROUP_TRIES: u32 = 20;
 const CGROUP_PAUSE: Duration = Duration::from_millis(25);
+/// Temporary directories without files are removed when no attempt has ended for this long. On a
+/// disk mounted with `discard`, each removal delays the writes of starting attempts.
+const QUIET_SPAN: Duration = Duration::from_millis(250);
+/// The most attempts whose removal is deferred.
+const DEFERRED_MAX: usize = 4_096;
+/// An attempt with more temporary directories is not deferred.
+const DEFERRED_DIRECTORIES_MAX: usize = 4;
 
 /// Works on a thread, because deleting a large directory takes long.
 pub(crate) struct Cleaner {
@@ -24,23 +32,20 @@ pub(crate) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Begins with all attempts but the running ones. Their cgroups are gone when this returns.
+    /// Begins with all attempts but the running ones. Their cgroups and all spare sandboxes are gone
+    /// when this returns.
     pub(crate) fn start(attempts: &Attempts, running: &BTreeSet<LeaseId>) -> io::Result<Self> {
         let (ended, queue) = mpsc::channel();
         let cleaner = Self { ended };
         for lease in attempts.leases()?.into_iter().filter(|lease| !running.contains(lease)) {
-            remove_cgroups(attempts, lease);
+            remove_cgroups(&attempts.path(lease));
             cleaner.clean(lease);
         }
+        for spare in attempts.spares() {
+            remove_spare(&spare);
+        }
         let attempts = attempts.clone();
-        thread::Builder::new().name("cleaner".into()).spawn(move || {
-            for lease in queue {
-                remove_cgroups(&attempts, lease);
-                if let Err(error) = remove_files(&attempts, lease) {
-                    tracing::warn!(%lease, %error, "cannot delete the files of an attempt");
-                }
-            }
-        })?;
+        thread::Builder::new().name("cleaner".into()).spawn(move || run(&attempts, &queue))?;
         Ok(cleaner)
     }
 
@@ -48,6 +53,44 @@ impl Cleaner {
     pub(crate) fn clean(&self, lease: LeaseId) {
         // The thread ends only after this value is dropped.
         let _ = self.ended.send(lease);
+    }
+}
+
+fn run(attempts: &Attempts, queue: &Receiver<LeaseId>) {
+    let mut deferred = Vec::new();
+    let mut timeout = Duration::MAX;
+    loop {
+        timeout = match queue.recv_timeout(timeout) {
+            Ok(lease) => {
+                remove_cgroups(&attempts.path(lease));
+                if deferred.len() < DEFERRED_MAX && can_wait(attempts, lease) {
+                    deferred.push(lease);
+                } else {
+                    remove_leftovers(attempts, lease);
+                }
+                QUIET_SPAN
+            }
+            Err(RecvTimeoutError::Timeout) => match deferred.pop() {
+                Some(lease) => {
+                    remove_leftovers(attempts, lease);
+                    Duration::ZERO
+                }
+                None => Duration::MAX,
+            },
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+    }
+}
+
+/// True if only empty directories have to be removed.
+fn can_wait(attempts: &Attempts, lease: LeaseId) -> bool {
+    directory_tree::has_only_directories(&attempts.private(lease), DEFERRED_DIRECTORIES_MAX)
+        && attempts.exit(lease).is_some_and(|exit| exit.outcome.is_success())
+}
+
+fn remove_leftovers(attempts: &Attempts, lease: LeaseId) {
+    if let Err(error) = remove_files(attempts, lease) {
+        tracing::warn!(%lease, %error, "cannot delete the files of an attempt");
     }
 }
 
@@ -60,15 +103,22 @@ fn remove_files(attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
     Ok(())
 }
 
-fn remove_cgroups(attempts: &Attempts, lease: LeaseId) {
-    let record = attempts.cgroup_record(lease);
+/// Removes the spare sandbox of a supervisor that will start no attempt.
+pub(crate) fn remove_spare(directory: &Path) {
+    remove_cgroups(directory);
+    if let Err(error) = directory_tree::remove(directory) {
+        tracing::warn!(directory = %directory.display(), %error, "cannot delete a spare sandbox");
+    }
+}
+
+fn remove_cgroups(directory: &Path) {
     for _ in 1..CGROUP_TRIES {
-        if cgroup::remove(&record).is_ok() {
+        if cgroup::remove(directory).is_ok() {
             return;
         }
         thread::sleep(CGROUP_PAUSE);
     }
-    if let Err(error) = cgroup::remove(&record) {
-        tracing::warn!(%lease, %error, "cannot remove the cgroup of an attempt");
+    if let Err(error) = cgroup::remove(directory) {
+        tracing::warn!(directory = %directory.display(), %error, "cannot remove the cgroup of an attempt");
     }
 }

@@ -60,6 +60,25 @@ impl DiskUsage {
     }
 }
 
+/// True if a tree has nothing but directories, and at most `count_max` of them below its root.
+pub(crate) fn has_only_directories(root: &Path, count_max: usize) -> bool {
+    let Ok(top) = open_directory(CWD, root) else { return false };
+    let mut open = vec![top];
+    let mut count = 0;
+    while let Some(directory) = open.last_mut() {
+        let Ok(Some(name)) = next_name(directory) else {
+            open.pop();
+            continue;
+        };
+        count += 1;
+        match directory.fd().and_then(|parent| open_directory(parent, &name)) {
+            Ok(child) if count <= count_max => open.push(child),
+            Ok(_) | Err(_) => return false,
+        }
+    }
+    true
+}
+
 /// Removes a directory with all its content. A missing directory is no error.
 pub(crate) fn remove(root: &Path) -> io::Result<()> {
     let mut moved = 0;
@@ -175,5 +194,15 @@ mod tests {
         assert!(usage.is_too_deep);
         remove(&tree).unwrap();
         assert!(!tree.exists());
+    }
+
+    #[test]
+    fn links_and_many_directories_count_as_content() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir_all(folder.path().join("a/b")).unwrap();
+        assert!(has_only_directories(folder.path(), 2));
+        assert!(!has_only_directories(folder.path(), 1));
+        symlink("b", folder.path().join("a/link")).unwrap();
+        assert!(!has_only_directories(folder.path(), 9));
     }
 }

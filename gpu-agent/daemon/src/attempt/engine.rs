@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use fabric_daemon::beside;
 use fabric_quic::env::Env;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use specs::gpu::GpuInfo;
@@ -16,30 +17,32 @@ use specs::id::LeaseId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::image::ImageStatus;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 
 use crate::THIS_PROGRAM;
 use crate::attempt::adopt::AdoptedSupervisor;
+use crate::attempt::cleanup;
 use crate::attempt::files::Attempts;
 use crate::attempt::job_files::download::Download;
 use crate::attempt::mount_wait::{BootWindow, WorkdirWait};
 use crate::attempt::namespace;
 use crate::attempt::process_table::{self, DIRECTORY_MARK, Marks, Process, SUPERVISOR_MARK};
 use crate::attempt::protocol::{
-    Assignment, End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
+    Assignment, ExitRecord, Inbox, SupervisorOrders, SupervisorRequest, frame,
 };
 use crate::gpu::cuda_order::CudaOrder;
 
-/// How long an attempt may be overdue before the agent abandons its supervisor.
-const KILL_BUDGET: Millis = Millis(3_000);
+mod socket;
+
+use socket::AgentSocket;
+
 /// How long a supervisor waits for another attempt.
 const IDLE_SPAN: Millis = Millis(5_000);
+/// How long an idle supervisor on a busy node takes to prepare a spare sandbox.
+const PREPARATION_SPAN: Millis = Millis(25);
 /// How long a supervisor may take to exit after its last message.
 const EXIT_SPAN: Millis = Millis(2_000);
-/// How long a supervisor may take to read a request.
-const SEND_TIMEOUT: Millis = Millis(2_000);
 const PAUSE: Millis = Millis(10);
 /// The pause between kills after [`KILLS_QUICK`] of them have not helped.
 const PAUSE_LONG: Millis = Millis(200);
@@ -259,14 +262,15 @@ impl Engine {
             Ok(devices) => devices,
             Err(detail) => return self.refuse(detail),
         };
+        let idle = if may_reuse { self.take_idle().await } else { None };
         // The lease may have been renewed or stopped meanwhile.
         assignment.orders = receiver.borrow().clone();
-        let idle = if may_reuse { self.take_idle() } else { None };
         let found = idle.map_or_else(|| self.launch(), Ok);
         let (socket, child) = match found {
             Ok(found) => found,
             Err(error) => return self.refuse(format!("cannot start a supervisor: {error}")),
         };
+        assignment.supervisor_pid = child.id();
         let mut connection =
             AgentSocket { env: self.env.clone(), socket, receiver, inbox: Inbox::default() };
         let mut process = SupervisorProcess::Child(child);
@@ -310,7 +314,7 @@ impl Engine {
         tracing::warn!(%lease, why = outcome.detail, "a supervisor is given up");
         self.clean_up(lease, process).await;
         if let SupervisorProcess::Child(child) = process {
-            self.unregister(child);
+            self.unregister(child).await;
         }
         self.exit_without_supervisor(lease, outcome)
     }
@@ -326,27 +330,50 @@ impl Engine {
             let due: Vec<_> = lock(&engine.idle)
                 .extract_if(.., |idle| idle.child.id() == pid && idle.since == since)
                 .collect();
-            for IdleSupervisor { socket, child, .. } in due {
-                // The supervisor exits when its socket closes.
-                drop(socket);
-                engine.wait_for_exit(&mut SupervisorProcess::Child(child)).await;
-            }
+            engine.stop_supervisors(due).await;
         });
     }
 
-    /// Returns the most recently used supervisor, so that the others expire sooner.
-    fn take_idle(&self) -> Option<(UnixStream, Child)> {
-        loop {
-            let IdleSupervisor { socket, mut child, .. } = lock(&self.idle).pop()?;
-            if matches!(child.try_wait(), Ok(None)) {
-                return Some((socket, child));
-            }
-            self.unregister(&child);
+    /// Returns when the idle supervisors have exited and their spare sandboxes are removed.
+    pub(crate) async fn stop_idle_supervisors(&self) {
+        let idle = std::mem::take(&mut *lock(&self.idle));
+        self.stop_supervisors(idle).await;
+    }
+
+    async fn stop_supervisors(&self, idle: Vec<IdleSupervisor>) {
+        // A supervisor exits when its socket closes.
+        let children: Vec<Child> = idle.into_iter().map(|it| it.child).collect();
+        for child in children {
+            self.wait_for_exit(&mut SupervisorProcess::Child(child)).await;
         }
     }
 
-    fn unregister(&self, child: &Child) {
+    /// Returns the most recently used supervisor, so that the others expire sooner. One that may
+    /// still be preparing its spare sandbox is the last choice.
+    async fn take_idle(&self) -> Option<(UnixStream, Child)> {
+        loop {
+            let IdleSupervisor { socket, mut child, .. } = self.pop_idle()?;
+            if matches!(child.try_wait(), Ok(None)) {
+                return Some((socket, child));
+            }
+            self.unregister(&child).await;
+        }
+    }
+
+    fn pop_idle(&self) -> Option<IdleSupervisor> {
+        let now = self.env.clock.now();
+        let mut idle = lock(&self.idle);
+        let ready = idle.iter().rposition(|it| now.since(it.since) >= PREPARATION_SPAN);
+        (!idle.is_empty()).then(|| idle.remove(ready.unwrap_or(0)))
+    }
+
+    /// To be called when a supervisor has exited. If it was killed, it may have left a spare sandbox.
+    async fn unregister(&self, child: &Child) {
         lock(&self.children).supervisors.remove(&Pid::from_child(child).as_raw_pid());
+        let spare = self.attempts.spare(child.id());
+        let removal = beside::run("spare", move || cleanup::remove_spare(&spare));
+        // The disk may hang. The agent's next process tries again.
+        let _ = self.env.timeout(EXIT_SPAN, removal).await;
     }
 
     fn launch(&self) -> io::Result<(UnixStream, Child)> {
@@ -374,7 +401,7 @@ impl Engine {
             self.env.sleep(PAUSE).await;
         }
         if let SupervisorProcess::Child(child) = process {
-            self.unregister(child);
+            self.unregister(child).await;
         }
     }
 
@@ -439,94 +466,6 @@ impl Engine {
         }
         exit
     }
-}
-
-/// The agent's end of the socket to a supervisor.
-struct AgentSocket {
-    env: Env,
-    socket: UnixStream,
-    receiver: watch::Receiver<SupervisorOrders>,
-    inbox: Inbox,
-}
-
-impl AgentSocket {
-    /// Forwards orders until the supervisor reports the attempt's end. If the supervisor fails or
-    /// is overdue, returns the outcome to record in its place.
-    async fn follow<F: Future<Output = ()>>(
-        &mut self,
-        lease: LeaseId,
-        report: impl Fn(AttemptProgress) -> F,
-    ) -> Result<ExitRecord, Outcome> {
-        // The orders at the time of the assignment; later changes are sent below.
-        let mut orders = self.receiver.borrow().clone();
-        let mut end_by = end_by(&orders, self.env.clock.now(), None);
-        let mut bytes = vec![0; 4_096];
-        loop {
-            while let Some(notice) = self.inbox.pop().map_err(|error| lost(&error))? {
-                match notice {
-                    Notice::Image(status) => report(AttemptProgress::Image(status)).await,
-                    Notice::Started(it) => {
-                        report(AttemptProgress::Started { lease, at: it.at }).await
-                    }
-                    Notice::Ended(exit) => return Ok(exit),
-                    // Already handled during adoption.
-                    Notice::Attends(_) => {}
-                }
-            }
-            let now = self.env.clock.now();
-            let by_deadline = orders.deadline.map(|at| at.after(KILL_BUDGET));
-            let overdue = [end_by, by_deadline].into_iter().flatten().min();
-            let left = overdue.map_or(KILL_BUDGET, |at| at.since(now));
-            if left == Millis::ZERO {
-                return Err(too_late(&orders));
-            }
-            // Sleep in short steps: the timer stops while the machine is suspended.
-            let sleep = self.env.sleep(left.min(KILL_BUDGET));
-            let received = tokio::select! {
-                read = self.socket.read(&mut bytes) => Some(read),
-                Ok(()) = self.receiver.changed() => {
-                    orders = self.receiver.borrow_and_update().clone();
-                    end_by = self::end_by(&orders, self.env.clock.now(), end_by);
-                    self.send(frame(&SupervisorRequest::Change(orders.clone()))).await?;
-                    None
-                }
-                () = sleep => None,
-            };
-            match received {
-                None => {}
-                Some(Ok(0)) => return Err(lost(&"its supervisor died")),
-                Some(Ok(len)) => self.inbox.push(&bytes[..len]),
-                Some(Err(error)) => return Err(lost(&error)),
-            }
-        }
-    }
-
-    async fn send(&mut self, bytes: Vec<u8>) -> Result<(), Outcome> {
-        match self.env.timeout(SEND_TIMEOUT, self.socket.write_all(&bytes)).await {
-            Ok(Ok(())) => Ok(()),
-            // Its last message can still be read.
-            Ok(Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            Ok(Err(error)) => Err(lost(&error)),
-            Err(_) => Err(lost(&"its supervisor does not listen")),
-        }
-    }
-}
-
-/// When an attempt that was ordered to end is overdue. Repeating the order does not extend this.
-fn end_by(orders: &SupervisorOrders, now: Instant, before: Option<Instant>) -> Option<Instant> {
-    let at = now.after(orders.end.as_ref()?.grace).after(KILL_BUDGET);
-    Some(before.map_or(at, |before| before.min(at)))
-}
-
-fn too_late(orders: &SupervisorOrders) -> Outcome {
-    match &orders.end {
-        Some(End { outcome, .. }) => outcome.clone(),
-        None => Outcome::of(Ending::Fenced, "its lease ran out, and its supervisor hung"),
-    }
-}
-
-fn lost(why: &dyn fmt::Display) -> Outcome {
-    Outcome::of(Ending::Lost, why.to_string())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

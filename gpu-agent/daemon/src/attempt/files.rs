@@ -10,10 +10,11 @@
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
 //!                   /private      of an isolated attempt: its /tmp, /var/tmp and checkpoint file
-//!                   /cgroups      the paths of its cgroups, while they exist
+//!                   /cgroups      the paths of its cgroups, until the agent has seen them removed
 //!                   /exit         the outcome; written once every process is gone
 //!                   /forgotten    the controllers have the outcome
 //!                   /sent         the controllers have the end of the output
+//!   attempts/spare-<pid>          prepared by an idle supervisor; becomes its next attempt
 //!   staging/<lease>               the job's files while they are fetched; becomes `work`
 //!   outbox/<lease>                its files that no store has yet; the attempt stays meanwhile
 //! ```
@@ -58,6 +59,7 @@ const FREE_SHARE: u64 = 10;
 const FREE_BYTES: u64 = 2 << 30;
 
 const PROBE: &str = "probe";
+const SPARE_PREFIX: &str = "spare-";
 const SUPERVISOR: &str = "supervisor";
 pub(crate) const GANG: &str = "gang";
 pub(crate) const HOSTS: &str = "hosts";
@@ -72,7 +74,7 @@ pub(crate) const PRIVATE: &str = "private";
 pub(crate) const PRIVATE_TMP: &str = "private/tmp";
 pub(crate) const PRIVATE_VAR_TMP: &str = "private/var-tmp";
 pub(crate) const PRIVATE_CHECKPOINTS: &str = "private/saved";
-const CGROUPS: &str = "cgroups";
+pub(crate) const CGROUPS: &str = "cgroups";
 const EXIT: &str = "exit";
 const FORGOTTEN: &str = "forgotten";
 const SENT: &str = "sent";
@@ -174,8 +176,16 @@ impl Attempts {
         self.path(lease).join(PRIVATE)
     }
 
-    pub(crate) fn cgroup_record(&self, lease: LeaseId) -> PathBuf {
-        self.path(lease).join(CGROUPS)
+    /// The directory of a supervisor's spare sandbox.
+    pub(crate) fn spare(&self, supervisor_pid: u32) -> PathBuf {
+        self.directory.join(format!("{SPARE_PREFIX}{supervisor_pid}"))
+    }
+
+    pub(crate) fn spares(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let spares =
+            entries.filter(|it| it.file_name().to_string_lossy().starts_with(SPARE_PREFIX));
+        spares.map(|entry| entry.path()).collect()
     }
 
     /// Deletes all files of an attempt.
@@ -222,13 +232,21 @@ impl Attempts {
     }
 
     /// Creates the directory of an attempt that is about to start. Its existence prevents a second
-    /// start of the same lease.
+    /// start of the same lease. `blank` is a directory from [`create_blank`] to use for it.
     ///
     /// # Errors
     /// `AlreadyExists` if the attempt was started before.
-    pub(crate) fn create(&self, assignment: &Assignment, at: Timestamp) -> io::Result<()> {
+    pub(crate) fn create(
+        &self,
+        assignment: &Assignment,
+        blank: Option<&Path>,
+        at: Timestamp,
+    ) -> io::Result<()> {
         let path = self.path(assignment.lease);
-        directory_builder().create(&path)?;
+        match blank {
+            Some(blank) if !path.exists() => fs::rename(blank, &path)?,
+            Some(_) | None => create_blank(&path)?,
+        }
         let record = AttemptRecord {
             lease: assignment.lease,
             job: assignment.job,
@@ -239,12 +257,12 @@ impl Attempts {
             home: assignment.home.clone(),
             nodes: assignment.launch.spec.nodes,
         };
-        let written = atomic_file::reserve(&path.join(EXIT), EXIT_RECORD_BYTES)
-            .and_then(|()| match assignment.launch.spec.files {
-                Some(_) => fs::rename(self.staging(assignment.lease), path.join(WORK)),
-                None => directory_builder().create(path.join(WORK)),
-            })
-            .and_then(|()| atomic_file::fill(&path.join(RECORD), &record.encode()));
+        let staged = match assignment.launch.spec.files {
+            // This replaces the empty work folder.
+            Some(_) => fs::rename(self.staging(assignment.lease), path.join(WORK)),
+            None => Ok(()),
+        };
+        let written = staged.and_then(|()| atomic_file::fill(&path.join(RECORD), &record.encode()));
         if written.is_err() {
             // Nothing was started, and a full disk needs the space.
             let _ = fs::remove_dir_all(&path);
@@ -446,6 +464,17 @@ impl Attempts {
     pub(crate) fn leases(&self) -> io::Result<Vec<LeaseId>> {
         leases_in(&self.directory)
     }
+}
+
+/// Creates a directory with what every attempt has: a work folder, and space for the exit record.
+pub(crate) fn create_blank(path: &Path) -> io::Result<()> {
+    directory_builder().create(path)?;
+    let created = atomic_file::reserve(&path.join(EXIT), EXIT_RECORD_BYTES)
+        .and_then(|()| directory_builder().create(path.join(WORK)));
+    if created.is_err() {
+        let _ = fs::remove_dir_all(path);
+    }
+    created
 }
 
 /// The leases after which entries of a directory are named.

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! # Invariants
-//! * The supervisor remains root, and never joins the cgroups or namespaces that it creates. So it
-//!   is outside the limits, and nothing of one attempt remains in it for the next.
+//! * The supervisor remains root and never joins the cgroups, so it is outside the limits. It leaves
+//!   the namespaces before a task starts, so nothing of one attempt remains in it for the next.
+//! * No cgroup, namespace or directory serves two attempts.
 //! * A path that a job names is resolved with the rights of the job's user.
 //! * Root never follows a link in a directory that a job can write.
 
@@ -22,8 +23,8 @@ mod hierarchies;
 pub(crate) mod isolator;
 mod limits;
 mod mount_calls;
-pub(crate) mod mount_thread;
 mod mounts;
 pub(crate) mod sandbox;
+pub(crate) mod spare;
 mod systemd_unit;
 pub(crate) mod user;

@@ -41,6 +41,8 @@ specs::message! {
         12 => isolation: Option<IsolationPlan>,
         /// Present for a job with an image, which also has `isolation`.
         13 => container: Option<ContainerPlan>,
+        /// The supervisor's process id outside its namespace. It names the spare sandbox.
+        14 => supervisor_pid: u32,
     }
 
     /// The node's settings for the container of an attempt.
@@ -74,8 +76,10 @@ specs::message! {
         /// The same for the node's other GPUs.
         7 => other_gpu_minors: Vec<u32>,
         8 => cgroup_parents: Vec<CgroupParent>,
-        /// The name of the attempt's cgroup below each parent.
+        /// The name of the attempt's cgroup below each parent, unless it takes a spare sandbox.
         9 => cgroup_name: String,
+        /// The same for the spare sandbox that is created after this attempt.
+        10 => spare_cgroup_name: String,
     }
 
     /// The limits of an attempt on this node.

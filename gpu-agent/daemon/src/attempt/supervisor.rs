@@ -17,7 +17,7 @@
 //! Deliberately absent: logging. The reader of the agent's log may be slow, and nothing slow may
 //! delay a kill. Diagnostics are in the outcome's detail.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
@@ -30,12 +30,10 @@ use specs::wire::image::ImageStatus;
 
 use crate::attempt::checkpoints::saved_at;
 use crate::attempt::files::Attempts;
-use crate::attempt::isolation::mount_thread::MountThread;
 use crate::attempt::isolation::sandbox::Sandbox;
-use crate::attempt::protocol::{
-    Assignment, Attendance, ExitRecord, Inbox, Notice, Started, SupervisorOrders,
-    SupervisorRequest, frame,
-};
+use crate::attempt::isolation::spare::{SPARE_SPAN, SandboxKind, SpareSandbox};
+use crate::attempt::isolation::user::JobUser;
+use crate::attempt::protocol::{Assignment, Attendance, ExitRecord, Notice, Started};
 use crate::attempt::refusal::Refusal;
 
 mod attempt_state;
@@ -48,6 +46,7 @@ mod output_drain;
 mod output_pipes;
 mod reaper;
 mod signal_order;
+mod socket;
 mod task;
 mod worker_processes;
 mod wrapper_processes;
@@ -55,8 +54,9 @@ mod wrapper_processes;
 use attempt_state::{AttemptState, Step};
 use disk_full::DiskFullWatch;
 use output_copy::OutputCopy;
-use output_pipes::PipeThread;
+use output_pipes::OutputPipes;
 use reaper::Reaper;
+use socket::SupervisorSocket;
 
 /// The longest sleep between checks. Timers stop while a machine is suspended, but the deadline
 /// does not.
@@ -65,6 +65,9 @@ const TICK: Millis = Millis(200);
 const TICK_BUSY: Millis = Millis(5);
 /// The same while waiting for processes that are not tasks.
 const TICK_REST: Millis = Millis(50);
+/// The limits and the output of an isolated attempt are monitored from this long after its start, so
+/// that the threads for them do not delay the tasks. A shorter attempt is checked when it has ended.
+const MONITOR_DELAY: Millis = Millis(10);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
 /// How long the copy of the output to a file may stall after the tasks have ended.
@@ -87,117 +90,49 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
     let mut connection = SupervisorSocket::new(UnixStream::from(socket));
     let disk_watch = DiskFullWatch::below(&directory);
     let attempts = Attempts::below(&directory);
-    let mut assignment = connection.assignment()?;
-    let mut spare_thread = None;
+    let mut assignment = connection.assignment(None)?;
+    let mut spare: Option<SpareSandbox> = None;
+    let mut previous_kind = None;
     loop {
-        let needs_mounts =
-            assignment.isolation.is_some() && assignment.launch.spec.container.is_none();
-        let supervisor = Supervisor {
+        let kind = SandboxKind::of(&assignment);
+        let is_series = kind.is_some() && kind == previous_kind;
+        previous_kind = kind;
+        let mut supervisor = Supervisor {
             env: env.clone(),
             directory: directory.clone(),
+            spare: spare.take().filter(|spare| is_series && spare.is_current()),
             assignment,
             connection,
             listener: None,
             output_copy: None,
-            mount_thread: spare_thread.take().filter(|_| needs_mounts),
             sandbox: None,
+            user: None,
             image_status: None,
             disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
         };
-        connection = supervisor.run();
-        if !connection.awaits_next {
+        supervisor.run();
+        connection = supervisor.connection;
+        if !connection.awaits_next || connection.socket.is_none() {
             return Ok(());
         }
-        if needs_mounts {
-            // The next attempt is probably of the same kind.
-            spare_thread = MountThread::start(&attempts).ok();
+        // Removing an unsuitable spare delays an attempt, so only a series of one kind gets spares.
+        if is_series && let Some(user) = &supervisor.user {
+            spare = SpareSandbox::after(&attempts, &supervisor.assignment, user);
+        }
+        // The job's variables may have secrets.
+        drop(supervisor.assignment);
+        let mut next = connection.assignment(Some(SPARE_SPAN));
+        // A read with a timeout is also interrupted when the process is stopped and continued.
+        if let Err(error) = &next
+            && matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
+        {
+            spare = None;
+            next = connection.assignment(None);
         }
         // An agent that has exited sends no more assignments.
-        let Ok(next) = connection.assignment() else { return Ok(()) };
+        let Ok(next) = next else { return Ok(()) };
         assignment = next;
-    }
-}
-
-/// The socket to the agent; none while there is no agent.
-struct SupervisorSocket {
-    socket: Option<UnixStream>,
-    inbox: Inbox,
-    /// The agent may assign another attempt after this one. An agent that adopted the attempt does
-    /// not.
-    awaits_next: bool,
-}
-
-/// What was received from the agent since the last poll.
-struct ReceivedOrders {
-    orders: Option<SupervisorOrders>,
-    is_closed: bool,
-}
-
-impl SupervisorSocket {
-    fn new(socket: UnixStream) -> Self {
-        Self { socket: Some(socket), inbox: Inbox::default(), awaits_next: false }
-    }
-
-    /// Waits for the next assignment, and skips orders for the previous one.
-    fn assignment(&mut self) -> io::Result<Assignment> {
-        let Some(socket) = &mut self.socket else { return Err(io::ErrorKind::NotConnected.into()) };
-        socket.set_nonblocking(false)?;
-        loop {
-            if let SupervisorRequest::Run(assignment) = self.inbox.wait(socket)? {
-                socket.set_nonblocking(true)?;
-                self.awaits_next = assignment.awaits_next;
-                return Ok(assignment);
-            }
-        }
-    }
-
-    /// Reads without blocking. Orders are complete each time, so only the last ones count.
-    fn receive(&mut self) -> ReceivedOrders {
-        let mut bytes = [0; 4_096];
-        let Some(socket) = &mut self.socket else {
-            return ReceivedOrders { orders: None, is_closed: false };
-        };
-        let is_closed = loop {
-            match socket.read(&mut bytes) {
-                Ok(0) => break true,
-                Ok(len) => self.inbox.push(&bytes[..len]),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break false,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => break true,
-            }
-        };
-        let mut orders = None;
-        loop {
-            match self.inbox.pop() {
-                Ok(Some(SupervisorRequest::Change(latest))) => orders = Some(latest),
-                Ok(None) => return ReceivedOrders { orders, is_closed },
-                // A protocol error counts as a closed socket.
-                Ok(Some(SupervisorRequest::Run(_))) | Err(_) => {
-                    return ReceivedOrders { orders, is_closed: true };
-                }
-            }
-        }
-    }
-
-    /// Returns false if no agent is connected. The few notices of an attempt fit into the socket's
-    /// buffer even if it is not read. Progress is sent only if [`Self::has_room`].
-    fn send(&mut self, notice: &Notice) -> bool {
-        let Some(socket) = &mut self.socket else { return false };
-        socket.write_all(&frame(notice)).is_ok()
-    }
-
-    /// True while most of the socket's buffer is free.
-    fn has_room(&self) -> bool {
-        let Some(socket) = &self.socket else { return false };
-        let mut events = [PollFd::new(socket, PollFlags::OUT)];
-        pause(&mut events, Millis::ZERO);
-        events[0].revents().contains(PollFlags::OUT)
-    }
-
-    /// Switches to a new process of the agent.
-    fn replace(&mut self, socket: UnixStream) {
-        *self = Self::new(socket);
     }
 }
 
@@ -209,10 +144,11 @@ struct Supervisor {
     /// The socket for the agent's next process; none if the attempt ends with its agent.
     listener: Option<UnixListener>,
     output_copy: Option<OutputCopy>,
-    /// Started while the supervisor was idle.
-    mount_thread: Option<MountThread>,
+    spare: Option<SpareSandbox>,
     /// None if the attempt is not isolated.
     sandbox: Option<Sandbox>,
+    /// The user of the sandbox, once the sandbox is removed.
+    user: Option<JobUser>,
     /// The last notice about the attempt's image, for the agent's next process.
     image_status: Option<ImageStatus>,
     disk_watch: DiskFullWatch,
@@ -221,8 +157,8 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// Runs the attempt and reports its end. Returns the socket for the next assignment.
-    fn run(mut self) -> SupervisorSocket {
+    /// Runs the attempt and reports its end.
+    fn run(&mut self) {
         let attempts = Attempts::below(&self.directory);
         let spec = &self.assignment.launch.spec;
         let mut attempt = AttemptState::new(spec.tasks_per_node, spec.grace, spec.time_limit)
@@ -232,20 +168,20 @@ impl Supervisor {
             Ok(None) => return self.finish(&attempts, attempt.into_outcome(), Timestamp(0), &[]),
             Err(refusal) => return self.finish(&attempts, refusal.outcome(), Timestamp(0), &[]),
         };
-        let pipe_thread = plan.pipe_thread.take();
+        let mut pipes = std::mem::take(&mut plan.pipes);
         let started_at = self.env.clock.wall();
         self.disk_watch.watch();
         let mut reaper = Reaper::start(plan, &self.directory, &self.assignment);
-        self.watch(&mut attempt, &mut reaper);
+        self.watch(&mut attempt, &mut reaper, &mut pipes);
         self.kill_remaining(&mut reaper);
         self.drain_sessions(&reaper);
-        let has_all_output = pipe_thread.is_none_or(PipeThread::finish);
+        let has_all_output = pipes.finish();
         let outcome = Outcome {
             lacks_output: !has_all_output || self.disk_watch.was_full(),
             saved_at: saved_at(&attempts, self.assignment.lease).unwrap_or_default(),
             ..self.prefer_violation(attempt.into_outcome())
         };
-        self.finish(&attempts, outcome, started_at, reaper.notes())
+        self.finish(&attempts, outcome, started_at, reaper.notes());
     }
 
     /// Does all that precedes the start of the tasks. Returns none if the attempt ends meanwhile.
@@ -254,7 +190,8 @@ impl Supervisor {
         attempts: &Attempts,
         attempt: &mut AttemptState,
     ) -> Result<Option<task::Plan>, Refusal> {
-        task::create_directory(&self.env, attempts, &self.assignment)?;
+        let spare = self.spare.take();
+        task::create_directory(&self.env, attempts, &self.assignment, spare.as_ref())?;
         if self.assignment.outlives_agent {
             // Without it the attempt ends with its agent.
             self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
@@ -266,8 +203,7 @@ impl Supervisor {
         if self.assignment.launch.spec.container.is_some() && image.is_none() {
             return Ok(None);
         }
-        let mount_thread = self.mount_thread.take();
-        let mut plan = task::prepare(&self.env, attempts, &self.assignment, image, mount_thread)?;
+        let mut plan = task::prepare(&self.env, attempts, &self.assignment, image, spare)?;
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
         self.receive(attempt);
@@ -283,8 +219,10 @@ impl Supervisor {
     }
 
     /// Returns when every task has ended; on a node without tasks, when the attempt is stopped.
-    fn watch(&mut self, attempt: &mut AttemptState, reaper: &mut Reaper) {
+    fn watch(&mut self, attempt: &mut AttemptState, reaper: &mut Reaper, pipes: &mut OutputPipes) {
         let mut has_reported_start = false;
+        let mut monitor_at =
+            self.sandbox.as_ref().map(|_| self.env.clock.now().after(MONITOR_DELAY));
         loop {
             let now = self.env.clock.now();
             // Reap first, so that a task that exited by itself is seen before anything could end
@@ -297,7 +235,9 @@ impl Supervisor {
                 self.started_at = self.env.clock.wall();
                 self.connection.send(&Notice::Started(Started { at: self.started_at }));
             }
-            if let Some(outcome) = self.sandbox.as_ref().and_then(Sandbox::violation) {
+            if monitor_at.is_none()
+                && let Some(outcome) = self.sandbox.as_ref().and_then(Sandbox::violation)
+            {
                 attempt.handle_violation(now, outcome);
             }
             self.receive(attempt);
@@ -319,11 +259,26 @@ impl Supervisor {
             if is_over && (attempt.is_killing() || !reaper.awaits_remaining_processes(now)) {
                 return;
             }
-            let busy = reaper.is_starting() || attempt.is_killing() || !reaper.has_handles();
+            if monitor_at.take_if(|at| *at <= now).is_some()
+                && let Err(error) = self.start_threads(pipes)
+            {
+                let why = format!("cannot start a thread: {error}");
+                attempt.handle_refusal(now, Refusal::new(Cause::Start, why));
+            }
+            let busy = monitor_at.is_some()
+                || reaper.is_starting()
+                || attempt.is_killing()
+                || !reaper.has_handles();
             // The exit of a process wakes this loop only if the process is a task.
             let rest = if is_over || reaper.has_sessions() { TICK_REST } else { TICK };
             self.wait(attempt, reaper, if busy { TICK_BUSY } else { rest });
         }
+    }
+
+    /// Starts the threads that store an isolated attempt's output and measure its disk space.
+    fn start_threads(&mut self, pipes: &mut OutputPipes) -> io::Result<()> {
+        pipes.start()?;
+        self.sandbox.as_mut().map_or(Ok(()), |sandbox| sandbox.watch_disk(&self.env))
     }
 
     fn receive(&mut self, attempt: &mut AttemptState) {
@@ -456,15 +411,15 @@ impl Supervisor {
     }
 
     fn finish(
-        mut self,
+        &mut self,
         attempts: &Attempts,
         mut outcome: Outcome,
         started_at: Timestamp,
         notes: &[task::LogNote],
-    ) -> SupervisorSocket {
+    ) {
         let lease = self.assignment.lease;
         // No cgroup is left when the end is reported.
-        self.sandbox = None;
+        self.user = self.sandbox.take().map(|sandbox| sandbox.user().clone());
         for note in notes {
             // The outcome has the same information.
             let _ = note.write(attempts, lease);
@@ -491,7 +446,7 @@ impl Supervisor {
             let _ = attempts.sync(lease);
             let _ = attempts.remove_private(lease);
         }
-        self.connection
+        self.listener = None;
     }
 }
 

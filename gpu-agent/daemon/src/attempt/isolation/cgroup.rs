@@ -10,6 +10,7 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::devices::GPU_MAJOR;
 use super::hierarchies::{CPU, DEVICES, MEMORY, PIDS};
+use crate::attempt::files::CGROUPS;
 use crate::attempt::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
 
 const CPU_PERIOD_MICROS: u64 = 100_000;
@@ -23,8 +24,6 @@ const SIGKILL: u32 = 9;
 pub(super) struct AttemptCgroups {
     cgroups: Vec<Cgroup>,
     limits: AttemptLimits,
-    /// The file that lists the cgroups, for an agent whose supervisor was killed.
-    record: PathBuf,
 }
 
 struct Cgroup {
@@ -33,15 +32,16 @@ struct Cgroup {
 }
 
 impl AttemptCgroups {
-    pub(super) fn create(plan: &IsolationPlan, record: PathBuf) -> io::Result<Self> {
+    /// Lists the cgroups in the attempt's directory first, for an agent whose supervisor is killed.
+    pub(super) fn create(plan: &IsolationPlan, name: &str, directory: &Path) -> io::Result<Self> {
         let cgroups = plan.cgroup_parents.iter().map(|parent| Cgroup {
-            path: Path::new(&parent.path).join(&plan.cgroup_name),
+            path: Path::new(&parent.path).join(name),
             parent: parent.clone(),
         });
-        let created = Self { cgroups: cgroups.collect(), limits: plan.limits, record };
+        let created = Self { cgroups: cgroups.collect(), limits: plan.limits };
         let paths: Vec<String> =
             created.cgroups.iter().map(|cgroup| cgroup.path.display().to_string()).collect();
-        fs::write(&created.record, paths.join("\n"))?;
+        fs::write(directory.join(CGROUPS), paths.join("\n"))?;
         for cgroup in &created.cgroups {
             cgroup.create(plan).map_err(|error| {
                 io::Error::new(error.kind(), format!("{}: {error}", cgroup.path.display()))
@@ -50,12 +50,27 @@ impl AttemptCgroups {
         Ok(created)
     }
 
+    /// False after the jobs' systemd unit was stopped.
+    pub(super) fn exist(&self) -> bool {
+        self.cgroups.iter().all(|cgroup| cgroup.path.is_dir())
+    }
+
+    /// This also covers device files outside `/dev`. Version 2 has no such controller.
+    pub(super) fn deny_gpus(&self, minors: &[u32]) -> io::Result<()> {
+        let Some(cgroup) = self.with(DEVICES) else { return Ok(()) };
+        let mut denied = cgroup.open("devices.deny")?;
+        for minor in minors {
+            denied.write_all(format!("c {GPU_MAJOR}:{minor} rwm").as_bytes())?;
+        }
+        Ok(())
+    }
+
     /// The files to which a process writes `0` to join the cgroups.
     pub(super) fn membership_files(&self) -> io::Result<Vec<File>> {
         let files = self.cgroups.iter().map(|cgroup| {
             // Moving a single thread avoids a global lock, which takes milliseconds.
             let name = if cgroup.parent.is_v2 { "cgroup.procs" } else { "tasks" };
-            OpenOptions::new().write(true).open(cgroup.path.join(name))
+            cgroup.open(name)
         });
         files.collect()
     }
@@ -101,17 +116,20 @@ impl AttemptCgroups {
 
 impl Drop for AttemptCgroups {
     fn drop(&mut self) {
-        // The agent tries again.
-        let _ = remove(&self.record);
+        for cgroup in &self.cgroups {
+            // The agent tries again.
+            let _ = fs::remove_dir(&cgroup.path);
+        }
     }
 }
 
-/// Removes the cgroups that a record lists, and then the record.
+/// Removes the cgroups that are listed in an attempt's directory, and then the list.
 ///
 /// # Errors
 /// A cgroup still has a process.
-pub(crate) fn remove(record: &Path) -> io::Result<()> {
-    let Ok(paths) = fs::read_to_string(record) else { return Ok(()) };
+pub(crate) fn remove(directory: &Path) -> io::Result<()> {
+    let record = directory.join(CGROUPS);
+    let Ok(paths) = fs::read_to_string(&record) else { return Ok(()) };
     // After a power loss the record may hold anything.
     for path in paths.lines().filter(|path| path.starts_with("/sys/fs/cgroup/")) {
         ignore_missing(fs::remove_dir(path))?;
@@ -139,12 +157,6 @@ impl Cgroup {
         }
         if self.has(PIDS) {
             self.write("pids.max", plan.limits.processes)?;
-        }
-        if self.has(DEVICES) {
-            // This also covers device files outside `/dev`. Version 2 has no such file.
-            for minor in &plan.other_gpu_minors {
-                self.write("devices.deny", format!("c {GPU_MAJOR}:{minor} rwm"))?;
-            }
         }
         Ok(())
     }
@@ -182,8 +194,11 @@ impl Cgroup {
     }
 
     fn write(&self, name: &str, value: impl ToString) -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).open(self.path.join(name))?;
-        file.write_all(value.to_string().as_bytes())
+        self.open(name)?.write_all(value.to_string().as_bytes())
+    }
+
+    fn open(&self, name: &str) -> io::Result<File> {
+        OpenOptions::new().write(true).open(self.path.join(name))
     }
 
     fn read(&self, name: &str) -> String {
@@ -226,8 +241,7 @@ mod tests {
         let written = ["cpu.max", "cpu.weight", "memory.max"].map(|name| cgroup.read(name));
         assert_eq!(written, ["150000 100000", "150", "67108864"]);
 
-        let record = folder.path().join("record");
-        let cgroups = AttemptCgroups { cgroups: vec![cgroup], limits: LIMITS, record };
+        let cgroups = AttemptCgroups { cgroups: vec![cgroup], limits: LIMITS };
         let events = folder.path().join("memory.events");
         fs::write(&events, "max 9\noom 0\noom_kill 0\noom_group_kill 0\n").unwrap();
         assert_eq!(cgroups.violation(), None);

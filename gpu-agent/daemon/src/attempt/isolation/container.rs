@@ -115,7 +115,7 @@ impl ContainerBuilder<'_> {
         let stage = Stage::create()?;
         stage.mount_image(&image.layers_directory, &image.image.layers, &private, ids.as_ref())?;
         let dev = stage.directory("dev")?;
-        devices::PrivateDev::mount(&dev)?.complete(self.isolation, &[])?;
+        devices::PrivateDev::mount(&dev, self.isolation)?;
         edits.create_devices(&dev)?;
         if has_map {
             self.open_to_all_users()?;

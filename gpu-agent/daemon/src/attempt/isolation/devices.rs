@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use nix::mount::MsFlags;
@@ -32,7 +32,7 @@ const LINKS: [[&str; 2]; 5] = [
     ["ptmx", "pts/ptmx"],
 ];
 
-/// A new `/dev`, with the devices that every attempt has.
+/// A new `/dev`. It has no GPU at first.
 pub(super) struct PrivateDev {
     node_dev: PathHandle,
     path: PathBuf,
@@ -40,12 +40,23 @@ pub(super) struct PrivateDev {
 
 impl PrivateDev {
     /// The calling thread needs its own mount namespace and umask; the umask is 022 afterwards.
-    pub(super) fn mount(path: &Path) -> io::Result<Self> {
+    pub(super) fn mount(path: &Path, plan: &IsolationPlan) -> io::Result<Self> {
         rustix::process::umask(Mode::from_raw_mode(0o022));
-        let node_dev = PathHandle::open(DEV)?;
+        let dev = Self { node_dev: PathHandle::open(DEV)?, path: path.to_owned() };
         mount_new("tmpfs", path, MsFlags::MS_NOEXEC, "mode=755")?;
         for name in COMMON_DEVICES {
-            copy_device(&node_dev.path().join(name), &path.join(name))?;
+            dev.copy_device(name)?;
+        }
+        if plan.has_gpus {
+            for name in driver_device_names(&dev.node_dev) {
+                dev.copy_device(&name)?;
+            }
+        }
+        let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
+        for name in COMMON_PATHS.into_iter().chain(driver_paths) {
+            if dev.node_dev.contains(name) {
+                bind(&dev.node_dev.path().join(name), &path.join(name))?;
+            }
         }
         for [name, target] in LINKS {
             symlink(target, path.join(name))?;
@@ -53,44 +64,34 @@ impl PrivateDev {
         let pts = path.join("pts");
         fs::create_dir(&pts)?;
         mount_new("devpts", &pts, MsFlags::MS_NOEXEC, "newinstance,ptmxmode=666,mode=600")?;
-        fs::create_dir(path.join("shm"))?;
-        Ok(Self { node_dev, path: path.to_owned() })
-    }
-
-    /// Adds the devices of an attempt, with the GPUs of those minor numbers, and its `/dev/shm`.
-    pub(super) fn complete(&self, plan: &IsolationPlan, gpu_minors: &[u32]) -> io::Result<()> {
-        let node_dev = self.node_dev.path();
-        if plan.has_gpus {
-            for name in gpu_device_names(gpu_minors, &node_dev) {
-                copy_device(&node_dev.join(&name), &self.path.join(&name))?;
-            }
-        }
-        let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
-        for name in COMMON_PATHS.into_iter().chain(driver_paths) {
-            if self.node_dev.contains(name) {
-                bind(&node_dev.join(name), &self.path.join(name))?;
-            }
-        }
+        let shm = path.join("shm");
+        fs::create_dir(&shm)?;
         let options = format!("mode=1777,size={}m", plan.limits.memory_mib);
-        mount_new("tmpfs", &self.path.join("shm"), MsFlags::MS_NODEV, &options)
+        mount_new("tmpfs", &shm, MsFlags::MS_NODEV, &options)?;
+        Ok(dev)
+    }
+
+    /// The calling thread has to be in the namespace of this `/dev`.
+    pub(super) fn add_gpus(&self, minors: &[u32]) -> io::Result<()> {
+        minors.iter().try_for_each(|minor| self.copy_device(&format!("nvidia{minor}")))
+    }
+
+    /// Does nothing if the node lacks the device.
+    fn copy_device(&self, name: &str) -> io::Result<()> {
+        let Some(device) = self.node_dev.stat(name) else { return Ok(()) };
+        let kind = FileType::from_raw_mode(device.st_mode);
+        if kind != FileType::CharacterDevice {
+            return Ok(());
+        }
+        create_device(&self.node_dev.path().join(name), &self.path.join(name), kind, device.st_rdev)
     }
 }
 
-fn gpu_device_names(gpu_minors: &[u32], node_dev: &Path) -> Vec<String> {
+fn driver_device_names(node_dev: &PathHandle) -> Vec<String> {
     let mut names: Vec<String> = DRIVER_DEVICES.map(str::to_owned).into();
-    names.extend(gpu_minors.iter().map(|minor| format!("nvidia{minor}")));
     let storage = (0..).map(|number: u32| format!("{STORAGE_PREFIX}{number}"));
-    names.extend(storage.take_while(|name| node_dev.join(name).exists()));
+    names.extend(storage.take_while(|name| node_dev.contains(name)));
     names
-}
-
-/// Does nothing if the node lacks the device.
-fn copy_device(source: &Path, target: &Path) -> io::Result<()> {
-    let Some(device) = fs::metadata(source).ok().filter(|it| it.file_type().is_char_device())
-    else {
-        return Ok(());
-    };
-    create_device(source, target, FileType::CharacterDevice, device.rdev())
 }
 
 /// Creates a device file that all users may open. The node may restrict its GPUs to a group, in

@@ -32,7 +32,7 @@ const SHARE_BYTES_MIN: u64 = 16 << 20;
 /// Measures on a thread, because a disk may hang. The thread ends when this is dropped.
 pub(super) struct DiskLimit {
     meter: Arc<DiskMeter>,
-    thread: Thread,
+    thread: Option<Thread>,
 }
 
 struct DiskMeter {
@@ -46,12 +46,7 @@ struct DiskMeter {
 }
 
 impl DiskLimit {
-    pub(super) fn watch(
-        env: &Env,
-        attempts: &Attempts,
-        assignment: &Assignment,
-        share_ppm: u64,
-    ) -> io::Result<Self> {
+    pub(super) fn new(attempts: &Attempts, assignment: &Assignment, share_ppm: u64) -> Self {
         let spec = &assignment.launch.spec;
         let share = attempts.disk_free().unwrap_or(u64::MAX) / MILLION * share_ppm;
         let meter = Arc::new(DiskMeter {
@@ -64,11 +59,15 @@ impl DiskLimit {
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
-        let shared = meter.clone();
+        Self { meter, thread: None }
+    }
+
+    pub(super) fn watch(&mut self, env: &Env) -> io::Result<()> {
+        let meter = self.meter.clone();
         let env = env.clone();
         let thread = thread::Builder::new().name("disk-limit".into());
-        let thread = thread.spawn(move || shared.run(&env))?.thread().clone();
-        Ok(Self { meter, thread })
+        self.thread = Some(thread.spawn(move || meter.run(&env))?.thread().clone());
+        Ok(())
     }
 
     /// The result of the measurements so far. Never blocks.
@@ -85,7 +84,9 @@ impl DiskLimit {
 impl Drop for DiskLimit {
     fn drop(&mut self) {
         self.meter.is_stopped.store(true, Ordering::Relaxed);
-        self.thread.unpark();
+        if let Some(thread) = &self.thread {
+            thread.unpark();
+        }
     }
 }
 

@@ -2,13 +2,15 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use rustix::fs::{AtFlags, Mode, OFlags, open, statat};
+use rustix::fs::{AtFlags, Mode, OFlags, Stat, open, statat};
+use rustix::process::{chroot, fchdir, umask};
+use rustix::thread::move_into_link_name_space;
 
 /// An open file or directory. It stays reachable when a mount covers its path.
 pub(super) struct PathHandle(OwnedFd);
@@ -29,7 +31,11 @@ impl PathHandle {
 
     /// True if the relative path exists in this directory.
     pub(super) fn contains(&self, path: &str) -> bool {
-        statat(&self.0, path, AtFlags::empty()).is_ok()
+        self.stat(path).is_some()
+    }
+
+    pub(super) fn stat(&self, path: &str) -> Option<Stat> {
+        statat(&self.0, path, AtFlags::empty()).ok()
     }
 
     /// The path without symbolic links.
@@ -48,19 +54,48 @@ impl From<OwnedFd> for PathHandle {
     }
 }
 
-/// Gives the calling thread its own mount and IPC namespaces, umask and working directory.
-pub(super) fn enter_private_namespace() -> io::Result<()> {
-    unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
-    stop_propagation_to_node()
+/// A mount namespace, and the root directory of a thread in it.
+pub(super) struct MountNamespace {
+    pub(super) handle: OwnedFd,
+    pub(super) root: OwnedFd,
 }
 
-/// Runs `work` on a new thread, after [`enter_private_namespace`].
+impl MountNamespace {
+    pub(super) fn current() -> io::Result<Self> {
+        let handle = File::open("/proc/thread-self/ns/mnt")?.into();
+        Ok(Self { handle, root: PathHandle::open("/")?.into_fd() })
+    }
+
+    /// Runs `work` in this namespace with the umask 022, on the calling thread: on a busy node,
+    /// another thread would wait milliseconds for a CPU. The working directory is `/` afterwards.
+    ///
+    /// # Panics
+    /// The thread cannot return to its own namespace.
+    pub(super) fn run<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
+        let own = Self::current()?;
+        unshare(CloneFlags::CLONE_FS)?;
+        let own_umask = umask(Mode::from_raw_mode(0o022));
+        let result = self.enter().map(|()| work());
+        umask(own_umask);
+        own.enter().expect("a supervisor can enter the namespace that it has created for itself");
+        result
+    }
+
+    fn enter(&self) -> io::Result<()> {
+        move_into_link_name_space(self.handle.as_fd(), None)?;
+        fchdir(&self.root)?;
+        Ok(chroot(c".")?)
+    }
+}
+
+/// Runs `work` on a new thread with its own mount and IPC namespaces, umask and working directory.
 pub(super) fn in_private_namespace<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().name("mounts".into()).spawn_scoped(scope, || {
-            enter_private_namespace()?;
+            unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)?;
+            stop_propagation_to_node()?;
             work()
         })?;
         thread.join().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))

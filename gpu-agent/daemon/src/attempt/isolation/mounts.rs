@@ -10,16 +10,16 @@
 //! | `/etc/passwd`, `/etc/group` | with a line for a user from the pool |
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
-use specs::id::LeaseId;
 
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
-use super::mount_calls::{PathHandle, bind, cover, enter_private_namespace};
+use super::mount_calls::{MountNamespace, PathHandle, bind, cover, in_private_namespace};
 use super::user::JobUser;
 use crate::THIS_PROGRAM;
 use crate::attempt::files::{self, Attempts};
@@ -55,23 +55,29 @@ const HIDDEN_DIRECTORIES: [&str; 7] = [
     "/var/lib/lxd",
     "/var/snap/lxd",
 ];
+/// The files in `/etc` that get a line for a user from the pool. Copies in `/run` cover them.
+const USER_DATABASES: [&str; 2] = ["passwd", "group"];
+const LOCK_DIRECTORY: &str = "/run/lock";
 
-/// The part of the namespaces that is the same for all attempts.
-pub(super) struct CommonMounts {
-    dev: PrivateDev,
-    /// The directory of all attempts, which `dev` covers if it is below `/dev/shm`.
-    attempts: PathHandle,
+/// Describes the mounts of a sandbox.
+pub(super) struct MountPlan<'a> {
+    pub(super) plan: &'a IsolationPlan,
+    /// All users from the pool get the same mounts.
+    pub(super) user: &'a JobUser,
+    pub(super) attempts: &'a Attempts,
+    /// The directory of the attempt, or of a spare sandbox.
+    pub(super) directory: &'a Path,
+    /// Resolved directories that stay visible even if they are below a temporary directory.
+    pub(super) shared: &'a [PathBuf],
 }
 
-/// Describes the namespaces of one attempt.
-pub(super) struct MountPlan {
-    pub(super) plan: IsolationPlan,
-    pub(super) user: JobUser,
-    pub(super) attempts: Attempts,
-    pub(super) lease: LeaseId,
-    /// Resolved directories that stay visible even if they are below a temporary directory.
-    pub(super) shared: Vec<PathBuf>,
-    pub(super) workdir: PathBuf,
+/// Namespaces with all mounts, but without the GPUs and the user of an attempt.
+pub(super) struct UnassignedMounts {
+    namespace: MountNamespace,
+    ipc: OwnedFd,
+    dev: PrivateDev,
+    /// See [`MountPlan::directory`].
+    directory: PathBuf,
 }
 
 pub(super) enum MountError {
@@ -86,39 +92,82 @@ struct SharedDirectory {
     path: PathBuf,
 }
 
+/// Changes when a file or a directory is modified or replaced.
+#[derive(PartialEq, Eq)]
+pub(super) struct FileVersion {
+    inode: u64,
+    changed_seconds: i64,
+    changed_nanos: i64,
+}
+
+/// The versions of the node's paths on which the mounts depend; none for a missing path.
+pub(super) fn source_versions() -> Vec<Option<FileVersion>> {
+    let mut paths = vec![PathBuf::from("/dev"), Path::new("/run").join(RUN_PATH_OF_NAMED_USERS)];
+    paths.extend(RUN_PATHS.map(|name| Path::new("/run").join(name)));
+    paths.extend(USER_DATABASES.map(|name| Path::new("/etc").join(name)));
+    paths.extend(HIDDEN_DIRECTORIES.map(PathBuf::from));
+    let versions = paths.iter().map(|path| {
+        let file = fs::symlink_metadata(path).ok()?;
+        Some(FileVersion {
+            inode: file.ino(),
+            changed_seconds: file.ctime(),
+            changed_nanos: file.ctime_nsec(),
+        })
+    });
+    versions.collect()
+}
+
 /// True for a path of the node that the attempt's own temporary directories cover.
 pub(super) fn is_below_temporary_directory(path: &Path) -> bool {
     TEMPORARY_DIRECTORIES.iter().any(|[_, target]| path.starts_with(target) && path != *target)
 }
 
-impl CommonMounts {
-    /// Moves the calling thread into new namespaces.
-    pub(super) fn create(attempts: &Attempts) -> io::Result<Self> {
-        enter_private_namespace()?;
-        let attempts = PathHandle::open(attempts.directory())?;
-        let dev = PrivateDev::mount(Path::new("/dev"))?;
-        Ok(Self { dev, attempts })
-    }
-}
-
-impl MountPlan {
-    /// Completes the namespaces, on the thread that has created the common mounts.
-    pub(super) fn build(&self, common: &CommonMounts) -> Result<Namespaces, MountError> {
-        let namespaces = self.mount_all(common).map_err(MountError::Node)?;
-        let _rights = self.user.assume_rights().map_err(MountError::Node)?;
-        PathHandle::enter(&self.workdir).map_err(MountError::Workdir)?;
-        Ok(namespaces)
+impl MountPlan<'_> {
+    pub(super) fn build(&self) -> io::Result<UnassignedMounts> {
+        in_private_namespace(|| self.mount_all())
     }
 
-    fn mount_all(&self, common: &CommonMounts) -> io::Result<Namespaces> {
+    /// Completes namespaces for this plan's attempt. Another plan may have built them.
+    pub(super) fn assign(
+        &self,
+        mounts: UnassignedMounts,
+        workdir: &Path,
+    ) -> Result<Namespaces, MountError> {
+        let hosts = fs::read(self.directory.join(files::HOSTS)).ok();
+        let assigned = mounts.namespace.run(|| {
+            self.add_attempt(&mounts, hosts).map_err(MountError::Node)?;
+            let _rights = self.user.assume_rights().map_err(MountError::Node)?;
+            PathHandle::enter(self.directory).map_err(MountError::Node)?;
+            PathHandle::enter(workdir).map_err(MountError::Workdir)
+        });
+        assigned.map_err(MountError::Node)??;
+        let MountNamespace { handle, root } = mounts.namespace;
+        Ok(Namespaces { mount: handle, ipc: mounts.ipc, root, user: None })
+    }
+
+    fn add_attempt(&self, mounts: &UnassignedMounts, hosts: Option<Vec<u8>>) -> io::Result<()> {
+        // Renames the directory in the namespace's tmpfs, not the one on the node's disk.
+        fs::rename(&mounts.directory, self.directory)?;
+        if let Some(hosts) = hosts {
+            fs::write(self.directory.join(files::HOSTS), hosts)?;
+        }
+        mounts.dev.add_gpus(&self.plan.gpu_minors)?;
+        chown(LOCK_DIRECTORY, Some(self.user.uid.as_raw()), None)?;
+        if self.user.home.is_none() {
+            self.add_pool_user()?;
+        }
+        Ok(())
+    }
+
+    fn mount_all(&self) -> io::Result<UnassignedMounts> {
         // The sources of mounts are opened before the mounts below cover them.
-        let attempt = self.open_attempt(common)?;
+        let attempt = PathHandle::open(self.directory)?;
         let shared = self.open_shared()?;
         let is_gang = attempt.contains(files::GANG);
         let program = is_gang.then(open_program).flatten();
 
         // This precedes the new `/run`, because `/dev/log` may be a link into the old one.
-        common.dev.complete(&self.plan, &self.plan.gpu_minors)?;
+        let dev = PrivateDev::mount(Path::new("/dev"), self.plan)?;
         for [name, target] in TEMPORARY_DIRECTORIES {
             if Path::new(target).is_dir() {
                 bind(&attempt.path().join(name), Path::new(target))?;
@@ -136,27 +185,21 @@ impl MountPlan {
         self.cover_agent_directory()?;
         self.show_attempt(&attempt.path(), program.as_ref())?;
         if self.user.home.is_none() {
-            self.add_pool_user()?;
+            USER_DATABASES.into_iter().try_for_each(cover_with_copy)?;
         }
-        Ok(Namespaces {
-            mount: File::open("/proc/thread-self/ns/mnt")?.into(),
+        Ok(UnassignedMounts {
+            namespace: MountNamespace::current()?,
             ipc: File::open("/proc/thread-self/ns/ipc")?.into(),
-            root: PathHandle::open("/")?.into_fd(),
-            user: None,
+            dev,
+            directory: self.directory.to_owned(),
         })
-    }
-
-    /// Prefers the path, because the directory of all attempts may have been replaced meanwhile.
-    fn open_attempt(&self, common: &CommonMounts) -> io::Result<PathHandle> {
-        PathHandle::open(self.attempts.path(self.lease))
-            .or_else(|_| PathHandle::open(common.attempts.path().join(self.lease.to_string())))
     }
 
     /// Opens the shared directories as the job's user. One that was replaced by a link since it was
     /// resolved is left out.
     fn open_shared(&self) -> io::Result<Vec<SharedDirectory>> {
         let mut opened: Vec<SharedDirectory> = Vec::new();
-        let mut paths = self.shared.clone();
+        let mut paths = self.shared.to_vec();
         paths.sort();
         for path in paths {
             if opened.iter().any(|outer| path.starts_with(&outer.path)) {
@@ -184,26 +227,25 @@ impl MountPlan {
                 bind(&node_run.path().join(name), &run.join(name))?;
             }
         }
-        let lock = run.join("lock");
-        DirBuilder::new().mode(0o700).create(&lock)?;
-        std::os::unix::fs::chown(lock, Some(self.user.uid.as_raw()), None)
+        DirBuilder::new().mode(0o700).create(LOCK_DIRECTORY)
     }
 
     /// Covers the agent's directory, or the first directory above it that the user cannot enter. So
     /// the work folder has the same path inside and outside.
     fn cover_agent_directory(&self) -> io::Result<()> {
         let agent_directory = self.attempts.directory().parent().unwrap_or(Path::new("/"));
-        // It is missing if it is below a directory that is covered already.
-        fs::create_dir_all(agent_directory)?;
         let rights = self.user.assume_rights()?;
         let closed = agent_directory.ancestors().filter(|it| PathHandle::enter(it).is_err()).last();
         drop(rights);
-        cover(closed.unwrap_or(agent_directory))
+        let covered = closed.unwrap_or(agent_directory);
+        // It is missing if it is below a directory that is covered already.
+        fs::create_dir_all(covered)?;
+        cover(covered)
     }
 
     fn show_attempt(&self, source: &Path, program: Option<&PathHandle>) -> io::Result<()> {
-        let target = self.attempts.path(self.lease);
-        show_attempt_files(source, &target)?;
+        let target = self.directory;
+        show_attempt_files(source, target)?;
         if !source.join(files::GANG).exists() {
             return Ok(());
         }
@@ -213,12 +255,12 @@ impl MountPlan {
 
     /// Programs such as `whoami`, `ssh` and PyTorch look up their user.
     fn add_pool_user(&self) -> io::Result<()> {
-        let JobUser { name, shell, .. } = &self.user;
+        let JobUser { name, shell, .. } = self.user;
         let id = self.user.uid.as_raw();
-        let home = self.attempts.work(self.lease);
+        let home = self.directory.join(files::WORK);
         let user = format!("{name}:x:{id}:{id}:{name}:{}:{}\n", home.display(), shell.display());
-        prepend_line("passwd", &user)?;
-        prepend_line("group", &format!("{name}:x:{id}:\n"))
+        prepend_line("passwd", user)?;
+        prepend_line("group", format!("{name}:x:{id}:\n"))
     }
 }
 
@@ -244,13 +286,21 @@ pub(super) fn show_program(program: Option<&PathHandle>, target: &Path) -> io::R
     Ok(rustix::fs::chmod(target, Mode::from_raw_mode(0o755))?)
 }
 
-/// Covers a file in `/etc` with a copy that begins with the line.
-fn prepend_line(name: &str, line: &str) -> io::Result<()> {
-    let original = Path::new("/etc").join(name);
+fn cover_with_copy(database: &str) -> io::Result<()> {
+    let original = Path::new("/etc").join(database);
     let Ok(content) = fs::read(&original) else { return Ok(()) };
-    let copy = Path::new("/run").join(name);
-    fs::write(&copy, [line.as_bytes(), &content].concat())?;
+    let copy = Path::new("/run").join(database);
+    fs::write(&copy, content)?;
     bind(&copy, &original)
+}
+
+/// Changes the copy of a database. Does nothing if the node lacks the database.
+fn prepend_line(database: &str, line: String) -> io::Result<()> {
+    let opened = File::options().read(true).write(true).open(Path::new("/run").join(database));
+    let Ok(mut copy) = opened else { return Ok(()) };
+    let mut content = line.into_bytes();
+    copy.read_to_end(&mut content)?;
+    copy.write_all_at(&content, 0)
 }
 
 /// This program's file, or the later release that has replaced it. None if there is no such file

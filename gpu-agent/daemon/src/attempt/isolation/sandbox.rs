@@ -1,7 +1,7 @@
 //! The sandbox of one attempt, as its supervisor creates and watches it.
 
 use std::ffi::{CString, OsStr, OsString};
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -16,10 +16,10 @@ use specs::wire::agent::{Cause, Outcome};
 use super::cgroup::AttemptCgroups;
 use super::container::{Container, ContainerBuilder, CreatedContainer};
 use super::disk_limit::DiskLimit;
-use super::entry::SandboxEntry;
+use super::entry::{Namespaces, SandboxEntry};
 use super::mount_calls::PathHandle;
-use super::mount_thread::{MountThread, PendingNamespaces};
-use super::mounts::{MountError, MountPlan, is_below_temporary_directory};
+use super::mounts::{MountError, MountPlan, UnassignedMounts, is_below_temporary_directory};
+use super::spare::SpareSandbox;
 use super::user::JobUser;
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::image::store::HeldImage;
@@ -42,16 +42,10 @@ pub(crate) struct Sandbox {
 
 /// The file systems as the tasks see them.
 struct SandboxView {
-    namespaces: PendingNamespaces,
+    namespaces: Namespaces,
     home: PathBuf,
     workdir: PathBuf,
     container: Option<Container>,
-}
-
-struct SandboxLimits {
-    cgroups: AttemptCgroups,
-    membership_files: Vec<File>,
-    disk: DiskLimit,
 }
 
 /// The directories of the node that a job starts with.
@@ -64,39 +58,42 @@ struct JobDirectories {
 
 impl Sandbox {
     /// May block on disks and on the name service. The attempt's directory has to be complete.
+    /// With a `spare`, it has to be the former directory of that spare.
     pub(crate) fn create(
-        env: &Env,
         attempts: &Attempts,
         assignment: &Assignment,
         plan: &IsolationPlan,
         image: Option<HeldImage>,
-        mount_thread: Option<MountThread>,
+        spare: Option<SpareSandbox>,
     ) -> Result<Self, Refusal> {
         let lease = assignment.lease;
         let node = &assignment.node;
         let user = JobUser::resolve(plan)
             .map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
-        create_directories(&attempts.path(lease), &user).map_err(|error| {
+        let directory = attempts.path(lease);
+        let (cgroups, mounts) = match spare {
+            Some(spare) => (spare.cgroups, Some(spare.mounts)),
+            None => {
+                create_private_directories(&directory).map_err(no_private_directories)?;
+                let created = AttemptCgroups::create(plan, &plan.cgroup_name, &directory);
+                (created.map_err(cannot_isolate)?, None)
+            }
+        };
+        cgroups.deny_gpus(&plan.other_gpu_minors).map_err(cannot_isolate)?;
+        transfer_to_user(&directory, &user).map_err(|error| {
             if error.kind() != io::ErrorKind::InvalidInput {
-                return Refusal::new(Cause::Disk, format!("cannot create `/tmp`: {error}"));
+                return no_private_directories(error);
             }
             let why = format!("the agent's container on {node} has no user id {}", user.uid);
             Refusal::new(Cause::User, why)
         })?;
-        let view = match image {
+        let SandboxView { namespaces, home, workdir, container } = match image {
             Some(image) => SandboxView::of_image(attempts, assignment, plan, &user, image)?,
-            None => SandboxView::of_node(attempts, assignment, plan, &user, mount_thread)?,
+            None => SandboxView::of_node(attempts, assignment, plan, &user, mounts)?,
         };
-        let SandboxView { namespaces, home, workdir, container } = view;
-        let limits = SandboxLimits::create(env, attempts, assignment, plan);
-        // No mount is in progress when a refused attempt is cleaned up.
-        let namespaces = namespaces.wait().map_err(|error| match error {
-            MountError::Workdir(error) => closed_workdir(assignment, &user, &error),
-            MountError::Node(error) => cannot_isolate(error),
-        })?;
-        let SandboxLimits { cgroups, membership_files, disk } = limits.map_err(cannot_isolate)?;
+        let disk = DiskLimit::new(attempts, assignment, plan.limits.share_ppm);
         let entry = SandboxEntry {
-            cgroups: membership_files,
+            cgroups: cgroups.membership_files().map_err(cannot_isolate)?,
             namespaces,
             user,
             workdir: CString::new(workdir.as_os_str().as_bytes())
@@ -143,6 +140,11 @@ impl Sandbox {
         std::env::join_paths(usable).unwrap_or_else(|_| path.to_owned())
     }
 
+    /// Starts the thread that enforces the disk limit.
+    pub(crate) fn watch_disk(&mut self, env: &Env) -> io::Result<()> {
+        self.disk.watch(env)
+    }
+
     /// The outcome of an attempt that has exceeded a limit. Never blocks.
     pub(crate) fn violation(&self) -> Option<Outcome> {
         self.cgroups.violation().or_else(|| self.disk.violation())
@@ -154,40 +156,29 @@ impl Sandbox {
     }
 }
 
-impl SandboxLimits {
-    fn create(
-        env: &Env,
-        attempts: &Attempts,
-        assignment: &Assignment,
-        plan: &IsolationPlan,
-    ) -> io::Result<Self> {
-        let cgroups = AttemptCgroups::create(plan, attempts.cgroup_record(assignment.lease))?;
-        let membership_files = cgroups.membership_files()?;
-        let disk = DiskLimit::watch(env, attempts, assignment, plan.limits.share_ppm)?;
-        Ok(Self { cgroups, membership_files, disk })
-    }
-}
-
 impl SandboxView {
     fn of_node(
         attempts: &Attempts,
         assignment: &Assignment,
         plan: &IsolationPlan,
         user: &JobUser,
-        thread: Option<MountThread>,
+        spare: Option<UnassignedMounts>,
     ) -> Result<Self, Refusal> {
         let JobDirectories { home, workdir, shared } =
             JobDirectories::find(attempts, assignment, user)?;
-        let prepared = thread.filter(|it| !it.has_failed());
-        let thread = prepared.map_or_else(|| MountThread::start(attempts), Ok);
-        let namespaces = thread.map_err(cannot_isolate)?.build(MountPlan {
-            plan: plan.clone(),
-            user: user.clone(),
-            attempts: attempts.clone(),
-            lease: assignment.lease,
-            shared,
-            workdir: workdir.clone(),
-        });
+        let directory = attempts.path(assignment.lease);
+        let own = MountPlan { plan, user, attempts, directory: &directory, shared: &shared };
+        // Spare mounts may lead through a directory that only the previous user can enter.
+        if let Some(mounts) = spare.filter(|_| shared.is_empty())
+            && let Ok(namespaces) = own.assign(mounts, &workdir)
+        {
+            return Ok(Self { namespaces, home, workdir, container: None });
+        }
+        let mounts = own.build().map_err(cannot_isolate)?;
+        let namespaces = own.assign(mounts, &workdir).map_err(|error| match error {
+            MountError::Workdir(error) => closed_workdir(assignment, user, &error),
+            MountError::Node(error) => cannot_isolate(error),
+        })?;
         Ok(Self { namespaces, home, workdir, container: None })
     }
 
@@ -204,7 +195,6 @@ impl SandboxView {
         };
         let builder = ContainerBuilder { attempts, assignment, isolation, plan, spec, user };
         let CreatedContainer { container, namespaces, home, workdir } = builder.create(image)?;
-        let namespaces = PendingNamespaces::Complete(namespaces);
         Ok(Self { namespaces, home, workdir, container: Some(container) })
     }
 }
@@ -213,6 +203,10 @@ impl JobDirectories {
     fn find(attempts: &Attempts, assignment: &Assignment, user: &JobUser) -> Result<Self, Refusal> {
         let work = attempts.work(assignment.lease);
         let mut found = Self { home: work.clone(), workdir: work, shared: Vec::new() };
+        let workdir = &assignment.launch.spec.workdir;
+        if user.home.is_none() && workdir.is_empty() {
+            return Ok(found);
+        }
         let _rights = user.assume_rights().map_err(cannot_isolate)?;
         if let Some(home) = &user.home
             && accessat(CWD, home, Access::WRITE_OK, AtFlags::EACCESS).is_ok()
@@ -220,7 +214,6 @@ impl JobDirectories {
         {
             found.home = home;
         }
-        let workdir = &assignment.launch.spec.workdir;
         if !workdir.is_empty() {
             found.workdir = found
                 .share(Path::new(workdir))
@@ -241,8 +234,7 @@ impl JobDirectories {
     }
 }
 
-/// Creates the private directories of an attempt, and transfers to the user what it may write.
-fn create_directories(attempt: &Path, user: &JobUser) -> io::Result<()> {
+pub(super) fn create_private_directories(attempt: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     builder.mode(0o700);
     builder.create(attempt.join(files::PRIVATE))?;
@@ -251,6 +243,11 @@ fn create_directories(attempt: &Path, user: &JobUser) -> io::Result<()> {
         builder.create(attempt.join(name))?;
         fs::set_permissions(attempt.join(name), Permissions::from_mode(0o1777))?;
     }
+    Ok(())
+}
+
+/// Makes the user the owner of what it may write in an attempt's directory.
+fn transfer_to_user(attempt: &Path, user: &JobUser) -> io::Result<()> {
     for name in [files::WORK, files::PRIVATE_CHECKPOINTS, files::GANG] {
         match chown(attempt.join(name), Some(user.uid.as_raw()), Some(user.gid.as_raw())) {
             // Only gangs have the socket.
@@ -273,6 +270,10 @@ fn closed_workdir(assignment: &Assignment, user: &JobUser, error: &io::Error) ->
         format!("the Unix user `{}` cannot enter `{workdir}` on {node}: {error}", user.name)
     };
     Refusal::new(Cause::Directory, why)
+}
+
+fn no_private_directories(error: io::Error) -> Refusal {
+    Refusal::new(Cause::Disk, format!("cannot create `/tmp`: {error}"))
 }
 
 fn cannot_isolate(error: io::Error) -> Refusal {

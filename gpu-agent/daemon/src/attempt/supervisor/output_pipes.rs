@@ -22,21 +22,20 @@ const LAST_READS: u32 = 17;
 /// How often the thread checks for the attempt's end if a pipe stays open.
 const POLL_INTERVAL: Millis = Millis(200);
 
-/// The pipes of an attempt, before its tasks start.
+/// The pipes of an attempt.
 #[derive(Default)]
 pub(super) struct OutputPipes {
+    /// Empty once the thread has them.
     pipes: Vec<LogPipe>,
+    thread: Option<JoinHandle<bool>>,
+    /// The thread could not be started, which has closed the pipes.
+    has_lost_pipes: bool,
+    is_finishing: Arc<AtomicBool>,
 }
 
 struct LogPipe {
     reader: PipeReader,
     log: File,
-}
-
-/// The thread that empties the pipes.
-pub(super) struct PipeThread {
-    thread: JoinHandle<bool>,
-    is_finishing: Arc<AtomicBool>,
 }
 
 impl OutputPipes {
@@ -54,52 +53,53 @@ impl OutputPipes {
         descriptors.filter_map(|fd| fs::read_link(format!("/proc/self/fd/{fd}")).ok()).collect()
     }
 
-    /// None if there are no pipes.
-    pub(super) fn start(self) -> io::Result<Option<PipeThread>> {
+    /// Starts the thread that empties the pipes, if there are any.
+    pub(super) fn start(&mut self) -> io::Result<()> {
         if self.pipes.is_empty() {
-            return Ok(None);
+            return Ok(());
         }
-        let is_finishing = Arc::new(AtomicBool::new(false));
-        let flag = is_finishing.clone();
+        let pipes = std::mem::take(&mut self.pipes);
+        let flag = self.is_finishing.clone();
         let thread = thread::Builder::new().name("output-pipes".into());
-        Ok(Some(PipeThread { thread: thread.spawn(move || self.copy(&flag))?, is_finishing }))
+        let started = thread.spawn(move || copy(pipes, &flag));
+        self.has_lost_pipes = started.is_err();
+        self.thread = Some(started?);
+        Ok(())
     }
 
-    /// Returns false if a log is incomplete. Tasks continue when their output cannot be stored.
-    fn copy(mut self, is_finishing: &AtomicBool) -> bool {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        let mut is_complete = true;
-        let mut last_reads = 0;
-        while !self.pipes.is_empty() && last_reads < LAST_READS {
-            if is_finishing.load(Ordering::Acquire) {
-                last_reads += 1;
-            } else {
-                self.wait();
-            }
-            self.pipes.retain_mut(|pipe| match pipe.reader.read(&mut buffer) {
-                Ok(0) => false,
-                Ok(len) => {
-                    is_complete &= pipe.log.write_all(&buffer[..len]).is_ok();
-                    true
-                }
-                // The pipe is empty.
-                Err(_) => true,
-            });
-        }
-        is_complete
-    }
-
-    fn wait(&self) {
-        let events = self.pipes.iter().map(|pipe| PollFd::new(&pipe.reader, PollFlags::IN));
-        pause(&mut events.collect::<Vec<_>>(), POLL_INTERVAL);
-    }
-}
-
-impl PipeThread {
     /// Stores the rest of the output, and returns true if none is missing. To be called when no
     /// process of the attempt is left. May block on the disk.
     pub(super) fn finish(self) -> bool {
         self.is_finishing.store(true, Ordering::Release);
-        self.thread.join().unwrap_or(false)
+        match self.thread {
+            Some(thread) => thread.join().unwrap_or(false),
+            None if self.pipes.is_empty() => !self.has_lost_pipes,
+            None => copy(self.pipes, &self.is_finishing),
+        }
     }
+}
+
+/// Returns false if a log is incomplete. Tasks continue when their output cannot be stored.
+fn copy(mut pipes: Vec<LogPipe>, is_finishing: &AtomicBool) -> bool {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut is_complete = true;
+    let mut last_reads = 0;
+    while !pipes.is_empty() && last_reads < LAST_READS {
+        if is_finishing.load(Ordering::Acquire) {
+            last_reads += 1;
+        } else {
+            let events = pipes.iter().map(|pipe| PollFd::new(&pipe.reader, PollFlags::IN));
+            pause(&mut events.collect::<Vec<_>>(), POLL_INTERVAL);
+        }
+        pipes.retain_mut(|pipe| match pipe.reader.read(&mut buffer) {
+            Ok(0) => false,
+            Ok(len) => {
+                is_complete &= pipe.log.write_all(&buffer[..len]).is_ok();
+                true
+            }
+            // The pipe is empty.
+            Err(_) => true,
+        });
+    }
+    is_complete
 }

@@ -18,15 +18,15 @@ use specs::wire::agent::{Cause, LogStream, Outcome};
 use crate::attempt::files::Attempts;
 use crate::attempt::image::store::HeldImage;
 use crate::attempt::isolation::entry::SandboxEntry;
-use crate::attempt::isolation::mount_thread::MountThread;
 use crate::attempt::isolation::sandbox::Sandbox;
+use crate::attempt::isolation::spare::SpareSandbox;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
 use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
-use crate::attempt::supervisor::output_pipes::{OutputPipes, PipeThread};
+use crate::attempt::supervisor::output_pipes::OutputPipes;
 use crate::data_dir::atomic_file;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
 
@@ -41,7 +41,7 @@ pub(super) struct Plan {
     pub(super) tasks: Vec<Task>,
     pub(super) output_drain: OutputDrain,
     pub(super) output_copy: Option<OutputCopy>,
-    pub(super) pipe_thread: Option<PipeThread>,
+    pub(super) pipes: OutputPipes,
     pub(super) remote_shell: Option<RemoteShellServer>,
     pub(super) sandbox: Option<Sandbox>,
 }
@@ -92,7 +92,7 @@ pub(super) fn prepare(
     attempts: &Attempts,
     assignment: &Assignment,
     image: Option<HeldImage>,
-    mount_thread: Option<MountThread>,
+    spare: Option<SpareSandbox>,
 ) -> Result<Plan, Refusal> {
     let spec = &assignment.launch.spec;
     let own = attempts.work(assignment.lease);
@@ -104,7 +104,7 @@ pub(super) fn prepare(
         Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
     })?;
     let sandbox = match &assignment.isolation {
-        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan, image, mount_thread)?),
+        Some(plan) => Some(Sandbox::create(attempts, assignment, plan, image, spare)?),
         None if image.is_some() => return Err(Refusal::new(None, "a container needs a user")),
         None => {
             check_workdir(&workdir, assignment)?;
@@ -137,8 +137,6 @@ pub(super) fn prepare(
         });
     }
     let output_drain = OutputDrain::new(attempts.path(assignment.lease), pipes.names());
-    // After a refusal the tasks are dropped, which ends the thread.
-    let pipe_thread = pipes.start().map_err(no_pipes)?;
     let mut remote_shell = None;
     if let Some(listener) = listener {
         let context = CommandContext {
@@ -151,17 +149,19 @@ pub(super) fn prepare(
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
-    Ok(Plan { tasks, output_drain, output_copy, pipe_thread, remote_shell, sandbox })
+    Ok(Plan { tasks, output_drain, output_copy, pipes, remote_shell, sandbox })
 }
 
 pub(super) fn create_directory(
     env: &Env,
     attempts: &Attempts,
     assignment: &Assignment,
+    spare: Option<&SpareSandbox>,
 ) -> Result<(), Refusal> {
     let spec = &assignment.launch.spec;
     spec.check().map_err(|error| Refusal::new(None, format!("the job breaks a rule: {error}")))?;
-    attempts.create(assignment, env.clock.wall()).map_err(|error| {
+    let blank = spare.map(SpareSandbox::directory);
+    attempts.create(assignment, blank, env.clock.wall()).map_err(|error| {
         if error.kind() == io::ErrorKind::AlreadyExists {
             return Refusal::new(None, format!("{} was started here before", assignment.lease));
         }

@@ -203,41 +203,12 @@ async fn work_folder_is_reachable_below_run_and_dev() {
             format!("mkdir {directory}; set -- \"$1\" run --dir {directory} --declare b200:4");
         let Some(machine) = Machine::start_after(&moved, &[]) else { return };
         let text = format!("touch result && test \"$(ls {directory})\" = attempts");
-        // The second attempt usually gets the namespaces that the idle supervisor has prepared.
-        for _ in 0..2 {
+        // The third attempt usually takes a spare sandbox.
+        for _ in 0..3 {
             let done = machine.run(own(script(&text)));
             assert!(done.outcome.is_success(), "{directory}: {:?}", done.outcome);
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn prepared_namespaces_follow_the_next_attempt_and_changes_of_the_node() {
-    let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
-    let spec = script(
-        "readlink /proc/self/ns/pid; \
-         echo /dev/nvidia? /run/resolvconf/* /var/spool/at/* $(stat -c %U /run/lock)",
-    );
-    let added = ["run/resolvconf", "spool/at"].map(|name| machine.root.join(name));
-    // On a busy machine the idle supervisor may expire in between.
-    eventually("a reused supervisor", || {
-        let first = machine.output(own(spec.clone()));
-        for directory in &added {
-            fs::create_dir_all(directory.join("x")).unwrap();
-        }
-        let pool_uid = POOL_UID + 1;
-        let gpus = vec![GpuIndex(2)];
-        let second = machine.output(Launch { pool_uid, gpus, ..own(spec.clone()) });
-        for directory in &added {
-            fs::remove_dir_all(directory).unwrap();
-        }
-        let (namespace, seen) = second.split_once('\n').unwrap();
-        assert_eq!(
-            seen,
-            format!("/dev/nvidia2 /run/resolvconf/x /var/spool/at/* spillway-{pool_uid}\n")
-        );
-        first.starts_with(namespace).then_some(())
-    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
