@@ -2,22 +2,28 @@
 
 Usage, as root: python3 start_latency.py BIN_DIR [OPTIONS]
 
-By default all 20 submitters run at once and do not wait. They may outpace the node, and the time
-is then mostly spent in the queue. With `--gpus 32`, a GPU is usually free for each job.
+By default all 20 submitters run at once and do not wait. The controller and the agent each have a
+session of their own, as services do. A kernel with autogroups shares the CPUs between sessions.
 """
 
 import argparse
+import glob
 import json
 import os
+import re
 import signal
 import statistics
 import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 SUBMITTERS = 20
+CLEANUP_SECONDS = 30
+JOB_CGROUP = re.compile("spillway-jobs-lab-n1-.*-(lease|sandbox)-")
 ADDRESS = "127.0.0.1:17601"
 JOB = """
 apiVersion: spillway/v1
@@ -27,12 +33,21 @@ spec: {run: {command: "exit 0"}}
 """
 
 
+@dataclass
+class Latency:
+    """Medians of the time since submission."""
+
+    start_ms: float
+    end_ms: float
+
+
 class Site:
     """One controller, one node with declared GPUs, and submitters with an account each."""
 
-    def __init__(self, programs: Path, directory: Path) -> None:
+    def __init__(self, programs: Path, directory: Path, has_sessions: bool = True) -> None:
         self.programs = programs
         self.directory = directory
+        self.has_sessions = has_sessions
         self.daemons: list[subprocess.Popen[bytes]] = []
 
     def start(self, *agent_flags: str, gpus: int = 8) -> None:
@@ -50,7 +65,7 @@ class Site:
 
     def start_daemon(self, program: str, *arguments: str) -> None:
         command = [str(self.programs / program), *arguments]
-        self.daemons.append(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+        self.daemons.append(subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=self.has_sessions))
 
     def stop(self) -> None:
         for daemon in reversed(self.daemons):
@@ -69,7 +84,7 @@ class Site:
         arguments = ["job", "run", "-", "-o", "name", *(["--wait"] if waits else [])]
         return self.run(user, *arguments, stdin=JOB).split()[0]
 
-    def median_millis(self, run_as: str, jobs: int, waits: bool, parallel: int) -> float:
+    def measure(self, run_as: str, jobs: int, waits: bool, parallel: int) -> Latency:
         self.run("admin", "site", "set", "--run-as", run_as)
         users = submitters() * (jobs // SUBMITTERS)
         with ThreadPoolExecutor(parallel) as threads:
@@ -80,12 +95,26 @@ class Site:
         measured = [job for job in listed if job["id"] in ids]
         if [job["exit_code"] for job in measured] != [0] * len(ids):
             raise RuntimeError("some jobs have failed")
-        # The times are whole milliseconds, so the median is interpolated.
-        return statistics.median_grouped(float(job["started_ms"] - job["submitted_ms"]) for job in measured)
+        self.wait_for_cleanup()
+        return Latency(median_until("started_ms", measured), median_until("finished_ms", measured))
 
-    def leftovers(self) -> int:
-        cgroups = Path("/sys/fs/cgroup").rglob("spillway-jobs-lab-n1-*-lease-*")
-        return len([*cgroups, *self.directory.glob("n1/attempts/*/private")])
+    def wait_for_cleanup(self) -> None:
+        """Also prevents that the cleanup of one mode slows down the other."""
+        deadline = time.monotonic() + CLEANUP_SECONDS
+        while left := self.leftovers():
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"{len(left)} paths are left behind, such as {left[0]}")
+            time.sleep(0.2)
+
+    def leftovers(self) -> list[str]:
+        cgroups = [path for path, _, _ in os.walk("/sys/fs/cgroup") if JOB_CGROUP.search(path)]
+        attempts = self.directory / "n1/attempts"
+        return [*cgroups, *glob.glob(f"{attempts}/*/private"), *glob.glob(f"{attempts}/spare-*")]
+
+
+def median_until(key: str, jobs: list[dict[str, Any]]) -> float:
+    # The times are whole milliseconds, so the median is interpolated.
+    return statistics.median_grouped(float(job[key] - job["submitted_ms"]) for job in jobs)
 
 
 def submitters() -> list[str]:
@@ -96,20 +125,27 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--jobs", type=int, default=1000, help="jobs for each mode and round")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--gpus", type=int, default=8, help="GPUs of the node")
     parser.add_argument("--wait", action="store_true", help="each submitter waits for its job's end")
     parser.add_argument("--parallel", type=int, default=SUBMITTERS, help="concurrent submissions")
+    parser.add_argument("--one-session", action="store_true", help="the daemons share the submitters' session")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
-        site = Site(options.programs.resolve(), Path(directory))
+        site = Site(options.programs.resolve(), Path(directory), has_sessions=not options.one_session)
         try:
             site.start(gpus=options.gpus)
+            ratios = []
             for _ in range(options.rounds):
-                agent = site.median_millis("agent", options.jobs, options.wait, options.parallel)
-                pool = site.median_millis("pool", options.jobs, options.wait, options.parallel)
-                print(f"agent_ms={agent:.1f} pool_ms={pool:.1f} ratio={pool / agent:.2f}", flush=True)
-            print(f"leftovers={site.leftovers()}")
+                agent = site.measure("agent", options.jobs, options.wait, options.parallel)
+                pool = site.measure("pool", options.jobs, options.wait, options.parallel)
+                ratios.append(pool.start_ms / agent.start_ms)
+                print(
+                    f"agent_ms={agent.start_ms:.1f} pool_ms={pool.start_ms:.1f} ratio={ratios[-1]:.2f}",
+                    f"agent_end_ms={agent.end_ms:.1f} pool_end_ms={pool.end_ms:.1f}",
+                    flush=True,
+                )
+            print(f"median_ratio={statistics.median(ratios):.2f} leftovers={len(site.leftovers())}")
         finally:
             site.stop()
 
