@@ -10,6 +10,7 @@ import argparse
 import glob
 import json
 import os
+import random
 import re
 import signal
 import statistics
@@ -31,6 +32,14 @@ kind: Job
 metadata: {name: short}
 spec: {run: {command: "exit 0"}}
 """
+
+
+@dataclass
+class Load:
+    jobs: int
+    waits: bool
+    parallel: int
+    pause_seconds: float
 
 
 @dataclass
@@ -80,15 +89,16 @@ class Site:
             raise RuntimeError(f"{arguments}: {done.stderr}")
         return done.stdout
 
-    def submit(self, user: str, waits: bool) -> str:
-        arguments = ["job", "run", "-", "-o", "name", *(["--wait"] if waits else [])]
+    def submit(self, user: str, load: Load) -> str:
+        time.sleep(random.uniform(0, 2 * load.pause_seconds))
+        arguments = ["job", "run", "-", "-o", "name", *(["--wait"] if load.waits else [])]
         return self.run(user, *arguments, stdin=JOB).split()[0]
 
-    def measure(self, run_as: str, jobs: int, waits: bool, parallel: int) -> Latency:
+    def measure(self, run_as: str, load: Load) -> Latency:
         self.run("admin", "site", "set", "--run-as", run_as)
-        users = submitters() * (jobs // SUBMITTERS)
-        with ThreadPoolExecutor(parallel) as threads:
-            ids = set(threads.map(lambda user: self.submit(user, waits), users))
+        users = submitters() * (load.jobs // SUBMITTERS)
+        with ThreadPoolExecutor(load.parallel) as threads:
+            ids = set(threads.map(lambda user: self.submit(user, load), users))
         while self.run("admin", "job", "ls", "-o", "name"):
             time.sleep(0.2)
         listed = json.loads(self.run("admin", "job", "ls", "--all", "-o", "json"))["items"]
@@ -130,15 +140,17 @@ def main() -> None:
     parser.add_argument("--wait", action="store_true", help="each submitter waits for its job's end")
     parser.add_argument("--parallel", type=int, default=SUBMITTERS, help="concurrent submissions")
     parser.add_argument("--one-session", action="store_true", help="the daemons share the submitters' session")
+    parser.add_argument("--pause", type=float, default=0, help="mean seconds before each submission")
     options = parser.parse_args()
+    load = Load(options.jobs, options.wait, options.parallel, options.pause)
     with tempfile.TemporaryDirectory(prefix="spillway-") as directory:
         site = Site(options.programs.resolve(), Path(directory), has_sessions=not options.one_session)
         try:
             site.start(gpus=options.gpus)
             ratios = []
             for _ in range(options.rounds):
-                agent = site.measure("agent", options.jobs, options.wait, options.parallel)
-                pool = site.measure("pool", options.jobs, options.wait, options.parallel)
+                agent = site.measure("agent", load)
+                pool = site.measure("pool", load)
                 ratios.append(pool.start_ms / agent.start_ms)
                 print(
                     f"agent_ms={agent.start_ms:.1f} pool_ms={pool.start_ms:.1f} ratio={ratios[-1]:.2f}",
