@@ -94,21 +94,21 @@ struct SharedDirectory {
 
 /// Changes when a file or a directory is modified or replaced.
 #[derive(PartialEq, Eq)]
-pub(super) struct FileVersion {
+pub(super) struct SourceVersion {
     inode: u64,
     changed_seconds: i64,
     changed_nanos: i64,
 }
 
 /// The versions of the node's paths on which the mounts depend; none for a missing path.
-pub(super) fn source_versions() -> Vec<Option<FileVersion>> {
+pub(super) fn source_versions() -> Vec<Option<SourceVersion>> {
     let mut paths = vec![PathBuf::from("/dev"), Path::new("/run").join(RUN_PATH_OF_NAMED_USERS)];
     paths.extend(RUN_PATHS.map(|name| Path::new("/run").join(name)));
     paths.extend(USER_DATABASES.map(|name| Path::new("/etc").join(name)));
     paths.extend(HIDDEN_DIRECTORIES.map(PathBuf::from));
     let versions = paths.iter().map(|path| {
         let file = fs::symlink_metadata(path).ok()?;
-        Some(FileVersion {
+        Some(SourceVersion {
             inode: file.ino(),
             changed_seconds: file.ctime(),
             changed_nanos: file.ctime_nsec(),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use specs::unit::Millis;
 
 use super::cgroup::AttemptCgroups;
-use super::mounts::{FileVersion, MountPlan, UnassignedMounts, source_versions};
+use super::mounts::{MountPlan, SourceVersion, UnassignedMounts, source_versions};
 use super::sandbox::create_private_directories;
 use super::user::JobUser;
 use crate::attempt::directory_tree;
@@ -31,7 +31,7 @@ pub(crate) struct SandboxKind {
 pub(crate) struct SpareSandbox {
     pub(super) cgroups: AttemptCgroups,
     pub(super) mounts: UnassignedMounts,
-    sources: Vec<Option<FileVersion>>,
+    sources: Vec<Option<SourceVersion>>,
     /// Dropped last, because it has the record of the cgroups.
     directory: SpareDirectory,
 }
