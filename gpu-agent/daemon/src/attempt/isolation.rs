@@ -19,6 +19,7 @@ pub(crate) mod container;
 mod devices;
 mod disk_limit;
 pub(crate) mod entry;
+mod file_version;
 mod hierarchies;
 pub(crate) mod isolator;
 mod limits;

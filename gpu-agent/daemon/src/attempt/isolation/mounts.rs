@@ -19,6 +19,7 @@ use rustix::fs::Mode;
 
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
+use super::file_version::FileVersion;
 use super::mount_calls::{MountNamespace, PathHandle, bind, cover, in_private_namespace};
 use super::user::JobUser;
 use crate::THIS_PROGRAM;
@@ -92,29 +93,13 @@ struct SharedDirectory {
     path: PathBuf,
 }
 
-/// Changes when a file or a directory is modified or replaced.
-#[derive(PartialEq, Eq)]
-pub(super) struct SourceVersion {
-    inode: u64,
-    changed_seconds: i64,
-    changed_nanos: i64,
-}
-
-/// The versions of the node's paths on which the mounts depend; none for a missing path.
-pub(super) fn source_versions() -> Vec<Option<SourceVersion>> {
+/// The versions of the node's paths on which the mounts depend.
+pub(super) fn source_versions() -> Vec<FileVersion> {
     let mut paths = vec![PathBuf::from("/dev"), Path::new("/run").join(RUN_PATH_OF_NAMED_USERS)];
     paths.extend(RUN_PATHS.map(|name| Path::new("/run").join(name)));
     paths.extend(USER_DATABASES.map(|name| Path::new("/etc").join(name)));
     paths.extend(HIDDEN_DIRECTORIES.map(PathBuf::from));
-    let versions = paths.iter().map(|path| {
-        let file = fs::symlink_metadata(path).ok()?;
-        Some(SourceVersion {
-            inode: file.ino(),
-            changed_seconds: file.ctime(),
-            changed_nanos: file.ctime_nsec(),
-        })
-    });
-    versions.collect()
+    paths.into_iter().filter_map(FileVersion::of).collect()
 }
 
 /// True for a path of the node that the attempt's own temporary directories cover.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use specs::unit::Millis;
 
 use super::cgroup::AttemptCgroups;
-use super::mounts::{MountPlan, SourceVersion, UnassignedMounts, source_versions};
+use super::file_version::FileVersion;
+use super::mounts::{MountPlan, UnassignedMounts, source_versions};
 use super::sandbox::create_private_directories;
 use super::user::JobUser;
 use crate::attempt::directory_tree;
@@ -31,7 +32,7 @@ pub(crate) struct SandboxKind {
 pub(crate) struct SpareSandbox {
     pub(super) cgroups: AttemptCgroups,
     pub(super) mounts: UnassignedMounts,
-    sources: Vec<Option<SourceVersion>>,
+    sources: Vec<FileVersion>,
     /// Dropped last, because it has the record of the cgroups.
     directory: SpareDirectory,
 }

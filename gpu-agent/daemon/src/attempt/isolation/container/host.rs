@@ -7,7 +7,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rustix::thread::{CapabilitySet, capabilities};
 use specs::gpu::GpuInfo;
@@ -22,6 +22,7 @@ use super::job_mounts::AllowedMount;
 use super::overlay::Stage;
 use crate::attempt::image::Podman;
 use crate::attempt::image::store::ImageStore;
+use crate::attempt::isolation::file_version::FileVersion;
 use crate::attempt::isolation::mount_calls::in_private_namespace;
 use crate::attempt::protocol::ContainerPlan;
 use crate::attempt::{directory_tree, program};
@@ -69,13 +70,6 @@ struct Prober {
     /// The files of the driver that they name. An upgrade of the driver deletes some.
     driver_files: Vec<PathBuf>,
     findings: Findings,
-}
-
-#[derive(PartialEq, Eq)]
-struct FileVersion {
-    path: PathBuf,
-    len: u64,
-    modified: SystemTime,
 }
 
 impl ContainerHost {
@@ -250,13 +244,6 @@ impl Prober {
             }
             (Some(gpu), None) => format!("the CDI file lacks GPU {}; {GENERATE_HINT}", gpu.index),
         };
-    }
-}
-
-impl FileVersion {
-    fn of(path: PathBuf) -> Option<Self> {
-        let file = fs::metadata(&path).ok()?;
-        Some(Self { path, len: file.len(), modified: file.modified().ok()? })
     }
 }
 
