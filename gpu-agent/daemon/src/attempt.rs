@@ -15,5 +15,6 @@ pub(crate) mod process_table;
 pub(crate) mod program;
 pub mod protocol;
 pub(crate) mod refusal;
+mod socket_file;
 pub(crate) mod supervisor;
 pub(crate) mod unreported_ends;

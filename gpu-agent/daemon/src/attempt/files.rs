@@ -27,7 +27,6 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -39,6 +38,7 @@ use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome
 
 use crate::attempt::directory_tree;
 use crate::attempt::protocol::{Assignment, ExitRecord};
+use crate::attempt::socket_file;
 use crate::data_dir::atomic_file;
 
 /// The most attempts whose output is retained after the controllers have their outcome.
@@ -122,11 +122,7 @@ impl Attempts {
 
     /// The file with a task's output.
     pub(crate) fn output(&self, lease: LeaseId, task: u32, stream: LogStream) -> PathBuf {
-        let ending = match stream {
-            LogStream::Stdout => "out",
-            LogStream::Stderr => "err",
-        };
-        self.path(lease).join(format!("task-{task}.{ending}"))
+        self.path(lease).join(output_name(task, stream))
     }
 
     /// The file that a job touches when it has saved a checkpoint. Only the job creates it.
@@ -304,26 +300,13 @@ impl Attempts {
         })
     }
 
-    /// Listens for the agent's next process.
-    pub(crate) fn listen_for_agent(&self, lease: LeaseId) -> io::Result<UnixListener> {
-        self.listen(lease, SUPERVISOR)
-    }
-
     /// Listens for the attempt's remote shell clients.
     pub(crate) fn listen_for_gang(&self, lease: LeaseId) -> io::Result<UnixListener> {
-        self.listen(lease, GANG)
+        socket_file::listen(&self.path(lease), GANG)
     }
 
     pub(crate) fn connect_to_gang(&self, lease: LeaseId) -> io::Result<UnixStream> {
-        let (_folder, path) = self.socket_path(lease, GANG)?;
-        UnixStream::connect(path)
-    }
-
-    fn listen(&self, lease: LeaseId, name: &str) -> io::Result<UnixListener> {
-        let (_folder, path) = self.socket_path(lease, name)?;
-        let listener = UnixListener::bind(path)?;
-        listener.set_nonblocking(true)?;
-        Ok(listener)
+        socket_file::connect(&self.path(lease), GANG)
     }
 
     /// Attempts that have a supervisor socket and no exit record.
@@ -337,15 +320,7 @@ impl Attempts {
     }
 
     pub(crate) fn connect_to_supervisor(&self, lease: LeaseId) -> io::Result<UnixStream> {
-        let (_folder, path) = self.socket_path(lease, SUPERVISOR)?;
-        UnixStream::connect(path)
-    }
-
-    /// A path through the open directory, because the path of a socket has to be short.
-    fn socket_path(&self, lease: LeaseId, name: &str) -> io::Result<(File, PathBuf)> {
-        let folder = File::open(self.path(lease))?;
-        let path = format!("/proc/self/fd/{}/{name}", folder.as_raw_fd());
-        Ok((folder, path.into()))
+        socket_file::connect(&self.path(lease), SUPERVISOR)
     }
 
     /// Records that the controllers have the attempt's outcome.
@@ -475,6 +450,29 @@ pub(crate) fn create_blank(path: &Path) -> io::Result<()> {
         let _ = fs::remove_dir_all(path);
     }
     created
+}
+
+/// Adds the files that every attempt on one node writes to a directory from [`create_blank`].
+/// Creating a file takes longer than writing it.
+pub(crate) fn create_empty_files(directory: &Path) -> io::Result<()> {
+    atomic_file::create_draft(&directory.join(RECORD))?;
+    for stream in [LogStream::Stdout, LogStream::Stderr] {
+        let log = directory.join(output_name(0, stream));
+        atomic_file::private().write(true).create_new(true).open(log)?;
+    }
+    File::create_new(directory.join(HOSTS)).map(drop)
+}
+
+/// Listens for the agent's next process, in the directory of an attempt or of a spare sandbox.
+pub(crate) fn listen_for_agent(directory: &Path) -> io::Result<UnixListener> {
+    socket_file::listen(directory, SUPERVISOR)
+}
+
+fn output_name(task: u32, stream: LogStream) -> String {
+    match stream {
+        LogStream::Stdout => format!("task-{task}.out"),
+        LogStream::Stderr => format!("task-{task}.err"),
+    }
 }
 
 /// The leases after which entries of a directory are named.

@@ -29,3 +29,4 @@ pub(crate) mod sandbox;
 pub(crate) mod spare;
 mod systemd_unit;
 pub(crate) mod user;
+pub(crate) mod user_cache;

@@ -29,10 +29,11 @@ use specs::wire::agent::{Cause, Outcome};
 use specs::wire::image::ImageStatus;
 
 use crate::attempt::checkpoints::saved_at;
-use crate::attempt::files::Attempts;
-use crate::attempt::isolation::sandbox::Sandbox;
+use crate::attempt::files::{self, Attempts};
+use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::{SPARE_SPAN, SandboxKind, SpareSandbox};
 use crate::attempt::isolation::user::JobUser;
+use crate::attempt::isolation::user_cache::UserCache;
 use crate::attempt::protocol::{Assignment, Attendance, ExitRecord, Notice, Started};
 use crate::attempt::refusal::Refusal;
 
@@ -93,6 +94,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
     let mut assignment = connection.assignment(None)?;
     let mut spare: Option<SpareSandbox> = None;
     let mut previous_kind = None;
+    let mut users = UserCache::default();
     loop {
         let kind = SandboxKind::of(&assignment);
         let is_series = kind.is_some() && kind == previous_kind;
@@ -111,7 +113,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
         };
-        supervisor.run();
+        supervisor.run(&mut users);
         connection = supervisor.connection;
         if !connection.awaits_next || connection.socket.is_none() {
             return Ok(());
@@ -158,12 +160,12 @@ struct Supervisor {
 
 impl Supervisor {
     /// Runs the attempt and reports its end.
-    fn run(&mut self) {
+    fn run(&mut self, users: &mut UserCache) {
         let attempts = Attempts::below(&self.directory);
         let spec = &self.assignment.launch.spec;
         let mut attempt = AttemptState::new(spec.tasks_per_node, spec.grace, spec.time_limit)
             .with_signal(spec.signal);
-        let mut plan = match self.prepare(&attempts, &mut attempt) {
+        let mut plan = match self.prepare(&attempts, &mut attempt, users) {
             Ok(Some(plan)) => plan,
             Ok(None) => return self.finish(&attempts, attempt.into_outcome(), Timestamp(0), &[]),
             Err(refusal) => return self.finish(&attempts, refusal.outcome(), Timestamp(0), &[]),
@@ -189,12 +191,15 @@ impl Supervisor {
         &mut self,
         attempts: &Attempts,
         attempt: &mut AttemptState,
+        users: &mut UserCache,
     ) -> Result<Option<task::Plan>, Refusal> {
-        let spare = self.spare.take();
+        let mut spare = self.spare.take();
         task::create_directory(&self.env, attempts, &self.assignment, spare.as_ref())?;
         if self.assignment.outlives_agent {
+            let directory = attempts.path(self.assignment.lease);
+            let prepared = spare.as_mut().and_then(SpareSandbox::take_listener);
             // Without it the attempt ends with its agent.
-            self.listener = attempts.listen_for_agent(self.assignment.lease).ok();
+            self.listener = prepared.or_else(|| files::listen_for_agent(&directory).ok());
         }
         attempt.handle_orders(self.env.clock.now(), self.assignment.orders.clone());
         let image = self.wait_for_image(attempts, attempt)?;
@@ -203,7 +208,8 @@ impl Supervisor {
         if self.assignment.launch.spec.container.is_some() && image.is_none() {
             return Ok(None);
         }
-        let mut plan = task::prepare(&self.env, attempts, &self.assignment, image, spare)?;
+        let sources = SandboxSources { users, image, spare };
+        let mut plan = task::prepare(&self.env, attempts, &self.assignment, sources)?;
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
         self.receive(attempt);

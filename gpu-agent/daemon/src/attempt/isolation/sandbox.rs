@@ -21,6 +21,7 @@ use super::mount_calls::PathHandle;
 use super::mounts::{MountError, MountPlan, UnassignedMounts, is_below_temporary_directory};
 use super::spare::SpareSandbox;
 use super::user::JobUser;
+use super::user_cache::UserCache;
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::image::store::HeldImage;
 use crate::attempt::protocol::{Assignment, IsolationPlan};
@@ -38,6 +39,14 @@ pub(crate) struct Sandbox {
     home: PathBuf,
     /// None if the tasks see the file systems of the node.
     container: Option<Container>,
+}
+
+/// What a supervisor already has when it creates a sandbox.
+pub(crate) struct SandboxSources<'a> {
+    pub(crate) users: &'a mut UserCache,
+    pub(crate) image: Option<HeldImage>,
+    /// Its directory has to be the attempt's directory by now.
+    pub(crate) spare: Option<SpareSandbox>,
 }
 
 /// The file systems as the tasks see them.
@@ -58,20 +67,21 @@ struct JobDirectories {
 
 impl Sandbox {
     /// May block on disks and on the name service. The attempt's directory has to be complete.
-    /// With a `spare`, it has to be the former directory of that spare.
     pub(crate) fn create(
+        env: &Env,
         attempts: &Attempts,
         assignment: &Assignment,
         plan: &IsolationPlan,
-        image: Option<HeldImage>,
-        spare: Option<SpareSandbox>,
+        sources: SandboxSources<'_>,
     ) -> Result<Self, Refusal> {
+        let SandboxSources { users, image, spare } = sources;
         let lease = assignment.lease;
         let node = &assignment.node;
-        let user = JobUser::resolve(plan)
+        let user = users
+            .resolve(env.clock.now(), plan)
             .map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
         let directory = attempts.path(lease);
-        let (cgroups, mounts) = match spare {
+        let (mut cgroups, mounts) = match spare {
             Some(spare) => (spare.cgroups, Some(spare.mounts)),
             None => {
                 create_private_directories(&directory).map_err(no_private_directories)?;
@@ -93,7 +103,7 @@ impl Sandbox {
         };
         let disk = DiskLimit::new(attempts, assignment, plan.limits.share_ppm);
         let entry = SandboxEntry {
-            cgroups: cgroups.membership_files().map_err(cannot_isolate)?,
+            cgroups: cgroups.take_membership_files(),
             namespaces,
             user,
             workdir: CString::new(workdir.as_os_str().as_bytes())

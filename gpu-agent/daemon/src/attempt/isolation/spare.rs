@@ -3,6 +3,7 @@
 //! No task has used any of them, and they serve one attempt at most. The attempt adds its user and
 //! its GPUs.
 
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use specs::unit::Millis;
@@ -33,6 +34,7 @@ pub(crate) struct SpareSandbox {
     pub(super) cgroups: AttemptCgroups,
     pub(super) mounts: UnassignedMounts,
     sources: Vec<FileVersion>,
+    listener: Option<UnixListener>,
     /// Dropped last, because it has the record of the cgroups.
     directory: SpareDirectory,
 }
@@ -46,8 +48,8 @@ impl SandboxKind {
     pub(crate) fn of(assignment: &Assignment) -> Option<Self> {
         let plan = assignment.isolation.as_ref()?;
         let spec = &assignment.launch.spec;
-        let has_remote_shell = !assignment.launch.gang_key.0.is_empty();
-        if spec.container.is_some() || spec.files.is_some() || has_remote_shell {
+        let is_gang = spec.nodes > 1 || !assignment.launch.gang_key.0.is_empty();
+        if spec.container.is_some() || spec.files.is_some() || is_gang {
             return None;
         }
         Some(Self {
@@ -67,16 +69,23 @@ impl SpareSandbox {
         let path = attempts.spare(ended.supervisor_pid);
         files::create_blank(&path).ok()?;
         let directory = SpareDirectory(path.clone());
+        files::create_empty_files(&path).ok()?;
+        let listener = Some(files::listen_for_agent(&path).ok()?);
         create_private_directories(&path).ok()?;
         let cgroups = AttemptCgroups::create(plan, &plan.spare_cgroup_name, &path).ok()?;
         let sources = source_versions();
         let mounts = MountPlan { plan, user, attempts, directory: &path, shared: &[] };
-        Some(Self { cgroups, mounts: mounts.build().ok()?, sources, directory })
+        Some(Self { cgroups, mounts: mounts.build().ok()?, sources, listener, directory })
     }
 
     /// False if the node has changed, or if an operator has removed a part.
     pub(crate) fn is_current(&self) -> bool {
         self.cgroups.exist() && self.directory().is_dir() && self.sources == source_versions()
+    }
+
+    /// The socket in its directory by which the agent's next process adopts the attempt.
+    pub(crate) fn take_listener(&mut self) -> Option<UnixListener> {
+        self.listener.take()
     }
 
     pub(crate) fn directory(&self) -> &Path {

@@ -3,9 +3,9 @@
 //! With the log itself as its output, a task could rewrite it, and `echo x >/dev/stderr` would
 //! truncate it.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, PipeReader, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,8 +49,8 @@ impl OutputPipes {
 
     /// The pipes as the links in `/proc/<pid>/fd` name them.
     pub(super) fn names(&self) -> Vec<PathBuf> {
-        let descriptors = self.pipes.iter().map(|pipe| pipe.reader.as_raw_fd());
-        descriptors.filter_map(|fd| fs::read_link(format!("/proc/self/fd/{fd}")).ok()).collect()
+        let files = self.pipes.iter().filter_map(|pipe| rustix::fs::fstat(&pipe.reader).ok());
+        files.map(|file| format!("pipe:[{}]", file.st_ino).into()).collect()
     }
 
     /// Starts the thread that empties the pipes, if there are any.

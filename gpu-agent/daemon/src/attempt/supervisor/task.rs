@@ -16,9 +16,8 @@ use specs::id::LeaseId;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use crate::attempt::files::Attempts;
-use crate::attempt::image::store::HeldImage;
 use crate::attempt::isolation::entry::SandboxEntry;
-use crate::attempt::isolation::sandbox::Sandbox;
+use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
@@ -91,8 +90,7 @@ pub(super) fn prepare(
     env: &Env,
     attempts: &Attempts,
     assignment: &Assignment,
-    image: Option<HeldImage>,
-    spare: Option<SpareSandbox>,
+    sources: SandboxSources<'_>,
 ) -> Result<Plan, Refusal> {
     let spec = &assignment.launch.spec;
     let own = attempts.work(assignment.lease);
@@ -104,8 +102,10 @@ pub(super) fn prepare(
         Refusal::new(Cause::Disk, format!("cannot create the remote shell's socket: {error}"))
     })?;
     let sandbox = match &assignment.isolation {
-        Some(plan) => Some(Sandbox::create(attempts, assignment, plan, image, spare)?),
-        None if image.is_some() => return Err(Refusal::new(None, "a container needs a user")),
+        Some(plan) => Some(Sandbox::create(env, attempts, assignment, plan, sources)?),
+        None if sources.image.is_some() => {
+            return Err(Refusal::new(None, "a container needs a user"));
+        }
         None => {
             check_workdir(&workdir, assignment)?;
             None
