@@ -30,3 +30,4 @@ pub(crate) mod spare;
 mod systemd_unit;
 pub(crate) mod user;
 pub(crate) mod user_cache;
+mod user_databases;

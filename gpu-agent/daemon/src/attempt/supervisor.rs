@@ -68,7 +68,7 @@ const TICK_BUSY: Millis = Millis(5);
 const TICK_REST: Millis = Millis(50);
 /// The limits and the output of an isolated attempt are monitored from this long after its start, so
 /// that the threads for them do not delay the tasks. A shorter attempt is checked when it has ended.
-const MONITOR_DELAY: Millis = Millis(10);
+const MONITOR_DELAY: Millis = Millis(25);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
 /// How long the copy of the output to a file may stall after the tasks have ended.
@@ -271,12 +271,10 @@ impl Supervisor {
                 let why = format!("cannot start a thread: {error}");
                 attempt.handle_refusal(now, Refusal::new(Cause::Start, why));
             }
-            let busy = monitor_at.is_some()
-                || reaper.is_starting()
-                || attempt.is_killing()
-                || !reaper.has_handles();
+            let busy = reaper.is_starting() || attempt.is_killing() || !reaper.has_handles();
             // The exit of a process wakes this loop only if the process is a task.
             let rest = if is_over || reaper.has_sessions() { TICK_REST } else { TICK };
+            let rest = monitor_at.map_or(rest, |at| at.since(now));
             self.wait(attempt, reaper, if busy { TICK_BUSY } else { rest });
         }
     }

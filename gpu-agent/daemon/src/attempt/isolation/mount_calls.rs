@@ -70,9 +70,8 @@ impl MountNamespace {
     /// another thread would wait milliseconds for a CPU. The working directory is `/` afterwards.
     ///
     /// # Panics
-    /// The thread cannot return to its own namespace.
-    pub(super) fn run<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
-        let own = Self::current()?;
+    /// The thread cannot return to its `own` namespace.
+    pub(super) fn run<T>(&self, own: &Self, work: impl FnOnce() -> T) -> io::Result<T> {
         unshare(CloneFlags::CLONE_FS)?;
         let own_umask = umask(Mode::from_raw_mode(0o022));
         let result = self.enter().map(|()| work());

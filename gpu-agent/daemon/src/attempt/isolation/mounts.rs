@@ -10,9 +10,9 @@
 //! | `/etc/passwd`, `/etc/group` | with a line for a user from the pool |
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, chown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
@@ -22,6 +22,7 @@ use super::entry::Namespaces;
 use super::file_version::FileVersion;
 use super::mount_calls::{MountNamespace, PathHandle, bind, cover, in_private_namespace};
 use super::user::JobUser;
+use super::user_databases::{self, UserDatabases};
 use crate::THIS_PROGRAM;
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::protocol::IsolationPlan;
@@ -56,8 +57,6 @@ const HIDDEN_DIRECTORIES: [&str; 7] = [
     "/var/lib/lxd",
     "/var/snap/lxd",
 ];
-/// The files in `/etc` that get a line for a user from the pool. Copies in `/run` cover them.
-const USER_DATABASES: [&str; 2] = ["passwd", "group"];
 const LOCK_DIRECTORY: &str = "/run/lock";
 
 /// Describes the mounts of a sandbox.
@@ -75,8 +74,11 @@ pub(super) struct MountPlan<'a> {
 /// Namespaces with all mounts, but without the GPUs and the user of an attempt.
 pub(super) struct UnassignedMounts {
     namespace: MountNamespace,
+    supervisor_namespace: MountNamespace,
     ipc: OwnedFd,
     dev: PrivateDev,
+    /// None for a named user.
+    user_databases: Option<UserDatabases>,
     /// See [`MountPlan::directory`].
     directory: PathBuf,
 }
@@ -97,7 +99,7 @@ struct SharedDirectory {
 pub(super) fn source_versions() -> Vec<FileVersion> {
     let mut paths = vec![PathBuf::from("/dev"), Path::new("/run").join(RUN_PATH_OF_NAMED_USERS)];
     paths.extend(RUN_PATHS.map(|name| Path::new("/run").join(name)));
-    paths.extend(USER_DATABASES.map(|name| Path::new("/etc").join(name)));
+    paths.extend([user_databases::PASSWD, user_databases::GROUP].map(PathBuf::from));
     paths.extend(HIDDEN_DIRECTORIES.map(PathBuf::from));
     paths.into_iter().filter_map(FileVersion::of).collect()
 }
@@ -109,7 +111,8 @@ pub(super) fn is_below_temporary_directory(path: &Path) -> bool {
 
 impl MountPlan<'_> {
     pub(super) fn build(&self) -> io::Result<UnassignedMounts> {
-        in_private_namespace(|| self.mount_all())
+        let supervisor_namespace = MountNamespace::current()?;
+        in_private_namespace(|| self.mount_all(supervisor_namespace))
     }
 
     /// Completes namespaces for this plan's attempt. Another plan may have built them.
@@ -119,7 +122,7 @@ impl MountPlan<'_> {
         workdir: &Path,
     ) -> Result<Namespaces, MountError> {
         let hosts = fs::read(self.directory.join(files::HOSTS)).ok();
-        let assigned = mounts.namespace.run(|| {
+        let assigned = mounts.namespace.run(&mounts.supervisor_namespace, || {
             self.add_attempt(&mounts, hosts).map_err(MountError::Node)?;
             let _rights = self.user.assume_rights().map_err(MountError::Node)?;
             PathHandle::enter(self.directory).map_err(MountError::Node)?;
@@ -138,13 +141,13 @@ impl MountPlan<'_> {
         }
         mounts.dev.add_gpus(&self.plan.gpu_minors)?;
         chown(LOCK_DIRECTORY, Some(self.user.uid.as_raw()), None)?;
-        if self.user.home.is_none() {
-            self.add_pool_user()?;
+        if let Some(databases) = &mounts.user_databases {
+            databases.add(self.user, &self.directory.join(files::WORK))?;
         }
         Ok(())
     }
 
-    fn mount_all(&self) -> io::Result<UnassignedMounts> {
+    fn mount_all(&self, supervisor_namespace: MountNamespace) -> io::Result<UnassignedMounts> {
         // The sources of mounts are opened before the mounts below cover them.
         let attempt = PathHandle::open(self.directory)?;
         let shared = self.open_shared()?;
@@ -169,13 +172,13 @@ impl MountPlan<'_> {
         }
         self.cover_agent_directory()?;
         self.show_attempt(&attempt.path(), program.as_ref())?;
-        if self.user.home.is_none() {
-            USER_DATABASES.into_iter().try_for_each(cover_with_copy)?;
-        }
+        let user_databases = self.user.home.is_none().then(UserDatabases::mount).transpose()?;
         Ok(UnassignedMounts {
             namespace: MountNamespace::current()?,
+            supervisor_namespace,
             ipc: File::open("/proc/thread-self/ns/ipc")?.into(),
             dev,
+            user_databases,
             directory: self.directory.to_owned(),
         })
     }
@@ -237,16 +240,6 @@ impl MountPlan<'_> {
         bind(&source.join(files::GANG), &target.join(files::GANG))?;
         show_program(program, &target.join(files::REMOTE_SHELL))
     }
-
-    /// Programs such as `whoami`, `ssh` and PyTorch look up their user.
-    fn add_pool_user(&self) -> io::Result<()> {
-        let JobUser { name, shell, .. } = self.user;
-        let id = self.user.uid.as_raw();
-        let home = self.directory.join(files::WORK);
-        let user = format!("{name}:x:{id}:{id}:{name}:{}:{}\n", home.display(), shell.display());
-        prepend_line("passwd", user)?;
-        prepend_line("group", format!("{name}:x:{id}:\n"))
-    }
 }
 
 /// Shows the work folder, the checkpoint file and the host files of an attempt at `target`.
@@ -269,23 +262,6 @@ pub(super) fn show_program(program: Option<&PathHandle>, target: &Path) -> io::R
     }
     fs::copy(THIS_PROGRAM, target)?;
     Ok(rustix::fs::chmod(target, Mode::from_raw_mode(0o755))?)
-}
-
-fn cover_with_copy(database: &str) -> io::Result<()> {
-    let original = Path::new("/etc").join(database);
-    let Ok(content) = fs::read(&original) else { return Ok(()) };
-    let copy = Path::new("/run").join(database);
-    fs::write(&copy, content)?;
-    bind(&copy, &original)
-}
-
-/// Changes the copy of a database. Does nothing if the node lacks the database.
-fn prepend_line(database: &str, line: String) -> io::Result<()> {
-    let opened = File::options().read(true).write(true).open(Path::new("/run").join(database));
-    let Ok(mut copy) = opened else { return Ok(()) };
-    let mut content = line.into_bytes();
-    copy.read_to_end(&mut content)?;
-    copy.write_all_at(&content, 0)
 }
 
 /// This program's file, or the later release that has replaced it. None if there is no such file

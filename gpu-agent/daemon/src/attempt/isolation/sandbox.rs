@@ -21,7 +21,7 @@ use super::mount_calls::PathHandle;
 use super::mounts::{MountError, MountPlan, UnassignedMounts, is_below_temporary_directory};
 use super::spare::SpareSandbox;
 use super::user::JobUser;
-use super::user_cache::UserCache;
+use super::user_cache::{ResolvedUser, UserCache};
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::image::store::HeldImage;
 use crate::attempt::protocol::{Assignment, IsolationPlan};
@@ -37,6 +37,7 @@ pub(crate) struct Sandbox {
     cgroups: AttemptCgroups,
     disk: DiskLimit,
     home: PathBuf,
+    search_path: OsString,
     /// None if the tasks see the file systems of the node.
     container: Option<Container>,
 }
@@ -77,7 +78,7 @@ impl Sandbox {
         let SandboxSources { users, image, spare } = sources;
         let lease = assignment.lease;
         let node = &assignment.node;
-        let user = users
+        let ResolvedUser { user, search_path } = users
             .resolve(env.clock.now(), plan)
             .map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
         let directory = attempts.path(lease);
@@ -115,7 +116,7 @@ impl Sandbox {
             },
             unlimits_locked_memory: container.is_some(),
         };
-        Ok(Self { entry: Arc::new(entry), cgroups, disk, home, container })
+        Ok(Self { entry: Arc::new(entry), cgroups, disk, home, search_path, container })
     }
 
     pub(crate) fn entry(&self) -> Arc<SandboxEntry> {
@@ -139,15 +140,9 @@ impl Sandbox {
         self.container.as_ref().map(|_| self.entry.namespaces.root.as_fd())
     }
 
-    /// A search path without the directories that are closed to the job's user. With them, a
-    /// missing program would be reported as "permission denied".
-    pub(crate) fn usable_search_path(&self, path: &OsStr) -> OsString {
-        let Ok(_rights) = self.user().assume_rights() else { return path.to_owned() };
-        let usable = std::env::split_paths(path).filter(|directory| {
-            !PathHandle::enter(directory)
-                .is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
-        });
-        std::env::join_paths(usable).unwrap_or_else(|_| path.to_owned())
+    /// See [`ResolvedUser::search_path`].
+    pub(crate) fn search_path(&self) -> &OsStr {
+        &self.search_path
     }
 
     /// Starts the thread that enforces the disk limit.

@@ -1,14 +1,20 @@
-//! Caches the check that an id from the pool belongs to no Unix user.
+//! Resolves the users of a supervisor's attempts, and caches those from the pool.
 //!
-//! A lookup of an unknown id queries every source of the name service, which may include a server.
+//! The check that an id belongs to nobody queries every source of the name service, such as LDAP.
 //! Named users are not cached, because a user who has left a group must lose its rights at once.
 
 use std::collections::BTreeMap;
+use std::env;
+use std::ffi::OsString;
+use std::io;
 
 use specs::unit::{Instant, Millis};
 
 use super::file_version::FileVersion;
+use super::mount_calls::PathHandle;
 use super::user::JobUser;
+use super::user_databases::PASSWD;
+use crate::attempt::program::PATH_DEFAULT;
 use crate::attempt::protocol::IsolationPlan;
 
 /// The cache is emptied after this time, and when `/etc/passwd` changes.
@@ -16,32 +22,56 @@ const CACHE_SPAN: Millis = Millis(10_000);
 
 #[derive(Default)]
 pub(crate) struct UserCache {
-    pool_users: BTreeMap<u32, JobUser>,
+    pool_users: BTreeMap<u32, ResolvedUser>,
     expires_at: Option<Instant>,
     passwd: Option<FileVersion>,
 }
 
+#[derive(Clone)]
+pub(super) struct ResolvedUser {
+    pub(super) user: JobUser,
+    /// The agent's `PATH` without the directories that are closed to the user. With them, a missing
+    /// program would be reported as "permission denied".
+    pub(super) search_path: OsString,
+}
+
 impl UserCache {
     /// See [`JobUser::resolve`]. Errors are not cached.
-    pub(crate) fn resolve(
+    pub(super) fn resolve(
         &mut self,
         now: Instant,
         plan: &IsolationPlan,
-    ) -> Result<JobUser, String> {
+    ) -> Result<ResolvedUser, String> {
         if plan.user_name.is_some() {
-            return JobUser::resolve(plan);
+            return ResolvedUser::of(plan);
         }
-        let passwd = FileVersion::of("/etc/passwd".into());
+        let passwd = FileVersion::of(PASSWD.into());
         if passwd != self.passwd || self.expires_at.is_none_or(|at| at <= now) {
             *self = Self { passwd, expires_at: Some(now.after(CACHE_SPAN)), ..Self::default() };
         }
         if let Some(user) = self.pool_users.get(&plan.pool_uid) {
             return Ok(user.clone());
         }
-        let user = JobUser::resolve(plan)?;
+        let user = ResolvedUser::of(plan)?;
         self.pool_users.insert(plan.pool_uid, user.clone());
         Ok(user)
     }
+}
+
+impl ResolvedUser {
+    fn of(plan: &IsolationPlan) -> Result<Self, String> {
+        let user = JobUser::resolve(plan)?;
+        Ok(Self { search_path: usable_search_path(&user), user })
+    }
+}
+
+fn usable_search_path(user: &JobUser) -> OsString {
+    let path = env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
+    let Ok(_rights) = user.assume_rights() else { return path };
+    let usable = env::split_paths(&path).filter(|directory| {
+        !PathHandle::enter(directory).is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
+    });
+    env::join_paths(usable).unwrap_or(path)
 }
 
 #[cfg(test)]
@@ -54,10 +84,10 @@ mod tests {
         let mut cache = UserCache::default();
         let start = Instant(0);
         cache.resolve(start, &plan).unwrap();
-        cache.pool_users.get_mut(&plan.pool_uid).unwrap().name = "cached".into();
+        cache.pool_users.get_mut(&plan.pool_uid).unwrap().user.name = "cached".into();
         let before_expiry = start.after(CACHE_SPAN.minus(Millis(1)));
-        assert_eq!(cache.resolve(before_expiry, &plan).unwrap().name, "cached");
+        assert_eq!(cache.resolve(before_expiry, &plan).unwrap().user.name, "cached");
         let renewed = cache.resolve(start.after(CACHE_SPAN), &plan).unwrap();
-        assert_eq!(renewed.name, "spillway-2100000007");
+        assert_eq!(renewed.user.name, "spillway-2100000007");
     }
 }

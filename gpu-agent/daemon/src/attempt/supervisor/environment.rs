@@ -283,9 +283,7 @@ fn set_job_user(variables: &mut Variables, sandbox: &Sandbox) {
     variables.set("LOGNAME", &user.name);
     variables.set_path("SHELL", &user.shell);
     variables.0.remove(OsStr::new("TMPDIR"));
-    if let Some(path) = variables.0.get_mut(OsStr::new("PATH")) {
-        *path = sandbox.usable_search_path(path);
-    }
+    variables.set_path("PATH", sandbox.search_path());
 }
 
 /// A container inherits nothing from the agent.

@@ -38,6 +38,12 @@ struct LogPipe {
     log: File,
 }
 
+impl LogPipe {
+    fn is_empty(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.reader) == Ok(0)
+    }
+}
+
 impl OutputPipes {
     /// Returns the end of a new pipe whose content is appended to `log`.
     pub(super) fn add(&mut self, log: File) -> io::Result<File> {
@@ -73,7 +79,7 @@ impl OutputPipes {
         self.is_finishing.store(true, Ordering::Release);
         match self.thread {
             Some(thread) => thread.join().unwrap_or(false),
-            None if self.pipes.is_empty() => !self.has_lost_pipes,
+            None if self.pipes.iter().all(LogPipe::is_empty) => !self.has_lost_pipes,
             None => copy(self.pipes, &self.is_finishing),
         }
     }
