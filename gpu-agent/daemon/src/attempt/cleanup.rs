@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::iter;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
@@ -19,8 +18,6 @@ use crate::attempt::isolation::cgroup;
 /// A cgroup is busy for a moment after its last process was killed.
 const CGROUP_TRIES: u32 = 20;
 const CGROUP_PAUSE: Duration = Duration::from_millis(25);
-/// Attempts that end during this pause are cleaned together, which takes less processor time.
-const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// Temporary directories without files are removed when no attempt has ended for this long. On a
 /// disk mounted with `discard`, each removal delays the writes of starting attempts.
 const QUIET_SPAN: Duration = Duration::from_millis(250);
@@ -64,11 +61,13 @@ fn run(attempts: &Attempts, queue: &Receiver<LeaseId>) {
     let mut timeout = Duration::MAX;
     loop {
         timeout = match queue.recv_timeout(timeout) {
-            Ok(first) => {
-                for lease in iter::once(first).chain(queue.try_iter()) {
-                    clean_or_defer(attempts, lease, &mut deferred);
+            Ok(lease) => {
+                remove_cgroups(&attempts.path(lease));
+                if deferred.len() < DEFERRED_MAX && can_wait(attempts, lease) {
+                    deferred.push(lease);
+                } else {
+                    remove_leftovers(attempts, lease);
                 }
-                thread::sleep(BATCH_PAUSE);
                 QUIET_SPAN
             }
             Err(RecvTimeoutError::Timeout) => match deferred.pop() {
@@ -81,15 +80,6 @@ fn run(attempts: &Attempts, queue: &Receiver<LeaseId>) {
             Err(RecvTimeoutError::Disconnected) => return,
         };
     }
-}
-
-fn clean_or_defer(attempts: &Attempts, lease: LeaseId, deferred: &mut Vec<LeaseId>) {
-    remove_cgroups(&attempts.path(lease));
-    if deferred.len() < DEFERRED_MAX && can_wait(attempts, lease) {
-        deferred.push(lease);
-        return;
-    }
-    remove_leftovers(attempts, lease);
 }
 
 /// True if only empty directories have to be removed.

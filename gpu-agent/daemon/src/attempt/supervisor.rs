@@ -68,7 +68,7 @@ const TICK_BUSY: Millis = Millis(5);
 const TICK_REST: Millis = Millis(50);
 /// The limits and the output of an isolated attempt are monitored from this long after its start, so
 /// that the threads for them do not delay the tasks. A shorter attempt is checked when it has ended.
-const MONITOR_DELAY: Millis = Millis(25);
+const MONITOR_DELAY: Millis = Millis(10);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
 /// How long the copy of the output to a file may stall after the tasks have ended.

@@ -87,7 +87,7 @@ impl AttemptCgroups {
         Ok(())
     }
 
-    /// The files to which a process writes `0` to join the cgroups.
+    /// The files to which a process writes `0` to join the cgroups. A second call returns none.
     pub(super) fn take_membership_files(&mut self) -> Vec<File> {
         std::mem::take(&mut self.files.membership)
     }

@@ -78,8 +78,11 @@ impl Sandbox {
         let SandboxSources { users, image, spare } = sources;
         let lease = assignment.lease;
         let node = &assignment.node;
-        let ResolvedUser { user, search_path } = users
-            .resolve(env.clock.now(), plan)
+        let resolved = match image {
+            Some(_) => ResolvedUser::for_container(plan),
+            None => users.resolve(env.clock.now(), plan),
+        };
+        let ResolvedUser { user, search_path } = resolved
             .map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
         let directory = attempts.path(lease);
         let (mut cgroups, mounts) = match spare {

@@ -36,7 +36,7 @@ pub(super) struct ResolvedUser {
 }
 
 impl UserCache {
-    /// See [`JobUser::resolve`]. Errors are not cached.
+    /// See [`JobUser::resolve`]. Refusals are not cached.
     pub(super) fn resolve(
         &mut self,
         now: Instant,
@@ -59,6 +59,11 @@ impl UserCache {
 }
 
 impl ResolvedUser {
+    /// A container has the search path of its image, and must not wait for the node's directories.
+    pub(super) fn for_container(plan: &IsolationPlan) -> Result<Self, String> {
+        Ok(Self { user: JobUser::resolve(plan)?, search_path: OsString::new() })
+    }
+
     fn of(plan: &IsolationPlan) -> Result<Self, String> {
         let user = JobUser::resolve(plan)?;
         Ok(Self { search_path: usable_search_path(&user), user })

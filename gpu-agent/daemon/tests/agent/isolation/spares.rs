@@ -118,6 +118,29 @@ async fn job_sees_changes_of_the_node_that_are_newer_than_the_spare() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn attempt_in_a_spare_is_adopted() {
+    let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
+    let text = "grep -q sandbox- /proc/self/cgroup || exec echo new
+        echo spare; until test -e /mnt/go; do sleep 0.05; done; echo adopted";
+    let lease = eventually("a job in a spare sandbox", || {
+        Spare::after(&machine, &own(script("true")));
+        let lease = machine.order(own(script(text)));
+        eventually("its start", || machine.stdout(lease).contains('\n').then_some(()));
+        if machine.stdout(lease) == "spare\n" {
+            return Some(lease);
+        }
+        machine.wait(lease);
+        None
+    });
+    machine.agent.signal(Signal::KILL);
+    machine.restart_agent();
+    fs::write(machine.root.join("mnt/go"), "").unwrap();
+    let done = machine.wait(lease);
+    assert!(done.outcome.is_success(), "{:?}", done.outcome);
+    assert_eq!(done.stdout, "spare\nadopted\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn workdir_below_tmp_is_visible_although_the_spare_covers_it() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let folder = tempfile::tempdir_in("/tmp").unwrap();

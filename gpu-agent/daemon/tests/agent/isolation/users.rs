@@ -71,6 +71,32 @@ async fn pool_id_that_is_missing_or_belongs_to_a_person_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn changes_of_users_and_groups_apply_to_the_next_job() {
+    let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
+    let groups = Launch { run_as: "submitter".into(), ..own(script("id -G")) };
+    assert_eq!(machine.output(groups.clone()), "61001 61002\n");
+    fs::write(machine.root.join("group"), "team:x:61002:\n").unwrap();
+    assert_eq!(machine.output(groups), "61001\n");
+
+    machine.output(own(script("true")));
+    fs::write(machine.root.join("passwd"), format!("late:x:{POOL_UID}:1::/:/bin/sh\n")).unwrap();
+    let done = machine.run(own(script("true")));
+    assert_refused(&done.outcome, Cause::User, "belongs to the Unix user `late`");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_pool_user_has_its_own_search_path() {
+    let setup = format!("chown {POOL_UID} /mnt/closed; PATH=/mnt/closed:/usr/bin:/bin");
+    let Some(machine) = Machine::start_after(&setup, &FOUR_GPUS) else { return };
+    let owner = own(script("echo $PATH"));
+    let other = Launch { pool_uid: POOL_UID + 1, ..owner.clone() };
+    for _ in 0..2 {
+        assert_eq!(machine.output(owner.clone()), "/mnt/closed:/usr/bin:/bin\n");
+        assert_eq!(machine.output(other.clone()), "/usr/bin:/bin\n");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn site_default_applies_unless_the_agent_has_its_own() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     for (run_as, uid) in [("", 0), ("agent", 0), ("submitter", 61_001), ("later", POOL_UID)] {
