@@ -89,9 +89,12 @@ test_departure() {
 
 # What the unit of the jobs is for.
 test_controllers_below_the_service() {
-    expect "controllers below the service prevent its restart" 'systemctl start spillway-agent
+    inside "systemctl start spillway-agent" >/dev/null
+    # The service must have all its processes before they are moved.
+    within 120 "the jobs run again" "echo \$($job_pids | wc -w) jobs" "10 jobs"
+    expect "controllers below the service prevent its restart" '
         cd /sys/fs/cgroup/system.slice/spillway-agent.service && mkdir child
-        cat cgroup.procs >child/cgroup.procs; sleep 1000 >/dev/null 2>&1 & echo $! >child/cgroup.procs
+        for pid in $(cat cgroup.procs); do echo "$pid" >child/cgroup.procs; done
         echo +hugetlb >cgroup.subtree_control && { timeout 20 systemctl restart spillway-agent || echo "restart fails"; }' \
         "restart fails"
 }
