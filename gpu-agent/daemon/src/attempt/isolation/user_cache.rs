@@ -1,7 +1,7 @@
 //! Resolves the users of a supervisor's attempts, and caches those from the pool.
 //!
-//! The check that an id belongs to nobody queries every source of the name service, such as LDAP.
-//! Named users are not cached, because a user who has left a group must lose its rights at once.
+//! The check that no Unix user has an id queries every source of the name service, such as LDAP.
+//! Named users are not cached, because a removal from a group must apply to the next job.
 
 use std::collections::BTreeMap;
 use std::env;
