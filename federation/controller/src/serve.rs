@@ -110,6 +110,9 @@ fn load_data_dir(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), Con
 /// Runs the controller of a data directory until `shutdown` completes, then transfers leadership
 /// and stops. It changes the memory settings of the whole process.
 ///
+/// Await the result before the runtime is dropped: the controller aborts the process if a task of
+/// Raft ends before the shutdown.
+///
 /// # Errors
 /// The directory is not a data directory or is in use, a port is in use, or the log is not
 /// trustworthy.
@@ -145,6 +148,8 @@ pub async fn serve(
     let metrics_address = listener.local_addr().unwrap_or(data_dir.config.metrics);
     write_metrics_address(dir, metrics_address);
 
+    let timings = Timings::new()
+        .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))?;
     let log_owner = DirOwner::check(&env, dir, &data_dir.site, data_dir.id)?;
     let pool = Pool::new(endpoint.clone());
     let on_fatal = Arc::new(|why: &str| abort(why));
@@ -164,8 +169,6 @@ pub async fn serve(
     if !log_owner.is_used() {
         env.spawn(mark_used(env.clone(), group.clone(), log_owner));
     }
-    let timings = Timings::new()
-        .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))?;
     let shared = assemble(&env, &data_dir, trust, pool, group, service.connections(), timings);
     leader::trust_peers(&shared);
     service.open(shared.clone());

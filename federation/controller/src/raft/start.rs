@@ -501,7 +501,7 @@ fn watch_leadership(
             if metrics.changed().await.is_err() {
                 // openraft publishes the reason when it stops, unless it panics.
                 if !is_stopping.load(Ordering::Relaxed) {
-                    on_fatal("the agreement has stopped without a word: a part of it has panicked");
+                    on_fatal("Raft has stopped: its task panicked or was cancelled");
                 }
                 return;
             }

@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -17,7 +16,6 @@ use fabric_quic::service::{NoService, Service};
 use fabric_quic::token::{Token, TokenKind};
 use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
-use federation_controller::raft::CutLog;
 use federation_controller::{ADMIN, InitOptions, Joining, KNOWN};
 use specs::codec::{Blob, Message, OrDefault};
 use specs::fault::Fault;
@@ -36,9 +34,13 @@ use specs::wire::join::EnrolAccept;
 use specs::wire::method::Method;
 use tempfile::TempDir;
 
+use crate::controller::Controller;
+
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Site {
+    /// The first field, so that the controllers stop before their directories are removed.
+    controllers: Vec<Controller>,
     pub(crate) env: Env,
     pub(crate) root: TempDir,
     pub(crate) name: SiteId,
@@ -74,15 +76,6 @@ fn free_port() -> SocketAddr {
     }
 }
 
-fn serve(env: &Env, dir: PathBuf) {
-    let env = env.clone();
-    tokio::spawn(async move {
-        let never = std::future::pending();
-        let served = federation_controller::serve(env, &dir, CutLog::default(), |_| (), never);
-        Box::pin(served).await.unwrap();
-    });
-}
-
 impl Site {
     pub(crate) async fn start() -> Self {
         let env = Env::system();
@@ -106,14 +99,14 @@ impl Site {
         let admin = Credentials::load(&env, &founded.admin, ADMIN).unwrap();
         let trust = Arc::new(TrustStore::new());
         trust.trust(&name, admin.ca()).unwrap();
-        serve(&env, options.dir);
+        let controllers = vec![Controller::start(&env, options.dir)];
         let users = bind(&env, Some(admin.clone()), &trust, Arc::new(NoService));
-        let site = Self { env, root, name, trust, admin, users, leader, follower };
+        let mut site = Self { controllers, env, root, name, trust, admin, users, leader, follower };
         site.add_follower().await;
         site
     }
 
-    async fn add_follower(&self) {
+    async fn add_follower(&mut self) {
         let env = &self.env;
         let dir = self.root.path().join("c2");
         let listen = self.follower;
@@ -130,7 +123,7 @@ impl Site {
         let client = self.connect(self.leader).await;
         let added: ControllerAdded = ask(&client, Method::ControllerAdd, &question).await;
         federation_controller::write_member(env, &dir, listen, None, None, &added, key).unwrap();
-        serve(env, dir);
+        self.controllers.push(Controller::start(env, dir));
         let client = self.connect(listen).await;
         let begun = Instant::now();
         loop {
