@@ -299,31 +299,31 @@ impl<'a> Call<'a> {
                 next_at = clock.now().after(patience.plus(wait));
             }
             let has_more = groups.peek().is_some();
+            let delay = next_at.since(clock.now()).max(Millis(1));
             tokio::select! {
-                            taken = calls.next() => match taken {
-                                None => {
-            let no_route = Fault::new(FaultCode::Unreachable, "no way is known");
-            return Err(last.unwrap_or(no_route));
-                                }
-                                Some(RouteResult { outcome: Ok(answer), route, over, span }) => {
-                                    self.settle(route, over, span);
-                                    return Ok(answer);
-                                }
-                                Some(RouteResult { outcome: Err(CallError::Fault(fault)), .. })
-                                    if is_final(&fault) =>
-                                {
-                                    return Err(fault);
-                                }
-                                // The error of a direct route is more informative than that of a
-                                // relay.
-                                Some(RouteResult { outcome: Err(error), route, .. }) => {
-                                    if last.is_none() || !matches!(route, Route::Through(_)) {
-                                        last = Some(error.into_fault());
-                                    }
-                                }
-                            },
-                            () = self.shared.env.sleep(next_at.since(clock.now()).max(Millis(1))), if has_more => {}
+                taken = calls.next() => match taken {
+                    None => {
+                        let no_route = Fault::new(FaultCode::Unreachable, "no way is known");
+                        return Err(last.unwrap_or(no_route));
+                    }
+                    Some(RouteResult { outcome: Ok(answer), route, over, span }) => {
+                        self.settle(route, over, span);
+                        return Ok(answer);
+                    }
+                    Some(RouteResult { outcome: Err(CallError::Fault(fault)), .. })
+                        if is_final(&fault) =>
+                    {
+                        return Err(fault);
+                    }
+                    // The error of a direct route is more informative than that of a relay.
+                    Some(RouteResult { outcome: Err(error), route, .. }) => {
+                        if last.is_none() || !matches!(route, Route::Through(_)) {
+                            last = Some(error.into_fault());
                         }
+                    }
+                },
+                () = self.shared.env.sleep(delay), if has_more => {}
+            }
         }
     }
 
