@@ -1,6 +1,7 @@
 //! Reports which controllers, agents and peers have not confirmed a revocation.
 
 use serde_json::{Value, json};
+use specs::fault::FaultCode;
 use specs::unit::Millis;
 use specs::wire::client::{RevocationQuery, RevocationStatus};
 use specs::wire::method::Method;
@@ -19,7 +20,13 @@ pub(crate) struct Unconfirmed(Option<RevocationStatus>);
 impl Unconfirmed {
     pub(crate) async fn wait_for(client: &mut Client) -> Self {
         let query = RevocationQuery { wait: WAIT };
-        Self(client.poll(Method::RevocationStatus, &query, WAIT).await.ok())
+        let status = client.poll(Method::RevocationStatus, &query, WAIT).await;
+        if let Err(failure) = &status
+            && failure.code().is_some_and(FaultCode::is_retryable)
+        {
+            note("the change is stored, but the site did not report who has confirmed it");
+        }
+        Self(status.ok())
     }
 
     /// Names the parties on stderr, if there are any.
