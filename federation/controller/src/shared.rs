@@ -171,10 +171,7 @@ impl Shared {
         let leader = self.group.leadership().borrow().leader.clone();
         let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
         match leader {
-            // An earlier release reads only the first address.
-            Some((id, address)) if id != self.id => {
-                fault.with_hint(format!("leader={address} controller={id}"))
-            }
+            Some((id, address)) if id != self.id => fault.with_hint(leader_hint(id, &address)),
             _ => fault,
         }
     }
@@ -300,4 +297,9 @@ fn check_refusals(outcomes: Vec<Committed>) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+/// The hint of a `not-leader` fault. An earlier release reads only the first address.
+pub(crate) fn leader_hint(id: ControllerId, address: &str) -> String {
+    format!("leader={address} controller={id}")
 }

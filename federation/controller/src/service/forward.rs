@@ -16,7 +16,7 @@ use specs::wire::method::{Method, Plane};
 use crate::raft::Leadership;
 use crate::reachability::controller_calls::call_carrying;
 use crate::service::{ClientRequest, answer, decode};
-use crate::shared::Shared;
+use crate::shared::{Shared, leader_hint};
 
 /// A request fails after this long without a leader, so that its sender tries another controller.
 const LEADERLESS_MAX: Millis = Millis(1_500);
@@ -79,6 +79,22 @@ pub(crate) async fn answer_or_forward(
             changed_at = clock.now();
         }
     }
+}
+
+/// The answer to a controller that is refused with `fault`. If it calls on behalf of another party,
+/// that party must try another route, and must not conclude that its own key is refused.
+pub(super) fn refusal_of_controller(shared: &Shared, method: Method, fault: Fault) -> Fault {
+    if method == Method::PassOn {
+        return Fault::new(FaultCode::Unreachable, fault.message);
+    }
+    if method != Method::Forward {
+        return fault;
+    }
+    let redirect = Fault::new(FaultCode::NotLeader, fault.message);
+    let Some((id, address)) = shared.group.leadership().borrow().leader.clone() else {
+        return redirect;
+    };
+    redirect.with_hint(leader_hint(id, &address))
 }
 
 /// True if a request that may have been executed can be sent again. Requests of users, agents and

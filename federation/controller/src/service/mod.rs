@@ -187,11 +187,9 @@ async fn check_member(shared: &Shared, request: &Request) -> Result<(), Fault> {
     let Some(key) = request.connection.peer_key().filter(|_| *site == shared.site) else {
         return Ok(());
     };
-    let checked = members::check(shared, *id, key, request.method).await;
-    if let Err(fault) = &checked {
-        audited::note_refusal(shared, &request.clone().into(), "", fault.code);
-    }
-    checked
+    let Err(fault) = members::check(shared, *id, key, request.method).await else { return Ok(()) };
+    audited::note_refusal(shared, &request.clone().into(), "", fault.code);
+    Err(forward::refusal_of_controller(shared, request.method, fault))
 }
 
 /// Answers a call of another member that is not forwarded.

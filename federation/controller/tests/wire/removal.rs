@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use fabric_quic::connection::Connection;
+use fabric_quic::connection::{CallError, Connection};
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
 use specs::codec::Message;
@@ -14,7 +14,7 @@ use specs::wire::client::{ControllerRemove, NodeRemove, UserRemove, UserRole};
 use specs::wire::method::Method;
 use tokio::task::JoinHandle;
 
-use crate::site::{Site, await_that, call_raw, job, report, submission};
+use crate::site::{PATIENCE, Site, await_that, call_raw, job, report, submission};
 use crate::users::{stale, user};
 
 const CLIENTS: usize = 64;
@@ -67,11 +67,15 @@ fn forge(site: &Site, identity: &Identity) -> Credentials {
 }
 
 /// The fault of a call on a new connection. The site may close that connection before it answers.
+/// Temporary faults are retried, unless they say that the caller is not a member.
 async fn refusal(site: &Site, holder: &Credentials, method: Method, body: &[u8]) -> FaultCode {
+    let begun = Instant::now();
     loop {
+        assert!(begun.elapsed() < PATIENCE, "{method} is not refused");
         let client = site.connect_as(holder, site.leader).await;
-        let fault = call_raw(&client, method, body).await.unwrap_err();
-        if !fault.code.is_retryable() {
+        let error = client.call(method, body.to_vec(), None).await.unwrap_err();
+        let CallError::Fault(fault) = error else { continue };
+        if !fault.code.is_retryable() || fault.message.contains("member") {
             return fault.code;
         }
     }
@@ -83,6 +87,17 @@ async fn await_closed(client: &Connection) {
 
 async fn administer(site: &Site, method: Method, question: &impl Message) {
     call_raw(&site.connect(site.leader).await, method, &question.encode()).await.unwrap();
+}
+
+/// Removes the follower, waits until its key is revoked, and returns that key. It keeps running.
+async fn remove_follower(site: &Site) -> Credentials {
+    let old =
+        Credentials::load(&site.env, &site.root.path().join("c2/identity"), "controller").unwrap();
+    let member = site.connect_as(&old, site.leader).await;
+    call_raw(&member, Method::Reach, &[]).await.unwrap();
+    administer(site, Method::ControllerRemove, &ControllerRemove { id: ControllerId(2) }).await;
+    await_closed(&member).await;
+    old
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,24 +156,45 @@ async fn the_key_of_a_removed_node_is_refused_at_once_and_after_its_name_is_reus
 async fn a_removed_controller_is_refused_with_any_certificate_that_it_signs() {
     let site = Box::pin(Site::start()).await;
     let load = Load::start(&site).await;
-    let old =
-        Credentials::load(&site.env, &site.root.path().join("c2/identity"), "controller").unwrap();
-    let member = site.connect_as(&old, site.leader).await;
-    call_raw(&member, Method::Reach, &[]).await.unwrap();
-    administer(&site, Method::ControllerRemove, &ControllerRemove { id: ControllerId(2) }).await;
-    await_closed(&member).await;
+    let old = remove_follower(&site).await;
 
     let mut holders = vec![old];
     for id in [1, 2, 3].map(ControllerId) {
         holders.push(forge(&site, &Identity::Controller { site: site.name.clone(), id }));
     }
-    holders.push(forge(&site, site.admin.identity()));
     for holder in &holders {
-        for method in [Method::Forward, Method::AuthorityFetch, Method::UserList, Method::Reach] {
+        assert_eq!(refusal(&site, holder, Method::Forward, &[]).await, FaultCode::NotLeader);
+        assert_eq!(refusal(&site, holder, Method::PassOn, &[]).await, FaultCode::Unreachable);
+    }
+    let admin = forge(&site, site.admin.identity());
+    assert_eq!(refusal(&site, &admin, Method::Forward, &[]).await, FaultCode::Forbidden);
+    holders.push(admin);
+    for holder in &holders {
+        for method in [Method::AuthorityFetch, Method::UserList, Method::Reach] {
             let code = refusal(&site, holder, method, &[]).await;
             let is_denied = [FaultCode::TokenInvalid, FaultCode::Forbidden].contains(&code);
             assert!(is_denied, "{} calls {method}: {code}", holder.identity());
         }
     }
     load.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_controller_redirects_its_users() {
+    let site = Box::pin(Site::start()).await;
+    let client = site.connect(site.follower).await;
+    let old = remove_follower(&site).await;
+
+    await_that("the user is redirected", async || {
+        let fault = client.call(Method::UserList, Vec::new(), None).await.unwrap_err().into_fault();
+        assert!(fault.code.is_retryable(), "{fault}");
+        fault.code == FaultCode::NotLeader
+    })
+    .await;
+    await_that("the redirect names the leader", async || {
+        let member = site.connect_as(&old, site.leader).await;
+        let fault = member.call(Method::Forward, Vec::new(), None).await.unwrap_err().into_fault();
+        fault.hint == format!("leader={} controller=c1", site.leader)
+    })
+    .await;
 }
