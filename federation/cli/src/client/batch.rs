@@ -102,8 +102,9 @@ impl Client {
             .buffer_unordered(IN_FLIGHT_MAX)
             .collect()
             .await;
-        if outcomes.iter().any(|(_, outcome)| needs_retry(outcome)) {
+        if let Some((_, Err(fault))) = outcomes.iter().find(|(_, outcome)| needs_retry(outcome)) {
             self.fail_over();
+            self.follow_leader(fault);
         }
         outcomes
     }

@@ -256,7 +256,7 @@ impl Client {
     }
 
     /// If a fault names a leader that the context does not list, tries that leader next.
-    fn follow_leader(&mut self, fault: &Fault) {
+    pub(super) fn follow_leader(&mut self, fault: &Fault) {
         let named =
             fault.hint.strip_prefix("leader=").filter(|_| fault.code == FaultCode::NotLeader);
         let Some(address) = named.and_then(|rest| rest.split([' ', ';', ',']).next()) else {

@@ -406,3 +406,17 @@ fn an_invalid_setting_prevents_the_start_of_a_controller() {
         assert!(result.err.contains("controller.toml") && result.err.contains(named), "{result:?}");
     }
 }
+
+#[test]
+fn a_user_who_knows_only_a_follower_submits_several_files() {
+    let world = World::new();
+    let site = world.site(SitePlan { controllers: 3, ..SitePlan::small("berlin") });
+    site.await_up();
+    let leader = await_some("one leads", PATIENCE, || site.leader());
+    let follower = &site.controllers[(leader + 1) % 3].address;
+    let first = world.job_file(Work::new("first", 1, 1));
+    let second = world.job_file(Work::new("second", 1, 1));
+
+    let run = ["job", "run", "--server", follower, "--timeout=60s", "-o", "name", &first, &second];
+    assert_eq!(site.run(&run).success().lines().count(), 2);
+}
