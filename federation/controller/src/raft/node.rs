@@ -303,7 +303,7 @@ impl RaftNode {
         self.inner.is_stopping.store(true, Ordering::Relaxed);
         self.hand_over().await;
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "the agreement did not stop cleanly");
+            tracing::warn!(%error, "Raft did not stop cleanly");
         }
         let log = self.inner.own.log.clone();
         match self.inner.own.snapshots.off_thread(move || log.close()).await {

@@ -494,12 +494,12 @@ fn watch_leadership(
             });
             if let Err(error) = running {
                 if !is_stopping.load(Ordering::Relaxed) {
-                    on_fatal(&format!("the agreement has stopped: {error}"));
+                    on_fatal(&format!("Raft has stopped: {error}"));
                 }
                 return;
             }
             if metrics.changed().await.is_err() {
-                // openraft publishes the reason when it stops, unless it panics.
+                // openraft publishes the reason for every other stop.
                 if !is_stopping.load(Ordering::Relaxed) {
                     on_fatal("Raft has stopped: its task panicked or was cancelled");
                 }
