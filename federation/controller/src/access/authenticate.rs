@@ -18,6 +18,7 @@ use specs::wire::method::{Method, Plane};
 use specs::wire::permission::Permission;
 
 use super::audited;
+use crate::raft::REACHABLE_SPAN;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
 
@@ -182,7 +183,15 @@ pub(crate) async fn authenticate_user(
         return Ok(Principal::administrator(user.clone()));
     }
     let key = request.key.as_ref().ok_or_else(no_key)?;
-    let found = principal(shared, state, &Credential::Certificate { user, key })?;
+    let found = principal(shared, state, &Credential::Certificate { user, key });
+    if found.is_err() && consistency == Consistency::Local && may_lack_key(shared, state, key.id) {
+        let message = format!(
+            "controller {} has no contact with a leader, and does not know the key of {user}",
+            shared.id
+        );
+        return Err(Fault::new(FaultCode::Busy, message));
+    }
+    let found = found?;
     let Some(kind) = found.first_use.filter(|_| consistency == Consistency::Leader) else {
         return Ok(found.principal);
     };
@@ -191,6 +200,14 @@ pub(crate) async fn authenticate_user(
     let login = ClientRequest { method: Method::UserLogin, ..request.clone() };
     audited::propose(shared, &login, Command::RecordKey(command)).await?;
     authenticate(&shared.group.state(), key.id, at)
+}
+
+/// True if the site may have recorded the key after this controller was disconnected or removed.
+fn may_lack_key(shared: &Shared, state: &State, key: KeyId) -> bool {
+    if state.keys.contains(&key) || state.is_revoked(key) || shared.check_leads().is_ok() {
+        return false;
+    }
+    shared.group.heard().is_none_or(|heard| heard > REACHABLE_SPAN)
 }
 
 fn no_key() -> Fault {

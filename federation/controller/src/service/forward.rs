@@ -57,11 +57,15 @@ pub(crate) async fn answer_or_forward(
             return Err(shared.not_leader());
         }
         let mut fault = shared.not_leader();
-        if known.leader.is_some() {
+        if let Some((leader, address)) = &known.leader {
             let deadline = until.since(clock.now());
             match forward(shared, &known, &ClientRequest { deadline, ..request.clone() }).await {
                 ForwardResult::Answered(answer) => return answer,
                 ForwardResult::Lost(fault) if !may_repeat(request.method) => return Err(fault),
+                // A leader names itself only when it refuses this controller.
+                ForwardResult::NotReached(fault) if fault.hint == leader_hint(*leader, address) => {
+                    return Err(fault);
+                }
                 ForwardResult::NotReached(why) | ForwardResult::Lost(why) => fault = why,
             }
         }

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use fabric_quic::connection::{CallError, Connection};
 use fabric_quic::identity::Identity;
-use fabric_quic::pki::{Authority, Credentials};
+use fabric_quic::pki::{Authority, Credentials, KeyRequest};
+use fabric_quic::redeem::login::log_in;
 use specs::codec::Message;
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, NodeId};
@@ -71,9 +72,9 @@ fn forge(site: &Site, identity: &Identity) -> Credentials {
 async fn refusal(site: &Site, holder: &Credentials, method: Method, body: &[u8]) -> FaultCode {
     let begun = Instant::now();
     loop {
-        assert!(begun.elapsed() < PATIENCE, "{method} is not refused");
         let client = site.connect_as(holder, site.leader).await;
         let error = client.call(method, body.to_vec(), None).await.unwrap_err();
+        assert!(begun.elapsed() < PATIENCE, "{method} is not refused: {error}");
         let CallError::Fault(fault) = error else { continue };
         if !fault.code.is_retryable() || fault.message.contains("member") {
             return fault.code;
@@ -195,6 +196,24 @@ async fn a_removed_controller_redirects_its_users() {
         let member = site.connect_as(&old, site.leader).await;
         let fault = member.call(Method::Forward, Vec::new(), None).await.unwrap_err().into_fault();
         fault.hint == format!("leader={} controller=c1", site.leader)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_controller_lets_a_newer_user_try_another_controller() {
+    let site = Box::pin(Site::start()).await;
+    remove_follower(&site).await;
+    let token = site.invite("ada", UserRole::Admin, &[]).await;
+    let key = KeyRequest::create(&site.env).unwrap();
+    let addresses = [site.follower.to_string(), site.leader.to_string()];
+    let credentials = log_in(&site.env, &token, key, &addresses).await.unwrap().credentials;
+
+    await_that("the refusal is temporary", async || {
+        let client = site.connect_as(&credentials, site.follower).await;
+        let answer = client.call(Method::ControllerStatus, Vec::new(), None).await;
+        let fault = answer.unwrap_err().into_fault();
+        fault.code == FaultCode::Busy
     })
     .await;
 }
