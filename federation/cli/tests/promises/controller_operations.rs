@@ -408,7 +408,7 @@ fn an_invalid_setting_prevents_the_start_of_a_controller() {
 }
 
 #[test]
-fn a_user_who_knows_only_a_follower_submits_several_files() {
+fn a_submission_of_several_files_to_a_follower_reaches_the_leader() {
     let world = World::new();
     let site = world.site(SitePlan { controllers: 3, ..SitePlan::small("berlin") });
     site.await_up();
