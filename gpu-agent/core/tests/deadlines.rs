@@ -2,12 +2,14 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use gpu_agent_core::{AdoptedAttempt, Runner};
-use specs::codec::OrDefault;
+use specs::codec::{Blob, OrDefault};
 use specs::gpu::InventorySource;
 use specs::id::{Epoch, HeartbeatSeq, Incarnation, JobId, LeaseId, Revision};
-use specs::unit::{Instant, Millis, Timestamp};
+use specs::job::JobSpec;
+use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::{
-    DesiredState, Inventory, LeaseOrder, LeaseValidity, NodeOrders, NodeReport, ValidityKind,
+    DesiredState, Inventory, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
+    ValidityKind,
 };
 
 const LEASE: LeaseId = LeaseId(7);
@@ -88,6 +90,48 @@ fn answer_to_a_duplicate_report_renews_after_a_hold() {
     assert_eq!(agent.warn_at(LEASE), Some(Instant(10 * SECOND)));
     agent.handle_orders(now, Timestamp(now.0), orders);
     assert_eq!(agent.warn_at(LEASE), Some(Instant(271 * SECOND)));
+}
+
+/// A gang's launch waits for its other nodes, so a later answer may lack it.
+#[test]
+fn a_launch_in_a_late_answer_counts_from_the_report_that_it_answers() {
+    let mut agent = agent();
+    let lease = LeaseId(8);
+    let validity = LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
+    let mut early = orders_for(agent.ask(Instant(SECOND)), 300, &validity);
+    let mut later = orders_for(agent.ask(Instant(2 * SECOND)), 300, &validity);
+    later.leases[0].lease = lease;
+    early.leases[0].lease = lease;
+    early.leases[0].launch = Some(launch());
+    let now = Instant(3 * SECOND);
+    agent.handle_orders(now, Timestamp(now.0), later);
+    agent.handle_orders(now, Timestamp(now.0), early);
+    assert_eq!(agent.warn_at(lease), Some(Instant(271 * SECOND)));
+
+    let mut next = orders_for(agent.ask(now), 300, &validity);
+    next.leases[0].lease = lease;
+    agent.handle_orders(now, Timestamp(now.0), next);
+    assert_eq!(agent.warn_at(lease), Some(Instant(273 * SECOND)));
+}
+
+fn launch() -> Launch {
+    Launch {
+        spec: JobSpec { gpus_per_node: GpuCount::ZERO, ..JobSpec::sample() }.into(),
+        array_index: 0,
+        gpus: Vec::new(),
+        node_rank: 0,
+        master_address: "n1".into(),
+        master_port: 1,
+        host: "berlin".parse().unwrap(),
+        submitter: String::new(),
+        ports: 0,
+        hosts: Vec::new(),
+        gang_key: Blob::default(),
+        run_as: String::new(),
+        pool_uid: 0,
+        credential: None,
+        files: None,
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The deadlines that a site's orders have granted to the attempts on a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use specs::id::{HeartbeatSeq, LeaseId, Revision};
 use specs::unit::{Instant, Millis};
@@ -31,15 +31,17 @@ impl LeaseDeadlines {
     }
 
     /// Records orders that the agent has applied. A lease without a new term retains its deadline.
-    pub(crate) fn record_orders(&mut self, orders: &NodeOrders) {
+    /// `running` are the leases whose attempts the agent runs after these orders.
+    pub(crate) fn record_orders(&mut self, orders: &NodeOrders, running: &BTreeSet<LeaseId>) {
         if orders.hold || orders.revision < self.obeyed {
             return;
         }
         self.obeyed = orders.revision;
         let Some(asked) = self.asked.remove(&orders.question) else { return };
         for order in orders.leases.iter().filter(|it| it.want == DesiredState::Run) {
-            // An agent ignores an order without a launch for a lease that it does not know.
-            if order.launch.is_none() && !self.until.contains_key(&order.lease) {
+            // A lease has no deadline before its launch. If the launch comes in the late answer to
+            // an earlier report, its deadline counts from that report.
+            if !running.contains(&order.lease) {
                 continue;
             }
             let term = match order.validity.kind {
