@@ -59,6 +59,9 @@ crate::message! {
         4 => limits: Vec<String>,
         /// Why a limit is missing from `limits`; empty if none is.
         5 => limits_obstacle: String,
+        /// Isolated jobs have their work folder at [`WORK_FOLDER`](crate::job::files::WORK_FOLDER).
+        /// False from earlier releases, and below `ClusterVersion::STORES`.
+        6 => has_fixed_work_folder: bool,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The request of a tenant. A [`JobSpec`] comes from [`crate::jobfile`] or off the wire, and in
 //! both cases has passed [`JobSpec::check`].
 
+pub mod checkpoint_logs;
 pub mod container;
 mod cpu_only;
 pub mod dependency;
@@ -294,6 +295,7 @@ crate::enumeration! {
         5 => Image = "image",
         6 => ImageGpus = "image-gpus",
         7 => Files = "files",
+        8 => CheckpointLogs = "checkpoint-logs",
     }
 }
 
@@ -321,6 +323,7 @@ impl JobFeature {
             Self::Image => "`spec.run.image`",
             Self::ImageGpus => "`spec.run.image` with GPUs",
             Self::Files => "`spec.inputs`, `outputs` or `checkpoint`",
+            Self::CheckpointLogs => "`spec.checkpoint.logs`",
         }
     }
 
@@ -333,6 +336,7 @@ impl JobFeature {
             Self::NoGpus => ClusterVersion::ISOLATION,
             Self::Image | Self::ImageGpus => ClusterVersion::IMAGES,
             Self::Files => ClusterVersion::FILES,
+            Self::CheckpointLogs => ClusterVersion::STORES,
         }
     }
 }
@@ -573,7 +577,12 @@ impl JobSpec {
         let image = self.container.as_ref().map(|_| JobFeature::Image);
         let image_gpus = image.filter(|_| !self.is_cpu_only()).map(|_| JobFeature::ImageGpus);
         let transfers = self.files.as_ref().map(|_| JobFeature::Files);
-        [starts, ends, files, no_gpus, image, image_gpus, transfers].into_iter().flatten()
+        let logs = self.has_log_patterns().then_some(JobFeature::CheckpointLogs);
+        [starts, ends, files, no_gpus, image, image_gpus, transfers, logs].into_iter().flatten()
+    }
+
+    fn has_log_patterns(&self) -> bool {
+        self.files.as_ref().is_some_and(|files| !files.log_patterns().is_empty())
     }
 
     /// Adds the node attributes that the job's features require.
@@ -625,6 +634,9 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
+        if self.has_log_patterns() {
+            return ClusterVersion::STORES;
+        }
         if self.files.is_some() {
             return ClusterVersion::FILES;
         }
@@ -707,6 +719,9 @@ impl JobSpec {
         }
         if version < ClusterVersion::FILES {
             self.files = None;
+        }
+        if version < ClusterVersion::STORES {
+            self.files.iter_mut().flat_map(|it| &mut it.checkpoint).for_each(|it| it.logs.clear());
         }
     }
 

@@ -50,6 +50,9 @@ impl ClusterVersion {
     pub const RECALLS: Self = Self(15);
     /// Stores, and the files of jobs: `specs/decisions/0063-files.md`.
     pub const FILES: Self = Self(16);
+    /// Built-in stores, log patterns of checkpoints, the results of lost attempts, and the fixed
+    /// path of work folders: `specs/decisions/0063-files.md`.
+    pub const STORES: Self = Self(17);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -84,6 +84,7 @@ fn an_earlier_release_reads_ends_with_causes() {
             image: None,
             pull: None,
             is_recalled: false,
+            has_fixed_work_folder: false,
         };
         let attempt = EarlierAttempt::decode(&attempt.encode()).unwrap().outcome.unwrap();
         let guest = EarlierGuest::decode(&guest.encode()).unwrap().outcome.unwrap();

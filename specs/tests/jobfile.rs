@@ -776,7 +776,12 @@ fn inputs_outputs_and_checkpoint_are_parsed() {
         uploads: vec![upload],
         job_inputs: vec![job_input],
         outputs: vec!["results".into(), "logs/train.txt".into()],
-        checkpoint: Some(CheckpointSpec { path: "ckpt".into(), keep: 2, is_sharded: true }),
+        checkpoint: Some(CheckpointSpec {
+            path: "ckpt".into(),
+            keep: 2,
+            is_sharded: true,
+            logs: Vec::new(),
+        }),
     };
     assert_eq!(files, expected);
 }
@@ -817,6 +822,19 @@ fn job_with_files_requires_its_feature() {
     // A site that drops the files must not take the rest for a valid job.
     spec.cut_to(ClusterVersion::RECALLS);
     assert!(spec.check().is_err());
+}
+
+#[test]
+fn log_patterns_need_their_own_feature_and_version() {
+    let mut spec = with("  checkpoint: {path: ckpt, logs: ['./wandb/', '*.out']}").unwrap();
+    assert_eq!(spec.files.as_ref().unwrap().log_patterns(), ["wandb", "*.out"]);
+    assert_eq!(spec.since(), ClusterVersion::STORES);
+    spec.cut_to(ClusterVersion::FILES);
+    assert!(spec.check().is_err());
+    for pattern in ["'*'", "/var/log", "'../x'", "'a[0-9]'"] {
+        let error = with(&format!("  checkpoint: {{path: ckpt, logs: {pattern}}}")).unwrap_err();
+        assert!(error.to_string().contains("spec.checkpoint.logs"), "{error}");
+    }
 }
 
 #[test]

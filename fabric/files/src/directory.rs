@@ -4,6 +4,7 @@ use std::any::Any;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,17 @@ pub type Rights = Arc<dyn Fn() -> io::Result<Box<dyn Any>> + Send + Sync>;
 pub struct Directory {
     handle: Arc<OwnedFd>,
     path: PathBuf,
+    /// Other paths at which its writer sees it.
+    aliases: Vec<PathBuf>,
     rights: Option<Rights>,
+    owners: Option<Owners>,
+}
+
+/// The user ids that a directory's writer has.
+#[derive(Debug, Clone)]
+pub struct Owners {
+    pub first: u32,
+    pub others: Range<u32>,
 }
 
 impl Directory {
@@ -44,13 +55,36 @@ impl Directory {
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let handle = Arc::new(rustix::fs::open(path, flags, Mode::empty())?);
-        Ok(Self { handle, path: path.canonicalize()?, rights: None })
+        Ok(Self {
+            handle,
+            path: path.canonicalize()?,
+            aliases: Vec::new(),
+            rights: None,
+            owners: None,
+        })
     }
 
     /// Makes [`Directory::run`] use the rights of another user.
     #[must_use]
     pub fn with_rights(self, rights: Option<Rights>) -> Self {
         Self { rights, ..self }
+    }
+
+    /// Makes a scan accept absolute links that lead into the directory by one of these paths.
+    #[must_use]
+    pub fn with_aliases(self, aliases: Vec<PathBuf>) -> Self {
+        Self { aliases, ..self }
+    }
+
+    /// For rights that can read any file: makes a scan skip the private entries of other owners.
+    #[must_use]
+    pub fn with_owners(self, owners: Owners) -> Self {
+        Self { owners: Some(owners), ..self }
+    }
+
+    #[must_use]
+    pub fn owners(&self) -> Option<&Owners> {
+        self.owners.as_ref()
     }
 
     /// Runs blocking work on a thread of its own, with the directory's rights.
@@ -74,8 +108,16 @@ impl Directory {
         work(self)
     }
 
-    pub(crate) fn absolute_path(&self) -> &[u8] {
-        self.path.as_os_str().as_bytes()
+    pub(crate) fn absolute_paths(&self) -> impl Iterator<Item = &[u8]> {
+        [&self.path].into_iter().chain(&self.aliases).map(|path| path.as_os_str().as_bytes())
+    }
+
+    /// Opens a directory for listing.
+    ///
+    /// # Errors
+    /// Also if it is something else.
+    pub fn open_directory(&self, path: &[u8]) -> io::Result<OwnedFd> {
+        self.open_beneath(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())
     }
 
     pub(crate) fn open_beneath(
@@ -160,7 +202,7 @@ impl Directory {
         if created != Err(Errno::EXIST) {
             created?;
         }
-        let handle = self.open_beneath(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+        let handle = self.open_directory(path)?;
         if created.is_ok() {
             rustix::fs::fchmod(handle, mode)?;
         }

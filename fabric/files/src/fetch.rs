@@ -1,9 +1,10 @@
-//! Reads a folder from the stores of a site. An interrupted block is requested again.
+//! Reads folders from the stores of a site, and writes to them. A request that fails is repeated.
 
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use fabric_quic::connection::{CallError, Connection};
 use fabric_quic::pool::Pool;
@@ -17,13 +18,14 @@ use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
 use tokio::sync::{Mutex, watch};
 
+use crate::activity::Activity;
 use crate::block::{BLOCK_BYTES_MAX, BlockRef};
 use crate::directory::{run_blocking, run_pooled};
 use crate::manifest::{Entry, Manifest, read_listing};
 use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
-use crate::send::{BLOCKS_IN_FLIGHT, blocks_in_flight};
+use crate::send::{BLOCKS_IN_FLIGHT, Delivery, blocks_in_flight};
 
 const RETRY_PAUSE: Millis = Millis(500);
 
@@ -37,6 +39,7 @@ pub struct Stores {
     pub patience: Millis,
     /// Read the directory of a store directly if it is shared and mounted here.
     pub reads_in_place: bool,
+    pub activity: Arc<Activity>,
 }
 
 /// An open folder with its checked entries.
@@ -83,6 +86,32 @@ impl Stores {
         Ok(remote)
     }
 
+    /// Sends a write to the first store that takes it.
+    ///
+    /// # Errors
+    /// As [`Delivery::send_to_any`].
+    pub async fn send_once(&self, delivery: &Delivery<'_>) -> Result<(), Fault> {
+        let addresses = self.addresses.borrow().clone();
+        delivery
+            .send_to_any(&self.site, addresses, |it| async move { self.connect(&it).await })
+            .await
+    }
+
+    /// Repeats [`Stores::send_once`] while it fails for another reason than a lack of space.
+    ///
+    /// # Errors
+    /// It is refused, or no store takes it within the patience.
+    pub async fn send(&self, delivery: &Delivery<'_>) -> Result<(), Fault> {
+        self.with_retries(|| self.send_once(delivery)).await
+    }
+
+    async fn connect(&self, store: &StoreAddress) -> Result<Connection, Fault> {
+        self.activity.record_dial(store);
+        let connection = connect(&self.pool, &self.site, store).await?;
+        self.activity.record_connection(&connection);
+        Ok(connection)
+    }
+
     async fn open_at_any(&self, folder: &Folder) -> Result<(ReadSession, Manifest), Fault> {
         let addresses = self.addresses.borrow().clone();
         let mut last = Fault::new(FaultCode::Unreachable, "no store that has the files is up");
@@ -101,7 +130,7 @@ impl Stores {
         store: &StoreAddress,
         folder: &Folder,
     ) -> Result<(ReadSession, Manifest), Fault> {
-        let connection = connect(&self.pool, &self.site, store).await?;
+        let connection = self.connect(store).await?;
         let renew_at = self.now().after(Millis(READ_SESSION_SPAN.0 / 2));
         let opened: FolderOpened = call(&connection, Method::FolderOpen, &folder.id).await?;
         let manifest = Manifest::read(&opened.manifest.0, folder)?;
@@ -115,13 +144,17 @@ impl Stores {
         attempt: impl Fn() -> F,
     ) -> Result<T, Fault> {
         let mut failing_since = None;
+        let request = self.activity.begin();
         loop {
-            let fault = match attempt().await {
+            let outcome = attempt().await;
+            request.record(&outcome);
+            let fault = match outcome {
                 Ok(done) => return Ok(done),
                 Err(fault) => fault,
             };
             let since = *failing_since.get_or_insert(self.now());
-            if !fault.code.is_retryable() || self.now().since(since) >= self.patience {
+            let may_pass = fault.code.is_retryable() && fault.code != FaultCode::DiskFull;
+            if !may_pass || self.now().since(since) >= self.patience {
                 return Err(fault);
             }
             self.pool.endpoint().env().sleep(RETRY_PAUSE).await;

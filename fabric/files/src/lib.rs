@@ -13,6 +13,7 @@
 //!
 //! Deliberately absent: who may read or write a folder. A site's leader decides that.
 
+pub mod activity;
 pub mod backlog;
 pub mod block;
 pub mod directory;

@@ -3,7 +3,8 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Statx, StatxFlags, StatxTimestamp};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, Statx, StatxFlags, StatxTimestamp};
+use rustix::io::Errno;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 
@@ -19,6 +20,7 @@ pub struct ScannedEntry {
     pub created: Option<u64>,
     /// When its content, its name or its metadata last changed.
     pub changed: u64,
+    pub owner: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,8 +107,7 @@ impl Scan {
         roots: &[String],
         unlisted: &mut Vec<Vec<u8>>,
     ) -> io::Result<()> {
-        let handle =
-            directory.open_beneath(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
+        let handle = directory.open_directory(path)?;
         for child in Dir::read_from(&handle)? {
             let child = child?;
             let name = child.file_name().to_bytes();
@@ -114,9 +115,11 @@ impl Scan {
                 continue;
             }
             let child = path::join(path, name);
-            if self.record(&child, describe(directory, &handle, &child, roots))
-                == Some(EntryKind::Directory)
-            {
+            let found = describe(directory, &handle, &child, roots);
+            if matches!(found, Err(SkipReason::Missing)) {
+                continue;
+            }
+            if self.record(&child, found) == Some(EntryKind::Directory) {
                 unlisted.push(child);
             }
         }
@@ -196,7 +199,16 @@ fn describe(
     let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
     let status = rustix::fs::statx(&parent, name, AtFlags::SYMLINK_NOFOLLOW, wanted)
         .map_err(|errno| reason_of(&errno.into()))?;
+    if is_whiteout(&status) {
+        return Err(SkipReason::Missing);
+    }
     let mut entry = entry_of(path, &status).ok_or(SkipReason::Special)?;
+    let owner = status.stx_uid;
+    let is_foreign =
+        directory.owners().is_some_and(|it| it.first != owner && !it.others.contains(&owner));
+    if is_foreign && entry.mode & Mode::ROTH.bits() == 0 {
+        return Err(reason_of(&Errno::ACCESS.into()));
+    }
     if entry.kind == EntryKind::Link {
         let target = rustix::fs::readlinkat(&parent, name, Vec::new());
         let target = target.map_err(|errno| reason_of(&errno.into()))?.into_bytes();
@@ -204,7 +216,14 @@ fn describe(
     }
     let has_birth = StatxFlags::from_bits_retain(status.stx_mask).contains(StatxFlags::BTIME);
     let created = has_birth.then(|| nanos(status.stx_btime));
-    Ok(ScannedEntry { entry, created, changed: nanos(status.stx_ctime) })
+    Ok(ScannedEntry { entry, created, changed: nanos(status.stx_ctime), owner })
+}
+
+/// The writable layer of an overlay records a deletion as a device with the number zero.
+fn is_whiteout(status: &Statx) -> bool {
+    FileType::from_raw_mode(status.stx_mode.into()) == FileType::CharacterDevice
+        && status.stx_rdev_major == 0
+        && status.stx_rdev_minor == 0
 }
 
 fn entry_of(path: &[u8], status: &Statx) -> Option<Entry> {
@@ -234,9 +253,10 @@ fn portable_target(
     target: Vec<u8>,
     roots: &[String],
 ) -> Result<Vec<u8>, SkipReason> {
-    let root = directory.absolute_path();
-    let destination = path::resolve_link(root, path, &target, |it| directory.read_link(it).ok())
-        .filter(|it| roots.iter().any(|root| path::below(it, root.as_bytes()).is_some()));
+    let destination = directory
+        .absolute_paths()
+        .filter_map(|top| path::resolve_link(top, path, &target, |it| directory.read_link(it).ok()))
+        .find(|it| roots.iter().any(|root| path::below(it, root.as_bytes()).is_some()));
     let Some(destination) = destination else {
         return Err(SkipReason::LeadsOutside(path::display(&target)));
     };

@@ -91,7 +91,7 @@ impl Delivery<'_> {
         mut stores: Vec<StoreAddress>,
         connect: impl Fn(StoreAddress) -> F,
     ) -> Result<(), Fault> {
-        stores.retain(|store| !store.is_draining);
+        stores.retain(|store| !store.is_read_only);
         let first = self.preference().checked_rem(stores.len()).unwrap_or_default();
         stores.rotate_left(first);
         let mut last = Fault::new(FaultCode::Unreachable, format!("no store of {site} is up"));

@@ -61,7 +61,7 @@ class Site:
 
     def start(self, *agent_flags: str, gpus: int = 8) -> None:
         site = str(self.directory / "site")
-        self.run("admin", "init", "--site=lab", "--trust=declared", "--listen", ADDRESS, "--dir", site)
+        self.run("admin", "init", "--site=lab", "--trust=declared", "--no-store", "--listen", ADDRESS, "--dir", site)
         self.start_daemon("federation", "serve", "--dir", site)
         token = self.directory / "token"
         token.write_text(self.run("admin", "node", "enroll", "n1"))

@@ -147,7 +147,7 @@ fn make_private(command: &Command) {
             | Command::Backup(_)
             | Command::Context(_)
             | Command::Login(_)
-            | Command::Store(StoreCommand::Serve(_))
+            | Command::Store(StoreCommand::Serve(_) | StoreCommand::Enroll(_))
     );
     if writes {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));

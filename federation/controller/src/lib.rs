@@ -22,6 +22,7 @@
 mod access;
 mod audit;
 mod backup;
+mod built_in_store;
 mod certificate_renewal;
 mod data_dir;
 mod error;
@@ -43,14 +44,17 @@ mod timings;
 pub use audit::json::audit_json;
 pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
 pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};
+pub use built_in_store::BuiltInStore;
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, disk_space, examine};
 pub use data_dir::file_system::disk_name;
 pub use data_dir::layout::{
-    ADMIN, InitOptions, Initialised, Joining, NewAdmin, address_of, check_init, discard_member,
-    init, is_home_of, new_admin, pending_member, prepare_member, stage_init, write_member,
+    ADMIN, InitOptions, Initialised, Joining, MemberOptions, NewAdmin, address_of, check_init,
+    discard_member, init, is_home_of, new_admin, pending_member, prepare_member, stage_init,
+    write_member,
 };
 pub use data_dir::staging::Staged;
 pub use data_dir::startup_check::check_startup;
+pub use data_dir::store_config::{BuiltInStoreConfig, STORE_DIR, StoreListen};
 pub use error::ControllerError;
 pub use federation_core::KNOWN;
 pub use serve::{METRICS_FILE, Ready, Reload, serve};

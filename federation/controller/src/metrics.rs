@@ -11,14 +11,14 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use fabric_daemon::beside;
-use federation_core::{State, job_state};
+use federation_core::{State, evictable_bytes, job_state, store_views};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{
     Encoder, GaugeVec, IntCounter, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 use specs::gpu::GpuState;
 use specs::unit::{Millis, Timestamp};
-use specs::wire::client::{JobState, NodeState};
+use specs::wire::client::{JobState, NodeState, StoreView};
 use specs::wire::node::RebootPhase;
 
 use crate::backup::recovery;
@@ -106,6 +106,7 @@ fn gather(shared: &Shared) -> prometheus::Result<String> {
     compared(shared, &gauges)?;
     nodes(shared, &state, &gauges)?;
     peers(shared, &state, &gauges)?;
+    stores(shared, &state, &gauges)?;
     bad_gpus(&state, &gauges)?;
     reboots(shared, &state, &gauges)?;
     refusals(shared, &state, &gauges)?;
@@ -295,6 +296,35 @@ fn nodes(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<
     gauges.many("spillway_node_not_ready", help, ["node", "state"], not_ready)?;
     let values = by_state.into_iter().map(|(state, count)| ([state.into()], count));
     gauges.many("spillway_agents", "Nodes of this site, by state.", ["state"], values)
+}
+
+/// Stores report to the leader, so they need no port for metrics.
+fn stores(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
+    let Ok(views) = shared.with_leader(|leader, now| store_views(state, leader, now)) else {
+        return Ok(());
+    };
+    let gauge = |name: &str, help: &str, value: fn(&StoreView) -> Option<u64>| {
+        let values = views.iter().filter_map(|it| Some(([it.store.name.to_string()], value(it)?)));
+        gauges.many(name, &format!("{help}; on the leader only."), ["store"], values)
+    };
+    gauge("spillway_store_up", "1 while the store reports", |it| Some(it.is_up.into()))?;
+    let help = "1 unless the store is on standby or is being removed";
+    gauge("spillway_store_writable", help, |it| Some((!it.store.is_read_only).into()))?;
+    gauge("spillway_store_max_bytes", "The store's limit", |it| Some(it.max_bytes))?;
+    let help = "The space that its files use or have reserved";
+    gauge("spillway_store_used_bytes", help, |it| it.heard.map(|_| it.used_bytes))?;
+    let help = "What it can write, within its limit and on its disk, without evicting files";
+    gauge("spillway_store_available_bytes", help, |it| Some(it.space?.available_bytes))?;
+    let evictable = evictable_bytes(state, shared.env.clock.wall());
+    let values = evictable.into_iter().map(|(name, bytes)| ([name.to_string()], bytes));
+    let help = "The files of this site that it may evict for new ones; on the leader only.";
+    gauges.many("spillway_store_evictable_bytes", help, ["store"], values)?;
+    let help = "The space that the inputs of guests use";
+    gauge("spillway_store_guest_bytes", help, |it| Some(it.space?.guest_bytes))?;
+    let help = "The limit for the inputs of guests";
+    gauge("spillway_store_guest_max_bytes", help, |it| Some(it.space?.guest_bytes_max))?;
+    let help = "Attempts of guests whose files it has yet to send home";
+    gauge("spillway_store_pending_attempts", help, |it| it.heard.map(|_| it.pending))
 }
 
 fn bad_gpus(state: &State, gauges: &Gauges) -> prometheus::Result<()> {

@@ -24,6 +24,7 @@ use crate::access::pending_audit::PendingAudit;
 use crate::access::{authority_transfer, removals, self_report};
 use crate::audit;
 use crate::backup::file::Backups;
+use crate::built_in_store::{self, BuiltInStore};
 use crate::certificate_renewal::{self, CertificateExpiry};
 use crate::data_dir::file_system::{self, FreeSpaceHistory};
 use crate::data_dir::layout::{Config, DataDir, make_private, pki, write_durably};
@@ -74,6 +75,8 @@ pub struct Ready {
     pub id: ControllerId,
     pub address: SocketAddr,
     pub metrics: SocketAddr,
+    /// The caller runs it.
+    pub store: Option<BuiltInStore>,
 }
 
 /// Disables transparent huge pages for the whole process. The kernel zeroes a huge page on first
@@ -182,6 +185,7 @@ pub async fn serve(
         id: data_dir.id,
         address: endpoint.local_address(),
         metrics: metrics_address,
+        store: BuiltInStore::of(&shared, &data_dir.config),
     });
     shutdown.await;
     tracing::info!("stopping");
@@ -317,6 +321,7 @@ fn assemble(
             certificate_until: CertificateExpiry::new(data_dir.credentials.not_after()),
             key: data_dir.credentials.key_id(env),
             credentials: data_dir.credentials.clone(),
+            awaits_store: built_in_store::to_run(&data_dir.dir, &data_dir.config).is_some().into(),
         },
         alarms: ProtocolAlarms::default(),
         backups: Backups::of(&data_dir.dir),

@@ -103,6 +103,8 @@ pub(crate) struct LocalInfo {
     pub(crate) key: KeyId,
     /// As at its start. Only their key is used, which a renewal keeps.
     pub(crate) credentials: Credentials,
+    /// It has a built-in store whose first enrolment is not over.
+    pub(crate) awaits_store: AtomicBool,
 }
 
 impl Shared {

@@ -130,7 +130,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetYieldingHomes(it) => peering::stages::set_yielding(state, it),
         Command::WithdrawJobs(it) => peering::stages::withdraw_jobs(state, fx, it),
         Command::RemovePeer(it) => peering::stages::remove(state, fx, it),
-        Command::EnrolStore(it) => files::stores::enrol(state, it),
+        Command::EnrolStore(it) => files::stores::enrol(state, fx, it),
         Command::UpdateStore(it) => files::stores::update(state, fx, it),
         Command::RemoveStore(it) => files::stores::remove(state, fx, it),
         Command::RecordFolder(it) => files::parts::record(state, fx, it),

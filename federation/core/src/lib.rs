@@ -97,7 +97,8 @@ pub use rules::access::{
 };
 pub use rules::files::access::{FolderCaller, check_read, check_write};
 pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
-pub use rules::files::space::{SpaceShortage, select_evictions, sole_folders};
+pub use rules::files::space::{SpaceShortage, evictable_bytes, select_evictions};
+pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::health::asks_for_proofs;
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
@@ -119,7 +120,8 @@ pub use state::{
     VerifiedProof,
 };
 pub use state::{
-    FileWait, FileWaitKind, JobFiles, Store, StoredCheckpoint, StoredFolder, StoredPart,
+    FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
+    StoredPart,
 };
 pub use state::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
 pub use view::client::{
@@ -128,7 +130,7 @@ pub use view::client::{
     job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs,
     resolve_jobs_for, site_capacity, site_views,
 };
-pub use view::files::{job_files_view, store_views};
+pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::progress::{JobEvent, JobProgress};
@@ -136,6 +138,7 @@ pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;
 pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;
+pub use view::stores::{sole_files, store_views};
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{account_remark, check_data, cpu_remark, keep_old_limits, quota_remarks};
 pub use view::why::queue::queue_why;

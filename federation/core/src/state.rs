@@ -56,7 +56,8 @@ use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
 
 pub use files::{
-    FileWait, FileWaitKind, JobFiles, Store, StoredCheckpoint, StoredFolder, StoredPart,
+    FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
+    StoredPart,
 };
 pub(crate) use job::{
     ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,

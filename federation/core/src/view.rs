@@ -13,6 +13,7 @@ pub(crate) mod quota;
 pub(crate) mod redaction;
 pub(crate) mod registry;
 pub(crate) mod reservation;
+pub(crate) mod stores;
 pub(crate) mod user;
 pub(crate) mod warnings;
 pub(crate) mod why;

@@ -22,6 +22,7 @@ use specs::wire::parts::Part;
 use specs::wire::store::PAGE_FOLDERS_MAX;
 
 use crate::disk::{BLOCKS, FOLDERS, StoreDirectory};
+use crate::guest_inputs::GuestInputs;
 
 /// A block uses at least one page of the disk.
 const BLOCK_BYTES_MIN: u64 = 4_096;
@@ -49,9 +50,9 @@ pub(crate) struct HeldFolder {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct BlockKey {
-    scope: Digest,
-    digest: Digest,
+pub(crate) struct BlockKey {
+    pub(crate) scope: Digest,
+    pub(crate) digest: Digest,
 }
 
 struct BlockUse {
@@ -69,6 +70,10 @@ pub(crate) struct Catalog {
     /// The number of writes and of parts in the outbox that need each folder.
     pins: BTreeMap<FolderId, u32>,
     used_bytes: u64,
+    /// The part of `used_bytes` that is reserved for blocks that have not arrived.
+    reserved_bytes: u64,
+    /// Stored folders and writes in progress.
+    guest_inputs: GuestInputs,
     /// Discarded files. They are deleted outside the lock.
     trash: Vec<PathBuf>,
 }
@@ -87,6 +92,8 @@ impl Catalog {
             orphans: BTreeMap::new(),
             pins: BTreeMap::new(),
             used_bytes: 0,
+            reserved_bytes: 0,
+            guest_inputs: GuestInputs::default(),
             trash: Vec::new(),
         };
         let mut stored = stored_blocks(&directory)?;
@@ -115,6 +122,7 @@ impl Catalog {
         for (key, block) in &mut catalog.blocks {
             block.is_stored = stored.remove(key);
         }
+        catalog.reserved_bytes = 0;
         for key in stored {
             let file = directory.path().join(block_path(key.scope, key.digest)).metadata();
             let bytes = file.map_or(0, |file| file.len()).max(BLOCK_BYTES_MIN);
@@ -127,6 +135,55 @@ impl Catalog {
 
     pub(crate) fn used_bytes(&self) -> u64 {
         self.used_bytes
+    }
+
+    /// The used bytes that are on the disk.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.used_bytes - self.reserved_bytes
+    }
+
+    pub(crate) fn guest_bytes(&self) -> u64 {
+        self.guest_inputs.bytes()
+    }
+
+    /// Counts the folders of other homes as inputs of guests, except for the parts in the outbox.
+    pub(crate) fn count_guest_inputs(&mut self, own: &SiteId) {
+        for (id, held) in &self.folders {
+            if id.home != *own && !self.pins.contains_key(id) {
+                self.guest_inputs.insert(id, &held.manifest);
+            }
+        }
+    }
+
+    /// Counts a stored or pinned folder as the input of a guest. To stay within `max_bytes`, it
+    /// deletes the inputs that no home needs, the oldest first. Returns false if that is not enough.
+    pub(crate) fn admit_guest_input(
+        &mut self,
+        id: &FolderId,
+        manifest: &Arc<Manifest>,
+        max_bytes: u64,
+        now: Instant,
+    ) -> bool {
+        if self.guest_inputs.contains(id) {
+            return true;
+        }
+        self.guest_inputs.insert(id, manifest);
+        if self.guest_bytes() <= max_bytes {
+            return true;
+        }
+        for other in self.oldest_first(|it| it != id && self.guest_inputs.contains(it)) {
+            if self.delete(&other, now) && self.guest_bytes() <= max_bytes {
+                return true;
+            }
+        }
+        self.guest_inputs.remove(id);
+        false
+    }
+
+    fn oldest_first(&self, is_selected: impl Fn(&FolderId) -> bool) -> Vec<FolderId> {
+        let mut selected: Vec<_> = self.folders.iter().filter(|(id, _)| is_selected(id)).collect();
+        selected.sort_by_key(|(_, held)| held.used_at);
+        selected.into_iter().map(|(id, _)| id.clone()).collect()
     }
 
     pub(crate) fn get(&self, id: &FolderId) -> Option<&HeldFolder> {
@@ -153,8 +210,12 @@ impl Catalog {
     pub(crate) fn unpin(&mut self, id: &FolderId) {
         let Some(count) = self.pins.get_mut(id) else { return };
         *count -= 1;
-        if *count == 0 {
-            self.pins.remove(id);
+        if *count > 0 {
+            return;
+        }
+        self.pins.remove(id);
+        if !self.folders.contains_key(id) {
+            self.guest_inputs.remove(id);
         }
     }
 
@@ -166,6 +227,7 @@ impl Catalog {
             self.orphans.remove(&key);
             let entry = self.blocks.entry(key).or_insert_with(|| {
                 self.used_bytes += space_of(block);
+                self.reserved_bytes += space_of(block);
                 BlockUse { bytes: space_of(block), references: 0, is_stored: false }
             });
             entry.references += 1;
@@ -182,6 +244,7 @@ impl Catalog {
                 self.orphans.insert(key, now);
             } else if block.references == 0 {
                 self.used_bytes -= block.bytes;
+                self.reserved_bytes -= block.bytes;
                 self.blocks.remove(&key);
             }
         }
@@ -207,8 +270,9 @@ impl Catalog {
     ) -> Result<(), Fault> {
         let key = BlockKey { scope: scope_of(id), digest: block.digest };
         self.directory.install(temporary, &block_path(key.scope, key.digest))?;
-        if let Some(known) = self.blocks.get_mut(&key) {
+        if let Some(known) = self.blocks.get_mut(&key).filter(|known| !known.is_stored) {
             known.is_stored = true;
+            self.reserved_bytes -= known.bytes;
         }
         Ok(())
     }
@@ -240,6 +304,7 @@ impl Catalog {
 
     fn remove(&mut self, id: &FolderId) {
         let Some(held) = self.folders.remove(id) else { return };
+        self.guest_inputs.remove(id);
         self.trash.extend(self.directory.discard(&record_path(id)));
         self.release(id, &held.manifest, Instant::ZERO);
         let scope = scope_of(id);
@@ -273,8 +338,10 @@ impl Catalog {
             tracing::error!(folder = %id.digest, block = %block.digest, "a folder is lost: a block is damaged");
             self.remove(&id);
         }
-        if let Some(known) = self.blocks.get_mut(&key) {
+        self.remove_orphan(key);
+        if let Some(known) = self.blocks.get_mut(&key).filter(|known| known.is_stored) {
             known.is_stored = false;
+            self.reserved_bytes += known.bytes;
         }
     }
 
@@ -284,11 +351,7 @@ impl Catalog {
         if self.used_bytes <= max_bytes {
             return 0;
         }
-        let foreign = self.folders.values().filter(|held| held.folder.id.home != *own);
-        let mut foreign: Vec<_> =
-            foreign.map(|held| (held.used_at, held.folder.id.clone())).collect();
-        foreign.sort();
-        for (_, id) in foreign {
+        for id in self.oldest_first(|id| id.home != *own) {
             if self.used_bytes > max_bytes {
                 self.delete(&id, now);
             }
@@ -343,7 +406,7 @@ impl Catalog {
     }
 }
 
-fn space_of(block: &BlockRef) -> u64 {
+pub(crate) fn space_of(block: &BlockRef) -> u64 {
     u64::from(block.bytes).max(BLOCK_BYTES_MIN)
 }
 

@@ -23,9 +23,9 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::StoreId;
 use specs::wire::client::{StoreEnrol, StoreEnrolled};
 
-const IDENTITY: &str = "store";
-const SETTINGS: &str = "settings";
-const LOCK: &str = "store.lock";
+pub(crate) const IDENTITY: &str = "store";
+pub(crate) const SETTINGS: &str = "settings";
+pub(crate) const LOCK: &str = "store.lock";
 pub(crate) const BLOCKS: &str = "blocks";
 pub(crate) const FOLDERS: &str = "folders";
 pub(crate) const OUTBOX: &str = "outbox";
@@ -108,19 +108,37 @@ impl StoreDirectory {
     /// # Errors
     /// The disk refuses.
     pub fn enrolment_request(&self, env: &Env, name: StoreId) -> Result<StoreEnrol, Fault> {
-        let mut settings = self.settings()?;
-        if settings.is_none() {
+        let settings = self.settings()?;
+        if settings.is_none() || !self.has_key() {
             KeyRequest::create(env)
                 .and_then(|it| it.save(&self.path, IDENTITY))
                 .map_err(key_fault)?;
         }
         let first =
             StoreSettings { format: FORMAT, name: name.clone(), controllers: Vec::new(), era: 0 };
-        let settings = settings.get_or_insert(first);
-        settings.name = name.clone();
-        self.save_settings(settings)?;
+        if settings.as_ref().is_none_or(|settings| settings.name != name) {
+            self.save_settings(&StoreSettings { name: name.clone(), ..settings.unwrap_or(first) })?;
+        }
         let key = KeyRequest::load(env, &self.path, IDENTITY).map_err(key_fault)?;
         Ok(StoreEnrol { name, csr: Blob(key.csr().to_vec()) })
+    }
+
+    fn has_key(&self) -> bool {
+        ["pem", "csr"].iter().any(|it| self.path.join(IDENTITY).with_extension(it).exists())
+    }
+
+    /// The next enrolment creates another key.
+    pub(crate) fn forget_key(&self) -> Result<(), Fault> {
+        for extension in ["pem", "csr", "key"] {
+            let path = self.path.join(IDENTITY).with_extension(extension);
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(disk_fault("delete", &path, &error));
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Stores the certificate. `ca` is that of the site's authority.
@@ -233,7 +251,7 @@ impl StoreDirectory {
         let _ = fs::remove_dir(self.path.join(folder));
     }
 
-    fn temporary_path(&self) -> PathBuf {
+    pub(crate) fn temporary_path(&self) -> PathBuf {
         let number = self.next_temporary.fetch_add(1, Ordering::Relaxed);
         self.path.join(TMP).join(number.to_string())
     }

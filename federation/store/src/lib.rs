@@ -16,16 +16,21 @@
 //!
 //! Deliberately absent: decisions about access, eviction and placement. The leader makes them.
 
+mod adoption;
 mod catalog;
 mod disk;
 mod forwarder;
+mod guest_inputs;
 mod link;
 mod reporter;
 mod service;
 mod sessions;
+mod space;
 mod start;
 mod store;
 mod transfers;
 
+pub use adoption::StoredIdentity;
 pub use disk::StoreDirectory;
-pub use start::{StoreOptions, serve};
+pub use space::{DiskSpace, GUEST_PERCENT_DEFAULT, SpaceLimits};
+pub use start::{PORT_DEFAULT, StoreOptions, serve};

@@ -1,6 +1,7 @@
 //! A store's connections: to the controllers of its site, and to other stores.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use fabric_files::protocol::{call, connect};
@@ -22,6 +23,8 @@ pub(crate) struct Link {
     site: SiteId,
     /// In the order in which they are tried.
     controllers: Mutex<Vec<String>>,
+    /// A machine may not reach the address that its own controller advertises.
+    own_controller: Option<String>,
     /// The stores of each peer, and the other stores of this site.
     stores: Mutex<BTreeMap<SiteId, Vec<StoreAddress>>>,
     /// Open connections with other stores, whichever side has dialed.
@@ -29,11 +32,18 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn new(pool: Pool, site: SiteId, controllers: Vec<String>) -> Self {
+    pub(crate) fn new(
+        pool: Pool,
+        site: SiteId,
+        controllers: Vec<String>,
+        own_controller: Option<SocketAddr>,
+    ) -> Self {
+        let own_controller = own_controller.map(|address| address.to_string());
         Self {
             pool,
             site,
-            controllers: Mutex::new(controllers),
+            controllers: Mutex::new(own_first(own_controller.as_ref(), &controllers)),
+            own_controller,
             stores: Mutex::default(),
             connections: Mutex::default(),
         }
@@ -79,7 +89,7 @@ impl Link {
         if !orders.controllers.is_empty() {
             let mut known = lock(&self.controllers);
             let first = known.first().cloned();
-            known.clone_from(&orders.controllers);
+            *known = own_first(self.own_controller.as_ref(), &orders.controllers);
             known.sort_by_key(|address| Some(address) != first.as_ref());
         }
         let trust = self.pool.endpoint().trust();
@@ -137,4 +147,9 @@ impl Link {
             None => connect(&self.pool, site, store).await,
         }
     }
+}
+
+fn own_first(own: Option<&String>, advertised: &[String]) -> Vec<String> {
+    let others = advertised.iter().filter(|address| Some(*address) != own);
+    own.into_iter().chain(others).cloned().collect()
 }

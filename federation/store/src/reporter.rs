@@ -24,6 +24,8 @@ use crate::transfers::Transfers;
 
 /// A transfer that the leader orders begins within this time.
 const REPORT_INTERVAL: Millis = Millis(100);
+/// A site without peers orders only moves to its other stores.
+const REPORT_INTERVAL_WITHOUT_PEERS: Millis = Millis(500);
 const PAGE_INTERVAL: Millis = Millis(1_000);
 const EXPIRY_INTERVAL: Millis = Millis(60_000);
 /// How long the unused folders of other homes, and the rests of interrupted writes, are kept.
@@ -85,7 +87,11 @@ impl Reporter {
                     }
                 }
             }
-            let _ = env.timeout(REPORT_INTERVAL, self.store.report_due.notified()).await;
+            let is_idle = last_fault.is_none()
+                && self.store.link.peers().is_empty()
+                && self.transfers.is_empty();
+            let interval = if is_idle { REPORT_INTERVAL_WITHOUT_PEERS } else { REPORT_INTERVAL };
+            let _ = env.timeout(interval, self.store.report_due.notified()).await;
         }
     }
 
@@ -95,13 +101,14 @@ impl Reporter {
         let used_bytes = store.catalog().used_bytes();
         let report = StoreReport {
             address: self.address.clone(),
-            max_bytes: store.max_bytes,
+            max_bytes: store.limits.max_bytes,
             used_bytes,
             shared_dir: self.shared_dir.clone(),
             era: cursor.settings.era,
             page: self.next_page(cursor),
             transfers: self.transfers.statuses(),
             pending: self.forwarder.pending(),
+            space: Some(store.space()),
         };
         let orders: StoreOrders = store.link.call_leader(Method::StoreReport, &report).await?;
         cursor.revision = orders.revision;

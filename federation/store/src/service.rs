@@ -112,7 +112,9 @@ impl Handler {
                 let FolderCommit { session: id } = decode(request)?;
                 let session = self.sessions.write(connection, id, self.store.now())?;
                 self.sessions.close(connection, id);
-                self.commit(session).await.map(|()| Vec::new())
+                self.commit(session).await?;
+                self.store.report_due.notify_one();
+                Ok(Vec::new())
             }
             Method::FolderHold => Ok(self.hold(&request.caller, decode(request)?).encode()),
             method => Err(Fault::new(
@@ -139,17 +141,21 @@ impl Handler {
     ) -> Result<WriteBegun, Fault> {
         let caller = caller_of(connection)?;
         self.ask(caller.clone(), FolderAccess::Write(Box::new(write.clone())), 0).await?;
-        let max_bytes = self.store.max_bytes;
+        let limits = self.store.limits;
+        let max_bytes = limits.max_bytes;
         if let Some(folder) = write.folder.as_ref().filter(|folder| folder.bytes > max_bytes) {
             let message = format!(
                 "{} do not fit into a store of {}",
                 size_text(folder.bytes),
                 size_text(max_bytes)
             );
-            return Err(Fault::new(FaultCode::DiskFull, message)
-                .with_hint("send less, or ask an admin to start the store with a larger --max"));
+            let hint = "send less, or ask an admin to start the store with a larger --max";
+            return Err(limits.explain(Fault::new(FaultCode::DiskFull, message).with_hint(hint)));
         }
         let session = WriteSession::new(&self.store, caller, write);
+        if session.manifest().is_ok() {
+            session.check_guest_limit()?;
+        }
         let needs_content = session.folder().is_ok() && session.manifest().is_err();
         Ok(WriteBegun {
             session: self.sessions.add_write(connection, session, self.store.now()),
@@ -180,11 +186,14 @@ impl Handler {
     }
 
     async fn make_room(&self, session: &WriteSession) -> Result<(), Fault> {
+        session.check_guest_limit()?;
         loop {
             let store = self.store.clone();
             let short_bytes = run_blocking(move || {
-                let short_bytes =
-                    store.catalog().free_space(&store.site, store.max_bytes, store.now());
+                // The capacity depends on the disk, so deleted files have to be gone.
+                store.empty_trash();
+                let capacity = store.capacity();
+                let short_bytes = store.catalog().free_space(&store.site, capacity, store.now());
                 store.empty_trash();
                 Ok(short_bytes)
             })
@@ -193,7 +202,8 @@ impl Handler {
                 return Ok(());
             }
             let access = FolderAccess::Write(Box::new(session.write.clone()));
-            if self.ask(session.caller.clone(), access, short_bytes).await? == 0 {
+            let evicted = self.ask(session.caller.clone(), access, short_bytes).await;
+            if evicted.map_err(|fault| self.store.limits.explain(fault))? == 0 {
                 return Err(Fault::new(FaultCode::Busy, "the store is making room"));
             }
         }
@@ -207,6 +217,7 @@ impl Handler {
             let block = block
                 .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
             block.decode_block(&put.encoded.0)?;
+            store.limits.check_reserve(store.directory.path(), put.encoded.0.len() as u64)?;
             let temporary = store.directory.write_temporary(&put.encoded.0)?;
             let id = &session.folder()?.id;
             store.catalog().install_block(id, block, &temporary)
@@ -273,10 +284,14 @@ impl Handler {
             .site()
             .filter(|site| matches!(caller, Identity::Store { .. }) && **site != self.store.site);
         let now = self.store.now();
+        let max_bytes = self.store.limits.guest_bytes_max(self.store.capacity());
         let mut catalog = self.store.catalog();
         let mut folders = request.folders;
         folders.retain(|id| {
-            home == Some(&id.home) && catalog.touch(id, now, now.after(HOLD_SPAN)).is_some()
+            let held = catalog.get(id).filter(|_| home == Some(&id.home));
+            let Some(manifest) = held.map(|held| held.manifest.clone()) else { return false };
+            catalog.admit_guest_input(id, &manifest, max_bytes, now)
+                && catalog.touch(id, now, now.after(HOLD_SPAN)).is_some()
         });
         HeldFolders { folders }
     }

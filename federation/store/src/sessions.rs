@@ -70,6 +70,16 @@ impl WriteSession {
         self.manifest.get().ok_or_else(|| out_of_order("no manifest was offered"))
     }
 
+    /// Counts the folder against the limit for guests, if it is the input of one. A part on its way
+    /// home never counts.
+    pub(crate) fn check_guest_limit(&self) -> Result<(), Fault> {
+        let folder = self.folder()?;
+        if self.write.part.is_some() || folder.id.home == self.store.site {
+            return Ok(());
+        }
+        self.store.admit_guest_input(&folder.id, self.manifest()?)
+    }
+
     /// Reserves the space for the folder. Only the first call counts.
     pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
         if let Some(folder) = &self.write.folder

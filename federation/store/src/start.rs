@@ -21,11 +21,12 @@ use crate::link::Link;
 use crate::reporter::Reporter;
 use crate::service::StoreService;
 use crate::sessions::Sessions;
+use crate::space::SpaceLimits;
 use crate::store::Store;
 use crate::transfers::Transfers;
 
 /// The port of a store without `--listen`, unless it is in use.
-const PORT_DEFAULT: u16 = 7180;
+pub const PORT_DEFAULT: u16 = 7180;
 /// After a start nothing is deleted for this long. The last process may have a record in flight.
 const SETTLE_SPAN: Millis = Millis(15_000);
 const RENEWAL_INTERVAL: Millis = Millis(60_000);
@@ -33,12 +34,14 @@ const ENROLMENT_PAUSE: Millis = Millis(2_000);
 
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
-    pub max_bytes: u64,
+    pub limits: SpaceLimits,
     pub listen: Option<SocketAddr>,
     /// The `host:port` at which others reach the store.
     pub advertise: Option<String>,
     /// Nodes that mount the directory at the same path may read it in place.
     pub is_shared: bool,
+    /// For a built-in store: the local address of its controller, which also enrols it.
+    pub own_controller: Option<SocketAddr>,
 }
 
 /// Runs the store until `shutdown` completes. `on_ready` receives its address once the site has
@@ -64,9 +67,14 @@ pub async fn serve(
     let endpoint = bind(env, &site, &credentials, options.listen, &service)?;
     let store = Arc::new(Store {
         env: env.clone(),
-        link: Link::new(Pool::new(endpoint.clone()), site.clone(), controllers),
+        link: Link::new(
+            Pool::new(endpoint.clone()),
+            site.clone(),
+            controllers,
+            options.own_controller,
+        ),
         site,
-        max_bytes: options.max_bytes,
+        limits: options.limits,
         directory: directory.clone(),
         catalog: Mutex::new(catalog),
         record_writer: Mutex::default(),
@@ -85,12 +93,13 @@ pub async fn serve(
         },
         store: store.clone(),
     };
+    store.catalog().count_guest_inputs(&store.site);
     service.open(store.clone(), reporter.forwarder.clone(), reporter.sessions.clone());
     let reporting = async {
         loop {
             let settings = directory.settings()?.ok_or(not_enrolled.clone())?;
             let fault = reporter.run(settings, || on_ready(endpoint.local_address())).await;
-            if fault.code != FaultCode::NotFound {
+            if fault.code != FaultCode::NotFound || options.own_controller.is_some() {
                 return Err(fault);
             }
             if let Err(fault) = enrol().await {

@@ -12,19 +12,21 @@ use fabric_quic::env::Env;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
-use specs::job::files::{Folder, FolderId};
+use specs::job::files::{Folder, FolderId, size_text};
 use specs::unit::Instant;
 use specs::wire::parts::Part;
+use specs::wire::store::StoreSpace;
 use tokio::sync::Notify;
 
 use crate::catalog::{Catalog, FolderRecord, HeldFolder};
 use crate::disk::{FOLDERS, StoreDirectory, disk_fault};
 use crate::link::Link;
+use crate::space::{DiskSpace, SpaceLimits};
 
 pub(crate) struct Store {
     pub(crate) env: Env,
     pub(crate) site: SiteId,
-    pub(crate) max_bytes: u64,
+    pub(crate) limits: SpaceLimits,
     pub(crate) directory: Arc<StoreDirectory>,
     pub(crate) catalog: Mutex<Catalog>,
     /// Held while the record of a folder is rewritten.
@@ -53,6 +55,39 @@ impl Store {
 
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
         lock(&self.catalog)
+    }
+
+    /// The most that it may hold at present.
+    pub(crate) fn capacity(&self) -> u64 {
+        let disk = self.limits.reserve_bytes.and_then(|_| DiskSpace::of(self.directory.path()));
+        self.limits.capacity(self.catalog().stored_bytes(), disk)
+    }
+
+    pub(crate) fn space(&self) -> StoreSpace {
+        let disk = DiskSpace::of(self.directory.path());
+        let catalog = self.catalog();
+        let capacity = self.limits.capacity(catalog.stored_bytes(), disk);
+        let unused = capacity.saturating_sub(catalog.used_bytes());
+        StoreSpace {
+            available_bytes: disk.map_or(unused, |disk| disk.free_bytes.min(unused)),
+            guest_bytes: catalog.guest_bytes(),
+            guest_bytes_max: self.limits.guest_bytes_max(capacity),
+        }
+    }
+
+    /// Counts a stored or pinned folder against the limit for the inputs of guests.
+    pub(crate) fn admit_guest_input(
+        &self,
+        id: &FolderId,
+        manifest: &Arc<Manifest>,
+    ) -> Result<(), Fault> {
+        let max_bytes = self.limits.guest_bytes_max(self.capacity());
+        if self.catalog().admit_guest_input(id, manifest, max_bytes, self.now()) {
+            return Ok(());
+        }
+        let limit = size_text(max_bytes);
+        let message = format!("the inputs of guests have reached the store's limit of {limit}");
+        Err(Fault::new(FaultCode::DiskFull, message))
     }
 
     pub(crate) fn source(self: &Arc<Self>, id: &FolderId) -> Result<StoredSource, Fault> {

@@ -8,7 +8,7 @@ use fabric_files::protocol::{HeldFolders, call};
 use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::backoff::Backoff;
 use futures::future::join_all;
-use specs::fault::Fault;
+use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
@@ -57,7 +57,7 @@ struct TransferState {
     /// When the current try began, and how much had been sent by then.
     begun_at: Instant,
     sent_before: u64,
-    obstacle: String,
+    obstacle: Option<Fault>,
 }
 
 impl Transfers {
@@ -103,6 +103,10 @@ impl Transfers {
         RunningTransfer { transfer, _cancel: cancel }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.sites).values().all(|site| site.running.is_empty())
+    }
+
     pub(crate) fn statuses(&self) -> Vec<TransferStatus> {
         let now = self.store.now();
         let sites = lock(&self.sites);
@@ -145,7 +149,7 @@ impl Transfers {
     ) -> Option<HeldFolders> {
         let asking = async {
             let connection = self.store.link.connect(peer, store).await.ok()?;
-            if request.folders.is_empty() || store.is_draining {
+            if request.folders.is_empty() || store.is_read_only {
                 return None;
             }
             call(&connection, Method::FolderHold, request).await.ok()
@@ -172,7 +176,7 @@ impl Transfer {
             drop(permit);
             if let Err(fault) = sent {
                 tracing::debug!(%fault, to = %self.order.to, "a transfer has failed");
-                lock(&self.state).obstacle = short_note(&fault.message);
+                lock(&self.state).obstacle = Some(fault);
                 store.env.sleep(RETRY.delay(failures, store.env.random_u64())).await;
                 failures = failures.saturating_add(1);
                 continue;
@@ -201,12 +205,12 @@ impl Transfer {
     fn confirm(&self, at: Instant) {
         let mut state = lock(&self.state);
         state.confirmed_at = state.confirmed_at.max(Some(at));
-        state.obstacle.clear();
+        state.obstacle = None;
     }
 
     /// True unless its last try has failed.
     fn is_sound(&self) -> bool {
-        lock(&self.state).obstacle.is_empty()
+        lock(&self.state).obstacle.is_none()
     }
 
     fn status(&self, now: Instant) -> TransferStatus {
@@ -214,14 +218,16 @@ impl Transfer {
         let is_done = state.confirmed_at.is_some_and(|at| now.since(at) < CONFIRMED_FOR);
         let sent = self.progress.sent() - state.sent_before;
         let rate = sent.saturating_mul(1_000).checked_div(now.since(state.begun_at).0);
+        // If the current try makes progress, the last failure is over.
+        let obstacle = state.obstacle.as_ref().filter(|_| sent == 0);
         TransferStatus {
             folder: self.order.folder.id.clone(),
             to: self.order.to.clone(),
             is_done,
             missing_bytes: if is_done { 0 } else { self.progress.missing() },
             bytes_per_second: rate.filter(|_| !is_done && sent >= MEASURED_MIN).unwrap_or_default(),
-            // The current try makes progress, so the last failure is over.
-            obstacle: if sent > 0 { String::new() } else { state.obstacle.clone() },
+            obstacle: obstacle.map(|fault| short_note(&fault.message)).unwrap_or_default(),
+            waits_for_space: obstacle.is_some_and(|fault| fault.code == FaultCode::DiskFull),
         }
     }
 }

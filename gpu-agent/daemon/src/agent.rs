@@ -135,6 +135,7 @@ impl Agent {
     async fn handle_timeout(&mut self, now: Instant) {
         self.runner.handle_timeout(now);
         self.store.sync_unreported(now);
+        self.store.close_logs();
         while let Some(action) = self.runner.poll_action() {
             self.act(action).await;
         }

@@ -19,6 +19,8 @@ pub const PATH_BYTES_MAX: usize = 4_000;
 pub const KEEP_MAX: u32 = 100;
 /// The `keep` of a job file that has none.
 pub const KEEP_DEFAULT: u32 = 1;
+/// The path of the work folder in every isolated attempt.
+pub const WORK_FOLDER: &str = "/run/spillway/work";
 
 /// A BLAKE3 digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -80,6 +82,9 @@ crate::message! {
         2 => keep: u32,
         /// Each node has a part of a checkpoint. Otherwise one node has all of it.
         3 => is_sharded: bool,
+        /// Patterns of further [logs](super::checkpoint_logs). Empty below
+        /// [`ClusterVersion::STORES`](crate::version::ClusterVersion::STORES).
+        4 => logs: Vec<String>,
     }
 
     /// Paths are relative to the work folder, in the form that [`normalize`] returns.
@@ -106,6 +111,12 @@ impl FileSpec {
         !self.outputs.is_empty() || self.checkpoint.is_some()
     }
 
+    /// The job's own patterns of logs.
+    #[must_use]
+    pub fn log_patterns(&self) -> &[String] {
+        self.checkpoint.as_ref().map_or(&[], |checkpoint| &checkpoint.logs)
+    }
+
     /// The jobs whose results it reads.
     pub fn source_jobs(&self) -> impl Iterator<Item = JobId> {
         self.job_inputs.iter().flat_map(|input| &input.sources).map(|source| source.job)
@@ -128,6 +139,8 @@ impl FileSpec {
             let reason = format!("{} is not between 1 and {KEEP_MAX}", checkpoint.keep);
             return Err(FileSpecError { path: "spec.checkpoint.keep", reason });
         }
+        super::checkpoint_logs::check(&checkpoint.logs)
+            .map_err(|reason| FileSpecError { path: "spec.checkpoint.logs", reason })?;
         let path = "spec.checkpoint.path";
         if checkpoint.path.is_empty() {
             let reason = "is the whole work folder; name a file or a folder in it".into();

@@ -16,16 +16,19 @@ pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError
     for (index, input) in raw.inputs.iter().enumerate() {
         add_input(&mut files, input, &Path::of("spec.inputs").index(index))?;
     }
-    let outputs = match &raw.outputs {
-        None => &[],
-        Some(OneOrMany::One(output)) => core::slice::from_ref(output),
-        Some(OneOrMany::Many(outputs)) => outputs.as_slice(),
-    };
-    for (index, output) in outputs.iter().enumerate() {
+    for (index, output) in entries(raw.outputs.as_ref()).iter().enumerate() {
         files.outputs.push(literal_path(output, Path::of("spec.outputs").index(index))?);
     }
     files.checkpoint = raw.checkpoint.as_ref().map(checkpoint).transpose()?;
     Ok((files != FileSpec::default()).then(|| Box::new(files)))
+}
+
+fn entries(list: Option<&OneOrMany>) -> &[String] {
+    match list {
+        None => &[],
+        Some(OneOrMany::One(entry)) => core::slice::from_ref(entry),
+        Some(OneOrMany::Many(entries)) => entries,
+    }
 }
 
 fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), JobFileError> {
@@ -48,10 +51,16 @@ fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), 
 }
 
 fn checkpoint(raw: &RawCheckpoint) -> Result<CheckpointSpec, JobFileError> {
+    let mut logs = Vec::new();
+    for (index, pattern) in entries(raw.logs.as_ref()).iter().enumerate() {
+        let path = Path::of("spec.checkpoint.logs").index(index);
+        logs.push(normalize(pattern).map_err(|reason| JobFileError::new(path, reason))?);
+    }
     Ok(CheckpointSpec {
         path: literal_path(&raw.path, Path::of("spec.checkpoint.path"))?,
         keep: raw.keep.map_or(KEEP_DEFAULT, |keep| u32::try_from(keep).unwrap_or(u32::MAX)),
         is_sharded: raw.sharded.unwrap_or(false),
+        logs,
     })
 }
 

@@ -138,6 +138,9 @@ pub struct RawCheckpoint {
     /// True if each node saves a part. All nodes then write the same label, such as the step, to
     /// `$SPILLWAY_CHECKPOINT_FILE`.
     pub sharded: Option<bool>,
+    /// Patterns of files and folders in `path` that are copied as they are, even while the job
+    /// writes to them. `*.log`, `*.csv`, `*.jsonl` and `*tfevents*` need no entry.
+    pub logs: Option<OneOrMany>,
 }
 
 /// Where and how often a job can resume from its checkpoints.

@@ -89,6 +89,7 @@ impl ContainerSupport {
             | JobFeature::EndsWithFirst
             | JobFeature::OutputFiles
             | JobFeature::Files
+            | JobFeature::CheckpointLogs
             | JobFeature::NoGpus => true,
         }
     }

@@ -130,6 +130,7 @@ methods! {
     640 => ControllerKey, "controller.key", Client, 4_096, 10_000;
     641 => AuthorityFetch, "authority.fetch", Client, 4_096, 10_000;
     642 => AuditRecord, "audit.record", Client, 0x40_0000, 10_000;
+    643 => ControllerStore, "controller.store", Client, 16_384, 10_000;
     650 => RegistryLogin, "registry.login", Client, 0x1_0000, 10_000;
     651 => RegistryLogout, "registry.logout", Client, 4_096, 10_000;
     652 => RegistryList, "registry.list", Client, 4_096, 10_000;

@@ -1,8 +1,10 @@
 //! Messages about the files of attempts, between agents, stores, controllers and peers.
 //! `specs/decisions/0063-files.md` describes the protocol.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 
 use crate::id::{AccountId, Epoch, JobId, KeyId, LeaseId, NodeId, Revision, SiteId, StoreId};
 use crate::job::files::Folder;
@@ -77,8 +79,10 @@ crate::message! {
         3 => key: KeyId,
         /// Its directory, if nodes may read it in place.
         4 => shared_dir: String,
-        /// It is being removed, and takes no new files.
-        5 => is_draining: bool,
+        /// It takes no new files: it is being removed, or it is a built-in store on standby.
+        5 => is_read_only: bool,
+        /// Most space for the inputs of guests; none if it is unknown.
+        6 => guest_bytes_max: Option<u64>,
     }
 
     /// A folder, and the node that wrote it.
@@ -136,11 +140,26 @@ crate::message! {
     }
 }
 
+/// Its name and its address, for messages.
+impl fmt::Display for StoreAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the store {}", self.name)?;
+        if self.address.is_empty() { Ok(()) } else { write!(f, " at {}", self.address) }
+    }
+}
+
 impl StartFiles {
     /// All folders that it names.
     pub fn folders(&self) -> impl Iterator<Item = &Folder> {
         let parts = self.inputs.iter().flat_map(|input| &input.parts);
         parts.map(|part| &part.folder).chain(&self.checkpoint)
+    }
+
+    /// The size of those folders. A folder that it names twice counts once.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        let sizes: BTreeMap<_, _> = self.folders().map(|it| (&it.id, it.bytes)).collect();
+        sizes.into_values().fold(0, u64::saturating_add)
     }
 }
 

@@ -128,6 +128,8 @@ crate::message! {
         12 => pull: Option<PullProgress>,
         /// The host has recalled it. It may still be running.
         13 => is_recalled: bool,
+        /// Each of its nodes gives it the work folder of every isolated attempt.
+        14 => has_fixed_work_folder: bool,
     }
 
     /// How much of a class a site has.

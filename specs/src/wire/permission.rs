@@ -146,6 +146,7 @@ impl Method {
             Self::GatewayCall => Permission::PassOn,
             Self::ControllerMove
             | Self::ControllerKey
+            | Self::ControllerStore
             | Self::AuthorityFetch
             | Self::AuditRecord
             | Self::NodeReport

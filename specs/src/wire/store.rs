@@ -44,6 +44,18 @@ crate::message! {
         5 => bytes_per_second: u64,
         /// Why the last try failed; usually empty.
         6 => obstacle: String,
+        /// The obstacle is a full store, or its limit for guests.
+        7 => waits_for_space: bool,
+    }
+
+    /// The space of a store besides its limit and its use.
+    #[derive(Copy, Default)]
+    pub struct StoreSpace {
+        /// What it can still write, within its limit and on its disk.
+        1 => available_bytes: u64,
+        /// The inputs of guests.
+        2 => guest_bytes: u64,
+        3 => guest_bytes_max: u64,
     }
 
     pub struct StoreReport {
@@ -58,6 +70,8 @@ crate::message! {
         7 => transfers: Vec<TransferStatus>,
         /// What it holds for other homes.
         8 => pending: Vec<PendingFiles>,
+        /// None from earlier releases.
+        9 => space: Option<StoreSpace>,
     }
 
     /// A site and its stores that are up.

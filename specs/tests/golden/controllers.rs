@@ -69,8 +69,10 @@ pub(crate) fn all() -> Vec<Sample> {
             ca_key: Blob(vec![0x30, 4]),
             site: "berlin".parse().unwrap(),
             controllers: vec!["c1.berlin:7000".to_owned()],
+            sole_files: Some(super::files::sole_files()),
         }),
-        sample(&client::ControllerRemove { id: ControllerId(4) }),
+        sample(&client::ControllerRemove { id: ControllerId(4), force: true }),
+        sample(&client::ControllerRemoved { lost: Some(super::files::sole_files()) }),
         sample(&client::Empty {}),
     ]
 }

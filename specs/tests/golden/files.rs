@@ -1,15 +1,15 @@
 //! Messages about the files of jobs, and about stores.
 
 use specs::codec::Blob;
-use specs::id::{Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
+use specs::id::{ControllerId, Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
 use specs::job::files::{
     CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, SourceJob, Upload,
 };
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
-    CheckpointView, JobFilesQuery, JobFilesView, JobFilesViews, ResultState, StorageLimit,
-    StoreEnrol, StoreEnrolled, StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare,
-    UploadTarget,
+    BuiltInStoreEnrol, CheckpointView, DiscardedCheckpoint, JobFilesQuery, JobFilesView,
+    JobFilesViews, ResultState, SoleFiles, StorageLimit, StoreEnrol, StoreEnrolled, StoreOwner,
+    StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare, UploadTarget,
 };
 use specs::wire::parts::{
     FileOrders, InputFiles, NodeFolder, Part, PartKind, PeerFiles, PendingFiles, SendingAttempt,
@@ -17,7 +17,7 @@ use specs::wire::parts::{
 };
 use specs::wire::store::{
     AccessGranted, AccessQuery, FolderAccess, InventoryPage, SiteStores, StoreCaller, StoreOrders,
-    StoreRecord, StoreReport, TransferOrder, TransferStatus, WriteRequest,
+    StoreRecord, StoreReport, StoreSpace, TransferOrder, TransferStatus, WriteRequest,
 };
 
 use super::values::{account, job, node, placement, site, spec};
@@ -26,6 +26,8 @@ use super::{Sample, sample};
 pub(crate) const STORAGE: StorageLimit = StorageLimit { max_bytes: Some(2 << 40) };
 const KEY: KeyId = KeyId(0x00bb_0000_0000_0000_0000_0000_0000_0002);
 const SOURCE: SourceJob = SourceJob { job: JobId(79), array_index: Some(3) };
+const SPACE: StoreSpace =
+    StoreSpace { available_bytes: 17 << 40, guest_bytes: 1 << 40, guest_bytes_max: 10 << 40 };
 const SENDING: SendingAttempt = SendingAttempt { lease: LeaseId(42), snapshot: Revision(92) };
 
 pub(crate) fn all() -> Vec<Sample> {
@@ -77,7 +79,9 @@ fn stores() -> Vec<Sample> {
             page: Some(page()),
             transfers: vec![transfer_status()],
             pending: vec![pending()],
+            space: Some(SPACE),
         }),
+        sample(&SPACE),
         sample(&site_stores()),
         sample(&StoreOrders {
             revision: Revision(95),
@@ -113,7 +117,16 @@ fn clients() -> Vec<Sample> {
             sole_bytes: 9_000,
             sole_folders: 4,
             obstacle: "no other store is up".to_owned(),
+            lost: Some(sole_files()),
         }),
+        sample(&BuiltInStoreEnrol {
+            enrol: StoreEnrol { name: store_name(), csr: Blob(vec![1, 2]) },
+            directory: "/srv/c1/store".to_owned(),
+            address: "c1.berlin:64000".to_owned(),
+        }),
+        sample(&owner()),
+        sample(&sole_files()),
+        sample(&discard()),
         sample(&store_view()),
         sample(&StoreViews { revision: Revision(96), stores: vec![store_view()] }),
         sample(&UploadPrepare { spec: spec() }),
@@ -163,7 +176,12 @@ fn job_input() -> JobInput {
 }
 
 fn checkpoint_spec() -> CheckpointSpec {
-    CheckpointSpec { path: "ckpt".to_owned(), keep: 2, is_sharded: true }
+    CheckpointSpec {
+        path: "ckpt".to_owned(),
+        keep: 2,
+        is_sharded: true,
+        logs: vec!["*.out".to_owned()],
+    }
 }
 
 pub(crate) fn file_spec() -> FileSpec {
@@ -214,7 +232,8 @@ fn address() -> StoreAddress {
         address: "s1.berlin:7100".to_owned(),
         key: KEY,
         shared_dir: "/shared/store".to_owned(),
-        is_draining: true,
+        is_read_only: true,
+        guest_bytes_max: Some(10 << 40),
     }
 }
 
@@ -263,6 +282,7 @@ fn transfer_status() -> TransferStatus {
         missing_bytes: 70_000_000,
         bytes_per_second: 52_000_000,
         obstacle: "no answer in 3 s".to_owned(),
+        waits_for_space: true,
     }
 }
 
@@ -286,7 +306,30 @@ fn store_view() -> StoreView {
         used_bytes: 3 << 40,
         heard: Some(Millis(250)),
         pending: 5,
+        owner: Some(owner()),
+        is_standby: true,
+        space: Some(SPACE),
     }
+}
+
+fn owner() -> StoreOwner {
+    StoreOwner { controller: ControllerId(1), directory: "/srv/c1/store".to_owned() }
+}
+
+pub(crate) fn sole_files() -> SoleFiles {
+    SoleFiles {
+        store: store_name(),
+        bytes: 9_000,
+        folders: 4,
+        entries: vec!["uploads of the account ada: 8.8 KiB".to_owned()],
+        further: 2,
+        owner: Some(owner()),
+    }
+}
+
+fn discard() -> DiscardedCheckpoint {
+    let reason = "`ckpt/model` has changed".to_owned();
+    DiscardedCheckpoint { epoch: Epoch(2), saved_at: Timestamp(1_780_000_000_014), reason }
 }
 
 fn checkpoint_view() -> CheckpointView {
@@ -312,6 +355,8 @@ fn files_view() -> JobFilesView {
         awaits_snapshot: true,
         awaits_checkpoint: true,
         snapshot_note: "`results` does not exist".to_owned(),
+        last_discard: Some(discard()),
+        down_stores: vec![address()],
     }
 }
 

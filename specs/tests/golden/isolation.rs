@@ -28,6 +28,7 @@ pub(crate) fn report() -> NodeIsolation {
         cgroups: "hybrid".to_owned(),
         limits: vec!["cpu".to_owned(), "disk".to_owned()],
         limits_obstacle: "no memory controller".to_owned(),
+        has_fixed_work_folder: true,
     }
 }
 

@@ -79,6 +79,7 @@ fn guest_report() -> peer::GuestReport {
         image: Some(images::resolved()),
         pull: Some(images::PROGRESS),
         is_recalled: true,
+        has_fixed_work_folder: true,
     }
 }
 

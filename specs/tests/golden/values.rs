@@ -549,6 +549,7 @@ pub(crate) fn attempt_view() -> client::AttemptView {
         preempted_at: Timestamp(1_780_000_000_006),
         cause_number: Cause::Disk.number(),
         image: Some(images::resolved()),
+        has_own_work_folder: true,
     }
 }
 

@@ -174,7 +174,8 @@ impl RunWorld {
             let place = ["--listen", &address, "--dir", &at];
             if nth == 1 {
                 let lend: &[&str] = if shape.lends { &["--lend", "all=1000"] } else { &[] };
-                let args = [&["init", "--site", site], &terms[..], &place, lend].concat();
+                let args =
+                    [&["init", "--no-store", "--site", site], &terms[..], &place, lend].concat();
                 self.finish(self.command(site, &args))?;
             } else {
                 self.ask(site, &[&["controller", "add"], &place[..]].concat())?;

@@ -230,7 +230,9 @@ impl World {
         }
         self.drain_actions(at);
         self.follow_file_orders(at, &received);
-        self.node_mut(at).deadlines.record_orders(&received);
+        let node = self.node_mut(at);
+        let running = node.runner.iter().flat_map(Runner::running).collect();
+        node.deadlines.record_orders(&received, &running);
     }
 
     pub(crate) fn agent_noticed(

@@ -28,6 +28,8 @@ const HOLD_SPAN: Millis = Millis(30_000);
 /// How long a folder is kept if it is unknown whether the log has it.
 const UNSETTLED_SPAN: Millis = Millis(600_000);
 const REPORT_INTERVAL_MAX: Millis = Millis(1_500);
+/// Of a thousand inputs of guests, this many meet a full store.
+const GUEST_REFUSALS: u64 = 300;
 const BYTES_PER_MILLI: u64 = 1_000;
 
 /// Reports and orders.
@@ -76,6 +78,9 @@ impl World {
                 missing_bytes: if is_done { 0 } else { order.folder.bytes },
                 bytes_per_second: 0,
                 obstacle: String::new(),
+                waits_for_space: store
+                    .refused
+                    .contains(&(order.to.clone(), order.folder.id.clone())),
             }
         });
         let backlogs = store.outbox.values().filter(|backlog| !backlog.has_only_ends());
@@ -88,6 +93,7 @@ impl World {
             page,
             transfers: transfers.collect(),
             pending: backlogs.filter_map(|backlog| backlog.pending()).collect(),
+            space: None,
         }
     }
 
@@ -115,6 +121,9 @@ impl World {
         store.confirmed.retain(|(to, id), _| {
             orders.transfers.iter().any(|order| order.to == *to && order.folder.id == *id)
         });
+        store.refused.retain(|(to, id)| {
+            orders.transfers.iter().any(|order| order.to == *to && order.folder.id == *id)
+        });
         for id in &orders.delete {
             self.delete_folder(index, id, asked_at);
         }
@@ -140,6 +149,7 @@ impl World {
         store.generation += 1;
         store.orders = None;
         store.confirmed.clear();
+        store.refused.clear();
         let machine = store.machine;
         self.files.forget_calls(machine);
         self.note(|world| format!("{} crashes", world.machines[machine.0].identity));
@@ -248,8 +258,14 @@ impl World {
             }
             FolderAccess::Write(write) => {
                 let new = write.folder.as_ref().filter(|it| !store.folders.contains_key(&it.id));
+                let is_guest_input = write.part.is_none()
+                    && new.is_some_and(|it| it.id.home != self.sites[store.site].name);
                 let takes = new.map_or(0, |folder| folder.bytes / BYTES_PER_MILLI);
                 let generation = store.generation;
+                if is_guest_input && !self.healing && self.files.rng.chance(GUEST_REFUSALS) {
+                    let fault = Fault::new(FaultCode::DiskFull, "guests have reached their limit");
+                    return self.end_session(&session, Err(fault));
+                }
                 let event = FileEvent::Received { session: Box::new(session), generation };
                 self.schedule_in(takes, Event::Files(event));
             }

@@ -1,7 +1,7 @@
 //! Stores and their faults, and jobs with uploads, inputs from other jobs, outputs and checkpoints,
 //! in the runs that enable them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fabric_core::identity::Identity;
@@ -38,7 +38,8 @@ impl World {
             let identity =
                 Identity::Store { site: self.sites[site].name.clone(), name: name.clone() };
             let machine = setup::add_machine(self, identity, Duty::Store(index));
-            let enrol = EnrolStore { name: name.clone(), key: KeyId(self.files.rng.wide()) };
+            let enrol =
+                EnrolStore { name: name.clone(), key: KeyId(self.files.rng.wide()), owner: None };
             self.append_directly(site, Command::EnrolStore(enrol));
             self.files.stores.push(Store {
                 site,
@@ -52,6 +53,7 @@ impl World {
                 orders: None,
                 report_due_at: self.now,
                 confirmed: BTreeMap::new(),
+                refused: BTreeSet::new(),
             });
         }
     }
@@ -159,6 +161,7 @@ impl World {
         files.outputs.extend(rng.chance(700).then(|| "results".to_owned()));
         files.checkpoint = rng.chance(750).then(|| CheckpointSpec {
             path: "checkpoint".into(),
+            logs: Vec::new(),
             keep: rng.small(1, 2),
             is_sharded: rng.chance(if spec.nodes > 1 { 600 } else { 100 }),
         });

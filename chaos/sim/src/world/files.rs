@@ -72,6 +72,8 @@ pub(crate) struct Store {
     pub(crate) report_due_at: Time,
     /// When each peer last confirmed that it has an ordered folder.
     pub(crate) confirmed: BTreeMap<(SiteId, FolderId), Time>,
+    /// The ordered folders for which a peer had no space at the last try.
+    pub(crate) refused: BTreeSet<(SiteId, FolderId)>,
 }
 
 /// One node of an attempt.
@@ -273,7 +275,14 @@ impl World {
                 self.finish_forward(store, &part, answer.is_ok());
             }
             Purpose::Copy { store, to, folder } if answer.is_ok() => {
-                self.files.stores[store].confirmed.insert((to, folder), call.sent_at);
+                let key = (to, folder);
+                self.files.stores[store].refused.remove(&key);
+                self.files.stores[store].confirmed.insert(key, call.sent_at);
+            }
+            Purpose::Copy { store, to, folder }
+                if answer.as_ref().is_err_and(|fault| fault.code == FaultCode::DiskFull) =>
+            {
+                self.files.stores[store].refused.insert((to, folder));
             }
             Purpose::Send { at, lease, part } if is_final(&answer) => {
                 self.finish_send(at, lease, &part);

@@ -333,7 +333,12 @@ fn allow_files(world: &mut World, index: usize) {
     if !world.knobs.has_files || (index > 0 && world.files.rng.chance(80)) {
         return;
     }
-    raise_to(world, index, ClusterVersion::FILES);
+    let is_finalized = world.files.rng.chance(850);
+    raise_to(
+        world,
+        index,
+        if is_finalized { ClusterVersion::STORES } else { ClusterVersion::FILES },
+    );
     let has_none = index > 0 && world.files.rng.chance(80);
     let count = if has_none { 0 } else { world.files.rng.range(1, 2) };
     world.add_stores(index, count);

@@ -68,7 +68,8 @@ impl TestStore {
             address: endpoint.local_address().to_string(),
             key,
             shared_dir: String::new(),
-            is_draining: false,
+            is_read_only: false,
+            guest_bytes_max: None,
         };
         let user = Identity::User { site: site.clone(), user: "ada".parse().unwrap() };
         let credentials = authority.credentials(&env, &user).unwrap();
@@ -78,6 +79,7 @@ impl TestStore {
             addresses: watch::channel(vec![address.clone()]).1,
             patience: Millis::ZERO,
             reads_in_place: false,
+            activity: Arc::default(),
         };
         Self { _endpoint: endpoint, service, address, stores }
     }

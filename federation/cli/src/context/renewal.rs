@@ -8,6 +8,7 @@ use crate::app::App;
 use crate::args::Command;
 use crate::context;
 use crate::output::note;
+use crate::store::StoreCommand;
 
 /// How long a renewal may delay a command, before and after the certificate expires.
 const EARLY_SPAN: Millis = Millis(2_000);
@@ -16,6 +17,7 @@ const LATE_SPAN: Millis = Millis(10_000);
 /// True if a command needs the credentials of a context.
 pub(crate) fn needs_credentials(command: &Command) -> bool {
     match command {
+        Command::Store(StoreCommand::Serve(args)) if args.parent.is_some() => false,
         Command::Demo(_)
         | Command::Bench(_)
         | Command::Init(_)

@@ -23,6 +23,7 @@ use crate::context::{self, Config, Context};
 use crate::error::{Failure, Outcome, note_change, refused};
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, moment, moment_ms, note};
+use crate::store::setup::{Adopter, Adoption, AdoptionArgs};
 
 /// How many times a backup is attempted if its controller becomes unavailable.
 const TRIES: u32 = 3;
@@ -264,18 +265,25 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
         advertise,
         dir: dir.clone(),
         metrics,
-        authority: args.authority,
+        authority: args.authority.clone(),
     };
     let pending = PendingRestore::check(app.env(), options).map_err(refused)?;
     check_gone(app, &pending, args.force).await?;
     let pending_addresses = pending.old_addresses();
-    let staged = pending.stage(app.env()).map_err(refused)?;
+    let old_dir = Some(args.authority.as_path());
+    let adopter = Adopter { dir: &dir, listen, ca: pending.ca(), old_dir, is_forced: args.force };
+    args.store.check(app.env(), &adopter)?;
+    let adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store())?;
+    let store = adoption.as_ref().and_then(|adoption| adoption.settings.as_ref());
+    let staged = pending.stage(app.env(), store).map_err(refused)?;
     let done =
         if args.no_context { staged.commit().map_err(refused)? } else { commit(app, staged)? };
     note_change();
     let output = app.output(args.format);
     if output.format() == Format::Json {
-        return output.document("Restored", restored_json(&done, &dir));
+        let mut body = restored_json(&done, &dir);
+        body["store"] = adoption.as_ref().map(Adoption::json).into();
+        return output.document("Restored", body);
     }
     let RestoredSite { site, controller, again, lost, guests, .. } = &done;
     note(&format!(
@@ -286,6 +294,9 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
         "{again} jobs are placed again, {lost} are given up as lost, {guests} guests were ended"
     ));
     note(&revocation_note(&done));
+    if let Some(adoption) = &adoption {
+        adoption.note(listen, &done.address);
+    }
     note(
         "no controller of before may run again: save their `archive`, remove their directories, then run",
     );
@@ -440,6 +451,8 @@ pub(crate) struct RestoreArgs {
     pub(crate) no_context: bool,
     #[command(flatten)]
     pub(crate) format: FormatArgs,
+    #[command(flatten)]
+    pub(crate) store: AdoptionArgs,
 }
 
 #[cfg(test)]

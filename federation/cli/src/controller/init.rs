@@ -17,8 +17,10 @@ use crate::context::{self, Config, Context};
 use crate::error::{Failure, Outcome, refused};
 use crate::gpu::classes;
 use crate::output::{self, note};
+use crate::store::setup::{BuiltInStoreArgs, note_address};
 
 pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
+    let store = args.store.settings(app.env(), args.listen.listen)?;
     let InitArgs {
         site, listen, country, lend, trust, no_context, terms, isolation, check, ..
     } = args;
@@ -36,6 +38,7 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         lend,
         trust,
         isolation: isolation.changes().onto(&default_isolation(trust)),
+        store,
     };
     if !no_context {
         check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
@@ -65,6 +68,9 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         done.address,
         how_to_run(&options.dir)
     ));
+    if let Some(store) = &options.store {
+        note_address(store, listen, &done.address);
+    }
     Ok(())
 }
 
@@ -118,6 +124,8 @@ pub(crate) struct InitArgs {
     /// Write no context
     #[arg(long)]
     pub(crate) no_context: bool,
+    #[command(flatten)]
+    pub(crate) store: BuiltInStoreArgs,
     #[command(flatten)]
     pub(crate) terms: TermsArgs,
     #[command(flatten)]

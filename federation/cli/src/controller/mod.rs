@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use fabric_daemon::systemd;
-use federation_controller::Joining;
+use federation_controller::{Joining, MemberOptions};
 use serde_json::json;
 use specs::codec::Blob;
 use specs::fault::FaultCode;
 use specs::id::ControllerId;
 use specs::site::each_address;
 use specs::wire::client::{
-    ControllerAdd, ControllerAdded, ControllerRemove, ControllerTransfer, ControllerTransferred,
-    ControllerView, ControllerViews, Empty,
+    ControllerAdd, ControllerAdded, ControllerRemove, ControllerRemoved, ControllerTransfer,
+    ControllerTransferred, ControllerView, ControllerViews, Empty,
 };
 use specs::wire::method::Method;
 
@@ -31,6 +31,7 @@ use crate::context::{self, Config};
 use crate::error::{Failure, Outcome, refused};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output, note};
+use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_lost};
 use args::Listen;
 use status::{Survey, survey};
 
@@ -51,10 +52,10 @@ pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
             add(app, listen, None, app.output(format)).await
         }
         ControllerCommand::Ls(format) => list(app, app.output(format)).await,
-        ControllerCommand::Replace { id, listen, format } => {
-            add(app, listen, Some(id), app.output(format)).await
+        ControllerCommand::Replace { id, listen, format, store } => {
+            add(app, listen, Some(Replaced { id, store }), app.output(format)).await
         }
-        ControllerCommand::Remove { id } => remove(app, id).await,
+        ControllerCommand::Remove { id, force } => remove(app, id, force).await,
         ControllerCommand::Transfer { id, format } => transfer(app, id, app.output(format)).await,
     }
 }
@@ -69,18 +70,23 @@ async fn list(app: &App, output: Output) -> Outcome<()> {
     output.as_of(stale).list(&rows, Some(revision))
 }
 
-async fn add(
-    app: &App,
-    listen: Listen,
-    replaces: Option<ControllerId>,
-    output: Output,
-) -> Outcome<()> {
+/// The dead controller whose place a new one takes.
+struct Replaced {
+    id: ControllerId,
+    store: AdoptionArgs,
+}
+
+async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -> Outcome<()> {
+    let replaces = old.as_ref().map(|old| old.id);
     let Listen { listen, advertise, metrics, dir } = listen;
     let dir = absolute(&dir)?;
     let env = app.env();
     let advertise = advertise.as_deref();
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
+    let ca = client.ca().to_vec();
+    let adopter = Adopter { dir: &dir, listen, ca: &ca, old_dir: None, is_forced: false };
+    old.as_ref().map_or(Ok(()), |old| old.store.check(env, &adopter))?;
     let is_repeated = resume_pending(&mut client, &dir, &address).await?;
     // Write the directory first, so that the site does not register a member that cannot start.
     let joining = federation_controller::prepare_member(env, &dir, listen, advertise);
@@ -99,7 +105,13 @@ async fn add(
     let added: ControllerAdded =
         answer.map_err(|failure| after_failed_add(failure, &dir, is_repeated))?;
     client.close().await;
-    federation_controller::write_member(env, &dir, listen, advertise, metrics, &added, key)
+    let adoption = match &old {
+        Some(old) => old.store.adopt(env, &adopter, added.sole_files.clone())?,
+        None => None,
+    };
+    let store = adoption.as_ref().and_then(|adoption| adoption.settings.clone());
+    let options = MemberOptions { listen, advertise: advertise.map(str::to_owned), metrics, store };
+    federation_controller::write_member(env, &dir, &options, &added, key)
         .map_err(|error| refused(error).with_hint(REPEAT_HINT))?;
     if let Err(failure) = add_servers(app, std::slice::from_ref(&address)) {
         note(&format!("the context does not list the new controller: {}", failure.message()));
@@ -107,7 +119,8 @@ async fn add(
     if output.format() == Format::Json {
         let replaces = replaces.map(|id| id.to_string());
         let id = added.id.to_string();
-        let body = json!({ "id": id, "address": address, "dir": dir, "replaces": replaces });
+        let mut body = json!({ "id": id, "address": address, "dir": dir, "replaces": replaces });
+        body["store"] = adoption.as_ref().map(Adoption::json).into();
         return output.document("ControllerAdded", body);
     }
     note(&format!("run controller {} at {address}:", added.id));
@@ -115,6 +128,9 @@ async fn add(
     match replaces {
         Some(old) => note(&format!("it replaces {old}, and votes as soon as it has caught up")),
         None => note("it votes as soon as it has caught up; see `federation controller ls`"),
+    }
+    if let Some(adoption) = &adoption {
+        adoption.note(listen, &address);
     }
     output::line(&added.id.to_string(), "\n")
 }
@@ -180,10 +196,14 @@ fn add_servers(app: &App, addresses: &[String]) -> Outcome<()> {
     })
 }
 
-async fn remove(app: &App, id: ControllerId) -> Outcome<()> {
+async fn remove(app: &App, id: ControllerId, force: bool) -> Outcome<()> {
     let mut client = app.client()?;
     let views: ControllerViews = client.read(Method::ControllerList, &Empty {}).await?;
-    let Empty {} = client.change(Method::ControllerRemove, &ControllerRemove { id }).await?;
+    let request = ControllerRemove { id, force };
+    let ControllerRemoved { lost } = client.change(Method::ControllerRemove, &request).await?;
+    if let Some(files) = &lost {
+        note_lost(files);
+    }
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;
     client.close().await;
     if !app.uses_token() {
@@ -263,10 +283,17 @@ pub(crate) enum ControllerCommand {
         listen: Listen,
         #[command(flatten)]
         format: FormatArgs,
+        #[command(flatten)]
+        store: AdoptionArgs,
     },
-    /// Take a controller out of the site; refused while those left could not agree
+    /// Take a controller out of the site, with its built-in store; refused while those left could not agree
     #[command(visible_alias = "rm")]
-    Remove { id: ControllerId },
+    Remove {
+        id: ControllerId,
+        /// Give up the files that only its built-in store has
+        #[arg(long)]
+        force: bool,
+    },
     /// Let another controller lead
     Transfer {
         /// Which one [default: the one that has most of the log]

@@ -1,17 +1,18 @@
-//! `federation serve`: runs a controller, and handles its signals.
+//! `federation serve`: runs a controller and its built-in store, and handles its signals.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
 
 use clap::Args;
 use fabric_daemon::systemd;
 use fabric_quic::env::abort_on_panic;
+use federation_controller::Ready;
 use federation_controller::raft::CutLog;
-use federation_controller::{Ready, Reload};
+use tokio::sync::{Notify, SetOnce};
 
 use crate::app::{App, shutdown_signal};
 use crate::error::{Outcome, refused};
 use crate::output;
+use crate::store::supervisor::StoreSupervisor;
 
 /// Runs until SIGTERM or Ctrl-C.
 pub(crate) async fn run(app: &App, args: ServeArgs) -> Outcome<()> {
@@ -20,19 +21,41 @@ pub(crate) async fn run(app: &App, args: ServeArgs) -> Outcome<()> {
         return output::line(&summary.map_err(refused)?, "\n");
     }
     abort_on_panic();
-    let running: OnceLock<Reload> = OnceLock::new();
-    let shutdown = shutdown_signal(app, || {
-        if let Some(reload) = running.get() {
-            reload.now();
+    let running = SetOnce::<Ready>::new();
+    let reopen_log = Notify::new();
+    let signal = shutdown_signal(app, || {
+        if let Some(up) = running.get() {
+            up.reload.now();
+            reopen_log.notify_one();
         }
     })?;
+    // The store stops first, while its controller still answers it.
+    let shutdown = async {
+        let mut supervisor = None;
+        let supervise = async {
+            let up = running.wait().await;
+            if let Some(store) = up.store.clone() {
+                let new =
+                    StoreSupervisor::new(app.env(), store, up.address, args.log_file.as_deref());
+                supervisor.insert(new).run(&reopen_log).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = signal => {}
+            () = Box::pin(supervise) => {}
+        }
+        if let Some(supervisor) = supervisor {
+            supervisor.stop().await;
+        }
+    };
     let cut_log = if args.accept_cut_log { CutLog::Accept } else { CutLog::Abstain };
     let served = federation_controller::serve(
         app.env().clone(),
         &args.dir,
         cut_log,
         |up: &Ready| {
-            let _ = running.set(up.reload.clone());
+            let _ = running.set(up.clone());
             announce_ready(app, up);
         },
         shutdown,

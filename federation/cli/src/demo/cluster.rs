@@ -306,7 +306,7 @@ impl Workspace {
             return self.run(&args).await.map(drop);
         }
         let mut args = vec!["init", "--site", plan.name, "--listen", &listen, "--dir", &data_dir];
-        args.extend(["--country", plan.country]);
+        args.extend(["--country", plan.country, "--no-store"]);
         // The jobs write to the demo's directory, and the demo also runs without root.
         args.extend(["--run-as", "agent", "--guests", "any"]);
         match plan.gpu_kind {

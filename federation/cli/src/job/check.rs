@@ -75,7 +75,7 @@ fn client(app: &App) -> Option<Client> {
 
 async fn request_check(client: &mut Client, spec: &JobSpec) -> Outcome<JobChecked> {
     if spec.files.is_some() {
-        client.require_version(ClusterVersion::FILES, "jobs with files").await?;
+        super::files::check_site_version(client, std::iter::once(spec)).await?;
     } else if spec.container.is_some() {
         client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;
     }

@@ -110,6 +110,9 @@ pub(crate) struct JobFlags {
     /// The file or folder that is sent home whenever the job touches `$SPILLWAY_CHECKPOINT_FILE`
     #[arg(long, value_name = "PATH")]
     checkpoint: Option<String>,
+    /// Files in the checkpoint's folder that may change at any time, besides `*.log`, `*.csv`, `*.jsonl` and `*tfevents*`; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    checkpoint_log: Vec<String>,
     /// Copy the standard output to this file on the node, or on a mount of the container; `%j` is the job's id, `%x` its name, `%a` the array index
     #[arg(long, value_name = "FILE")]
     stdout: Option<String>,
@@ -267,8 +270,14 @@ impl JobFlags {
             spec.outputs = Some(OneOrMany::Many(self.outputs.clone()));
         }
         if let Some(path) = &self.checkpoint {
-            let new = RawCheckpoint { path: String::new(), keep: None, sharded: None };
+            let new = RawCheckpoint { path: String::new(), keep: None, sharded: None, logs: None };
             spec.checkpoint.get_or_insert(new).path.clone_from(path);
+        }
+        if !self.checkpoint_log.is_empty() {
+            let needs_path =
+                JobFileError::new(Path::of("spec.checkpoint.logs"), "needs --checkpoint");
+            let checkpoint = spec.checkpoint.as_mut().ok_or(needs_path)?;
+            checkpoint.logs = Some(OneOrMany::Many(self.checkpoint_log.clone()));
         }
         Ok(())
     }
@@ -335,6 +344,7 @@ impl JobFlags {
             "spec.run.stderr" => ("--stderr", self.stderr.is_some()),
             "spec.outputs" => ("--outputs", !self.outputs.is_empty()),
             "spec.checkpoint.path" => ("--checkpoint", self.checkpoint.is_some()),
+            "spec.checkpoint.logs" => ("--checkpoint-log", !self.checkpoint_log.is_empty()),
             "spec.after" => ("--after", !self.after.is_empty()),
             "spec.reservation" => ("--reservation", self.reservation.is_some()),
             _ => return None,

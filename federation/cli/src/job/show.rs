@@ -298,6 +298,7 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
         ("On partition", spec.on_partition.to_string()),
     ];
     details.extend(image_rows(job));
+    details.extend(describe::work_folder_row(job));
     if let Some(endpoint) = &job.endpoint {
         details.push(("Address", address_text(endpoint)));
     }

@@ -18,7 +18,7 @@ use specs::wire::method::Method;
 use super::files::upload::PendingUploads;
 use super::flags::JobFlags;
 use super::input::{self, Input};
-use super::{dependencies, logs, wait, warnings};
+use super::{dependencies, files, logs, wait, warnings};
 use crate::app::App;
 use crate::client::Client;
 use crate::context;
@@ -54,9 +54,9 @@ pub(crate) async fn submit(
     }
     let mut client = app.client()?;
     if inputs.iter().any(|input| input.spec.files.is_some()) {
-        client.require_version(ClusterVersion::FILES, "jobs with files").await?;
+        files::check_site_version(&mut client, inputs.iter().map(|input| &input.spec)).await?;
         let specs = inputs.iter_mut().map(|input| &mut input.spec).collect();
-        Box::pin(uploads.send(&mut client, specs)).await?;
+        Box::pin(uploads.send(&mut client, specs, app.timeout())).await?;
     } else if inputs.iter().any(|input| input.spec.container.is_some()) {
         // A controller of an earlier release would drop the image.
         client.require_version(ClusterVersion::IMAGES, "jobs with an image").await?;

@@ -196,6 +196,7 @@ impl Listed for AttemptView {
             "outcome": self.outcome,
             "image_digest": self.image.as_ref().map(|image| &image.digest),
             "lacks_root": self.image.as_ref().is_some_and(|image| image.lacks_root),
+            "has_own_work_folder": self.has_own_work_folder,
             "cause": cause_text(self.cause_number),
             "preempted_by": self.preempted_by.map(|id| id.to_string()),
             "preempted_ms": moment_ms(self.preempted_at),

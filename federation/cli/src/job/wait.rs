@@ -6,6 +6,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::client::{JobState, JobView, JobWait};
 use specs::wire::method::Method;
 
+use super::files::notices::FileNotices;
 use super::files::results;
 use super::show::{details, select};
 use super::view::{self, state_word};
@@ -130,22 +131,21 @@ pub(crate) struct CompletedJobs {
 
 /// Waits until the jobs have ended, and their results are at home or cannot arrive at present.
 pub(crate) async fn all_complete(client: &mut Client, ids: &[JobId]) -> Outcome<CompletedJobs> {
-    let jobs = all_ended(client, ids).await?;
-    let result_problems = Box::pin(results::wait_for(client, &jobs)).await?;
+    let mut notices = FileNotices::default();
+    let mut jobs = Vec::new();
+    for id in ids {
+        let view = current(client, *id).await?;
+        jobs.push(notices.during(client.clone(), &view, ended(client, view.clone())).await?);
+    }
+    let result_problems = Box::pin(results::wait_for(client, &jobs, &mut notices)).await?;
     Ok(CompletedJobs { jobs, result_problems })
 }
 
-/// Waits for each job in turn.
-pub(crate) async fn all_ended(client: &mut Client, ids: &[JobId]) -> Outcome<Vec<JobView>> {
-    let mut ends = Vec::new();
-    for id in ids {
-        let mut view = current(client, *id).await?;
-        while !view.state.is_terminal() {
-            view = changed(client, &view, WAIT_SPAN).await?;
-        }
-        ends.push(view);
+async fn ended(client: &mut Client, mut view: JobView) -> Outcome<JobView> {
+    while !view.state.is_terminal() {
+        view = changed(client, &view, WAIT_SPAN).await?;
     }
-    Ok(ends)
+    Ok(view)
 }
 
 pub(crate) async fn current(client: &mut Client, id: JobId) -> Outcome<JobView> {

@@ -1,6 +1,8 @@
 //! `federation store …`.
 
 pub(crate) mod serve;
+pub(crate) mod setup;
+pub(crate) mod supervisor;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -26,6 +28,9 @@ const POLL_INTERVAL: Millis = Millis(500);
 pub(crate) enum StoreCommand {
     /// Run a store; its first start enrols it through the current context
     Serve(serve::StoreServeArgs),
+    /// Enrol a store through the current context, so that a service can run it without one
+    #[command(alias = "enrol")]
+    Enroll(serve::StoreIdentityArgs),
     /// List the stores of the site
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
@@ -48,6 +53,7 @@ pub(crate) struct StoreRemoveArgs {
 pub(crate) async fn run(app: &App, command: StoreCommand) -> Outcome<()> {
     match command {
         StoreCommand::Serve(args) => Box::pin(serve::run(app, args)).await,
+        StoreCommand::Enroll(args) => serve::enrol_only(app, args).await,
         StoreCommand::Ls(format) => {
             let mut client = app.client()?;
             client.require_version(ClusterVersion::FILES, FEATURE).await?;
@@ -88,6 +94,7 @@ async fn remove(client: &mut Client, request: &StoreRemove) -> Outcome<()> {
                 String::new()
             };
             note(&format!("{name} is removed, and its key is revoked{lost}"));
+            removed.lost.iter().flat_map(|it| &it.entries).for_each(|it| note(&format!("  {it}")));
             Unconfirmed::wait_for(client).await.note();
             return Ok(());
         }
@@ -108,13 +115,17 @@ fn state_word(view: &StoreView) -> &'static str {
     if !view.is_up {
         return "down";
     }
-    if view.store.is_draining { "draining" } else { "up" }
+    if view.is_standby {
+        return "standby";
+    }
+    if view.store.is_read_only { "draining" } else { "up" }
 }
 
 impl Listed for StoreView {
     const KIND: &'static str = "Store";
-    const HEADERS: &'static [&'static str] =
-        &["NAME", "STATE", "ADDRESS", "USED", "MAX", "PENDING", "SHARED", "HEARD"];
+    const HEADERS: &'static [&'static str] = &[
+        "NAME", "STATE", "ADDRESS", "USED", "MAX", "PENDING", "SHARED", "HEARD", "FREE", "GUESTS",
+    ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let store = &self.store;
@@ -127,6 +138,8 @@ impl Listed for StoreView {
             Item::of(self.pending),
             Item::maybe(Some(&store.shared_dir).filter(|directory| !directory.is_empty())),
             Item::of(heard(self.heard)),
+            Item::maybe(self.space.map(|space| size_text(space.available_bytes))),
+            Item::maybe(self.space.map(|space| size_text(space.guest_bytes))),
         ]
     }
 
@@ -144,6 +157,10 @@ impl Listed for StoreView {
             "pending": self.pending,
             "shared_dir": self.store.shared_dir,
             "heard_ms": self.heard.map(|span| span.0),
+            "available_bytes": self.space.map(|space| space.available_bytes),
+            "guest_bytes": self.space.map(|space| space.guest_bytes),
+            "guest_max_bytes": self.space.map(|space| space.guest_bytes_max),
+            "controller": self.owner.as_ref().map(|owner| owner.controller.to_string()),
         })
     }
 }

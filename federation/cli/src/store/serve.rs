@@ -1,4 +1,4 @@
-//! `federation store serve`: enrols a store if it is new, and runs it.
+//! `federation store enroll` and `federation store serve`.
 
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
@@ -9,7 +9,10 @@ use clap::Args;
 use fabric_daemon::systemd;
 use fabric_files::block::{digest, disable_huge_pages};
 use fabric_quic::env::abort_on_panic;
-use federation_store::{StoreDirectory, StoreOptions};
+use federation_store::{
+    DiskSpace, GUEST_PERCENT_DEFAULT, SpaceLimits, StoreDirectory, StoreOptions,
+};
+use rustix::process::{Pid, Signal};
 use specs::fault::{Fault, FaultCode};
 use specs::id::StoreId;
 use specs::job::files::size_text;
@@ -21,21 +24,34 @@ use super::FEATURE;
 use crate::app::{App, shutdown_signal};
 use crate::error::{Failure, Outcome};
 use crate::options::parse_bytes;
+use crate::output::{self, note};
 
+/// The directory of the store that the installed service runs.
+const SERVICE_DIR: &str = "/var/lib/spillway/store";
 /// The characters of the host name in a default name.
 const HOST_CHARS_MAX: usize = 50;
 
 #[derive(Debug, Args)]
-pub(crate) struct StoreServeArgs {
+pub(crate) struct StoreIdentityArgs {
     /// The directory for the store's identity and files; it is created if it does not exist
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
+    /// Its name in the site, fixed at the enrolment [default: the host name and four digits]
+    #[arg(long)]
+    name: Option<StoreId>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StoreServeArgs {
+    #[command(flatten)]
+    identity: StoreIdentityArgs,
     /// Most space that it uses, such as `500Gi` or `20Ti`
     #[arg(long, value_parser = parse_bytes, value_name = "SIZE")]
     max: u64,
-    /// Its name in the site, fixed at the first start [default: the host name and four digits]
-    #[arg(long)]
-    name: Option<StoreId>,
+    /// The share of that space that the inputs of all guests may use together
+    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=100), value_name = "PERCENT",
+        default_value_t = GUEST_PERCENT_DEFAULT)]
+    guest_percent: u8,
     /// The UDP address to listen on [default: 0.0.0.0:7180, or a free port if that is in use]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
@@ -48,42 +64,70 @@ pub(crate) struct StoreServeArgs {
     /// Where the log goes instead of standard error; SIGHUP opens the file again
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
+    /// For a built-in store: the process id of its controller
+    #[arg(long, hide = true, requires_all = ["controller", "reserve_mib"])]
+    pub(crate) parent: Option<i32>,
+    /// For a built-in store: the local address of its controller
+    #[arg(long, hide = true, requires = "parent")]
+    controller: Option<SocketAddr>,
+    /// For a built-in store: the space that it leaves free on its disk
+    #[arg(long, hide = true, requires = "parent")]
+    reserve_mib: Option<u64>,
 }
 
-fn parse_address(text: &str) -> Result<String, String> {
+pub(super) fn parse_address(text: &str) -> Result<String, String> {
     specs::address::check(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+/// `federation store enroll`.
+pub(super) async fn enrol_only(app: &App, args: StoreIdentityArgs) -> Outcome<()> {
+    let directory = StoreDirectory::open(&args.dir)?;
+    let name = name_of(app, &directory, args)?;
+    enrol(app, &directory, &name).await?;
+    let how_to_run = if directory.path() == Path::new(SERVICE_DIR) && systemd::is_here() {
+        "systemctl enable --now spillway-store".to_owned()
+    } else {
+        format!("federation store serve --dir {} --max SIZE", directory.path().display())
+    };
+    note(&format!("the store {name} is enrolled; run it:\n  {how_to_run}"));
+    output::line(name.as_str(), "\n")
 }
 
 /// Runs until SIGTERM or Ctrl-C.
 pub(super) async fn run(app: &App, args: StoreServeArgs) -> Outcome<()> {
+    if let Some(parent) = args.parent {
+        end_with_parent(parent)?;
+    }
     disable_huge_pages();
-    let directory = Arc::new(StoreDirectory::open(&args.dir)?);
-    let is_enrolled = directory.credentials(app.env()).is_some();
-    let name = match (directory.name()?, args.name) {
-        (Some(known), Some(given)) if is_enrolled && known != given => {
-            let message = format!("{} belongs to the store {known}", args.dir.display());
-            return Err(Failure::new(FaultCode::Conflict, message).with_hint("leave --name out"));
-        }
-        (_, Some(name)) | (Some(name), None) => name,
-        (None, None) => default_name(directory.path())?,
-    };
-    if !is_enrolled {
+    let directory = Arc::new(StoreDirectory::open(&args.identity.dir)?);
+    let name = name_of(app, &directory, args.identity)?;
+    if directory.credentials(app.env()).is_none() {
         enrol(app, &directory, &name).await?;
     }
     abort_on_panic();
     check_disk_size(directory.path(), args.max);
     let shutdown = shutdown_signal(app, || ())?;
+    let reserve_bytes = args.reserve_mib.map(|mib| mib.saturating_mul(1 << 20));
     let options = StoreOptions {
-        max_bytes: args.max,
+        limits: SpaceLimits {
+            max_bytes: args.max,
+            reserve_bytes,
+            guest_percent: args.guest_percent,
+        },
         listen: args.listen,
         advertise: args.advertise,
         is_shared: args.shared,
+        own_controller: args.controller,
     };
     let served = federation_store::serve(
         app.env(),
         directory.clone(),
         &options,
         |address| {
+            // A built-in store shares its controller's log, in which `ready` means the controller.
+            if args.parent.is_some() {
+                return tracing::info!(%name, %address, "the built-in store is up");
+            }
             tracing::info!(%name, %address, "ready");
             systemd::ready(app.env(), &format!("store {name} at {address}"));
         },
@@ -95,6 +139,30 @@ pub(super) async fn run(app: &App, args: StoreServeArgs) -> Outcome<()> {
         shutdown,
     );
     Ok(Box::pin(served).await?)
+}
+
+/// Has the kernel end this process when its controller ends, however that happens.
+fn end_with_parent(parent: i32) -> Outcome<()> {
+    // It was started as `/proc/self/exe`.
+    let _ = rustix::thread::set_name(c"federation");
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
+        .map_err(|errno| Failure::signal(errno.into()))?;
+    if rustix::process::getppid() != Pid::from_raw(parent.max(0)) {
+        return Err(Failure::internal("the store's controller has ended"));
+    }
+    Ok(())
+}
+
+fn name_of(app: &App, directory: &StoreDirectory, args: StoreIdentityArgs) -> Outcome<StoreId> {
+    let is_enrolled = directory.credentials(app.env()).is_some();
+    match (directory.name()?, args.name) {
+        (Some(known), Some(given)) if is_enrolled && known != given => {
+            let message = format!("{} belongs to the store {known}", args.dir.display());
+            Err(Failure::new(FaultCode::Conflict, message).with_hint("leave --name out"))
+        }
+        (_, Some(name)) | (Some(name), None) => Ok(name),
+        (None, None) => default_name(directory.path()),
+    }
 }
 
 async fn enrol(app: &App, directory: &StoreDirectory, name: &StoreId) -> Outcome<()> {
@@ -120,10 +188,8 @@ fn default_name(directory: &Path) -> Outcome<StoreId> {
 
 /// A full disk fails a transfer half-way, whereas `--max` refuses it before the first byte.
 fn check_disk_size(directory: &Path, max_bytes: u64) {
-    let Ok(disk) = rustix::fs::statvfs(directory) else { return };
-    let disk_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
-    if disk_bytes < max_bytes {
-        let disk = size_text(disk_bytes);
+    if let Some(disk) = DiskSpace::of(directory).filter(|disk| disk.total_bytes < max_bytes) {
+        let disk = size_text(disk.total_bytes);
         tracing::warn!(%disk, "--max exceeds the size of the file system; lower it");
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::files::start_store;
 use crate::harness::cluster::{PATIENCE, Pair, Site, World};
 use crate::harness::process::{await_some, await_that};
 use crate::harness::prometheus::{DEPLOY, Prometheus, Sample};
@@ -26,7 +27,8 @@ fn queries() -> BTreeMap<String, Vec<String>> {
     for name in DASHBOARDS {
         let text = fs::read_to_string(format!("{DEPLOY}/grafana/{name}.json")).unwrap();
         let document: Value = serde_json::from_str(&text).unwrap();
-        for panel in document["panels"].as_array().unwrap() {
+        for panel in document["panels"].as_array().unwrap().iter().filter(|it| it["type"] != "row")
+        {
             let asked = panel["targets"].as_array().unwrap().iter().map(|target| {
                 let query = target["expr"].as_str().unwrap();
                 query.replace("$site", ".*").replace("$__rate_interval", "1m")
@@ -122,6 +124,7 @@ fn prometheus_and_the_dashboards_agree_with_the_command_line() {
     }
     let world = World::new();
     let mut pair = world.federation(3, &[]);
+    let mut store = start_store(&pair.host, "store", "1Gi");
     let prometheus = Prometheus::watch(&world, &[&pair.home, &pair.host]);
     pair.fill_home();
     pair.spill(&[Work::new("lent", 4, FOR_EVER)]);
@@ -147,6 +150,8 @@ fn prometheus_and_the_dashboards_agree_with_the_command_line() {
     });
     // This site has never been backed up.
     prometheus.await_alert("giga", "SpillwayBackupOld");
+    store.kill();
+    prometheus.await_alert("giga", "SpillwayStoreSilent");
 
     let first = pair.home.kill_leader();
     await_some("another leads", PATIENCE, || pair.home.leader());

@@ -16,7 +16,7 @@ use fabric_quic::token::{Token, TokenKind};
 use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
 use federation_controller::raft::CutLog;
-use federation_controller::{ADMIN, InitOptions, SubmitLane};
+use federation_controller::{ADMIN, InitOptions, MemberOptions, SubmitLane};
 use specs::codec::{Blob, Message};
 use specs::id::{ControllerId, Country, NodeId, RequestId, SiteId};
 use specs::job::JobSpec;
@@ -64,6 +64,7 @@ impl Cluster {
         let addresses: Vec<SocketAddr> = free_udp_ports(CONTROLLERS);
         let dir = |at: usize| root.join(format!("c{at}"));
         let options = InitOptions {
+            store: None,
             site: site.clone(),
             listen: addresses[0],
             advertise: None,
@@ -138,8 +139,9 @@ impl Cluster {
         };
         let added: ControllerAdded = self.ask(Method::ControllerAdd, &question).await;
         let ControllerId(_) = added.id;
-        federation_controller::write_member(&self.env, dir, address, None, None, &added, key)
-            .unwrap();
+        let options =
+            MemberOptions { listen: address, advertise: None, metrics: None, store: None };
+        federation_controller::write_member(&self.env, dir, &options, &added, key).unwrap();
     }
 
     /// Waits until there are that many voters. Returns where the leader is.

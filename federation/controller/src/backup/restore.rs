@@ -8,11 +8,15 @@ use std::path::{Path, PathBuf};
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
-use federation_core::{Command, MergeRevocations, RestorePlan, SetVersion, State, apply, restore};
+use federation_core::{
+    Command, MergeRevocations, RestorePlan, SetVersion, State, apply, built_in_store, restore,
+    sole_files,
+};
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
+use specs::wire::client::SoleFiles;
 use specs::wire::revocation::RevocationUpdate;
 
 use crate::access::removals::stored_list;
@@ -22,6 +26,7 @@ use crate::data_dir::layout::{
     address_of, admin_name, config_text, pki, request_id, save_first_credentials,
 };
 use crate::data_dir::staging::{Setup, Staged};
+use crate::data_dir::store_config::BuiltInStoreConfig;
 use crate::error::ControllerError;
 use crate::raft;
 
@@ -117,11 +122,30 @@ impl PendingRestore {
         Identity::User { site: self.backup.meta.site.clone(), user: admin_name() }
     }
 
+    /// The certificate of the site's authority.
+    #[must_use]
+    pub fn ca(&self) -> &[u8] {
+        self.authority.certificate()
+    }
+
+    /// The files that only the built-in store had at the time of the backup; none if the site had no
+    /// such store.
+    #[must_use]
+    pub fn built_in_store(&self) -> Option<SoleFiles> {
+        let state = &self.backup.state;
+        let name = state.controllers.keys().filter_map(|id| built_in_store(state, *id)).last()?;
+        Some(sole_files(state, name))
+    }
+
     /// Writes the directory, except for the final commit.
     ///
     /// # Errors
     /// An IO error; the directory is then empty again.
-    pub fn stage(mut self, env: &Env) -> Result<Staged<RestoredSite>, ControllerError> {
+    pub fn stage(
+        mut self,
+        env: &Env,
+        store: Option<&BuiltInStoreConfig>,
+    ) -> Result<Staged<RestoredSite>, ControllerError> {
         self.setup.begin()?;
         let options = &self.options;
         let done = self.write_into(env, &options.dir)?;
@@ -131,6 +155,7 @@ impl PendingRestore {
             options.listen,
             &done.address,
             options.metrics,
+            store,
         )?;
         Ok(self.setup.stage(config, done))
     }

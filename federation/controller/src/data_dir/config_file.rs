@@ -16,6 +16,7 @@ use specs::unit::Millis;
 
 use crate::audit::export::Destination;
 use crate::data_dir::staging::MARKER;
+use crate::data_dir::store_config::BuiltInStoreConfig;
 use crate::error::ControllerError;
 
 pub(crate) const CONFIG_FILE: &str = "controller.toml";
@@ -35,6 +36,7 @@ pub(crate) struct Config {
     pub(crate) metrics: SocketAddr,
     settings: Settings,
     pub(crate) audit: AuditSettings,
+    pub(crate) store: Option<BuiltInStoreConfig>,
 }
 
 /// The table `audit`. It can be reloaded at run time.
@@ -71,6 +73,12 @@ struct RawConfig {
     certificates: Certificates,
     #[serde(default, skip_serializing)]
     audit: RawAudit,
+    // These are no table, so that a key that is appended to a new file is at the top level.
+    store_listen: Option<String>,
+    store_advertise: Option<String>,
+    store_max_mib: Option<u64>,
+    store_reserve_mib: Option<u64>,
+    store_guest_percent: Option<u8>,
 }
 
 /// The retention of the audit log, and its copies.
@@ -165,6 +173,7 @@ impl Config {
             ("listen", self.listen != other.listen),
             ("advertise", self.advertise != other.advertise),
             ("metrics", self.metrics != other.metrics),
+            ("store_*", self.store != other.store),
         ];
         changed.into_iter().filter(|(_, is_other)| *is_other).map(|(name, _)| name).collect()
     }
@@ -177,6 +186,7 @@ pub(crate) fn config_text(
     listen: SocketAddr,
     advertise: &str,
     metrics: Option<SocketAddr>,
+    store: Option<&BuiltInStoreConfig>,
 ) -> Result<String, ControllerError> {
     let raw = RawConfig {
         site: site.to_string(),
@@ -187,6 +197,11 @@ pub(crate) fn config_text(
         ended_jobs: EndedJobs::default(),
         certificates: Certificates::default(),
         audit: RawAudit::default(),
+        store_listen: store.map(|store| store.listen.to_string()),
+        store_advertise: store.and_then(|store| store.advertise.clone()),
+        store_max_mib: store.and_then(|store| store.max_mib),
+        store_reserve_mib: store.and_then(|store| store.reserve_mib),
+        store_guest_percent: store.and_then(|store| store.guest_percent),
     };
     toml::to_string(&raw)
         .map_err(|error| ControllerError::file("compose", Path::new(CONFIG_FILE), error))
@@ -248,11 +263,26 @@ impl RawConfig {
         };
         let settings = self.settings()?;
         let audit = self.audit.convert()?;
+        let store = self.store(listen)?;
         let advertise = self.advertise.unwrap_or_else(|| listen.to_string());
         if !each_address(&advertise).any(|one| address::check(one).is_ok()) {
             check_advertise(&advertise)?;
         }
-        Ok(Config { site, id: ControllerId(self.id), listen, advertise, metrics, settings, audit })
+        let id = ControllerId(self.id);
+        Ok(Config { site, id, listen, advertise, metrics, settings, audit, store })
+    }
+
+    fn store(&self, controller: SocketAddr) -> Result<Option<BuiltInStoreConfig>, JobFileError> {
+        let Some(listen) = &self.store_listen else { return Ok(None) };
+        let store = BuiltInStoreConfig {
+            listen: listen.parse().map_err(|why: String| invalid("store_listen", why))?,
+            advertise: self.store_advertise.clone(),
+            max_mib: self.store_max_mib,
+            reserve_mib: self.store_reserve_mib,
+            guest_percent: self.store_guest_percent,
+        };
+        store.check(controller)?;
+        Ok(Some(store))
     }
 
     fn settings(&self) -> Result<Settings, JobFileError> {
@@ -293,6 +323,6 @@ fn check_advertise(addresses: &str) -> Result<(), JobFileError> {
         .map_err(|error| invalid("advertise", error.to_string()).with_hint(address::HINT))
 }
 
-fn invalid(key: &str, reason: impl Into<String>) -> JobFileError {
+pub(super) fn invalid(key: &str, reason: impl Into<String>) -> JobFileError {
     JobFileError::new(jobfile::Path::of(key), reason)
 }

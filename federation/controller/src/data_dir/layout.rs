@@ -17,6 +17,8 @@
 //! DIR/joining/            the key and the request of a pending `controller add`
 //! DIR/log-owner           the identity of the log that belongs here (`log_owner`)
 //! DIR/removed             exists once this controller has learned of its removal
+//! DIR/store/              the built-in store
+//! DIR/store-removed       exists once the built-in store was removed from the site
 //! DIR/wal/ snapshots/     the log
 //! ```
 
@@ -38,6 +40,7 @@ use specs::site::{IsolationPolicy, LendRule, SiteSpec, Terms, Trust, each_addres
 use specs::wire::client::ControllerAdded;
 
 use crate::data_dir::staging::{Setup, Staged, check_unoccupied};
+use crate::data_dir::store_config::{BuiltInStoreConfig, STORE_DIR};
 use crate::error::ControllerError;
 
 pub(crate) use crate::data_dir::config_file::{CONFIG_FILE, Config, Settings, config_text};
@@ -70,6 +73,8 @@ pub struct InitOptions {
     /// Which GPUs jobs may run on.
     pub trust: Trust,
     pub isolation: IsolationPolicy,
+    /// None for a site without a built-in store.
+    pub store: Option<BuiltInStoreConfig>,
 }
 
 /// The result of founding a site.
@@ -110,6 +115,13 @@ pub fn check_init(options: &InitOptions) -> Result<String, ControllerError> {
     let uids = options.isolation.uids;
     uids.check().map_err(|why| ControllerError::new(FaultCode::InvalidArgument, why))?;
     check_unoccupied(&options.dir)?;
+    let store = options.dir.join(STORE_DIR);
+    let mut entries = fs::read_dir(&store).into_iter().flatten().flatten();
+    if store.is_file() || entries.any(|entry| entry.file_name() != "lost+found") {
+        let message = format!("{} is not empty", options.dir.display());
+        return Err(ControllerError::new(FaultCode::Conflict, message)
+            .hint("choose an empty directory; nothing was changed"));
+    }
     Ok(address)
 }
 
@@ -138,7 +150,8 @@ pub fn stage_init(
         isolation: Some(options.isolation.clone()),
     };
     write_durably(&options.dir.join(FOUNDING_FILE), &spec.encode())?;
-    let config = config_text(&site, id, options.listen, &address, options.metrics)?;
+    let config =
+        config_text(&site, id, options.listen, &address, options.metrics, options.store.as_ref())?;
     Ok(setup.stage(config, Initialised { admin, address }))
 }
 
@@ -182,7 +195,8 @@ pub(crate) fn make_private(dir: &Path) {
                 tracing::warn!(path = %path.display(), %error, "others may read what is there");
             }
         }
-        if metadata.is_dir() {
+        // A store has always had private files, and may have millions.
+        if metadata.is_dir() && path != dir.join(STORE_DIR) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
             left.extend(entries.map(|entry| entry.path()));
         }
@@ -260,6 +274,16 @@ pub(crate) fn request_id(text: &str) -> Result<RequestId, ControllerError> {
         .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))
 }
 
+/// The local settings of a controller that joins a site.
+#[derive(Debug, Clone)]
+pub struct MemberOptions {
+    pub listen: SocketAddr,
+    pub advertise: Option<String>,
+    pub metrics: Option<SocketAddr>,
+    /// Present if it replaces a controller that had a built-in store.
+    pub store: Option<BuiltInStoreConfig>,
+}
+
 /// Writes the data directory of a controller that a site has added.
 ///
 /// # Errors
@@ -267,13 +291,12 @@ pub(crate) fn request_id(text: &str) -> Result<RequestId, ControllerError> {
 pub fn write_member(
     env: &Env,
     dir: &Path,
-    listen: SocketAddr,
-    advertise: Option<&str>,
-    metrics: Option<SocketAddr>,
+    options: &MemberOptions,
     added: &ControllerAdded,
     request: KeyRequest,
 ) -> Result<(), ControllerError> {
-    let address = address_of(listen, advertise)?;
+    let MemberOptions { listen, metrics, .. } = *options;
+    let address = address_of(listen, options.advertise.as_deref())?;
     let mut setup = Setup::claim(dir)?;
     setup.begin()?;
     if added.ca_key.0.is_empty() {
@@ -288,7 +311,8 @@ pub fn write_member(
     let credentials = request.into_credentials(&added.certificate.0, &added.ca.0);
     let credentials = credentials.map_err(|error| pki(&error))?;
     credentials.save(&dir.join("identity"), CREDENTIALS).map_err(|error| pki(&error))?;
-    let config = config_text(&added.site, added.id, listen, &address, metrics)?;
+    let config =
+        config_text(&added.site, added.id, listen, &address, metrics, options.store.as_ref())?;
     setup.stage(config, ()).commit()?;
     // Nothing reads it once `controller.toml` exists.
     let _ = fs::remove_dir_all(dir.join(JOINING_DIR));

@@ -8,4 +8,5 @@ pub(crate) mod layout;
 pub(crate) mod log_owner;
 pub(crate) mod staging;
 pub(crate) mod startup_check;
+pub(crate) mod store_config;
 pub(crate) mod task_outputs;

@@ -18,6 +18,7 @@ use federation_wal::LOCK_FILE;
 use specs::fault::FaultCode;
 
 use crate::data_dir::layout::{CONFIG_FILE, JOINING_DIR};
+use crate::data_dir::store_config::STORE_DIR;
 use crate::error::ControllerError;
 
 /// Exists while the directory is incomplete.
@@ -37,9 +38,9 @@ const PARTS: [&str; 11] = [
     "founding.tmp",
 ];
 const ARCHIVE: &str = "archive";
-/// Entries that do not make a directory occupied: that of a new file system, and that of a pending
-/// `controller add`.
-const IGNORED: [&str; 2] = ["lost+found", JOINING_DIR];
+/// Entries that do not make a directory occupied: that of a new file system, that of a pending
+/// `controller add`, and a store that the new controller may adopt.
+const IGNORED: [&str; 3] = ["lost+found", JOINING_DIR, STORE_DIR];
 
 /// Exclusive access to a future data directory. Dropping it deletes the written files.
 pub(crate) struct Setup {

@@ -9,6 +9,7 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use specs::fault::FaultCode;
 
+use crate::built_in_store;
 use crate::data_dir::layout::{CONFIG_FILE, Config, DataDir, awaits_authority};
 use crate::data_dir::log_owner;
 use crate::error::ControllerError;
@@ -46,6 +47,11 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     let held = last_metrics(dir).filter(|_| is_running);
     let bound = TcpListener::bind(probe_address(config.metrics, held));
     bound.map_err(|error| cannot_bind(dir, "metrics", config.metrics, &error))?;
+    if let Some(store) = built_in_store::to_run(dir, config) {
+        let listen = store.listen_address(config.listen);
+        let bound = env.sockets.bind(probe_address(listen, is_running.then_some(listen)));
+        bound.map_err(|error| cannot_bind(dir, "store_listen", listen, &error))?;
+    }
     Ok(format!("controller {name} at {}", advertised_address::preview(dir, config)))
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use fabric_quic::identity::Identity;
 use federation_core::{
     AddController, Command, KeyHolder, MoveController, RecordKey, RemoveController, Reply, State,
+    built_in_store, sole_files,
 };
 use specs::address;
 use specs::codec::{Blob, Message, OrDefault};
@@ -16,8 +17,8 @@ use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
     AccessStatus, AuthorityKey, ControllerAdd, ControllerAdded, ControllerMove, ControllerRemove,
-    ControllerStatus, ControllerTransfer, ControllerTransferred, ControllerView, ControllerViews,
-    Empty, KeyKind,
+    ControllerRemoved, ControllerStatus, ControllerTransfer, ControllerTransferred, ControllerView,
+    ControllerViews, Empty, KeyKind,
 };
 use specs::wire::method::Method;
 
@@ -155,6 +156,7 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         ca_key = Blob::default();
     }
     shared.members.notify_one();
+    let store = args.replaces.and_then(|old| built_in_store(&state, old));
     Ok(encode(&ControllerAdded {
         id,
         certificate: Blob(certificate),
@@ -162,6 +164,7 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         ca_key,
         site: shared.site.clone(),
         controllers: state.controllers.values().map(|it| it.address.clone()).collect(),
+        sole_files: store.map(|name| sole_files(&state, name)),
     }))
 }
 
@@ -323,15 +326,20 @@ fn check_leader_has_listened(shared: &Shared, id: ControllerId) -> Result<(), Fa
 }
 
 async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let ControllerRemove { id } = decode(request)?;
+    let ControllerRemove { id, force } = decode(request)?;
     let state = shared.confirm().await?;
     if !state.controllers.contains(&id) {
         return Err(no_such(id));
     }
     check_majority(&shared.group.members(), id)?;
+    // The log refuses to remove the last controller, so its store has to stay.
+    let mut lost = None;
+    if state.controllers.len() > 1 {
+        lost = super::stores::remove_built_in(shared, request, id, force).await?;
+    }
     audited::propose(shared, request, Command::RemoveController(RemoveController { id })).await?;
     shared.members.notify_one();
-    Ok(encode(&Empty {}))
+    Ok(encode(&ControllerRemoved { lost }))
 }
 
 /// The remaining members must have a reachable majority.

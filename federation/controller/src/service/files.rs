@@ -19,6 +19,7 @@ use specs::wire::client::{
 
 use super::lookup::{self, FoundJob};
 use super::quota::check_version;
+use super::stores::check_store_started;
 use crate::access::audited;
 use crate::access::authenticate::check_unchanged;
 use crate::request::{ClientRequest, decode, encode};
@@ -54,6 +55,7 @@ pub(super) async fn resolve_inputs(
         add_sources(state, input, &found, resolved)?;
     }
     resolved.files = Some(files);
+    check_store_started(shared, state)?;
     check_home(state, resolved)?;
     Ok(spec)
 }
@@ -110,13 +112,13 @@ pub(crate) async fn prepare_upload(
     let state = shared.confirm().await?;
     check_version(&state, "a job with files", ClusterVersion::FILES)?;
     let spec = super::submit::in_scope(shared, request, &state, spec)?;
+    check_store_started(shared, &state)?;
     check_home(&state, &spec)?;
     super::submit::placeable(shared, &state, &spec)?;
-    let mut stores = shared.with_leader(|leader, _| leader.store_addresses(&state))?;
-    stores.retain(|store| !store.is_draining);
+    let stores = shared.with_leader(|leader, _| leader.writable_stores(&state))?;
     if stores.is_empty() {
-        let fault =
-            Fault::new(FaultCode::Unreachable, format!("no store of {} is up", shared.site));
+        let message = format!("every store of {} is being removed", shared.site);
+        let fault = Fault::new(FaultCode::Unreachable, message);
         return Err(fault.with_hint("see `federation store ls`"));
     }
     let account = spec.account.clone().unwrap_or_else(|| account_of(&request.user()));

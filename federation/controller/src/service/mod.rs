@@ -59,6 +59,7 @@ mod settings;
 mod signals;
 mod signatures;
 mod site;
+mod store_requests;
 mod stores;
 mod submit;
 mod upgrade;
@@ -371,11 +372,12 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Method::ControllerMove => controller::move_to(shared, request).await,
         Method::QuotaSet | Method::QuotaRemove => quota::change(shared, request).await,
         Method::StoreEnrol => stores::enrol(shared, request).await,
+        Method::ControllerStore => stores::enrol_built_in(shared, request).await,
         Method::StoreList => stores::list(shared).await,
         Method::StoreRemove => stores::remove(shared, request).await,
-        Method::StoreReport => stores::report(shared, request).await,
-        Method::StoreAccess => stores::access(shared, request).await,
-        Method::StoreRecord => stores::record(shared, request).await,
+        Method::StoreReport => store_requests::report(shared, request).await,
+        Method::StoreAccess => store_requests::access(shared, request).await,
+        Method::StoreRecord => store_requests::record(shared, request).await,
         Method::UploadPrepare => files::prepare_upload(shared, request).await,
         Method::FilesList => files::list(shared, request).await,
         Method::FilesSnapshot => files::request_snapshots(shared, request).await,

@@ -1,53 +1,94 @@
-//! Enrols, lists and removes stores, and answers their requests. No file content passes through here.
+//! Enrols, lists and removes stores.
 
-use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::key_facts;
 use federation_core::{
-    Command, EnrolStore, EvictFolders, FolderCaller, KeyCheck, RecordFolder, RemoveStore,
-    SpaceShortage, State, StoreRemoval, WriteOrigin, authenticate, check_node_key, check_read,
-    check_write, own_addresses, select_evictions, sole_folders, store_views,
+    Command, EnrolStore, RemoveStore, State, StoreRemoval, UpdateStore, built_in_store,
+    own_addresses, sole_files, sole_folders, store_views,
 };
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
-use specs::id::{KeyId, SiteId, StoreId};
+use specs::id::ControllerId;
+use specs::job::files::size_text;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    Empty, StoreEnrol, StoreEnrolled, StoreRemove, StoreRemoved, StoreViews,
-};
-use specs::wire::revocation::{HeldList, Revoked};
-use specs::wire::store::{
-    AccessGranted, AccessQuery, FolderAccess, StoreCaller, StoreRecord, StoreReport, WriteRequest,
+    BuiltInStoreEnrol, SoleFiles, StoreEnrol, StoreEnrolled, StoreOwner, StoreRemove, StoreRemoved,
+    StoreViews,
 };
 
 use super::quota::check_version;
 use crate::access::audited;
-use crate::access::authenticate::check_store_key;
 use crate::request::{ClientRequest, decode, encode};
 use crate::shared::Shared;
 
 pub(crate) async fn enrol(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let StoreEnrol { name, csr } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "a store", ClusterVersion::FILES)?;
+    Ok(encode(&admit(shared, request, &state, decode(request)?, None).await?))
+}
+
+/// A controller enrols its built-in store at each start.
+pub(crate) async fn enrol_built_in(
+    shared: &Shared,
+    request: &ClientRequest,
+) -> Result<Bytes, Fault> {
+    let Identity::Controller { id, .. } = request.caller else {
+        return Err(Fault::new(FaultCode::Forbidden, "only a controller has a built-in store"));
+    };
+    let BuiltInStoreEnrol { enrol, directory, address } = decode(request)?;
+    specs::address::check(&address).map_err(invalid)?;
+    let state = shared.confirm().await?;
+    check_version(&state, "a built-in store", ClusterVersion::STORES)?;
+    let name = enrol.name.clone();
+    let owner = StoreOwner { controller: id, directory };
+    let enrolled = admit(shared, request, &state, enrol, Some(owner)).await?;
+    // Messages about a store that never starts name its address too.
+    if !state.stores.contains(&name) {
+        let update = UpdateStore { name, address, max_bytes: 0, shared_dir: String::new() };
+        shared.propose(Command::UpdateStore(update)).await?;
+    }
+    Ok(encode(&enrolled))
+}
+
+async fn admit(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    enrol: StoreEnrol,
+    owner: Option<StoreOwner>,
+) -> Result<StoreEnrolled, Fault> {
+    let StoreEnrol { name, csr } = enrol;
     let identity = Identity::Store { site: shared.site.clone(), name: name.clone() };
     let certificate = shared.authority.issue(&shared.env, &identity, &csr.0).map_err(invalid)?;
     let key = key_facts(&shared.env.crypto, &certificate).map_err(invalid)?.id;
-    audited::propose(shared, request, Command::EnrolStore(EnrolStore { name, key })).await?;
-    Ok(encode(&StoreEnrolled {
-        certificate: Blob(certificate),
-        controllers: own_addresses(&state),
-    }))
+    let is_known =
+        state.stores.get(&name).is_some_and(|it| it.key == key) && !state.is_revoked(key);
+    // The restart of a built-in store is no event for the audit log.
+    if owner.is_none() || !is_known {
+        let command = EnrolStore { name, key, owner };
+        audited::propose(shared, request, Command::EnrolStore(command)).await?;
+    }
+    Ok(StoreEnrolled { certificate: Blob(certificate), controllers: own_addresses(state) })
 }
 
-fn invalid(error: impl ToString) -> Fault {
+pub(super) fn invalid(error: impl ToString) -> Fault {
     Fault::new(FaultCode::InvalidArgument, error.to_string())
+}
+
+/// Refuses for the moment that this controller needs to enrol the first store of its site.
+pub(super) fn check_store_started(shared: &Shared, state: &State) -> Result<(), Fault> {
+    if state.stores.is_empty() && shared.local.awaits_store.load(Ordering::Relaxed) {
+        return Err(Fault::new(FaultCode::Busy, "the built-in store is starting"));
+    }
+    Ok(())
 }
 
 pub(crate) async fn list(shared: &Shared) -> Result<Bytes, Fault> {
     let state = shared.confirm().await?;
+    check_store_started(shared, &state)?;
     let stores = shared.with_leader(|leader, now| store_views(&state, leader, now))?;
     Ok(encode(&StoreViews { revision: state.revision, stores }))
 }
@@ -63,7 +104,8 @@ pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<B
     };
     let sole_bytes = sole_folders(&state, &name).map(|(_, folder)| folder.bytes).sum();
     let sole = sole_folders(&state, &name).count() as u64;
-    let has_target = views.iter().any(|it| it.store.name != name && !it.store.is_draining);
+    let has_target = state.stores.iter().any(|(other, it)| *other != name && !it.is_draining);
+    let is_draining = state.stores.get(&name).is_some_and(|store| store.is_draining);
     if sole > 0 && !has_target && !force && !undo {
         let message = format!("no other store could take the folders of {name} ({sole})");
         let hint = "start another store first; with --force these files are lost";
@@ -75,7 +117,7 @@ pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<B
         Some(StoreRemoval::Undo)
     } else if force {
         Some(StoreRemoval::Force)
-    } else if !view.store.is_draining {
+    } else if !is_draining {
         Some(StoreRemoval::Drain)
     } else {
         (sole == 0 && view.pending == 0 && is_heard).then_some(StoreRemoval::Complete)
@@ -92,138 +134,46 @@ pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<B
         shared.with_leader(|leader, _| leader.move_obstacle(&state, &name))?
     };
     let is_done = !shared.group.state().stores.contains(&name);
-    Ok(encode(&StoreRemoved { is_done, sole_bytes, sole_folders: sole, obstacle }))
+    let lost = (is_done && sole > 0).then(|| sole_files(&state, &name));
+    Ok(encode(&StoreRemoved { is_done, sole_bytes, sole_folders: sole, obstacle, lost }))
 }
 
-pub(crate) async fn report(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let name = store_name(request)?;
-    let mut report: StoreReport = decode(request)?;
-    if let Some(port) = report.address.strip_prefix(':') {
-        let ip: IpAddr = request.address.parse().map_err(invalid)?;
-        report.address = SocketAddr::new(ip, port.parse().map_err(invalid)?).to_string();
-    }
-    specs::address::check(&report.address).map_err(invalid)?;
-    let mut state = shared.confirm().await?;
-    let news =
-        shared.with_leader(|leader, now| leader.handle_store_report(now, &state, name, &report))?;
-    if news.needs_plan {
-        shared.plan.notify_one();
-    }
-    if !news.commands.is_empty() {
-        shared.propose_all(&news.commands).await?;
-        state = shared.confirm().await?;
-    }
-    let orders =
-        shared.with_leader(|leader, now| leader.store_orders(now, &state, name, &report))?;
-    Ok(encode(&orders.ok_or_else(|| Fault::new(FaultCode::Busy, "the site begins a recovery"))?))
-}
-
-/// Decides whether the caller of a store may read or write, and evicts folders for a write.
-pub(crate) async fn access(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let store = store_name(request)?;
-    let AccessQuery { caller, access, short_bytes } = decode(request)?;
+/// Removes the built-in store of a controller that is about to be removed. Returns the files that
+/// were given up.
+pub(super) async fn remove_built_in(
+    shared: &Shared,
+    request: &ClientRequest,
+    controller: ControllerId,
+    is_forced: bool,
+) -> Result<Option<SoleFiles>, Fault> {
     let state = shared.confirm().await?;
-    let checked = identify(shared, &state, &caller).and_then(|caller| match &access {
-        FolderAccess::Read(id) => check_read(&state, &caller, id).map(|()| None),
-        FolderAccess::Write(write) => check_write(&state, &caller, write),
-    });
-    let origin = checked.inspect_err(|fault| note_refusal(shared, request, &caller, fault))?;
-    let FolderAccess::Write(write) = &access else {
-        return Ok(encode(&AccessGranted { evicted: Vec::new() }));
+    let Some(name) = built_in_store(&state, controller) else { return Ok(None) };
+    let files = sole_files(&state, name);
+    let views = shared.with_leader(|leader, now| store_views(&state, leader, now))?;
+    let has_guest_files = views.iter().any(|view| view.store.name == *name && view.pending > 0);
+    let refusal = |what: &str| {
+        let message = format!("the store {name} of controller {controller} holds {what}");
+        Fault::new(FaultCode::Conflict, message).with_hint(format!(
+            "start a separate store and run `federation store rm {name}` first, or move the store \
+             with `federation controller replace {controller}`; with --force these files are lost"
+        ))
     };
-    check_not_draining(&state, store, write)?;
-    let is_counted = matches!(origin, Some(WriteOrigin::Upload | WriteOrigin::Attempt));
-    let folder = write.folder.as_ref().filter(|_| is_counted);
-    let at = shared.env.clock.wall();
-    let mut evicted =
-        select_evictions(&state, SpaceShortage { store, bytes: short_bytes, folder }, at)?;
-    if !evicted.is_empty() {
-        shared
-            .propose(Command::EvictFolders(EvictFolders { folders: evicted.clone(), at }))
-            .await?;
-        let state = shared.group.state();
-        evicted.retain(|id| !state.folders.contains(id));
+    if !is_forced && files.folders > 0 {
+        return Err(refusal(&format!(
+            "{} of files that no other store has",
+            size_text(files.bytes)
+        )));
     }
-    Ok(encode(&AccessGranted { evicted }))
-}
-
-fn check_not_draining(state: &State, name: &StoreId, write: &WriteRequest) -> Result<(), Fault> {
-    let is_draining = state.stores.get(name).is_none_or(|store| store.is_draining);
-    if is_draining && write.folder.is_some() {
-        return Err(Fault::new(
-            FaultCode::Unreachable,
-            format!("the store {name} is being removed"),
-        ));
+    if !is_forced && has_guest_files {
+        return Err(refusal("files of guests that are not at their homes yet"));
     }
-    Ok(())
-}
-
-/// Records a write that the store has synced. The caller's rights may have changed since it began.
-pub(crate) async fn record(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let store = store_name(request)?.clone();
-    let StoreRecord { caller, write } = decode(request)?;
-    let state = shared.confirm().await?;
-    let mut sender = shared.site.clone();
-    let mut origin = Some(WriteOrigin::Restore);
-    if let Some(caller) = &caller {
-        let caller = identify(shared, &state, caller)?;
-        origin = check_write(&state, &caller, &write)?;
-        if let FolderCaller::Store(site) = caller {
-            sender = site;
-        }
+    let step = if is_forced { StoreRemoval::Force } else { StoreRemoval::Complete };
+    let command = RemoveStore { name: name.clone(), step };
+    audited::propose(shared, request, Command::RemoveStore(command)).await?;
+    if shared.group.state().stores.contains(name) {
+        let command = RemoveStore { name: name.clone(), step: StoreRemoval::Undo };
+        audited::propose(shared, request, Command::RemoveStore(command)).await?;
+        return Err(refusal("files that have just arrived"));
     }
-    let origin = origin.ok_or_else(|| invalid("the files are of another home"))?;
-    let command = RecordFolder { store, origin, sender, write, at: shared.env.clock.wall() };
-    shared.propose(Command::RecordFolder(command)).await?;
-    Ok(encode(&Empty {}))
-}
-
-fn store_name(request: &ClientRequest) -> Result<&StoreId, Fault> {
-    let Identity::Store { name, .. } = &request.caller else {
-        return Err(Fault::new(FaultCode::Forbidden, format!("{} is not a store", request.caller)));
-    };
-    Ok(name)
-}
-
-/// Checks the key of a store's caller. The store has verified its certificate.
-fn identify(shared: &Shared, state: &State, caller: &StoreCaller) -> Result<FolderCaller, Fault> {
-    let identity = Identity::parse(&caller.identity).map_err(invalid)?;
-    let is_own = identity.site() == Some(&shared.site);
-    let found = match identity {
-        Identity::User { user, .. } if is_own => {
-            let principal = authenticate(state, caller.key, shared.env.clock.wall())?;
-            (principal.user == user).then_some(FolderCaller::User(principal))
-        }
-        Identity::Agent { node, .. } if is_own => {
-            let check = check_node_key(state, &node, caller.key);
-            matches!(check, KeyCheck::Known | KeyCheck::Unrecorded)
-                .then_some(FolderCaller::Node(node))
-        }
-        Identity::Store { site, name } if is_own => {
-            check_store_key(state, &name, Some(caller.key)).ok().map(|()| FolderCaller::Store(site))
-        }
-        Identity::Store { site, .. } => {
-            is_of_peer(state, &site, caller.key).then_some(FolderCaller::Store(site))
-        }
-        Identity::User { .. }
-        | Identity::Agent { .. }
-        | Identity::Controller { .. }
-        | Identity::Anonymous => None,
-    };
-    // Not `forbidden`, after which a sender would delete files: a restored site may lack a key.
-    let message = format!("the site does not accept the key of {}", caller.identity);
-    found.ok_or_else(|| Fault::new(FaultCode::TokenInvalid, message))
-}
-
-fn is_of_peer(state: &State, site: &SiteId, key: KeyId) -> bool {
-    let list = state.peer_revocations.get(site).and_then(HeldList::whole);
-    let mut entries = list.iter().flat_map(|list| &list.entries);
-    state.peers.contains(site)
-        && !entries.any(|entry| matches!(&entry.subject, Revoked::Key(it) if it.key == key))
-}
-
-fn note_refusal(shared: &Shared, request: &ClientRequest, caller: &StoreCaller, fault: &Fault) {
-    if matches!(fault.code, FaultCode::Forbidden | FaultCode::TokenInvalid) {
-        audited::note_refusal(shared, request, &caller.identity, fault.code);
-    }
+    Ok(Some(files).filter(|files| files.folders > 0))
 }

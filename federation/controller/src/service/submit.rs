@@ -379,7 +379,9 @@ fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
 fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let has = state.version;
     let needed = spec.since();
-    let feature = if spec.files.is_some() {
+    let feature = if needed >= ClusterVersion::STORES {
+        "`spec.checkpoint.logs`"
+    } else if spec.files.is_some() {
         "`spec.inputs`, `outputs` or `checkpoint`"
     } else if spec.container.is_some() {
         "`spec.run.image`"

@@ -96,7 +96,12 @@ async fn remove_follower(site: &Site) -> Credentials {
         Credentials::load(&site.env, &site.root.path().join("c2/identity"), "controller").unwrap();
     let member = site.connect_as(&old, site.leader).await;
     call_raw(&member, Method::Reach, &[]).await.unwrap();
-    administer(site, Method::ControllerRemove, &ControllerRemove { id: ControllerId(2) }).await;
+    administer(
+        site,
+        Method::ControllerRemove,
+        &ControllerRemove { id: ControllerId(2), force: false },
+    )
+    .await;
     await_closed(&member).await;
     old
 }

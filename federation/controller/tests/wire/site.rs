@@ -16,7 +16,7 @@ use fabric_quic::service::{NoService, Service};
 use fabric_quic::token::{Token, TokenKind};
 use fabric_quic::trust::TrustStore;
 use fabric_quic::verify::Expect;
-use federation_controller::{ADMIN, InitOptions, Joining, KNOWN};
+use federation_controller::{ADMIN, InitOptions, Joining, KNOWN, MemberOptions};
 use specs::codec::{Blob, Message, OrDefault};
 use specs::fault::Fault;
 use specs::gpu::{GpuInfo, InventorySource};
@@ -84,6 +84,7 @@ impl Site {
         let leader = free_port();
         let follower = free_port();
         let options = InitOptions {
+            store: None,
             site: name.clone(),
             listen: leader,
             advertise: None,
@@ -122,7 +123,8 @@ impl Site {
         };
         let client = self.connect(self.leader).await;
         let added: ControllerAdded = ask(&client, Method::ControllerAdd, &question).await;
-        federation_controller::write_member(env, &dir, listen, None, None, &added, key).unwrap();
+        let options = MemberOptions { listen, advertise: None, metrics: None, store: None };
+        federation_controller::write_member(env, &dir, &options, &added, key).unwrap();
         self.controllers.push(Controller::start(env, dir));
         let client = self.connect(listen).await;
         let begun = Instant::now();

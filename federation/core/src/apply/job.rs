@@ -181,7 +181,7 @@ pub(super) fn mark_ended(
     for lease in leases {
         lease::forget_lapsed(state, lease);
     }
-    waits::handle_job_end(state, id);
+    waits::handle_job_end(state, id, at);
 }
 
 /// Begins a new attempt with the next epoch.
@@ -204,6 +204,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         yielded: None,
         image: None,
         is_recalled: false,
+        has_own_work_folder: false,
     });
 }
 
@@ -246,7 +247,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {
-            waits::choose_results(state, end);
+            waits::choose_results(state, end, at);
             return end_job(state, fx, end.job, last, end.outcome.clone(), at);
         }
         Some(RetryDecision::Again { is_loss }) => is_loss,
@@ -291,7 +292,7 @@ pub(crate) fn record_late_result(
         return;
     }
     record_end(job, end);
-    waits::choose_results(state, end);
+    waits::choose_results(state, end, at);
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if let JobPhase::Queued(_) = job.phase {
         end_job(state, fx, end.job, retry::last_state(&end.outcome), end.outcome.clone(), at);

@@ -86,6 +86,7 @@ pub(crate) fn start_here(
     let id = LeaseId(state.last_lease.0 + 1);
     service::record_placement(state, &mut job, at);
     job::begin_attempt(&mut job, own.clone(), nodes, id);
+    super::files::waits::record_work_folder(state, &mut job);
     let key = job.queue_key();
     let class = class.filter(|_| state.version >= ClusterVersion::QUEUEING);
     job.phase = JobPhase::Leased(Leased { lease: id, class });

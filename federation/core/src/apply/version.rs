@@ -24,7 +24,7 @@ use crate::state::State;
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::FILES;
+const NEWEST: ClusterVersion = ClusterVersion::STORES;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -118,6 +118,7 @@ impl Command {
             | Self::SetYieldingHomes(_)
             | Self::WithdrawJobs(_)
             | Self::RemovePeer(_) => ClusterVersion::RECALLS,
+            Self::EnrolStore(command) if command.owner.is_some() => ClusterVersion::STORES,
             Self::EnrolStore(_)
             | Self::UpdateStore(_)
             | Self::RemoveStore(_)

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, JobId, KeyId, Revision, SiteId, StoreId};
 use specs::job::files::FolderId;
 use specs::unit::Timestamp;
+use specs::wire::client::StoreOwner;
 use specs::wire::store::WriteRequest;
 
 use crate::state::FileWait;
@@ -36,6 +37,8 @@ specs::message! {
     pub struct EnrolStore {
         1 => name: StoreId,
         2 => key: KeyId,
+        /// Present for a built-in store. Since `ClusterVersion::STORES`.
+        3 => owner: Option<StoreOwner>,
     }
 
     /// Records the settings that a store has reported.

@@ -1,7 +1,10 @@
-//! The rule that keeps guests off nodes that do not isolate jobs.
+//! What follows for jobs from the isolation of their nodes.
 
-use specs::isolation::NodeIsolation;
+use specs::id::NodeId;
+use specs::isolation::{NodeIsolation, RunAs};
 use specs::site::{GuestPolicy, IsolationPolicy};
+
+use crate::state::State;
 
 /// True if no new guest may start on a node whose agent reports this.
 pub(crate) fn bars_guests(policy: &IsolationPolicy, reported: Option<&NodeIsolation>) -> bool {
@@ -9,4 +12,15 @@ pub(crate) fn bars_guests(policy: &IsolationPolicy, reported: Option<&NodeIsolat
         GuestPolicy::Any => false,
         GuestPolicy::Isolated => !reported.is_some_and(|node| node.isolates(&policy.run_as)),
     }
+}
+
+/// True if each of the nodes gives a job the work folder that all isolated attempts have.
+pub(crate) fn has_fixed_work_folder(state: &State, nodes: &[NodeId], has_image: bool) -> bool {
+    nodes.iter().all(|id| {
+        let node = state.nodes.get(id).and_then(|node| node.isolation.as_deref());
+        node.is_some_and(|node| {
+            let is_isolated = node.effective_run_as(&state.isolation().run_as) != RunAs::Agent;
+            node.has_fixed_work_folder && (is_isolated || has_image)
+        })
+    })
 }

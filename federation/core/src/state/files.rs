@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, Epoch, KeyId, NodeId, Revision, StoreId};
 use specs::job::files::{Digest, FolderId};
 use specs::unit::Timestamp;
+use specs::wire::client::{DiscardedCheckpoint, StoreOwner};
 
 use super::table::{Index, Table};
 
@@ -18,6 +19,8 @@ specs::message! {
         3 => max_bytes: u64,
         4 => shared_dir: String,
         5 => is_draining: bool,
+        /// Present for a built-in store. Absent below `ClusterVersion::STORES`.
+        6 => owner: Option<StoreOwner>,
     }
 
     /// A folder whose every byte is synced in a store of this site.
@@ -51,6 +54,12 @@ specs::message! {
         3 => parts: Vec<StoredPart>,
     }
 
+    /// The results of an attempt that was given up as lost. They count if its end arrives.
+    pub struct ProvisionalResults {
+        1 => epoch: Epoch,
+        2 => parts: Vec<StoredPart>,
+    }
+
     /// The files that a job has sent home. The record outlives an archived job while it has folders.
     pub struct JobFiles {
         1 => account: AccountId,
@@ -71,6 +80,10 @@ specs::message! {
         10 => snapshot: Vec<StoredPart>,
         /// A user has deleted the files.
         11 => is_deleted: bool,
+        /// Empty once an attempt's end counts, and below `ClusterVersion::STORES`.
+        12 => provisional: Vec<ProvisionalResults>,
+        /// Absent below `ClusterVersion::STORES`.
+        13 => last_discard: Option<DiscardedCheckpoint>,
     }
 
     /// What a job waits for. A queued job with such a record is not in the planner's queue.
@@ -107,6 +120,8 @@ impl JobFiles {
             snapshot_request: Revision(0),
             snapshot: Vec::new(),
             is_deleted: false,
+            provisional: Vec::new(),
+            last_discard: None,
         }
     }
 
@@ -117,6 +132,15 @@ impl JobFiles {
 
     /// The digests of all folders that it refers to.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
+        self.needed_digests().chain(self.provisional_digests())
+    }
+
+    pub(crate) fn provisional_digests(&self) -> impl Iterator<Item = Digest> {
+        self.provisional.iter().flat_map(|it| &it.parts).filter_map(|part| part.digest)
+    }
+
+    /// The digests of its checkpoints, its results and its snapshot.
+    pub(crate) fn needed_digests(&self) -> impl Iterator<Item = Digest> {
         let checkpoints = self.checkpoints.iter().chain(&self.partial).flat_map(|it| &it.parts);
         checkpoints.chain(&self.results).chain(&self.snapshot).filter_map(|part| part.digest)
     }

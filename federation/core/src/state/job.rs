@@ -114,6 +114,9 @@ specs::message! {
         /// Its host has recalled it, or its home has drained the peering. Never below
         /// [`ClusterVersion::RECALLS`].
         120 => is_recalled: bool,
+        /// The job has files, and the path of its work folder is one that no other attempt has.
+        /// Never below [`ClusterVersion::STORES`].
+        130 => has_own_work_folder: bool,
     }
 
     /// The record that an attempt was preempted.

@@ -129,6 +129,7 @@ fn attempt_view(attempt: &Attempt) -> AttemptView {
         preempted_at: attempt.preempted.as_ref().map(|it| it.at).unwrap_or_default(),
         cause_number: attempt.outcome.as_ref().map_or(0, cause_number),
         image: attempt.image.as_deref().cloned(),
+        has_own_work_folder: attempt.has_own_work_folder,
     }
 }
 

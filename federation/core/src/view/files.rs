@@ -1,4 +1,4 @@
-//! The views of stores and of the files of jobs.
+//! The view of the files of a job.
 
 use alloc::format;
 use alloc::string::String;
@@ -7,33 +7,17 @@ use alloc::vec::Vec;
 use specs::id::{Epoch, Revision};
 use specs::job::files::size_text;
 use specs::unit::Instant;
-use specs::wire::client::{CheckpointView, JobFilesView, ResultState, StoreView};
+use specs::wire::client::{CheckpointView, JobFilesView, ResultState};
 use specs::wire::parts::PendingFiles;
 
+use super::stores::{down_stores, orphaned_holder};
 use crate::leader::Leader;
-use crate::leader::files::stores::address_of;
 use crate::rules::files::inputs::node_folders;
 use crate::rules::files::parts::{former_host, result_state};
 use crate::state::{Job, JobFiles, State, StoredPart};
 
 /// Most notes of nodes that one view repeats.
 const NOTES_MAX: usize = 3;
-
-#[must_use]
-pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreView> {
-    let views = state.stores.iter().filter_map(|(name, store)| {
-        let tracked = leader.files().stores.get(name);
-        Some(StoreView {
-            store: address_of(state, name)?,
-            is_up: tracked.is_some_and(|it| it.is_up),
-            max_bytes: store.max_bytes,
-            used_bytes: tracked.map_or(0, |it| it.used_bytes),
-            heard: tracked.map(|it| now.since(it.heard_at)),
-            pending: tracked.map_or(0, |it| it.pending.len() as u64),
-        })
-    });
-    views.collect()
-}
 
 #[must_use]
 pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -> JobFilesView {
@@ -48,6 +32,13 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     }
     if result_state == ResultState::InTransit && pending.is_some_and(|it| it.waits_for_space) {
         result_state = ResultState::WaitsForSpace;
+    }
+    let mut results = node_folders(state, job.id, record, &record.results);
+    let mut result_note = result_note(state, job, record, result_state, pending);
+    if let Some(store) = orphaned_holder(state, leader, &results) {
+        result_state = ResultState::Lost;
+        result_note = format!("they are in the store {store}, whose controller is gone");
+        results.clear();
     }
     let checkpoints = record.checkpoints.iter().map(|checkpoint| CheckpointView {
         epoch: checkpoint.epoch,
@@ -68,14 +59,16 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         array_index: job.array_index,
         uploads: spec.uploaded().filter(|it| state.folders.contains(&it.id)).cloned().collect(),
         result_state,
-        results: node_folders(state, job.id, record, &record.results),
-        result_note: result_note(state, job, record, result_state, pending),
+        results,
+        result_note,
         checkpoints: checkpoints.collect(),
         checkpoint_note: checkpoint_note(record, &obstacle),
         snapshot: node_folders(state, job.id, record, snapshot),
         awaits_checkpoint: job.has_ended() && current.is_some_and(|it| !it.waits_for_space),
         awaits_snapshot: is_requested && !has_snapshot,
         snapshot_note: if has_snapshot { notes(snapshot) } else { obstacle },
+        last_discard: record.last_discard.clone(),
+        down_stores: down_stores(state, leader, job),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The rules for stores and the files of jobs that the simulator does not reach.
 
 mod access;
+mod built_in;
+mod guests;
 mod lab;
 mod late_results;
 mod residency;

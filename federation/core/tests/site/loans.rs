@@ -82,3 +82,40 @@ fn late_orders_of_a_home_change_nothing() {
     }
     assert!(giga.state.leases.is_empty(), "a loan that was cancelled is not admitted");
 }
+
+#[test]
+fn a_host_counts_a_loan_from_its_report_and_not_from_the_answer() {
+    let (mut berlin, mut giga) = two_sites();
+    berlin.submit(1, gang(2, 8));
+    exchange(&mut berlin, &mut giga);
+    let home = berlin.state.own().unwrap().clone();
+    let report = giga.leader.ask_peer(giga.instant(), &giga.state, &home).unwrap();
+    let at_report = giga.heartbeat("g1", 1, 8, vec![]).leases[0].validity.remaining;
+    let orders = berlin.leader.peer_orders(&berlin.state, &report).unwrap();
+    let delay = Millis(2_000);
+    giga.advance(delay);
+    assert_eq!(giga.leader.handle_peer_orders(giga.instant(), AT, &giga.state, &orders), []);
+    let remaining = giga.heartbeat("g1", 1, 8, vec![]).leases[0].validity.remaining;
+    assert!(at_report > delay && remaining < Millis(at_report.0 - delay.0 / 2), "{remaining}");
+}
+
+#[test]
+fn a_home_does_not_renew_a_loan_that_it_has_given_up() {
+    let (mut berlin, mut giga) = two_sites();
+    berlin.submit(1, gang(2, 8));
+    exchange(&mut berlin, &mut giga);
+    giga.start_guest(1);
+    giga.report_to(&mut berlin);
+    for _ in 0..4 {
+        berlin.advance(Millis(100_000));
+        berlin.heartbeat("n1", 1, 8, vec![]);
+        berlin.poll();
+    }
+    assert_eq!(berlin.state_of(1), JobState::Queued);
+    let home = berlin.state.own().unwrap().clone();
+    let report = giga.leader.ask_peer(giga.instant(), &giga.state, &home).unwrap();
+    assert_eq!(report.guests[0].outcome, None);
+    berlin.receive(&report);
+    let orders = berlin.leader.peer_orders(&berlin.state, &report).unwrap();
+    assert!(orders.loans.iter().all(|loan| loan.epoch != Epoch(1)), "{:?}", orders.loans);
+}

@@ -22,6 +22,8 @@ pub(super) struct AttemptStore {
     checkpoints: Checkpoints,
     log_index: LogIndex,
     uploads: Uploader,
+    /// Ended attempts whose standard error may still get a line about their last checkpoint.
+    open_logs: Vec<LeaseId>,
     unreported: UnreportedEnds,
     sweeper: Sweeper,
     cleaner: Cleaner,
@@ -44,6 +46,7 @@ impl AttemptStore {
             checkpoints: Checkpoints::default(),
             log_index,
             uploads,
+            open_logs: Vec::new(),
             unreported: UnreportedEnds::of(now, unreported),
             sweeper: Sweeper::new(now),
             cleaner,
@@ -63,9 +66,20 @@ impl AttemptStore {
 
     /// Marks the attempt's output as complete, uploads it, and deletes its temporary files.
     pub(super) fn handle_exit(&mut self, lease: LeaseId, exit: &ExitRecord) {
-        self.log_index.end(lease);
         self.cleaner.clean(lease);
+        if self.job_files.may_discard(lease) {
+            return self.open_logs.push(lease);
+        }
+        self.log_index.end(lease);
         if !exit.is_silent {
+            self.uploads.send(lease);
+        }
+    }
+
+    /// Completes the output of the attempts whose last checkpoint has been handled.
+    pub(super) fn close_logs(&mut self) {
+        for lease in self.open_logs.extract_if(.., |lease| !self.job_files.may_discard(*lease)) {
+            self.log_index.end(lease);
             self.uploads.send(lease);
         }
     }
@@ -112,6 +126,7 @@ impl AttemptStore {
 
     /// Waits until the output of all attempts that ended under this process is uploaded.
     pub(super) async fn flush_uploads(&mut self) {
+        self.close_logs();
         self.uploads.flush().await;
     }
 }

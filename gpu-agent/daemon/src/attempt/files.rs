@@ -10,6 +10,7 @@
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
 //!                   /private      of an isolated attempt: its /tmp, /var/tmp and checkpoint file
+//!                   /container    what is needed to read the work folder of a container
 //!                   /cgroups      the paths of its cgroups, until the agent has seen them removed
 //!                   /exit         the outcome; written once every process is gone
 //!                   /forgotten    the controllers have the outcome
@@ -26,7 +27,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -75,6 +76,7 @@ pub(crate) const PRIVATE_TMP: &str = "private/tmp";
 pub(crate) const PRIVATE_VAR_TMP: &str = "private/var-tmp";
 pub(crate) const PRIVATE_CHECKPOINTS: &str = "private/saved";
 pub(crate) const CGROUPS: &str = "cgroups";
+const CONTAINER: &str = "container";
 const EXIT: &str = "exit";
 const FORGOTTEN: &str = "forgotten";
 const SENT: &str = "sent";
@@ -91,6 +93,16 @@ specs::message! {
         7 => home: SiteId,
         /// The number of nodes of the whole attempt; zero from an earlier release.
         8 => nodes: u32,
+    }
+
+    /// How an attempt's container sees its work folder.
+    #[derive(Default)]
+    pub struct ContainerRecord {
+        /// The image's working directory, if the work folder is its writable layer.
+        1 => workdir: String,
+        /// The user ids on the node for the users of the container other than root.
+        2 => first_uid: u32,
+        3 => uid_count: u32,
     }
 }
 
@@ -269,6 +281,29 @@ impl Attempts {
     pub(crate) fn record(&self, lease: LeaseId) -> Option<AttemptRecord> {
         let bytes = fs::read(self.path(lease).join(RECORD)).ok()?;
         AttemptRecord::decode(&bytes).ok().filter(|record| record.lease == lease)
+    }
+
+    pub(crate) fn container(&self, lease: LeaseId) -> Option<ContainerRecord> {
+        ContainerRecord::decode(&fs::read(self.path(lease).join(CONTAINER)).ok()?).ok()
+    }
+
+    pub(crate) fn write_container(
+        &self,
+        lease: LeaseId,
+        record: &ContainerRecord,
+    ) -> io::Result<()> {
+        fs::write(self.path(lease).join(CONTAINER), record.encode())
+    }
+
+    /// Appends a line to a task's standard error, also after the attempt's end.
+    pub(crate) fn append_error_line(
+        &self,
+        lease: LeaseId,
+        task: u32,
+        line: &str,
+    ) -> io::Result<()> {
+        let path = self.output(lease, task, LogStream::Stderr);
+        atomic_file::private().append(true).open(path)?.write_all(format!("{line}\n").as_bytes())
     }
 
     /// The exit record; none if the attempt has not ended, or if the record is missing.

@@ -6,15 +6,18 @@
 //! ```
 //!
 //! # Invariants
-//! * A job's files are read and written with the rights of its user.
+//! * A job's files are read and written with the rights of its user. Those of a container are read
+//!   with the rights of root in that container.
 //! * An attempt is reported as pending from the report of its end until a store has all its parts.
 
 mod checkpoint;
 mod collector;
 mod copy;
 pub(crate) mod download;
+mod history;
 mod outbox;
 mod sender;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -90,6 +93,7 @@ impl JobFiles {
                 addresses: receiver,
                 patience: DOWNLOAD_PATIENCE,
                 reads_in_place: true,
+                activity: Arc::default(),
             },
             result_permits: Arc::new(Semaphore::new(RESULTS_IN_FLIGHT)),
             wake: wake.clone(),
@@ -99,7 +103,7 @@ impl JobFiles {
         directory_tree::remove(&attempts.staging_directory())?;
         for outbox in Outbox::load_all(attempts)? {
             let lease = outbox.lease();
-            files.track(outbox);
+            files.track(outbox, running.contains(&lease));
             if !running.contains(&lease) {
                 files.handle_end(lease);
             }
@@ -122,7 +126,7 @@ impl JobFiles {
             // The other nodes of its gang may have started, and their home waits for all.
             if ended.contains(lease) && !self.attempts.contains_key(lease) {
                 let record = OutboxRecord::new(&order.known, None);
-                self.track(Outbox::new(&self.context.attempts, *lease, record));
+                self.track(Outbox::new(&self.context.attempts, *lease, record), false);
                 self.handle_end(*lease);
             }
             let Some(tracked) = self.attempts.get(lease) else { continue };
@@ -142,8 +146,9 @@ impl JobFiles {
         launch: &mut Launch,
     ) -> Option<Download> {
         launch.spec.files.as_ref()?;
-        let record = OutboxRecord::new(known, Some(launch));
-        let outbox = self.track(Outbox::new(&self.context.attempts, lease, record));
+        let mut record = OutboxRecord::new(known, Some(launch));
+        record.add_output_logs(launch, &self.context.node);
+        let outbox = self.track(Outbox::new(&self.context.attempts, lease, record), false);
         // The supervisor does not need the list, which may be longer than its messages.
         Some(Download::new(self.context.clone(), outbox, launch.files.take()))
     }
@@ -153,6 +158,14 @@ impl JobFiles {
         let Some(tracked) = self.attempts.get(&lease) else { return };
         self.last_end = self.context.env.clock.now();
         tracked.orders.send_modify(|orders| orders.has_ended = true);
+    }
+
+    /// True until the attempt's last checkpoint is copied or discarded.
+    pub(crate) fn may_discard(&self, lease: LeaseId) -> bool {
+        self.attempts.get(&lease).is_some_and(|tracked| {
+            let record = tracked.outbox.record();
+            record.checkpoint.is_some() && !record.is_closed
+        })
     }
 
     /// The attempts whose files no store has yet.
@@ -170,7 +183,7 @@ impl JobFiles {
             })
     }
 
-    fn track(&mut self, outbox: Outbox) -> Arc<Outbox> {
+    fn track(&mut self, outbox: Outbox, is_adopted: bool) -> Arc<Outbox> {
         let outbox = Arc::new(outbox);
         let (orders, receiver) = watch::channel(CollectorOrders::default());
         let context = self.context.clone();
@@ -179,7 +192,7 @@ impl JobFiles {
         let shared = outbox.clone();
         self.context.env.spawn(async move {
             tokio::select! {
-                _ = futures::future::join(Box::pin(collector.run()), Box::pin(sender.run())) => {}
+                _ = futures::future::join(Box::pin(collector.run(is_adopted)), Box::pin(sender.run())) => {}
                 () = Box::pin(shared.sync_when_due(&context.env)) => {}
             }
             shared.finish().await;

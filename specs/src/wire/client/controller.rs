@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::SoleFiles;
 use crate::codec::{Blob, OrDefault};
 use crate::id::{ControllerId, RequestId, Revision, SiteId};
 use crate::unit::{Millis, Timestamp};
@@ -145,9 +146,18 @@ crate::message! {
         4 => ca_key: Blob,
         5 => site: SiteId,
         6 => controllers: Vec<String>,
+        /// The files in the built-in store of the controller that is replaced.
+        7 => sole_files: Option<SoleFiles>,
     }
 
     pub struct ControllerRemove {
         1 => id: ControllerId,
+        /// Gives up the files that only its built-in store has.
+        2 => force: bool,
+    }
+
+    pub struct ControllerRemoved {
+        /// The files that were given up.
+        1 => lost: Option<SoleFiles>,
     }
 }

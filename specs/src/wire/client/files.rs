@@ -5,11 +5,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
-use crate::id::{AccountId, Epoch, JobId, Revision, StoreId};
+use crate::id::{AccountId, ControllerId, Epoch, JobId, Revision, StoreId};
 use crate::job::files::Folder;
 use crate::job::{JobSpec, PlacementSpec};
 use crate::unit::{Millis, Timestamp};
 use crate::wire::parts::{NodeFolder, StoreAddress};
+use crate::wire::store::StoreSpace;
 
 crate::enumeration! {
     /// Where the results of a job are.
@@ -35,6 +36,34 @@ crate::message! {
         2 => csr: Blob,
     }
 
+    /// A controller admits its built-in store.
+    pub struct BuiltInStoreEnrol {
+        1 => enrol: StoreEnrol,
+        /// The absolute path on the controller's machine.
+        2 => directory: String,
+        /// Where the store will listen.
+        3 => address: String,
+    }
+
+    /// The controller that runs a store.
+    pub struct StoreOwner {
+        1 => controller: ControllerId,
+        /// The store's directory on that controller's machine.
+        2 => directory: String,
+    }
+
+    /// The files that no other store has.
+    pub struct SoleFiles {
+        1 => store: StoreId,
+        2 => bytes: u64,
+        3 => folders: u64,
+        /// Descriptions for people, such as `job-7 (train): results, 1.2 GiB`.
+        4 => entries: Vec<String>,
+        /// The number of entries that were left out.
+        5 => further: u64,
+        6 => owner: Option<StoreOwner>,
+    }
+
     pub struct StoreEnrolled {
         1 => certificate: Blob,
         2 => controllers: Vec<String>,
@@ -56,6 +85,8 @@ crate::message! {
         3 => sole_folders: u64,
         /// Why the last move failed; usually empty.
         4 => obstacle: String,
+        /// The files that a forced removal has given up.
+        5 => lost: Option<SoleFiles>,
     }
 
     pub struct StoreView {
@@ -68,6 +99,12 @@ crate::message! {
         5 => heard: Option<Millis>,
         /// Attempts of guests whose files it has yet to send home.
         6 => pending: u64,
+        /// Present for a built-in store.
+        7 => owner: Option<StoreOwner>,
+        /// A built-in store that takes no new files, because the site has a separate store.
+        8 => is_standby: bool,
+        /// None until the store has reported to this leader, and for a store of an earlier release.
+        9 => space: Option<StoreSpace>,
     }
 
     pub struct StoreViews {
@@ -82,6 +119,7 @@ crate::message! {
 
     pub struct UploadTarget {
         1 => account: AccountId,
+        /// The stores that take new files. If none of them is up, those that are down.
         2 => stores: Vec<StoreAddress>,
         /// The job's policy, with the restrictions of its inputs.
         3 => placement: PlacementSpec,
@@ -104,6 +142,13 @@ crate::message! {
         4 => parts: Vec<NodeFolder>,
     }
 
+    pub struct DiscardedCheckpoint {
+        1 => epoch: Epoch,
+        /// When the job announced it, by its node's clock.
+        2 => saved_at: Timestamp,
+        3 => reason: String,
+    }
+
     pub struct JobFilesView {
         1 => job: JobId,
         2 => array_index: u32,
@@ -123,6 +168,10 @@ crate::message! {
         11 => snapshot_note: String,
         /// The job has ended, and its last checkpoint may still be in transit.
         12 => awaits_checkpoint: bool,
+        /// The last checkpoint that was discarded, even if a later one has arrived.
+        13 => last_discard: Option<DiscardedCheckpoint>,
+        /// The stores that the job's files are in or wait for, if none of them is up.
+        14 => down_stores: Vec<StoreAddress>,
     }
 
     pub struct JobFilesViews {

@@ -153,6 +153,8 @@ crate::message! {
         20 => cause_number: u32,
         /// Present once a node has resolved the job's image.
         21 => image: Option<ResolvedImage>,
+        /// The path of its work folder is one that no other attempt has.
+        22 => has_own_work_folder: bool,
     }
 
     pub struct JobView {

@@ -4,6 +4,7 @@
 use federation_core::{Job, JobFiles, JobPhase, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::Epoch;
+use specs::version::ClusterVersion;
 use specs::wire::agent::Ending;
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::WriteRequest;
@@ -15,9 +16,13 @@ use crate::world::coverage::Mark;
 
 const OF_LAST_ATTEMPT: &str = "files: results are those of the attempt whose end counts";
 const NOT_REFUSED: &str = "files: the results of the attempt whose end counts are accepted";
+const LEAVES_HOLDER: &str = "files: the result of an attempt that has ended leaves its holder";
 
 pub(crate) fn note_refusal(world: &mut World, state: &State, write: &WriteRequest, fault: &Fault) {
-    let Some(part) = write.part.as_ref().filter(|_| fault.code != FaultCode::Busy) else { return };
+    let Some(part) = &write.part else { return };
+    if fault.code == FaultCode::Busy {
+        return check_wait(world, state, part);
+    }
     world.note(|_| format!("refused: {fault}: {part:?}"));
     let Some(job) = state.jobs.get(&part.job) else { return };
     world.coverage.add(Mark::LatePartsRefused, u64::from(part.epoch < job.epoch));
@@ -27,13 +32,23 @@ pub(crate) fn note_refusal(world: &mut World, state: &State, write: &WriteReques
     }
 }
 
-/// A host that has reported a gang as lost may report its true end later. The home does not wait
-/// for that with the results of nodes that were stopped.
+/// A result waits at its holder only while its attempt is open.
+fn check_wait(world: &mut World, state: &State, part: &Part) {
+    let attempt = state.jobs.get(&part.job).and_then(|job| attempt_of(job, part.epoch));
+    let has_ended = attempt.is_some_and(|attempt| attempt.outcome.is_some());
+    if part.kind == PartKind::Result && has_ended && state.version >= ClusterVersion::STORES {
+        world.violate(LEAVES_HOLDER, format!("{part:?}"));
+    }
+}
+
+/// A host that has reported a gang as lost may report its true end later. A home below
+/// [`ClusterVersion::STORES`] cannot record the results of its stopped nodes meanwhile.
 fn is_given_up_by_host(state: &State, job: &Job, part: &Part) -> bool {
     let attempt = attempt_of(job, part.epoch);
     let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
     let host = attempt.and_then(|attempt| state.peers.get(&attempt.host));
-    !part.has_exited
+    state.version < ClusterVersion::STORES
+        && !part.has_exited
         && host.is_some_and(|host| host.suspicion.is_none())
         && outcome.is_some_and(|it| matches!(it.ending, Ending::Lost | Ending::Fenced))
 }

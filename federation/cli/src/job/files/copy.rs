@@ -14,13 +14,16 @@ use fabric_files::unpack::{UnpackMode, unpack};
 use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::job::files::{FileSpec, is_within, normalize, shown, size_text};
+use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{Empty, JobFilesView, JobSelector, JobView, ResultState};
 use specs::wire::method::Method;
 use specs::wire::parts::NodeFolder;
 
+use super::notices::FileNotices;
 use super::results::{SettledFiles, settled, state_text};
-use super::{FEATURE, OpenParts, files_text, stores_of};
+use super::store_access::{STORE_PATIENCE, StoreAccess};
+use super::{FEATURE, OpenParts, files_text};
 use crate::app::{App, unless_interrupted};
 use crate::client::Client;
 use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
@@ -70,7 +73,7 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
     client.require_version(ClusterVersion::FILES, FEATURE).await?;
     let shown_jobs = show::read(&mut client, text, EnvValues::Hidden, Extent::All).await?;
     let files = shown_jobs.spec.files.as_deref().cloned().unwrap_or_default();
-    let copier = Copier::new(args, text, path, &files)?;
+    let copier = Copier { timeout: app.timeout(), ..Copier::new(args, text, path, &files)? };
     let jobs = &shown_jobs.views.jobs;
     if copier.is_output && jobs.iter().any(|job| !job.state.is_terminal()) {
         let selector = JobSelector { text: text.to_owned() };
@@ -84,6 +87,10 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
             destination.push(format!("{}/", job.array_index));
         }
         if let Err(failure) = copier.copy(&mut client, job, &destination).await {
+            // The other elements of an array would wait for the same store.
+            if failure.code() == Some(FaultCode::Unreachable) {
+                return Err(failure);
+            }
             output::failure(&failure, app.terminal());
             exit_code.get_or_insert(failure.exit_code());
         }
@@ -97,6 +104,7 @@ struct Copier {
     node: Option<NodeId>,
     is_output: bool,
     is_checkpoint: bool,
+    timeout: Option<Millis>,
 }
 
 /// The stored files that a copy reads.
@@ -111,7 +119,8 @@ impl Copier {
         let is_output = files.outputs.iter().any(|it| overlaps(it, &path));
         let is_checkpoint = files.checkpoint.as_ref().is_some_and(|it| overlaps(&it.path, &path));
         if is_output || is_checkpoint {
-            return Ok(Self { path, node: args.node.clone(), is_output, is_checkpoint });
+            let node = args.node.clone();
+            return Ok(Self { path, node, is_output, is_checkpoint, timeout: None });
         }
         let sent = files.outputs.iter().chain(files.checkpoint.iter().map(|it| &it.path));
         let sent: Vec<&str> = sent.map(|path| shown(path)).collect();
@@ -127,18 +136,37 @@ impl Copier {
     }
 
     async fn copy(&self, client: &mut Client, job: &JobView, destination: &Path) -> Outcome<()> {
+        let patience = self.timeout.unwrap_or(STORE_PATIENCE);
+        let SettledFiles { view, stores } =
+            settled(client, job, &mut FileNotices::default(), Some(patience)).await?;
+        let access = StoreAccess::new(client, stores, self.timeout);
+        access.run(self.copy_from(&access.stores, job, &view, destination)).await
+    }
+
+    async fn copy_from(
+        &self,
+        stores: &Stores,
+        job: &JobView,
+        view: &JobFilesView,
+        destination: &Path,
+    ) -> Outcome<()> {
         let name = view::name(job);
-        let SettledFiles { view, stores } = settled(client, job.id, &name).await?;
-        let stores = stores_of(client, stores);
-        let mut source = self.source(&view, &name)?;
+        let mut source = self.source(view, &name)?;
         if source.what == LAST_CHECKPOINT {
-            source = self.earlier_checkpoint(&stores, &view).await?.unwrap_or(source);
+            source = self.earlier_checkpoint(stores, view).await?.unwrap_or(source);
         }
         if let Some(node) = &self.node {
             source.parts.retain(|part| part.node.as_ref() == Some(node));
         }
-        let parts = OpenParts::open(&stores, &source.parts).await?;
-        let selection = parts.select(&self.path, OnConflict::Fail)?;
+        let parts = OpenParts::open(stores, &source.parts).await?;
+        let mut selection = parts.select(&self.path, OnConflict::Fail)?;
+        // A checkpoint's files may be open to all users of the job's container.
+        let entries = selection.entries.iter_mut().map(|selected| &mut selected.entry);
+        for entry in
+            entries.filter(|it| source.what.ends_with("checkpoint") && it.mode & 0o002 != 0)
+        {
+            entry.mode &= !0o022;
+        }
         if selection.entries.is_empty() && !selection.skipped_links.is_empty() {
             let failure = Failure::usage(format!("`{}` is a symbolic link", self.path));
             return Err(failure.with_hint("copy the folder that contains it, or its target"));
@@ -164,7 +192,7 @@ impl Copier {
         let kept = if unchanged == 0 { String::new() } else { format!("; {unchanged} unchanged") };
         note(&format!("copied {files}, {size}, from {} of {name}{kept}", source.what));
         if view.result_state == ResultState::Lost && self.is_output {
-            return Err(Failure::new(FaultCode::NotFound, state_text(&view, &name)));
+            return Err(Failure::new(FaultCode::NotFound, state_text(view, &name)));
         }
         if !source.note.is_empty() {
             note(&format!("warning: {}", source.note));

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use specs::job::files::{FileSpec, shown, size_text};
-use specs::wire::client::{CheckpointView, JobFilesView, ResultState};
+use specs::job::files::{FileSpec, WORK_FOLDER, shown, size_text};
+use specs::unit::Timestamp;
+use specs::wire::client::{
+    CheckpointView, DiscardedCheckpoint, JobFilesView, JobView, ResultState,
+};
 use specs::wire::parts::NodeFolder;
 
 use super::{after_colon, files_text};
@@ -28,6 +31,9 @@ pub(crate) fn export(files: &FileSpec, spec: &mut Value) {
     }
     if let Some(it) = &files.checkpoint {
         spec["checkpoint"] = json!({ "path": it.path, "keep": it.keep, "sharded": it.is_sharded });
+        if !it.logs.is_empty() {
+            spec["checkpoint"]["logs"] = it.logs.clone().into();
+        }
     }
 }
 
@@ -39,7 +45,8 @@ pub(crate) fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
     let outputs: Vec<&str> = files.outputs.iter().map(|path| shown(path)).collect();
     let checkpoint = files.checkpoint.as_ref().map(|it| {
         let sharded = if it.is_sharded { ", sharded" } else { "" };
-        format!("{}, keep {}{sharded}", it.path, it.keep)
+        let logs = if it.logs.is_empty() { "" } else { ", logs " };
+        format!("{}, keep {}{sharded}{logs}{}", it.path, it.keep, it.logs.join(" "))
     });
     let rows = [
         ("Inputs", uploads.chain(results).collect::<Vec<_>>().join("\n")),
@@ -69,7 +76,28 @@ pub(crate) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
     if !view.checkpoint_note.is_empty() {
         rows.push(("Checkpoint not stored", view.checkpoint_note.clone()));
     }
+    if let Some(discard) = view.last_discard.as_ref().filter(|it| it.reason != view.checkpoint_note)
+    {
+        let DiscardedCheckpoint { epoch, saved_at, reason } = discard;
+        let text = format!("{} of attempt {epoch}: {reason}", moment(*saved_at));
+        rows.push(("Discarded earlier", text));
+    }
     rows
+}
+
+/// A note for a job whose work folder had different paths. Checkpoints often record that path.
+pub(crate) fn work_folder_row(job: &JobView) -> Option<(&'static str, String)> {
+    let started: Vec<_> =
+        job.attempts.iter().filter(|it| it.started_at != Timestamp::ZERO).collect();
+    let mut pairs = started.iter().zip(started.iter().skip(1));
+    let (before, after) =
+        pairs.rfind(|(one, next)| one.has_own_work_folder || next.has_own_work_folder)?;
+    let text = format!(
+        "its path changed between attempts {} and {}, so absolute paths in checkpoints may be wrong; \
+         it is {WORK_FOLDER} only where an agent of this release isolates the job",
+        before.epoch, after.epoch
+    );
+    Some(("Work folder", text))
 }
 
 /// Counts the results of an array's elements, and names those that are not at home.
@@ -111,6 +139,9 @@ pub(crate) fn state_json(view: &JobFilesView) -> Value {
         "result_note": view.result_note,
         "checkpoints": checkpoints.collect::<Vec<_>>(),
         "checkpoint_note": view.checkpoint_note,
+        "last_discard": view.last_discard.as_ref().map(|it| {
+            json!({ "epoch": it.epoch.0, "saved_ms": moment_ms(it.saved_at), "reason": it.reason })
+        }),
     })
 }
 

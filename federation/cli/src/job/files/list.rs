@@ -1,7 +1,6 @@
 //! `federation job files ls`.
 
 use clap::Args;
-use fabric_files::fetch::Stores;
 use fabric_files::manifest::EntryKind;
 use fabric_files::path;
 use serde_json::{Value, json};
@@ -13,7 +12,8 @@ use specs::wire::client::{JobFilesView, ResultState};
 use specs::wire::parts::NodeFolder;
 
 use super::results::state_text;
-use super::{FEATURE, OpenParts, files_text, read, stores_of};
+use super::store_access::StoreAccess;
+use super::{FEATURE, OpenParts, files_text, read, stores_to_read};
 use crate::app::App;
 use crate::error::Outcome;
 use crate::job::export::EnvValues;
@@ -53,7 +53,8 @@ pub(super) async fn run(app: &App, args: FilesListArgs) -> Outcome<()> {
     let spec = show::read(&mut client, &args.text, EnvValues::Hidden, Extent::First).await?.spec;
     let files = spec.files.as_deref().cloned().unwrap_or_default();
     let views = read(&mut client, &args.text).await?;
-    let mut listing = Listing { stores: stores_of(&client, views.stores), rows: Vec::new() };
+    let access = StoreAccess::new(&client, stores_to_read(&views), app.timeout());
+    let mut listing = Listing { access, rows: Vec::new() };
     for (position, view) in views.jobs.iter().enumerate() {
         let index = if spec.array > 1 { format!("[{}]", view.array_index) } else { String::new() };
         let row = StoredFile {
@@ -86,7 +87,7 @@ pub(super) async fn run(app: &App, args: FilesListArgs) -> Outcome<()> {
 }
 
 struct Listing {
-    stores: Stores,
+    access: StoreAccess,
     rows: Vec<StoredFile>,
 }
 
@@ -115,7 +116,8 @@ impl Listing {
 
     /// Adds a copy of `row` for each file, below the path of `row`.
     async fn add_files(&mut self, parts: &[NodeFolder], row: &StoredFile) -> Outcome<()> {
-        let opened = OpenParts::open(&self.stores, parts).await?;
+        let opened = OpenParts::open(&self.access.stores, parts);
+        let opened = self.access.run(async { Ok(opened.await?) }).await?;
         for (part, folder) in parts.iter().zip(&opened.folders) {
             for entry in folder.entries.iter().filter(|entry| entry.kind != EntryKind::Directory) {
                 let path = path::join(row.path.as_bytes(), &entry.path.0);

@@ -1,21 +1,23 @@
 //! Lists a file or a folder of the submitter's machine for an upload.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fabric_files::directory::Directory;
-use fabric_files::manifest::{Entry, count_files};
+use fabric_files::manifest::{Entry, EntryKind, count_files};
 use fabric_files::path;
 use fabric_files::scan::{Scan, SkipReason};
 use ignore::WalkBuilder;
 use specs::job::files::size_text;
 
-use super::files_text;
+use super::ignored::{self, IgnoredEntries};
+use super::{files_text, tracked};
 use crate::error::{Failure, Outcome};
 use crate::output::note;
 
-const IGNORE_FILE: &str = ".spillwayignore";
+pub(super) const IGNORE_FILE: &str = ".spillwayignore";
 /// The number of folders that are listed for an upload that needs `--yes`.
 const LARGEST_LISTED: usize = 5;
 
@@ -24,6 +26,7 @@ pub(super) struct LocalFolder {
     pub(super) entries: Vec<Entry>,
     /// The only entry if a file is uploaded; otherwise empty.
     pub(super) file_name: String,
+    pub(super) ignored: IgnoredEntries,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,8 +48,9 @@ impl LocalFolder {
         let directory = Directory::open(parent).map_err(|it| Failure::file("open", parent, &it))?;
         let mut scan = Scan::default();
         let mut file_name = String::new();
+        let mut ignored = IgnoredEntries::default();
         if is_folder {
-            walk(&root, &directory, &mut scan)?;
+            ignored = scan_folder(&root, &directory, &mut scan)?;
         } else {
             let name = root.file_name().and_then(|name| name.to_str()).filter(|_| root.is_file());
             let not_file =
@@ -58,12 +62,22 @@ impl LocalFolder {
         let mut entries = scan.finish().into_entries();
         // An upload depends on content alone.
         entries.iter_mut().for_each(|entry| entry.modified = 0);
-        Ok(Self { directory, entries, file_name })
+        Ok(Self { directory, entries, file_name, ignored })
     }
 
     pub(super) fn size(&self) -> FolderSize {
         let bytes = self.entries.iter().map(|entry| entry.bytes).sum();
         FolderSize { files: count_files(&self.entries), bytes }
+    }
+
+    /// The size of the file or the folder at that path.
+    pub(super) fn size_at(&self, folder: &[u8]) -> FolderSize {
+        let mut size = FolderSize::default();
+        for entry in self.entries.iter().filter(|it| path::below(&it.path.0, folder).is_some()) {
+            size.files += count_files(std::slice::from_ref(entry));
+            size.bytes += entry.bytes;
+        }
+        size
     }
 
     /// One line for each of the largest entries at the top of the folder.
@@ -86,6 +100,41 @@ impl std::fmt::Display for FolderSize {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}, {}", files_text(self.files), size_text(self.bytes))
     }
+}
+
+fn scan_folder(root: &Path, directory: &Directory, scan: &mut Scan) -> Outcome<IgnoredEntries> {
+    walk(root, directory, scan)?;
+    let absolute = |path: &[u8]| root.join(OsStr::from_bytes(path));
+    let entries = scan.entries.iter().map(|scanned| &scanned.entry);
+    let folders = entries.clone().filter(|entry| entry.kind == EntryKind::Directory);
+    let folders = folders.map(|entry| absolute(&entry.path.0));
+    let folders: Vec<PathBuf> = folders.chain([root.to_owned()]).collect();
+    let paths = entries.map(|entry| &entry.path.0).chain(scan.skipped.iter().map(|it| &it.path));
+    let mut included: BTreeSet<PathBuf> = paths.map(|path| absolute(path)).collect();
+    let topmost = ignored::topmost(&included, &folders);
+    for file in tracked::ignored_files(root, &topmost) {
+        let Ok(relative) = file.strip_prefix(root) else { continue };
+        if add_tracked(directory, scan, relative.as_os_str().as_bytes()) {
+            included.insert(file);
+        }
+        scan.check_size()?;
+    }
+    Ok(IgnoredEntries::measure(root, topmost, &included))
+}
+
+/// Adds a file with the folders above it. One that cannot travel stays ignored.
+fn add_tracked(directory: &Directory, scan: &mut Scan, file: &[u8]) -> bool {
+    let mut found = Scan::default();
+    let has_folders =
+        path::ancestors(file).all(|it| found.add(directory, it) == Some(EntryKind::Directory));
+    let is_added = has_folders && found.add(directory, file).is_some();
+    if is_added {
+        scan.entries.append(&mut found.entries);
+    }
+    for skipped in found.skipped.iter().filter(|it| it.reason != SkipReason::Missing) {
+        note(&format!("warning: {skipped}, and is left out"));
+    }
+    is_added
 }
 
 fn walk(root: &Path, directory: &Directory, scan: &mut Scan) -> Outcome<()> {
@@ -134,13 +183,13 @@ fn check_skipped(from: &Path, scan: &Scan) -> Outcome<()> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
     use super::*;
 
-    fn folder_with(files: &[[&str; 2]]) -> tempfile::TempDir {
+    pub(crate) fn folder_with(files: &[[&str; 2]]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for [name, content] in files {
             let path = root.path().join(name);
@@ -173,6 +222,45 @@ mod tests {
             assert_eq!(paths(&root.path().join("src/model.pt")), ["model.pt"]);
             fs::create_dir_all(root.path().join(".git/objects")).unwrap();
         }
+    }
+
+    fn git(folder: &Path, args: &[&str]) {
+        let done = std::process::Command::new("git").args(args).current_dir(folder).output();
+        assert!(done.unwrap().status.success(), "git {args:?}");
+    }
+
+    #[test]
+    fn tracked_files_are_uploaded_unless_spillwayignore_excludes_them() {
+        let root = folder_with(&[
+            [".gitignore", "*.json\ndata/\n"],
+            [".spillwayignore", "secret.json\ndata/raw\n"],
+            ["config.json", ""],
+            ["deleted.json", ""],
+            ["local.json", "xx"],
+            ["secret.json", "x"],
+            ["data/big", "xxxx"],
+            ["data/raw/a", ""],
+            ["data/meta/labels", ""],
+            ["lib/.gitignore", "*.so\n"],
+            ["lib/kept.so", ""],
+        ]);
+        let root = root.path();
+        git(root, &["init"]);
+        git(
+            root,
+            &["add", "-f", "config.json", "deleted.json", "secret.json", "data/raw", "data/meta"],
+        );
+        fs::remove_file(root.join("deleted.json")).unwrap();
+        git(&root.join("lib"), &["init"]);
+        git(&root.join("lib"), &["add", "-f", "kept.so"]);
+        let expected = ".gitignore .spillwayignore config.json data data/meta data/meta/labels lib \
+                        lib/.gitignore lib/kept.so";
+        assert_eq!(paths(root).join(" "), expected);
+        assert_eq!(
+            LocalFolder::scan(root).unwrap().ignored.summary().unwrap(),
+            "ignored: 4 files, 7 B; the largest: data/ (4 B), local.json (2 B), secret.json (1 B)"
+        );
+        assert_eq!(LocalFolder::scan(&root.join("lib")).unwrap().ignored.summary(), None);
     }
 
     #[test]

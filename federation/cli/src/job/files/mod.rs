@@ -2,9 +2,13 @@
 
 pub(super) mod copy;
 pub(super) mod describe;
+mod ignored;
 mod list;
 mod local;
+pub(super) mod notices;
 pub(super) mod results;
+mod store_access;
+mod tracked;
 pub(super) mod upload;
 
 use clap::Subcommand;
@@ -12,20 +16,18 @@ use fabric_files::fetch::{RemoteFolder, Stores};
 use fabric_files::select::{OnConflict, PartListing, Selection};
 use futures::future::try_join_all;
 use specs::fault::Fault;
+use specs::job::{JobFeature, JobSpec};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::client::{Empty, JobFilesQuery, JobFilesViews, JobSelector};
+use specs::wire::client::{Empty, JobFilesQuery, JobFilesViews, JobSelector, JobView};
 use specs::wire::method::Method;
 use specs::wire::parts::{NodeFolder, StoreAddress};
-use tokio::sync::watch;
 
 use crate::app::App;
 use crate::client::Client;
 use crate::error::Outcome;
 use crate::output::note;
 
-/// How long a transfer is repeated while no store answers.
-const STORE_PATIENCE: Millis = Millis(60_000);
 const FEATURE: &str = "the files of jobs";
 
 #[derive(Debug, Subcommand)]
@@ -71,14 +73,30 @@ pub(super) async fn read(client: &mut Client, text: &str) -> Outcome<JobFilesVie
     Ok(all)
 }
 
-fn stores_of(client: &Client, addresses: Vec<StoreAddress>) -> Stores {
-    Stores {
-        pool: client.pool(),
-        site: client.site().clone(),
-        addresses: watch::channel(addresses).1,
-        patience: STORE_PATIENCE,
-        reads_in_place: false,
+/// Refuses jobs with files that the site's version would not store completely.
+pub(crate) async fn check_site_version<'a>(
+    client: &mut Client,
+    mut specs: impl Iterator<Item = &'a JobSpec>,
+) -> Outcome<()> {
+    if specs.any(|spec| spec.since() >= ClusterVersion::STORES) {
+        return client.require_version(ClusterVersion::STORES, "log patterns").await;
     }
+    client.require_version(ClusterVersion::FILES, "jobs with files").await
+}
+
+fn has_files(job: &JobView) -> bool {
+    job.spec.needs.attributes.contains_key(&JobFeature::Files.attribute())
+}
+
+/// The stores that are up, and then those that are down and have files of the jobs.
+fn stores_to_read(views: &JobFilesViews) -> Vec<StoreAddress> {
+    let mut stores = views.stores.clone();
+    for store in views.jobs.iter().flat_map(|view| &view.down_stores) {
+        if !stores.contains(store) {
+            stores.push(store.clone());
+        }
+    }
+    stores
 }
 
 /// The folders that the nodes of a job have sent, with their listings.

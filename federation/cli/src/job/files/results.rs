@@ -2,55 +2,76 @@
 
 use fabric_files::select::OnConflict;
 use specs::fault::FaultCode;
-use specs::id::JobId;
-use specs::job::JobFeature;
 use specs::unit::Millis;
 use specs::wire::client::{JobFilesQuery, JobFilesView, JobFilesViews, JobView, ResultState};
 use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
 
-use super::{OpenParts, after_colon, stores_of};
+use super::notices::FileNotices;
+use super::store_access::StoreAccess;
+use super::{OpenParts, after_colon, has_files, stores_to_read};
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::job::view;
-use crate::job::wait::{WAIT_SPAN, with_retries};
+use crate::job::wait::with_retries;
 use crate::output::note;
 
 /// A wait that lasts this long is reported.
 const QUIET_SPAN: Millis = Millis(2_000);
 
-/// The files of one job, and the stores that are up.
+/// The files of one job, and the stores to read them from.
 pub(super) struct SettledFiles {
     pub(super) view: JobFilesView,
     pub(super) stores: Vec<StoreAddress>,
 }
 
-/// Waits while the job's results, its last checkpoint or a requested snapshot are in transit.
-pub(super) async fn settled(client: &mut Client, job: JobId, name: &str) -> Outcome<SettledFiles> {
-    let mut query = JobFilesQuery { text: job.to_string(), first_index: 0, wait: QUIET_SPAN };
+/// Waits while the job's results, its last checkpoint or a requested snapshot are in transit. Fails
+/// once a store that they wait for has been down for `patience`.
+pub(super) async fn settled(
+    client: &mut Client,
+    job: &JobView,
+    notices: &mut FileNotices,
+    patience: Option<Millis>,
+) -> Outcome<SettledFiles> {
+    let name = view::name(job);
+    let query = JobFilesQuery { text: job.id.to_string(), first_index: 0, wait: QUIET_SPAN };
+    let mut is_reported = false;
     loop {
         let views: JobFilesViews =
             with_retries(client, async |it| it.poll(Method::FilesList, &query, query.wait).await)
                 .await?;
+        let stores = stores_to_read(&views);
         let view = views.jobs.into_iter().next();
         let view = view.ok_or_else(|| Failure::internal("the answer names no job"))?;
         if !view.is_in_transit() {
-            return Ok(SettledFiles { view, stores: views.stores });
+            return Ok(SettledFiles { view, stores });
         }
-        if query.wait == QUIET_SPAN {
+        if !std::mem::replace(&mut is_reported, true) {
             let detail = if view.awaits_snapshot { &view.snapshot_note } else { &view.result_note };
             note(&format!("waiting for the files of {name}{}", after_colon(detail)));
         }
-        query.wait = WAIT_SPAN;
+        let down_for = notices.report_down_stores(client.env().clock.now(), &view.down_stores);
+        if let Some(store) = view.down_stores.first()
+            && patience.is_some_and(|patience| down_for >= patience)
+        {
+            let message = format!("the files of {name} wait for {store}, which is down");
+            return Err(Failure::new(FaultCode::Unreachable, message)
+                .with_hint("see `federation store ls`, and repeat the command"));
+        }
     }
 }
 
 /// Waits for the results of jobs that have ended. Returns why some of them cannot be used.
-pub(crate) async fn wait_for(client: &mut Client, ends: &[JobView]) -> Outcome<Vec<String>> {
+pub(crate) async fn wait_for(
+    client: &mut Client,
+    ends: &[JobView],
+    notices: &mut FileNotices,
+) -> Outcome<Vec<String>> {
     let mut problems = Vec::new();
     for job in ends.iter().filter(|job| has_files(job)) {
         let name = view::name(job);
-        let SettledFiles { view, stores } = settled(client, job.id, &name).await?;
+        let SettledFiles { view, stores } = settled(client, job, notices, None).await?;
+        notices.report_checkpoints(&view, &name);
         if matches!(view.result_state, ResultState::Lost | ResultState::WaitsForSpace) {
             problems.push(state_text(&view, &name));
             continue;
@@ -58,11 +79,15 @@ pub(crate) async fn wait_for(client: &mut Client, ends: &[JobView]) -> Outcome<V
         if !view.result_note.is_empty() {
             note(&format!("warning: the results of {name}: {}", view.result_note));
         }
-        if view.results.len() > 1 && !stores.is_empty() {
-            let opened = OpenParts::open(&stores_of(client, stores), &view.results).await;
-            let conflict = opened.and_then(|parts| parts.select("", OnConflict::Fail)).err();
-            let conflict = conflict.filter(|fault| fault.code == FaultCode::Conflict);
-            problems.extend(conflict.map(|it| format!("in the results of {name}, {}", it.message)));
+        if view.results.len() > 1 && !stores.is_empty() && view.down_stores.is_empty() {
+            let access = StoreAccess::new(client, stores, None);
+            let selected = access.run(async {
+                let parts = OpenParts::open(&access.stores, &view.results).await?;
+                Ok(parts.select("", OnConflict::Fail)?)
+            });
+            let conflict = selected.await.err().filter(|it| it.code() == Some(FaultCode::Conflict));
+            problems
+                .extend(conflict.map(|it| format!("in the results of {name}, {}", it.message())));
         }
     }
     Ok(problems)
@@ -77,10 +102,6 @@ pub(crate) async fn obstacle(client: &mut Client, job: &JobView) -> Outcome<Opti
     let away = [ResultState::InTransit, ResultState::WaitsForSpace, ResultState::Lost];
     let found = files.jobs.iter().find(|files| away.contains(&files.result_state));
     Ok(found.map(|files| state_text(files, &view::name(job))))
-}
-
-fn has_files(job: &JobView) -> bool {
-    job.spec.needs.attributes.contains_key(&JobFeature::Files.attribute())
 }
 
 /// A sentence about the results of a job.

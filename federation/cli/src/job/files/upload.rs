@@ -1,24 +1,22 @@
 //! Uploads the inputs of jobs to a store of their home, before they are submitted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{self, Path};
 use std::sync::Arc;
 
 use fabric_files::block::disable_huge_pages;
 use fabric_files::pack::PackedFolder;
-use fabric_files::protocol::connect;
+use fabric_files::path::below;
 use fabric_files::send::{Delivery, Progress};
-use fabric_quic::pool::Pool;
-use specs::fault::{Fault, FaultCode};
 use specs::job::JobSpec;
-use specs::job::files::{Digest, Folder, FolderId, size_text};
+use specs::job::files::{Digest, FileSpec, Folder, FolderId, Upload, is_within, shown, size_text};
 use specs::unit::Millis;
 use specs::wire::client::{UploadPrepare, UploadTarget};
 use specs::wire::method::Method;
 use specs::wire::store::WriteRequest;
 
-use super::STORE_PATIENCE;
-use super::local::LocalFolder;
+use super::local::{IGNORE_FILE, LocalFolder};
+use super::store_access::StoreAccess;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
 use crate::output::note;
@@ -26,7 +24,6 @@ use crate::output::note;
 /// A larger upload needs `--yes`.
 const UNCONFIRMED_BYTES_MAX: u64 = 10 << 30;
 const UNCONFIRMED_FILES_MAX: u64 = 200_000;
-const RETRY_PAUSE: Millis = Millis(500);
 const PROGRESS_INTERVAL: Millis = Millis(10_000);
 
 /// Makes the paths of a job file's uploads absolute.
@@ -51,21 +48,16 @@ impl PendingUploads {
     /// Lists the folders, and reports their sizes.
     pub(crate) fn scan<'a>(specs: impl Iterator<Item = &'a JobSpec>) -> Outcome<Self> {
         let mut folders = BTreeMap::new();
-        let uploads = specs.flat_map(|spec| &spec.files).flat_map(|files| &files.uploads);
-        for upload in uploads.filter(|upload| upload.folder.is_none()) {
-            if folders.contains_key(&upload.from) {
-                continue;
+        let mut warnings = BTreeSet::new();
+        for files in specs.flat_map(|spec| &spec.files) {
+            for upload in files.uploads.iter().filter(|upload| upload.folder.is_none()) {
+                if !folders.contains_key(&upload.from) {
+                    folders.insert(upload.from.clone(), scan_folder(&upload.from)?);
+                }
+                warnings.extend(overlap_warnings(files, upload, &folders[&upload.from]));
             }
-            disable_huge_pages();
-            let folder = LocalFolder::scan(Path::new(&upload.from))?;
-            note(&format!("upload {}: {}", upload.from, folder.size()));
-            if folder.size().files == 0 {
-                note(
-                    "warning: it is empty, or `.gitignore` and `.spillwayignore` exclude all of it",
-                );
-            }
-            folders.insert(upload.from.clone(), folder);
         }
+        warnings.iter().for_each(|warning| note(warning));
         Ok(Self { folders })
     }
 
@@ -89,8 +81,12 @@ impl PendingUploads {
     }
 
     /// Uploads the folders, and records them in the jobs. The site checks each job first.
-    pub(crate) async fn send(self, client: &mut Client, specs: Vec<&mut JobSpec>) -> Outcome<()> {
-        let pool = client.pool();
+    pub(crate) async fn send(
+        self,
+        client: &mut Client,
+        specs: Vec<&mut JobSpec>,
+        timeout: Option<Millis>,
+    ) -> Outcome<()> {
         let mut packed: BTreeMap<&str, Arc<PackedFolder>> = BTreeMap::new();
         for spec in specs {
             let mut uploads = spec.files.iter().flat_map(|files| &files.uploads);
@@ -100,6 +96,7 @@ impl PendingUploads {
             let prepare = UploadPrepare { spec: Arc::new(spec.clone()) };
             let target: UploadTarget =
                 client.poll(Method::UploadPrepare, &prepare, Millis::ZERO).await?;
+            let access = StoreAccess::new(client, target.stores.clone(), timeout);
             let uploads = spec.files.iter_mut().flat_map(|files| &mut files.uploads);
             for upload in uploads.filter(|upload| upload.folder.is_none()) {
                 let Some((from, local)) = self.folders.get_key_value(&upload.from) else {
@@ -108,13 +105,26 @@ impl PendingUploads {
                 if !packed.contains_key(from.as_str()) {
                     packed.insert(from, Arc::new(pack(from, local).await?));
                 }
-                let uploader = Uploader::new(client, &pool, &target, packed[from.as_str()].clone());
-                upload.folder = Some(uploader.run().await.map_err(|it| in_upload(from, it))?);
+                let sent = upload_folder(client, &access, &target, packed[from.as_str()].clone());
+                upload.folder = Some(sent.await.map_err(|it| in_upload(from, it))?);
                 upload.file_name.clone_from(&local.file_name);
             }
         }
         Ok(())
     }
+}
+
+fn scan_folder(from: &str) -> Outcome<LocalFolder> {
+    disable_huge_pages();
+    let folder = LocalFolder::scan(Path::new(from))?;
+    note(&format!("upload {from}: {}", folder.size()));
+    if let Some(summary) = folder.ignored.summary() {
+        note(&summary);
+    }
+    if folder.size().files == 0 {
+        note("warning: it is empty, or `.gitignore` and `.spillwayignore` exclude all of it");
+    }
+    Ok(folder)
 }
 
 async fn pack(from: &str, local: &LocalFolder) -> Outcome<PackedFolder> {
@@ -127,78 +137,100 @@ async fn pack(from: &str, local: &LocalFolder) -> Outcome<PackedFolder> {
     }
 }
 
-fn in_upload(from: &str, fault: Fault) -> Failure {
-    Fault { message: format!("cannot upload {from}: {}", fault.message), ..fault }.into()
+fn in_upload(from: &str, failure: impl Into<Failure>) -> Failure {
+    let mut failure = failure.into();
+    if let Failure::Fault { fault, .. } = &mut failure {
+        fault.message = format!("cannot upload {from}: {}", fault.message);
+    }
+    failure
 }
 
-struct Uploader<'a> {
-    client: &'a Client,
-    pool: &'a Pool,
-    target: &'a UploadTarget,
+async fn upload_folder(
+    client: &Client,
+    access: &StoreAccess,
+    target: &UploadTarget,
     source: Arc<PackedFolder>,
-    folder: Folder,
-    progress: Progress,
+) -> Outcome<Folder> {
+    let home = client.site().clone();
+    let account = target.account.clone();
+    let folder = source.folder(FolderId { home, account, job: None, digest: Digest::default() });
+    let placement = Some(target.placement.clone());
+    let write = WriteRequest { folder: Some(folder.clone()), part: None, placement };
+    let progress = Progress::new(folder.bytes);
+    let delivery = Delivery { write: &write, source: Some(source), progress: &progress };
+    let mut sending = Box::pin(access.run(async { Ok(access.stores.send(&delivery).await?) }));
+    loop {
+        if let Ok(sent) = client.env().timeout(PROGRESS_INTERVAL, &mut sending).await {
+            return sent.map(|()| folder);
+        }
+        let left = size_text(progress.missing());
+        note(&format!("{left} of {} are left to upload", size_text(folder.bytes)));
+    }
 }
 
-impl<'a> Uploader<'a> {
-    fn new(
-        client: &'a Client,
-        pool: &'a Pool,
-        target: &'a UploadTarget,
-        source: Arc<PackedFolder>,
-    ) -> Self {
-        let home = client.site().clone();
-        let account = target.account.clone();
-        let folder =
-            source.folder(FolderId { home, account, job: None, digest: Digest::default() });
-        Self { client, pool, target, source, progress: Progress::new(folder.bytes), folder }
-    }
-
-    async fn run(&self) -> Result<Folder, Fault> {
-        let mut sending = Box::pin(self.send_with_retries());
-        loop {
-            if let Ok(sent) = self.client.env().timeout(PROGRESS_INTERVAL, &mut sending).await {
-                return sent.map(|()| self.folder.clone());
+/// Warns if the upload has files at a path that the job sends home. They would pass for its work.
+fn overlap_warnings(files: &FileSpec, upload: &Upload, local: &LocalFolder) -> Vec<String> {
+    let outputs = files.outputs.iter().map(|path| ("an output", path));
+    let checkpoint = files.checkpoint.iter().map(|it| ("the checkpoint", &it.path));
+    let mut warnings = Vec::new();
+    for (role, path) in outputs.chain(checkpoint) {
+        let inside = below(path.as_bytes(), upload.to.as_bytes()).filter(|rest| !rest.is_empty());
+        let (size, remedy) = match inside {
+            Some(rest) if local.file_name.is_empty() => {
+                let entry = String::from_utf8_lossy(rest);
+                let file = Path::new(&upload.from).join(IGNORE_FILE);
+                (local.size_at(rest), format!("add the line `/{entry}` to {}", file.display()))
             }
-            let left = size_text(self.progress.missing());
-            note(&format!("{left} of {} are left to upload", size_text(self.folder.bytes)));
-        }
-    }
-
-    async fn send_with_retries(&self) -> Result<(), Fault> {
-        let env = self.client.env();
-        let mut progress_at = env.clock.now();
-        loop {
-            let sent_before = self.progress.sent();
-            let Err(fault) = self.send_to_any().await else { return Ok(()) };
-            if self.progress.sent() > sent_before {
-                progress_at = env.clock.now();
+            None if is_within(&upload.to, path) => {
+                (local.size(), "name a path that the upload does not have".to_owned())
             }
-            let may_pass = fault.code.is_retryable() || fault.code == FaultCode::OutcomeUnknown;
-            if !may_pass || fault.code == FaultCode::DiskFull {
-                return Err(fault);
-            }
-            if env.clock.now().since(progress_at) >= STORE_PATIENCE {
-                return Err(fault.with_hint("repeat the command; it continues where it stopped"));
-            }
-            env.sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    async fn send_to_any(&self) -> Result<(), Fault> {
-        let write = WriteRequest {
-            folder: Some(self.folder.clone()),
-            part: None,
-            placement: Some(self.target.placement.clone()),
+            Some(_) | None => continue,
         };
-        let site = self.client.site();
-        let stores = self.target.stores.clone();
-        Delivery { write: &write, source: Some(self.source.clone()), progress: &self.progress }
-            .send_to_any(
-                site,
-                stores,
-                |store| async move { connect(self.pool, site, &store).await },
-            )
-            .await
+        if size.files > 0 {
+            warnings.push(format!(
+                "warning: the upload has {size}, at `{}`, which is {role}. The job will see these \
+                 files and return them. To exclude them, {remedy}",
+                shown(path)
+            ));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use specs::job::files::CheckpointSpec;
+
+    use super::super::local::tests::folder_with;
+    use super::*;
+
+    fn warnings(from: &Path, to: &str, output: &str) -> Vec<String> {
+        let checkpoint =
+            CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: false, logs: Vec::new() };
+        let outputs = vec![output.to_owned()];
+        let files = FileSpec { outputs, checkpoint: Some(checkpoint), ..FileSpec::default() };
+        let upload =
+            Upload { from: "/src".into(), to: to.into(), folder: None, file_name: String::new() };
+        overlap_warnings(&files, &upload, &LocalFolder::scan(from).unwrap())
+    }
+
+    #[test]
+    fn files_at_an_output_or_the_checkpoint_get_a_warning_with_the_line_that_excludes_them() {
+        let root = folder_with(&[["out/old/a", "xy"], ["outside", ""], ["ckpt", "x"]]);
+        let [output, checkpoint] = warnings(root.path(), "", "out").try_into().unwrap();
+        assert!(output.contains("has 1 file, 2 B, at `out`, which is an output"), "{output}");
+        assert!(output.ends_with("add the line `/out` to /src/.spillwayignore"), "{output}");
+        assert!(checkpoint.contains("at `ckpt`, which is the checkpoint"), "{checkpoint}");
+        let [nested] = warnings(root.path(), "code", "code/out/old").try_into().unwrap();
+        assert!(nested.contains("`/out/old`"), "{nested}");
+    }
+
+    #[test]
+    fn an_upload_inside_an_output_gets_a_warning_and_one_beside_it_gets_none() {
+        let root = folder_with(&[["out/a", ""]]);
+        assert_eq!(warnings(root.path(), "out/code", "out").len(), 1);
+        assert_eq!(warnings(&root.path().join("out/a"), "model", "model").len(), 1);
+        assert_eq!(warnings(root.path(), "code", "out"), [""; 0]);
+        assert_eq!(warnings(root.path(), "", "ou"), [""; 0]);
     }
 }

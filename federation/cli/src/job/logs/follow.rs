@@ -16,6 +16,7 @@ use super::{LogsArgs, Selection, Tasks, one_of, print_last_errors};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
+use crate::job::files::notices::FileNotices;
 use crate::job::files::results;
 use crate::job::view::{self, outcome_text};
 use crate::job::wait;
@@ -83,14 +84,18 @@ impl Follower {
     async fn to_end(&self, app: &App, begun: Instant, mut client: Client) -> Outcome<()> {
         let resume = format!("federation job logs -f {}", self.job);
         let follow = async {
-            let end = self.follow(&mut client).await;
+            let mut notices = FileNotices::default();
+            let view = wait::current(&mut client, self.job).await;
+            let view = view.map_err(|failure| wait::abort(app, failure, &resume))?;
+            let end = notices.during(client.clone(), &view, self.follow(&mut client, view.clone()));
+            let end = Box::pin(end).await;
             let end = end.map_err(|failure| wait::abort(app, failure, &resume))?;
             self.show_first_failure(&mut client, &end).await;
             if self.only.is_some_and(|only| only < end.epoch) {
                 return Ok(None);
             }
             let jobs = vec![end];
-            let problems = Box::pin(results::wait_for(&mut client, &jobs)).await;
+            let problems = Box::pin(results::wait_for(&mut client, &jobs, &mut notices)).await;
             let result_problems = problems.map_err(|failure| wait::abort(app, failure, &resume))?;
             Ok(Some(wait::CompletedJobs { jobs, result_problems }))
         };
@@ -99,9 +104,8 @@ impl Follower {
         ends.map_or(Ok(()), |ends| wait::exit_as(&ends))
     }
 
-    async fn follow(&self, client: &mut Client) -> Outcome<JobView> {
+    async fn follow(&self, client: &mut Client, mut view: JobView) -> Outcome<JobView> {
         let mut seen = Epoch(0);
-        let mut view = wait::current(client, self.job).await?;
         let name = view::name(&view);
         if view.epoch == Epoch(0) && !view.state.is_terminal() {
             note(&format!("{name} is {}; its output follows once it starts", view.state));

@@ -102,6 +102,70 @@ fn checkpoint_that_changes_after_its_announcement_is_discarded_and_shown() {
     assert_eq!(fetch(&site, "train:ckpt/model"), "1\n");
 }
 
+#[test]
+fn logs_beside_a_checkpoint_do_not_discard_it_also_on_sigterm() {
+    let world = World::new();
+    let site = world.site(SitePlan { has_store: true, ..SitePlan::small("berlin") });
+    let script = world.file(
+        "#!/bin/sh\ntest -e ckpt/last && { ls ckpt >out; exit; }\n\
+         (trap '' TERM; for i in $(seq 100000); do test -e stop && exit\n\
+            for log in train.log metrics.csv progress; do echo $i >>ckpt/$log; done; echo $i\n\
+          done) &\n\
+         save() { head -c 30000000 /dev/urandom >ckpt/$1; touch $SPILLWAY_CHECKPOINT_FILE; }\n\
+         trap 'save last; sleep 0.5; touch stop; exit' TERM\n\
+         save first; sleep 1000 & wait\n",
+    );
+    let flags = ["--checkpoint=ckpt", "--checkpoint-log=progress", "--stdout=ckpt/%x.txt"];
+    let run = [&["job", "run", "--name=train", "--outputs=out"], &flags[..], &[&script]].concat();
+    site.run(&run).success();
+    await_output(&site, &["job", "show", "train"], "Last checkpoint");
+    site.run_with_retries(&["node", "drain", "b1", "--deadline=0s", "--wait"]);
+    site.run_with_retries(&["node", "drain", "--undo", "b1"]);
+    let waited = site.run(&["job", "wait", "train", "--timeout=2m"]);
+    assert!(waited.code == 0 && !waited.err.contains("discarded"), "{waited:?}");
+    let expected = "first\nlast\nmetrics.csv\nprogress\ntrain.log\ntrain.txt\n";
+    assert_eq!(fetch(&site, "train:out"), expected);
+}
+
+#[test]
+fn a_job_that_is_killed_while_it_overwrites_its_only_checkpoint_gets_the_complete_one() {
+    let world = World::new();
+    let site = world.site(SitePlan { has_store: true, ..SitePlan::small("berlin") });
+    // A redirection announces without a process, so the overwrite follows within microseconds.
+    let script = format!(
+        "test -e ckpt && {{ cp ckpt out; exit; }}\n\
+         echo complete >ckpt; touch $SPILLWAY_CHECKPOINT_FILE\n\
+         until test -e {}; do sleep 0.1; done\n\
+         echo complete >ckpt; echo >$SPILLWAY_CHECKPOINT_FILE; printf half >ckpt; kill -9 $$",
+        world.text("go")
+    );
+    let fields = "outputs: out, checkpoint: {path: ckpt}, retry: {max: 1, on: [exit]}";
+    let id = submit(&site, "train", &script, fields);
+    await_output(&site, &["job", "show", &id], "Last checkpoint");
+    fs::write(world.path("go"), "").unwrap();
+    site.run_with_retries(&["job", "wait", &id]);
+    assert_eq!(fetch(&site, "train:out"), "complete\n");
+}
+
+#[test]
+fn a_discard_at_the_end_of_a_silent_job_is_in_its_standard_error_and_in_every_wait() {
+    let world = World::new();
+    let mut site = world.site(SitePlan { has_store: true, ..SitePlan::small("berlin") });
+    let script = world.file("#!/bin/sh\ntouch $SPILLWAY_CHECKPOINT_FILE\n");
+    let reason = "was discarded: `ckpt` does not exist";
+    for flag in ["--wait", "--follow"] {
+        let name = &flag[2..];
+        let result = site.run(&["job", "run", flag, "--name", name, "--checkpoint=ckpt", &script]);
+        assert!(result.code == 0 && result.err.contains(reason), "{result:?}");
+    }
+    site.agents[0].stop();
+    let logs = site.run(&["job", "logs", "wait", "--stderr"]);
+    assert!(
+        format!("{logs:?}").contains(&format!("spillway: the checkpoint {reason}")),
+        "{logs:?}"
+    );
+}
+
 /// Saves twice a second and on SIGTERM. Each checkpoint has three files with its attempt and step.
 fn trainer(witness: &str) -> String {
     format!(

@@ -1,11 +1,15 @@
 //! A job's files travel with it: uploads, results, checkpoints and stores.
 
 mod access;
+mod built_in_store;
 mod checkpoints;
+mod guest_inputs;
 mod results;
 mod stores;
+mod work_folder;
 
 use std::fs;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
@@ -14,7 +18,7 @@ use crate::harness::cluster::{FEDERATION, PATIENCE, Site, World, free_address};
 use crate::harness::process::{Daemon, await_that, send_all};
 
 /// Starts a store, and waits until its site lists it as up.
-fn start_store(site: &Site<'_>, name: &str, max: &str) -> Daemon {
+pub(crate) fn start_store(site: &Site<'_>, name: &str, max: &str) -> Daemon {
     let world = site.world;
     let dir = world.text(name);
     let listen = free_address();
@@ -55,6 +59,13 @@ fn folder_with(world: &World, name: &str, files: &[[&str; 2]]) -> PathBuf {
         fs::write(root.join(path), content).unwrap();
     }
     root
+}
+
+/// Writes `mib` MiB that neither compress nor share a block with another file.
+fn write_random(path: &Path, mib: u64) {
+    let mut random = fs::File::open("/dev/urandom").unwrap().take(mib << 20);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    io::copy(&mut random, &mut fs::File::create(path).unwrap()).unwrap();
 }
 
 /// Copies one file of a job, and returns its content.

@@ -240,6 +240,8 @@ pub(crate) struct SitePlan {
     /// True for the isolation that `federation init` sets by default. Otherwise jobs run as
     /// `agent`, because they write to the world's directory, and any node takes guests.
     pub(crate) isolates: bool,
+    /// True for the built-in store that `federation init` sets up by default.
+    pub(crate) has_store: bool,
 }
 
 impl SitePlan {
@@ -253,6 +255,7 @@ impl SitePlan {
             extra: &[],
             terms: &[],
             isolates: false,
+            has_store: false,
         }
     }
 
@@ -262,6 +265,7 @@ impl SitePlan {
         if !self.isolates {
             flags.extend(["--run-as=agent", "--guests=any"]);
         }
+        flags.extend((!self.has_store).then_some("--no-store"));
         flags.retain(|default| {
             let name = default.split('=').next();
             !self.extra.iter().any(|flag| flag.split('=').next() == name)

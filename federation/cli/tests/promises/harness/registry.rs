@@ -43,15 +43,29 @@ struct GateState {
     held: AtomicUsize,
 }
 
-impl<'w> Registry<'w> {
-    /// Prints a note and returns `None` if this machine cannot run containers.
-    pub(crate) fn start(world: &'w World) -> Option<Self> {
-        let check = "for tool in podman runc skopeo docker-registry /bin/busybox; do command -v $tool || exit; done
+/// Prints a note if it cannot.
+pub(crate) fn can_run_containers() -> bool {
+    let check = "for tool in podman runc skopeo docker-registry /bin/busybox; do command -v $tool || exit; done
             ! ldd /bin/busybox && test $(id -u) = 0 && unshare --mount true";
-        if !Command::new("sh").args(["-c", check]).output().unwrap().status.success() {
-            eprintln!(
-                "left out: it needs root, podman, runc, skopeo, docker-registry and busybox-static"
-            );
+    let can = Command::new("sh").args(["-c", check]).output().unwrap().status.success();
+    if !can {
+        eprintln!(
+            "left out: it needs root, podman, runc, skopeo, docker-registry and busybox-static"
+        );
+    }
+    can
+}
+
+/// Builds an OCI archive from busybox and a layer that `commands` fill. `config` is JSON.
+pub(crate) fn build_image(archive: &str, config: &str, commands: &str) {
+    let built = Command::new(BUILD).args([archive, config, "add_busybox", commands]).status();
+    assert!(built.unwrap().success());
+}
+
+impl<'w> Registry<'w> {
+    /// `None` if this machine cannot run containers.
+    pub(crate) fn start(world: &'w World) -> Option<Self> {
+        if !can_run_containers() {
             return None;
         }
         let address = free_address();
@@ -78,8 +92,7 @@ impl<'w> Registry<'w> {
     /// Builds an image from busybox and a layer that `commands` fill. Returns its digest.
     pub(crate) fn push(&self, name: &str, commands: &str) -> String {
         let archive = self.world.text("image.tar");
-        let built = Command::new(BUILD).args([&archive, "{}", "add_busybox", commands]).status();
-        assert!(built.unwrap().success());
+        build_image(&archive, "{}", commands);
         let auth = self.world.text("auth.json");
         let mut login = Command::new("skopeo");
         login.args(["login", "--tls-verify=false", "--authfile", &auth, "-u", USERNAME]);

@@ -13,7 +13,7 @@ use crate::apply::effect::{Effect, Effects};
 use crate::command::{DeleteJobFiles, EvictFolders, LoseFolders, Reply, SetStorageLimit};
 use crate::rules::files::inputs::{Readiness, readiness};
 use crate::rules::files::parts::{folder_of, id_of};
-use crate::rules::files::space::FoldersInUse;
+use crate::rules::files::space::{FoldersInUse, RESULT_KEPT};
 use crate::state::files::count_bytes;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State, StoredFolder};
 
@@ -43,6 +43,17 @@ pub(super) fn insert(
     let Some(stored) = state.agreed.folders.get_mut(&folder.id) else { return };
     stored.used_at = at;
     stored.keep_until = stored.keep_until.max(Timestamp(at.0.saturating_add(kept.0)));
+}
+
+/// Protects the job's results as if they had arrived at that time.
+pub(super) fn protect_results(state: &mut State, job: JobId, at: Timestamp) {
+    let Some(record) = state.job_files.get(&job) else { return };
+    let folders = record.results.iter().filter_map(|part| folder_of(state, job, record, part));
+    for folder in folders.collect::<Vec<_>>() {
+        if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
+            stored.keep_until = Timestamp(at.0.saturating_add(RESULT_KEPT.0));
+        }
+    }
 }
 
 /// Returns false if the log does not have the folder.

@@ -5,6 +5,8 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
+use specs::wire::client::DiscardedCheckpoint;
 use specs::wire::parts::{Part, PartKind};
 
 use super::{folders, waits};
@@ -12,7 +14,9 @@ use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
 use crate::rules::files::parts::{check, check_restored, is_covered};
 use crate::rules::files::space::{self, RESULT_KEPT, UPLOAD_KEPT};
-use crate::state::{JobFiles, JobPhase, State, StoredCheckpoint, StoredPart};
+use crate::state::{
+    ATTEMPTS_MAX, JobFiles, JobPhase, ProvisionalResults, State, StoredCheckpoint, StoredPart,
+};
 
 /// Most incomplete checkpoints of a job. The oldest is dropped first.
 const PARTIAL_MAX: usize = 16;
@@ -32,9 +36,9 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         return if is_copy { Reply::Done } else { Reply::Refused(fault) };
     }
     if let Some(folder) = write.folder.as_ref().filter(|_| !is_copy) {
-        let kept = match write.part.as_ref().map(|part| part.kind) {
+        let kept = match &write.part {
             None => UPLOAD_KEPT,
-            Some(PartKind::Result) => RESULT_KEPT,
+            Some(part) if is_final_result(state, part) => RESULT_KEPT,
             Some(_) => Millis::ZERO,
         };
         folders::insert(state, store, folder, *at, kept);
@@ -45,6 +49,11 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         waits::handle_part(state, fx, part.job);
     }
     Reply::Done
+}
+
+fn is_final_result(state: &State, part: &Part) -> bool {
+    let record = state.job_files.get(&part.job);
+    part.kind == PartKind::Result && record.is_some_and(|it| it.result_epoch == part.epoch)
 }
 
 fn check_record(state: &State, command: &RecordFolder) -> Result<(), Fault> {
@@ -73,12 +82,14 @@ fn add_part(state: &mut State, part: &Part) {
     let is_starting = job.attempts.last().is_some_and(|attempt| {
         attempt.started_at == Timestamp(0) && attempt.outcome.is_none() && attempt.nodes.len() > 1
     });
+    let version = state.version;
     let Some(record) = state.agreed.job_files.get_mut(&part.job) else { return };
     match part.kind {
         PartKind::Checkpoint => add_checkpoint(record, part),
-        PartKind::Discarded => record.discarded.clone_from(&part.note),
+        PartKind::Discarded => add_discard(record, part, version),
         PartKind::End if record.ended_nodes.contains(&part.node) => {}
         PartKind::End => record.ended_nodes.push(part.node.clone()),
+        PartKind::Result if part.epoch != record.result_epoch => add_provisional(record, part),
         PartKind::Result => {
             put(&mut record.results, part);
             record.snapshot.clear();
@@ -88,6 +99,27 @@ fn add_part(state: &mut State, part: &Part) {
     if !is_starting {
         let surplus = record.checkpoints.len().saturating_sub(keep as usize);
         record.checkpoints.drain(..surplus);
+    }
+}
+
+fn add_discard(record: &mut JobFiles, part: &Part, version: ClusterVersion) {
+    record.discarded.clone_from(&part.note);
+    if version >= ClusterVersion::STORES {
+        let Part { epoch, saved_at, .. } = *part;
+        record.last_discard =
+            Some(DiscardedCheckpoint { epoch, saved_at, reason: part.note.clone() });
+    }
+}
+
+fn add_provisional(record: &mut JobFiles, part: &Part) {
+    if let Some(known) = record.provisional.iter_mut().find(|it| it.epoch == part.epoch) {
+        return put(&mut known.parts, part);
+    }
+    let mut results = ProvisionalResults { epoch: part.epoch, parts: Vec::new() };
+    put(&mut results.parts, part);
+    record.provisional.push(results);
+    if record.provisional.len() > ATTEMPTS_MAX {
+        record.provisional.remove(0);
     }
 }
 

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
+use specs::wire::client::StoreOwner;
 use specs::wire::parts::STORES_MAX;
 use specs::wire::revocation::{Revoked, RevokedKey};
 
@@ -12,11 +13,11 @@ use super::folders;
 use crate::apply::access::revocations;
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{EnrolStore, RemoveStore, Reply, StoreRemoval, UpdateStore};
-use crate::rules::files::space::sole_folders;
+use crate::rules::files::stores::sole_folders;
 use crate::state::{State, Store};
 
-pub(crate) fn enrol(state: &mut State, command: &EnrolStore) -> Reply {
-    let EnrolStore { name, key } = command;
+pub(crate) fn enrol(state: &mut State, fx: &mut Effects, command: &EnrolStore) -> Reply {
+    let EnrolStore { name, key, owner } = command;
     if state.is_revoked(*key) {
         let fault = Fault::new(FaultCode::Forbidden, format!("the store {name} was removed"));
         return Reply::Refused(fault.with_hint("start a new store with an empty directory"));
@@ -24,6 +25,9 @@ pub(crate) fn enrol(state: &mut State, command: &EnrolStore) -> Reply {
     if let Some(known) = state.stores.get(name) {
         if known.key == *key {
             return Reply::NoOp("the store is enrolled");
+        }
+        if may_take_over(state, known, owner.as_ref()) {
+            return take_over(state, fx, command);
         }
         let fault = Fault::new(FaultCode::Conflict, format!("another store is named {name}"));
         let hint = format!("choose another --name, or run `federation store rm {name}`");
@@ -39,8 +43,29 @@ pub(crate) fn enrol(state: &mut State, command: &EnrolStore) -> Reply {
         max_bytes: 0,
         shared_dir: String::new(),
         is_draining: false,
+        owner: owner.clone(),
     };
     state.agreed.stores.insert(name.clone(), store);
+    Reply::Done
+}
+
+/// A controller may take over the built-in store of one that it replaces, or that is no member.
+fn may_take_over(state: &State, store: &Store, new: Option<&StoreOwner>) -> bool {
+    let (Some(old), Some(new)) = (&store.owner, new) else { return false };
+    let replaced = state.controllers.get(&new.controller).and_then(|it| it.replaces);
+    !state.controllers.contains(&old.controller) || replaced == Some(old.controller)
+}
+
+/// The store keeps its folders and gets a new key. The old key is revoked, so that the directory
+/// that was copied cannot run beside its copy.
+fn take_over(state: &mut State, fx: &mut Effects, command: &EnrolStore) -> Reply {
+    let Some(store) = state.agreed.stores.get_mut(&command.name) else {
+        return Reply::NoOp("there is no such store");
+    };
+    let key = core::mem::replace(&mut store.key, command.key);
+    store.owner.clone_from(&command.owner);
+    revocations::revoke(state, fx, [Revoked::Key(RevokedKey { key })].into(), None);
+    sync_peers(state, fx);
     Reply::Done
 }
 

@@ -11,16 +11,18 @@ use alloc::vec::Vec;
 use specs::id::{Epoch, JobId, Revision};
 use specs::job::files::FileSpec;
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 use specs::wire::parts::StartFiles;
 
-use super::folders::{await_inputs, block, collect_garbage};
+use super::folders::{await_inputs, block, collect_garbage, protect_results};
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
+use crate::rules::isolation::has_fixed_work_folder;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State};
 
 /// Call this after the jobs were queued.
@@ -54,6 +56,17 @@ pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<Start
     Some(Box::new(files))
 }
 
+/// Records whether the attempt that has just begun at this site has a work folder of its own.
+pub(crate) fn record_work_folder(state: &State, job: &mut Job) {
+    if state.version < ClusterVersion::STORES || !state.job_files.contains(&job.id) {
+        return;
+    }
+    let has_image = job.spec().container.is_some();
+    if let Some(attempt) = job.attempts.last_mut() {
+        attempt.has_own_work_folder = !has_fixed_work_folder(state, &attempt.nodes, has_image);
+    }
+}
+
 /// Call this after the job was queued again. A node that was lost is not waited for.
 pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
     let Some(record) = state.job_files.get(&end.job) else { return };
@@ -69,7 +82,7 @@ pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
 }
 
 /// Records the attempt whose end counts. The first one stays.
-pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd) {
+pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd, at: Timestamp) {
     if !state.job_files.contains(&end.job) || end.started_at == Timestamp(0) {
         return;
     }
@@ -79,11 +92,33 @@ pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd) {
         && record.result_epoch == Epoch(0)
     {
         record.result_epoch = end.epoch;
+        settle_provisional(state, end.job, at);
     }
 }
 
+/// Makes the provisional results of the attempt whose end counts the job's results, and drops all
+/// others.
+fn settle_provisional(state: &mut State, id: JobId, at: Timestamp) {
+    if state.job_files.get(&id).is_none_or(|record| record.provisional.is_empty()) {
+        return;
+    }
+    let Some(record) = state.agreed.job_files.get_mut(&id) else { return };
+    let provisional = core::mem::take(&mut record.provisional);
+    if let Some(chosen) = provisional.into_iter().find(|it| it.epoch == record.result_epoch) {
+        record.results = chosen.parts;
+        record.snapshot.clear();
+        protect_results(state, id, at);
+    }
+    collect_garbage(state, id);
+}
+
 /// Call this after the job has ended.
-pub(crate) fn handle_job_end(state: &mut State, id: JobId) {
+pub(crate) fn handle_job_end(state: &mut State, id: JobId, at: Timestamp) {
+    settle_provisional(state, id, at);
+    await_results(state, id);
+}
+
+fn await_results(state: &mut State, id: JobId) {
     let Some(record) = state.job_files.get(&id) else { return };
     let epoch = record.result_epoch;
     if epoch == Epoch(0) || record.is_all_nodes(record.results.len()) {
@@ -140,7 +175,7 @@ pub(crate) fn handle_restore(state: &mut State, fx: &mut Effects) {
     for id in state.job_files.keys().copied().collect::<Vec<_>>() {
         let Some(job) = state.jobs.get(&id) else { continue };
         if job.has_ended() {
-            handle_job_end(state, id);
+            await_results(state, id);
         } else {
             release(state, fx, id);
         }

@@ -175,6 +175,9 @@ fn record_guest(
         attempt.image = Some(Box::new(image.clone()));
     }
     attempt.is_recalled |= report.is_recalled;
+    if state.agreed.version >= ClusterVersion::STORES && state.agreed.job_files.contains(&job.id) {
+        attempt.has_own_work_folder = !report.has_fixed_work_folder;
+    }
     let current = job.epoch == report.epoch;
     let keeps_endpoint = state.agreed.version >= ClusterVersion::FEATURES;
     let mut stop = None;

@@ -153,6 +153,16 @@ impl FilesInTransit {
         self.peer_stores.get(peer).map(Vec::as_slice)
     }
 
+    /// The most space for inputs at each peer whose stores all report it.
+    pub(crate) fn guest_limits(&self) -> BTreeMap<SiteId, u64> {
+        let limits = self.peer_stores.iter().filter_map(|(peer, stores)| {
+            let writable = stores.iter().filter(|store| !store.is_read_only);
+            let limits: Option<Vec<u64>> = writable.map(|store| store.guest_bytes_max).collect();
+            Some((peer.clone(), limits?.into_iter().reduce(u64::saturating_add)?))
+        });
+        limits.collect()
+    }
+
     /// The latest request for a snapshot of the job; zero if there is none.
     pub(crate) fn snapshot_request(&self, state: &State, home: &SiteId, job: JobId) -> Revision {
         let request = if state.is_own(home) {

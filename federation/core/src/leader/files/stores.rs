@@ -8,11 +8,14 @@ use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
 use specs::wire::parts::{PendingFiles, StoreAddress};
-use specs::wire::store::{InventoryPage, PAGE_FOLDERS_MAX, StoreReport, TransferStatus};
+use specs::wire::store::{
+    InventoryPage, PAGE_FOLDERS_MAX, StoreReport, StoreSpace, TransferStatus,
+};
 
 use crate::apply::era::era;
 use crate::command::{Command, LoseFolders, UpdateStore};
 use crate::leader::placement::file_locations::FileLocations;
+use crate::rules::files::stores::takes_new_files;
 use crate::state::table::Table;
 use crate::state::{State, StoredFolder};
 
@@ -31,6 +34,7 @@ pub(crate) struct TrackedStore {
     pub heard_at: Instant,
     pub is_up: bool,
     pub used_bytes: u64,
+    pub space: Option<StoreSpace>,
     pub transfers: Vec<TransferStatus>,
     pub pending: Vec<PendingFiles>,
     /// Folders that have left the log since its last orders. Its inventory reveals those that a
@@ -52,6 +56,7 @@ impl TrackedStores {
         tracked.heard_at = now;
         tracked.is_up = true;
         tracked.used_bytes = report.used_bytes;
+        tracked.space = report.space;
         tracked.transfers.clone_from(&report.transfers);
         tracked.pending.clone_from(&report.pending);
         let mut commands = Vec::new();
@@ -121,8 +126,35 @@ impl TrackedStores {
     }
 
     pub(crate) fn addresses(&self, state: &State) -> Vec<StoreAddress> {
-        let all = self.up().filter_map(|(name, _)| address_of(state, name));
+        let all = self.up().filter_map(|(name, _)| self.address_of(state, name));
         all.filter(|store| !store.address.is_empty()).collect()
+    }
+
+    /// The stores that take new files. If none of them is up, those that are down.
+    pub(crate) fn writable(&self, state: &State) -> Vec<StoreAddress> {
+        let all = state.stores.keys().filter_map(|name| self.address_of(state, name));
+        let mut writable: Vec<_> = all.filter(|store| !store.is_read_only).collect();
+        if writable.iter().any(|store| self.is_up(&store.name)) {
+            writable.retain(|store| self.is_up(&store.name));
+        }
+        writable
+    }
+
+    pub(crate) fn is_up(&self, name: &StoreId) -> bool {
+        self.tracked.get(name).is_some_and(|tracked| tracked.is_up)
+    }
+
+    pub(crate) fn address_of(&self, state: &State, name: &StoreId) -> Option<StoreAddress> {
+        let store = state.stores.get(name)?;
+        let space = self.tracked.get(name).and_then(|tracked| tracked.space);
+        Some(StoreAddress {
+            name: name.clone(),
+            address: store.address.clone(),
+            key: store.key,
+            shared_dir: store.shared_dir.clone(),
+            is_read_only: !takes_new_files(state, name),
+            guest_bytes_max: space.map(|space| space.guest_bytes_max),
+        })
     }
 
     pub(crate) fn locations(&self) -> FileLocations {
@@ -136,17 +168,6 @@ impl TrackedStores {
         }
         locations
     }
-}
-
-pub(crate) fn address_of(state: &State, name: &StoreId) -> Option<StoreAddress> {
-    let store = state.stores.get(name)?;
-    Some(StoreAddress {
-        name: name.clone(),
-        address: store.address.clone(),
-        key: store.key,
-        shared_dir: store.shared_dir.clone(),
-        is_draining: store.is_draining,
-    })
 }
 
 fn is_in_era(state: &State, report: &StoreReport) -> bool {

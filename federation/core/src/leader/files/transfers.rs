@@ -9,7 +9,7 @@ use specs::unit::Instant;
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
 use specs::wire::parts::{
-    FileOrders, PENDING_MAX, PeerFiles, PendingFiles, SendingAttempt, StartFiles, StoreAddress,
+    FileOrders, PENDING_MAX, PeerFiles, PendingFiles, SendingAttempt, StoreAddress,
 };
 use specs::wire::peer::GuestPhase;
 use specs::wire::store::{SiteStores, StoreOrders, StoreReport, TransferOrder};
@@ -18,9 +18,10 @@ use crate::apply::address::own_addresses;
 use crate::apply::era::era;
 use crate::command::Command;
 use crate::leader::Leader;
+use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::scheduler::Staging;
 use crate::rules::files::inputs::{start_files, upload_placement};
-use crate::rules::files::space::sole_folders;
+use crate::rules::files::stores::sole_folders;
 use crate::rules::fits;
 use crate::state::{Job, State};
 
@@ -47,7 +48,7 @@ impl Leader {
     ) -> StoreNews {
         self.follow_era(now, state);
         let commands = self.files.stores.handle_report(now, state, name, report);
-        let needs_plan = self.scheduler.set_file_locations(self.files.stores.locations());
+        let needs_plan = self.scheduler.set_file_locations(self.files.locations());
         StoreNews { commands, needs_plan }
     }
 
@@ -90,6 +91,12 @@ impl Leader {
         self.files.stores.addresses(state)
     }
 
+    /// The stores that take new files. If none of them is up, those that are down.
+    #[must_use]
+    pub fn writable_stores(&self, state: &State) -> Vec<StoreAddress> {
+        self.files.stores.writable(state)
+    }
+
     /// Why a draining store could not move a folder; usually empty.
     #[must_use]
     pub fn move_obstacle(&self, state: &State, name: &StoreId) -> alloc::string::String {
@@ -117,13 +124,14 @@ impl Leader {
                 state.loans_to(peer).filter(|(_, it)| it.phase == GuestPhase::Admitted)
             {
                 if let Some(files) = &loan.files {
-                    copies.add(job, files, peer);
+                    copies.add(job, files.folders(), peer);
                 }
             }
         }
         for Staging { job, peer } in self.scheduler.staging(state, &self.sites(now, state)) {
             if let Some(files) = start_files(state, job) {
-                copies.add(job, &files, peer);
+                let folders = self.scheduler.file_locations().folders_to_stage(&files, peer);
+                copies.add(job, folders.into_iter(), peer);
             }
         }
         copies.orders
@@ -160,6 +168,10 @@ impl Leader {
 }
 
 impl super::Files {
+    pub(crate) fn locations(&self) -> FileLocations {
+        FileLocations { guest_limits: self.in_transit.guest_limits(), ..self.stores.locations() }
+    }
+
     /// What the reachable nodes and stores hold for a home.
     pub(crate) fn pending_for<'a>(
         &'a self,
@@ -182,14 +194,14 @@ struct Copies<'a> {
 
 impl Copies<'_> {
     /// This is the sender's check of the job's policy.
-    fn add(&mut self, job: &Job, files: &StartFiles, peer: &SiteId) {
+    fn add<'a>(&mut self, job: &Job, folders: impl Iterator<Item = &'a Folder>, peer: &SiteId) {
         let state = self.state;
         let country = state.peers.get(peer).map(|peer| peer.country);
         if country.is_none_or(|country| !fits::may_go(state, &job.spec(), peer, country)) {
             return;
         }
         let locations = self.leader.scheduler.file_locations();
-        for folder in files.folders() {
+        for folder in folders {
             if locations.holder(state, &folder.id) == Some(self.store)
                 && self.seen.insert((peer.clone(), folder.id.clone()))
             {

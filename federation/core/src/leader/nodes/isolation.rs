@@ -28,7 +28,7 @@ pub(super) fn update(state: &State, report: &NodeReport) -> Option<RecordIsolati
     if recorded == report.isolation.as_ref() {
         return None;
     }
-    let isolation = report.isolation.as_ref().map(bounded);
+    let isolation = report.isolation.as_ref().map(|it| bounded(it, state.version));
     if recorded == isolation.as_ref() {
         return None;
     }
@@ -58,13 +58,14 @@ pub(super) fn name_refusal(state: &State, report: &NodeReport, attempt: &mut Att
     }
 }
 
-fn bounded(reported: &NodeIsolation) -> NodeIsolation {
+fn bounded(reported: &NodeIsolation, version: ClusterVersion) -> NodeIsolation {
     NodeIsolation {
         run_as: truncated(&reported.run_as),
         obstacle: truncated(&reported.obstacle),
         cgroups: truncated(&reported.cgroups),
         limits: reported.limits.iter().take(LIMITS_MAX).map(|name| truncated(name)).collect(),
         limits_obstacle: truncated(&reported.limits_obstacle),
+        has_fixed_work_folder: reported.has_fixed_work_folder && version >= ClusterVersion::STORES,
     }
 }
 

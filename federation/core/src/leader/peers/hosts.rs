@@ -180,7 +180,7 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
         data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
-        has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_draining),
+        has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_read_only),
         stage: report.stage,
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         at: now,
@@ -194,6 +194,7 @@ fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
     for guest in &mut updates {
         guest.pull = None;
         guest.is_recalled &= state.version >= ClusterVersion::RECALLS;
+        guest.has_fixed_work_folder &= state.version >= ClusterVersion::STORES;
         guest.image.take_if(|it| state.version < ClusterVersion::IMAGES || !it.is_well_formed());
         if let Some(outcome) = &mut guest.outcome {
             outcome.cut_to(state.version);

@@ -18,6 +18,7 @@ use specs::wire::peer::{
 
 use crate::apply::address::own_addresses;
 use crate::leader::orders::endpoint_of;
+use crate::rules::isolation::has_fixed_work_folder;
 use crate::rules::{cpu_jobs, lend, peer_proofs, recall, registry, residency, resources};
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
@@ -56,6 +57,7 @@ pub(super) fn report(
         image: guest.image.as_deref().cloned(),
         pull: None,
         is_recalled: guest.is_recalled,
+        has_fixed_work_folder: has_fixed_work_folder(state, &guest.nodes, guest.image.is_some()),
     });
     let grants = state.grants.values().filter(|grant| grant.home == *home);
     let data_sets = state.data_sets.iter().filter(|(_, set)| set.held);

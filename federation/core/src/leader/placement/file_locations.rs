@@ -2,9 +2,10 @@
 //! stores have all that it starts with.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use specs::id::{SiteId, StoreId};
-use specs::job::files::FolderId;
+use specs::job::files::{Folder, FolderId};
 use specs::wire::parts::StartFiles;
 use specs::wire::store::TransferStatus;
 
@@ -17,6 +18,8 @@ pub(crate) struct FileLocations {
     pub stores: BTreeSet<StoreId>,
     /// The transfers that those stores have reported, by receiver.
     pub transfers: BTreeMap<SiteId, BTreeMap<FolderId, TransferStatus>>,
+    /// The most space that the stores of each peer give to the inputs of guests, if it is known.
+    pub guest_limits: BTreeMap<SiteId, u64>,
 }
 
 impl FileLocations {
@@ -38,6 +41,27 @@ impl FileLocations {
 
     pub(crate) fn are_staged(&self, files: &StartFiles, peer: &SiteId) -> bool {
         files.folders().all(|folder| self.transfer(peer, &folder.id).is_some_and(|it| it.is_done))
+    }
+
+    /// The peer's limit for the inputs of guests, if these files alone exceed it.
+    pub(crate) fn exceeded_limit(&self, files: &StartFiles, peer: &SiteId) -> Option<u64> {
+        self.guest_limits.get(peer).copied().filter(|limit| files.bytes() > *limit)
+    }
+
+    /// The folders of a waiting job that the peer is to have. While the peer has no space for one
+    /// of them, the job holds none of the others there: two jobs could wait for each other's space.
+    pub(crate) fn folders_to_stage<'a>(
+        &self,
+        files: &'a StartFiles,
+        peer: &SiteId,
+    ) -> Vec<&'a Folder> {
+        if self.exceeded_limit(files, peer).is_some() {
+            return Vec::new();
+        }
+        let refused = files.folders().find(|folder| {
+            self.transfer(peer, &folder.id).is_some_and(|transfer| transfer.waits_for_space)
+        });
+        refused.map_or_else(|| files.folders().collect(), |folder| Vec::from([folder]))
     }
 
     /// Why a transfer of the files to the peer has failed.

@@ -1,7 +1,8 @@
 //! Proposes which jobs to call back from peers. Only jobs that resume at any site are considered.
 //!
 //! A job returns if it fits on GPUs that the plan left free. The widest job is first, because room
-//! for a wide job is rare. Plans then set GPUs aside for it until it has stopped at the peer.
+//! for a wide job is rare. Plans then set GPUs aside for it until it has stopped at the peer, and
+//! its checkpoint is at home.
 //!
 //! With a work rate, a job that does not fit is deferred once its service has earned it a wait at
 //! home ([`crate::leader::placement::spill`]). It then fills the home's next idle period.
@@ -31,7 +32,7 @@ use crate::rules::quota::{PlannedUse, never};
 use crate::rules::yielding::{SINCE, attained, may_call_back, may_defer};
 use crate::state::table::Index;
 use crate::state::yielding::YieldReason;
-use crate::state::{Job, JobPhase, State};
+use crate::state::{FileWaitKind, Job, JobPhase, State};
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// A proposal that is not in the log after this time is considered lost.
@@ -149,8 +150,8 @@ impl CallBackPlanner {
         }
     }
 
-    /// Replaces the returning jobs by those that are still at peers. Returns the jobs that may be
-    /// called back, the widest first.
+    /// Replaces the returning jobs by those that are still at peers, or whose checkpoints are.
+    /// Returns the jobs that may be called back, the widest first.
     fn review_loans<'a>(
         &mut self,
         now: Instant,
@@ -158,6 +159,12 @@ impl CallBackPlanner {
         state: &'a State,
     ) -> Vec<RemoteJob<'a>> {
         let before = core::mem::take(&mut self.returning);
+        let waits = state.file_waits.iter().filter(|(_, it)| it.kind == FileWaitKind::Checkpoint);
+        for job in waits.filter_map(|(id, _)| state.jobs.get(id)) {
+            if job.last_yield() == Some(YieldReason::Returning) {
+                self.returning.insert(job.id, Return { epoch: job.epoch, since: now });
+            }
+        }
         let mut candidates = Vec::new();
         for ((_, id), movable) in &mut self.movable {
             let Some(job) = state.jobs.get(id) else { continue };
@@ -188,12 +195,18 @@ impl MovableJob {
 /// False if the job has ended or is cancelled, or if its host is silent.
 fn can_return(state: &State, job: &Job) -> bool {
     match &job.phase {
-        JobPhase::Queued(_) => job.last_yield() == Some(YieldReason::Returning),
-        JobPhase::Loaned(loan) => {
-            !job.cancel && state.peers.get(&loan.peer).is_some_and(|it| it.suspicion.is_none())
+        JobPhase::Queued(_) => {
+            let host = job.attempts.last().map(|attempt| &attempt.host);
+            let can_start = !state.is_blocked(job) || host.is_some_and(|it| is_heard(state, it));
+            job.last_yield() == Some(YieldReason::Returning) && can_start
         }
+        JobPhase::Loaned(loan) => !job.cancel && is_heard(state, &loan.peer),
         JobPhase::Leased(_) | JobPhase::Ended(_) => false,
     }
+}
+
+fn is_heard(state: &State, peer: &SiteId) -> bool {
+    state.peers.get(peer).is_some_and(|it| it.suspicion.is_none())
 }
 
 /// True if the job would wait at home for longer than a new job does, and for at least its minimum

@@ -193,8 +193,9 @@ fn staging_turn(
     let Some((best, _)) = choose_host(state, sites, request.job, request.pending, 0) else {
         return turn;
     };
-    let is_in_transit =
-        !locations.are_staged(&files, &best) && locations.obstacle(&files, &best).is_none();
+    let is_in_transit = !locations.are_staged(&files, &best)
+        && locations.obstacle(&files, &best).is_none()
+        && locations.exceeded_limit(&files, &best).is_none();
     if is_in_transit { 0 } else { turn }
 }
 

@@ -4,3 +4,4 @@ pub(crate) mod access;
 pub(crate) mod inputs;
 pub(crate) mod parts;
 pub(crate) mod space;
+pub(crate) mod stores;

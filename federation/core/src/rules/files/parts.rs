@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! * A checkpoint is accepted only from the job's latest attempt, and never replaces a newer one.
-//! * A result is accepted only from the attempt whose end counts.
+//! * The results of a job are those of the attempt whose end counts. Those of an attempt that was
+//!   given up as lost are stored as provisional, because its end may still arrive.
 
 use alloc::format;
 
@@ -10,6 +11,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId, SiteId};
 use specs::job::files::{Digest, Folder, FolderId};
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::agent::Ending;
 use specs::wire::client::ResultState;
 use specs::wire::parts::{Part, PartKind};
@@ -121,10 +123,13 @@ fn check_result(
     if record.result_epoch == part.epoch {
         return Ok(());
     }
-    if may_count(state, attempt, part) && !job.has_ended() && record.result_epoch == Epoch(0) {
-        return Err(Fault::new(FaultCode::Busy, "the home does not have the attempt's end yet"));
+    if !may_count(state, attempt, part) || job.has_ended() || record.result_epoch != Epoch(0) {
+        return Err(unneeded("the end of this attempt does not count"));
     }
-    Err(unneeded("the end of this attempt does not count"))
+    if attempt.outcome.is_some() && state.version >= ClusterVersion::STORES {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::Busy, "the home does not have the attempt's end yet"))
 }
 
 /// True if the attempt has no end yet, or was given up as lost and its true end may still arrive.
@@ -135,9 +140,13 @@ fn may_count(state: &State, attempt: &Attempt, part: &Part) -> bool {
     if state.is_own(&attempt.host) {
         return (part.has_exited || is_gang) && state.lapsed.contains(&attempt.lease);
     }
+    let is_lost = matches!(outcome.ending, Ending::Lost | Ending::Fenced);
+    if state.version >= ClusterVersion::STORES {
+        // A host also refuses a loan that it has forgotten.
+        return (part.has_exited || is_gang) && (is_lost || outcome.ending == Ending::Refused);
+    }
     let is_silent = state.peers.get(&attempt.host).is_some_and(|peer| peer.suspicion.is_some());
-    (part.has_exited || (is_gang && is_silent))
-        && matches!(outcome.ending, Ending::Lost | Ending::Fenced)
+    (part.has_exited || (is_gang && is_silent)) && is_lost
 }
 
 fn unneeded(why: &str) -> Fault {

@@ -1,6 +1,6 @@
 //! Which folders are protected, which are evicted, and the storage limits of accounts.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -9,6 +9,7 @@ use specs::id::{AccountId, JobId, StoreId};
 use specs::job::files::{Folder, FolderId, size_text};
 use specs::unit::{Millis, Timestamp};
 
+use super::parts::id_of;
 use crate::state::{State, StoredFolder};
 
 /// How long a result is protected after it has arrived.
@@ -31,19 +32,23 @@ pub struct SpaceShortage<'a> {
 }
 
 /// The folders that active jobs have or read.
+#[derive(Default)]
 pub(crate) struct FoldersInUse {
     uploads: BTreeSet<FolderId>,
     jobs: BTreeSet<JobId>,
+    /// Provisional results of those jobs. They must not take the space of a checkpoint.
+    provisional: BTreeSet<FolderId>,
 }
 
 impl FoldersInUse {
     /// Linear in the jobs with files.
     pub(crate) fn of(state: &State) -> Self {
-        let mut in_use = Self { uploads: BTreeSet::new(), jobs: BTreeSet::new() };
+        let mut in_use = Self::default();
         let jobs = state.job_files.keys().filter_map(|id| state.jobs.get(id));
         let mut admissions = BTreeSet::new();
         for job in jobs.filter(|job| !job.has_ended()) {
             in_use.jobs.insert(job.id);
+            in_use.provisional.extend(provisional_folders(state, job.id));
             // The elements of an array share their spec.
             if admissions.insert(job.order)
                 && let Some(files) = job.spec.files()
@@ -56,7 +61,8 @@ impl FoldersInUse {
     }
 
     pub(crate) fn contains(&self, id: &FolderId) -> bool {
-        id.job.map_or_else(|| self.uploads.contains(id), |job| self.jobs.contains(&job))
+        let Some(job) = id.job else { return self.uploads.contains(id) };
+        self.jobs.contains(&job) && !self.provisional.contains(id)
     }
 
     /// True if the job is active, or an active job reads its results.
@@ -67,6 +73,14 @@ impl FoldersInUse {
     pub(crate) fn protects(&self, id: &FolderId, folder: &StoredFolder, at: Timestamp) -> bool {
         at < folder.keep_until || self.contains(id)
     }
+}
+
+/// The folders that are provisional results of the job, and nothing else.
+fn provisional_folders(state: &State, job: JobId) -> Vec<FolderId> {
+    let Some(record) = state.job_files.get(&job) else { return Vec::new() };
+    let digests = record.provisional_digests();
+    let unneeded = digests.filter(|digest| record.needed_digests().all(|it| it != *digest));
+    unneeded.filter_map(|digest| id_of(state, job, record, digest)).collect()
 }
 
 /// The folders to evict for a write, the least recently used first. Empty if nothing is lacking.
@@ -96,6 +110,19 @@ pub fn select_evictions(
     selected.ok_or_else(|| {
         no_space(&format!("the store {} is full: it lacks {lacking}", shortage.store))
     })
+}
+
+/// The size of the folders in each store that are not protected.
+#[must_use]
+pub fn evictable_bytes(state: &State, at: Timestamp) -> BTreeMap<&StoreId, u64> {
+    let in_use = FoldersInUse::of(state);
+    let mut sizes: BTreeMap<&StoreId, u64> = state.stores.keys().map(|name| (name, 0)).collect();
+    for (_, folder) in state.folders.iter().filter(|(id, it)| !in_use.protects(id, it, at)) {
+        for name in &folder.stores {
+            *sizes.entry(name).or_default() += folder.bytes;
+        }
+    }
+    sizes
 }
 
 fn oldest(
@@ -144,16 +171,4 @@ impl LimitExcess {
 fn no_space(message: &str) -> Fault {
     Fault::new(FaultCode::DiskFull, message)
         .with_hint("delete the files of ended jobs: `federation job files rm JOB`")
-}
-
-/// The folders that no other store keeps.
-pub fn sole_folders<'a>(
-    state: &'a State,
-    store: &'a StoreId,
-) -> impl Iterator<Item = (&'a FolderId, &'a StoredFolder)> {
-    state.folders.iter().filter(move |(_, folder)| {
-        let mut others = folder.stores.iter().filter(|name| *name != store);
-        folder.stores.contains(store)
-            && !others.any(|name| state.stores.get(name).is_some_and(|it| !it.is_draining))
-    })
 }

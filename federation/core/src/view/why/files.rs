@@ -1,6 +1,7 @@
 //! Why a job waits for its files, at home and at peers.
 
 use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::job::files::size_text;
@@ -14,6 +15,7 @@ use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::residency::time_to_bring;
 use crate::state::{FileWaitKind, Job, Peer, State};
 use crate::view::files::holder_text;
+use crate::view::stores::down_stores;
 
 /// Why a job that depends on no active job is not in the queue.
 pub(super) fn wait(state: &State, leader: &Leader, now: Instant, job: &Job) -> Option<QueueWhy> {
@@ -38,12 +40,21 @@ pub(super) fn no_store(state: &State, leader: &Leader, job: &Job) -> Option<Reas
     if leader.file_locations().are_at_home(state, job) {
         return None;
     }
+    let down = down_stores(state, leader, job);
+    let names: Vec<String> = down.iter().map(ToString::to_string).collect();
     let constraint = if leader.file_locations().stores.is_empty() {
         "has no store that is up"
     } else {
         "the store that has the job's files is down"
     };
-    Some(Reason::new(constraint, "`federation store serve`; see `federation store ls`"))
+    if names.is_empty() {
+        return Some(Reason::new(
+            constraint,
+            "`federation store serve`; see `federation store ls`",
+        ));
+    }
+    let change = format!("a start of {}; see `federation store ls`", names.join(" or "));
+    Some(Reason::new(constraint, change))
 }
 
 /// Adds the nodes whose agents cannot transfer files.
@@ -81,6 +92,14 @@ pub(super) fn no_store_at(leader: &Leader, spec: &JobSpec, peer: &Peer) -> Optio
 pub(super) fn in_transit(state: &State, leader: &Leader, job: &Job, peer: &Peer) -> Option<Reason> {
     let files = start_files(state, job)?;
     let locations = leader.file_locations();
+    if let Some(limit) = locations.exceeded_limit(&files, &peer.site) {
+        let constraint = format!(
+            "stores at most {} for the inputs of guests, and the job has {}",
+            size_text(limit),
+            size_text(files.bytes())
+        );
+        return Some(Reason::new(constraint, format!("a larger store at {}", peer.site)));
+    }
     let mut total = 0_u64;
     let mut missing = 0_u64;
     let mut rate = 0_u64;
@@ -97,7 +116,13 @@ pub(super) fn in_transit(state: &State, leader: &Leader, job: &Job, peer: &Peer)
     }
     let lacks = format!("lacks {} of the job's {} of files", size_text(missing), size_text(total));
     if let Some(obstacle) = locations.obstacle(&files, &peer.site) {
-        return Some(Reason::new(format!("{lacks}: {obstacle}"), "a transfer that succeeds"));
+        let mut transfers = files.folders().filter_map(|it| locations.transfer(&peer.site, &it.id));
+        let change = if transfers.any(|transfer| transfer.waits_for_space) {
+            "free space there, as when other guests start"
+        } else {
+            "a transfer that succeeds"
+        };
+        return Some(Reason::new(format!("{lacks}: {obstacle}"), change));
     }
     let measured = missing.saturating_mul(1_000).checked_div(rate).map(Millis);
     let left = measured.unwrap_or_else(|| time_to_bring(missing, state.links.get(&peer.site)));

@@ -169,6 +169,7 @@ fn remedy(feature: JobFeature) -> &'static str {
             "`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` on the nodes"
         }
         JobFeature::Files
+        | JobFeature::CheckpointLogs
         | JobFeature::StartsOnFirst
         | JobFeature::EndsWithFirst
         | JobFeature::OutputFiles

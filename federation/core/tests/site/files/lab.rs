@@ -21,7 +21,11 @@ use crate::common::{Site, gang, inventory};
 
 /// A site with two nodes of eight GPUs, `n1` and `n2`, and no store.
 pub(super) fn site_without_store(name: &str) -> Site {
-    let mut site = Site::builder(name).version(ClusterVersion::FILES).build();
+    site_of_version(name, ClusterVersion::STORES)
+}
+
+pub(super) fn site_of_version(name: &str, version: ClusterVersion) -> Site {
+    let mut site = Site::builder(name).version(version).build();
     for node in ["n1", "n2"] {
         site.enrol(node);
         site.apply(Command::RegisterNode(RegisterNode {
@@ -42,6 +46,58 @@ pub(super) fn site(name: &str) -> Site {
     let mut site = site_without_store(name);
     site.start_store("s1", 1);
     site
+}
+
+/// Berlin and its host, at which job 1 runs. Berlin's own nodes are busy with job 100.
+pub(super) struct Loan {
+    pub(super) home: Site,
+    pub(super) host: Site,
+}
+
+impl Loan {
+    /// Job 1 is queued, and the sites know each other.
+    pub(super) fn queued(mut spec: JobSpec, uploads: &[Folder]) -> Self {
+        let mut loan = Self { home: site("berlin"), host: site("giga") };
+        loan.home.join("giga");
+        loan.host.join("berlin");
+        loan.home.run(100, gang(2, 8));
+        uploads.iter().for_each(|folder| loan.home.upload(folder));
+        spec.placement.spill = true;
+        assert!(matches!(loan.home.submit(1, spec), Reply::Jobs { .. }));
+        loan
+    }
+
+    pub(super) fn running(spec: JobSpec) -> Self {
+        let mut loan = Self::queued(spec, &[]);
+        loan.exchange();
+        loan.host.start_guest(1);
+        loan.exchange();
+        loan
+    }
+
+    /// Enough reports and plans for a loan to begin or to end.
+    pub(super) fn exchange(&mut self) {
+        for _ in 0..4 {
+            for site in [&mut self.home, &mut self.host] {
+                site.report_store("s1", &store_report());
+                site.poll();
+            }
+            self.host.report_to(&mut self.home);
+        }
+    }
+
+    /// The host's store sends a part of the attempt's node with that rank.
+    pub(super) fn forward(&mut self, part: &Part) -> Reply {
+        let attempt = &self.home.state.jobs.get(&part.job).unwrap().attempts[0];
+        let part = Part { node: attempt.nodes[part.rank as usize].clone(), ..part.clone() };
+        self.home.apply(Command::RecordFolder(RecordFolder {
+            store: "s1".parse().unwrap(),
+            origin: WriteOrigin::Attempt,
+            sender: "giga".parse().unwrap(),
+            write: WriteRequest::of_part(part),
+            at: self.home.wall(),
+        }))
+    }
 }
 
 /// An upload of `ada` at Berlin.
@@ -67,7 +123,8 @@ pub(super) fn part(kind: PartKind, job: u128, rank: u32, digest: u8) -> Part {
 
 /// A job that fills its nodes, with outputs and checkpoints. Those of a gang are sharded.
 pub(super) fn trainer(nodes: u32) -> JobSpec {
-    let checkpoint = CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: nodes > 1 };
+    let checkpoint =
+        CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: nodes > 1, logs: Vec::new() };
     let outputs = vec!["results".into()];
     with_files(nodes, FileSpec { outputs, checkpoint: Some(checkpoint), ..FileSpec::default() })
 }
@@ -129,12 +186,13 @@ pub(super) fn store_report() -> StoreReport {
         page: None,
         transfers: Vec::new(),
         pending: Vec::new(),
+        space: None,
     }
 }
 
 impl Site {
     pub(super) fn start_store(&mut self, name: &str, key: u128) {
-        let enrol = EnrolStore { name: name.parse().unwrap(), key: KeyId(key) };
+        let enrol = EnrolStore { name: name.parse().unwrap(), key: KeyId(key), owner: None };
         assert_eq!(self.apply(Command::EnrolStore(enrol)), Reply::Done);
         self.report_store(name, &store_report());
     }

@@ -78,7 +78,7 @@ fn a_forced_removal_loses_results_and_refuses_the_jobs_that_lack_their_uploads()
 fn the_key_of_a_removed_store_is_not_enrolled_again() {
     let mut site = site("berlin");
     assert!(remove(&mut site, StoreRemoval::Complete));
-    let again = EnrolStore { name: "s9".parse().unwrap(), key: KeyId(1) };
+    let again = EnrolStore { name: "s9".parse().unwrap(), key: KeyId(1), owner: None };
     assert_eq!(refusal(site.apply(Command::EnrolStore(again))), FaultCode::Forbidden);
 }
 

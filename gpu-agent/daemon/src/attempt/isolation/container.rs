@@ -4,6 +4,7 @@
 //! ```text
 //!   1 id_map     a user namespace: root is the job's user, other ids are a range of its own
 //!   2 overlay    the image's layers with mapped ids, below the attempt's writable layer
+//!                (an image's own command may get the work folder as that layer of its `WORKDIR`)
 //!   3 runtime    `runc create` adds /proc, /sys, /dev and the CDI edits, and runs the CDI hooks
 //!   4 root       the job's mounts, its work folder, and the files that the node provides in /etc
 //! ```
@@ -35,14 +36,15 @@ use std::path::{Path, PathBuf};
 
 use rustix::thread::move_into_link_name_space;
 use specs::job::container::ContainerSpec;
+use specs::job::files::WORK_FOLDER;
 use specs::wire::agent::Cause;
 
 use super::devices;
 use super::entry::Namespaces;
-use super::mount_calls::{bind, in_private_namespace};
+use super::mount_calls::{PathHandle, bind, in_private_namespace};
 use super::mounts::show_attempt_files;
 use super::user::JobUser;
-use crate::attempt::files::{self, Attempts};
+use crate::attempt::files::{self, Attempts, ContainerRecord};
 use crate::attempt::image::store::{HeldImage, StoredImage};
 use crate::attempt::protocol::{Assignment, ContainerPlan, IsolationPlan};
 use crate::attempt::refusal::Refusal;
@@ -113,22 +115,23 @@ impl ContainerBuilder<'_> {
         let private = self.attempts.private(lease);
 
         let stage = Stage::create()?;
-        stage.mount_image(&image.layers_directory, &image.image.layers, &private, ids.as_ref())?;
-        let dev = stage.directory("dev")?;
-        devices::PrivateDev::mount(&dev, self.isolation)?;
-        edits.create_devices(&dev)?;
         if has_map {
             self.open_to_all_users()?;
         }
-        let attempt_files = self.stage_attempt_files(&stage)?;
+        let work = self.mount_image(&stage, &image, ids.as_ref())?;
+        let dev = stage.directory("dev")?;
+        devices::PrivateDev::mount(&dev, self.isolation)?;
+        edits.create_devices(&dev)?;
+        let attempt_files = self.stage_attempt_files(&stage, &work)?;
+        let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
         let created = runtime::create(&self.plan.runtime, &stage, &private, &edits, ids.as_ref())?;
 
         move_into_link_name_space(created.mount_namespace.as_fd(), None)?;
         let root = ContainerRoot { fd: created.root, user: self.user, is_mapped: has_map };
-        let work = self.attempts.work(lease);
-        root.add_system_files(&stage.node_files, &work)?;
+        root.add_system_files(&stage.node_files, Path::new(WORK_FOLDER))?;
         self.attach(&root, mounts, attempt_files)?;
+        root.attach(work, Path::new(WORK_FOLDER), FileKind::Directory)?;
         let home = if has_map { root_home(&root, &image.image) } else { None };
         let workdir = self.workdir(&root, &image.image)?;
         let user = ids.as_ref().map(|ids| ids.namespace.try_clone()).transpose()?;
@@ -141,9 +144,52 @@ impl ContainerBuilder<'_> {
                 _ids: ids,
             },
             namespaces: Namespaces { mount: created.mount_namespace, ipc, root: root.fd, user },
-            home: home.unwrap_or(work),
+            home: home.unwrap_or(WORK_FOLDER.into()),
             workdir,
         })
+    }
+
+    /// The image's `WORKDIR`, if its own command starts there although the job sends files home. The
+    /// work folder is then the writable layer of that directory, so both paths show the same files.
+    fn overlaid_workdir(&self, image: &StoredImage) -> Option<PathBuf> {
+        let spec = &self.assignment.launch.spec;
+        let files = spec.files.as_ref()?;
+        let has_inputs = !files.uploads.is_empty() || !files.job_inputs.is_empty();
+        let path = Path::new("/").join(&image.workdir);
+        let is_own = spec.command.is_empty() && !image.workdir.is_empty() && !has_inputs;
+        (is_own && !path.starts_with(WORK_FOLDER)).then_some(path)
+    }
+
+    /// Returns the path of what the tasks get as their work folder.
+    fn mount_image(
+        &self,
+        stage: &Stage,
+        image: &HeldImage,
+        ids: Option<&IdMap>,
+    ) -> io::Result<PathBuf> {
+        let lease = self.assignment.lease;
+        let work = self.attempts.work(lease);
+        let private = self.attempts.private(lease);
+        let workdir = self.overlaid_workdir(&image.image);
+        let others = ids.map(|ids| ids.uids.others);
+        let record = ContainerRecord {
+            workdir: workdir.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
+            first_uid: others.map_or(0, |range| range.first),
+            uid_count: others.map_or(0, |range| range.count),
+        };
+        self.attempts.write_container(lease, &record)?;
+        let is_root = workdir.as_ref().is_some_and(|path| path.parent().is_none());
+        let upper = is_root.then_some(work.as_path());
+        stage.mount_image(&image.layers_directory, &image.image.layers, &private, upper, ids)?;
+        match workdir {
+            None => Ok(work),
+            Some(_) if is_root => Ok(stage.root()),
+            Some(workdir) => {
+                let fd = PathHandle::open(stage.root())?.into_fd();
+                let root = ContainerRoot { fd, user: self.user, is_mapped: ids.is_some() };
+                stage.mount_workdir(&root, &workdir, &work, &private)
+            }
+        }
     }
 
     fn cdi_edits(&self) -> io::Result<CdiEdits> {
@@ -163,10 +209,10 @@ impl ContainerBuilder<'_> {
     }
 
     /// The part of the attempt's directory that tasks see.
-    fn stage_attempt_files(&self, stage: &Stage) -> io::Result<MountTree> {
+    fn stage_attempt_files(&self, stage: &Stage, work: &Path) -> io::Result<MountTree> {
         let source = self.attempts.path(self.assignment.lease);
         let target = stage.directory("attempt")?;
-        show_attempt_files(&source, &target)?;
+        show_attempt_files(&source, work, &target)?;
         if source.join(files::GANG).exists() {
             bind(&source.join(files::GANG), &target.join(files::GANG))?;
             remote_shell_files::create(&target, &source)?;
@@ -192,8 +238,9 @@ impl ContainerBuilder<'_> {
         let spec = &self.assignment.launch.spec;
         let named = [&spec.workdir, &image.workdir].into_iter().find(|path| !path.is_empty());
         // A job with files starts where they are.
-        let Some(path) = named.filter(|_| spec.files.is_none()) else {
-            return Ok(self.attempts.work(self.assignment.lease));
+        let has_files_there = spec.files.is_none() || self.overlaid_workdir(image).is_some();
+        let Some(path) = named.filter(|_| has_files_there) else {
+            return Ok(WORK_FOLDER.into());
         };
         let path = Path::new("/").join(path);
         root.create(&path, FileKind::Directory).and_then(|_| root.check_entry(&path)).map_err(

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use fabric_quic::env::Env;
 use specs::id::LeaseId;
+use specs::job::files::WORK_FOLDER;
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Outcome};
 
@@ -116,7 +117,8 @@ impl DiskMeter {
         let mut usage = DiskUsage::default();
         usage.add_tree(&work);
         usage.add_tree(&self.attempts.private(self.lease));
-        add_deleted_files(&mut usage, &work, self.has_container);
+        let workdir = self.attempts.container(self.lease).map(|container| container.workdir);
+        add_deleted_files(&mut usage, &work, workdir.as_deref());
         if usage.is_too_deep {
             let detail = format!("its directories are nested more than {DEPTH_MAX} deep");
             return Some(exceeded(Cause::DiskLimit, detail));
@@ -141,21 +143,27 @@ impl DiskMeter {
 }
 
 /// Adds the deleted files that tasks hold open, as `tmpfile` does. Other file systems are not
-/// queried, because they may hang.
-fn add_deleted_files(usage: &mut DiskUsage, work: &Path, has_container: bool) {
+/// queried, because they may hang. `workdir` is present for a container; see [`ContainerRecord`].
+///
+/// [`ContainerRecord`]: crate::attempt::files::ContainerRecord
+fn add_deleted_files(usage: &mut DiskUsage, work: &Path, workdir: Option<&str>) {
     let Ok(disk) = rustix::fs::stat(work) else { return };
-    let roots = [work, Path::new("/tmp"), Path::new("/var/tmp")];
+    let overlaid = workdir.filter(|path| !path.is_empty());
+    let roots = [WORK_FOLDER, "/tmp", "/var/tmp"].into_iter().chain(overlaid).map(Path::new);
+    let roots: Vec<&Path> = roots.chain([work]).collect();
     for process in process_table::own_descendants(&process_table::processes()) {
         // The `/tmp` of a container is in its writable layer.
-        let layer = has_container.then(|| rustix::fs::stat(format!("/proc/{}/root", process.pid)));
-        let layer_device = layer.and_then(Result::ok).map(|root| root.st_dev);
+        let layers = workdir.map(|_| "").into_iter().chain(overlaid.map(|_| WORK_FOLDER));
+        let layers =
+            layers.flat_map(|it| rustix::fs::stat(format!("/proc/{}/root{it}", process.pid)));
+        let devices: Vec<_> = layers.map(|layer| layer.st_dev).chain([disk.st_dev]).collect();
         let descriptors = fs::read_dir(format!("/proc/{}/fd", process.pid)).into_iter().flatten();
         for descriptor in descriptors.flatten().map(|entry| entry.path()) {
             let target: PathBuf = fs::read_link(&descriptor).unwrap_or_default();
             if target.to_string_lossy().ends_with(" (deleted)")
                 && roots.iter().any(|root| target.starts_with(root))
                 && let Ok(file) = rustix::fs::stat(&descriptor)
-                && (file.st_dev == disk.st_dev || Some(file.st_dev) == layer_device)
+                && devices.contains(&file.st_dev)
                 && file.st_nlink == 0
             {
                 usage.add_file(&file);

@@ -62,6 +62,7 @@ impl Isolator {
             run_as: setup.run_as.map(|it| it.to_string()).unwrap_or_default(),
             obstacle: obstacle.unwrap_or_default(),
             cgroups: hierarchies.layout.to_string(),
+            has_fixed_work_folder: true,
             ..NodeIsolation::default()
         };
         if may_isolate {

@@ -5,6 +5,7 @@
 //! | `/dev` | see [`super::devices`] |
 //! | `/tmp`, `/var/tmp` | the attempt's own, on the agent's disk |
 //! | `/run` | only [`RUN_PATHS`], so no socket of D-Bus, systemd or a container engine |
+//! | [`WORK_FOLDER`] | the attempt's work folder |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
 //! | the agent's directory | only the attempt's work folder and the files for launchers |
 //! | `/etc/passwd`, `/etc/group` | with a line for a user from the pool |
@@ -16,6 +17,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
+use specs::job::files::WORK_FOLDER;
 
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
@@ -142,7 +144,7 @@ impl MountPlan<'_> {
         mounts.dev.add_gpus(&self.plan.gpu_minors)?;
         chown(LOCK_DIRECTORY, Some(self.user.uid.as_raw()), None)?;
         if let Some(databases) = &mounts.user_databases {
-            databases.add(self.user, &self.directory.join(files::WORK))?;
+            databases.add(self.user, Path::new(WORK_FOLDER))?;
         }
         Ok(())
     }
@@ -219,7 +221,7 @@ impl MountPlan<'_> {
     }
 
     /// Covers the agent's directory, or the first directory above it that the user cannot enter. So
-    /// the work folder has the same path inside and outside.
+    /// the attempt's files have the same paths inside and outside.
     fn cover_agent_directory(&self) -> io::Result<()> {
         let agent_directory = self.attempts.directory().parent().unwrap_or(Path::new("/"));
         let rights = self.user.assume_rights()?;
@@ -233,7 +235,9 @@ impl MountPlan<'_> {
 
     fn show_attempt(&self, source: &Path, program: Option<&PathHandle>) -> io::Result<()> {
         let target = self.directory;
-        show_attempt_files(source, target)?;
+        let work = source.join(files::WORK);
+        show_attempt_files(source, &work, target)?;
+        bind(&work, Path::new(WORK_FOLDER))?;
         if !source.join(files::GANG).exists() {
             return Ok(());
         }
@@ -243,10 +247,9 @@ impl MountPlan<'_> {
 }
 
 /// Shows the work folder, the checkpoint file and the host files of an attempt at `target`.
-pub(super) fn show_attempt_files(source: &Path, target: &Path) -> io::Result<()> {
-    for name in [files::WORK, files::PRIVATE_CHECKPOINTS] {
-        bind(&source.join(name), &target.join(name))?;
-    }
+pub(super) fn show_attempt_files(source: &Path, work: &Path, target: &Path) -> io::Result<()> {
+    bind(work, &target.join(files::WORK))?;
+    bind(&source.join(files::PRIVATE_CHECKPOINTS), &target.join(files::PRIVATE_CHECKPOINTS))?;
     for name in [files::HOSTS, files::MPICH_HOSTS] {
         if let Ok(hosts) = fs::read(source.join(name)) {
             fs::write(target.join(name), hosts)?;

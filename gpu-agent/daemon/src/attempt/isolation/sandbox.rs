@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use fabric_quic::env::Env;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
+use specs::job::files::WORK_FOLDER;
 use specs::wire::agent::{Cause, Outcome};
 
 use super::cgroup::AttemptCgroups;
@@ -172,8 +173,7 @@ impl SandboxView {
         user: &JobUser,
         spare: Option<UnassignedMounts>,
     ) -> Result<Self, Refusal> {
-        let JobDirectories { home, workdir, shared } =
-            JobDirectories::find(attempts, assignment, user)?;
+        let JobDirectories { home, workdir, shared } = JobDirectories::find(assignment, user)?;
         let directory = attempts.path(assignment.lease);
         let own = MountPlan { plan, user, attempts, directory: &directory, shared: &shared };
         // Spare mounts may lead through a directory that only the previous user can enter.
@@ -208,8 +208,8 @@ impl SandboxView {
 }
 
 impl JobDirectories {
-    fn find(attempts: &Attempts, assignment: &Assignment, user: &JobUser) -> Result<Self, Refusal> {
-        let work = attempts.work(assignment.lease);
+    fn find(assignment: &Assignment, user: &JobUser) -> Result<Self, Refusal> {
+        let work = PathBuf::from(WORK_FOLDER);
         let mut found = Self { home: work.clone(), workdir: work, shared: Vec::new() };
         let workdir = &assignment.launch.spec.workdir;
         if user.home.is_none() && workdir.is_empty() {

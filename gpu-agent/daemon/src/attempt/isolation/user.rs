@@ -106,6 +106,11 @@ impl JobUser {
     /// Gives the calling thread the file access rights of this user until the result is dropped.
     /// The thread's real id remains root, so the user cannot signal it.
     pub(crate) fn assume_rights(&self) -> io::Result<UserRights> {
+        self.assume_rights_with(CapabilitySet::empty())
+    }
+
+    /// The same, but the thread keeps these capabilities.
+    pub(crate) fn assume_rights_with(&self, effective: CapabilitySet) -> io::Result<UserRights> {
         let own = UserRights { groups: getgroups()?, capabilities: capabilities(None)? };
         set_thread_groups(&self.groups)?;
         setfsgid(self.gid.as_raw().into());
@@ -114,7 +119,6 @@ impl JobUser {
         if setfsuid(self.uid.as_raw().into()).as_raw() != self.uid.as_raw() {
             return Err(io::Error::other(format!("cannot act as the Unix user `{}`", self.name)));
         }
-        let effective = CapabilitySet::empty();
         set_capabilities(None, CapabilitySets { effective, ..own.capabilities })?;
         allow_inspection();
         Ok(own)

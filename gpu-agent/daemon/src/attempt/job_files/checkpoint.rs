@@ -3,16 +3,20 @@
 
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::sync::Arc;
 
 use fabric_files::directory::Directory;
 use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::path;
 use fabric_files::scan::{Scan, ScannedEntry, SkipReason};
 use specs::id::LeaseId;
+use specs::job::checkpoint_logs;
 use specs::job::files::CheckpointSpec;
 use specs::wire::parts::LABEL_BYTES_MAX;
 
 use super::copy::{Copied, copy_entry, modified, skipped_note};
+use super::history::{AnnouncedFiles, Damage};
+use super::watcher::CheckpointWatcher;
 use crate::attempt::files::Attempts;
 
 /// The modification time of the restored shards of other nodes, in nanoseconds since 1970. A node
@@ -57,13 +61,18 @@ impl Announcement {
     }
 }
 
-/// Copies the checkpoints of one attempt.
-#[derive(Debug, Default)]
-pub(super) struct CheckpointCopier {
-    /// The files and links that the last scan has found; none before the first.
-    known: Option<BTreeSet<Vec<u8>>>,
-    /// The time of the announcement before this one.
-    previous: u64,
+/// A checkpoint whose path is a file is never a log, whatever its name.
+pub(super) fn is_log(spec: &CheckpointSpec, path: &[u8]) -> bool {
+    path != spec.path.as_bytes() && checkpoint_logs::is_log(path, &spec.logs)
+}
+
+/// An announced checkpoint, before its copy.
+pub(super) struct AnnouncedCheckpoint {
+    pub(super) spec: CheckpointSpec,
+    /// See [`Announcement::touched`].
+    pub(super) touched: u64,
+    pub(super) known: AnnouncedFiles,
+    pub(super) watcher: Option<Arc<CheckpointWatcher>>,
 }
 
 /// A complete copy.
@@ -73,47 +82,41 @@ pub(super) struct CopiedCheckpoint {
     pub(super) note: String,
 }
 
-impl CheckpointCopier {
+impl AnnouncedCheckpoint {
     /// Blocks on the disk.
     ///
     /// # Errors
     /// Why the checkpoint is discarded.
     pub(super) fn copy(
-        &mut self,
-        spec: &CheckpointSpec,
-        touched: u64,
+        &self,
         work: &Directory,
         to: &Directory,
     ) -> Result<CopiedCheckpoint, String> {
-        let scan =
-            Scan::of_roots(work, std::slice::from_ref(&spec.path)).map_err(|it| it.message)?;
-        let selected = self.select(spec, touched, &scan);
-        let files = scan.entries.iter().filter(|it| it.entry.kind != EntryKind::Directory);
-        self.known = Some(files.map(|it| it.entry.path.0.clone()).collect());
-        let previous = std::mem::replace(&mut self.previous, touched);
+        let roots = std::slice::from_ref(&self.spec.path);
+        let scan = Scan::of_roots(work, roots).map_err(|fault| fault.message)?;
+        let mut selected = self.select(&scan)?;
+        // Logs come last: any other file may be overwritten while they are copied.
+        selected.sort_by_cached_key(|scanned| self.is_log(&scanned.entry));
         let mut bytes = 0;
-        for scanned in selected? {
-            let entry = &scanned.entry;
-            let copied = copy_entry(work, to, entry).map_err(|error| {
-                format!("cannot copy `{}`: {error}", path::display(&entry.path.0))
-            })?;
+        for scanned in selected {
+            let entry = &with_restorable_mode(work, scanned);
+            let path = &entry.path.0;
+            let copied = copy_entry(work, to, entry)
+                .map_err(|error| format!("cannot copy `{}`: {error}", path::display(path)))?;
             match copied {
                 Copied::Unchanged => bytes += entry.bytes,
-                // The job is deleting an older checkpoint.
-                Copied::Missing if scanned.changed <= previous => {}
-                Copied::Missing | Copied::Changed => return Err(changed(entry)),
+                Copied::Changed if self.is_log(entry) => bytes += entry.bytes,
+                Copied::Changed => return Err(Damage::Changed(path.clone()).to_string()),
+                Copied::Missing if self.is_log(entry) || self.is_superseded(path) => {}
+                Copied::Missing => return Err(Damage::Deleted(path.clone()).to_string()),
             }
         }
         Ok(CopiedCheckpoint { bytes, note: skipped_note(&scan.skipped) })
     }
 
-    /// The entries that the checkpoint had when it was announced.
-    fn select<'a>(
-        &self,
-        spec: &CheckpointSpec,
-        touched: u64,
-        scan: &'a Scan,
-    ) -> Result<Vec<&'a ScannedEntry>, String> {
+    /// The entries that the checkpoint had when it was announced, and its logs.
+    fn select<'a>(&self, scan: &'a Scan) -> Result<Vec<&'a ScannedEntry>, String> {
+        let spec = &self.spec;
         let fatal = scan.skipped.iter().find(|skipped| {
             matches!(skipped.reason, SkipReason::Unreadable(_))
                 || skipped.path == spec.path.as_bytes()
@@ -121,22 +124,25 @@ impl CheckpointCopier {
         if let Some(skipped) = fatal {
             return Err(skipped.to_string());
         }
+        let later = self.watcher.as_ref().and_then(|watcher| watcher.damage_of(&self.known));
+        if let Some(damage) = self.known.damage.clone().or(later).or_else(|| self.deletion(scan)) {
+            return Err(damage.to_string());
+        }
+        let mut directories: BTreeSet<&[u8]> = BTreeSet::from([&b""[..]]);
         let mut selected = Vec::new();
         for scanned in &scan.entries {
             let entry = &scanned.entry;
-            let is_new = scanned.created.is_some_and(|created| created > touched);
-            if entry.kind == EntryKind::Directory {
-                selected.extend(Some(scanned).filter(|_| !is_new));
-            } else if is_new && !self.may_replace_another(scanned) {
-                // It belongs to a later checkpoint.
-            } else if scanned.changed > touched {
-                return Err(changed(entry));
-            } else {
-                selected.push(scanned);
+            if !directories.contains(path::parent(&entry.path.0)) || self.is_new(entry) {
+                continue;
             }
+            if self.has_changed(scanned) {
+                return Err(Damage::Changed(entry.path.0.clone()).to_string());
+            }
+            if entry.kind == EntryKind::Directory {
+                directories.insert(&entry.path.0);
+            }
+            selected.push(scanned);
         }
-        self.check_deletions(touched, &selected)?;
-        self.check_unseen_deletions(spec, touched, scan)?;
         selected.retain(|it| !spec.is_sharded || it.entry.modified != FOREIGN_SHARD_TIME);
         let has_files = selected.iter().any(|it| it.entry.kind != EntryKind::Directory);
         // A node of a gang need not have a shard.
@@ -146,202 +152,53 @@ impl CheckpointCopier {
         Ok(selected)
     }
 
-    /// True if a new file may have taken the place of one of the checkpoint. Without an earlier
-    /// scan, that is assumed of each file that was renamed after it was written.
-    fn may_replace_another(&self, scanned: &ScannedEntry) -> bool {
-        match &self.known {
-            Some(known) => known.contains(&scanned.entry.path.0),
-            None => scanned.changed > scanned.entry.modified,
-        }
+    /// An announced file that the scan has not found.
+    fn deletion(&self, scan: &Scan) -> Option<Damage> {
+        let entries = scan.entries.iter().map(|scanned| &scanned.entry.path.0);
+        let found: BTreeSet<_> = entries.chain(scan.skipped.iter().map(|it| &it.path)).collect();
+        let mut needed = self.known.files.keys().filter(|path| !self.is_superseded(path));
+        needed.find(|path| !found.contains(path)).cloned().map(Damage::Deleted)
     }
 
-    /// Fails if files of the last scan are gone, none has been added, and a directory has changed
-    /// since the announcement: the job is deleting the checkpoint to write the next. Equal times
-    /// count, because the clock of a file system advances in ticks.
-    fn check_deletions(&self, touched: u64, selected: &[&ScannedEntry]) -> Result<(), String> {
-        let Some(known) = &self.known else { return Ok(()) };
-        let (directories, files): (Vec<&ScannedEntry>, Vec<&ScannedEntry>) =
-            selected.iter().partition(|it| it.entry.kind == EntryKind::Directory);
-        let has_shrunk =
-            files.len() < known.len() && files.iter().all(|it| known.contains(&it.entry.path.0));
-        match directories.iter().find(|it| has_shrunk && it.changed >= touched) {
-            Some(directory) => Err(changed(&directory.entry)),
-            None => Ok(()),
-        }
+    /// True if the entry was created after the announcement, so that it belongs to a later checkpoint.
+    fn is_new(&self, entry: &Entry) -> bool {
+        let path = &entry.path.0;
+        let is_known = self.known.files.contains_key(path) || self.known.directories.contains(path);
+        self.known.observed.contains(path::parent(path)) && !is_known && !self.is_log(entry)
     }
 
-    /// Fails if a directory has changed since the announcement although it has no new entry and has
-    /// lost no file of the last scan. It has then lost a file of this checkpoint.
-    fn check_unseen_deletions(
-        &self,
-        spec: &CheckpointSpec,
-        touched: u64,
-        scan: &Scan,
-    ) -> Result<(), String> {
-        let Some(known) = &self.known else { return Ok(()) };
-        let present: BTreeSet<&[u8]> = scan.entries.iter().map(|it| &*it.entry.path.0).collect();
-        let gone = known.iter().filter(|path| !present.contains(path.as_slice()));
-        let mut explained: BTreeSet<&[u8]> = gone.flat_map(|path| path::ancestors(path)).collect();
-        for new in scan.entries.iter().filter(|it| it.created.is_none_or(|at| at > touched)) {
-            explained.extend([&new.entry.path.0, path::parent(&new.entry.path.0)]);
-        }
-        let directories = scan.entries.iter().filter(|it| it.entry.kind == EntryKind::Directory);
-        directories
-            .filter(|it| path::below(&it.entry.path.0, spec.path.as_bytes()).is_some())
-            .find(|it| it.changed > touched && !explained.contains(&*it.entry.path.0))
-            .map_or(Ok(()), |directory| Err(changed(&directory.entry)))
+    /// A directory that was not observed may have lost an entry with any change.
+    fn has_changed(&self, scanned: &ScannedEntry) -> bool {
+        let path = &scanned.entry.path.0;
+        let may_change = match scanned.entry.kind {
+            EntryKind::Directory => {
+                self.known.observed.contains(path)
+                    || path::below(path, self.spec.path.as_bytes()).is_none()
+            }
+            EntryKind::File | EntryKind::Link => self.is_log(&scanned.entry),
+        };
+        scanned.changed > self.touched && !may_change
+    }
+
+    fn is_log(&self, entry: &Entry) -> bool {
+        entry.kind != EntryKind::Directory && is_log(&self.spec, &entry.path.0)
+    }
+
+    fn is_superseded(&self, path: &[u8]) -> bool {
+        self.known.files.get(path) == Some(&true)
     }
 }
 
-fn changed(entry: &Entry) -> String {
-    format!(
-        "`{}` changed after the checkpoint was announced; give each checkpoint new file names",
-        path::display(&entry.path.0)
-    )
+/// Owners do not travel. What another user of the container owns gets its owner's permissions for
+/// all users, so that this user can continue in the next attempt.
+fn with_restorable_mode(work: &Directory, scanned: &ScannedEntry) -> Entry {
+    let mut entry = scanned.entry.clone();
+    if work.owners().is_some_and(|owners| owners.others.contains(&scanned.owner)) {
+        let owner_bits = entry.mode & 0o700;
+        entry.mode |= owner_bits >> 3 | owner_bits >> 6;
+    }
+    entry
 }
 
 #[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::path::PathBuf;
-    use std::time::Duration;
-
-    use super::*;
-
-    /// Longer than a tick of the clock that file systems use.
-    const TICK: Duration = Duration::from_millis(25);
-
-    struct Job {
-        root: tempfile::TempDir,
-        copier: CheckpointCopier,
-        touched: u64,
-    }
-
-    impl Job {
-        fn new() -> Self {
-            let root = tempfile::tempdir().unwrap();
-            fs::create_dir_all(root.path().join("work/ckpt")).unwrap();
-            Self { root, copier: CheckpointCopier::default(), touched: 0 }
-        }
-
-        fn path(&self, name: &str) -> PathBuf {
-            self.root.path().join("work/ckpt").join(name)
-        }
-
-        fn save(&mut self, names: &[&str]) {
-            for name in names {
-                fs::write(self.path(name), name).unwrap();
-            }
-            let file = self.root.path().join("touch");
-            fs::write(&file, "1").unwrap();
-            self.touched = modified(&file.metadata().unwrap());
-            std::thread::sleep(TICK);
-        }
-
-        fn replace(&self, name: &str) {
-            fs::write(self.path("draft"), "later").unwrap();
-            std::thread::sleep(TICK);
-            fs::rename(self.path("draft"), self.path(name)).unwrap();
-        }
-
-        fn copy(&mut self) -> Result<Vec<String>, String> {
-            let target = tempfile::tempdir().unwrap();
-            let spec = CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: false };
-            let work = Directory::open(&self.root.path().join("work")).unwrap();
-            self.copier.copy(
-                &spec,
-                self.touched,
-                &work,
-                &Directory::open(target.path()).unwrap(),
-            )?;
-            let entries = fs::read_dir(target.path().join("ckpt")).unwrap();
-            let names = entries.map(|it| it.unwrap().file_name().into_string().unwrap());
-            Ok(BTreeSet::from_iter(names).into_iter().collect())
-        }
-    }
-
-    #[test]
-    fn files_created_after_the_announcement_are_left_out() {
-        let mut job = Job::new();
-        job.save(&["step-1"]);
-        fs::write(job.path("step-2"), "half").unwrap();
-        assert_eq!(job.copy().unwrap(), ["step-1"]);
-        job.save(&["step-2"]);
-        job.replace("step-3");
-        fs::remove_file(job.path("step-1")).unwrap();
-        job.save(&[]);
-        assert_eq!(job.copy().unwrap(), ["step-2", "step-3"]);
-    }
-
-    #[test]
-    fn overwritten_file_discards_the_checkpoint() {
-        let mut job = Job::new();
-        job.save(&["model", "optimizer"]);
-        fs::write(job.path("model"), "later").unwrap();
-        assert!(job.copy().unwrap_err().starts_with("`ckpt/model` changed"));
-    }
-
-    #[test]
-    fn file_replaced_by_a_rename_discards_the_checkpoint() {
-        let mut job = Job::new();
-        for _ in 0..2 {
-            job.save(&["model", "optimizer"]);
-            job.replace("model");
-            assert!(job.copy().unwrap_err().starts_with("`ckpt/model` changed"));
-        }
-        job.save(&["model", "optimizer"]);
-        assert_eq!(job.copy().unwrap(), ["model", "optimizer"]);
-    }
-
-    #[test]
-    fn partly_deleted_checkpoint_is_discarded() {
-        let mut job = Job::new();
-        job.save(&["model", "optimizer"]);
-        job.copy().unwrap();
-        job.save(&["model", "optimizer"]);
-        fs::remove_file(job.path("model")).unwrap();
-        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
-    }
-
-    #[test]
-    fn deletion_within_the_tick_of_the_announcement_discards_the_checkpoint() {
-        let mut job = Job::new();
-        job.save(&["model", "optimizer"]);
-        job.copy().unwrap();
-        fs::remove_file(job.path("optimizer")).unwrap();
-        job.touched = modified(&job.path("").metadata().unwrap());
-        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
-    }
-
-    #[test]
-    fn deletion_of_a_file_with_a_new_name_discards_the_checkpoint() {
-        let mut job = Job::new();
-        job.save(&["model-1"]);
-        job.copy().unwrap();
-        job.save(&["model-2", "optimizer-2"]);
-        fs::remove_file(job.path("optimizer-2")).unwrap();
-        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
-    }
-
-    #[test]
-    fn file_created_within_the_tick_of_the_announcement_does_not_hide_a_deletion() {
-        let mut job = Job::new();
-        job.save(&["model-1"]);
-        job.copy().unwrap();
-        fs::write(job.path("optimizer-2"), "state").unwrap();
-        let model = fs::File::create(job.path("model-2")).unwrap();
-        job.touched = modified(&model.metadata().unwrap());
-        std::thread::sleep(TICK);
-        fs::remove_file(job.path("optimizer-2")).unwrap();
-        assert!(job.copy().unwrap_err().starts_with("`ckpt` changed"));
-    }
-
-    #[test]
-    fn empty_or_missing_checkpoint_is_discarded() {
-        let mut job = Job::new();
-        job.save(&[]);
-        assert_eq!(job.copy().unwrap_err(), "`ckpt` had no files when it was announced");
-        fs::remove_dir(job.path("")).unwrap();
-        assert_eq!(job.copy().unwrap_err(), "`ckpt` does not exist");
-    }
-}
+mod tests;

@@ -1,7 +1,7 @@
 //! Adds the checkpoints, the snapshots, the end and the result of one attempt to its outbox.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault, run_blocking};
 use fabric_files::scan::{Scan, SkipReason, Skipped};
@@ -14,8 +14,9 @@ use specs::wire::parts::{Part, PartKind, short_note};
 use tokio::sync::watch;
 
 use super::FileContext;
-use super::checkpoint::{Announcement, CheckpointCopier, CopiedCheckpoint};
+use super::checkpoint::{AnnouncedCheckpoint, Announcement, CopiedCheckpoint};
 use super::copy::{copy_entry, create_for, open_work_folder, owner_of, skipped_note};
+use super::history::AnnouncedFiles;
 use super::outbox::{NewPart, Outbox};
 use crate::attempt::directory_tree;
 use crate::attempt::protocol::ExitRecord;
@@ -36,7 +37,8 @@ pub(super) struct Collector {
     context: FileContext,
     outbox: Arc<Outbox>,
     orders: watch::Receiver<CollectorOrders>,
-    copier: Arc<Mutex<CheckpointCopier>>,
+    /// The announcements that the watcher had seen at the last checkpoint.
+    announcements: u64,
 }
 
 impl Collector {
@@ -45,11 +47,15 @@ impl Collector {
         outbox: Arc<Outbox>,
         orders: watch::Receiver<CollectorOrders>,
     ) -> Self {
-        Self { context, outbox, orders, copier: Arc::default() }
+        Self { context, outbox, orders, announcements: 0 }
     }
 
-    /// Returns when the outbox is closed.
-    pub(super) async fn run(mut self) {
+    /// Returns when the outbox is closed. `is_adopted` if an earlier process has started the attempt.
+    pub(super) async fn run(mut self, is_adopted: bool) {
+        if is_adopted {
+            let is_isolated = self.context.attempts.private(self.outbox.lease()).exists();
+            self.outbox.watch_checkpoints(None, is_isolated).await;
+        }
         let checkpoint = self.outbox.record().checkpoint.clone();
         while !self.outbox.record().is_closed {
             let orders = *self.orders.borrow_and_update();
@@ -75,24 +81,22 @@ impl Collector {
         self.outbox.record().part(kind, &self.context.node)
     }
 
-    async fn collect_checkpoint(&self, spec: &CheckpointSpec, has_ended: bool) {
-        let attempts = self.context.attempts.clone();
-        let lease = self.outbox.lease();
-        let read = run_blocking(move || Ok(Announcement::read(&attempts, lease))).await;
-        let Ok(Some(announcement)) = read else { return };
+    async fn collect_checkpoint(&mut self, spec: &CheckpointSpec, has_ended: bool) {
+        let Some((announcement, mut known)) = self.next_announcement().await else { return };
         let touched = announcement.touched;
-        if touched == self.outbox.record().touched {
-            return;
-        }
         let saved_at = Timestamp(touched / NANOS_PER_MILLI);
         let is_recent = self.context.env.clock.wall().0.abs_diff(saved_at.0) < LABEL_PATIENCE.0;
         if spec.is_sharded && announcement.is_empty() && is_recent && !has_ended {
             return;
         }
-        let new = match self.copy_checkpoint(spec, &announcement).await {
+        // The watcher has missed this announcement, so what it knows is about an earlier one.
+        if std::mem::replace(&mut self.announcements, known.announcements) == known.announcements {
+            known = AnnouncedFiles::default();
+        }
+        let new = match self.copy_checkpoint(spec, &announcement, known).await {
             Ok(new) => NewPart { part: Part { saved_at, ..new.part }, ..new },
             Err(why) => {
-                tracing::info!(%lease, why, "a checkpoint is discarded");
+                self.outbox.report_discard(&why).await;
                 self.remove_next_copy().await;
                 let note = short_note(&why);
                 NewPart {
@@ -104,20 +108,38 @@ impl Collector {
         self.outbox.add(vec![new], |record| record.touched = touched).await;
     }
 
+    /// An announcement that was not handled yet, and what the watcher knows of its files.
+    async fn next_announcement(&self) -> Option<(Announcement, AnnouncedFiles)> {
+        let attempts = self.context.attempts.clone();
+        let lease = self.outbox.lease();
+        let handled = self.outbox.record().touched;
+        let watcher = self.outbox.watcher().clone();
+        let read = move || {
+            let first = Announcement::read(&attempts, lease).filter(|it| it.touched != handled)?;
+            let known = watcher.map(|watcher| watcher.announced()).unwrap_or_default();
+            // Otherwise the job has announced another one meanwhile, which the next call finds.
+            let second = Announcement::read(&attempts, lease)?;
+            (first.touched == second.touched).then_some((second, known))
+        };
+        run_blocking(move || Ok(read())).await.ok()?
+    }
+
     async fn copy_checkpoint(
         &self,
         spec: &CheckpointSpec,
         announcement: &Announcement,
+        known: AnnouncedFiles,
     ) -> Result<NewPart, String> {
         let label = if spec.is_sharded { announcement.label()? } else { String::new() };
-        let spec = spec.clone();
-        let touched = announcement.touched;
-        let copier = self.copier.clone();
+        let watcher = self.outbox.watcher().clone();
+        let checkpoint = AnnouncedCheckpoint {
+            spec: spec.clone(),
+            touched: announcement.touched,
+            known,
+            watcher,
+        };
         let copied = self.copy_with(move |work, to| {
-            let mut copier = copier.lock().unwrap_or_else(PoisonError::into_inner);
-            copier
-                .copy(&spec, touched, work, to)
-                .map_err(|why| Fault::new(FaultCode::Conflict, why))
+            checkpoint.copy(work, to).map_err(|why| Fault::new(FaultCode::Conflict, why))
         });
         let CopiedCheckpoint { bytes, note } = copied.await.map_err(|fault| fault.message)?;
         let part = Part { label, note: short_note(&note), ..self.part(PartKind::Checkpoint) };
@@ -181,6 +203,10 @@ impl Collector {
             parts.push(self.result(record.outputs, exit).await);
         }
         self.outbox.add(parts, |record| record.is_closed = true).await;
+        self.outbox.watcher().take();
+        if record.checkpoint.is_some() {
+            self.context.wake.notify_one();
+        }
     }
 
     async fn result(&self, outputs: Vec<String>, exit: Option<ExitRecord>) -> NewPart {

@@ -4,14 +4,16 @@ use std::any::Any;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fabric_files::directory::{Directory, Rights};
+use fabric_files::directory::{Directory, Owners, Rights};
 use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::scan::{SkipReason, Skipped};
 use fabric_files::unpack::set_modified;
+use rustix::thread::CapabilitySet;
 use specs::id::LeaseId;
+use specs::job::files::WORK_FOLDER;
 
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
@@ -19,11 +21,25 @@ use crate::attempt::isolation::user::JobUser;
 
 /// Most entries that a note names.
 const NAMED_MAX: usize = 4;
+/// An agent in a container usually lacks the narrower `CAP_DAC_READ_SEARCH`.
+const READ_ANY: CapabilitySet = CapabilitySet::DAC_OVERRIDE;
 
-/// The work folder, with the rights of its owner.
+/// The work folder, with the rights of its owner, or of root in the attempt's container.
 pub(super) fn open_work_folder(attempts: &Attempts, lease: LeaseId) -> io::Result<Directory> {
     let path = attempts.work(lease);
-    Ok(Directory::open(&path)?.with_rights(rights_of(owner_of(&path)?)))
+    let container = attempts.container(lease).unwrap_or_default();
+    let aliases = [WORK_FOLDER, &container.workdir].into_iter().filter(|path| !path.is_empty());
+    let work = Directory::open(&path)?.with_aliases(aliases.map(PathBuf::from).collect());
+    let owner = owner_of(&path)?;
+    let Some(user) = owner.clone().filter(|_| container.uid_count > 0) else {
+        return Ok(work.with_rights(rights_of(owner)));
+    };
+    // The job cannot bring a file of another owner here: no link is followed, and hard links do not
+    // cross the mount of its work folder.
+    let others = container.first_uid..container.first_uid.saturating_add(container.uid_count);
+    let work = work.with_owners(Owners { first: user.uid.as_raw(), others });
+    let rights = move || Ok(Box::new(user.assume_rights_with(READ_ANY)?) as Box<dyn Any>);
+    Ok(work.with_rights(Some(Arc::new(rights))))
 }
 
 /// The owner of a directory; none if it is the agent's user.

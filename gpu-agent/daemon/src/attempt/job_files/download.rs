@@ -82,7 +82,9 @@ impl Download {
         }
         let rank = assignment.launch.node_rank as usize;
         let unpacked = self.unpack_checkpoint(&files.checkpoint, rank, &directory).await;
-        unpacked.map_err(|fault| refusal("the checkpoint", &fault))
+        unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
+        self.outbox.watch_checkpoints(Some(directory), assignment.isolation.is_some()).await;
+        Ok(())
     }
 
     async fn create_directory(&self, assignment: &Assignment) -> Result<Directory, Refusal> {

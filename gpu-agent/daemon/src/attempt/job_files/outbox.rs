@@ -8,6 +8,7 @@
 //! A result is read from the work folder. Files are synced only if they wait for some seconds, so
 //! the record states which of them have survived a power loss for certain.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -17,19 +18,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fabric_daemon::beside;
 use fabric_files::backlog::superseded;
+use fabric_files::directory::Directory;
 use fabric_quic::env::Env;
 use gpu_agent_core::KnownAttempt;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, Epoch, JobId, LeaseId, NodeId, Revision, SiteId};
-use specs::job::files::CheckpointSpec;
+use specs::job::files::{CheckpointSpec, is_within, normalize};
+use specs::job::output_files::Placeholders;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Launch;
 use specs::wire::parts::{Part, PartKind, PendingFiles, short_note};
 use tokio::sync::Notify;
 
+use super::watcher::{CheckpointWatcher, WatchedPaths};
 use crate::attempt::directory_tree;
 use crate::attempt::files::{Attempts, leases_in};
+use crate::attempt::protocol::ExitRecord;
 use crate::data_dir::agent_lifetime::boot_id;
 use crate::data_dir::atomic_file;
 
@@ -98,6 +103,22 @@ impl OutboxRecord {
         }
     }
 
+    /// Makes logs of the files that receive the output of the node's tasks.
+    pub(super) fn add_output_logs(&mut self, launch: &Launch, node: &NodeId) {
+        let Some(checkpoint) = &mut self.checkpoint else { return };
+        let spec = &launch.spec;
+        let first_rank = u64::from(launch.node_rank) * u64::from(spec.tasks_per_node);
+        let mut paths = BTreeSet::new();
+        for rank in (first_rank..).take(spec.tasks_per_node as usize) {
+            let array_index = launch.array_index;
+            let values = Placeholders { job: self.job, name: spec.name(), array_index, node, rank };
+            let patterns = [&spec.output_files.stdout, &spec.output_files.stderr];
+            paths.extend(patterns.into_iter().flat_map(|it| normalize(&values.expand(it))));
+        }
+        paths.retain(|path| is_within(path, &checkpoint.path));
+        checkpoint.logs.extend(paths);
+    }
+
     /// A part of this attempt without files.
     pub(super) fn part(&self, kind: PartKind, node: &NodeId) -> Part {
         let part = Part::empty(kind, self.home.clone(), self.job, self.epoch, node.clone());
@@ -151,6 +172,8 @@ pub(super) struct Outbox {
     /// The machine has restarted while the work folder was being written.
     pub(super) has_rebooted: bool,
     is_finished: AtomicBool,
+    /// Follows the checkpoint's path, from before the job's start until the outbox is closed.
+    watcher: Mutex<Option<Arc<CheckpointWatcher>>>,
     /// A part was added, or the record was closed.
     pub(super) sendable: Notify,
     sync_due: Notify,
@@ -167,6 +190,7 @@ impl Outbox {
             obstacle: Mutex::default(),
             writer: tokio::sync::Mutex::default(),
             is_finished: AtomicBool::new(false),
+            watcher: Mutex::default(),
             sendable: Notify::new(),
             sync_due: Notify::new(),
         }
@@ -204,6 +228,55 @@ impl Outbox {
 
     pub(super) fn record(&self) -> MutexGuard<'_, OutboxRecord> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn watcher(&self) -> MutexGuard<'_, Option<Arc<CheckpointWatcher>>> {
+        self.watcher.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts the watcher, if the job has checkpoints. `staged` is the work folder of an attempt that
+    /// has not started.
+    pub(super) async fn watch_checkpoints(&self, staged: Option<Directory>, is_isolated: bool) {
+        let Some(spec) = self.record().checkpoint.clone() else { return };
+        let attempts = self.attempts.clone();
+        let lease = self.lease;
+        let started = beside::run("outbox", move || {
+            let announcement = if is_isolated {
+                attempts.private_checkpoint(lease)
+            } else {
+                attempts.checkpoint(lease)
+            };
+            let is_fresh = staged.is_some();
+            let work = staged.map_or_else(|| Directory::open(&attempts.work(lease)), Ok)?;
+            CheckpointWatcher::start(WatchedPaths { work, spec, announcement, is_fresh })
+        });
+        match started.await.flatten() {
+            Ok(watcher) => *self.watcher() = Some(Arc::new(watcher)),
+            Err(error) => tracing::warn!(
+                %lease,
+                %error,
+                "cannot watch a checkpoint's folder, so any change in it discards a checkpoint; \
+                 raise fs.inotify.max_user_instances"
+            ),
+        }
+    }
+
+    /// Tells the job's user, in the standard error of the node's first task.
+    pub(super) async fn report_discard(&self, why: &str) {
+        let attempts = self.attempts.clone();
+        let lease = self.lease;
+        tracing::info!(%lease, why, "a checkpoint is discarded");
+        let line = format!("spillway: the checkpoint was discarded: {why}");
+        let written = beside::run("outbox", move || {
+            attempts.append_error_line(lease, 0, &line)?;
+            let Some(exit) = attempts.exit(lease).filter(|exit| exit.is_silent) else {
+                return Ok(());
+            };
+            attempts.write_exit(lease, &ExitRecord { is_silent: false, ..exit })
+        });
+        if let Err(error) = written.await.flatten() {
+            tracing::warn!(%lease, %error, "cannot write to the standard error of an attempt");
+        }
     }
 
     /// Where the files of a part are copied to.
@@ -333,6 +406,7 @@ impl Outbox {
 
     /// Deletes the outbox and the work folder. Call this when it is closed and empty.
     pub(super) async fn finish(self: &Arc<Self>) {
+        self.watcher().take();
         let outbox = self.clone();
         let removed = beside::run("outbox", move || {
             let keeps_work_folder = outbox.record().keeps_work_folder;

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault};
-use fabric_files::fetch::Stores;
 use fabric_files::pack::PackedFolder;
-use fabric_files::protocol::{connect, is_refusal};
+use fabric_files::protocol::is_refusal;
 use fabric_files::scan::{Scan, SkipReason, Skipped};
 use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::backoff::Backoff;
@@ -110,6 +109,9 @@ impl Sender {
         match self.pack_files(&waiting).await {
             Ok(packed) => packed,
             Err(fault) => {
+                if waiting.part.kind == PartKind::Checkpoint {
+                    self.outbox.report_discard(&fault.message).await;
+                }
                 waiting.drop_files(&fault.message);
                 PackedPart { number, part: waiting.part, source: None }
             }
@@ -146,16 +148,12 @@ impl Sender {
     }
 
     async fn send_to_any(&self, packed: &PackedPart) -> Result<(), Fault> {
-        let Stores { pool, site, addresses, .. } = &self.context.stores;
-        let addresses = addresses.borrow().clone();
         let delivery = Delivery {
             write: &WriteRequest::of_part(packed.part.clone()),
             source: packed.source.clone(),
             progress: &Progress::default(),
         };
-        delivery
-            .send_to_any(site, addresses, |store| async move { connect(pool, site, &store).await })
-            .await
+        self.context.stores.send_once(&delivery).await
     }
 }
 

@@ -11,14 +11,14 @@ use std::ops::Range;
 use std::path::Path;
 
 use nix::unistd::{User, geteuid};
+use specs::job::container::ARRAY_INDEX_VARIABLE;
+use specs::job::files::WORK_FOLDER;
 
 use super::launcher_files::LauncherFiles;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::container::Container;
 use crate::attempt::isolation::sandbox::Sandbox;
-use specs::job::container::ARRAY_INDEX_VARIABLE;
-
 use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
 use crate::attempt::program::PATH_DEFAULT;
 use crate::attempt::protocol::Assignment;
@@ -254,7 +254,11 @@ impl Environment<'_> {
         variables.set("SPILLWAY_HOME", &assignment.home);
         variables.set("SPILLWAY_NODE", &assignment.node);
         variables.set(LEASE_MARK, assignment.lease);
-        variables.set_path("SPILLWAY_ATTEMPT_DIR", self.attempts.work(assignment.lease));
+        let work = match self.sandbox {
+            Some(_) => WORK_FOLDER.into(),
+            None => self.attempts.work(assignment.lease),
+        };
+        variables.set_path("SPILLWAY_ATTEMPT_DIR", work);
         let checkpoint = match self.sandbox {
             Some(_) => self.attempts.private_checkpoint(assignment.lease),
             None => self.attempts.checkpoint(assignment.lease),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -79,8 +79,7 @@ impl LogNote {
     }
 
     pub(super) fn write(&self, attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
-        let path = attempts.output(lease, self.rank, LogStream::Stderr);
-        writeln!(atomic_file::private().append(true).open(path)?, "{}", self.text)
+        attempts.append_error_line(lease, self.rank, &self.text)
     }
 }
 

@@ -199,7 +199,7 @@ impl Prober {
         fs::create_dir_all(directory.join("layer/diff"))?;
         let layers = ["layer".to_owned()];
         let mounted = in_private_namespace(|| {
-            Stage::create()?.mount_image(&directory, &layers, &directory, ids)
+            Stage::create()?.mount_image(&directory, &layers, &directory, None, ids)
         });
         directory_tree::remove(&directory)?;
         mounted

@@ -11,11 +11,14 @@ use rustix::fs::Mode;
 
 use super::id_map::IdMap;
 use super::mount_tree::MountTree;
-use super::root::NodeFiles;
-use crate::attempt::isolation::mount_calls::{cover, mount_new};
+use super::root::{ContainerRoot, FileKind, NodeFiles};
+use crate::attempt::isolation::mount_calls::{PathHandle, cover, mount_new};
 
 /// Each container has its own tmpfs here, in a mount namespace of its own.
 const STAGE: &str = "/run/spillway-container";
+/// With these options, the writable layer has all the content of what a job writes or renames. The
+/// agent reads outputs and checkpoints from that layer.
+const COMPLETE_UPPER: &str = "redirect_dir=off,metacopy=off";
 
 /// The bundle for the runtime. The runtime reads it with the id of the job's user.
 pub(super) struct Stage {
@@ -46,13 +49,14 @@ impl Stage {
         Ok(path)
     }
 
-    /// Mounts the layers, the topmost first, at [`Stage::root`]. The writable layer is created in
-    /// `private`.
+    /// Mounts the layers, the topmost first, at [`Stage::root`]. The writable layer is `upper`, or
+    /// else it is created in `private`.
     pub(super) fn mount_image(
         &self,
         layers_directory: &Path,
         layers: &[String],
         private: &Path,
+        upper: Option<&Path>,
         ids: Option<&IdMap>,
     ) -> io::Result<()> {
         if layers.is_empty() {
@@ -72,20 +76,45 @@ impl Stage {
         }
         for name in ["upper", "overlay-work"] {
             DirBuilder::new().mode(0o755).create(private.join(name))?;
-            symlink(private.join(name), name)?;
         }
+        symlink(upper.unwrap_or(&private.join("upper")), "upper")?;
+        symlink(private.join("overlay-work"), "overlay-work")?;
         if let Some(ids) = ids {
             chown(private.join("upper"), Some(ids.uids.root), Some(ids.gids.root))?;
         }
         // Without `volatile`, the end of each container would sync the whole disk. Without
         // `redirect_dir`, directories of the image could not be renamed.
         let lower = lower.join(":");
+        let features = if upper.is_some() { COMPLETE_UPPER } else { "redirect_dir=on" };
         let options = format!(
-            "lowerdir={lower},upperdir=upper,workdir=overlay-work,index=off,redirect_dir=on,volatile"
+            "lowerdir={lower},upperdir=upper,workdir=overlay-work,index=off,{features},volatile"
         );
         fs::create_dir(self.root())?;
         mount_new("overlay", &self.root(), MsFlags::MS_NODEV, &options)?;
         // The storage has the images of other accounts too.
         Ok(umount2(&storage, MntFlags::MNT_DETACH)?)
+    }
+
+    /// Makes `work` the writable layer of a directory of the image, and returns a path of the result.
+    pub(super) fn mount_workdir(
+        &self,
+        root: &ContainerRoot<'_>,
+        workdir: &Path,
+        work: &Path,
+        private: &Path,
+    ) -> io::Result<PathBuf> {
+        let lower = PathHandle::from(root.create(workdir, FileKind::Directory)?);
+        DirBuilder::new().mode(0o755).create(private.join("workdir-work"))?;
+        symlink(lower.path(), "workdir-lower")?;
+        symlink(work, "workdir-upper")?;
+        symlink(private.join("workdir-work"), "workdir-work")?;
+        let options = format!(
+            "lowerdir=workdir-lower,upperdir=workdir-upper,workdir=workdir-work,index=off,\
+             {COMPLETE_UPPER},volatile"
+        );
+        let merged = self.directory("workdir")?;
+        mount_new("overlay", &merged, MsFlags::MS_NODEV, &options)?;
+        root.attach(MountTree::of_path(&merged)?, workdir, FileKind::Directory)?;
+        Ok(merged)
     }
 }

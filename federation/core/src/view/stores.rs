@@ -1,0 +1,131 @@
+//! The views of stores, and of the files that depend on one store.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::{AccountId, JobId, StoreId};
+use specs::job::files::{FolderId, size_text};
+use specs::unit::Instant;
+use specs::wire::client::{SoleFiles, StoreView};
+use specs::wire::parts::{NodeFolder, StoreAddress};
+
+use crate::leader::Leader;
+use crate::rules::files::inputs::start_files;
+use crate::rules::files::parts::id_of;
+use crate::rules::files::stores::{is_orphaned, is_standby, sole_folders};
+use crate::state::{Job, State};
+
+/// Most entries in a list of files.
+const ENTRIES_MAX: usize = 1_000;
+
+#[must_use]
+pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreView> {
+    let stores = &leader.files().stores;
+    let views = state.stores.iter().filter_map(|(name, store)| {
+        let tracked = stores.get(name);
+        Some(StoreView {
+            store: stores.address_of(state, name)?,
+            is_up: stores.is_up(name),
+            max_bytes: store.max_bytes,
+            used_bytes: tracked.map_or(0, |it| it.used_bytes),
+            heard: tracked.map(|it| now.since(it.heard_at)),
+            pending: tracked.map_or(0, |it| it.pending.len() as u64),
+            owner: store.owner.clone(),
+            is_standby: !store.is_draining && is_standby(state, store),
+            space: tracked.and_then(|it| it.space),
+        })
+    });
+    views.collect()
+}
+
+/// The files of one job, or the uploads of one account.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Entry<'a> {
+    Results(JobId),
+    Checkpoints(JobId),
+    Uploads(&'a AccountId),
+}
+
+/// The files that would be lost with the store.
+#[must_use]
+pub fn sole_files(state: &State, store: &StoreId) -> SoleFiles {
+    let mut sizes: BTreeMap<Entry<'_>, u64> = BTreeMap::new();
+    let mut folders = 0;
+    for (id, folder) in sole_folders(state, store) {
+        folders += 1;
+        *sizes.entry(entry_of(state, id)).or_default() += folder.bytes;
+    }
+    let entries = sizes.iter().take(ENTRIES_MAX).map(|(entry, bytes)| {
+        let what = match entry {
+            Entry::Results(job) => format!("results of {}", job_text(state, *job)),
+            Entry::Checkpoints(job) => format!("checkpoints of {}", job_text(state, *job)),
+            Entry::Uploads(account) => format!("uploads of the account {account}"),
+        };
+        format!("{what}: {}", size_text(*bytes))
+    });
+    SoleFiles {
+        store: store.clone(),
+        bytes: sizes.values().sum(),
+        folders,
+        entries: entries.collect(),
+        further: sizes.len().saturating_sub(ENTRIES_MAX) as u64,
+        owner: state.stores.get(store).and_then(|store| store.owner.clone()),
+    }
+}
+
+fn entry_of<'a>(state: &State, id: &'a FolderId) -> Entry<'a> {
+    let Some(job) = id.job else { return Entry::Uploads(&id.account) };
+    let record = state.job_files.get(&job);
+    let checkpoints = record.into_iter().flat_map(|it| it.checkpoints.iter().chain(&it.partial));
+    let mut parts = checkpoints.flat_map(|checkpoint| &checkpoint.parts);
+    let mut results = record.into_iter().flat_map(|it| &it.results);
+    let is_checkpoint = parts.any(|part| part.digest == Some(id.digest))
+        && results.all(|part| part.digest != Some(id.digest));
+    if is_checkpoint { Entry::Checkpoints(job) } else { Entry::Results(job) }
+}
+
+fn job_text(state: &State, id: JobId) -> String {
+    match state.jobs.get(&id) {
+        Some(job) => format!("{} ({id})", job.spec().name()),
+        None => format!("{id}"),
+    }
+}
+
+/// The stores that the job or its user waits for: those that have a folder of the job or would take
+/// its next files, if none of them is up.
+pub(super) fn down_stores(state: &State, leader: &Leader, job: &Job) -> Vec<StoreAddress> {
+    let stores = &leader.files().stores;
+    let Some(record) = state.job_files.get(&job.id) else { return Vec::new() };
+    if state.stores.keys().all(|name| stores.is_up(name)) {
+        return Vec::new();
+    }
+    let own = record.needed_digests().filter_map(|digest| id_of(state, job.id, record, digest));
+    let inputs = start_files(state, job).filter(|_| !job.has_ended());
+    let inputs = inputs.iter().flat_map(|files| files.folders()).map(|folder| folder.id.clone());
+    let mut down = BTreeSet::new();
+    for folder in own.chain(inputs).filter_map(|id| state.folders.get(&id)) {
+        if !folder.stores.iter().any(|name| stores.is_up(name)) {
+            down.extend(folder.stores.iter().cloned());
+        }
+    }
+    if !job.has_ended() || state.file_waits.contains(&job.id) {
+        let writable = stores.writable(state).into_iter().map(|store| store.name);
+        down.extend(writable.filter(|name| !stores.is_up(name)));
+    }
+    down.iter().filter_map(|name| stores.address_of(state, name)).collect()
+}
+
+/// A store that is down, whose controller is gone, and that alone has one of the folders.
+pub(super) fn orphaned_holder<'a>(
+    state: &'a State,
+    leader: &Leader,
+    folders: &[NodeFolder],
+) -> Option<&'a StoreId> {
+    let stores = &leader.files().stores;
+    let mut stored = folders.iter().filter_map(|it| state.folders.get(&it.folder.id));
+    let lost = stored
+        .find(|it| it.stores.iter().all(|name| is_orphaned(state, name) && !stores.is_up(name)));
+    lost?.stores.first()
+}
