@@ -61,7 +61,7 @@ fail() { # name, what
     failed=1
 }
 
-for patch in "$here"/*.patch "$here"/{unfound,shells}/*.patch; do
+for patch in "$here"/*.patch "$here"/shells/*.patch; do
     if ! patch -d "$root" -p1 --dry-run --batch --silent -F0 <"$patch" >/dev/null; then
         fail "$(basename "$patch" .patch)" "DOES NOT APPLY"
     fi
@@ -143,7 +143,7 @@ else
     share="${SHARE:-1/1}" nth=0 changed=()
     if [[ -n ${SHARE:-} ]]; then
         mapfile -t changed < <(git -C "$root" diff --name-only --diff-filter=AM HEAD~1 HEAD -- 'chaos/mutants/*.patch' \
-            2>/dev/null | grep -vE '/(unfound|shells)/')
+            2>/dev/null | grep -v /shells/)
     fi
     sample=("${changed[@]/#/$root/}")
     for patch in "$here"/*.patch; do
