@@ -23,6 +23,8 @@ check_files() { # format, directory with the package's files, its units
     check "$1: shutdown signals the agent in any directory" grep -Fq 'kill -INT "$MAINPID"' "$3/spillway-agent.service"
     check "$1: the controller can read /proc/stat and the boot id" lacks '^ProcSubset=' "$3/spillway-controller.service"
     check "$1: the controller can write log files" grep -q '^LogsDirectory=' "$3/spillway-controller.service"
+    check "$1: the store's unit is included" grep -q '^ExecStart=.* store serve ' "$3/spillway-store.service"
+    check "$1: the store has no size yet" lacks '^STORE_MAX=' "$2/etc/spillway/store.env"
     check "$1: the backup timer is included" test -f "$3/spillway-backup.timer"
     check "$1: backups are not configured" lacks '^BACKUP_DIR=' "$2/etc/spillway/backup.env"
     check "$1: the removal script is executable" test -x "$2/usr/libexec/spillway/stop-services"

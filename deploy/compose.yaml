@@ -1,4 +1,4 @@
-# Two sites to try out on one machine: three controllers each, nodes with emulated GPUs, and Prometheus.
+# Two sites to try out on one machine: three controllers and a store each, nodes with emulated GPUs, and Prometheus.
 #
 #   BUILT=target/debug deploy/package.sh image prometheus    # both images, once, after `cargo build`
 #   docker-compose -f deploy/compose.yaml up -d              # or `docker compose`; returns when jobs can run
@@ -21,11 +21,13 @@ services:
   berlin-1: {<<: *spillway, command: /compose/controller berlin 1, networks: [berlin, link]}
   berlin-2: {<<: *spillway, command: /compose/controller berlin 2, networks: [berlin, link]}
   berlin-3: {<<: *spillway, command: /compose/controller berlin 3, networks: [berlin, link]}
+  berlin-store: {<<: *spillway, command: /compose/store berlin, networks: [berlin, link]}
   b1: {<<: *spillway, command: /compose/agent berlin b1, networks: [berlin]}
 
   giga-1: {<<: *spillway, command: /compose/controller giga 1, networks: [giga, link]}
   giga-2: {<<: *spillway, command: /compose/controller giga 2, networks: [giga, link]}
   giga-3: {<<: *spillway, command: /compose/controller giga 3, networks: [giga, link]}
+  giga-store: {<<: *spillway, command: /compose/store giga, networks: [giga, link]}
   g1: {<<: *spillway, command: /compose/agent giga g1, networks: [giga]}
   g2: {<<: *spillway, command: /compose/agent giga g2, networks: [giga]}
 

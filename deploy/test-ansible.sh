@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs provision/ansible.yml in a container that is both the site and its node: with an agent that cannot start, with a site
-# that the agent cannot reach, and successfully.
+# that the agent cannot reach, and successfully. Then runs provision/ansible-store.yml.
 #
 # Installs the Debian package that package.sh made. See machines.sh for what it needs.
 set -euo pipefail
@@ -32,3 +32,9 @@ inside "systemctl stop spillway-agent; rm -r /etc/systemd/system/spillway-agent.
 expect "the node is enrolled" "$play && ! test -e /etc/spillway/enrol.token && echo succeeded" succeeded
 within 60 "and ready" "federation node ls" ready
 expect "a second run changes nothing on it" "$play | grep '^n1 '" "changed=0"
+
+docker cp deploy/provision/ansible-store.yml "$container:/srv/" >/dev/null
+inside "printf '[stores]\nn1 ansible_connection=local\n' >>/srv/hosts.ini"
+readonly store_play="timeout 10m ansible-playbook -i /srv/hosts.ini /srv/ansible-store.yml -e store_max=100Mi"
+expect "a separate store is set up" "$store_play && federation store ls" standby
+expect "a second run changes nothing on it" "$store_play | grep '^n1 '" "changed=0"

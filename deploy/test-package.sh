@@ -59,7 +59,7 @@ test_installation() {
     else
         expect "it installs" "$install" "nothing runs yet"
     fi
-    expect "units are right" "systemd-analyze verify spillway-{controller,agent,backup}.service spillway-backup.timer |&
+    expect "units are right" "systemd-analyze verify spillway-{controller,agent,store,backup}.service spillway-backup.timer |&
         grep -v \"'man \" || echo none" none
     expect "a controller without a site says so" "systemctl start spillway-controller; journalctl --sync
         journalctl -u spillway-controller" "federation init"
@@ -78,6 +78,23 @@ test_installation() {
     inside "rm /etc/spillway/enrol.token"
     docker cp specs/examples/simulation-array.yaml "$container:/root/job.yaml" >/dev/null
     expect "a job runs" 'federation job run /root/job.yaml --wait; echo code $?' "code 0"
+}
+
+test_stores() {
+    local -r copy='federation job run --gpus 0 --upload /root/project --outputs out --wait -o name /root/project/copy.sh |
+        xargs -I{} federation job cp {}:out/text /root/text && cat /root/text && rm /root/text'
+    inside "mkdir /root/project; echo travelled >/root/project/text
+        printf '#!/bin/sh\nmkdir out; cp text out\n' >/root/project/copy.sh"
+    expect "the built-in store works in the controller's sandbox" "$copy" travelled
+    expect "a store without a size says so" "systemctl start --no-block spillway-store; sleep 2; journalctl --sync
+        journalctl -u spillway-store" "set STORE_MAX"
+    inside "systemctl stop spillway-store; echo STORE_MAX=100Mi >>/etc/spillway/store.env"
+    expect "a separate store is enrolled" "federation store enroll --dir /var/lib/spillway/store --name big" \
+        "systemctl enable --now spillway-store"
+    expect "it starts" "systemctl enable --now spillway-store && federation store ls" standby
+    expect "the built-in store moves its files there" "federation store rm built-in" "is removed"
+    expect "files travel through it" "$copy" travelled
+    expect "its metrics are served" "$metrics" 'spillway_store_up{store="big"} 1'
 }
 
 test_log_rotation() {
@@ -150,11 +167,12 @@ test_removal() { # name of a job, command to run before
     expect "it is removed" "$remove; echo code \$?" "code 0"
     expect "the job has saved" "ls /srv/jobs" "$1.saved"
     [[ $(inside "$count_processes") == "0 processes" ]] || fail "processes are left"
-    expect "nothing runs" "systemctl is-active spillway-{controller,agent}.service spillway-backup.timer 'spillway-jobs-*' | grep -x active ||
+    expect "nothing runs" "systemctl is-active spillway-{controller,agent,store}.service spillway-backup.timer 'spillway-jobs-*' | grep -x active ||
         echo none" none
 }
 
 test_installation
+test_stores
 test_log_rotation
 test_backups
 test_crashes

@@ -47,6 +47,7 @@ class Panel:
     width: int = 12
     is_stacked: bool = False
     is_number: bool = False
+    begins_row: str = ""
 
 
 @dataclass(frozen=True)
@@ -121,6 +122,34 @@ SITES = Dashboard(
             "Since the leader last heard a peer. Beyond the loan term, jobs there are given up.",
             {"{{site}} hears {{peer}}": agreed("spillway_peer_heard_age_seconds", "peer")},
             unit="s",
+        ),
+        Panel(
+            "Stores that report",
+            "1 while the leader hears from the store.",
+            {"{{site}} {{store}}": agreed("spillway_store_up", "store")},
+            width=8,
+            begins_row="Stores",
+        ),
+        Panel(
+            "Space in stores",
+            "What a store holds, and what it can still write without evicting files.",
+            {
+                "{{site}} {{store}} used": agreed("spillway_store_used_bytes", "store"),
+                "{{site}} {{store}} available": agreed("spillway_store_available_bytes", "store"),
+                "{{site}} {{store}} evictable": agreed("spillway_store_evictable_bytes", "store"),
+            },
+            unit="bytes",
+            width=8,
+        ),
+        Panel(
+            "Inputs of guests",
+            "At the limit, further guests wait at their homes.",
+            {
+                "{{site}} {{store}}": agreed("spillway_store_guest_bytes", "store"),
+                "{{site}} {{store}} limit": agreed("spillway_store_guest_max_bytes", "store"),
+            },
+            unit="bytes",
+            width=8,
         ),
     ),
 )
@@ -354,6 +383,8 @@ def build(it: Dashboard) -> str:
         .with_variable(sites)
     )
     for number, one in enumerate(it.panels, start=1):
+        if one.begins_row:
+            made = made.with_row(dashboard.Row(one.begins_row).id(len(it.panels) + number))
         made = made.with_panel(panel(number, one))
     return JSONEncoder(sort_keys=True, indent=2).encode(made.build()) + "\n"
 

@@ -373,3 +373,40 @@ tests:
             exp_annotations:
               summary: "giga was restored from a backup and takes no jobs from berlin until 1970-01-01 00:40:00 +0000 UTC"
               manual: specs/manual/operate/alerts.md#spillwaypeerrecovering
+
+  # `full` holds protected files, `cache` holds files that it may evict, and `standby` takes no new files.
+  - interval: 1m
+    input_series:
+      - {series: 'spillway_store_up{job="c", site="berlin", instance="b1", store="full"}', values: "1x20"}
+      - {series: 'spillway_store_writable{job="c", site="berlin", instance="b1", store="full"}', values: "1x20"}
+      - {series: 'spillway_store_used_bytes{job="c", site="berlin", instance="b1", store="full"}', values: "950x20"}
+      - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="full"}', values: "50x20"}
+      - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="full"}', values: "0x20"}
+      - {series: 'spillway_store_up{job="c", site="berlin", instance="b1", store="cache"}', values: "1x20"}
+      - {series: 'spillway_store_writable{job="c", site="berlin", instance="b1", store="cache"}', values: "1x20"}
+      - {series: 'spillway_store_used_bytes{job="c", site="berlin", instance="b1", store="cache"}', values: "950x20"}
+      - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="cache"}', values: "50x20"}
+      - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="cache"}', values: "500x20"}
+      - {series: 'spillway_store_up{job="c", site="berlin", instance="b1", store="standby"}', values: "1x10 0x10"}
+      - {series: 'spillway_store_writable{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
+      - {series: 'spillway_store_used_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "950x20"}
+      - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "50x20"}
+      - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
+    alert_rule_test:
+      - alertname: SpillwayStoreFull
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, site: berlin, store: full}
+            exp_annotations:
+              summary: "The store full of berlin has 5% of its space left for new files"
+              manual: specs/manual/operate/alerts.md#spillwaystorefull
+      - alertname: SpillwayStoreSilent
+        eval_time: 12m
+        exp_alerts: []
+      - alertname: SpillwayStoreSilent
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: {severity: critical, site: berlin, store: standby}
+            exp_annotations:
+              summary: "The store standby of berlin does not report: jobs wait for its files"
+              manual: specs/manual/operate/alerts.md#spillwaystoresilent

@@ -243,6 +243,31 @@ groups:
             Jobs run on {{ $value }} GPUs of {{ with $labels.node }}node {{ . }} of {{ end }}{{ $labels.site }} that were found bad
           manual: specs/manual/operate/alerts.md#spillwaygpusspared
 
+  - name: spillway-stores
+    rules:
+      - alert: SpillwayStoreSilent
+        expr: max by (site, store) (spillway_store_up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The store {{ $labels.store }} of {{ $labels.site }} does not report: jobs wait for its files"
+          manual: specs/manual/operate/alerts.md#spillwaystoresilent
+
+      - alert: SpillwayStoreFull
+        # A store fills up with files that it may evict, so its use alone says nothing.
+        expr: |
+          max by (site, store) (
+            (spillway_store_available_bytes + spillway_store_evictable_bytes)
+            / clamp_min(spillway_store_available_bytes + spillway_store_used_bytes, 1)
+            and spillway_store_writable == 1
+            and spillway_store_up == 1
+          ) < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store {{ $labels.store }} of {{ $labels.site }} has {{ $value | humanizePercentage }} of its space left for new files"
+          manual: specs/manual/operate/alerts.md#spillwaystorefull
+
   - name: spillway-jobs
     rules:
       - alert: SpillwayJobsLost
