@@ -298,33 +298,69 @@ fn nodes(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<
     gauges.many("spillway_agents", "Nodes of this site, by state.", ["state"], values)
 }
 
+/// A metric with one value for each store.
+struct StoreGauge {
+    name: &'static str,
+    help: &'static str,
+    value: fn(&StoreView) -> Option<u64>,
+}
+
+const STORE_GAUGES: [StoreGauge; 8] = [
+    StoreGauge {
+        name: "spillway_store_up",
+        help: "1 while the store reports",
+        value: |it| Some(it.is_up.into()),
+    },
+    StoreGauge {
+        name: "spillway_store_writable",
+        help: "1 unless the store is on standby or is being removed",
+        value: |it| Some((!it.store.is_read_only).into()),
+    },
+    StoreGauge {
+        name: "spillway_store_max_bytes",
+        help: "The store's limit",
+        value: |it| Some(it.max_bytes),
+    },
+    StoreGauge {
+        name: "spillway_store_used_bytes",
+        help: "The space that its files use or have reserved",
+        value: |it| it.heard.map(|_| it.used_bytes),
+    },
+    StoreGauge {
+        name: "spillway_store_available_bytes",
+        help: "What it can write, within its limit and on its disk, without evicting files",
+        value: |it| Some(it.space?.available_bytes),
+    },
+    StoreGauge {
+        name: "spillway_store_guest_bytes",
+        help: "The space that the inputs of guests use",
+        value: |it| Some(it.space?.guest_bytes),
+    },
+    StoreGauge {
+        name: "spillway_store_guest_max_bytes",
+        help: "The limit for the inputs of guests",
+        value: |it| Some(it.space?.guest_bytes_max),
+    },
+    StoreGauge {
+        name: "spillway_store_pending_attempts",
+        help: "Attempts of guests whose files it has yet to send home",
+        value: |it| it.heard.map(|_| it.pending),
+    },
+];
+
 /// Stores report to the leader, so they need no port for metrics.
 fn stores(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
     let Ok(views) = shared.with_leader(|leader, now| store_views(state, leader, now)) else {
         return Ok(());
     };
-    let gauge = |name: &str, help: &str, value: fn(&StoreView) -> Option<u64>| {
+    for StoreGauge { name, help, value } in STORE_GAUGES {
         let values = views.iter().filter_map(|it| Some(([it.store.name.to_string()], value(it)?)));
-        gauges.many(name, &format!("{help}; on the leader only."), ["store"], values)
-    };
-    gauge("spillway_store_up", "1 while the store reports", |it| Some(it.is_up.into()))?;
-    let help = "1 unless the store is on standby or is being removed";
-    gauge("spillway_store_writable", help, |it| Some((!it.store.is_read_only).into()))?;
-    gauge("spillway_store_max_bytes", "The store's limit", |it| Some(it.max_bytes))?;
-    let help = "The space that its files use or have reserved";
-    gauge("spillway_store_used_bytes", help, |it| it.heard.map(|_| it.used_bytes))?;
-    let help = "What it can write, within its limit and on its disk, without evicting files";
-    gauge("spillway_store_available_bytes", help, |it| Some(it.space?.available_bytes))?;
+        gauges.many(name, &format!("{help}; on the leader only."), ["store"], values)?;
+    }
     let evictable = evictable_bytes(state, shared.env.clock.wall());
     let values = evictable.into_iter().map(|(name, bytes)| ([name.to_string()], bytes));
     let help = "The files of this site that it may evict for new ones; on the leader only.";
-    gauges.many("spillway_store_evictable_bytes", help, ["store"], values)?;
-    let help = "The space that the inputs of guests use";
-    gauge("spillway_store_guest_bytes", help, |it| Some(it.space?.guest_bytes))?;
-    let help = "The limit for the inputs of guests";
-    gauge("spillway_store_guest_max_bytes", help, |it| Some(it.space?.guest_bytes_max))?;
-    let help = "Attempts of guests whose files it has yet to send home";
-    gauge("spillway_store_pending_attempts", help, |it| it.heard.map(|_| it.pending))
+    gauges.many("spillway_store_evictable_bytes", help, ["store"], values)
 }
 
 fn bad_gpus(state: &State, gauges: &Gauges) -> prometheus::Result<()> {

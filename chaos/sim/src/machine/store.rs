@@ -28,7 +28,7 @@ const HOLD_SPAN: Millis = Millis(30_000);
 /// How long a folder is kept if it is unknown whether the log has it.
 const UNSETTLED_SPAN: Millis = Millis(600_000);
 const REPORT_INTERVAL_MAX: Millis = Millis(1_500);
-/// Of a thousand inputs of guests, this many meet a full store.
+/// The share of the inputs of guests that a full store refuses, in thousandths.
 const GUEST_REFUSALS: u64 = 300;
 const BYTES_PER_MILLI: u64 = 1_000;
 

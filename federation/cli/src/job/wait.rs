@@ -135,7 +135,9 @@ pub(crate) async fn all_complete(client: &mut Client, ids: &[JobId]) -> Outcome<
     let mut jobs = Vec::new();
     for id in ids {
         let view = current(client, *id).await?;
-        jobs.push(notices.during(client.clone(), &view, ended(client, view.clone())).await?);
+        jobs.push(
+            Box::pin(notices.during(client.clone(), &view, ended(client, view.clone()))).await?,
+        );
     }
     let result_problems = Box::pin(results::wait_for(client, &jobs, &mut notices)).await?;
     Ok(CompletedJobs { jobs, result_problems })

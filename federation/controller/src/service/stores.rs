@@ -11,7 +11,7 @@ use federation_core::{
 };
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
-use specs::id::ControllerId;
+use specs::id::{ControllerId, StoreId};
 use specs::job::files::size_text;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -151,21 +151,16 @@ pub(super) async fn remove_built_in(
     let files = sole_files(&state, name);
     let views = shared.with_leader(|leader, now| store_views(&state, leader, now))?;
     let has_guest_files = views.iter().any(|view| view.store.name == *name && view.pending > 0);
-    let refusal = |what: &str| {
-        let message = format!("the store {name} of controller {controller} holds {what}");
-        Fault::new(FaultCode::Conflict, message).with_hint(format!(
-            "start a separate store and run `federation store rm {name}` first, or move the store \
-             with `federation controller replace {controller}`; with --force these files are lost"
-        ))
-    };
     if !is_forced && files.folders > 0 {
-        return Err(refusal(&format!(
-            "{} of files that no other store has",
-            size_text(files.bytes)
-        )));
+        let what = format!("{} of files that no other store has", size_text(files.bytes));
+        return Err(holds_files(name, controller, &what));
     }
     if !is_forced && has_guest_files {
-        return Err(refusal("files of guests that are not at their homes yet"));
+        return Err(holds_files(
+            name,
+            controller,
+            "files of guests that are not at their homes yet",
+        ));
     }
     let step = if is_forced { StoreRemoval::Force } else { StoreRemoval::Complete };
     let command = RemoveStore { name: name.clone(), step };
@@ -173,7 +168,15 @@ pub(super) async fn remove_built_in(
     if shared.group.state().stores.contains(name) {
         let command = RemoveStore { name: name.clone(), step: StoreRemoval::Undo };
         audited::propose(shared, request, Command::RemoveStore(command)).await?;
-        return Err(refusal("files that have just arrived"));
+        return Err(holds_files(name, controller, "files that have just arrived"));
     }
     Ok(Some(files).filter(|files| files.folders > 0))
+}
+
+fn holds_files(name: &StoreId, controller: ControllerId, what: &str) -> Fault {
+    let message = format!("the store {name} of controller {controller} holds {what}");
+    Fault::new(FaultCode::Conflict, message).with_hint(format!(
+        "start a separate store and run `federation store rm {name}` first, or move the store with \
+         `federation controller replace {controller}`; with --force these files are lost"
+    ))
 }

@@ -208,7 +208,7 @@ pub(crate) fn death_by_signal_is_reported_as_in_a_shell() {
 pub(crate) fn output_is_captured_and_input_is_empty() {
     let mut supervisor = begin(script("echo out; echo err >&2; cat; pwd"));
     assert!(supervisor.ended().is_success());
-    let own = supervisor.directory.join("attempts/lease-7/work");
+    let own = plain_tests::work_folder(supervisor.directory.join("attempts/lease-7/work"));
     assert_eq!(supervisor.stdout(0), format!("out\n{}\n", own.display()));
     assert_eq!(supervisor.stderr(0), "err\n");
 }
@@ -225,7 +225,7 @@ pub(crate) fn task_gets_its_rank_but_not_the_agents_environment() {
     it.launch.spec = spec.into();
     let mut supervisor = begin_with(&it);
     assert!(supervisor.ended().is_success());
-    let own = supervisor.directory.join("attempts/lease-7/work");
+    let own = plain_tests::work_folder(supervisor.directory.join("attempts/lease-7/work"));
     let expected = [
         "CUDA_DEVICE_ORDER=PCI_BUS_ID".to_owned(),
         "CUDA_VISIBLE_DEVICES=2,3".into(),

@@ -104,13 +104,13 @@ impl std::fmt::Display for FolderSize {
 
 fn scan_folder(root: &Path, directory: &Directory, scan: &mut Scan) -> Outcome<IgnoredEntries> {
     walk(root, directory, scan)?;
-    let absolute = |path: &[u8]| root.join(OsStr::from_bytes(path));
     let entries = scan.entries.iter().map(|scanned| &scanned.entry);
     let folders = entries.clone().filter(|entry| entry.kind == EntryKind::Directory);
-    let folders = folders.map(|entry| absolute(&entry.path.0));
+    let folders = folders.map(|entry| root.join(OsStr::from_bytes(&entry.path.0)));
     let folders: Vec<PathBuf> = folders.chain([root.to_owned()]).collect();
     let paths = entries.map(|entry| &entry.path.0).chain(scan.skipped.iter().map(|it| &it.path));
-    let mut included: BTreeSet<PathBuf> = paths.map(|path| absolute(path)).collect();
+    let mut included: BTreeSet<PathBuf> =
+        paths.map(|path| root.join(OsStr::from_bytes(path))).collect();
     let topmost = ignored::topmost(&included, &folders);
     for file in tracked::ignored_files(root, &topmost) {
         let Ok(relative) = file.strip_prefix(root) else { continue };

@@ -114,14 +114,15 @@ impl Collector {
         let lease = self.outbox.lease();
         let handled = self.outbox.record().touched;
         let watcher = self.outbox.watcher().clone();
-        let read = move || {
-            let first = Announcement::read(&attempts, lease).filter(|it| it.touched != handled)?;
+        let announced = run_blocking(move || {
+            let first = Announcement::read(&attempts, lease).filter(|it| it.touched != handled);
+            let Some(first) = first else { return Ok(None) };
             let known = watcher.map(|watcher| watcher.announced()).unwrap_or_default();
-            // Otherwise the job has announced another one meanwhile, which the next call finds.
-            let second = Announcement::read(&attempts, lease)?;
-            (first.touched == second.touched).then_some((second, known))
-        };
-        run_blocking(move || Ok(read())).await.ok()?
+            // If the job has announced another one meanwhile, the next call finds that.
+            let second = Announcement::read(&attempts, lease);
+            Ok(second.filter(|it| it.touched == first.touched).map(|second| (second, known)))
+        });
+        announced.await.ok()?
     }
 
     async fn copy_checkpoint(

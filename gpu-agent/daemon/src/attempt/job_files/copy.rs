@@ -38,8 +38,7 @@ pub(super) fn open_work_folder(attempts: &Attempts, lease: LeaseId) -> io::Resul
     // cross the mount of its work folder.
     let others = container.first_uid..container.first_uid.saturating_add(container.uid_count);
     let work = work.with_owners(Owners { first: user.uid.as_raw(), others });
-    let rights = move || Ok(Box::new(user.assume_rights_with(READ_ANY)?) as Box<dyn Any>);
-    Ok(work.with_rights(Some(Arc::new(rights))))
+    Ok(work.with_rights(Some(Arc::new(move || Ok(Box::new(user.assume_rights_with(READ_ANY)?))))))
 }
 
 /// The owner of a directory; none if it is the agent's user.

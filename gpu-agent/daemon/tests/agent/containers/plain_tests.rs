@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use gpu_agent_daemon::protocol::{Assignment, AttemptLimits, ContainerPlan, IsolationPlan};
 use specs::job::container::ContainerSpec;
+use specs::job::files::WORK_FOLDER;
 use specs::unit::Millis;
 
 use super::{NODE_PROGRAMS, build_image, has_tools};
@@ -42,6 +43,11 @@ pub(crate) fn adapt(assignment: &Assignment) -> Assignment {
         pull_stall_max: Millis(300_000),
     });
     assignment
+}
+
+/// The path at which the job of the calling test sees its work folder.
+pub(crate) fn work_folder(on_node: PathBuf) -> PathBuf {
+    if ARCHIVE.with_borrow(Option::is_some) { WORK_FOLDER.into() } else { on_node }
 }
 
 fn in_container(test: fn()) {
