@@ -1,4 +1,4 @@
-# Lightning saves to `ckpt`, and the job continues from there on any node of any site.
+# Lightning saves and logs to `ckpt`, and the job continues from there on any node of any site.
 apiVersion: spillway/v1
 kind: Job
 metadata:
@@ -38,7 +38,7 @@ spec:
       trainer = lightning.Trainer(
           max_steps=200,
           callbacks=[AnnouncedCheckpoint("ckpt", every_n_train_steps=20)],
-          logger=False,
+          default_root_dir="ckpt",
           enable_progress_bar=False,
       )
       last = max(pathlib.Path("ckpt").glob("*.ckpt"), key=os.path.getmtime, default=None)
