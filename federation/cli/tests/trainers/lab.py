@@ -89,7 +89,20 @@ class Lab:
         path.chmod(0o777)
         return path
 
-    def add_node(self, number: int, gpus: int) -> Daemon:
+    def add_peer(self, gpus: int) -> None:
+        """Joins the site `peer`, which has one node and lends all its GPUs."""
+        os.environ["SPILLWAY_CONTEXT"] = "lab"
+        directory = str(self.directory / "peer")
+        settings = ["--trust=declared", "--run-as=pool", f"--lend=all={gpus}", "--listen=10.39.0.1:7001"]
+        federation("init", "--site", "peer", "--dir", directory, *settings)
+        Daemon(["federation", "serve", "--dir", directory], self.directory / "peer.log")
+        number = len(self.agents) + 1
+        with (self.directory / "hosts").open("a") as hosts:
+            hosts.write(f"10.39.{number}.2 n{number}\n")
+        self.add_node(number, gpus, site="peer")
+        federation("--context", "peer", "join", "-", stdin=federation("invite"))
+
+    def add_node(self, number: int, gpus: int, site: str = "lab") -> Daemon:
         name = f"n{number}"
         holder = ["unshare", "--net", "--uts", "--ipc", "--mount", "sleep", "infinity"]
         pid = os.posix_spawnp("unshare", holder, os.environ)
@@ -115,7 +128,7 @@ class Lab:
                 ip route add default via 10.39.{number}.1'
         """)
         token = self.directory / f"{name}.token"
-        token.write_text(federation("node", "enroll", name))
+        token.write_text(federation("--context", site, "node", "enroll", name))
         command = [*enter.split(), "gpu-agent", "run", "--declare", f"b200:{gpus}"]
         command += ["--dir", str(self.directory / name), "--token-file", str(token)]
         command += ["--cdi-dirs", str(self.directory / "cdi")]

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs a script of this folder in new network, mount and PID namespaces, which end with it. Needs root and iproute2.
 #
-#   TRAINERS=DIR run.sh BIN_DIR [test_trainers.py [TEST…] | test_checkpoints.py | shutdown_benchmark.py [OPTION…]]
+#   TRAINERS=DIR run.sh BIN_DIR [test_trainers.py [TEST…] | test_checkpoints.py | test_recalls.py |
+#                                shutdown_benchmark.py [OPTION…]]
 #
 # install.sh makes DIR. BIN_DIR has `federation` and `gpu-agent`.
 set -euo pipefail

@@ -1,7 +1,6 @@
 """Moves the jobs of specs/examples/checkpoints to other nodes while they train. See run.sh."""
 
 import re
-import subprocess
 import unittest
 from pathlib import Path
 
@@ -16,9 +15,6 @@ class Checkpoints(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
         cls.lab = Lab(nodes=4, gpus=1)
-        serve = ["federation", "store", "serve", "--dir", str(cls.lab.directory / "store"), "--max=1Gi"]
-        subprocess.Popen([*serve, "--listen=10.39.0.1:7180"], stderr=subprocess.DEVNULL)
-        wait_until("a store", lambda: " up " in federation("store", "ls"))
 
     def check_move(self, name: str, result: str) -> None:
         job = Job((EXAMPLES / f"{name}.yaml").read_text())
