@@ -45,6 +45,8 @@ pub struct Scan {
     /// Ordered by path, once the scan is finished.
     pub entries: Vec<ScannedEntry>,
     pub skipped: Vec<Skipped>,
+    /// The deletions of an image's files that the writable layer of an overlay records.
+    pub whiteouts: Vec<Vec<u8>>,
     /// The directory of the entry that was added last, which often has the next one too.
     last_parent: Option<OpenParent>,
 }
@@ -117,6 +119,9 @@ impl Scan {
             let child = path::join(path, name);
             let found = describe(directory, &handle, &child, roots);
             if matches!(found, Err(SkipReason::Missing)) {
+                if status_of(&handle, &child).is_ok_and(|status| is_whiteout(&status)) {
+                    self.whiteouts.push(child);
+                }
                 continue;
             }
             if self.record(&child, found) == Some(EntryKind::Directory) {
@@ -196,9 +201,7 @@ fn describe(
 ) -> Result<ScannedEntry, SkipReason> {
     path::check(path).map_err(|why| SkipReason::Unreadable(format!("its path {why}")))?;
     let name = os(path::name(path));
-    let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
-    let status = rustix::fs::statx(&parent, name, AtFlags::SYMLINK_NOFOLLOW, wanted)
-        .map_err(|errno| reason_of(&errno.into()))?;
+    let status = status_of(&parent, path).map_err(|errno| reason_of(&errno.into()))?;
     if is_whiteout(&status) {
         return Err(SkipReason::Missing);
     }
@@ -217,6 +220,11 @@ fn describe(
     let has_birth = StatxFlags::from_bits_retain(status.stx_mask).contains(StatxFlags::BTIME);
     let created = has_birth.then(|| nanos(status.stx_btime));
     Ok(ScannedEntry { entry, created, changed: nanos(status.stx_ctime), owner })
+}
+
+fn status_of(parent: impl AsFd, path: &[u8]) -> Result<Statx, Errno> {
+    let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
+    rustix::fs::statx(parent, os(path::name(path)), AtFlags::SYMLINK_NOFOLLOW, wanted)
 }
 
 /// The writable layer of an overlay records a deletion as a device with the number zero.

@@ -138,7 +138,7 @@ pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;
 pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;
-pub use view::stores::{sole_files, store_views};
+pub use view::stores::{sole_files, sole_files_except, store_views};
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{account_remark, check_data, cpu_remark, keep_old_limits, quota_remarks};
 pub use view::why::queue::queue_why;

@@ -6,13 +6,16 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::time::SystemTime;
 
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use specs::codec::Message;
 use specs::fault::Fault;
 use specs::id::StoreId;
+use specs::job::files::FolderId;
 
+use crate::catalog::record_path;
 use crate::disk::{
     BLOCKS, FOLDERS, IDENTITY, LOCK, OUTBOX, SETTINGS, StoreDirectory, StoreSettings, disk_fault,
 };
@@ -24,6 +27,8 @@ pub struct StoredIdentity {
     /// The certificate of its site's authority; none if the store has no certificate.
     pub ca: Option<Vec<u8>>,
     pub is_running: bool,
+    /// When it last gained or lost a folder.
+    pub changed_at: Option<SystemTime>,
 }
 
 impl StoredIdentity {
@@ -36,7 +41,14 @@ impl StoredIdentity {
             name: settings.name,
             ca: credentials.map(|credentials| credentials.ca().to_vec()),
             is_running: File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_err()),
+            changed_at: fs::metadata(path.join(FOLDERS)).and_then(|it| it.modified()).ok(),
         })
+    }
+
+    /// True if the store in that directory has the folder.
+    #[must_use]
+    pub fn has_folder(path: &Path, id: &FolderId) -> bool {
+        path.join(record_path(id)).exists()
     }
 }
 

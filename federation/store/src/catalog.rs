@@ -410,7 +410,7 @@ pub(crate) fn space_of(block: &BlockRef) -> u64 {
     u64::from(block.bytes).max(BLOCK_BYTES_MIN)
 }
 
-fn record_path(id: &FolderId) -> PathBuf {
+pub(crate) fn record_path(id: &FolderId) -> PathBuf {
     Path::new(FOLDERS).join(digest(&id.encode()).to_string())
 }
 

@@ -141,8 +141,7 @@ impl Handler {
     ) -> Result<WriteBegun, Fault> {
         let caller = caller_of(connection)?;
         self.ask(caller.clone(), FolderAccess::Write(Box::new(write.clone())), 0).await?;
-        let limits = self.store.limits;
-        let max_bytes = limits.max_bytes;
+        let max_bytes = self.store.limits.max_bytes;
         if let Some(folder) = write.folder.as_ref().filter(|folder| folder.bytes > max_bytes) {
             let message = format!(
                 "{} do not fit into a store of {}",
@@ -150,7 +149,9 @@ impl Handler {
                 size_text(max_bytes)
             );
             let hint = "send less, or ask an admin to start the store with a larger --max";
-            return Err(limits.explain(Fault::new(FaultCode::DiskFull, message).with_hint(hint)));
+            return Err(self
+                .store
+                .explain(Fault::new(FaultCode::DiskFull, message).with_hint(hint)));
         }
         let session = WriteSession::new(&self.store, caller, write);
         if session.manifest().is_ok() {
@@ -203,7 +204,7 @@ impl Handler {
             }
             let access = FolderAccess::Write(Box::new(session.write.clone()));
             let evicted = self.ask(session.caller.clone(), access, short_bytes).await;
-            if evicted.map_err(|fault| self.store.limits.explain(fault))? == 0 {
+            if evicted.map_err(|fault| self.store.explain(fault))? == 0 {
                 return Err(Fault::new(FaultCode::Busy, "the store is making room"));
             }
         }

@@ -142,7 +142,9 @@ fn bind(
         bound => bound,
     };
     bound.map_err(|error| {
-        Fault::new(FaultCode::Conflict, error.to_string()).with_hint("choose another --listen")
+        Fault::new(FaultCode::Conflict, error.to_string()).with_hint(
+            "choose another --listen; for a built-in store, `store_listen` in controller.toml",
+        )
     })
 }
 

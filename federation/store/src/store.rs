@@ -63,6 +63,11 @@ impl Store {
         self.limits.capacity(self.catalog().stored_bytes(), disk)
     }
 
+    /// Adds the reserve to a fault about space, unless a lower limit is configured.
+    pub(crate) fn explain(&self, fault: Fault) -> Fault {
+        if self.capacity() < self.limits.max_bytes { self.limits.explain(fault) } else { fault }
+    }
+
     pub(crate) fn space(&self) -> StoreSpace {
         let disk = DiskSpace::of(self.directory.path());
         let catalog = self.catalog();

@@ -118,6 +118,7 @@ fn clients() -> Vec<Sample> {
             sole_folders: 4,
             obstacle: "no other store is up".to_owned(),
             lost: Some(sole_files()),
+            is_down: true,
         }),
         sample(&BuiltInStoreEnrol {
             enrol: StoreEnrol { name: store_name(), csr: Blob(vec![1, 2]) },
@@ -338,6 +339,7 @@ fn checkpoint_view() -> CheckpointView {
         label: "step-400".to_owned(),
         saved_at: Timestamp(1_780_000_000_013),
         parts: vec![node_folder(2)],
+        note: "n1: `ckpt/pipe` is a socket, a pipe or a device".to_owned(),
     }
 }
 

@@ -271,9 +271,16 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     check_gone(app, &pending, args.force).await?;
     let pending_addresses = pending.old_addresses();
     let old_dir = Some(args.authority.as_path());
-    let adopter = Adopter { dir: &dir, listen, ca: pending.ca(), old_dir, is_forced: args.force };
+    let adopter = Adopter {
+        dir: &dir,
+        listen,
+        ca: pending.ca(),
+        old_dir,
+        restore: Some(&pending),
+        is_forced: args.force,
+    };
     args.store.check(app.env(), &adopter)?;
-    let adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store())?;
+    let adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store(|_| false))?;
     let store = adoption.as_ref().and_then(|adoption| adoption.settings.as_ref());
     let staged = pending.stage(app.env(), store).map_err(refused)?;
     let done =

@@ -45,6 +45,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
                 found.extend(group(app, &rows, stale.filter(|_| !app.global().stale)));
                 found.extend(health(app).await);
                 found.extend(node::examine(app).await);
+                found.extend(crate::store::examine(app).await);
                 let exchanges = exchanges(app).await;
                 // The leader's listing also knows when the recovery ends.
                 if exchanges.iter().any(|it| it.check == RECOVERY) {

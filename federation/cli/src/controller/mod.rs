@@ -85,7 +85,8 @@ async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
     let ca = client.ca().to_vec();
-    let adopter = Adopter { dir: &dir, listen, ca: &ca, old_dir: None, is_forced: false };
+    let adopter =
+        Adopter { dir: &dir, listen, ca: &ca, old_dir: None, restore: None, is_forced: false };
     old.as_ref().map_or(Ok(()), |old| old.store.check(env, &adopter))?;
     let is_repeated = resume_pending(&mut client, &dir, &address).await?;
     // Write the directory first, so that the site does not register a member that cannot start.
@@ -106,7 +107,15 @@ async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -
         answer.map_err(|failure| after_failed_add(failure, &dir, is_repeated))?;
     client.close().await;
     let adoption = match &old {
-        Some(old) => old.store.adopt(env, &adopter, added.sole_files.clone())?,
+        Some(old) => {
+            old.store.adopt(env, &adopter, added.sole_files.clone()).map_err(|failure| {
+                failure.with_hint(format!(
+                    "correct that, and repeat the same command; for another directory, first run \
+                 `federation controller remove {}`",
+                    added.id
+                ))
+            })?
+        }
         None => None,
     };
     let store = adoption.as_ref().and_then(|adoption| adoption.settings.clone());

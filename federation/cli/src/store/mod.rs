@@ -5,7 +5,9 @@ pub(crate) mod setup;
 pub(crate) mod supervisor;
 
 use clap::{Args, Subcommand};
+use federation_controller::{Finding, Findings};
 use serde_json::{Value, json};
+use specs::fault::FaultCode;
 use specs::id::StoreId;
 use specs::job::files::size_text;
 use specs::unit::{Millis, Timestamp};
@@ -16,13 +18,15 @@ use specs::wire::method::Method;
 use crate::access::confirmation::Unconfirmed;
 use crate::app::App;
 use crate::client::Client;
-use crate::error::Outcome;
+use crate::error::{Failure, Outcome};
 use crate::node::wait::wait_for;
 use crate::options::FormatArgs;
 use crate::output::{CellStyle, Item, Listed, heard, note};
 
 const FEATURE: &str = "stores";
 const POLL_INTERVAL: Millis = Millis(500);
+/// How long a removal waits for a store that is down, unless `--timeout` is given.
+const DOWN_PATIENCE: Millis = Millis(60_000);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
@@ -70,21 +74,29 @@ pub(crate) async fn run(app: &App, command: StoreCommand) -> Outcome<()> {
                 "it takes no new files; repeat the command, or cancel with `federation store rm {name} --undo`"
             );
             let request = StoreRemove { name, force, undo };
-            wait_for(app, begun, remove(&mut client, &request), &problem, &advice).await?;
+            let patience = app.timeout().is_none().then_some(DOWN_PATIENCE);
+            wait_for(app, begun, remove(&mut client, &request, patience), &problem, &advice)
+                .await?;
             client.close().await;
             Ok(())
         }
     }
 }
 
-async fn remove(client: &mut Client, request: &StoreRemove) -> Outcome<()> {
+/// Fails once the store has been down for `patience`.
+async fn remove(
+    client: &mut Client,
+    request: &StoreRemove,
+    patience: Option<Millis>,
+) -> Outcome<()> {
     let name = &request.name;
     let mut reported = String::new();
+    let mut reported_at = client.env().clock.now();
     loop {
         let removed: StoreRemoved = client.change(Method::StoreRemove, request).await?;
         let sole = format!("{} of files", size_text(removed.sole_bytes));
         if request.undo {
-            note(&format!("{name} takes new files again"));
+            note(&format!("the removal of {name} is cancelled"));
             return Ok(());
         }
         if removed.is_done {
@@ -106,9 +118,34 @@ async fn remove(client: &mut Client, request: &StoreRemove) -> Outcome<()> {
         if status != reported && !status.is_empty() {
             note(&status);
             reported = status;
+            reported_at = client.env().clock.now();
+        }
+        let stalled_for = client.env().clock.now().since(reported_at);
+        if removed.is_down && patience.is_some_and(|it| stalled_for >= it) {
+            let message = format!("{name} is not removed: {}", removed.obstacle);
+            return Err(Failure::new(FaultCode::Unreachable, message).with_hint(format!(
+                "repeat the command, or run `federation store rm {name} --undo`"
+            )));
         }
         client.env().sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The findings of `federation doctor`.
+pub(crate) async fn examine(app: &App) -> Vec<Finding> {
+    let Ok(mut client) = app.client() else { return Vec::new() };
+    let views: Outcome<StoreViews> = client.read(Method::StoreList, &Empty {}).await;
+    client.close().await;
+    let stores = views.map(|views| views.stores).unwrap_or_default();
+    let mut findings = Findings::of("site");
+    for view in stores.iter().filter(|view| !view.is_up) {
+        let advice = "jobs wait for its files: start it, or see its log";
+        findings.warn("store", format!("{} is down", view.store), advice);
+    }
+    if findings.found.is_empty() && !stores.is_empty() {
+        findings.ok("stores", "all report");
+    }
+    findings.found
 }
 
 fn state_word(view: &StoreView) -> &'static str {

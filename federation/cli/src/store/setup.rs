@@ -1,12 +1,13 @@
 //! Sets up the built-in store of a new controller, for `init`, `restore` and `controller replace`.
 
+use std::cmp::Reverse;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fabric_quic::env::Env;
-use federation_controller::{BuiltInStoreConfig, STORE_DIR, StoreListen};
+use federation_controller::{BuiltInStoreConfig, PendingRestore, STORE_DIR, StoreListen};
 use federation_store::{PORT_DEFAULT, StoreDirectory, StoredIdentity};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
@@ -57,6 +58,8 @@ pub(crate) struct Adopter<'a> {
     pub(crate) ca: &'a [u8],
     /// Another directory of an earlier controller to look in.
     pub(crate) old_dir: Option<&'a Path>,
+    /// Its records show which of several copies of a store is complete.
+    pub(crate) restore: Option<&'a PendingRestore>,
     /// Adopt a store that is still running.
     pub(crate) is_forced: bool,
 }
@@ -64,9 +67,17 @@ pub(crate) struct Adopter<'a> {
 /// What became of the old controller's store.
 pub(crate) struct Adoption {
     pub(crate) settings: Option<BuiltInStoreConfig>,
-    files: SoleFiles,
+    /// The files that the new controller's store lacks.
+    lost: SoleFiles,
     /// None if its directory was not found.
     source: Option<PathBuf>,
+}
+
+/// A directory of the old store, which may be an outdated copy.
+struct StoreCopy {
+    path: PathBuf,
+    identity: StoredIdentity,
+    lacking: SoleFiles,
 }
 
 impl BuiltInStoreArgs {
@@ -138,46 +149,67 @@ impl AdoptionArgs {
             return Ok(None);
         };
         let Some(settings) = self.store.settings(env, adopter.listen)? else {
-            return Ok(Some(Adoption { settings: None, files, source: None }));
+            return Ok(Some(Adoption { settings: None, lost: files, source: None }));
         };
-        let source = self.find_source(env, adopter, &files)?;
+        let copy = self.best_copy(env, adopter, &files)?;
         let directory = StoreDirectory::open(&adopter.dir.join(STORE_DIR))?;
-        match &source {
-            Some(source) => directory.adopt(source)?,
-            // The site then has no store that is down for good.
-            None if files.folders == 0 => {
-                drop(directory.enrolment_request(env, files.store.clone())?)
-            }
-            None => {}
+        let settings = Some(settings);
+        if let Some(StoreCopy { path, identity, lacking }) = copy {
+            adopter.check_stopped(&path, &identity)?;
+            directory.adopt(&path)?;
+            return Ok(Some(Adoption { settings, lost: lacking, source: Some(absolute(&path)?) }));
         }
-        Ok(Some(Adoption { settings: Some(settings), files, source }))
+        if files.folders == 0 {
+            // The new store takes the old name, so the site has no store that is down for good.
+            directory.enrolment_request(env, files.store.clone())?;
+        }
+        Ok(Some(Adoption { settings, lost: files, source: None }))
     }
 
-    fn find_source(
+    /// The copy that `--store-dir` names, or else the most complete and then the newest one.
+    fn best_copy(
         &self,
         env: &Env,
         adopter: &Adopter<'_>,
         files: &SoleFiles,
-    ) -> Outcome<Option<PathBuf>> {
+    ) -> Outcome<Option<StoreCopy>> {
+        let own = adopter.dir.join(STORE_DIR);
+        let given = self.given_dir();
         let recorded = files.owner.as_ref().map(|owner| PathBuf::from(&owner.directory));
-        let in_controllers = [Some(adopter.dir), adopter.old_dir].into_iter().flatten();
-        let in_controllers = in_controllers.map(|dir| dir.join(STORE_DIR));
-        for path in self.given_dir().into_iter().chain(in_controllers).chain(recorded) {
+        let old = adopter.old_dir.map(|dir| dir.join(STORE_DIR));
+        let mut copies = Vec::new();
+        for path in [given.clone(), Some(own.clone()), recorded, old].into_iter().flatten() {
             let Some(identity) = StoredIdentity::read(env, &path) else { continue };
             if identity.name == files.store && adopter.may_adopt(&path, &identity) {
-                adopter.check_stopped(&path, &identity)?;
-                return absolute(&path).map(Some);
-            }
-            if path == adopter.dir.join(STORE_DIR) || Some(&path) == self.given_dir().as_ref() {
+                let lacking = adopter.lacking(&path, files);
+                copies.push(StoreCopy { path, identity, lacking });
+            } else if path == own || Some(&path) == given.as_ref() {
                 let message = format!("{} is not the store {}", path.display(), files.store);
                 return Err(Failure::new(FaultCode::Conflict, message));
             }
         }
-        Ok(None)
+        if given.is_none() {
+            copies.sort_by_key(|copy| (copy.lacking.folders, Reverse(copy.identity.changed_at)));
+        }
+        Ok(copies.into_iter().next())
     }
 }
 
 impl Adopter<'_> {
+    /// The files that are not in that copy of the store, as far as that is known.
+    fn lacking(&self, path: &Path, files: &SoleFiles) -> SoleFiles {
+        let known = self
+            .restore
+            .and_then(|restore| restore.built_in_store(|id| StoredIdentity::has_folder(path, id)));
+        known.unwrap_or_else(|| SoleFiles {
+            bytes: 0,
+            folders: 0,
+            entries: Vec::new(),
+            further: 0,
+            ..files.clone()
+        })
+    }
+
     /// A store in the new directory has no certificate if an earlier try was interrupted.
     fn may_adopt(&self, path: &Path, identity: &StoredIdentity) -> bool {
         identity.ca.as_ref().map_or(path == self.dir.join(STORE_DIR), |ca| ca == self.ca)
@@ -195,12 +227,16 @@ impl Adopter<'_> {
 impl Adoption {
     /// `address` is the new controller's advertised address.
     pub(crate) fn note(&self, listen: SocketAddr, address: &str) {
-        let name = &self.files.store;
+        let name = &self.lost.store;
         if let Some(source) = &self.source {
             note(&format!("the store {name} is adopted from {}", source.display()));
-        } else if self.files.folders > 0 {
+            if self.lost.folders > 0 {
+                note_lost(&self.lost);
+                note("if another copy of the store has them, restore again with --store-dir");
+            }
+        } else if self.lost.folders > 0 {
             note(&format!("the store {name} is not adopted, because {}", self.why_not()));
-            note_lost(&self.files);
+            note_lost(&self.lost);
             note(&format!(
                 "if you still have its directory, run `federation store serve --dir DIR --max SIZE` \
                  in it; otherwise give the files up with `federation store rm {name} --force`"
@@ -216,12 +252,11 @@ impl Adoption {
     }
 
     pub(crate) fn json(&self) -> Value {
-        let lost = if self.source.is_some() { &[][..] } else { &self.files.entries };
         json!({
-            "name": self.files.store.as_str(),
+            "name": self.lost.store.as_str(),
             "adopted_from": self.source,
-            "lost_bytes": if self.source.is_some() { 0 } else { self.files.bytes },
-            "lost": lost,
+            "lost_bytes": self.lost.bytes,
+            "lost": self.lost.entries,
         })
     }
 }

@@ -76,7 +76,7 @@ impl<'a> StoreSupervisor<'a> {
             if self.env.clock.now().since(begun) >= STABLE_SPAN {
                 failures = 0;
             }
-            tracing::warn!(%fault, hint = fault.hint, "the built-in store is started again");
+            tracing::warn!(%fault, hint = fault.hint, "the built-in store is not running");
             self.env.sleep(RESTART.delay(failures, self.env.random_u64())).await;
             failures = failures.saturating_add(1);
         }
@@ -92,6 +92,13 @@ impl<'a> StoreSupervisor<'a> {
             match self.store.enrol(request.clone()).await {
                 Ok(enrolled) => {
                     return directory.complete_enrolment(self.env, &enrolled, self.store.ca());
+                }
+                Err(fault) if fault.code == FaultCode::Conflict => {
+                    return Err(fault.with_hint(format!(
+                        "{} is not that store's folder: put the folder back, or give its files up \
+                         with `federation store rm NAME --force`",
+                        self.store.directory.display()
+                    )));
                 }
                 Err(fault) if !fault.code.is_retryable() => return Err(fault),
                 Err(fault) => tracing::debug!(%fault, "the built-in store is not enrolled yet"),

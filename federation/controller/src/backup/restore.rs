@@ -10,10 +10,11 @@ use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
 use federation_core::{
     Command, MergeRevocations, RestorePlan, SetVersion, State, apply, built_in_store, restore,
-    sole_files,
+    sole_files_except,
 };
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
+use specs::job::files::FolderId;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::SoleFiles;
@@ -128,13 +129,12 @@ impl PendingRestore {
         self.authority.certificate()
     }
 
-    /// The files that only the built-in store had at the time of the backup; none if the site had no
-    /// such store.
-    #[must_use]
-    pub fn built_in_store(&self) -> Option<SoleFiles> {
+    /// The files that only the built-in store had at the time of the backup, without those that are
+    /// present. None if the site had no such store.
+    pub fn built_in_store(&self, is_present: impl Fn(&FolderId) -> bool) -> Option<SoleFiles> {
         let state = &self.backup.state;
         let name = state.controllers.keys().filter_map(|id| built_in_store(state, *id)).last()?;
-        Some(sole_files(state, name))
+        Some(sole_files_except(state, name, is_present))
     }
 
     /// Writes the directory, except for the final commit.

@@ -127,7 +127,7 @@ pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<B
         audited::propose(shared, request, Command::RemoveStore(command)).await?;
     }
     let obstacle = if !is_heard {
-        "it is down; start it, or give up its files with --force".to_owned()
+        format!("{} is down; start it, or give up its files with --force", view.store)
     } else if sole == 0 && view.pending > 0 {
         "it has files of guests that are not at their homes yet".to_owned()
     } else {
@@ -135,7 +135,14 @@ pub(crate) async fn remove(shared: &Shared, request: &ClientRequest) -> Result<B
     };
     let is_done = !shared.group.state().stores.contains(&name);
     let lost = (is_done && sole > 0).then(|| sole_files(&state, &name));
-    Ok(encode(&StoreRemoved { is_done, sole_bytes, sole_folders: sole, obstacle, lost }))
+    Ok(encode(&StoreRemoved {
+        is_done,
+        sole_bytes,
+        sole_folders: sole,
+        obstacle,
+        lost,
+        is_down: !is_heard,
+    }))
 }
 
 /// Removes the built-in store of a controller that is about to be removed. Returns the files that

@@ -84,6 +84,9 @@ specs::message! {
         12 => provisional: Vec<ProvisionalResults>,
         /// Absent below `ClusterVersion::STORES`.
         13 => last_discard: Option<DiscardedCheckpoint>,
+        /// The checkpoint's path, once a stop or a signal has ended the job. Its results may have
+        /// half a save there. Absent below `ClusterVersion::STORES`.
+        14 => interrupted_path: Option<String>,
     }
 
     /// What a job waits for. A queued job with such a record is not in the planner's queue.
@@ -122,6 +125,7 @@ impl JobFiles {
             is_deleted: false,
             provisional: Vec::new(),
             last_discard: None,
+            interrupted_path: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The view of the files of a job.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, Revision};
@@ -35,6 +35,9 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     }
     let mut results = node_folders(state, job.id, record, &record.results);
     let mut result_note = result_note(state, job, record, result_state, pending);
+    if result_state == ResultState::InTransit && pending.is_none_or(|it| it.obstacle.is_empty()) {
+        result_note += &route_text(state, leader, job, record.result_epoch);
+    }
     if let Some(store) = orphaned_holder(state, leader, &results) {
         result_state = ResultState::Lost;
         result_note = format!("they are in the store {store}, whose controller is gone");
@@ -45,6 +48,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         label: checkpoint.label.clone(),
         saved_at: checkpoint.parts.iter().map(|part| part.saved_at).max().unwrap_or_default(),
         parts: node_folders(state, job.id, record, &checkpoint.parts),
+        note: notes(&checkpoint.parts),
     });
     let may_save = spec.checkpoint.is_some() && !record.is_all_nodes(record.ended_nodes.len());
     let current = in_transit.of_attempt(now, job.id, job.epoch);
@@ -78,10 +82,10 @@ fn checkpoint_note(record: &JobFiles, obstacle: &str) -> String {
         return record.discarded.clone();
     }
     // One incomplete checkpoint is normal while its other parts are in transit.
-    let [oldest, _, ..] = record.partial.as_slice() else { return obstacle.into() };
-    if !obstacle.is_empty() {
+    let is_stuck = record.partial.len() > 1 || record.is_all_nodes(record.ended_nodes.len());
+    let Some(oldest) = record.partial.first().filter(|_| is_stuck && obstacle.is_empty()) else {
         return obstacle.into();
-    }
+    };
     let label = &oldest.label;
     let senders = oldest.parts.len();
     format!("only {senders} of {} nodes have sent the label `{label}`", record.nodes)
@@ -124,6 +128,21 @@ pub(super) fn holder_text(job: &Job, epoch: Epoch, pending: Option<&PendingFiles
         }
         Some(pending) => format!("{} at {host}: {}", size_text(pending.bytes), pending.obstacle),
         None => format!("no node or store of {host} reports them at present"),
+    }
+}
+
+/// Names the stores to which the nodes of an attempt send its files.
+fn route_text(state: &State, leader: &Leader, job: &Job, epoch: Epoch) -> String {
+    let Some(host) = job.attempt(epoch).map(|attempt| &attempt.host) else { return String::new() };
+    let own = leader.files().stores.writable(state);
+    let of_peer = leader.files().in_transit.stores_of(host).unwrap_or_default();
+    let stores = if state.is_own(host) { &own } else { of_peer };
+    let writable = stores.iter().filter(|store| !store.is_read_only).take(NOTES_MAX);
+    let names: Vec<String> = writable.map(ToString::to_string).collect();
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("; they go through {}", names.join(" or "))
     }
 }
 

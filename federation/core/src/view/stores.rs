@@ -51,9 +51,18 @@ enum Entry<'a> {
 /// The files that would be lost with the store.
 #[must_use]
 pub fn sole_files(state: &State, store: &StoreId) -> SoleFiles {
+    sole_files_except(state, store, |_| false)
+}
+
+/// The files that would be lost with the store, if a copy of it has some of its folders.
+pub fn sole_files_except(
+    state: &State,
+    store: &StoreId,
+    is_copied: impl Fn(&FolderId) -> bool,
+) -> SoleFiles {
     let mut sizes: BTreeMap<Entry<'_>, u64> = BTreeMap::new();
     let mut folders = 0;
-    for (id, folder) in sole_folders(state, store) {
+    for (id, folder) in sole_folders(state, store).filter(|(id, _)| !is_copied(id)) {
         folders += 1;
         *sizes.entry(entry_of(state, id)).or_default() += folder.bytes;
     }

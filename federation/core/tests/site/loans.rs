@@ -112,10 +112,13 @@ fn a_home_does_not_renew_a_loan_that_it_has_given_up() {
         berlin.poll();
     }
     assert_eq!(berlin.state_of(1), JobState::Queued);
+    // The next report acknowledges this answer, which ends the suspicion.
+    giga.report_to(&mut berlin);
     let home = berlin.state.own().unwrap().clone();
     let report = giga.leader.ask_peer(giga.instant(), &giga.state, &home).unwrap();
     assert_eq!(report.guests[0].outcome, None);
     berlin.receive(&report);
     let orders = berlin.leader.peer_orders(&berlin.state, &report).unwrap();
+    assert!(!orders.hold);
     assert!(orders.loans.iter().all(|loan| loan.epoch != Epoch(1)), "{:?}", orders.loans);
 }

@@ -87,6 +87,7 @@ crate::message! {
         4 => obstacle: String,
         /// The files that a forced removal has given up.
         5 => lost: Option<SoleFiles>,
+        6 => is_down: bool,
     }
 
     pub struct StoreView {
@@ -140,6 +141,8 @@ crate::message! {
         3 => saved_at: Timestamp,
         /// By rank.
         4 => parts: Vec<NodeFolder>,
+        /// What was left out.
+        5 => note: String,
     }
 
     pub struct DiscardedCheckpoint {

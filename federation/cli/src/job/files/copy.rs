@@ -45,6 +45,9 @@ pub(crate) struct CopyArgs {
     /// Copy only the files of this node of a gang
     #[arg(long)]
     node: Option<NodeId>,
+    /// Copy from the checkpoint, also if the path is among the outputs
+    #[arg(long)]
+    checkpoint: bool,
 }
 
 pub(crate) async fn run(app: &App, args: CopyArgs) -> Outcome<()> {
@@ -103,7 +106,8 @@ struct Copier {
     path: String,
     node: Option<NodeId>,
     is_output: bool,
-    is_checkpoint: bool,
+    /// The checkpoint's path, if it overlaps `path`.
+    checkpoint: Option<String>,
     timeout: Option<Millis>,
 }
 
@@ -116,11 +120,17 @@ struct CopySource {
 
 impl Copier {
     fn new(args: &CopyArgs, text: &str, path: String, files: &FileSpec) -> Outcome<Self> {
-        let is_output = files.outputs.iter().any(|it| overlaps(it, &path));
-        let is_checkpoint = files.checkpoint.as_ref().is_some_and(|it| overlaps(&it.path, &path));
-        if is_output || is_checkpoint {
+        let outputs = if args.checkpoint { &[][..] } else { &files.outputs };
+        let is_output = outputs.iter().any(|it| overlaps(it, &path));
+        let checkpoint = files.checkpoint.as_ref().map(|it| it.path.clone());
+        let checkpoint = checkpoint.filter(|it| overlaps(it, &path));
+        if is_output || checkpoint.is_some() {
             let node = args.node.clone();
-            return Ok(Self { path, node, is_output, is_checkpoint, timeout: None });
+            return Ok(Self { path, node, is_output, checkpoint, timeout: None });
+        }
+        if args.checkpoint {
+            let message = format!("{text} has no checkpoint at `{}`", shown(&path));
+            return Err(Failure::new(FaultCode::NotFound, message));
         }
         let sent = files.outputs.iter().chain(files.checkpoint.iter().map(|it| &it.path));
         let sent: Vec<&str> = sent.map(|path| shown(path)).collect();
@@ -153,8 +163,9 @@ impl Copier {
         let name = view::name(job);
         let mut source = self.source(view, &name)?;
         if source.what == LAST_CHECKPOINT {
-            source = self.earlier_checkpoint(stores, view).await?.unwrap_or(source);
+            source = self.newest_checkpoint(stores, view).await?.unwrap_or(source);
         }
+        let is_checkpoint = source.what.ends_with("checkpoint");
         if let Some(node) = &self.node {
             source.parts.retain(|part| part.node.as_ref() == Some(node));
         }
@@ -162,9 +173,7 @@ impl Copier {
         let mut selection = parts.select(&self.path, OnConflict::Fail)?;
         // A checkpoint's files may be open to all users of the job's container.
         let entries = selection.entries.iter_mut().map(|selected| &mut selected.entry);
-        for entry in
-            entries.filter(|it| source.what.ends_with("checkpoint") && it.mode & 0o002 != 0)
-        {
+        for entry in entries.filter(|it| is_checkpoint && it.mode & 0o002 != 0) {
             entry.mode &= !0o022;
         }
         if selection.entries.is_empty() && !selection.skipped_links.is_empty() {
@@ -191,7 +200,16 @@ impl Copier {
         let files = files_text(count as u64);
         let kept = if unchanged == 0 { String::new() } else { format!("; {unchanged} unchanged") };
         note(&format!("copied {files}, {size}, from {} of {name}{kept}", source.what));
-        if view.result_state == ResultState::Lost && self.is_output {
+        if let Some(path) = self.checkpoint.as_ref().filter(|_| !is_checkpoint)
+            && job.exit_code != Some(0)
+            && !view.checkpoints.is_empty()
+        {
+            note(&format!(
+                "warning: `{}` may hold half a save; --checkpoint copies the last complete one",
+                shown(path)
+            ));
+        }
+        if view.result_state == ResultState::Lost && self.is_output && !is_checkpoint {
             return Err(Failure::new(FaultCode::NotFound, state_text(view, &name)));
         }
         if !source.note.is_empty() {
@@ -200,20 +218,23 @@ impl Copier {
         Ok(())
     }
 
-    /// The newest retained checkpoint that has the path, unless that is the last one.
-    async fn earlier_checkpoint(
+    /// The newest retained checkpoint that has the path.
+    async fn newest_checkpoint(
         &self,
         stores: &Stores,
         view: &JobFilesView,
     ) -> Outcome<Option<CopySource>> {
         for (age, checkpoint) in view.checkpoints.iter().rev().enumerate() {
             let opened = OpenParts::open(stores, &checkpoint.parts).await?;
-            if !opened.select(&self.path, OnConflict::KeepFirst)?.entries.is_empty() {
-                let parts = checkpoint.parts.clone();
-                let source =
-                    CopySource { parts, what: "an earlier checkpoint", note: String::new() };
-                return Ok(Some(source).filter(|_| age > 0));
+            if opened.select(&self.path, OnConflict::KeepFirst)?.entries.is_empty() {
+                continue;
             }
+            let what = if age == 0 { LAST_CHECKPOINT } else { "an earlier checkpoint" };
+            let mut note = checkpoint.note.clone();
+            if !view.checkpoint_note.is_empty() {
+                note = format!("a later checkpoint is not stored: {}", view.checkpoint_note);
+            }
+            return Ok(Some(CopySource { parts: checkpoint.parts.clone(), what, note }));
         }
         Ok(None)
     }
@@ -233,7 +254,8 @@ impl Copier {
             });
         }
         // A checkpoint does not stand in for the outputs around it.
-        let wants_checkpoint = self.is_checkpoint && (!self.is_output || !self.path.is_empty());
+        let wants_checkpoint =
+            self.checkpoint.is_some() && (!self.is_output || !self.path.is_empty());
         if let Some(last) = view.checkpoints.last().filter(|_| wants_checkpoint) {
             let note = view.checkpoint_note.clone();
             return Ok(CopySource { parts: last.parts.clone(), what: LAST_CHECKPOINT, note });

@@ -68,10 +68,13 @@ pub(crate) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
         let state = view.result_state.as_str().replace('-', " ");
         rows.push(("Results", format!("{state}{size}{}", after_colon(&view.result_note))));
     }
-    if let Some(CheckpointView { epoch, label, saved_at, parts }) = view.checkpoints.last() {
+    if let Some(CheckpointView { epoch, label, saved_at, parts, note }) = view.checkpoints.last() {
         let label = if label.is_empty() { String::new() } else { format!("`{label}`, ") };
         let text = format!("{label}{} of attempt {epoch} ({})", moment(*saved_at), size(parts));
         rows.push(("Last checkpoint", text));
+        if !note.is_empty() {
+            rows.push(("Left out of it", note.clone()));
+        }
     }
     if !view.checkpoint_note.is_empty() {
         rows.push(("Checkpoint not stored", view.checkpoint_note.clone()));

@@ -67,6 +67,9 @@ impl FileNotices {
         if let Some(discard) = &view.last_discard {
             self.warn(format!("a checkpoint of {name} was discarded: {}", discard.reason));
         }
+        if let Some(last) = view.checkpoints.last().filter(|it| !it.note.is_empty()) {
+            self.warn(format!("a checkpoint of {name} is incomplete: {}", last.note));
+        }
     }
 
     /// For a job that has ended.

@@ -18,6 +18,8 @@ use crate::output::note;
 
 /// A wait that lasts this long is reported.
 const QUIET_SPAN: Millis = Millis(2_000);
+/// A change of its reason is reported after this time.
+const REPORT_INTERVAL: Millis = Millis(10_000);
 
 /// The files of one job, and the stores to read them from.
 pub(super) struct SettledFiles {
@@ -35,7 +37,8 @@ pub(super) async fn settled(
 ) -> Outcome<SettledFiles> {
     let name = view::name(job);
     let query = JobFilesQuery { text: job.id.to_string(), first_index: 0, wait: QUIET_SPAN };
-    let mut is_reported = false;
+    let mut reported = String::new();
+    let mut next_report = client.env().clock.now();
     loop {
         let views: JobFilesViews =
             with_retries(client, async |it| it.poll(Method::FilesList, &query, query.wait).await)
@@ -46,11 +49,15 @@ pub(super) async fn settled(
         if !view.is_in_transit() {
             return Ok(SettledFiles { view, stores });
         }
-        if !std::mem::replace(&mut is_reported, true) {
-            let detail = if view.awaits_snapshot { &view.snapshot_note } else { &view.result_note };
-            note(&format!("waiting for the files of {name}{}", after_colon(detail)));
+        let now = client.env().clock.now();
+        let detail = if view.awaits_snapshot { &view.snapshot_note } else { &view.result_note };
+        let status = format!("waiting for the files of {name}{}", after_colon(detail));
+        if status != reported && now >= next_report {
+            note(&status);
+            reported = status;
+            next_report = now.after(REPORT_INTERVAL);
         }
-        let down_for = notices.report_down_stores(client.env().clock.now(), &view.down_stores);
+        let down_for = notices.report_down_stores(now, &view.down_stores);
         if let Some(store) = view.down_stores.first()
             && patience.is_some_and(|patience| down_for >= patience)
         {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
@@ -128,6 +128,7 @@ fn commands_name_a_store_that_does_not_answer_and_fail_at_their_timeout() {
             });
         }
     });
+    assert!(site.run(&["doctor"]).out.contains(&format!("built-in at {address} is down")));
     send(store, Signal::CONT);
     site.run_with_retries(&["job", "wait", "outputs"]);
 }
@@ -156,6 +157,9 @@ fn the_store_gives_way_to_a_separate_one_and_stays_off_after_its_removal() {
     let world = World::new();
     let mut site = world.site(plan("berlin"));
     round_trip(&site, "early");
+    site.run(&["store", "enroll", "--name=idle", "--dir", &world.text("idle")]).success();
+    assert_eq!(round_trip(&site, "meanwhile"), "meanwhile");
+    site.run_with_retries(&["store", "rm", "idle"]);
     let _separate = start_store(&site, "separate", "1Gi");
     let before = site.list(&["store", "ls"])[0].clone();
     assert_eq!(round_trip(&site, "later"), "later");
@@ -177,11 +181,30 @@ fn the_store_gives_way_to_a_separate_one_and_stays_off_after_its_removal() {
 fn restore_adopts_the_store_or_lists_the_lost_files() {
     let world = World::new();
     let mut site = world.site(SitePlan { terms: SHORT_TERMS, ..plan("berlin") });
+    round_trip(&site, "early");
+    let copy = ["-a", &site.controllers[0].dir, &world.text("outdated")];
+    assert!(Command::new("cp").args(copy).status().unwrap().success());
     round_trip(&site, "train");
     site.run(&["backup", &world.text("backup")]).success();
     site.kill_controllers();
     let Controller { address, dir: old, .. } = site.controllers.remove(0);
+    let from_outdated = |name: &str| {
+        let args = ["restore", &world.text("backup"), "--dir", &world.text(name), "--no-context"];
+        world
+            .run(
+                &[&args[..], &["--authority", &world.text("outdated"), "--listen", &address]]
+                    .concat(),
+            )
+            .err
+    };
+    let said = from_outdated("newest");
+    assert!(
+        said.contains(&format!("adopted from {old}/store")) && !said.contains("lost with"),
+        "{said}"
+    );
     fs::rename(Path::new(&old).join("store"), world.path("moved")).unwrap();
+    let said = from_outdated("partial");
+    assert!(said.contains("results of train (") && !said.contains("results of early"), "{said}");
     let restore = |name: &str, flags: &[&str]| {
         let args = ["restore", &world.text("backup"), "--dir", &world.text(name)];
         world.run(&[&args[..], &["--authority", &old, "--listen", &address], flags].concat())

@@ -277,3 +277,29 @@ fn job_that_moves_during_faults_starts_from_its_last_checkpoint() {
     }
     assert!(notes_of(&world, &id).iter().all(|note| note.event != "partial"));
 }
+
+#[test]
+fn the_successor_of_a_job_that_was_killed_in_a_save_reads_its_last_complete_checkpoint() {
+    let world = World::new();
+    let site = world.site(SitePlan { has_store: true, ..SitePlan::small("berlin") });
+    let script = format!(
+        "mkdir ckpt; echo good >ckpt/model; ln -s /usr ckpt/data; touch $SPILLWAY_CHECKPOINT_FILE\n\
+         until test -e {0}; do sleep 0.1; done; echo half >ckpt/model; kill -9 $$",
+        world.text("go")
+    );
+    let id = submit(&site, "first", &script, "outputs: ckpt, checkpoint: {path: ckpt}");
+    await_output(&site, &["job", "show", &id], "`ckpt/data` is a symbolic link");
+    fs::write(world.path("go"), "").unwrap();
+    let said = site.run(&["job", "wait", &id]).err;
+    assert!(said.contains("a checkpoint of first is incomplete"), "{said}");
+    let fields =
+        "after: ['first:any'], inputs: [{job: first, from: ckpt, to: ckpt}], outputs: ckpt";
+    submit(&site, "second", "true", fields);
+    site.run_with_retries(&["job", "wait", "second"]);
+    assert_eq!(fetch(&site, "second:ckpt/model"), "good\n");
+
+    let copy = ["job", "cp", "first:ckpt/model", &world.text("model")];
+    assert!(site.run(&copy).err.contains("may hold half a save"));
+    site.run_with_retries(&[&copy[..], &["--checkpoint"]].concat());
+    assert_eq!(fs::read_to_string(world.path("model")).unwrap(), "good\n");
+}

@@ -26,7 +26,7 @@ fn submit_image(site: &Site<'_>, name: &str, workdir: &str, script: &str, fields
     let config =
         format!(r#"{{"Env":["PATH=/bin"],"WorkingDir":"{workdir}","Cmd":["sh","run.sh"]}}"#);
     let layer = format!(
-        "mkdir -p etc app/out; echo old >app/out/deleted; ln -s app link\n\
+        "mkdir -p etc app/out; echo old >app/out/deleted; mkdir app/saves; touch app/saves/0; ln -s app link\n\
          printf 'root:x:0:0::/:/bin/sh\\napp:x:1000:1000::/:/bin/sh\\n' >etc/passwd\n\
          cp {} .{workdir}/run.sh",
         site.world.file(script)
@@ -76,6 +76,10 @@ fn the_command_of_an_image_starts_in_its_workdir_and_its_files_travel_from_there
         let listed = site.run(&["job", "files", "ls", name, "-o", "name"]);
         assert_eq!([listed.out, listed.err], ["ckpt\nout/both\nout/link\nout/start\n", ""]);
     }
+    let script = "echo 1 >saves/1; rm saves/0; touch $SPILLWAY_CHECKPOINT_FILE";
+    submit_image(&site, "rotates", "/app", script, "checkpoint: {path: saves}");
+    site.run_with_retries(&["job", "wait", "rotates"]);
+    assert_eq!(fetch(&site, "rotates:saves/1"), "1\n");
     submit_image(&site, "linked", "/link", "pwd -P >start", "outputs: start");
     folder_with(&world, "src", &[["run.sh", "pwd >start"]]);
     submit_image(&site, "inputs", "/app", "false", "outputs: start, inputs: [{from: src, to: .}]");

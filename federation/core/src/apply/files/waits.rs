@@ -23,7 +23,7 @@ use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::isolation::has_fixed_work_folder;
-use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State};
+use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, State};
 
 /// Call this after the jobs were queued.
 pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &FileSpec) {
@@ -116,6 +116,20 @@ fn settle_provisional(state: &mut State, id: JobId, at: Timestamp) {
 pub(crate) fn handle_job_end(state: &mut State, id: JobId, at: Timestamp) {
     settle_provisional(state, id, at);
     await_results(state, id);
+    if state.version < ClusterVersion::STORES || !state.job_files.contains(&id) {
+        return;
+    }
+    let interrupted = state.jobs.get(&id).filter(|job| !has_ended_itself(job));
+    let checkpoint = interrupted.and_then(|job| job.spec.files()?.checkpoint);
+    if let Some(record) = state.agreed.job_files.get_mut(&id) {
+        record.interrupted_path = checkpoint.map(|checkpoint| checkpoint.path);
+    }
+}
+
+/// A shell reports the death of its command by a signal as a code above 128.
+fn has_ended_itself(job: &Job) -> bool {
+    let JobPhase::Ended(ended) = &job.phase else { return false };
+    ended.outcome.ending == Ending::Exited && (0..=128).contains(&ended.outcome.exit_code)
 }
 
 fn await_results(state: &mut State, id: JobId) {

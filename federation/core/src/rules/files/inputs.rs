@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId};
-use specs::job::files::{FileSpec, JobInput};
+use specs::job::files::{FileSpec, JobInput, is_within};
 use specs::job::packed::PackedSpec;
-use specs::job::{JobSpec, PlacementSpec};
+use specs::job::{JobSpec, PlacementSpec, checkpoint_logs};
 use specs::wire::client::ResultState;
 use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
@@ -40,6 +40,11 @@ pub(crate) fn readiness(state: &State, files: &FileSpec) -> Readiness {
                 found = Readiness::Awaits(source);
                 continue;
             }
+            ResultState::Absent | ResultState::Lost | ResultState::Gone
+                if reads_only_checkpoint(state, files, source) =>
+            {
+                continue;
+            }
             ResultState::Absent => "has no results",
             ResultState::Lost => "has lost results",
             ResultState::Gone => "has no stored results any more",
@@ -47,6 +52,24 @@ pub(crate) fn readiness(state: &State, files: &FileSpec) -> Readiness {
         return Readiness::Missing(format!("its input {source} {problem}"));
     }
     found
+}
+
+fn reads_only_checkpoint(state: &State, files: &FileSpec, source: JobId) -> bool {
+    let inputs = files.job_inputs.iter();
+    let mut inputs = inputs.filter(|input| input.sources.iter().any(|it| it.job == source));
+    inputs.all(|input| checkpoint_at(state, source, &input.from).is_some())
+}
+
+/// The last checkpoint of a job that was interrupted, if it takes the place of its results at `path`.
+fn checkpoint_at(state: &State, job: JobId, path: &str) -> Option<Vec<NodeFolder>> {
+    let record = state.job_files.get(&job)?;
+    let checkpoint = record.interrupted_path.as_ref()?;
+    let is_part = is_within(path, checkpoint) && !checkpoint_logs::is_log(path.as_bytes(), &[]);
+    if path != checkpoint && !is_part {
+        return None;
+    }
+    let parts = &record.checkpoints.last()?.parts;
+    Some(node_folders(state, job, record, parts)).filter(|folders| !folders.is_empty())
 }
 
 /// Checks that the uploads of a new job are stored, and belong to its account.
@@ -99,7 +122,8 @@ pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
 fn add_results(state: &State, input: &JobInput, inputs: &mut Vec<InputFiles>) {
     for source in &input.sources {
         let record = state.job_files.get(&source.job);
-        let parts = record.map(|it| node_folders(state, source.job, it, &it.results));
+        let parts = checkpoint_at(state, source.job, &input.from)
+            .or_else(|| record.map(|it| node_folders(state, source.job, it, &it.results)));
         let to = match source.array_index {
             Some(index) if input.to.is_empty() => format!("{index}"),
             Some(index) => format!("{}/{index}", input.to),

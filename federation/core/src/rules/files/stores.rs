@@ -5,9 +5,11 @@ use specs::job::files::FolderId;
 
 use crate::state::{State, Store, StoredFolder};
 
-/// True if the store is built in, and the site has a separate store that is not being removed.
+/// True if the store is built in, and the site has a separate store that has run and is not being
+/// removed.
 pub(crate) fn is_standby(state: &State, store: &Store) -> bool {
-    store.owner.is_some() && state.stores.values().any(|it| it.owner.is_none() && !it.is_draining)
+    let mut separate = state.stores.values().filter(|it| it.owner.is_none());
+    store.owner.is_some() && separate.any(|it| !it.address.is_empty() && !it.is_draining)
 }
 
 /// False for an unknown store, for one that is being removed, and for one on standby.

@@ -93,7 +93,11 @@ impl AnnouncedCheckpoint {
         to: &Directory,
     ) -> Result<CopiedCheckpoint, String> {
         let roots = std::slice::from_ref(&self.spec.path);
-        let scan = Scan::of_roots(work, roots).map_err(|fault| fault.message)?;
+        let mut scan = Scan::of_roots(work, roots).map_err(|fault| fault.message)?;
+        scan.skipped.retain(|skipped| {
+            matches!(skipped.reason, SkipReason::Unreadable(_))
+                || !is_log(&self.spec, &skipped.path)
+        });
         let mut selected = self.select(&scan)?;
         // Logs come last: any other file may be overwritten while they are copied.
         selected.sort_by_cached_key(|scanned| self.is_log(&scanned.entry));
@@ -144,17 +148,36 @@ impl AnnouncedCheckpoint {
             selected.push(scanned);
         }
         selected.retain(|it| !spec.is_sharded || it.entry.modified != FOREIGN_SHARD_TIME);
-        let has_files = selected.iter().any(|it| it.entry.kind != EntryKind::Directory);
         // A node of a gang need not have a shard.
-        if !has_files && !spec.is_sharded {
-            return Err(format!("`{}` had no files when it was announced", spec.path));
+        if !spec.is_sharded {
+            self.check_content(scan, &selected)?;
         }
         Ok(selected)
+    }
+
+    /// Logs alone do not replace a checkpoint that had other files.
+    fn check_content(&self, scan: &Scan, selected: &[&ScannedEntry]) -> Result<(), String> {
+        let mut files =
+            selected.iter().map(|it| &it.entry).filter(|it| it.kind != EntryKind::Directory);
+        let content = if files.clone().next().is_none() {
+            "no files"
+        } else if self.known.follows_files && files.all(|entry| self.is_log(entry)) {
+            "only logs"
+        } else {
+            return Ok(());
+        };
+        let reason = format!("`{}` had {content} when it was announced", self.spec.path);
+        if scan.skipped.is_empty() {
+            return Err(reason);
+        }
+        Err(format!("{reason}; {}", skipped_note(&scan.skipped)))
     }
 
     /// An announced file that the scan has not found.
     fn deletion(&self, scan: &Scan) -> Option<Damage> {
         let entries = scan.entries.iter().map(|scanned| &scanned.entry.path.0);
+        // The watcher takes a whiteout for a file. If it is late, it has changed that file.
+        let entries = entries.chain(&scan.whiteouts);
         let found: BTreeSet<_> = entries.chain(scan.skipped.iter().map(|it| &it.path)).collect();
         let mut needed = self.known.files.keys().filter(|path| !self.is_superseded(path));
         needed.find(|path| !found.contains(path)).cloned().map(Damage::Deleted)

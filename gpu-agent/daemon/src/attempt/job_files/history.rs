@@ -25,6 +25,8 @@ pub(super) struct History {
     deleted: BTreeMap<Vec<u8>, u64>,
     /// The announced checkpoint has a file whose name the one before it lacked.
     has_new_names: bool,
+    /// The first generation that has ended with a file.
+    first_with_files: Option<u64>,
     /// The first change that has damaged the announced checkpoint.
     damage: Option<Damage>,
 }
@@ -54,6 +56,8 @@ pub(super) struct AnnouncedFiles {
     pub(super) generation: u64,
     pub(super) announcements: u64,
     pub(super) damage: Option<Damage>,
+    /// An earlier checkpoint, or the restored one, had a file.
+    pub(super) follows_files: bool,
     /// Its files, and whether each belongs to an older checkpoint that the job may delete.
     pub(super) files: BTreeMap<Vec<u8>, bool>,
     pub(super) directories: BTreeSet<Vec<u8>>,
@@ -72,13 +76,21 @@ impl History {
             directories: BTreeMap::new(),
             deleted: BTreeMap::new(),
             has_new_names: false,
+            first_with_files: None,
             damage: None,
         }
     }
 
     pub(super) fn begin(&mut self) {
-        self.generation += 1;
+        self.end_generation();
         self.has_changes = true;
+    }
+
+    fn end_generation(&mut self) {
+        if !self.files.is_empty() {
+            self.first_with_files.get_or_insert(self.generation);
+        }
+        self.generation += 1;
     }
 
     pub(super) fn len(&self) -> usize {
@@ -91,6 +103,7 @@ impl History {
         *self = Self {
             generation,
             announcements: self.announcements,
+            first_with_files: self.first_with_files,
             has_changes: true,
             ..Self::new()
         };
@@ -102,7 +115,7 @@ impl History {
             return;
         }
         self.has_new_names = self.files.values().any(|file| file.named_in == self.generation);
-        self.generation += 1;
+        self.end_generation();
         self.deleted.clear();
         self.damage = None;
     }
@@ -178,6 +191,7 @@ impl History {
             generation: self.generation,
             announcements: self.announcements,
             damage: self.damage.clone(),
+            follows_files: self.first_with_files.is_some_and(|first| first + 1 < self.generation),
             files: files.map(|(path, file)| (path.clone(), self.is_superseded(*file))).collect(),
             observed: observed.map(|(path, _)| path.clone()).collect(),
             directories: directories.map(|(path, _)| path.clone()).collect(),

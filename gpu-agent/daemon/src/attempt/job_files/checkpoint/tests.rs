@@ -244,3 +244,19 @@ fn an_empty_or_missing_checkpoint_is_discarded() {
     fs::remove_dir(job.path("")).unwrap();
     assert_eq!(job.copy(), "`ckpt` does not exist");
 }
+
+#[test]
+fn logs_alone_are_a_checkpoint_unless_an_earlier_one_had_other_files() {
+    let job = Job::new();
+    job.save(&["done.jsonl"]);
+    assert_eq!(job.copy(), "done.jsonl");
+    for job in [Job::restored(&["model"]), job] {
+        job.save(&["model"]);
+        job.remove("model");
+        job.save(&["train.log"]);
+        assert_eq!(job.copy(), "`ckpt` had only logs when it was announced");
+        std::os::unix::fs::symlink("../runs/2", job.path("model")).unwrap();
+        job.save(&[]);
+        assert!(job.copy().ends_with("leads outside, to `../runs/2`"), "{}", job.copy());
+    }
+}
