@@ -174,7 +174,7 @@ class Year:
     def found(self, site: str, *words: str) -> Process:
         name, directory, address = self.next_name("c")
         self.ask("init", "--site", site, "--trust", "declared", "--run-as", "agent", "--dir", str(directory),
-                 "--listen", f"{address}:7000", "--metrics", f"{address}:7080", *words)  # fmt: skip
+                 "--listen", f"{address}:7000", "--metrics", f"{address}:7080", "--no-store", *words)  # fmt: skip
         process = self.serve(name, directory, address)
         self.wait(f"{site} answers", lambda: self.ask("controller", "ls", site=site, is_tried=True) != "")
         return process

@@ -71,7 +71,7 @@ class LinkedSite:
     def start(self, *flags: str) -> None:
         for number in range(CONTROLLERS):
             place = ["--listen", f"{self.address}:{FIRST_PORT + number}", "--dir", str(self.directory / f"c{number}")]
-            found = ["init", "--site", self.name, "--trust=declared", *flags]
+            found = ["init", "--site", self.name, "--trust=declared", "--no-store", *flags]
             self.run(*(["controller", "add"] if number else found), *place)
             self.start_daemon(f"c{number}", "federation", "serve", *place[2:])
         token = self.directory / "token"
