@@ -64,6 +64,12 @@ pub(crate) async fn rename(shared: &Arc<Shared>, request: &ClientRequest) -> Res
         let hint = "upgrade it first; a hollow node cannot be renamed";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
+    let pending = shared.with_leader(|leader, _| leader.pending_files(node))?;
+    if pending > 0 {
+        let message = format!("{node} still has the files of {pending} attempts");
+        let hint = format!("run `federation node drain {node} --wait` first");
+        return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
+    }
     let command = RenameNode {
         node: node.clone(),
         name: args.name.clone(),

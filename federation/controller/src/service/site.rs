@@ -169,7 +169,7 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
     }
     if let Some(removal) = removals::node_removal(shared, &state, &node) {
         match audited::propose(shared, request, Command::RemoveNode(removal)).await {
-            // A job was placed there in the meantime.
+            // A job was placed there in the meantime, or waits for its files.
             Err(fault) if force && fault.code == FaultCode::Conflict => {}
             outcome => return outcome.map(|_| encode(&NodeRemoved { pending: String::new() })),
         }
@@ -183,6 +183,10 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
     }
     let command = RevokeNode { node: node.clone(), at: shared.env.clock.wall() };
     audited::propose(shared, request, Command::RevokeNode(command)).await?;
+    if let Some(removal) = removals::node_removal(shared, &shared.group.state(), &node) {
+        audited::propose(shared, request, Command::RemoveNode(removal)).await?;
+        return Ok(encode(&NodeRemoved { pending: String::new() }));
+    }
     let pending = match waiting {
         Some(fault) => format!(
             "{}; once its machine is off: `federation node fence {node} --is-off`",

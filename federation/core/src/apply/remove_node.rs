@@ -12,6 +12,7 @@ use specs::version::ClusterVersion;
 
 use super::access::machines;
 use super::effect::{Effect, Effects, sync_homes};
+use super::files::waits;
 use super::{burn_in, eviction, lease, peering, rename_node};
 use crate::command::{RemoveNode, Reply};
 use crate::state::{Node, State, index};
@@ -42,6 +43,12 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveNode) 
         } else {
             fault
         });
+    }
+    // A forced removal revokes the node first.
+    if !state.revoked_nodes.contains(&command.node)
+        && let Err(fault) = waits::check_delivered(state, &command.node)
+    {
+        return Reply::Refused(fault);
     }
     let detail = "its node was taken out of the site";
     lease::lose_parts(state, fx, &command.node, detail, command.at, |_, _| true);

@@ -22,6 +22,7 @@ use specs::wire::agent::NodeTrouble;
 
 use super::access::machines;
 use super::effect::{Effect, Effects, sync_homes};
+use super::files::waits;
 use super::remove_node;
 use crate::command::{RenameNode, Reply};
 use crate::rules::reservation::of_node;
@@ -100,7 +101,7 @@ fn check_idle(state: &State, id: &NodeId) -> Result<(), Fault> {
         let message = format!("{id} has not reported how its last jobs ended");
         return conflict(message, "start its agent first");
     }
-    Ok(())
+    waits::check_delivered(state, id)
 }
 
 fn check_free(state: &State, name: &NodeId) -> Result<(), Fault> {

@@ -6,9 +6,11 @@
 //! ```
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::vec::Vec;
 
-use specs::id::{Epoch, JobId, Revision};
+use specs::fault::{Fault, FaultCode};
+use specs::id::{Epoch, JobId, NodeId, Revision};
 use specs::job::files::FileSpec;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
@@ -139,6 +141,31 @@ fn await_results(state: &mut State, id: JobId) {
         state.agreed.file_waits.remove(&id);
     } else {
         state.agreed.file_waits.insert(id, FileWait { kind: FileWaitKind::Results, epoch });
+    }
+}
+
+/// Refuses while a job waits for a checkpoint or a result from the node. The leader knows more, but a
+/// new leader has no reports yet.
+pub(crate) fn check_delivered(state: &State, node: &NodeId) -> Result<(), Fault> {
+    if state.version < ClusterVersion::STORES {
+        return Ok(());
+    }
+    let mut waits = state.file_waits.iter();
+    let Some((job, _)) = waits.find(|(job, wait)| awaits_node(state, **job, **wait, node)) else {
+        return Ok(());
+    };
+    Err(Fault::new(FaultCode::Conflict, format!("{node} still has the files of {job}"))
+        .with_hint("wait until they have arrived; `federation job show` says why they have not"))
+}
+
+fn awaits_node(state: &State, job: JobId, wait: FileWait, node: &NodeId) -> bool {
+    let attempt = state.jobs.get(&job).and_then(|job| job.attempt(wait.epoch));
+    let has_run = attempt.is_some_and(|it| state.is_own(&it.host) && it.nodes.contains(node));
+    let Some(record) = state.job_files.get(&job).filter(|_| has_run) else { return false };
+    match wait.kind {
+        FileWaitKind::Inputs => false,
+        FileWaitKind::Checkpoint => !record.ended_nodes.contains(node),
+        FileWaitKind::Results => record.results.iter().all(|part| part.node != *node),
     }
 }
 

@@ -1,8 +1,11 @@
 //! The results of an attempt that was given up as lost count if its true end arrives.
 
-use federation_core::{Command, RecordParts, Reply, SpaceShortage, SuspectPeer, select_evictions};
+use federation_core::{
+    Command, RecordParts, RemoveNode, RenameNode, Reply, RevokeNode, SpaceShortage, SuspectPeer,
+    select_evictions,
+};
 use specs::fault::FaultCode;
-use specs::id::{Epoch, Incarnation, JobId};
+use specs::id::{Epoch, Incarnation, JobId, NodeId, TokenId};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Outcome};
@@ -10,7 +13,7 @@ use specs::wire::client::{JobState, ResultState};
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::peer::GuestPhase;
 
-use super::lab::{Loan, part, refusal, site_of_version, store_report, trainer};
+use super::lab::{Loan, part, refusal, site, site_of_version, store_report, trainer};
 use crate::common::{Site, ended};
 
 fn end_on(site: &mut Site, node: &str, outcome: Outcome) {
@@ -97,4 +100,36 @@ fn the_result_of_a_lost_loan_leaves_the_host_and_is_deleted_when_another_attempt
     loan.home.finish(1);
     assert_eq!(loan.home.state.folders.len(), 0);
     assert_eq!(loan.home.files_of(1).result_state, ResultState::InTransit);
+}
+
+#[test]
+fn a_node_keeps_its_name_and_its_place_until_its_last_checkpoint_and_its_result_have_arrived() {
+    let node: NodeId = "n1".parse().unwrap();
+    let at = Timestamp(1);
+    let remove = Command::RemoveNode(RemoveNode { node: node.clone(), suspicion: None, at });
+    let rename = Command::RenameNode(RenameNode {
+        node: node.clone(),
+        name: "new".parse().unwrap(),
+        before: Incarnation(9),
+        enrolment: TokenId(1),
+        at,
+    });
+    let end = Part { folder: None, saved_at: Timestamp(0), ..part(PartKind::End, 1, 0, 0) };
+    let result = part(PartKind::Result, 1, 0, 1);
+    let ends = [(Outcome::of(Ending::Fenced, ""), end), (Outcome::exited(0, 0), result)];
+    for (outcome, last_part) in ends {
+        for is_forced in [false, true] {
+            let mut site = site("berlin");
+            site.run(1, trainer(1));
+            end_on(&mut site, "n1", outcome.clone());
+            assert_eq!(refusal(site.apply(remove.clone())), FaultCode::Conflict);
+            assert_eq!(refusal(site.apply(rename.clone())), FaultCode::Conflict);
+            if is_forced {
+                site.apply(Command::RevokeNode(RevokeNode { node: node.clone(), at }));
+            } else {
+                assert_eq!(site.send(&last_part), Reply::Done);
+            }
+            assert_eq!(site.apply(remove.clone()), Reply::Done);
+        }
+    }
 }
