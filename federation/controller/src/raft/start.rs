@@ -512,9 +512,25 @@ fn watch_leadership(
 
 fn leadership(metrics: &RaftMetrics<Types>) -> Leadership {
     let membership = metrics.membership_config.membership();
-    let leader = metrics.current_leader.map(|id| {
+    // A new member learns the leader's id from the first request, and its address from the log.
+    let leader = metrics.current_leader.and_then(|id| {
         let address = membership.get_node(&id).map(|node| node.addr.clone());
-        (ControllerId(id), address.unwrap_or_default())
+        let address = address.or((id == metrics.id).then(String::new))?;
+        Some((ControllerId(id), address))
     });
     Leadership { term: metrics.current_term, leader, own: metrics.state.is_leader() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_member_is_not_named_as_leader_before_its_address_is_known() {
+        let mut metrics = RaftMetrics::<Types>::new_initial(2);
+        metrics.current_leader = Some(1);
+        assert_eq!(leadership(&metrics).leader, None);
+        metrics.current_leader = Some(2);
+        assert_eq!(leadership(&metrics).leader, Some((ControllerId(2), String::new())));
+    }
 }
