@@ -8,7 +8,7 @@
 //! | [`WORK_FOLDER`] | the attempt's work folder |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
 //! | the agent's directory | only the attempt's work folder and the files for launchers |
-//! | `/etc/passwd`, `/etc/group` | with a line for a user from the pool |
+//! | `/etc` | for a user from the pool, see [`super::user_databases`] |
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -101,7 +101,9 @@ struct SharedDirectory {
 pub(super) fn source_versions() -> Vec<FileVersion> {
     let mut paths = vec![PathBuf::from("/dev"), Path::new("/run").join(RUN_PATH_OF_NAMED_USERS)];
     paths.extend(RUN_PATHS.map(|name| Path::new("/run").join(name)));
-    paths.extend([user_databases::PASSWD, user_databases::GROUP].map(PathBuf::from));
+    paths.extend(
+        [user_databases::ETC, user_databases::PASSWD, user_databases::GROUP].map(PathBuf::from),
+    );
     paths.extend(HIDDEN_DIRECTORIES.map(PathBuf::from));
     paths.into_iter().filter_map(FileVersion::of).collect()
 }

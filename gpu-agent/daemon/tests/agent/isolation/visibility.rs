@@ -217,3 +217,24 @@ async fn system_log_is_reachable_through_a_link_into_run() {
     let Some(machine) = Machine::start_after(link, &FOUR_GPUS) else { return };
     assert_eq!(machine.output(own(script("cat /dev/log"))), "log\n");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pool_user_keeps_its_name_when_files_in_etc_are_replaced() {
+    let own_etc = "mkdir -p etc/app; cp /etc/passwd /etc/group etc; echo old >etc/hosts
+        ln -s ../../bin/sh etc/app/shell; ln -s ../usr/zone etc/localtime; mount --bind etc /etc";
+    let Some(machine) = Machine::start_after(own_etc, &FOUR_GPUS) else { return };
+    let lease = machine.order(own(script(
+        "set -e; cat /etc/hosts; until grep -q new /etc/hosts; do sleep 0.1; done
+        whoami; id -gn; /etc/app/shell -c 'readlink /etc/localtime'",
+    )));
+    eventually("the job's start", || machine.stdout(lease).contains("old").then_some(()));
+    // `useradd` replaces its files in this way.
+    let etc = machine.root.join("etc");
+    for name in ["passwd", "group", "hosts"] {
+        let text = fs::read_to_string(etc.join(name)).unwrap();
+        fs::write(etc.join("next"), text + "# new\n").unwrap();
+        fs::rename(etc.join("next"), etc.join(name)).unwrap();
+    }
+    let name = format!("spillway-{POOL_UID}");
+    assert_eq!(machine.wait(lease).stdout, format!("old\n{name}\n{name}\n../usr/zone\n"));
+}
