@@ -17,7 +17,7 @@
 pub(crate) mod cgroup;
 pub(crate) mod container;
 mod devices;
-mod disk_limit;
+pub(crate) mod disk_limit;
 pub(crate) mod entry;
 mod file_version;
 mod hierarchies;

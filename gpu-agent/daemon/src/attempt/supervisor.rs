@@ -281,8 +281,9 @@ impl Supervisor {
 
     /// Starts the threads that store an isolated attempt's output and measure its disk space.
     fn start_threads(&mut self, pipes: &mut OutputPipes) -> io::Result<()> {
-        pipes.start()?;
-        self.sandbox.as_mut().map_or(Ok(()), |sandbox| sandbox.watch_disk(&self.env))
+        let Some(sandbox) = &mut self.sandbox else { return Ok(()) };
+        pipes.start(sandbox.disk_meter())?;
+        sandbox.watch_disk(&self.env)
     }
 
     fn receive(&mut self, attempt: &mut AttemptState) {

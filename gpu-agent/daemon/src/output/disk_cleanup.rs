@@ -1,7 +1,8 @@
 //! Deletes task output: periodically when it is old, and at once when the disk is nearly full.
 //!
-//! On a nearly full disk, the output of ended attempts is deleted first, oldest first. Then the
-//! beginnings of long outputs are replaced with holes, which leaves offsets valid.
+//! On a nearly full disk, long outputs of ended attempts are shortened first. Then ended attempts
+//! are deleted, oldest first, and then other long outputs are shortened. The beginning of such an
+//! output is replaced with a hole, which leaves offsets valid.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -110,7 +111,14 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
     if !attempts.is_nearly_full() {
         return;
     }
-    for lease in attempts.reported(now).unwrap_or_default() {
+    let total = statvfs(directory).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    let last = LAST_BYTES.min(total / 32);
+    let ended = attempts.reported(now).unwrap_or_default();
+    // One job's long output must not cost the whole output of others.
+    for path in ended.iter().flat_map(|lease| outputs_of(&attempts.path(*lease))) {
+        shorten(&path, last.saturating_mul(2), last);
+    }
+    for lease in ended {
         if !attempts.is_nearly_full() {
             return;
         }
@@ -120,8 +128,6 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
             Err(error) => tracing::warn!(%lease, %error, "cannot delete old output"),
         }
     }
-    let total = statvfs(directory).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-    let last = LAST_BYTES.min(total / 32);
     for path in outputs(directory) {
         if !attempts.is_nearly_full() {
             return;
@@ -132,8 +138,11 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
 
 /// The output files of all tasks, including running ones.
 fn outputs(directory: &Path) -> Vec<PathBuf> {
-    entries(directory)
-        .flat_map(|attempt| entries(&attempt.path()))
+    entries(directory).flat_map(|attempt| outputs_of(&attempt.path())).collect()
+}
+
+fn outputs_of(attempt: &Path) -> Vec<PathBuf> {
+    entries(attempt)
         .filter(|file| file.file_name().to_str().is_some_and(|name| name.starts_with("task-")))
         .map(|file| file.path())
         .collect()
@@ -143,23 +152,31 @@ fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
-/// If a file occupies more than `most` bytes, replaces all but its last `stays` bytes with a hole.
+/// If a file occupies more than `bytes_max`, keeps only its last `tail_bytes`.
 fn shorten(path: &Path, bytes_max: u64, tail_bytes: u64) {
-    let Ok(metadata) = fs::symlink_metadata(path) else { return };
-    if !metadata.is_file() || metadata.blocks().saturating_mul(BLOCK_BYTES) <= bytes_max {
+    if stored_bytes(path) <= bytes_max {
         return;
     }
-    let hole = metadata.len().saturating_sub(tail_bytes) / PAGE_BYTES * PAGE_BYTES;
-    let punched = OpenOptions::new().write(true).open(path).and_then(|file| {
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(&file, flags, 0, hole).map_err(io::Error::from)
-    });
-    match punched {
-        Ok(()) => {
-            tracing::warn!(path = %path.display(), bytes = hole, "the beginning of a long output is gone")
-        }
+    match keep_tail(path, tail_bytes) {
+        Ok(()) => tracing::warn!(path = %path.display(), "the beginning of a long output is gone"),
         Err(error) => tracing::warn!(path = %path.display(), %error, "a long output stays whole"),
     }
+}
+
+/// The space that a regular file occupies, without its holes.
+pub(crate) fn stored_bytes(path: &Path) -> u64 {
+    let file = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
+    file.map_or(0, |file| file.blocks().saturating_mul(BLOCK_BYTES))
+}
+
+/// Replaces all but the last `tail_bytes` of a file with a hole.
+pub(crate) fn keep_tail(path: &Path, tail_bytes: u64) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    let hole = file.metadata()?.len().saturating_sub(tail_bytes) / PAGE_BYTES * PAGE_BYTES;
+    if hole > 0 {
+        fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, hole)?;
+    }
+    Ok(())
 }
 
 /// The first offset from `offset` on that is not in a hole.

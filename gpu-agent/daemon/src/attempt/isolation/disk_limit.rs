@@ -2,11 +2,14 @@
 //!
 //! While the disk is nearly full, an attempt is also limited to its share of the space that was free
 //! when it started. That holds whatever it has requested, because no space is reserved.
+//!
+//! Its output counts against that share too. Output is trimmed instead of ending the job, and already
+//! when half of that free space is gone.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -15,7 +18,7 @@ use fabric_quic::env::Env;
 use specs::id::LeaseId;
 use specs::job::files::WORK_FOLDER;
 use specs::unit::Millis;
-use specs::wire::agent::{Cause, Outcome};
+use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use super::cgroup::exceeded;
 use super::limits::MILLION;
@@ -23,12 +26,15 @@ use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
 use crate::attempt::protocol::Assignment;
+use crate::output::disk_cleanup::{keep_tail, stored_bytes};
 
 const POLL_INTERVAL: Millis = Millis(250);
 /// The pause after a measurement is this many times its duration.
 const PAUSE_FACTOR: u64 = 10;
 /// The lower limit of a share. Smaller users are not the reason for a full disk.
 const SHARE_BYTES_MIN: u64 = 16 << 20;
+/// Output of this size is never trimmed. A writer checks the limit after as many bytes.
+pub(crate) const OUTPUT_BYTES_MIN: u64 = 1 << 20;
 
 /// Measures on a thread, because a disk may hang. The thread ends when this is dropped.
 pub(super) struct DiskLimit {
@@ -36,11 +42,15 @@ pub(super) struct DiskLimit {
     thread: Option<Thread>,
 }
 
-struct DiskMeter {
+pub(crate) struct DiskMeter {
     attempts: Attempts,
     lease: LeaseId,
     requested_bytes: Option<u64>,
     share_bytes: u64,
+    free_at_start: u64,
+    /// The size of its files at the last measurement.
+    file_bytes: AtomicU64,
+    logs: Vec<PathBuf>,
     has_container: bool,
     violation: OnceLock<Outcome>,
     is_stopped: AtomicBool,
@@ -49,13 +59,21 @@ struct DiskMeter {
 impl DiskLimit {
     pub(super) fn new(attempts: &Attempts, assignment: &Assignment, share_ppm: u64) -> Self {
         let spec = &assignment.launch.spec;
-        let share = attempts.disk_free().unwrap_or(u64::MAX) / MILLION * share_ppm;
+        let free_at_start = attempts.disk_free().unwrap_or(u64::MAX);
+        let share = free_at_start / MILLION * share_ppm;
+        let logs = (0..spec.tasks_per_node).flat_map(|task| {
+            [LogStream::Stdout, LogStream::Stderr]
+                .map(|it| attempts.output(assignment.lease, task, it))
+        });
         let meter = Arc::new(DiskMeter {
             attempts: attempts.clone(),
             lease: assignment.lease,
             requested_bytes: (spec.disk_mib > 0).then_some(u64::from(spec.disk_mib) << 20),
             // A job with the whole node has to reach its share before the disk is full.
             share_bytes: (share / 10 * 9).max(SHARE_BYTES_MIN),
+            free_at_start,
+            file_bytes: AtomicU64::new(0),
+            logs: logs.collect(),
             has_container: spec.container.is_some(),
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
@@ -69,6 +87,10 @@ impl DiskLimit {
         let thread = thread::Builder::new().name("disk-limit".into());
         self.thread = Some(thread.spawn(move || meter.run(&env))?.thread().clone());
         Ok(())
+    }
+
+    pub(super) fn meter(&self) -> Arc<DiskMeter> {
+        self.meter.clone()
     }
 
     /// The result of the measurements so far. Never blocks.
@@ -92,6 +114,39 @@ impl Drop for DiskLimit {
 }
 
 impl DiskMeter {
+    /// Trims the output of tasks that are writing, so that it leaves as much space free as it takes.
+    /// Returns false if that is needed and the file system cannot do it. Blocks on the disk.
+    pub(crate) fn make_room_for_output(&self) -> bool {
+        let Some(free) = self.scarce_space() else { return true };
+        let used = self.output_bytes();
+        self.trim_output(used, self.output_share().min(free))
+    }
+
+    /// The free space, if the share limits the output.
+    fn scarce_space(&self) -> Option<u64> {
+        let free = self.attempts.disk_free()?;
+        (free < self.free_at_start / 2 || self.attempts.is_nearly_full()).then_some(free)
+    }
+
+    fn output_bytes(&self) -> u64 {
+        self.logs.iter().map(|log| stored_bytes(log)).sum()
+    }
+
+    /// What its files leave of its share.
+    fn output_share(&self) -> u64 {
+        self.share_bytes.saturating_sub(self.file_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Trims the logs to half of `bytes_max` if they exceed it. Short logs stay complete.
+    fn trim_output(&self, used_bytes: u64, bytes_max: u64) -> bool {
+        let bytes_max = bytes_max.max(OUTPUT_BYTES_MIN);
+        if used_bytes <= bytes_max {
+            return true;
+        }
+        let each = bytes_max / 2 / self.logs.len().max(1) as u64;
+        self.logs.iter().all(|log| keep_tail(log, each).is_ok())
+    }
+
     fn run(&self, env: &Env) {
         let mut pause = POLL_INTERVAL;
         loop {
@@ -110,7 +165,8 @@ impl DiskMeter {
 
     fn measure(&self) -> Option<Outcome> {
         let is_nearly_full = self.attempts.is_nearly_full();
-        if self.requested_bytes.is_none() && !is_nearly_full {
+        let output_bytes = self.scarce_space().map_or(0, |_| self.output_bytes());
+        if self.requested_bytes.is_none() && !is_nearly_full && output_bytes <= OUTPUT_BYTES_MIN {
             return None;
         }
         let work = self.attempts.work(self.lease);
@@ -119,6 +175,8 @@ impl DiskMeter {
         usage.add_tree(&self.attempts.private(self.lease));
         let workdir = self.attempts.container(self.lease).map(|container| container.workdir);
         add_deleted_files(&mut usage, &work, workdir.as_deref());
+        self.file_bytes.store(usage.bytes, Ordering::Relaxed);
+        self.trim_output(output_bytes, self.output_share());
         if usage.is_too_deep {
             let detail = format!("its directories are nested more than {DEPTH_MAX} deep");
             return Some(exceeded(Cause::DiskLimit, detail));
@@ -127,7 +185,7 @@ impl DiskMeter {
             return Some(self.over_limit(usage.bytes, limit, "; raise `spec.resources.disk`"));
         }
         let reason = ", its share of a disk that is nearly full";
-        (is_nearly_full && usage.bytes > self.share_bytes)
+        (usage.bytes > self.share_bytes && self.attempts.is_nearly_full())
             .then(|| self.over_limit(usage.bytes, self.share_bytes, reason))
     }
 

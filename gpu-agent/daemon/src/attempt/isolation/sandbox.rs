@@ -16,7 +16,7 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::cgroup::AttemptCgroups;
 use super::container::{Container, ContainerBuilder, CreatedContainer};
-use super::disk_limit::DiskLimit;
+use super::disk_limit::{DiskLimit, DiskMeter};
 use super::entry::{Namespaces, SandboxEntry};
 use super::mount_calls::PathHandle;
 use super::mounts::{MountError, MountPlan, UnassignedMounts, is_below_temporary_directory};
@@ -147,6 +147,10 @@ impl Sandbox {
     /// See [`ResolvedUser::search_path`].
     pub(crate) fn search_path(&self) -> &OsStr {
         &self.search_path
+    }
+
+    pub(crate) fn disk_meter(&self) -> Arc<DiskMeter> {
+        self.disk.meter()
     }
 
     /// Starts the thread that enforces the disk limit.

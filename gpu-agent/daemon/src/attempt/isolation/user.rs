@@ -94,7 +94,7 @@ impl JobUser {
         {
             return Err(format!(
                 "the id {id} from the site's pool belongs to the Unix user `{}`; change the range \
-                 with `site set --uid-range`, and renew the account with `quota rm --purge`",
+                 with `site set --uid-range`, then purge the account and create it again",
                 other.name
             ));
         }

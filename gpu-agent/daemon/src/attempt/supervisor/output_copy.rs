@@ -57,6 +57,8 @@ struct Destination {
 struct Source {
     log: File,
     offset: u64,
+    /// A part of the log was trimmed before it was copied.
+    has_gap: bool,
 }
 
 impl OutputCopy {
@@ -151,7 +153,7 @@ fn open_destinations(
             let log = File::open(attempts.output(assignment.lease, local_rank, stream)).map_err(
                 |error| Refusal::new(Cause::Disk, format!("cannot read a log: {error}")),
             )?;
-            let source = Source { log, offset: 0 };
+            let source = Source { log, offset: 0, has_gap: false };
             if let Some(known) = by_path.get_mut(&path) {
                 known.sources.push(source);
                 continue;
@@ -264,8 +266,14 @@ impl Destination {
                 source.offset = 0;
             }
             while source.offset < end && !control.is_abandoned.load(Ordering::Acquire) {
-                source.offset = next_data(&source.log, source.offset, end);
                 let read = source.log.read_at(buffer, source.offset)?;
+                // After the read, because a log that is trimmed meanwhile reads as zeros.
+                let data = next_data(&source.log, source.offset, end);
+                if data > source.offset {
+                    source.has_gap |= data < end;
+                    source.offset = data;
+                    continue;
+                }
                 let len = if needs_whole_lines { whole_lines(buffer, read) } else { read };
                 if len == 0 {
                     break;
@@ -279,6 +287,11 @@ impl Destination {
             // Network file systems report a full disk only here, and other nodes see the data only
             // afterwards.
             self.file.sync_data()?;
+        }
+        if self.sources.iter().any(|source| source.has_gap) {
+            return Err(io::Error::other(
+                "the node's disk could not hold the output until it was copied",
+            ));
         }
         Ok(())
     }

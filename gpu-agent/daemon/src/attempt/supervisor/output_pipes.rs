@@ -15,6 +15,7 @@ use rustix::event::{PollFd, PollFlags};
 use specs::unit::Millis;
 
 use super::pause;
+use crate::attempt::isolation::disk_limit::{DiskMeter, OUTPUT_BYTES_MIN};
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// The most reads that empty a pipe of the largest size that a task can set.
@@ -60,14 +61,14 @@ impl OutputPipes {
     }
 
     /// Starts the thread that empties the pipes, if there are any.
-    pub(super) fn start(&mut self) -> io::Result<()> {
+    pub(super) fn start(&mut self, meter: Arc<DiskMeter>) -> io::Result<()> {
         if self.pipes.is_empty() {
             return Ok(());
         }
         let pipes = std::mem::take(&mut self.pipes);
         let flag = self.is_finishing.clone();
         let thread = thread::Builder::new().name("output-pipes".into());
-        let started = thread.spawn(move || copy(pipes, &flag));
+        let started = thread.spawn(move || copy(pipes, &flag, Some(&meter)));
         self.has_lost_pipes = started.is_err();
         self.thread = Some(started?);
         Ok(())
@@ -80,16 +81,18 @@ impl OutputPipes {
         match self.thread {
             Some(thread) => thread.join().unwrap_or(false),
             None if self.pipes.iter().all(LogPipe::is_empty) => !self.has_lost_pipes,
-            None => copy(self.pipes, &self.is_finishing),
+            None => copy(self.pipes, &self.is_finishing, None),
         }
     }
 }
 
 /// Returns false if a log is incomplete. Tasks continue when their output cannot be stored.
-fn copy(mut pipes: Vec<LogPipe>, is_finishing: &AtomicBool) -> bool {
+fn copy(mut pipes: Vec<LogPipe>, is_finishing: &AtomicBool, meter: Option<&DiskMeter>) -> bool {
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut is_complete = true;
     let mut last_reads = 0;
+    let mut unchecked_bytes = 0;
+    let mut has_space = true;
     while !pipes.is_empty() && last_reads < LAST_READS {
         if is_finishing.load(Ordering::Acquire) {
             last_reads += 1;
@@ -100,7 +103,12 @@ fn copy(mut pipes: Vec<LogPipe>, is_finishing: &AtomicBool) -> bool {
         pipes.retain_mut(|pipe| match pipe.reader.read(&mut buffer) {
             Ok(0) => false,
             Ok(len) => {
-                is_complete &= pipe.log.write_all(&buffer[..len]).is_ok();
+                unchecked_bytes += len as u64;
+                if unchecked_bytes >= OUTPUT_BYTES_MIN {
+                    has_space = meter.is_none_or(DiskMeter::make_room_for_output);
+                    unchecked_bytes = 0;
+                }
+                is_complete &= has_space && pipe.log.write_all(&buffer[..len]).is_ok();
                 true
             }
             // The pipe is empty.

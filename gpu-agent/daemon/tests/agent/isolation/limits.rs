@@ -1,10 +1,12 @@
 //! The limits of an isolated attempt, and the removal of its cgroups.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 
 use rustix::process::{Pid, Signal, kill_process};
+use specs::id::GpuIndex;
 use specs::job::JobSpec;
-use specs::wire::agent::{Cause, Ending};
+use specs::wire::agent::{Cause, Ending, Launch};
 
 use super::machine::{FOUR_GPUS, Finished, Machine, own};
 use crate::support::{eventually, is_alive, script};
@@ -135,4 +137,26 @@ async fn nothing_is_left_after_agent_and_supervisor_are_killed_at_once() {
     assert!(!cgroups.is_empty() && !cgroups.iter().any(|cgroup| cgroup.exists()));
     let private = machine.attempt(lease).join("private");
     eventually("the removal of /tmp", || (!private.exists()).then_some(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn output_is_trimmed_before_it_takes_the_space_of_a_neighbour() {
+    let small_disk = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
+    let Some(machine) = Machine::start_after(small_disk, &FOUR_GPUS) else { return };
+    let quiet = script("until [ -e /mnt/done ]; do head -c 20M /dev/zero >file || exit 9; done");
+    let quiet = machine.order(Launch { gpus: vec![GpuIndex(3)], ..own(quiet) });
+    let noisy = script("echo important >&2; yes warning | head -c 600M; echo the end");
+    let noisy = machine.order(own(JobSpec { disk_mib: 10, ..noisy }));
+    let outcome = machine.wait(noisy).outcome;
+    assert!(outcome.is_success() && !outcome.lacks_output, "{outcome:?}");
+    fs::write(machine.root.join("mnt/done"), "").unwrap();
+    let outcome = machine.wait(quiet).outcome;
+    assert!(outcome.is_success(), "{outcome:?}");
+
+    let agent = machine.agent.pid().as_raw_pid();
+    let logs = format!("/proc/{agent}/root{}/task-0", machine.attempt(noisy).display());
+    assert_eq!(fs::read_to_string(format!("{logs}.err")).unwrap(), "important\n");
+    let mut end = [0; 8];
+    fs::File::open(format!("{logs}.out")).unwrap().read_exact_at(&mut end, 600 << 20).unwrap();
+    assert_eq!(&end, b"the end\n");
 }
