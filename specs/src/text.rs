@@ -135,6 +135,12 @@ pub fn plain(text: &str) -> Cow<'_, str> {
     }
 }
 
+/// True for a line that begins or ends a code block in Markdown.
+#[must_use]
+pub fn is_markdown_fence(line: &str) -> bool {
+    line.starts_with("```") || line.starts_with("~~~")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,6 +19,9 @@ use specs::jobfile::{self, Format, JobFileError};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
+#[path = "jobfile/edited.rs"]
+mod edited;
+
 const MINIMAL: &str = "\
 apiVersion: spillway/v1
 kind: Job

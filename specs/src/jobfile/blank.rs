@@ -4,11 +4,71 @@
 //! restriction, the file would mean the opposite of what its author started to write.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::document::{Key, Kind, Tree};
 use super::error::{JobFileError, Path};
 use super::parse::{Format, parse, place};
 use crate::text::plain;
+
+/// The lists and maps that restrict a job. `sites` and `dataResidency` refuse every empty value.
+const JOB_RESTRICTIONS: &[Restriction] = &[
+    Restriction {
+        key: "spec.resources",
+        refuses: Blank::CommentedOut("model"),
+        without: "take one GPU of any class",
+    },
+    Restriction {
+        key: "spec.resources.gpus",
+        refuses: Blank::CommentedOut("model"),
+        without: "take one GPU of any class",
+    },
+    Restriction {
+        key: "spec.resources.gpus.model",
+        refuses: Blank::Omitted,
+        without: "allow any class",
+    },
+    Restriction {
+        key: "spec.placement",
+        refuses: Blank::CommentedOut(""),
+        without: "allow any site, country and node",
+    },
+    Restriction {
+        key: "spec.placement.attributes",
+        refuses: Blank::Omitted,
+        without: "allow any node",
+    },
+    Restriction {
+        key: "spec.placement.topology",
+        refuses: Blank::Omitted,
+        without: "allow nodes anywhere in a site",
+    },
+    Restriction {
+        key: "spec.health",
+        refuses: Blank::Omitted,
+        without: "allow any GPU that is in service",
+    },
+    Restriction {
+        key: "spec.data",
+        refuses: Blank::Omitted,
+        without: "run without the rules of a data set",
+    },
+    Restriction {
+        key: "spec.after",
+        refuses: Blank::Omitted,
+        without: "start without waiting for other jobs",
+    },
+    Restriction {
+        key: "spec.time",
+        refuses: Blank::CommentedOut("limit"),
+        without: "run without a time limit",
+    },
+    Restriction {
+        key: "spec.retry",
+        refuses: Blank::CommentedOut("max"),
+        without: "allow the default retries",
+    },
+];
 
 /// A key that restricts something only while it has a value.
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +83,10 @@ pub struct Restriction {
 /// The spellings of "no value" that a [`Restriction`] refuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blank {
-    /// Nothing after the colon. An explicit `null`, as programs write it, counts as an absent key.
+    /// Only comments, one of which contains this text. It is for a map with other settings too.
+    CommentedOut(&'static str),
+    /// Nothing after the colon, or only comments in a list or a table. `null`, `[]` and `{}`, as programs
+    /// write them, count as an absent key.
     Omitted,
     /// Also an explicit `null`.
     Null,
@@ -47,9 +110,23 @@ pub fn refuse_blank(
     }
     let text = plain(text);
     let Ok(tree) = parse(&text, format) else { return Ok(()) };
+    check_tree(&text, &tree, file_name, restrictions)
+}
+
+/// The same for a job file that is parsed already.
+pub(super) fn check_job(text: &str, tree: &Tree, file_name: &str) -> Result<(), JobFileError> {
+    check_tree(text, tree, file_name, JOB_RESTRICTIONS)
+}
+
+fn check_tree(
+    text: &str,
+    tree: &Tree,
+    file_name: &str,
+    restrictions: &[Restriction],
+) -> Result<(), JobFileError> {
     for restriction in restrictions {
-        let search = BlankSearch { text: &text, file_name, restriction };
-        search.descend(&tree, &Path::default(), restriction.key)?;
+        let search = BlankSearch { text, file_name, restriction };
+        search.descend(tree, &Path::default(), restriction.key)?;
     }
     Ok(())
 }
@@ -87,13 +164,34 @@ impl BlankSearch<'_> {
 
     fn is_blank(&self, key: &Key, value: &Tree) -> bool {
         let is_null = matches!(value.kind, Kind::Null);
+        let comments = self.comments_in_place_of(key, value);
         match self.restriction.refuses {
+            Blank::CommentedOut(text) => comments.iter().any(|comment| comment.contains(text)),
+            Blank::Omitted | Blank::Null | Blank::EmptyList if !comments.is_empty() => true,
             Blank::Omitted => is_null && self.nothing_follows(key),
             Blank::Null => is_null,
             Blank::EmptyList => {
                 is_null || matches!(&value.kind, Kind::List(items) if items.is_empty())
             }
         }
+    }
+
+    /// The comments after a key without a value, in empty brackets, or in an empty TOML table.
+    fn comments_in_place_of(&self, key: &Key, value: &Tree) -> Vec<&str> {
+        let is_null = matches!(value.kind, Kind::Null);
+        let is_empty = matches!(&value.kind, Kind::List(items) if items.is_empty())
+            || matches!(&value.kind, Kind::Map(entries) if entries.is_empty());
+        if !is_null && !is_empty {
+            return Vec::new();
+        }
+        let mut lines = self.text.lines().skip(key.at.line.saturating_sub(1)).map(str::trim);
+        let mut parts = lines.next().unwrap_or_default().splitn(2, '#');
+        let code = parts.next().unwrap_or_default().trim_end();
+        if !code.ends_with([':', '[', '{']) && !code.starts_with('[') {
+            return Vec::new();
+        }
+        let below = lines.filter(|line| !line.is_empty()).take_while(|line| line.starts_with('#'));
+        parts.chain(below).collect()
     }
 
     fn nothing_follows(&self, key: &Key) -> bool {

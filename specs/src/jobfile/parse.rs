@@ -17,9 +17,9 @@ use super::document::{CURLY, Key, Kind, Position, Tree};
 use super::error::{JobFileError, Path, Place};
 use super::raw::RawJobFile;
 use super::syntax_errors::{self, Complaint};
-use super::{foreign_formats, pitfalls};
+use super::{blank, foreign_formats, pitfalls};
 use crate::job::JobSpec;
-use crate::text::plain;
+use crate::text::{is_markdown_fence, plain};
 
 /// Longest text of a job file, in bytes.
 pub const FILE_BYTES_MAX: usize = 512 << 10;
@@ -75,12 +75,16 @@ pub fn read_as<R: DeserializeOwned, T>(
     {
         return Err(error.with_place(place(&text, file_name, Position::START)));
     }
-    read_tree(&text, format, file_name, |tree| check_kind(&text, tree, kind), meant)
+    read_tree(&text, format, file_name, |tree| check_kind(&text, tree, file_name, kind), meant)
 }
 
-fn check_kind(text: &str, tree: &Tree, kind: &str) -> Result<(), JobFileError> {
+fn check_kind(text: &str, tree: &Tree, file_name: &str, kind: &str) -> Result<(), JobFileError> {
     foreign_formats::check(tree, kind)?;
-    if kind == KIND { pitfalls::check(text, tree) } else { Ok(()) }
+    if kind != KIND {
+        return Ok(());
+    }
+    pitfalls::check(text, tree)?;
+    blank::check_job(text, tree, file_name)
 }
 
 /// Reads a file of settings, which has neither a version nor a kind. `file_name` only appears in
@@ -129,6 +133,9 @@ fn read_tree<R: DeserializeOwned, T>(
         return Err(JobFileError::new(Path::default(), reason));
     }
     let tree = parse(text, format).map_err(|((reason, hint), at)| {
+        if let Some((error, at)) = pasting_mistake(text, at) {
+            return placed(error, at);
+        }
         if let Some(error) = foreign_formats::script(text) {
             return placed(error, Position::START);
         }
@@ -153,6 +160,31 @@ fn read_tree<R: DeserializeOwned, T>(
         let at = tree.find(error.path());
         placed(error, at)
     })
+}
+
+/// The cause of a syntax error in a text that was copied from a web page or a chat. Parsers report it
+/// in other words, and often at a later line.
+fn pasting_mistake(text: &str, error_at: Option<Position>) -> Option<(JobFileError, Position)> {
+    let error_line = error_at.map_or(usize::MAX, |at| at.line);
+    for (line, content) in (1..).zip(text.lines()) {
+        // An indented fence may be part of a command.
+        if is_markdown_fence(content) {
+            let error = JobFileError::new(Path::default(), "this line is a Markdown code fence");
+            let hint = "keep only the text between the fences";
+            return Some((error.with_hint(hint), Position { line, column: 1 }));
+        }
+        let Some((key, value)) = content.split_once(':').filter(|_| line <= error_line) else {
+            continue;
+        };
+        let odd =
+            key.chars().chain(value.chars().take(1)).find(|c| c.is_whitespace() && !c.is_ascii());
+        if let Some(odd) = odd.filter(|_| !key.trim().contains([' ', '#'])) {
+            let reason = format!("U+{:04X} stands in the place of a space", u32::from(odd));
+            let column = content.chars().take_while(|c| *c != odd).count() + 1;
+            return Some((JobFileError::new(Path::default(), reason), Position { line, column }));
+        }
+    }
+    None
 }
 
 /// The hint for an invalid line with a character that only looks like a space or a quote.
