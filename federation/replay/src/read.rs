@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use csv::{ErrorKind, StringRecord};
 use flate2::bufread::MultiGzDecoder;
 use specs::jobfile::closest;
-use specs::text::{GZIP, packed};
+use specs::text::{GZIP, is_markdown_fence, packed};
 
 use crate::read::decimal_marks::DecimalMarks;
 use crate::read::decoder::Decoder;
@@ -24,6 +24,7 @@ use crate::read::header::{ColumnLayout, layout};
 const NUMBER_MAX: u64 = 1 << 40;
 /// The header is searched for in this many bytes at the start of a file.
 const HEAD_BYTES: u64 = 1 << 16;
+const FENCE: &str = "this line is a Markdown code fence; keep only the text between the fences";
 
 /// Why a file cannot be used. Each names the file, and the line where there is one.
 #[derive(Debug, thiserror::Error)]
@@ -166,6 +167,9 @@ impl<'a> Table<'a> {
 
     fn read_headers(&mut self) -> Result<(), ReadError> {
         let headers = self.reader.headers().cloned().map_err(|error| self.csv_fault(&error))?;
+        if headers.get(0).is_some_and(is_markdown_fence) {
+            return Err(self.row_fault(FENCE));
+        }
         self.headers = headers.iter().map(header::normalize).collect();
         while self.headers.last().is_some_and(String::is_empty) {
             self.headers.pop();
@@ -240,7 +244,13 @@ impl<'a> Table<'a> {
     fn check_row(&mut self, is_row: bool) -> Result<(), ReadError> {
         // No value spans lines. An unclosed quote would otherwise swallow all rows below it.
         if is_row && self.record.as_slice().contains('\n') {
-            return Err(self.row_fault("a value has several lines; a quote is not closed"));
+            return Err(self.row_fault(
+                "a quoted value has a line break; remove the line break, or add the closing quote if \
+                 it is missing",
+            ));
+        }
+        if is_row && is_markdown_fence(self.first_cell()) {
+            return Err(self.row_fault(FENCE));
         }
         let len = self.record.len();
         let columns = self.headers.len();

@@ -126,13 +126,13 @@ pub fn read_jobs(
 ) -> Result<Vec<JobRow>, ReadError> {
     let mut table = Table::open(path, JOB_COLUMNS, progress)?;
     let columns = JobColumns::of(&table, needs)?;
-    let mut jobs = Vec::new();
     let mut extra = ExtraRows::default();
-    while table.advance()? {
-        if !extra.skips(&table, table.text(columns.id), jobs.last()) {
-            jobs.push(job(&table, &columns, needs)?);
+    let mut jobs = extra_rows::without_total(&mut table, columns.id, |table, previous| {
+        if extra.skips(table, table.text(columns.id), previous) {
+            return Ok(None);
         }
-    }
+        job(table, &columns, needs).map(Some)
+    })?;
     extra.finish(&mut table, &mut jobs);
     if jobs.is_empty() {
         return Err(table.no_rows());
@@ -196,8 +196,7 @@ pub fn read_nodes(path: &Path, progress: &mut dyn Progress) -> Result<Vec<NodeRo
     let gpu_type = table.column("gpu_type");
     let mem = table.column("mem_mib");
     let listed = table.column("in_gpu_node_list");
-    let mut nodes = Vec::new();
-    while table.advance()? {
+    let nodes = extra_rows::without_total(&mut table, name, |table, _| {
         let is_listed = match table.text(listed) {
             "" => None,
             "1" => Some(true),
@@ -207,7 +206,7 @@ pub fn read_nodes(path: &Path, progress: &mut dyn Progress) -> Result<Vec<NodeRo
                 return Err(table.row_fault(reason));
             }
         };
-        nodes.push(NodeRow {
+        Ok(Some(NodeRow {
             line: table.line(),
             name: table.text(name).to_owned(),
             gpus: table.bounded(gpus, 0, GPUS_MAX)?,
@@ -215,8 +214,8 @@ pub fn read_nodes(path: &Path, progress: &mut dyn Progress) -> Result<Vec<NodeRo
             cpu_milli: table.number(cpu)?,
             mem_mib: table.maybe_number(mem)?.unwrap_or(0),
             is_listed,
-        });
-    }
+        }))
+    })?;
     if nodes.is_empty() {
         return Err(table.no_rows());
     }

@@ -175,6 +175,10 @@ fn accounting_exports_are_read_without_their_extra_rows() {
             format!("{COLUMNS}\na,8,0,60\nb,8,5,90\nTotal,16,5,150\n"),
             "jobs.csv:4: rows that are totals",
         ),
+        (
+            format!("{COLUMNS},gpu_milli\na,8,0,60,1000\nb,8,5,90,1000\nTotal,16,,150,2000\n"),
+            "totals",
+        ),
         (format!("{COLUMNS}\nsum,8,0,60\nb,8,5,90\n"), ""),
         (
             format!("{COLUMNS}\na,8,0,60\n#x,8,0,7\nb,8,5,90\n"),
@@ -351,4 +355,13 @@ fn shell_syntax_in_a_file_name_is_refused() {
         let error = simulate(&scenario, JOBS, "").unwrap_err();
         assert!(error.starts_with(message), "{error}");
     }
+}
+
+#[test]
+fn a_markdown_fence_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("jobs.csv");
+    fs::write(&path, format!("```csv\n{JOBS}```\n")).unwrap();
+    let error = read_jobs(&path, Needs::Times, &mut NoProgress).unwrap_err().to_string();
+    assert!(error.contains("Markdown code fence"), "{error}");
 }

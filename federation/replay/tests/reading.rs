@@ -72,7 +72,10 @@ fn an_error_names_file_line_column_and_reason() {
         (row("0,1"), "jobs.csv:3: 2 values, but the header names 4 columns"),
         (row("0,1,NaN,a"), "jobs.csv:3: column `duration_s`: `NaN` is not a number"),
         (row("1e300,1,1,a"), "jobs.csv:3: column `submit_s`: `1e300` is far too large"),
-        (row("0,1,1,\"a\n0,1,1,b"), "jobs.csv:3: a value has several lines; a quote is not closed"),
+        (
+            row("0,1,1,\"a\n0,1,1,b"),
+            "jobs.csv:3: a quoted value has a line break; remove the line break, or add the closing quote if it is missing",
+        ),
         (
             b"\n\n".to_vec(),
             "jobs.csv: the file is empty; a header row with the columns' names was expected",

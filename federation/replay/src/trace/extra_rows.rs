@@ -1,12 +1,13 @@
 //! Rows of a jobs file that are not jobs: job steps, totals, and rows that were commented out.
 
 use super::JobRow;
-use crate::read::Table;
+use crate::read::{Column, ReadError, Table};
 
 /// Steps that Slurm's accounting lists below a job, beside the numbered ones.
 const NAMED_STEPS: [&str; 3] = ["batch", "extern", "interactive"];
 /// Ids of the row that a spreadsheet adds below a table.
-const TOTALS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
+const TOTALS: [&str; 8] =
+    ["total", "totals", "grand total", "sum", "summe", "gesamt", "ergebnis", "gesamtergebnis"];
 
 /// The rows of one file that are left out.
 #[derive(Default)]
@@ -29,15 +30,9 @@ impl ExtraRows {
         false
     }
 
-    /// Removes a total and the jobs that were commented out, and reports all omitted rows.
+    /// Removes the jobs that were commented out, and reports all omitted rows.
     pub(super) fn finish(self, table: &mut Table<'_>, jobs: &mut Vec<JobRow>) {
         report(table, &self.steps, "job steps");
-        if let [_, .., last] = jobs.as_slice()
-            && TOTALS.iter().any(|word| last.id.eq_ignore_ascii_case(word))
-        {
-            report(table, &[last.line], "totals");
-            jobs.pop();
-        }
         // If all rows start with `#`, it is part of the ids.
         if jobs.iter().any(|job| self.commented.binary_search(&job.line).is_err()) {
             jobs.retain(|job| self.commented.binary_search(&job.line).is_err());
@@ -45,6 +40,40 @@ impl ExtraRows {
         }
         report_repeated_ids(table, jobs);
     }
+}
+
+/// Reads all rows with `read`, which returns none for a row to leave out. A last row with totals is left
+/// out too. Its sums need not be valid values.
+pub(super) fn without_total<T>(
+    table: &mut Table<'_>,
+    id: Option<Column>,
+    mut read: impl FnMut(&Table<'_>, Option<&T>) -> Result<Option<T>, ReadError>,
+) -> Result<Vec<T>, ReadError> {
+    let mut rows = Vec::new();
+    let mut has_row = table.advance()?;
+    while has_row {
+        let line = table.line();
+        let row = read(table, rows.last());
+        // In another column, such a word may be a tenant's name.
+        let is_labelled =
+            is_total(table.text(id)) || (row.is_err() && is_total(table.first_cell()));
+        if !is_labelled || rows.is_empty() {
+            rows.extend(row?);
+            has_row = table.advance()?;
+            continue;
+        }
+        has_row = table.advance()?;
+        if has_row {
+            rows.extend(row?);
+        } else {
+            report(table, &[line], "totals");
+        }
+    }
+    Ok(rows)
+}
+
+fn is_total(cell: &str) -> bool {
+    TOTALS.iter().any(|word| cell.trim_end_matches(':').eq_ignore_ascii_case(word))
 }
 
 /// `101.batch` and `101.0` are steps of job `101`.
