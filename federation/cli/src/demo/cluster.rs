@@ -168,6 +168,8 @@ pub(crate) struct Workspace {
     pub(super) dir: PathBuf,
     pub(super) config: PathBuf,
     pub(super) programs: Programs,
+    /// Its daemons may outlive this process.
+    pub(super) keeps_daemons: bool,
 }
 
 impl Workspace {
@@ -178,7 +180,7 @@ impl Workspace {
             fs::create_dir_all(&path).map_err(|error| Failure::file("make", &path, &error))?;
         }
         let config = dir.join("config.toml");
-        Ok(Self { env: env.clone(), dir: dir.to_owned(), config, programs })
+        Ok(Self { env: env.clone(), dir: dir.to_owned(), config, programs, keeps_daemons: false })
     }
 
     /// Runs a `federation` command to completion, and returns its stdout.
@@ -238,7 +240,9 @@ impl Workspace {
         let log = self.dir.join("logs").join(format!("{name}.log"));
         let failed = |error| Failure::file("start", program, &error);
         let file = File::create(&log).map_err(|error| Failure::file("write", &log, &error))?;
-        let mut child = Command::new(program)
+        let mut command =
+            if self.keeps_daemons { Command::new(program) } else { ending_with_parent(program) };
+        let mut child = command
             .args(args)
             .env("SPILLWAY_CONFIG", &self.config)
             .env("NO_COLOR", "1")
@@ -409,4 +413,25 @@ fn free_address(env: &Env) -> Outcome<SocketAddr> {
         }
     }
     Err(Failure::new(FaultCode::Busy, "no free port was found on the loopback interface"))
+}
+
+/// A command whose process the kernel kills when this one ends, also after a SIGKILL.
+#[expect(
+    unsafe_code,
+    reason = "only the child can set its signal, and the programs have no flag for it"
+)]
+fn ending_with_parent(program: &Path) -> Command {
+    let parent = rustix::process::getpid();
+    let mut command = Command::new(program);
+    // SAFETY: The closure makes two system calls, and neither allocates nor locks.
+    unsafe {
+        command.pre_exec(move || {
+            rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+            if rustix::process::getppid() != Some(parent) {
+                return Err(rustix::io::Errno::SRCH.into());
+            }
+            Ok(())
+        });
+    }
+    command
 }

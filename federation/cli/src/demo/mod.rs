@@ -79,7 +79,8 @@ pub(crate) async fn run(app: &App, args: DemoArgs) -> Outcome<()> {
     let output = app.output(args.format);
     let programs = Programs::find()?;
     let (dir, is_own) = create_dir(app, args.dir.as_deref())?;
-    let workspace = Workspace::new(app.env(), &dir, programs)?;
+    let workspace =
+        Workspace { keeps_daemons: args.keep, ..Workspace::new(app.env(), &dir, programs)? };
     gpus::stage(&workspace)?;
     let mut sites = Vec::new();
     let mut report = DemoReport::default();

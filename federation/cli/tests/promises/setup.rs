@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use crate::harness::cluster::{FEDERATION, PATIENCE, SitePlan, World, free_address};
-use crate::harness::process::{Daemon, await_that};
+use crate::harness::process::{Daemon, await_that, with_environment};
 
 /// The file that marks a directory as incomplete.
 const MARKER: &str = "unfinished-setup";
@@ -120,4 +120,18 @@ fn a_controller_with_a_dead_disk_is_replaced_at_its_address() {
     await_that("c2 and c4 are a majority", PATIENCE, || {
         site.run(&["node", "ls", "--timeout", "5s"]).code == 0
     });
+}
+
+#[test]
+fn no_controller_outlives_a_killed_benchmark() {
+    let world = World::new();
+    let bench = Daemon::new("bench", Path::new(FEDERATION), &["bench"], &world.config());
+    let mut bench = bench.with("TMPDIR", world.path(""));
+    bench.start();
+    let marker = world.text("");
+    await_that("two controllers", PATIENCE, || {
+        with_environment(&[&marker, "NO_COLOR=1"]).len() >= 2
+    });
+    bench.kill();
+    await_that("their end", PATIENCE, || with_environment(&[&marker]).is_empty());
 }
