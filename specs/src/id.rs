@@ -1,5 +1,7 @@
 //! Names and numbers of things. A newtype for each, so that no two kinds can be confused.
 
+mod spelling;
+
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -12,6 +14,8 @@ use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
 
 /// Longest name of a site, node, user or job, in bytes.
 pub const NAME_LEN_MAX: usize = 63;
+/// Longest login name on Linux, in bytes.
+const UNIX_NAME_LEN_MAX: usize = 255;
 /// Longest request id, in bytes.
 pub const REQUEST_ID_LEN_MAX: usize = 128;
 /// Most names of an account: organisation, project, user, and one to spare.
@@ -21,13 +25,15 @@ pub const ACCOUNT_LEN_MAX: usize = 127;
 
 /// Text that is not a valid id of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is not {article} {kind}{why}")]
+#[error("`{text}` is not {article} {kind}{why}{suggestion}")]
 pub struct ParseIdError {
     article: &'static str,
     kind: &'static str,
     text: String,
     /// An explanation for cases that the rule does not make obvious; begins with `: `.
     why: &'static str,
+    /// Names a valid spelling; begins with `; `.
+    suggestion: String,
 }
 
 impl ParseIdError {
@@ -40,12 +46,23 @@ impl ParseIdError {
         } else if kind.starts_with("job name") && text.parse::<JobId>().is_ok() {
             ": it is a job id"
         } else if text.ends_with(['-', '.']) || text.starts_with(['-', '.']) {
-            ": it begins and ends with a letter or a digit"
+            ": it has to begin and end with a letter or a digit"
         } else {
             ""
         };
         let article = if kind.starts_with(['a', 'e', 'i', 'o']) { "an" } else { "a" };
-        Self { article, kind, text: text.chars().take(80).collect(), why }
+        Self {
+            article,
+            kind,
+            text: text.chars().take(80).collect(),
+            why,
+            suggestion: String::new(),
+        }
+    }
+
+    fn suggesting(self, valid: Option<impl fmt::Display>) -> Self {
+        let suggestion = valid.map(|valid| alloc::format!("; try `{valid}`")).unwrap_or_default();
+        Self { suggestion, ..self }
     }
 }
 
@@ -75,6 +92,12 @@ fn is_account(text: &str) -> bool {
     text.len() <= ACCOUNT_LEN_MAX
         && names.by_ref().take(ACCOUNT_DEPTH_MAX).all(is_name_bytes)
         && names.next().is_none()
+}
+
+fn is_unix_name(text: &str) -> bool {
+    text.len() <= UNIX_NAME_LEN_MAX
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+        && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"_-.@$\\".contains(&c))
 }
 
 fn is_request_id(text: &str) -> bool {
@@ -199,8 +222,15 @@ macro_rules! names {
                 if $rule(text) {
                     Ok(Self(Text::new(text)))
                 } else {
-                    Err(ParseIdError::new($what, text))
+                    let example = Self::similar_to(text).or_else(|| Self::similar_to("name-1"));
+                    Err(ParseIdError::new($what, text).suggesting(example))
                 }
+            }
+
+            /// A valid spelling of the text; none if it has no Latin letter and no digit.
+            #[must_use]
+            pub fn similar_to(text: &str) -> Option<Self> {
+                spelling::valid(text, $rule).map(|valid| Self(Text::new(&valid)))
             }
 
             #[must_use]
@@ -236,6 +266,8 @@ names! {
     StoreId[NAME_ROOM], "store name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A person or a service that talks to a site: `admin`.
     UserId[NAME_ROOM], "user name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
+    /// A user's name on the nodes: `j_doe`, `JDoe@corp.example`, `CORP\jdoe`.
+    UnixName[NAME_ROOM], "Unix name (1 to 255 of A-Z, a-z, 0-9, '_', '-', '.', '@', '$', '\\')", is_unix_name;
     /// A tenant's name for a job; need not be unique.
     JobName[NAME_ROOM], "job name (1 to 63 of A-Z, a-z, 0-9, '_', '-', '.')", is_job_name;
     /// A job name in the alphabet of releases before site version 11. They reject a message with any other name.
@@ -243,11 +275,11 @@ names! {
     /// A kind of GPU: `b200`, `rtx-pro-6000`. Known ones are in [`crate::gpu`].
     GpuClass[NAME_ROOM], "GPU class (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// The account that a job is charged to, as a path: `acme/vision/ada`.
-    AccountId[REQUEST_ID_ROOM], "account (1 to 4 names with '/' between)", is_account;
+    AccountId[REQUEST_ID_ROOM], "account (1 to 4 names of a-z, 0-9, '-', '.' with '/' between)", is_account;
     /// An operator's name for reserved capacity: `acme-demo`.
     ReservationName[NAME_ROOM], "reservation name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A data set: `acme/corpus-2026`.
-    DataName[REQUEST_ID_ROOM], "data set (1 to 4 names with '/' between)", is_account;
+    DataName[REQUEST_ID_ROOM], "data set (1 to 4 names of a-z, 0-9, '-', '.' with '/' between)", is_account;
     /// Chosen by a client so that a repeated request takes effect once.
     RequestId[REQUEST_ID_ROOM], "request id (1 to 128 printable ASCII characters)", is_request_id;
 }
@@ -265,7 +297,7 @@ macro_rules! exact {
 }
 
 // People write a `GpuClass` in many ways: see `crate::gpu`.
-exact! { SiteId NodeId StoreId UserId JobName AccountId ReservationName DataName RequestId }
+exact! { SiteId NodeId StoreId UserId UnixName JobName AccountId ReservationName DataName RequestId }
 
 impl From<&JobName> for LegacyJobName {
     /// `Align_Reads` becomes `align-reads`.
@@ -310,7 +342,11 @@ impl FromStr for Country {
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
         match text.as_bytes() {
             &[a, b] if a.is_ascii_uppercase() && b.is_ascii_uppercase() => Ok(Self([a, b])),
-            _ => Err(ParseIdError::new("country (two capital letters)", text)),
+            other => {
+                let is_code = other.len() == 2 && other.iter().all(u8::is_ascii_alphabetic);
+                let error = ParseIdError::new("country (two capital letters)", text);
+                Err(error.suggesting(is_code.then(|| text.to_ascii_uppercase())))
+            }
         }
     }
 }

@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
+use crate::id::UnixName;
+
 /// The lowest user id that `submitter` and the pool may use. Lower ids belong to system accounts.
 pub const UID_MIN: u32 = 1_000;
 /// The longest name in `user:NAME`, in bytes.
@@ -17,7 +19,7 @@ pub const USER_NAME_BYTES_MAX: usize = 64;
 pub enum RunAs {
     /// The id that the site has allocated to the job's account.
     Pool,
-    /// The user with the submitter's name. Guests run as with [`RunAs::Pool`].
+    /// The submitter's Unix user. Guests run as with [`RunAs::Pool`].
     Submitter,
     /// One user for all jobs of the site. Guests run as with [`RunAs::Pool`].
     User(String),
@@ -105,7 +107,12 @@ impl FromStr for RunAs {
             return Err("jobs cannot be isolated as root; use `agent` for that".into());
         }
         if !is_user_name(name) {
-            return Err(format!("`{name}` cannot be the name of a Unix user"));
+            let valid = UnixName::similar_to(name).filter(|it| is_user_name(it.as_str()));
+            return Err(format!(
+                "`{name}` cannot be the name of a Unix user (1 to {USER_NAME_BYTES_MAX} characters \
+                 other than spaces, ':' and '/'); try `user:{}`",
+                valid.as_ref().map_or("lab", UnixName::as_str)
+            ));
         }
         Ok(Self::User(name.into()))
     }

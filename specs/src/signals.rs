@@ -3,8 +3,9 @@
 
 use alloc::vec::Vec;
 
-use crate::id::{Country, GpuClass, Revision, SiteId};
+use crate::id::{AccountId, Country, GpuClass, Revision, SiteId};
 use crate::unit::{GpuCount, MicroEuro, Millis, Timestamp};
+use crate::version::ClusterVersion;
 
 /// Most classes with a price of their own.
 pub const PRICES_MAX: usize = 64;
@@ -38,6 +39,9 @@ crate::message! {
         2 => set_at: Timestamp,
         /// The age of the figure when the message was sent. Zero in the site's own state.
         3 => age: Millis,
+        /// Placement ignores the figure beyond this age. Zero for no limit, and below
+        /// `ClusterVersion::TENANTS`.
+        4 => expires_after: Millis,
     }
 
     /// The price of a GPU-hour, in millionths of a euro, without energy.
@@ -80,6 +84,8 @@ crate::message! {
         3 => countries: Vec<Country>,
         /// The only sites at which jobs may use it; empty for any.
         4 => sites: Vec<SiteId>,
+        /// Its owner. None for a public data set, and below `ClusterVersion::TENANTS`.
+        5 => account: Option<AccountId>,
     }
 
     /// How a home weighs what another site costs against waiting.
@@ -135,6 +141,26 @@ crate::message! {
     }
 }
 
+impl CostFigure {
+    /// True if placement ignores the figure. `stale_after` is the limit of the site that places, or
+    /// zero.
+    #[must_use]
+    pub fn is_expired(self, stale_after: Millis) -> bool {
+        [self.expires_after, stale_after].iter().any(|max| *max > Millis::ZERO && self.age > *max)
+    }
+}
+
+impl Weights {
+    /// The weights of a site that has set none.
+    #[must_use]
+    pub fn default_at(version: ClusterVersion) -> Self {
+        if version >= ClusterVersion::TENANTS {
+            return Self::default();
+        }
+        Self { stale_after: Millis(2 * 3_600_000), ..Self::default() }
+    }
+}
+
 impl Default for Weights {
     fn default() -> Self {
         Self {
@@ -144,7 +170,7 @@ impl Default for Weights {
             carbon: MicroEuro(80_000),
             water: MicroEuro(2_000),
             gpu_watts: 1_000,
-            stale_after: Millis(2 * 3_600_000),
+            stale_after: Millis::ZERO,
             unknown_wait: Millis(600_000),
             work_rate_micro: 0,
             patience_max: Millis(86_400_000),

@@ -53,6 +53,9 @@ impl ClusterVersion {
     /// Built-in stores, log patterns of checkpoints, the results of lost attempts, and the fixed
     /// path of work folders: `specs/decisions/0063-files.md`.
     pub const STORES: Self = Self(17);
+    /// Complete purges of accounts, owners of data sets, Unix names of users, and the expiry of cost
+    /// figures: `specs/decisions/0065-tenants.md`.
+    pub const TENANTS: Self = Self(18);
 
     #[must_use]
     pub fn next(self) -> Self {

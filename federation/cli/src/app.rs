@@ -13,8 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::client::{Client, Target};
 use crate::context::{self, Config};
 use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
-use crate::options::{FormatArgs, Global};
-use crate::output::{Output, Terminal, note};
+use crate::options::{Format, FormatArgs, Global};
+use crate::output::{Listed, Output, Terminal, note};
 
 /// Everything that the process receives from its environment.
 pub(crate) struct App {
@@ -126,6 +126,19 @@ impl App {
 
     pub(crate) fn output(&self, format: FormatArgs) -> Output {
         Output::new(format, self.terminal, self.env.clock.wall())
+    }
+
+    /// Prints on stderr the rows that a command has deleted, as their listing showed them.
+    pub(crate) fn note_deleted<T: Listed>(&self, rows: impl IntoIterator<Item = T>) {
+        let rows: Vec<T> = rows.into_iter().collect();
+        if rows.is_empty() {
+            return;
+        }
+        let format = FormatArgs { format: Format::Table, no_headers: false };
+        let terminal = Terminal { is_coloured: false, ..self.terminal };
+        let table = Output::new(format, terminal, self.env.clock.wall()).table_text(&rows);
+        note("deleted:");
+        table.lines().for_each(|line| note(&format!("  {line}")));
     }
 
     /// The value of `--timeout`.

@@ -1,5 +1,7 @@
 //! `federation quota …`.
 
+mod purge;
+
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
@@ -20,6 +22,7 @@ use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::options::{FormatArgs, parse_bytes, parse_gpus};
 use crate::output::{Item, Listed, Output, note};
+use purge::PurgeOptions;
 
 pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
     match command {
@@ -38,27 +41,26 @@ pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
         }
         QuotaCommand::Show { account, format } => show(app, &account, app.output(format)).await,
         QuotaCommand::Set(args) => set(app, args).await,
-        QuotaCommand::Rm { account, purge: true } => {
-            let mut client = app.client()?;
-            let request = RemoveQuotaRequest { account: account.clone() };
-            let Empty {} = client.change(Method::AccountRemove, &request).await?;
-            client.close().await;
-            note(&format!("{account} is removed, with its recorded usage and its Unix user id"));
-            Ok(())
+        QuotaCommand::Rm { account, purge: true, yes, dry_run } => {
+            purge::run(app, account, PurgeOptions { is_confirmed: yes, is_dry_run: dry_run }).await
         }
-        QuotaCommand::Rm { account, purge: false } => {
-            let mut client = app.client()?;
-            let request = RemoveQuotaRequest { account: account.clone() };
-            let Empty {} = client.change(Method::QuotaRemove, &request).await?;
-            client.close().await;
-            note(&format!(
-                "{account} has no quota of its own any more; those above it still count. Without any, its \
-                 waiting jobs start only once it is set up again. It keeps its recorded usage and its Unix user id until \
-                 `federation quota rm {account} --purge`"
-            ));
-            Ok(())
-        }
+        QuotaCommand::Rm { account, purge: false, .. } => remove(app, account).await,
     }
+}
+
+async fn remove(app: &App, account: AccountId) -> Outcome<()> {
+    let mut client = app.client()?;
+    let before: QuotaViews = client.read(Method::QuotaList, &Empty {}).await?;
+    let request = RemoveQuotaRequest { account: account.clone() };
+    let Empty {} = client.change(Method::QuotaRemove, &request).await?;
+    client.close().await;
+    app.note_deleted(before.quotas.into_iter().filter(|view| view.account == account));
+    note(&format!(
+        "{account} has no quota of its own any more; those above it still count. Without any, its \
+         waiting jobs start only once it is set up again. It keeps its users, its files, its recorded \
+         usage and its Unix user id until `federation quota rm {account} --purge`"
+    ));
+    Ok(())
 }
 
 async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
@@ -323,13 +325,19 @@ pub(crate) enum QuotaCommand {
     },
     /// Set what an account, and all accounts below it, may hold at this site and its peers
     Set(QuotaSetArgs),
-    /// Take an account's own limits away
+    /// Remove an account's own limits, or purge the account
     #[command(visible_alias = "remove")]
     Rm {
         account: AccountId,
-        /// Remove the account altogether, with the recorded usage and the Unix user ids of it and its subaccounts
+        /// Delete the account and its subaccounts, with their results, checkpoints, uploads, users, registry logins, data sets, recorded usage and Unix user ids
         #[arg(long)]
         purge: bool,
+        /// Delete stored files without asking
+        #[arg(long, short, requires = "purge")]
+        yes: bool,
+        /// List what a purge would delete, and change nothing
+        #[arg(long, requires = "purge")]
+        dry_run: bool,
     },
 }
 

@@ -101,5 +101,7 @@ fn known_keys_only() -> UserSet {
         expires_at: None,
         open_id: None,
         known_keys_only: true,
+        removes_unix_name: false,
+        unix_name: None,
     }
 }

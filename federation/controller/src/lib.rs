@@ -45,6 +45,7 @@ pub use audit::json::audit_json;
 pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
 pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};
 pub use built_in_store::BuiltInStore;
+pub use data_dir::config_file::read_config_table;
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, disk_space, examine};
 pub use data_dir::file_system::disk_name;
 pub use data_dir::layout::{

@@ -27,9 +27,10 @@ pub(crate) mod node;
 pub(crate) mod peering;
 pub(crate) mod ports;
 pub(crate) mod preemption;
+mod purge;
 pub(crate) mod quota;
 pub(crate) mod reboot;
-mod registry;
+pub(crate) mod registry;
 pub(crate) mod remove_node;
 mod rename_node;
 pub(crate) mod reservation;
@@ -105,7 +106,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::OrderReboot(it) => reboot::order(state, fx, it),
         Command::EndReboot(it) => reboot::end(state, fx, it),
         Command::RenameNode(it) => rename_node::rename(state, fx, it),
-        Command::RemoveAccount(it) => quota::remove_account(state, fx, it),
+        Command::RemoveAccount(it) => purge::purge(state, fx, it),
         Command::EvictJobs(it) => eviction::evict(state, fx, it),
         Command::RecordParts(it) => node::record_parts(state, fx, it),
         Command::CommitPlan(it) => lease::commit_plan(state, fx, it),

@@ -242,9 +242,11 @@ specs::message! {
         5 => at: Timestamp,
     }
 
-    /// Removes the quota and the recorded usage of an account, and the usage of its subaccounts.
+    /// Purges an account and its subaccounts.
     pub struct RemoveAccount {
         1 => account: AccountId,
+        /// The revision at which the user saw what it deletes; zero if it saw nothing.
+        2 => listed_in: Revision,
     }
 
     /// Records a node's report of its attempts.

@@ -46,6 +46,7 @@ use specs::wire::peer::{PeerOrders, PeerReport, ProofKey, ShownProof};
 
 use crate::apply::restore;
 use crate::command::{Command, EndRecovery};
+use crate::rules::lend;
 use crate::state::State;
 use archive::{Archivist, Retention};
 use clock::LeaderClock;
@@ -287,6 +288,7 @@ impl Leader {
         let capacity = self.indexes.class_capacity(state);
         let mut report = self.peers.begin_report(state, home, capacity)?;
         report.signals = self.own_signals(state);
+        report.lending_pauses = lend::pauses(state, self.at);
         report.files = self.peer_files(state, home);
         let free = self.indexes.free_for_peers(state);
         report.outlook = self.scheduler.forecast(self.at, state, free);

@@ -95,7 +95,9 @@ pub use rules::access::{
     KeyCheck, Principal, authenticate, check_controller_key, check_node_key, first_use,
     invalid_key, principal_of,
 };
-pub use rules::files::access::{FolderCaller, check_read, check_write};
+pub use rules::account::{check_not_revived, is_purged};
+pub use rules::data_sets::default_data_owner;
+pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
 pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
 pub use rules::files::space::{SpaceShortage, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
@@ -134,6 +136,7 @@ pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::progress::{JobEvent, JobProgress};
+pub use view::purge::rehearse_purge;
 pub use view::quota::{no_quota, quota_views};
 pub use view::redaction::Redaction;
 pub use view::registry::{registry_login_view, registry_login_views};

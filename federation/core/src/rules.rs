@@ -1,8 +1,10 @@
 //! Rules that are checked twice: by the leader before it proposes a command, and by `apply`.
 
 pub(crate) mod access;
+pub(crate) mod account;
 pub(crate) mod capacity;
 pub(crate) mod cpu_jobs;
+pub(crate) mod data_sets;
 pub(crate) mod files;
 pub(crate) mod fits;
 pub(crate) mod health;

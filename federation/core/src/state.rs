@@ -171,6 +171,8 @@ specs::message! {
         132 => job_files: Table<JobId, JobFiles>,
         133 => file_waits: Table<JobId, FileWait>,
         134 => storage_limits: Index<AccountId, u64>,
+        /// The revision of the last purge of each name. Empty below [`ClusterVersion::TENANTS`].
+        140 => purges: Index<AccountId, Revision>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -282,6 +284,7 @@ impl Default for State {
             job_files: Table::default(),
             file_waits: Table::default(),
             storage_limits: Index::default(),
+            purges: Index::default(),
             #[cfg(feature = "next")]
             notes: 0,
         })

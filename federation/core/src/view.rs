@@ -9,6 +9,7 @@ pub(crate) mod lending;
 mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;
+pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod redaction;
 pub(crate) mod registry;

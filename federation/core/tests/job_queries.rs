@@ -111,12 +111,16 @@ fn an_element_is_named_as_it_is_listed() {
 }
 
 #[test]
-fn a_name_outweighs_the_beginning_of_an_id() {
+fn a_name_that_begins_the_id_of_another_job_is_ambiguous() {
     let mut site = empty_site();
     site.admit(0xabc << 116, "train", 1, 1);
     assert_eq!(site.named("ab"), Ok(vec![0xabc << 116]));
     site.admit(2, "ab", 1, 1);
-    assert_eq!(site.named("ab"), Ok(vec![2]));
+    let fault = site.named("ab").unwrap_err();
+    assert_eq!(fault.code, FaultCode::Conflict);
+    assert!([2, 0xabc << 116].iter().all(|id| fault.message.contains(&JobId(*id).to_string())));
+    site.admit(0xfee << 116, "fee", 2, 1);
+    assert_eq!(site.named("fee").map(|ids| ids.len()), Ok(2), "the ids are its own");
     assert_eq!(site.named("job_ab"), Ok(vec![0xabc << 116]));
     site.admit(3, "other", 1, 1);
     assert_eq!(site.named("job_0").unwrap_err().code, FaultCode::Conflict);

@@ -27,7 +27,7 @@ use specs::wire::store::{
 
 use crate::disk::BLOCKS;
 use crate::forwarder::Forwarder;
-use crate::sessions::{Sessions, WriteSession};
+use crate::sessions::{ReadSession, Sessions, WriteSession};
 use crate::store::Store;
 
 /// How long a folder of another home is kept after that home has last named it.
@@ -91,8 +91,8 @@ impl Handler {
             Method::FolderOpen => Ok(self.open(connection, decode(request)?).await?.encode()),
             Method::BlockGet => {
                 let BlockRequest { session, position } = decode(request)?;
-                let source = self.sessions.read(connection, session)?;
-                run_pooled(move || source.read_block(position)).await
+                let session = self.sessions.read(connection, session)?;
+                run_pooled(move || session.read_block(position)).await
             }
             Method::FolderBegin => Ok(self.begin(connection, decode(request)?).await?.encode()),
             Method::FolderOffer => {
@@ -125,11 +125,13 @@ impl Handler {
     }
 
     async fn open(&self, connection: &Connection, id: FolderId) -> Result<FolderOpened, Fault> {
-        self.ask(caller_of(connection)?, FolderAccess::Read(id.clone()), 0).await?;
+        let granted =
+            self.request_access(caller_of(connection)?, FolderAccess::Read(id.clone()), 0).await?;
         let source = self.store.source(&id)?;
         let manifest = Blob(source.manifest().encode());
+        let session = ReadSession { source, content_refusal: granted.content_refusal };
         Ok(FolderOpened {
-            session: self.sessions.add_read(connection, source, self.store.now()),
+            session: self.sessions.add_read(connection, session, self.store.now()),
             manifest,
         })
     }
@@ -297,6 +299,16 @@ impl Handler {
         HeldFolders { folders }
     }
 
+    async fn request_access(
+        &self,
+        caller: StoreCaller,
+        access: FolderAccess,
+        short_bytes: u64,
+    ) -> Result<AccessGranted, Fault> {
+        let query = AccessQuery { caller, access, short_bytes, limits_reads: true };
+        self.store.link.call_leader(Method::StoreAccess, &query).await.map_err(for_caller)
+    }
+
     /// Asks the leader, and deletes the folders that it evicts. Returns their number.
     async fn ask(
         &self,
@@ -306,9 +318,7 @@ impl Handler {
     ) -> Result<usize, Fault> {
         let store = self.store.clone();
         let asked_at = store.now();
-        let query = AccessQuery { caller, access, short_bytes };
-        let AccessGranted { evicted } =
-            store.link.call_leader(Method::StoreAccess, &query).await.map_err(for_caller)?;
+        let evicted = self.request_access(caller, access, short_bytes).await?.evicted;
         if evicted.is_empty() {
             return Ok(0);
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use fabric_files::manifest::Manifest;
 use fabric_files::protocol::READ_SESSION_SPAN;
+use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Folder;
@@ -18,6 +19,13 @@ const WRITE_IDLE_MAX: Millis = Millis(300_000);
 /// Most sessions of one connection. The oldest is closed first.
 const SESSIONS_MAX: usize = 1_024;
 
+/// A folder that a caller has opened.
+pub(crate) struct ReadSession {
+    pub(crate) source: StoredSource,
+    /// Present if the caller may read only the list of files.
+    pub(crate) content_refusal: Option<Fault>,
+}
+
 /// A write in progress. It keeps its folder and its blocks from being deleted.
 pub(crate) struct WriteSession {
     store: Arc<Store>,
@@ -28,7 +36,7 @@ pub(crate) struct WriteSession {
 
 #[derive(Clone)]
 enum Session {
-    Read(Arc<StoredSource>),
+    Read(Arc<ReadSession>),
     Write(Arc<WriteSession>),
 }
 
@@ -46,6 +54,17 @@ pub(crate) struct Sessions {
 struct SessionTable {
     last: u64,
     by_connection: BTreeMap<u64, BTreeMap<u64, OpenSession>>,
+}
+
+impl ReadSession {
+    /// Blocks on the disk.
+    pub(crate) fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
+        let is_content = position as usize >= self.source.manifest().listing.len();
+        if let Some(refusal) = self.content_refusal.as_ref().filter(|_| is_content) {
+            return Err(refusal.clone());
+        }
+        self.source.read_block(position)
+    }
 }
 
 impl WriteSession {
@@ -108,10 +127,10 @@ impl Sessions {
     pub(crate) fn add_read(
         &self,
         connection: &Connection,
-        source: StoredSource,
+        session: ReadSession,
         now: Instant,
     ) -> u64 {
-        self.add(connection, Session::Read(Arc::new(source)), now.after(READ_SESSION_SPAN))
+        self.add(connection, Session::Read(Arc::new(session)), now.after(READ_SESSION_SPAN))
     }
 
     pub(crate) fn add_write(
@@ -135,14 +154,10 @@ impl Sessions {
         id
     }
 
-    pub(crate) fn read(
-        &self,
-        connection: &Connection,
-        id: u64,
-    ) -> Result<Arc<StoredSource>, Fault> {
+    pub(crate) fn read(&self, connection: &Connection, id: u64) -> Result<Arc<ReadSession>, Fault> {
         let table = lock(&self.state);
         match table.by_connection.get(&connection.id()).and_then(|open| open.get(&id)) {
-            Some(OpenSession { session: Session::Read(source), .. }) => Ok(source.clone()),
+            Some(OpenSession { session: Session::Read(session), .. }) => Ok(session.clone()),
             Some(_) | None => Err(unknown()),
         }
     }

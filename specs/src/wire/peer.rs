@@ -197,7 +197,7 @@ crate::message! {
         /// The costs of running at the host; absent if none are configured, and from earlier
         /// releases.
         20 => signals: Option<SiteCosts>,
-        /// The data sets that the host stores.
+        /// The public data sets that the host stores.
         21 => data: Vec<DataName>,
         /// Its forecasts for each class.
         22 => outlook: Vec<ClassForecast>,
@@ -219,6 +219,17 @@ crate::message! {
         90 => stage: Option<PeeringStage>,
         /// None from a host below `ClusterVersion::FILES`.
         100 => files: Option<PeerFiles>,
+        /// Digests of the names of the other data sets that it stores. A home recognises those that
+        /// it has registered too.
+        110 => private_data: Vec<u128>,
+        111 => lending_pauses: Vec<LendingPause>,
+    }
+
+    /// GPUs that a host does not lend for a while after a recall.
+    pub struct LendingPause {
+        1 => class: GpuClass,
+        2 => gpus: GpuCount,
+        3 => remaining: Millis,
     }
 
     /// The part of a job that a host needs to admit a guest.

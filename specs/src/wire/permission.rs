@@ -1,5 +1,8 @@
 //! The table of which role may call which method. The manual prints it.
 
+use alloc::format;
+
+use crate::fault::{Fault, FaultCode};
 use crate::wire::client::UserRole;
 use crate::wire::method::Method;
 
@@ -57,6 +60,14 @@ impl Permission {
 }
 
 impl Method {
+    /// The fault for a caller that lacks the right.
+    #[must_use]
+    pub fn refusal(self, caller: &str) -> Fault {
+        let hint =
+            format!("only {} may; see `federation user whoami`", self.permission().holders());
+        Fault::new(FaultCode::Forbidden, format!("{caller} may not call {self}")).with_hint(hint)
+    }
+
     /// The right that a user needs to call this method.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "a table with a line for each method")]

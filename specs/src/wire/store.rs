@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::parts::{Part, PendingFiles, StoreAddress};
 use crate::codec::Blob;
+use crate::fault::Fault;
 use crate::id::{KeyId, Revision, SiteId};
 use crate::job::PlacementSpec;
 use crate::job::files::{Folder, FolderId};
@@ -117,11 +118,15 @@ crate::message! {
         2 => access: FolderAccess,
         /// The space that the store lacks for the write.
         3 => short_bytes: u64,
+        /// The store obeys [`AccessGranted::content_refusal`].
+        4 => limits_reads: bool,
     }
 
     pub struct AccessGranted {
         /// The store's folders that were evicted for the write.
         1 => evicted: Vec<FolderId>,
+        /// Present if the caller may read only the folder's list of files.
+        2 => content_refusal: Option<Fault>,
     }
 
     /// Asks the leader to record what a store has synced.

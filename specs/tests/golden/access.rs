@@ -74,6 +74,7 @@ fn user_view() -> client::UserView {
         created_at: Timestamp(15),
         key_count: 2,
         keys: vec![key_view()],
+        unix_name: Some("J_Doe".parse().unwrap()),
     }
 }
 
@@ -91,6 +92,7 @@ fn user_changes() -> Vec<Sample> {
             expires_at: Some(Timestamp(16)),
             open_id: Some(open_id()),
             token: token_request(),
+            unix_name: Some("J_Doe".parse().unwrap()),
         }),
         sample(&client::UserToken { user: user(), token: token_request() }),
         sample(&client::TokenRegistered {
@@ -106,6 +108,8 @@ fn user_changes() -> Vec<Sample> {
             expires_at: Some(Timestamp(18)),
             open_id: Some(open_id()),
             known_keys_only: true,
+            removes_unix_name: true,
+            unix_name: Some("J_Doe".parse().unwrap()),
         }),
         sample(&client::UserChanged { user: user_view(), new_accounts: vec![account()] }),
         sample(&client::UserRemove { user: user(), key: Some(KEY), cancel_jobs: true }),
@@ -153,7 +157,26 @@ fn credentials() -> Vec<Sample> {
             address: "192.0.2.7".to_owned(),
         }),
         sample(&client::AuthorityKey { key: Blob(vec![0x30, 13]) }),
-        sample(&client::NodeRemoved { pending: "its leases".to_owned() }),
+        sample(&client::PurgeRequest {
+            account: Some("acme".parse().unwrap()),
+            listed_in: Revision(7),
+            list: Some("bolt".parse().unwrap()),
+        }),
+        sample(&client::AccountContents {
+            revision: Revision(7),
+            files: vec!["results of train: 1 KiB".into()],
+            stored_bytes: 1_024,
+            removed_users: vec!["ada".parse().unwrap()],
+            changed_users: vec!["bob".parse().unwrap()],
+            registries: vec!["registry.example".into()],
+            data_sets: vec!["acme/scans".parse().unwrap()],
+            public_data_sets: vec!["acme/samples".parse().unwrap()],
+        }),
+        sample(&client::NodeRemoved {
+            pending: "its leases".to_owned(),
+            jobs: vec![specs::id::JobId(7)],
+            pending_files: 2,
+        }),
     ]
 }
 

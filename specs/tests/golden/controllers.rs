@@ -70,6 +70,7 @@ pub(crate) fn all() -> Vec<Sample> {
             site: "berlin".parse().unwrap(),
             controllers: vec!["c1.berlin:7000".to_owned()],
             sole_files: Some(super::files::sole_files()),
+            leader_config: "id = 1".into(),
         }),
         sample(&client::ControllerRemove { id: ControllerId(4), force: true }),
         sample(&client::ControllerRemoved { lost: Some(super::files::sole_files()) }),

@@ -1,6 +1,7 @@
 //! Messages about the files of jobs, and about stores.
 
 use specs::codec::Blob;
+use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
 use specs::job::files::{
     CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, SourceJob, Upload,
@@ -98,8 +99,12 @@ fn stores() -> Vec<Sample> {
             caller: caller(),
             access: FolderAccess::Write(Box::new(write_request())),
             short_bytes: 4_096,
+            limits_reads: true,
         }),
-        sample(&AccessGranted { evicted: vec![folder_id(3)] }),
+        sample(&AccessGranted {
+            evicted: vec![folder_id(3)],
+            content_refusal: Some(Fault::new(FaultCode::Forbidden, "no")),
+        }),
         sample(&StoreRecord { caller: Some(caller()), write: write_request() }),
     ]
 }

@@ -139,6 +139,8 @@ fn peer_report() -> peer::PeerReport {
         runs_images: true,
         stage: Some(PeeringStage::Paused),
         files: Some(files::peer_files()),
+        lending_pauses: vec![signals::lending_pause()],
+        private_data: vec![7],
     }
 }
 

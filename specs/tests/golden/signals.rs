@@ -7,6 +7,7 @@ use specs::signals::{
 };
 use specs::unit::{GpuCount, MicroEuro, Millis, Timestamp};
 use specs::wire::client;
+use specs::wire::peer::LendingPause;
 
 use super::{Sample, sample};
 
@@ -32,9 +33,11 @@ pub(crate) fn all() -> Vec<Sample> {
             carbon: Some(213),
             water: Some(1_800),
             clear: true,
+            expires_after: Millis(7_200_000),
         }),
         sample(&client::SetWeightsRequest { weights: weights() }),
-        sample(&client::SetDataSetRequest { name: corpus(), set: data_set() }),
+        sample(&lending_pause()),
+        sample(&client::SetDataSetRequest { name: corpus(), set: data_set(), is_public: true }),
         sample(&client::RemoveDataSetRequest { name: corpus() }),
         sample(&client::SetLinkRequest { peer: giga(), link: Some(link()) }),
         sample(&data_view()),
@@ -58,7 +61,12 @@ pub(crate) fn data_need() -> DataNeed {
 }
 
 fn signal(value: u64) -> CostFigure {
-    CostFigure { value, set_at: Timestamp(1_780_000_000_011), age: Millis(60_000) }
+    CostFigure {
+        value,
+        set_at: Timestamp(1_780_000_000_011),
+        age: Millis(60_000),
+        expires_after: Millis(7_200_000),
+    }
 }
 
 fn price() -> Price {
@@ -82,7 +90,13 @@ pub(crate) fn link() -> Link {
 
 fn data_set() -> DataSet {
     let country: Country = "DE".parse().unwrap();
-    DataSet { bytes: 2_199_023_255_552, held: true, countries: vec![country], sites: vec![giga()] }
+    DataSet {
+        bytes: 2_199_023_255_552,
+        held: true,
+        countries: vec![country],
+        sites: vec![giga()],
+        account: Some("acme".parse().unwrap()),
+    }
 }
 
 pub(crate) fn weights() -> Weights {
@@ -138,4 +152,8 @@ fn price_set() -> client::SetPriceRequest {
 
 pub(crate) fn data_view() -> client::DataView {
     client::DataView { name: corpus(), set: Some(data_set()) }
+}
+
+pub(crate) fn lending_pause() -> LendingPause {
+    LendingPause { class: "b200".parse().unwrap(), gpus: GpuCount(8), remaining: Millis(60_000) }
 }

@@ -737,6 +737,7 @@ pub(crate) fn gpu_view() -> client::GpuView {
         reservations: vec![reservation_name()],
         behind: vec![measures::behind()],
         differs: vec![measures::differs()],
+        sharing_jobs: vec![JobId(7)],
     }
 }
 
@@ -812,6 +813,8 @@ pub(crate) fn site_view() -> client::SiteView {
         link_errors: vec![link_error()],
         recovers_until: Some(Timestamp(1_790_000_000_002)),
         peering: Some(lending::peering()),
+        cpu_nodes: Some(capacity()),
+        lending_pauses: vec![signals::lending_pause()],
     }
 }
 

@@ -1,7 +1,7 @@
 //! Applies the commands that took effect to the oracle of access control, and records the losses.
 
 use federation_core::Command;
-use specs::id::NodeId;
+use specs::id::{AccountId, NodeId, UserId};
 use specs::wire::client::UserSet;
 
 use super::world::AccessWorld;
@@ -35,15 +35,8 @@ impl AccessWorld {
                 Command::RecordKey(it) => self.model.record_key(it),
                 Command::UpdateUser(it) => self.set_role(commit, &it.change),
                 Command::RevokeUserKey(it) => self.lose(Loss::Key(it.key)),
-                Command::RemoveUser(it) => {
-                    for key in self.model.keys_of(&it.user) {
-                        // The site may have revoked the key of a token earlier, in a merge.
-                        if commit.before.keys.contains(&key) {
-                            self.lose(Loss::Key(key));
-                        }
-                    }
-                    self.lose(Loss::User(it.user.clone()));
-                }
+                Command::RemoveUser(it) => self.lose_user(commit, &it.user),
+                Command::RemoveAccount(it) => self.lose_account(commit, &it.account),
                 Command::RevokeNode(it) => self.lose_node_keys(&it.node),
                 Command::RemoveNode(it) => self.lose_node_keys(&it.node),
                 Command::RecoverFromRollback(_) => {
@@ -76,6 +69,33 @@ impl AccessWorld {
         if let Some(user) = self.model.users.get_mut(&change.user) {
             user.rights = rights;
             user.set = self.losses.len();
+        }
+    }
+
+    fn lose_user(&mut self, commit: &Commit<'_>, user: &UserId) {
+        for key in self.model.keys_of(user) {
+            // The site may have revoked the key of a token earlier, in a merge.
+            if commit.before.keys.contains(&key) {
+                self.lose(Loss::Key(key));
+            }
+        }
+        self.lose(Loss::User(user.clone()));
+    }
+
+    /// The account's users lose it, and no key gains a right.
+    fn lose_account(&mut self, commit: &Commit<'_>, account: &AccountId) {
+        for (name, user) in commit.before.users.iter() {
+            let role = user.rights.role;
+            let mut accounts = user.rights.accounts.clone();
+            accounts.retain(|own| !own.is_within(account));
+            if accounts == user.rights.accounts {
+                continue;
+            }
+            if accounts.is_empty() && !Rights::of_role(role).includes(Rights::OPERATE) {
+                self.lose_user(commit, name);
+            } else {
+                self.lose(Loss::Lowered(name.clone(), RoleSetting { role, accounts }));
+            }
         }
     }
 

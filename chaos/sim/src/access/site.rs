@@ -30,7 +30,7 @@ impl AccessWorld {
             self.sites.push(SingleSite::start(self.now, State::default(), 1));
             let found = FoundSite { spec: Arc::new(site_spec(site)), address: format!("{site}:1") };
             self.commit_now(site, vec![Command::FoundSite(found)]);
-            while self.sites[site].state.version < ClusterVersion::USERS {
+            while self.sites[site].state.version < ClusterVersion::TENANTS {
                 let version = self.sites[site].state.version.next();
                 self.commit_now(site, vec![Command::SetVersion(SetVersion { version })]);
             }

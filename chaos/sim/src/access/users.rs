@@ -4,7 +4,7 @@
 use federation_core::{
     AddUser, AddUserToken, AdmitJobs, Audited, CancelJobs, Command, CountedRefusal, FIRST_ADMIN,
     KeyHolder, NewToken, PackedSpec, RecordKey, RecordRefusals, RedeemLogin, RefusedRequest,
-    RemoveNode, RemoveUser, RevokeNode, RevokeUserKey, UpdateUser, authenticate,
+    RemoveAccount, RemoveNode, RemoveUser, RevokeNode, RevokeUserKey, UpdateUser, authenticate,
 };
 use specs::codec::Blob;
 use specs::id::{AccountId, CallId, JobId, KeyId, UserId};
@@ -66,7 +66,8 @@ impl AccessWorld {
             29..36 => self.cancel(),
             36..48 => Some(self.add_user()),
             48..64 => Some(self.add_token()),
-            64..85 => Some(self.update_user()),
+            64..82 => Some(self.update_user()),
+            82..85 => Some(self.purge_account()),
             85..88 => Some(self.remove_user()),
             88..92 => self.revoke_key(),
             92..94 => Some(self.remove_node()),
@@ -165,6 +166,7 @@ impl AccessWorld {
             open_id: None,
             token: self.new_token(),
             at: self.wall,
+            unix_name: None,
         };
         self.login_tokens.push(add.token.key);
         administer(Method::UserAdd, Command::AddUser(add))
@@ -192,6 +194,8 @@ impl AccessWorld {
             expires_at: None,
             open_id: None,
             known_keys_only: false,
+            removes_unix_name: false,
+            unix_name: None,
         };
         if self.rng.chance(250) {
             change.open_id = Some(OpenIdIdentity { issuer: "idp".into(), subject: "id".into() });
@@ -212,6 +216,13 @@ impl AccessWorld {
             at: self.wall,
         };
         administer(Method::UserRemove, Command::RemoveUser(remove))
+    }
+
+    fn purge_account(&mut self) -> UserRequest {
+        let account = name(ACCOUNTS[self.rng.index(ACCOUNTS.len())]);
+        let purge = RemoveAccount { account, listed_in: self.sites[MAIN].state.revision };
+        let commands = vec![Command::RemoveAccount(purge)];
+        UserRequest { method: Method::AccountRemove, needs: Rights::OPERATE, commands }
     }
 
     fn revoke_key(&mut self) -> Option<UserRequest> {

@@ -233,7 +233,8 @@ impl World {
             Err(error) => return self.violate("bytes read back", error.to_string()),
         };
         let caller = self.store_caller(packet.from);
-        let query = AccessQuery { caller, access: access.clone(), short_bytes: 0 };
+        let query =
+            AccessQuery { caller, access: access.clone(), short_bytes: 0, limits_reads: true };
         let session = Session { store, caller: packet.from, call: packet.call, access };
         self.call(self.leader_call(store, Purpose::Access(session)), Method::StoreAccess, &query);
     }

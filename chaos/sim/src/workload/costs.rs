@@ -65,6 +65,7 @@ fn data_set(rng: &mut Rng) -> DataSet {
         held: rng.chance(500),
         countries: Vec::new(),
         sites: Vec::new(),
+        account: None,
     };
     match rng.below(4) {
         0 => set.sites.push(names::site_name(rng.index(3))),
@@ -91,6 +92,7 @@ pub(crate) fn draw_update(rng: &mut Rng, peer: Option<SiteId>, at: Timestamp) ->
         carbon: rng.chance(500).then(|| rng.range(0, 900)),
         water: rng.chance(500).then(|| rng.range(0, 9_000)),
         clear: rng.chance(200),
+        expires_after: Millis::ZERO,
     };
     Command::SetCosts(SetCosts { request, at })
 }

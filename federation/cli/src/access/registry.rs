@@ -71,8 +71,11 @@ pub(crate) async fn run(app: &App, command: RegistryCommand) -> Outcome<()> {
             let mut client = app.client()?;
             client.require_version(ClusterVersion::IMAGES, FEATURE).await?;
             let request = RegistryLogoutRequest { registry, account };
+            let before: RegistryLoginViews = client.read(Method::RegistryList, &Empty {}).await?;
             let Empty {} = client.change(Method::RegistryLogout, &request).await?;
+            let after: RegistryLoginViews = client.read(Method::RegistryList, &Empty {}).await?;
             client.close().await;
+            app.note_deleted(before.logins.into_iter().filter(|it| !after.logins.contains(it)));
             note(&format!("the login for {} is removed", request.registry));
             Ok(())
         }

@@ -7,6 +7,7 @@ use serde_json::json;
 use specs::fault::FaultCode;
 use specs::id::{AccountId, UserId};
 use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::client::{
     AccountList, Empty, OpenIdIdentity, PrincipalView, TokenRegistered, TokenRequest, UserAdd,
     UserChanged, UserList, UserRemove, UserRemoved, UserSet, UserToken, UserViews,
@@ -15,6 +16,7 @@ use specs::wire::method::Method;
 
 use super::confirmation::Unconfirmed;
 use super::user_args::{UserAddArgs, UserCommand, UserRemoveArgs, UserSetArgs, UserTokenArgs};
+use super::user_name::{UserName, all_users};
 use super::user_views::{principal_details, user_details};
 use crate::app::App;
 use crate::client::Client;
@@ -47,7 +49,9 @@ pub(super) fn with_upgrade_hint(failure: Failure) -> Failure {
 }
 
 async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
-    let UserAddArgs { user, role, accounts, expires, open_id, ttl, format } = args;
+    let UserAddArgs { user, role, accounts, expires, open_id, unix_name, ttl, format } = args;
+    let unix_name = unix_name.or(user.unix_name);
+    let user = user.id;
     let secret = generate(app)?;
     let request = UserAdd {
         user: user.clone(),
@@ -55,6 +59,7 @@ async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
         accounts: without_repeats(accounts),
         expires_at: expires.map(|moment| moment.from(app.env().clock.wall())),
         open_id: open_id.into_identity(),
+        unix_name,
         token: TokenRequest {
             public_key: secret.public_key(),
             ttl,
@@ -63,7 +68,13 @@ async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
         },
     };
     let mut client = app.client()?;
+    if request.unix_name.is_some() {
+        client.require_version(ClusterVersion::TENANTS, "Unix names").await?;
+    }
     let registered: TokenRegistered = client.change(Method::UserAdd, &request).await?;
+    if let Some(unix_name) = &request.unix_name {
+        note(&format!("the user is called {user}, and its Unix name is {unix_name}"));
+    }
     note_new_accounts(&registered.new_accounts);
     let issued = IssuedToken { secret, kind: TokenKind::Login, user, registered };
     issued.print(app, client, format).await
@@ -75,6 +86,7 @@ async fn token(app: &App, args: UserTokenArgs) -> Outcome<()> {
     let ttl = ttl.unwrap_or(if reusable { REUSABLE_TTL } else { LOGIN_TTL });
     let token = TokenRequest { public_key: secret.public_key(), ttl, is_reusable: reusable, role };
     let mut client = app.client()?;
+    let user = user.resolve(&mut client).await?;
     let request = UserToken { user: user.clone(), token };
     let registered: TokenRegistered = client.change(Method::UserToken, &request).await?;
     let kind = if reusable { TokenKind::Reusable } else { TokenKind::Login };
@@ -150,21 +162,14 @@ fn note_new_accounts(accounts: &[AccountId]) {
 
 async fn list(app: &App, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let mut request = UserList { user: None, after: None };
-    let mut page: UserViews = client.read(Method::UserList, &request).await?;
-    let mut users = std::mem::take(&mut page.users);
-    while page.has_more {
-        request.after = users.last().map(|view| view.user.clone());
-        page = client.read(Method::UserList, &request).await?;
-        users.append(&mut page.users);
-    }
+    let views = all_users(&mut client).await?;
     let stale = client.close().await;
-    app.output(format).as_of(stale).list(&users, Some(page.revision))
+    app.output(format).as_of(stale).list(&views.users, Some(views.revision))
 }
 
-async fn show(app: &App, user: UserId, format: FormatArgs) -> Outcome<()> {
+async fn show(app: &App, user: UserName, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let request = UserList { user: Some(user), after: None };
+    let request = UserList { user: Some(user.resolve(&mut client).await?), after: None };
     let views: UserViews = client.read(Method::UserList, &request).await?;
     let stale = client.close().await;
     let view = views.users.first().ok_or_else(|| Failure::internal("the answer names no user"))?;
@@ -175,22 +180,28 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
     let accounts = without_repeats(args.accounts);
     let expires_at = args.expires.map(|moment| moment.from(app.env().clock.wall()));
     let no_identity = OpenIdIdentity { issuer: String::new(), subject: String::new() };
+    let mut client = app.client()?;
     let request = UserSet {
-        user: args.user,
+        user: args.user.resolve(&mut client).await?,
         role: args.role,
         accounts: (args.no_accounts || !accounts.is_empty()).then_some(AccountList { accounts }),
         expires_at: expires_at.or(args.no_expiry.then_some(Timestamp(0))),
         open_id: args.open_id.into_identity().or(args.no_oidc.then_some(no_identity)),
         known_keys_only: args.known_keys_only,
+        unix_name: args.unix_name,
+        removes_unix_name: args.no_unix_name,
     };
     let sets_rights =
         request.role.is_some() || request.accounts.is_some() || request.known_keys_only;
-    if !sets_rights && request.expires_at.is_none() && request.open_id.is_none() {
+    let sets_name = request.unix_name.is_some() || request.removes_unix_name;
+    if !sets_rights && !sets_name && request.expires_at.is_none() && request.open_id.is_none() {
         return Err(
             Failure::usage("nothing is to be set").with_hint("see `federation user set --help`")
         );
     }
-    let mut client = app.client()?;
+    if sets_name {
+        client.require_version(ClusterVersion::TENANTS, "Unix names").await?;
+    }
     let changed: UserChanged = client.change(Method::UserSet, &request).await?;
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;
     client.close().await;
@@ -202,6 +213,9 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
 async fn remove(app: &App, args: UserRemoveArgs) -> Outcome<()> {
     let UserRemoveArgs { user, key, cancel_jobs, format } = args;
     let mut client = app.client()?;
+    let user = user.resolve(&mut client).await?;
+    let lookup = UserList { user: Some(user.clone()), after: None };
+    let before: UserViews = client.read(Method::UserList, &lookup).await?;
     let request = UserRemove { user: user.clone(), key, cancel_jobs };
     let UserRemoved { active_jobs } = client.change(Method::UserRemove, &request).await?;
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;
@@ -217,6 +231,7 @@ async fn remove(app: &App, args: UserRemoveArgs) -> Outcome<()> {
         });
         return output.document("UserRemoved", body);
     }
+    app.note_deleted(before.users.into_iter().filter(|_| key.is_none()));
     note(&match key {
         Some(key) => format!("the key {key} of {user} is revoked"),
         None if active_jobs == 0 => format!("{user} is removed, and its keys are revoked"),

@@ -1,10 +1,11 @@
 //! The command line of `federation user`. Doc comments here are the help texts.
 
 use clap::{Args, Subcommand};
-use specs::id::{AccountId, KeyId, UserId};
+use specs::id::{AccountId, KeyId, UnixName};
 use specs::unit::Millis;
 use specs::wire::client::{OpenIdIdentity, UserRole};
 
+use super::user_name::UserName;
 use crate::options::{FormatArgs, parse_span};
 use crate::reservation::args::{Moment, parse_moment};
 
@@ -18,11 +19,11 @@ pub(crate) enum UserCommand {
     /// Show a user with its keys and tokens
     Show {
         #[arg(value_name = "NAME")]
-        user: UserId,
+        user: UserName,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Change a user's role, accounts or expiry; it applies to the next request
+    /// Change a user's role, accounts, expiry or Unix name; it applies to the next request
     Set(UserSetArgs),
     /// Remove a user and revoke all its keys, or revoke one of them
     #[command(visible_alias = "remove")]
@@ -35,8 +36,9 @@ pub(crate) enum UserCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct UserAddArgs {
+    /// A name such as `J_Doe` becomes the Unix name of a user with a similar name: `j-doe`
     #[arg(value_name = "NAME")]
-    pub(super) user: UserId,
+    pub(super) user: UserName,
     /// viewer, submitter, operator, admin or gateway
     #[arg(long, value_parser = parse_role)]
     pub(super) role: UserRole,
@@ -48,6 +50,9 @@ pub(crate) struct UserAddArgs {
     pub(super) expires: Option<Moment>,
     #[command(flatten)]
     pub(super) open_id: OpenIdArgs,
+    /// The Unix user of its jobs under `--run-as submitter` [default: NAME]
+    #[arg(long, value_name = "NAME")]
+    pub(super) unix_name: Option<UnixName>,
     /// How long the token is valid
     #[arg(long, value_parser = parse_span, default_value = "7d", value_name = "SPAN")]
     pub(super) ttl: Millis,
@@ -58,7 +63,7 @@ pub(crate) struct UserAddArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UserSetArgs {
     #[arg(value_name = "NAME")]
-    pub(super) user: UserId,
+    pub(super) user: UserName,
     /// viewer, submitter, operator, admin or gateway
     #[arg(long, value_parser = parse_role)]
     pub(super) role: Option<UserRole>,
@@ -79,6 +84,12 @@ pub(crate) struct UserSetArgs {
     /// Remove the OpenID identity
     #[arg(long, conflicts_with = "oidc_issuer")]
     pub(super) no_oidc: bool,
+    /// The Unix user of its new jobs under `--run-as submitter`
+    #[arg(long, value_name = "NAME")]
+    pub(super) unix_name: Option<UnixName>,
+    /// Use the user's own name on the nodes
+    #[arg(long, conflicts_with = "unix_name")]
+    pub(super) no_unix_name: bool,
     /// Stop recording the keys of contexts from earlier releases on their first use
     #[arg(long)]
     pub(super) known_keys_only: bool,
@@ -99,7 +110,7 @@ pub(crate) struct OpenIdArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UserRemoveArgs {
     #[arg(value_name = "NAME")]
-    pub(super) user: UserId,
+    pub(super) user: UserName,
     /// Revoke only this key or token, as `federation user show` lists it
     #[arg(long, value_name = "ID")]
     pub(super) key: Option<KeyId>,
@@ -113,7 +124,7 @@ pub(crate) struct UserRemoveArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UserTokenArgs {
     #[arg(value_name = "NAME")]
-    pub(super) user: UserId,
+    pub(super) user: UserName,
     /// A token for the variable SPILLWAY_TOKEN, which works until it expires or is revoked
     #[arg(long)]
     pub(super) reusable: bool,

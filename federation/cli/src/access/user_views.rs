@@ -9,7 +9,8 @@ use crate::output::{Item, Listed, joined, local, moment_ms, texts};
 
 impl Listed for UserView {
     const KIND: &'static str = "User";
-    const HEADERS: &'static [&'static str] = &["USER", "ROLE", "ACCOUNTS", "KEYS", "EXPIRES"];
+    const HEADERS: &'static [&'static str] =
+        &["USER", "ROLE", "ACCOUNTS", "KEYS", "EXPIRES", "UNIX NAME"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         vec![
@@ -18,6 +19,7 @@ impl Listed for UserView {
             Item::of(accounts_text(&self.rights.accounts)),
             Item::of(self.key_count),
             Item::maybe(self.rights.expires_at.map(local)),
+            Item::maybe(self.unix_name.as_ref()),
         ]
     }
 
@@ -35,6 +37,7 @@ impl Listed for UserView {
             "known_keys_only": !self.rights.accepts_unknown_keys,
             "oidc": open_id.map(|it| json!({ "issuer": it.issuer, "subject": it.subject })),
             "created_ms": moment_ms(self.created_at),
+            "unix_name": self.unix_name.as_ref().map(ToString::to_string),
             "key_count": self.key_count,
         });
         // A listing has only the count.
@@ -53,6 +56,7 @@ pub(super) fn user_details(view: &UserView) -> Vec<(&'static str, String)> {
         ("Accounts", accounts_text(&rights.accounts)),
         ("Expires", expiry_text(rights.expires_at)),
     ];
+    details.extend(view.unix_name.iter().map(|name| ("Unix name", name.to_string())));
     if let Some(identity) = &view.open_id {
         details.push(("OpenID", format!("{} at {}", identity.subject, identity.issuer)));
     }

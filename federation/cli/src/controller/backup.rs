@@ -16,6 +16,7 @@ use specs::wire::client::{
 use specs::wire::method::Method;
 
 use super::args::Listen;
+use super::old_settings::OldSettingsArgs;
 use super::{absolute, how_to_run};
 use crate::app::{App, unless_interrupted};
 use crate::client::{Client, Target};
@@ -55,12 +56,16 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
         file = dated_file(app, &file, &prepare_directory(app, &file)?);
     }
     BackupWriter::check(&file, args.force).map_err(refused)?;
+    let replaces = file.exists();
     let is_stale = app.global().stale;
     let mut client = app.consistent_client()?;
     let writing = write(&mut client, &file, is_stale, args.force);
     let (meta, bytes) = unless_interrupted(Box::pin(writing), String::new).await?;
     client.close().await;
     note_change();
+    if replaces {
+        note(&format!("the earlier {} is replaced", file.display()));
+    }
     if let Some(keep) = args.keep {
         remove_old(&file, meta.site.as_str(), keep);
     }
@@ -149,8 +154,9 @@ fn remove_old(written: &Path, site: &str, keep: u32) {
     all.sort();
     let old = all.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
     for path in all.iter().take(old) {
-        if let Err(error) = std::fs::remove_file(path) {
-            note(&format!("cannot remove {}: {error}", path.display()));
+        match std::fs::remove_file(path) {
+            Ok(()) => note(&format!("deleted the old backup {}", path.display())),
+            Err(error) => note(&format!("cannot remove {}: {error}", path.display())),
         }
     }
 }
@@ -259,12 +265,17 @@ fn meta_json(meta: &BackupMeta) -> Value {
 pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     let Listen { listen, advertise, metrics, dir } = args.listen;
     let dir = absolute(&dir)?;
+    let old = args.settings.read()?.or_near(&args.authority);
+    let advertise = advertise.or_else(|| old.advertise(listen));
+    let address =
+        federation_controller::address_of(listen, advertise.as_deref()).map_err(refused)?;
     let options = RestoreOptions {
         file: args.file,
         listen,
         advertise,
         dir: dir.clone(),
-        metrics,
+        metrics: metrics.or_else(|| old.metrics(listen)),
+        tables: old.tables(),
         authority: args.authority.clone(),
     };
     let pending = PendingRestore::check(app.env(), options).map_err(refused)?;
@@ -280,12 +291,16 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
         is_forced: args.force,
     };
     args.store.check(app.env(), &adopter)?;
-    let adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store(|_| false))?;
+    let mut adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store(|_| false))?;
+    if let Some(adoption) = &mut adoption {
+        args.store.inherit(adoption, |default| old.store(&address, default));
+    }
     let store = adoption.as_ref().and_then(|adoption| adoption.settings.as_ref());
     let staged = pending.stage(app.env(), store).map_err(refused)?;
     let done =
         if args.no_context { staged.commit().map_err(refused)? } else { commit(app, staged)? };
     note_change();
+    old.note_differences(&dir, "");
     let output = app.output(args.format);
     if output.format() == Format::Json {
         let mut body = restored_json(&done, &dir);
@@ -304,22 +319,26 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     if let Some(adoption) = &adoption {
         adoption.note(listen, &done.address);
     }
+    note_next_steps(&done, &dir, &pending_addresses);
+    output::line(&controller.to_string(), "\n")
+}
+
+fn note_next_steps(done: &RestoredSite, dir: &Path, old_addresses: &[String]) {
     note(
         "no controller of before may run again: save their `archive`, remove their directories, then run",
     );
-    note(&format!("  {}", how_to_run(&dir)));
+    note(&format!("  {}", how_to_run(dir)));
     note("nothing is placed until all that ran before has surely ended; then add controllers");
     note(
         "the archive of ended jobs is in no backup: copy `archive` from a directory of before into this one",
     );
-    if !pending_addresses.contains(&done.address) {
+    if !old_addresses.contains(&done.address) {
         note(&format!(
             "agents know the old addresses alone, and find {} by a new token: `federation node enroll \
              NODE`, then start the agent with it",
             done.address
         ));
     }
-    output::line(&controller.to_string(), "\n")
 }
 
 /// Checks that the old controllers are gone. Two Raft groups of one site would allocate the same
@@ -458,6 +477,8 @@ pub(crate) struct RestoreArgs {
     pub(crate) no_context: bool,
     #[command(flatten)]
     pub(crate) format: FormatArgs,
+    #[command(flatten)]
+    pub(crate) settings: OldSettingsArgs,
     #[command(flatten)]
     pub(crate) store: AdoptionArgs,
 }

@@ -4,14 +4,17 @@ pub(crate) mod args;
 pub(crate) mod backup;
 pub(crate) mod doctor;
 pub(crate) mod init;
+mod old_settings;
 pub(crate) mod serve;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use fabric_daemon::systemd;
+use fabric_quic::pki::KeyRequest;
 use federation_controller::{Joining, MemberOptions};
 use serde_json::json;
 use specs::codec::Blob;
@@ -33,6 +36,7 @@ use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output, note};
 use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_lost};
 use args::Listen;
+use old_settings::{OldSettings, OldSettingsArgs};
 use status::{Survey, survey};
 
 /// The directory of the controller that the installed service runs.
@@ -48,12 +52,13 @@ pub(crate) fn how_to_run(dir: &Path) -> String {
 
 pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
     match command {
-        ControllerCommand::Add { listen, format } => {
-            add(app, listen, None, app.output(format)).await
+        ControllerCommand::Add { listen, format, settings } => {
+            add(app, listen, settings.read()?, None, app.output(format)).await
         }
         ControllerCommand::Ls(format) => list(app, app.output(format)).await,
-        ControllerCommand::Replace { id, listen, format, store } => {
-            add(app, listen, Some(Replaced { id, store }), app.output(format)).await
+        ControllerCommand::Replace { id, listen, format, settings, store } => {
+            add(app, listen, settings.read()?, Some(Replaced { id, store }), app.output(format))
+                .await
         }
         ControllerCommand::Remove { id, force } => remove(app, id, force).await,
         ControllerCommand::Transfer { id, format } => transfer(app, id, app.output(format)).await,
@@ -76,11 +81,18 @@ struct Replaced {
     store: AdoptionArgs,
 }
 
-async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -> Outcome<()> {
+async fn add(
+    app: &App,
+    listen: Listen,
+    mut settings: OldSettings,
+    old: Option<Replaced>,
+    output: Output,
+) -> Outcome<()> {
     let replaces = old.as_ref().map(|old| old.id);
     let Listen { listen, advertise, metrics, dir } = listen;
     let dir = absolute(&dir)?;
     let env = app.env();
+    let advertise = advertise.or_else(|| settings.advertise(listen));
     let advertise = advertise.as_deref();
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
@@ -88,25 +100,9 @@ async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -
     let adopter =
         Adopter { dir: &dir, listen, ca: &ca, old_dir: None, restore: None, is_forced: false };
     old.as_ref().map_or(Ok(()), |old| old.store.check(env, &adopter))?;
-    let is_repeated = resume_pending(&mut client, &dir, &address).await?;
-    // Write the directory first, so that the site does not register a member that cannot start.
-    let joining = federation_controller::prepare_member(env, &dir, listen, advertise);
-    let Joining { key, request } = joining.map_err(refused)?;
-    let csr = Blob(key.csr().to_vec());
-    let known = federation_controller::KNOWN;
-    let request = ControllerAdd {
-        address: address.clone(),
-        csr,
-        request,
-        replaces,
-        oldest: known.oldest,
-        newest: known.newest,
-    };
-    let answer = client.change(Method::ControllerAdd, &request).await;
-    let added: ControllerAdded =
-        answer.map_err(|failure| after_failed_add(failure, &dir, is_repeated))?;
+    let Registered { added, key } = register(&mut client, &dir, listen, &address, replaces).await?;
     client.close().await;
-    let adoption = match &old {
+    let mut adoption = match &old {
         Some(old) => {
             old.store.adopt(env, &adopter, added.sole_files.clone()).map_err(|failure| {
                 failure.with_hint(format!(
@@ -118,10 +114,22 @@ async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -
         }
         None => None,
     };
-    let store = adoption.as_ref().and_then(|adoption| adoption.settings.clone());
-    let options = MemberOptions { listen, advertise: advertise.map(str::to_owned), metrics, store };
+    if let Some((old, adoption)) = old.as_ref().zip(adoption.as_mut()) {
+        if let Some(source) = &adoption.source {
+            settings = settings.or_near(source);
+        }
+        old.store.inherit(adoption, |default| settings.store(&address, default));
+    }
+    let options = MemberOptions {
+        listen,
+        advertise: advertise.map(str::to_owned),
+        metrics: metrics.or_else(|| settings.metrics(listen)),
+        store: adoption.as_ref().and_then(|adoption| adoption.settings.clone()),
+        tables: settings.tables(),
+    };
     federation_controller::write_member(env, &dir, &options, &added, key)
         .map_err(|error| refused(error).with_hint(REPEAT_HINT))?;
+    settings.note_differences(&dir, &added.leader_config);
     if let Err(failure) = add_servers(app, std::slice::from_ref(&address)) {
         note(&format!("the context does not list the new controller: {}", failure.message()));
     }
@@ -142,6 +150,39 @@ async fn add(app: &App, listen: Listen, old: Option<Replaced>, output: Output) -
         adoption.note(listen, &address);
     }
     output::line(&added.id.to_string(), "\n")
+}
+
+/// A controller that the site has added, and whose directory is not complete yet.
+struct Registered {
+    added: ControllerAdded,
+    key: KeyRequest,
+}
+
+async fn register(
+    client: &mut Client,
+    dir: &Path,
+    listen: SocketAddr,
+    address: &str,
+    replaces: Option<ControllerId>,
+) -> Outcome<Registered> {
+    let is_repeated = resume_pending(client, dir, address).await?;
+    // Write the directory first, so that the site does not register a member that cannot start.
+    let joining = federation_controller::prepare_member(client.env(), dir, listen, Some(address));
+    let Joining { key, request } = joining.map_err(refused)?;
+    let csr = Blob(key.csr().to_vec());
+    let known = federation_controller::KNOWN;
+    let request = ControllerAdd {
+        address: address.to_owned(),
+        csr,
+        request,
+        replaces,
+        oldest: known.oldest,
+        newest: known.newest,
+    };
+    let answer = client.change(Method::ControllerAdd, &request).await;
+    let added: ControllerAdded =
+        answer.map_err(|failure| after_failed_add(failure, dir, is_repeated))?;
+    Ok(Registered { added, key })
 }
 
 const REPEAT_HINT: &str = "repeat the same command: it continues where it stopped";
@@ -279,6 +320,8 @@ pub(crate) enum ControllerCommand {
         listen: Listen,
         #[command(flatten)]
         format: FormatArgs,
+        #[command(flatten)]
+        settings: OldSettingsArgs,
     },
     /// List the controllers, and ask each how it is
     #[command(visible_alias = "list")]
@@ -292,6 +335,8 @@ pub(crate) enum ControllerCommand {
         listen: Listen,
         #[command(flatten)]
         format: FormatArgs,
+        #[command(flatten)]
+        settings: OldSettingsArgs,
         #[command(flatten)]
         store: AdoptionArgs,
     },

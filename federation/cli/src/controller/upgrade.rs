@@ -78,6 +78,9 @@ async fn finalize(app: &App, output: Output) -> Outcome<()> {
     let version = before.version;
     if before.controllers.iter().all(|controller| controller.heard && controller.newest == version)
     {
+        // This changes nothing, but the site checks the caller's role.
+        let request = UpgradeFinalize { to: version };
+        let _: UpgradeFinalized = client.read(Method::UpgradeFinalize, &request).await?;
         client.close().await;
         note(&format!("the site has the newest version that its controllers know, {version}"));
         return print_version(output, version);

@@ -444,6 +444,7 @@ mod tests {
             reservations: vec![],
             behind: vec![],
             differs: Vec::new(),
+            sharing_jobs: Vec::new(),
         };
         SeenGpu { site, view }
     }

@@ -7,6 +7,7 @@ use specs::unit::Timestamp;
 use specs::wire::client::{Empty, HealthLimitsView};
 use specs::wire::method::Method;
 
+use crate::access::refusal::name_method;
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::FormatArgs;
@@ -15,10 +16,10 @@ use crate::output::{Item, Listed, note};
 pub(crate) async fn run(app: &App, args: GpuLimitsArgs) -> Outcome<()> {
     let GpuLimitsArgs { retests, admissions, quarantined, quarantines, outliers, format } = args;
     let mut client = app.client()?;
-    let view: HealthLimitsView = client.read(Method::HealthLimitsShow, &Empty {}).await?;
+    let view: Outcome<HealthLimitsView> = client.read(Method::HealthLimitsShow, &Empty {}).await;
     let bounds = [&retests, &admissions, &quarantined].into_iter().any(Option::is_some);
     if bounds || quarantines.is_some() || outliers.is_some() {
-        let before = view.limits;
+        let before = view.map_err(|it| name_method(it, Method::HealthLimitsSet))?.limits;
         let limits = HealthLimits {
             retests: retests.unwrap_or(before.retests),
             admissions: admissions.unwrap_or(before.admissions),
@@ -33,7 +34,7 @@ pub(crate) async fn run(app: &App, args: GpuLimitsArgs) -> Outcome<()> {
         return Ok(());
     }
     let stale = client.close().await;
-    let view = Limits(view);
+    let view = Limits(view?);
     app.output(format).as_of(stale).one(&view, Some(view.0.revision), || view.details())
 }
 

@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::gpu::GpuState;
-use specs::id::{GpuIndex, NodeId};
+use specs::id::{GpuIndex, JobId, NodeId};
 use specs::unit::Timestamp;
 use specs::wire::client::{CordonGpuRequest, Empty, GpuView, GpuViews, ProofView};
 use specs::wire::listing::GpuList;
@@ -21,7 +21,7 @@ use crate::client::pages;
 use crate::error::{Failure, Outcome};
 use crate::node::burn_in;
 use crate::options::{Format, FormatArgs, parse_gpu};
-use crate::output::{self, CellStyle, Item, Listed, Output, note};
+use crate::output::{self, CellStyle, Item, Listed, Output, note, texts};
 use limits::GpuLimitsArgs;
 use release::ReleaseArgs;
 
@@ -69,7 +69,7 @@ async fn show(app: &App, node: &NodeId, index: GpuIndex, output: Output) -> Outc
             ("Held back", or_none(view.withheld.clone())),
             ("Burn-in wanted", or_none(view.wanted.map(|tier| tier.to_string()))),
             ("Burn-in permitted", or_none(view.permitted.map(|tier| tier.to_string()))),
-            ("Job", or_none(view.job.map(|job| job.to_string()))),
+            ("Job", or_none(jobs_text(view))),
             ("Granted to", or_none(view.granted_to.as_ref().map(ToString::to_string))),
             ("Reserved", output::joined(&view.reservations)),
             ("Proof", or_none(proof.map(|it| it.tier.to_string()))),
@@ -107,6 +107,14 @@ async fn withhold(app: &App, node: NodeId, index: GpuIndex, why: Option<String>)
 pub(crate) fn state(view: &GpuView) -> String {
     let state = view.state.map_or_else(|| "unasked".into(), |state| state.to_string());
     if view.spared { format!("{state} (spared)") } else { state }
+}
+
+fn jobs(view: &GpuView) -> &[JobId] {
+    if view.sharing_jobs.is_empty() { view.job.as_slice() } else { &view.sharing_jobs }
+}
+
+fn jobs_text(view: &GpuView) -> Option<String> {
+    view.job.map(|_| texts(jobs(view)).join(","))
 }
 
 /// Why the GPU accepts no new jobs, or why it perhaps should not.
@@ -151,7 +159,7 @@ impl Listed for GpuView {
             Item::of(&self.class),
             Item::with(cell_style, state(self)),
             Item::of(self.fit),
-            Item::maybe(self.job.as_ref()),
+            Item::maybe(jobs_text(self)),
             Item::maybe(self.granted_to.as_ref()),
             Item::maybe(self.proof.as_ref().map(|it| it.tier)),
             Item::maybe(self.proof.as_ref().map(|it| output::age(it.passed_at, now))),
@@ -181,8 +189,9 @@ impl Listed for GpuView {
             "behind": self.behind.iter().map(burn_in::slow_metric_json).collect::<Value>(),
             "differs": self.differs.iter().map(burn_in::mismatch_json).collect::<Value>(),
             "job": self.job.map(|job| job.to_string()),
+            "jobs": texts(jobs(self)),
             "granted_to": self.granted_to.as_ref().map(ToString::to_string),
-            "reservations": output::texts(&self.reservations),
+            "reservations": texts(&self.reservations),
             "proof": self.proof.as_ref().map(proof_json),
         })
     }

@@ -12,8 +12,8 @@ use crate::options::FormatArgs;
 /// Jobs that match all that is given.
 #[derive(Debug, Args)]
 pub(crate) struct FilterArgs {
-    /// Only jobs in these states, as `job ls` prints them, such as `running,queued`; `failed` ones finished
-    /// with another exit code than 0
+    /// Only jobs in these states, as `job ls` prints them, such as `running,queued`; `failed` is any exit
+    /// code but 0, and also `timeout`, `lost` and `refused`
     #[arg(long, value_delimiter = ',', value_name = "STATE")]
     pub(crate) state: Vec<String>,
     /// Only jobs with this label; may be given several times

@@ -16,6 +16,7 @@ use super::export::{EnvValues, as_file, yaml};
 use super::files::upload::PendingUploads;
 use super::input::{self, Input};
 use super::warnings;
+use crate::access::refusal::name_method;
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -53,6 +54,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
                 exit_code = print_response(app, args.format, &checked)?.unwrap_or(exit_code)
             }
             Err(failure) => {
+                let failure = name_method(failure, Method::JobCheck);
                 note(&format!("no site was asked where it could run: {}", failure.message()));
                 client = None;
             }

@@ -6,19 +6,11 @@ use std::path::{self, PathBuf};
 use clap::Args;
 use specs::id::JobName;
 use specs::job::JobSpec;
-use specs::job::container::ContainerSpec;
-use specs::jobfile::{
-    ENV_RESERVED, JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawSpec,
-};
+use specs::jobfile::{JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawSpec};
 
 use super::args::parse_label;
-use super::script::is_shell_identifier;
+use super::exported_variables::is_exported;
 use crate::error::{Failure, Outcome};
-
-/// Variables that describe the submitting machine or its shell, which `--export ALL` leaves out.
-const LOCAL_VARIABLES: &[&str] = &["_", "HOSTNAME", "OLDPWD", "PWD", "SHLVL"];
-/// Variables that an image's programs depend on, which it also leaves out for a job with an image.
-const IMAGE_VARIABLES: &[&str] = &["HOME", "LD_LIBRARY_PATH", "LD_PRELOAD", "PATH", "PYTHONPATH"];
 
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Job options (they override a job file)")]
@@ -122,7 +114,7 @@ pub(crate) struct JobFlags {
     /// Set a variable; without a value, copy it from this environment; may be repeated
     #[arg(long, short = 'e', value_parser = parse_variable, value_name = "NAME[=VALUE]")]
     env: Vec<Variable>,
-    /// `ALL` copies this environment, except for variables that the job or Spillway sets
+    /// `ALL` copies this environment, except for variables that the job or Spillway sets, and those of this session, such as HOME, USER, TMPDIR, DISPLAY and SSH_AUTH_SOCK
     #[arg(long, value_parser = ["ALL", "NONE"], ignore_case = true, value_name = "WHICH")]
     export: Option<String>,
 }
@@ -189,10 +181,7 @@ impl JobFlags {
         }
         for (name, value) in env::vars_os() {
             let name = name.to_string_lossy().into_owned();
-            let container = spec.container.as_deref();
-            let is_foreign =
-                container.is_some_and(|it| !applies_in(it, &name, &value.to_string_lossy()));
-            if !is_exported(&name) || is_foreign || spec.env.contains_key(&name) {
+            if !is_exported(spec, &name, &value.to_string_lossy()) {
                 continue;
             }
             let Ok(value) = value.into_string() else {
@@ -387,19 +376,6 @@ fn output_pattern(pattern: &str, workdir: &str, field: &str) -> Result<String, J
     }
     let current = absolute(path::Path::new("."), field)?;
     Ok(format!("{}/{pattern}", current.trim_end_matches('/').replace('%', "%%")))
-}
-
-fn is_exported(name: &str) -> bool {
-    !name.starts_with("SPILLWAY_")
-        && !ENV_RESERVED.contains(&name)
-        && !LOCAL_VARIABLES.contains(&name)
-}
-
-/// False for shell functions, and for paths of the submitting machine that are on no mount.
-fn applies_in(container: &ContainerSpec, name: &str, value: &str) -> bool {
-    is_shell_identifier(name)
-        && !IMAGE_VARIABLES.contains(&name)
-        && (!value.starts_with('/') || container.mount_at(value).is_some())
 }
 
 /// Resolves a relative source against the current directory, as `docker run --volume` does.

@@ -7,6 +7,7 @@ mod cursor;
 mod dependencies;
 mod describe;
 mod export;
+mod exported_variables;
 mod files;
 mod flags;
 pub(crate) mod input;

@@ -94,8 +94,10 @@ pub(crate) async fn tokens(app: &App, command: TokenCommand) -> Outcome<()> {
             app.output(format).as_of(stale).list(&views.tokens, Some(views.revision))
         }
         TokenCommand::Rm { token } => {
+            let before: TokenViews = client.read(Method::TokenList, &Empty {}).await?;
             let Empty {} = client.change(Method::TokenRemove, &TokenRemove { token }).await?;
             client.close().await;
+            app.note_deleted(before.tokens.into_iter().filter(|view| view.token == token));
             note(&format!("{token} enrols nobody any more"));
             Ok(())
         }

@@ -143,9 +143,16 @@ fn drain_text(view: &NodeView) -> String {
 async fn remove(app: &App, node: NodeId, force: bool) -> Outcome<()> {
     let mut client = app.client()?;
     let request = NodeRemove { node: node.clone(), force };
-    let NodeRemoved { pending } = client.change(Method::NodeRemove, &request).await?;
+    let NodeRemoved { pending, jobs, pending_files } =
+        client.change(Method::NodeRemove, &request).await?;
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;
     client.close().await;
+    if !jobs.is_empty() {
+        note(&format!("these jobs lose their attempts on {node}: {}", joined(&jobs)));
+    }
+    if pending_files > 0 {
+        note(&format!("attempts whose results or checkpoints are lost with it: {pending_files}"));
+    }
     if pending.is_empty() {
         note(&format!(
             "{node} is no node of the site any more; to come back it is enrolled again, with a \

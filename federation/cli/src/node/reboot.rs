@@ -12,6 +12,7 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeReboot, RebootPhase, RebootView};
 
 use super::wait::{POLL_INTERVAL, wait_for};
+use crate::access::refusal::name_method;
 use crate::app::App;
 use crate::client::Client;
 use crate::client::pages;
@@ -25,7 +26,8 @@ const ADVICE: &str = "the reboots continue; see `federation node ls --reason`";
 pub(super) async fn run(app: &App, mut request: NodeReboot, waits: bool) -> Outcome<()> {
     let begun = app.env().clock.now();
     let mut client = app.client_for_waiting()?;
-    let before = pages::nodes(&mut client).await?;
+    let before =
+        pages::nodes(&mut client).await.map_err(|it| name_method(it, Method::NodeReboot))?;
     request.seen = before.revision;
     let Empty {} = client.change(Method::NodeReboot, &request).await?;
     let named: BTreeSet<&NodeId> = request.nodes.iter().collect();

@@ -34,10 +34,12 @@ pub(crate) async fn run(app: &App, command: ReservationCommand) -> Outcome<()> {
         ReservationCommand::Create(args) => create(app, *args).await,
         ReservationCommand::Delete { name } => {
             let mut client = app.client()?;
+            let before: ReservationViews = client.read(Method::ReservationList, &Empty {}).await?;
             let request = DeleteReservationRequest { name: name.clone() };
             let Empty {} = client.change(Method::ReservationEnd, &request).await?;
             client.close().await;
-            note(&format!("{name} is over; its nodes are everybody's"));
+            app.note_deleted(before.reservations.into_iter().filter(|view| view.name == name));
+            note(&format!("{name} is over, and any queued jobs that name it are cancelled"));
             Ok(())
         }
     }

@@ -17,7 +17,7 @@ pub(crate) async fn run(app: &App, format: FormatArgs) -> Outcome<()> {
     app.output(format).as_of(stale).list(&rows(&views.sites), Some(views.revision))
 }
 
-/// A class of GPUs at a site.
+/// A class of GPUs at a site, or its nodes without GPUs.
 pub(super) struct CapacityRow<'a> {
     site: &'a SiteView,
     class: &'a ClassCapacity,
@@ -70,7 +70,12 @@ impl Listed for CapacityRow<'_> {
 pub(super) fn rows(sites: &[SiteView]) -> Vec<CapacityRow<'_>> {
     sites
         .iter()
-        .flat_map(|site| site.capacity.iter().map(move |class| CapacityRow { site, class }))
+        .flat_map(|site| {
+            site.capacity
+                .iter()
+                .chain(&site.cpu_nodes)
+                .map(move |class| CapacityRow { site, class })
+        })
         .collect()
 }
 

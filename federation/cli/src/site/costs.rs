@@ -6,35 +6,34 @@ use specs::fault::FaultCode;
 use specs::id::GpuClass;
 use specs::signals::{CostFigure, Price, SiteCosts};
 use specs::unit::{MicroEuro, Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::client::{Empty, SetCostsRequest, SetPriceRequest, SiteView};
 use specs::wire::method::Method;
 
 use super::decimal::{decimal, parse_euros, parse_thousandths};
 use super::requests::{all, change};
+use super::weights::own_weights;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
-use crate::options::FormatArgs;
+use crate::options::{FormatArgs, parse_span};
 use crate::output::{self, Item, Listed, note};
 
 pub(crate) async fn run(app: &App, command: CostsCommand) -> Outcome<()> {
     match command {
         CostsCommand::Ls(format) => {
             let (views, stale) = all(app, Method::SiteList).await?;
-            let rows: Vec<CostsRow<'_>> = views.sites.iter().map(CostsRow).collect();
+            let rows: Vec<CostsRow<'_>> = rows(&views.sites).collect();
             app.output(format).as_of(stale).list(&rows, Some(views.revision))
         }
         CostsCommand::Set(args) => set(app, args).await,
         CostsCommand::Clear => {
-            let nothing = SetCostsRequest {
-                prices: Vec::new(),
-                energy: None,
-                pue: None,
-                carbon: None,
-                water: None,
-                clear: true,
-            };
+            let (before, _) = all(app, Method::SiteList).await?;
+            let nothing = SetCostsRequest { clear: true, ..SetCostsRequest::default() };
             change(app, Method::SignalsSet, &nothing).await?;
+            app.note_deleted(
+                rows(&before.sites).filter(|it| it.site.own && it.site.signals.is_some()),
+            );
             note("nothing is known any more of what this site costs");
             Ok(())
         }
@@ -42,7 +41,7 @@ pub(crate) async fn run(app: &App, command: CostsCommand) -> Outcome<()> {
 }
 
 async fn set(app: &App, args: CostsSetArgs) -> Outcome<()> {
-    let CostsSetArgs { price: mut prices, energy, pue, carbon, water } = args;
+    let CostsSetArgs { price: mut prices, energy, pue, carbon, water, expires_after } = args;
     let is_empty = prices.is_empty()
         && energy.is_none()
         && pue.is_none()
@@ -53,29 +52,49 @@ async fn set(app: &App, args: CostsSetArgs) -> Outcome<()> {
         return Err(failure.with_hint("give --price, --energy, --pue, --carbon or --water"));
     }
     let mut client = app.client()?;
+    if expires_after.is_some() {
+        client.require_version(ClusterVersion::TENANTS, "figures that expire").await?;
+    }
     if prices.iter().any(|price| price.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
         for class in prices.iter_mut().filter_map(|price| price.class.as_mut()) {
             *class = existing.resolve_or_warn(class, "its price applies to nothing");
         }
     }
-    let request = SetCostsRequest { prices, energy, pue, carbon, water, clear: false };
+    let request = SetCostsRequest {
+        prices,
+        energy,
+        pue,
+        carbon,
+        water,
+        clear: false,
+        expires_after: expires_after.unwrap_or_default(),
+    };
     let Empty {} = client.change(Method::SignalsSet, &request).await?;
     client.close().await;
     note("peers are told with the next report; see `federation site costs ls`");
     Ok(())
 }
 
-struct CostsRow<'a>(&'a SiteView);
+struct CostsRow<'a> {
+    site: &'a SiteView,
+    /// This site's limit for the age of measurements.
+    stale_after: Millis,
+}
+
+fn rows(sites: &[SiteView]) -> impl Iterator<Item = CostsRow<'_>> {
+    let stale_after = own_weights(sites).stale_after;
+    sites.iter().map(move |site| CostsRow { site, stale_after })
+}
 
 impl CostsRow<'_> {
     fn prices(&self) -> Vec<String> {
-        let prices = self.0.signals.iter().flat_map(|signals| &signals.prices);
+        let prices = self.site.signals.iter().flat_map(|signals| &signals.prices);
         prices.map(price_text).collect()
     }
 
     fn signal(&self, of: fn(&SiteCosts) -> Option<CostFigure>) -> Option<CostFigure> {
-        self.0.signals.as_ref().and_then(of)
+        self.site.signals.as_ref().and_then(of)
     }
 
     /// The age of the oldest of the figures that can become outdated.
@@ -94,37 +113,37 @@ impl Listed for CostsRow<'_> {
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let prices = self.prices();
         vec![
-            Item::of(&self.0.site),
+            Item::of(&self.site.site),
             Item::maybe((!prices.is_empty()).then(|| prices.join(", "))),
-            figure_item(self.signal(|it| it.energy), 6),
-            figure_item(self.signal(|it| it.pue), 3),
-            figure_item(self.signal(|it| it.carbon), 0),
-            figure_item(self.signal(|it| it.water), 3),
+            figure_item(self.signal(|it| it.energy), 6, self.stale_after),
+            figure_item(self.signal(|it| it.pue), 3, Millis::ZERO),
+            figure_item(self.signal(|it| it.carbon), 0, self.stale_after),
+            figure_item(self.signal(|it| it.water), 3, self.stale_after),
             Item::maybe(self.oldest().map(output::span)),
         ]
     }
 
     fn name(&self) -> String {
-        self.0.site.to_string()
+        self.site.site.to_string()
     }
 
     fn json(&self) -> Value {
-        let prices = self.0.signals.iter().flat_map(|signals| &signals.prices);
+        let prices = self.site.signals.iter().flat_map(|signals| &signals.prices);
         json!({
-            "site": self.0.site.as_str(),
-            "own": self.0.own,
-            "revision": self.0.signals.as_ref().map(|it| it.revision.0),
+            "site": self.site.site.as_str(),
+            "own": self.site.own,
+            "revision": self.site.signals.as_ref().map(|it| it.revision.0),
             "prices": prices.map(price_json).collect::<Vec<_>>(),
-            "energy_micro_euro": self.signal(|it| it.energy).map(figure_json),
-            "pue_permille": self.signal(|it| it.pue).map(figure_json),
-            "carbon_grams": self.signal(|it| it.carbon).map(figure_json),
-            "water_millilitres": self.signal(|it| it.water).map(figure_json),
+            "energy_micro_euro": self.signal(|it| it.energy).map(|it| figure_json(it, self.stale_after)),
+            "pue_permille": self.signal(|it| it.pue).map(|it| figure_json(it, Millis::ZERO)),
+            "carbon_grams": self.signal(|it| it.carbon).map(|it| figure_json(it, self.stale_after)),
+            "water_millilitres": self.signal(|it| it.water).map(|it| figure_json(it, self.stale_after)),
         })
     }
 }
 
 fn price_text(price: &Price) -> String {
-    let euros = decimal(price.signal.value, 6);
+    let euros = figure_text(price.signal, 6, Millis::ZERO);
     match &price.class {
         Some(class) => format!("{class} {euros}"),
         None => euros,
@@ -136,23 +155,29 @@ fn price_json(price: &Price) -> Value {
         "class": price.class.as_ref().map(ToString::to_string),
         "micro_euro": price.signal.value,
         "age_ms": price.signal.age.0,
+        "expired": price.signal.is_expired(Millis::ZERO),
     })
 }
 
-fn figure_item(figure: Option<CostFigure>, places: usize) -> Item {
-    Item::maybe(figure.map(|figure| decimal(figure.value, places)))
+fn figure_text(figure: CostFigure, places: usize, stale_after: Millis) -> String {
+    let mark = if figure.is_expired(stale_after) { " (expired)" } else { "" };
+    format!("{}{mark}", decimal(figure.value, places))
 }
 
-fn figure_json(figure: CostFigure) -> Value {
-    json!({ "value": figure.value, "age_ms": figure.age.0 })
+fn figure_item(figure: Option<CostFigure>, places: usize, stale_after: Millis) -> Item {
+    Item::maybe(figure.map(|figure| figure_text(figure, places, stale_after)))
+}
+
+fn figure_json(figure: CostFigure, stale_after: Millis) -> Value {
+    json!({ "value": figure.value, "age_ms": figure.age.0, "expired": figure.is_expired(stale_after) })
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CostsCommand {
-    /// List the costs of each site, as far as they are known, and their age
+    /// List the costs of each site, and their age; placement ignores those marked `expired`
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Set the costs of this site; a cost that is not given stays as it is, and grows older
+    /// Set the costs of this site; a cost that is not given stays as it is
     Set(CostsSetArgs),
     /// Forget the costs of this site
     Clear,
@@ -175,6 +200,9 @@ pub(crate) struct CostsSetArgs {
     /// Litres of water for a kilowatt-hour: `1.8`
     #[arg(long, value_parser = parse_thousandths, value_name = "LITRES")]
     pub(crate) water: Option<u64>,
+    /// Placement ignores these figures after this time; for a program that updates them [default: never]
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    pub(crate) expires_after: Option<Millis>,
 }
 
 fn parse_price(text: &str) -> Result<SetPriceRequest, String> {

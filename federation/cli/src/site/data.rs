@@ -2,17 +2,20 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use specs::id::{Country, DataName, SiteId};
+use specs::id::{AccountId, Country, DataName, SiteId};
 use specs::signals::DataSet;
 use specs::unit::Timestamp;
-use specs::wire::client::{DataView, RemoveDataSetRequest, SetDataSetRequest, SiteView};
+use specs::version::ClusterVersion;
+use specs::wire::client::{
+    DataView, Empty, RemoveDataSetRequest, SetDataSetRequest, SiteView, SiteViews,
+};
 use specs::wire::method::Method;
 
 use super::requests::{all, change};
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::FormatArgs;
-use crate::output::{Item, Listed, joined, texts};
+use crate::output::{Item, Listed, joined, note, texts};
 
 pub(crate) async fn run(app: &App, command: DataCommand) -> Outcome<()> {
     match command {
@@ -24,15 +27,41 @@ pub(crate) async fn run(app: &App, command: DataCommand) -> Outcome<()> {
             }
             app.output(format).as_of(stale).list(&rows, Some(views.revision))
         }
-        DataCommand::Add(args) => {
-            let DataAddArgs { name, size, countries, sites, absent } = args;
-            let set = DataSet { bytes: size.unwrap_or(0), held: !absent, countries, sites };
-            change(app, Method::DataSetSet, &SetDataSetRequest { name, set }).await
-        }
+        DataCommand::Add(args) => add(app, args).await,
         DataCommand::Rm { name } => {
-            change(app, Method::DataSetRemove, &RemoveDataSetRequest { name }).await
+            let (before, _) = all(app, Method::SiteList).await?;
+            change(app, Method::DataSetRemove, &RemoveDataSetRequest { name: name.clone() })
+                .await?;
+            app.note_deleted(own_row(&before.sites, &name));
+            note(&format!(
+                "no rule of this site binds the jobs that name {name} any more; the data itself stays"
+            ));
+            Ok(())
         }
     }
+}
+
+async fn add(app: &App, args: DataAddArgs) -> Outcome<()> {
+    let DataAddArgs { name, size, countries, sites, absent, account, public } = args;
+    let mut client = app.client()?;
+    if account.is_some() {
+        client.require_version(ClusterVersion::TENANTS, "owners of data sets").await?;
+    }
+    let set = DataSet { bytes: size.unwrap_or(0), held: !absent, countries, sites, account };
+    let request = SetDataSetRequest { name: name.clone(), set, is_public: public };
+    let Empty {} = client.change(Method::DataSetSet, &request).await?;
+    let views: SiteViews = client.read(Method::SiteList, &Empty {}).await?;
+    client.close().await;
+    note(&match own_row(&views.sites, &name).and_then(|row| row.account().cloned()) {
+        Some(owner) => format!("{name} belongs to the account {owner}; --public shows it to all"),
+        None => format!("{name} is public, also at peers; --account ACCOUNT gives it an owner"),
+    });
+    Ok(())
+}
+
+fn own_row<'a>(sites: &'a [SiteView], name: &DataName) -> Option<DataRow<'a>> {
+    let site = sites.iter().find(|site| site.own)?;
+    Some(DataRow { site, data: site.data.iter().find(|data| data.name == *name)? })
 }
 
 struct DataRow<'a> {
@@ -40,10 +69,16 @@ struct DataRow<'a> {
     data: &'a DataView,
 }
 
+impl DataRow<'_> {
+    fn account(&self) -> Option<&AccountId> {
+        self.data.set.as_ref()?.account.as_ref()
+    }
+}
+
 impl Listed for DataRow<'_> {
     const KIND: &'static str = "Data";
     const HEADERS: &'static [&'static str] =
-        &["DATA", "SITE", "HELD", "BYTES", "COUNTRIES", "SITES ONLY"];
+        &["DATA", "SITE", "HELD", "BYTES", "COUNTRIES", "SITES ONLY", "ACCOUNT"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let set = self.data.set.as_ref();
@@ -54,6 +89,7 @@ impl Listed for DataRow<'_> {
             Item::maybe(set.map(|set| set.bytes).filter(|bytes| *bytes > 0)),
             Item::maybe(set.map(|set| joined(&set.countries)).filter(|text| !text.is_empty())),
             Item::maybe(set.map(|set| joined(&set.sites)).filter(|text| !text.is_empty())),
+            Item::maybe(self.account()),
         ]
     }
 
@@ -70,6 +106,7 @@ impl Listed for DataRow<'_> {
             "bytes": set.map(|set| set.bytes).filter(|bytes| *bytes > 0),
             "countries": set.map(|set| texts(&set.countries)),
             "sites": set.map(|set| texts(&set.sites)),
+            "account": self.account().map(AccountId::as_str),
         })
     }
 }
@@ -103,6 +140,12 @@ pub(crate) struct DataAddArgs {
     /// It does not lie here; only the rules count
     #[arg(long)]
     pub(crate) absent: bool,
+    /// Only users of this account see it and name it in jobs [default for a new one: the account with which its name begins]
+    #[arg(long)]
+    pub(crate) account: Option<AccountId>,
+    /// All users of this site and its peers see it
+    #[arg(long, conflicts_with = "account")]
+    pub(crate) public: bool,
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {

@@ -12,6 +12,7 @@ use specs::wire::method::Method;
 use super::lending::print_recalled;
 use super::settings;
 use crate::app::App;
+use crate::client::Client;
 use crate::error::Outcome;
 use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::options::{FormatArgs, parse_gpus, parse_span};
@@ -87,14 +88,19 @@ pub(crate) async fn run(app: &App, command: LendCommand) -> Outcome<()> {
 
 async fn list(app: &App, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let settings = settings::current(&mut client).await?;
+    let rows = read_rules(&mut client).await?;
     client.close().await;
+    app.output(format).list(&rows, None)
+}
+
+async fn read_rules(client: &mut Client) -> Outcome<Vec<LendRuleRow>> {
+    let settings = settings::current(client).await?;
     let default = LendTerms::with_notice(settings.default_notice);
     let rows = settings
         .lend
         .into_iter()
         .map(|rule| LendRuleRow { terms: rule.terms.unwrap_or(default), rule });
-    app.output(format).list(&rows.collect::<Vec<_>>(), None)
+    Ok(rows.collect())
 }
 
 async fn change(app: &App, args: LendRuleArgs, values: LendRuleRequest) -> Outcome<()> {
@@ -106,12 +112,17 @@ async fn change(app: &App, args: LendRuleArgs, values: LendRuleRequest) -> Outco
     }
     let to = Some(args.peer).filter(|peer| peer.as_str() != "all");
     let request = LendRuleRequest { to, class, is_dry_run: args.dry_run, ..values };
+    let deletes = request.removes && !args.dry_run;
+    let before = if deletes { read_rules(&mut client).await? } else { Vec::new() };
     let RecalledGuests { guests } = if args.dry_run {
         client.read(Method::LendSet, &request).await?
     } else {
         client.change(Method::LendSet, &request).await?
     };
     client.close().await;
+    app.note_deleted(
+        before.into_iter().filter(|it| it.rule.to == request.to && it.rule.class == request.class),
+    );
     note(&match (args.dry_run, request.removes) {
         (true, _) => format!("nothing is changed; guests that would be recalled: {}", guests.len()),
         (false, true) => format!("the rule is removed; recalled guests: {}", guests.len()),

@@ -12,7 +12,7 @@ use super::requests::{all, change};
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::FormatArgs;
-use crate::output::{Item, Listed};
+use crate::output::{Item, Listed, note};
 
 pub(crate) async fn run(app: &App, command: LinkCommand) -> Outcome<()> {
     match command {
@@ -26,7 +26,12 @@ pub(crate) async fn run(app: &App, command: LinkCommand) -> Outcome<()> {
             change(app, Method::LinkSet, &SetLinkRequest { peer, link: Some(speed) }).await
         }
         LinkCommand::Rm { peer } => {
-            change(app, Method::LinkSet, &SetLinkRequest { peer, link: None }).await
+            let (before, _) = all(app, Method::SiteList).await?;
+            let row = before.sites.iter().find(|site| site.site == peer).map(LinkRow);
+            change(app, Method::LinkSet, &SetLinkRequest { peer, link: None }).await?;
+            app.note_deleted(row);
+            note(&format!("placement assumes {LINK_MBIT_DEFAULT} Mbit/s for this link"));
+            Ok(())
         }
     }
 }

@@ -18,10 +18,11 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::SiteId;
+use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::{LinkError, SiteView};
 use specs::wire::method::Method;
-use specs::wire::peer::ClassCapacity;
+use specs::wire::peer::{ClassCapacity, LendingPause};
 
 use crate::app::App;
 use crate::error::{Failure, Outcome};
@@ -48,6 +49,15 @@ pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
                 for view in &views.sites {
                     if let Some(recovery) = recovery(view, now) {
                         note(&format!("{}: {recovery}", view.site));
+                    }
+                    if is_left_by_force(view) {
+                        note(&format!(
+                            "{}: was left with --force; it is listed until its loans and guests have ended",
+                            view.site
+                        ));
+                    }
+                    for pause in &view.lending_pauses {
+                        note(&format!("{}: lending is paused: {}", view.site, pause_text(pause)));
                     }
                 }
                 for view in views.sites.iter().filter(|view| is_unreachable(view)) {
@@ -95,12 +105,14 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
             ("Loans given", view.loans_out.to_string()),
             ("Guests taken", view.guests_in.to_string()),
         ];
+        rows.extend(view.lending_pauses.iter().map(|it| ("Lending paused", pause_text(it))));
         rows.extend(view.peering.iter().flat_map(stages::details));
         rows
     })?;
-    if output.format() == Format::Table && !view.capacity.is_empty() {
+    let capacity = rows(std::slice::from_ref(view));
+    if output.format() == Format::Table && !capacity.is_empty() {
         output::line("", "\n")?;
-        output.list(&rows(std::slice::from_ref(view)), None)?;
+        output.list(&capacity, None)?;
     }
     Ok(())
 }
@@ -110,9 +122,18 @@ pub(crate) fn is_connected(view: &SiteView) -> bool {
     view.connected && !view.suspected
 }
 
-/// True for a peer that is silent, unless it has announced that it recovers from a restore.
+/// True for a peer that is silent, unless it recovers from a restore or was left by force.
 pub(crate) fn is_unreachable(view: &SiteView) -> bool {
-    !view.own && !is_connected(view) && view.recovers_until.is_none()
+    !view.own && !is_connected(view) && view.recovers_until.is_none() && !is_left_by_force(view)
+}
+
+fn is_left_by_force(view: &SiteView) -> bool {
+    view.peering.as_ref().is_some_and(|peering| peering.stage == PeeringStage::Forced)
+}
+
+fn pause_text(pause: &LendingPause) -> String {
+    let remaining = output::span(pause.remaining);
+    format!("{} {} for another {remaining}, after a recall", pause.gpus, pause.class)
 }
 
 /// Describes the site's recovery from a restore, if one is in progress.
@@ -136,7 +157,7 @@ fn link_error(view: &SiteView, inbound: bool, now: Timestamp) -> String {
         return String::new();
     }
     let Some(error) = view.link_errors.iter().find(|error| error.inbound == inbound) else {
-        let is_known = view.own || is_connected(view);
+        let is_known = !is_unreachable(view);
         return if is_known { String::new() } else { "nothing is known since it is silent".into() };
     };
     let ago = output::span(Millis(now.minus(error.at).0));
@@ -156,7 +177,7 @@ fn state(view: &SiteView) -> (CellStyle, &'static str) {
         return (CellStyle::Busy, "recovering");
     }
     if let Some(word) = view.peering.as_ref().and_then(|it| stages::stage_word(it.stage))
-        && !view.suspected
+        && (!view.suspected || is_left_by_force(view))
     {
         return (CellStyle::Busy, word);
     }
@@ -208,6 +229,7 @@ impl Listed for SiteView {
             "recovering": self.recovers_until.is_some(),
             "recovers_until_ms": self.recovers_until.map(moment_ms),
             "link_errors": self.link_errors.iter().map(link_error_json).collect::<Vec<_>>(),
+            "lending_pauses": self.lending_pauses.iter().map(pause_json).collect::<Vec<_>>(),
             "capacity": self.capacity.iter().map(capacity_json).collect::<Vec<_>>(),
         })
     }
@@ -215,6 +237,10 @@ impl Listed for SiteView {
 
 fn sum_gpus(classes: &[ClassCapacity], count: fn(&ClassCapacity) -> GpuCount) -> GpuCount {
     classes.iter().fold(GpuCount::ZERO, |sum, class| sum.plus(count(class)))
+}
+
+fn pause_json(pause: &LendingPause) -> Value {
+    json!({ "class": pause.class.as_str(), "gpus": pause.gpus.0, "remaining_ms": pause.remaining.0 })
 }
 
 fn link_error_json(error: &LinkError) -> Value {

@@ -74,6 +74,10 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
     }
     let stage = if args.force { PeeringStage::Forced } else { PeeringStage::Leaving };
     set(app, &PeeringRequest { peer: name.clone(), stage, deadline }).await?;
+    note(&format!(
+        "the end of the peering deletes the trust in {name}, its grants, its lend rules, its link speed \
+         and its share in registry logins"
+    ));
     if args.force {
         note(&format!("any jobs of this site at {name} restart when their loans have expired"));
     }
@@ -135,7 +139,13 @@ pub(super) fn details(view: &PeeringView) -> Vec<(&'static str, String)> {
         ("Deadline", view.deadline.map(moment).unwrap_or_default()),
         ("Waits for", view.waits_for.join("; ")),
         ("Guests recalled", view.recalls.to_string()),
-        ("GPU-hours lent", (view.lent_gpu_seconds / 3_600).to_string()),
+        (
+            "Recent use",
+            format!(
+                "{} GPU-hours for fair share; the number halves each week",
+                view.lent_gpu_seconds / 3_600
+            ),
+        ),
     ]
 }
 
@@ -146,6 +156,7 @@ pub(super) fn json(view: &PeeringView) -> Value {
         "deadline_ms": view.deadline.map(moment_ms),
         "waits_for": view.waits_for,
         "jobs_with_pending_files": Vec::from_iter(view.jobs_with_pending_files.iter().map(ToString::to_string)),
+        "forced": view.stage == PeeringStage::Forced,
         "recalls": view.recalls,
         "lent_gpu_seconds": view.lent_gpu_seconds,
     })

@@ -8,6 +8,7 @@ use specs::wire::client::{SetWeightsRequest, SiteView};
 use specs::wire::method::Method;
 
 use super::decimal::{decimal, euros, parse_euros, parse_millionths, parse_thousandths};
+use super::lend_rules::parse_span_or_zero;
 use super::requests::{all, change};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
@@ -27,13 +28,21 @@ pub(crate) async fn run(app: &App, command: WeightsCommand) -> Outcome<()> {
             change(app, Method::WeightsSet, &SetWeightsRequest { weights }).await
         }
         WeightsCommand::Reset => {
+            let (before, _) = all(app, Method::SiteList).await?;
             change(app, Method::WeightsSet, &SetWeightsRequest { weights: Weights::default() })
-                .await
+                .await?;
+            let defaults = WeightsRow(Weights::default()).details();
+            let old = WeightsRow(own_weights(&before.sites)).details();
+            for ((name, old), (_, new)) in old.iter().zip(&defaults).filter(|(old, new)| old != new)
+            {
+                output::note(&format!("{name}: {old} is reset to {new}"));
+            }
+            Ok(())
         }
     }
 }
 
-fn own_weights(sites: &[SiteView]) -> Weights {
+pub(super) fn own_weights(sites: &[SiteView]) -> Weights {
     sites.iter().find_map(|site| site.weights.clone()).unwrap_or_default()
 }
 
@@ -152,8 +161,8 @@ pub(crate) struct WeightsSetArgs {
     /// What a GPU and its share of the node draw [default: 1000]
     #[arg(long, value_name = "WATTS")]
     pub(crate) gpu_watts: Option<u32>,
-    /// Energy, carbon and water said longer ago count as not known; `0s`: never [default: 2h]
-    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    /// Ignore figures for energy, carbon and water that are older than this [default: 0s, no limit]
+    #[arg(long, value_parser = parse_span_or_zero, value_name = "SPAN")]
     pub(crate) stale_after: Option<Millis>,
     /// How long jobs are taken to wait at a full site that says nothing of it [default: 10m]
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]

@@ -70,7 +70,7 @@ pub(crate) struct Adoption {
     /// The files that the new controller's store lacks.
     lost: SoleFiles,
     /// None if its directory was not found.
-    source: Option<PathBuf>,
+    pub(crate) source: Option<PathBuf>,
 }
 
 /// A directory of the old store, which may be an outdated copy.
@@ -127,6 +127,22 @@ impl AdoptionArgs {
             );
         };
         adopter.check_stopped(&path, &identity)
+    }
+
+    /// Completes the settings of the adopted store with those of the old one. Flags take precedence.
+    pub(crate) fn inherit(
+        &self,
+        adoption: &mut Adoption,
+        old: impl FnOnce(StoreListen) -> BuiltInStoreConfig,
+    ) {
+        let Some(settings) = &mut adoption.settings else { return };
+        let mut inherited = old(settings.listen);
+        if self.store.store_listen.is_some() {
+            inherited.listen = settings.listen;
+            inherited.advertise = None;
+        }
+        inherited.advertise = settings.advertise.take().or(inherited.advertise);
+        *settings = inherited;
     }
 
     fn given_dir(&self) -> Option<PathBuf> {

@@ -1,6 +1,6 @@
 //! Users, tokens, removals and the audit log, by the commands of the manual.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,39 +21,12 @@ use crate::harness::cluster::{
 };
 use crate::harness::disk::Disk;
 use crate::harness::process::{Daemon, await_some, await_that};
+use crate::harness::user::{User, log_in};
 use crate::harness::work::{FOR_EVER, Work};
 
 /// Terms so short that a test can wait for the end of a recovery.
 const TERMS: &[&str] =
     &["--node-lease=8s", "--loan-term=8s", "--suspect-node-after=3s", "--suspect-peer-after=3s"];
-
-/// A user with a context of its name.
-struct User<'w> {
-    world: &'w World,
-    context: &'static str,
-}
-
-impl<'w> User<'w> {
-    fn add(site: &Site<'w>, name: &'static str, rights: &[&str]) -> Self {
-        let token = site.run_with_retries(&[&["user", "add", name], rights].concat());
-        log_in(site.world, &token, name).success();
-        Self { world: site.world, context: name }
-    }
-
-    fn run(&self, args: &[&str]) -> CommandResult {
-        self.world.run(&[&["--context", self.context], args].concat())
-    }
-
-    fn submit(&self, work: Work) -> String {
-        let file = self.world.job_file(work);
-        self.run(&["job", "run", &file, "-o", "name"]).success().trim().to_owned()
-    }
-}
-
-fn log_in(world: &World, token: &str, context: &str) -> CommandResult {
-    let mut command = world.command(Path::new(FEDERATION), &["login", "-", "--name", context]);
-    command.stdin(File::open(world.file(token)).unwrap()).output().unwrap().into()
-}
 
 /// Runs a command that has nothing but the token.
 fn run_with_token(world: &World, token: &str, args: &[&str]) -> CommandResult {

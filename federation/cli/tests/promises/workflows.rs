@@ -139,7 +139,7 @@ fn archived_jobs_are_found_by_name_and_run_again() {
     site.start_controllers();
 
     assert_eq!(site.job("Night_1")["id"], night);
-    assert_eq!(site.job(prefix)["id"], hex);
+    assert!(site.run(&["job", "show", prefix]).refused(5, "conflict").err.contains(&hex));
     assert_eq!(site.run(&["job", "logs", "Night_1"]).success(), "lr=0.1\n");
     assert_eq!(site.run(&["job", "wait", "sweep[1]"]).code, 5);
     assert!(site.run(&["job", "why", "Night_1"]).err.contains("is finished"));

@@ -139,8 +139,13 @@ impl Cluster {
         };
         let added: ControllerAdded = self.ask(Method::ControllerAdd, &question).await;
         let ControllerId(_) = added.id;
-        let options =
-            MemberOptions { listen: address, advertise: None, metrics: None, store: None };
+        let options = MemberOptions {
+            listen: address,
+            advertise: None,
+            metrics: None,
+            store: None,
+            tables: String::new(),
+        };
         federation_controller::write_member(&self.env, dir, &options, &added, key).unwrap();
     }
 

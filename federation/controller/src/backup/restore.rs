@@ -41,6 +41,8 @@ pub struct RestoreOptions {
     pub metrics: Option<SocketAddr>,
     /// The directory of any controller of the site, or of its authority: the site's key.
     pub authority: PathBuf,
+    /// The tables of the new `controller.toml`, as TOML.
+    pub tables: String,
 }
 
 /// A restore that has been checked and has changed nothing.
@@ -157,7 +159,7 @@ impl PendingRestore {
             options.metrics,
             store,
         )?;
-        Ok(self.setup.stage(config, done))
+        Ok(self.setup.stage(config + &options.tables, done))
     }
 
     fn write_into(&self, env: &Env, dir: &Path) -> Result<RestoredSite, ControllerError> {

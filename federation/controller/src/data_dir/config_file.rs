@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fabric_daemon::text_file;
 use federation_core::Retention;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use specs::address;
 use specs::fault::FaultCode;
@@ -154,7 +155,7 @@ impl Config {
 
     /// Like [`Config::read`], but every advertised address must be usable.
     pub(crate) fn read_strictly(dir: &Path) -> Result<Self, ControllerError> {
-        read_file(dir, |raw| {
+        read_file(dir, |raw: RawConfig| {
             let config = raw.convert()?;
             check_advertise(&config.advertise)?;
             Ok(config)
@@ -207,10 +208,19 @@ pub(crate) fn config_text(
         .map_err(|error| ControllerError::file("compose", Path::new(CONFIG_FILE), error))
 }
 
-fn read_file(
+/// The keys and values of the `controller.toml` in a directory.
+///
+/// # Errors
+/// The file is missing or invalid.
+pub fn read_config_table(dir: &Path) -> Result<toml::Table, ControllerError> {
+    Config::read(dir)?;
+    read_file(dir, Ok)
+}
+
+fn read_file<R: DeserializeOwned, T>(
     dir: &Path,
-    convert: impl FnOnce(RawConfig) -> Result<Config, JobFileError>,
-) -> Result<Config, ControllerError> {
+    convert: impl FnOnce(R) -> Result<T, JobFileError>,
+) -> Result<T, ControllerError> {
     let path = dir.join(CONFIG_FILE);
     let text = text_file::read(&path).map_err(|error| unreadable(dir, error))?;
     read_settings_as(&text, Format::Toml, &path.to_string_lossy(), convert).map_err(|error| {

@@ -282,6 +282,8 @@ pub struct MemberOptions {
     pub metrics: Option<SocketAddr>,
     /// Present if it replaces a controller that had a built-in store.
     pub store: Option<BuiltInStoreConfig>,
+    /// The tables of its `controller.toml`, as TOML.
+    pub tables: String,
 }
 
 /// Writes the data directory of a controller that a site has added.
@@ -313,7 +315,7 @@ pub fn write_member(
     credentials.save(&dir.join("identity"), CREDENTIALS).map_err(|error| pki(&error))?;
     let config =
         config_text(&added.site, added.id, listen, &address, metrics, options.store.as_ref())?;
-    setup.stage(config, ()).commit()?;
+    setup.stage(config + &options.tables, ()).commit()?;
     // Nothing reads it once `controller.toml` exists.
     let _ = fs::remove_dir_all(dir.join(JOINING_DIR));
     Ok(())

@@ -23,6 +23,7 @@ use specs::wire::client::{
 use specs::wire::method::Method;
 
 use crate::access::audited;
+use crate::data_dir::config_file::read_config_table;
 use crate::data_dir::file_system::disk_name;
 use crate::data_dir::layout::admin_name;
 use crate::locks::lock;
@@ -165,6 +166,7 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
         site: shared.site.clone(),
         controllers: state.controllers.values().map(|it| it.address.clone()).collect(),
         sole_files: store.map(|name| sole_files(&state, name)),
+        leader_config: read_config_table(&shared.local.dir).unwrap_or_default().to_string(),
     }))
 }
 

@@ -112,6 +112,7 @@ pub(crate) async fn prepare_upload(
     let state = shared.confirm().await?;
     check_version(&state, "a job with files", ClusterVersion::FILES)?;
     let spec = super::submit::in_scope(shared, request, &state, spec)?;
+    super::submit::check_data_sets(shared, request, &state, &spec)?;
     check_store_started(shared, &state)?;
     check_home(&state, &spec)?;
     super::submit::placeable(shared, &state, &spec)?;

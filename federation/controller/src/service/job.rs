@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use federation_core::{
     CancelJob, CancelJobs, Command, Job, Outlines, Principal, Redaction, SetTimeLimit, State,
-    check_filter, count_states, job_state, keep_old_limits, matches, queue_why, why,
+    check_filter, count_states, is_purged, job_state, keep_old_limits, matches, queue_why, why,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
 use specs::job::{JobSpec, TIME_LIMIT_MAX};
+use specs::site::PeeringStage;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -200,6 +201,12 @@ pub(crate) async fn show_any(
     let principal = request.principal()?;
     if let Some(first) = found.first().filter(|_| args.spec && args.values) {
         principal.authorize_secrets()?;
+        // `job rerun` would give them to the next account of the name.
+        if is_purged(&state, &first.job) {
+            let message = format!("the account of {} was purged", first.job.id);
+            let hint = "its jobs cannot be run again, and their variables are not shown";
+            return Err(Fault::new(FaultCode::Forbidden, message).with_hint(hint));
+        }
         if !first.job.whole_spec().env.is_empty() {
             audited::record(shared, request, vec![format!("job/{}/env", first.job.id)]).await?;
         }
@@ -305,7 +312,7 @@ pub(crate) async fn why_not(shared: &Arc<Shared>, request: &ClientRequest) -> Re
     })?;
     for site in &mut sites {
         let trouble = shared.alarms.of_site(&site.site);
-        if !trouble.is_empty() {
+        if !trouble.is_empty() && state.peering(&site.site).stage != PeeringStage::Forced {
             site.constraint = trouble;
             site.change = "see `federation doctor`".into();
         }

@@ -23,6 +23,9 @@ pub(crate) async fn check(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
         Ok(spec) => with_priority(&state, &request.user(), None, spec),
         Err(refusal) => return Ok(refused(&state, refusal)),
     };
+    if let Err(refusal) = submit::check_data_sets(shared, request, &state, &spec) {
+        return Ok(refused(&state, refusal));
+    }
     let id = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
     let id = id.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
     let refusal = submit::check(shared, &state, &id, &spec).err();

@@ -26,7 +26,7 @@ pub(crate) async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Res
     let mut searches = 0;
     for (text, id) in query.texts.iter().zip(ids) {
         let status = id.and_then(|id| match state.jobs.get(&id) {
-            Some(job) => principal.sees(job).then(|| job_status(&state, job)),
+            Some(job) => principal.sees(&state, job).then(|| job_status(&state, job)),
             None => archived.get(&id).copied(),
         });
         if let Some(status) = status {
@@ -57,7 +57,7 @@ async fn archived_statuses(
     let state = state.clone();
     let principal = principal.clone();
     let statuses = shared.group.map_archived(ids, move |job| {
-        principal.sees(job).then(|| (job.id, job_status(&state, job)))
+        principal.sees(&state, job).then(|| (job.id, job_status(&state, job)))
     });
     Ok(statuses.await.map_err(|error| archive_fault(&error))?.into_iter().flatten().collect())
 }

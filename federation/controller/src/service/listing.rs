@@ -69,7 +69,7 @@ pub(crate) fn matching<'a>(
     filter: &'a JobFilter,
     is_selected: impl Fn(&Job) -> bool,
 ) -> impl Iterator<Item = ListedJob<'a>> {
-    let jobs = state.jobs.values().filter(|job| is_selected(job) && principal.sees(job));
+    let jobs = state.jobs.values().filter(|job| is_selected(job) && principal.sees(state, job));
     let mut jobs: Vec<(JobPlace, &Job)> = jobs.map(|job| (JobPlace::of(job), job)).collect();
     jobs.sort_unstable_by(|(left, _), (right, _)| right.cmp(left));
     let mut outlines = Outlines::default();
@@ -172,7 +172,7 @@ pub(crate) async fn list_any(
         }
         for (number, job) in found {
             let spec = job.spec();
-            if principal.sees(&job) && matches(&state, &job, &spec, &args.filter) {
+            if principal.sees(&state, &job) && matches(&state, &job, &spec, &args.filter) {
                 let view =
                     JobView { archived: true, ..view(shared, principal, &state, &job, spec) };
                 if !budget.try_add(&view) {

@@ -1,7 +1,7 @@
 //! Finds the jobs that a text names, in the state and in the archive.
 //!
-//! A complete id has precedence, then an exact name, then a prefix of an id. At each step the state
-//! is searched before the archive. A name refers to the user's own jobs first.
+//! A complete id has precedence, and a text that is both a name and a prefix of another id is an
+//! error. The state is searched before the archive. A name refers to the user's own jobs first.
 //!
 //! Only jobs that the user may see are considered, so a hidden job is reported like an unknown one.
 
@@ -57,7 +57,7 @@ pub(crate) async fn find_by_id<'a>(
         Some(job) => Some(FoundJob::in_state(job)),
         None => shared.group.archived_job(id).await.map_err(|it| archive_fault(&it))?.map(archived),
     };
-    found.filter(|found| principal.sees(&found.job)).ok_or_else(|| {
+    found.filter(|found| principal.sees(state, &found.job)).ok_or_else(|| {
         let fault =
             not_here(shared, Fault::new(FaultCode::NotFound, format!("there is no job {id}")));
         note_miss(shared, request, &id.to_string(), &fault);
@@ -84,6 +84,11 @@ async fn find_anywhere<'a>(
     if query.complete_id().is_none() {
         for owner in [Owner::User, Owner::Any] {
             if let Some(found) = find_by_name(shared, principal, owner, state, query).await? {
+                if let Some(named) = found.first() {
+                    let archived =
+                        archived_by_prefix(shared, principal, state, query.name()).await?;
+                    query.check_unambiguous(state, &named.job, &archived)?;
+                }
                 return add_archived_elements(shared, query, found).await;
             }
         }
@@ -91,7 +96,7 @@ async fn find_anywhere<'a>(
     let found = match query.by_id(state) {
         Ok(ids) => in_state(state, &ids),
         Err(fault) if fault.code == FaultCode::NotFound => {
-            let job = find_archived_by_id(shared, principal, query.name()).await?;
+            let job = find_archived_by_id(shared, principal, state, query.name()).await?;
             let job = job.ok_or_else(|| not_here(shared, fault.clone()))?;
             if !query.has_elements() {
                 return Ok(vec![archived(job)]);
@@ -162,8 +167,9 @@ async fn find_by_name<'a>(
         };
     let elements = query.elements();
     let principal = principal.clone();
+    let state = state.clone();
     let latest = shared.group.archived_named(query.name(), 1, move |job| {
-        elements.include(job) && owner.scope(&principal).includes(job)
+        elements.include(job) && owner.scope(&principal).includes(&state, job)
     });
     match latest.await.map_err(|error| archive_fault(&error))?.pop() {
         Some(job) => Ok(Some(vec![archived(job)])),
@@ -174,22 +180,34 @@ async fn find_by_name<'a>(
 async fn find_archived_by_id(
     shared: &Shared,
     principal: &Principal,
+    state: &State,
     text: &str,
 ) -> Result<Option<Job>, Fault> {
     if let Ok(id) = text.parse::<JobId>() {
         let job = shared.group.archived_job(id).await.map_err(|error| archive_fault(&error))?;
-        return Ok(job.filter(|job| principal.sees(job)));
+        return Ok(job.filter(|job| principal.sees(state, job)));
     }
-    let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let most = if principal.sees_all_accounts { 2 } else { PREFIX_MATCHES_MAX };
-    let found = shared.group.archived_between(from, to, most).await;
-    let mut found = found.map_err(|error| archive_fault(&error))?;
-    found.retain(|job| principal.sees(job));
+    let mut found = archived_by_prefix(shared, principal, state, text).await?;
     if found.len() > 1 {
         let message = format!("`{text}` is the beginning of several archived jobs");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("give more of the id"));
     }
     Ok(found.pop())
+}
+
+/// The first archived jobs whose ids begin with the text.
+async fn archived_by_prefix(
+    shared: &Shared,
+    principal: &Principal,
+    state: &State,
+    text: &str,
+) -> Result<Vec<Job>, Fault> {
+    let Some((from, to)) = ids_from(text) else { return Ok(Vec::new()) };
+    let most = if principal.sees_all_accounts { 2 } else { PREFIX_MATCHES_MAX };
+    let found = shared.group.archived_between(from, to, most).await;
+    let mut found = found.map_err(|error| archive_fault(&error))?;
+    found.retain(|job| principal.sees(state, job));
+    Ok(found)
 }
 
 /// The selected elements of the array that the archived `member` belongs to; none if there are

@@ -353,7 +353,7 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Method::NodeReboot => maintenance::reboot(shared, request).await,
         Method::NodeRename => maintenance::rename(shared, request).await,
         Method::NodeName => maintenance::new_name(shared, request).await,
-        Method::AccountRemove => quota::remove_account(shared, request).await,
+        Method::AccountRemove => quota::purge(shared, request).await,
         Method::SiteSet => settings::change(shared, request).await,
         Method::NodeFence => site::fence(shared, request).await,
         Method::GpuWithhold => site::withhold(shared, request).await,
@@ -444,7 +444,7 @@ fn read(shared: &Arc<Shared>, request: &ClientRequest, state: &State) -> Result<
     } else if method == Method::GpuList {
         site::gpus(shared, request, state)
     } else if method == Method::SiteList || method == Method::Capacity {
-        Ok(site::sites(shared, state))
+        site::sites(shared, request, state)
     } else if method == Method::GrantList {
         site::grants(shared, request, state)
     } else if method == Method::LoanList {

@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::SetStorageLimit;
 use federation_core::{
-    Command, Redaction, RemoveAccount, RemoveQuota, Reply, SetCpuQuota, SetPriorities, SetQuota,
-    State, guest_uid_views, no_quota, quota_remarks, quota_views,
+    Command, Redaction, RemoveAccount, RemoveQuota, SetCpuQuota, SetPriorities, SetQuota, State,
+    guest_uid_views, no_quota, quota_remarks, quota_views,
 };
+use federation_core::{SetStorageLimit, rehearse_purge};
 use specs::fault::{Fault, FaultCode};
-use specs::id::AccountId;
+use specs::id::{AccountId, Revision};
 use specs::quota::Limit;
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
-use specs::wire::client::{Empty, QuotaChanged, QuotaListRequest, QuotaViews, SetQuotaRequest};
+use specs::wire::client::{
+    Empty, PurgeRequest, QuotaChanged, QuotaListRequest, QuotaViews, SetQuotaRequest,
+};
 use specs::wire::method::Method;
 
 use crate::access::audited;
@@ -141,18 +143,24 @@ async fn remove(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     Ok(encode(&Empty {}))
 }
 
-pub(crate) async fn remove_account(
-    shared: &Arc<Shared>,
-    request: &ClientRequest,
-) -> Result<Bytes, Fault> {
-    let specs::wire::client::RemoveQuotaRequest { account } = decode(request)?;
+/// Purges an account, or lists what that would delete.
+pub(crate) async fn purge(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let PurgeRequest { account, mut listed_in, list } = decode(request)?;
     let state = shared.confirm().await?;
     check_version(&state, "purging an account", ClusterVersion::WORKFLOWS)?;
-    let command = Command::RemoveAccount(RemoveAccount { account: account.clone() });
-    if let Reply::NoOp(_) = audited::propose(shared, request, command).await? {
-        let fault = no_quota(&state, &account, None);
-        return Err(Fault { message: format!("there is no account {account}"), ..fault });
+    if let Some(account) = list {
+        return Ok(encode(&shared.run_long(|| rehearse_purge(&state, &account))?));
     }
+    let account = account
+        .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "the request names no account"))?;
+    if state.version < ClusterVersion::TENANTS {
+        listed_in = Revision(0);
+    }
+    if listed_in == Revision(0) {
+        shared.run_long(|| rehearse_purge(&state, &account))?;
+    }
+    let command = Command::RemoveAccount(RemoveAccount { account, listed_in });
+    audited::propose(shared, request, command).await?;
     Ok(encode(&Empty {}))
 }
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_core::{Command, RemoveDataSet, Reply, SetCosts, SetDataSet, SetLink, SetWeights};
+use federation_core::{
+    Command, RemoveDataSet, Reply, SetCosts, SetDataSet, SetLink, SetWeights, default_data_owner,
+};
 use specs::fault::{Fault, FaultCode};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -44,7 +46,10 @@ async fn set_weights(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
 }
 
 async fn set_data(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let SetDataSetRequest { name, set } = decode(request)?;
+    let SetDataSetRequest { name, mut set, is_public } = decode(request)?;
+    if set.account.is_none() && !is_public {
+        set.account = default_data_owner(&shared.confirm().await?, &name);
+    }
     propose(shared, request, Command::SetDataSet(SetDataSet { name, set })).await
 }
 

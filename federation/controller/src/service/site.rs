@@ -12,6 +12,7 @@ use federation_core::{
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::NamedNumbers;
 use specs::id::NodeId;
+use specs::site::PeeringStage;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -167,11 +168,13 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
             format!("`federation node drain {node} --wait` first; with --force they are lost");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
+    let jobs = state.leases_of(&node).map(|lease| lease.job).collect();
+    let removed = NodeRemoved { pending: String::new(), jobs, pending_files: pending };
     if let Some(removal) = removals::node_removal(shared, &state, &node) {
         match audited::propose(shared, request, Command::RemoveNode(removal)).await {
             // A job was placed there in the meantime, or waits for its files.
             Err(fault) if force && fault.code == FaultCode::Conflict => {}
-            outcome => return outcome.map(|_| encode(&NodeRemoved { pending: String::new() })),
+            outcome => return outcome.map(|_| encode(&removed)),
         }
     }
     let waiting = waits_there(&state, &node);
@@ -185,7 +188,7 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
     audited::propose(shared, request, Command::RevokeNode(command)).await?;
     if let Some(removal) = removals::node_removal(shared, &shared.group.state(), &node) {
         audited::propose(shared, request, Command::RemoveNode(removal)).await?;
-        return Ok(encode(&NodeRemoved { pending: String::new() }));
+        return Ok(encode(&removed));
     }
     let pending = match waiting {
         Some(fault) => format!(
@@ -196,7 +199,7 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
             format!("its jobs are placed again when their leases have expired, in about {left} s")
         }
     };
-    Ok(encode(&NodeRemoved { pending }))
+    Ok(encode(&NodeRemoved { pending, ..removed }))
 }
 
 pub(crate) fn gpus(
@@ -262,19 +265,29 @@ pub(crate) async fn withhold(
     Ok(encode(&Empty {}))
 }
 
-pub(crate) fn sites(shared: &Shared, state: &State) -> Bytes {
+pub(crate) fn sites(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<Bytes, Fault> {
+    let redaction = Redaction::new(state, request.principal()?);
     let capacity = site_capacity(state);
     let mut sites = shared.with_view(|leader| site_views(state, capacity, leader));
     for view in &mut sites {
+        redaction.site(view);
         if view.own {
             view.recovers_until = recovery::own_end(shared, state);
+            continue;
+        }
+        // This site refuses the requests of a peer that it has left by force.
+        if state.peering(&view.site).stage == PeeringStage::Forced {
             continue;
         }
         view.recovers_until = recovery::peer_end(shared, &view.site);
         view.trouble = shared.alarms.of_site(&view.site);
         view.link_errors = link_errors(shared, &view.site);
     }
-    encode(&SiteViews { revision: state.revision, sites })
+    Ok(encode(&SiteViews { revision: state.revision, sites }))
 }
 
 pub(crate) fn grants(

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use fabric_quic::identity::Identity;
 use federation_core::{
     Command, EvictFolders, FolderCaller, KeyCheck, RecordFolder, SpaceShortage, State, WriteOrigin,
-    authenticate, check_node_key, check_read, check_write, select_evictions, takes_new_files,
+    authenticate, check_list, check_node_key, check_read, check_write, select_evictions,
+    takes_new_files,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{KeyId, SiteId, StoreId};
@@ -48,15 +49,20 @@ pub(crate) async fn report(shared: &Shared, request: &ClientRequest) -> Result<B
 /// Decides whether the caller of a store may read or write, and evicts folders for a write.
 pub(crate) async fn access(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
     let store = store_name(request)?;
-    let AccessQuery { caller, access, short_bytes } = decode(request)?;
+    let AccessQuery { caller, access, short_bytes, limits_reads } = decode(request)?;
     let state = shared.confirm().await?;
+    let mut content_refusal = None;
     let checked = identify(shared, &state, &caller).and_then(|caller| match &access {
+        FolderAccess::Read(id) if limits_reads => {
+            content_refusal = check_read(&state, &caller, id).err();
+            check_list(&state, &caller, id).map(|()| None)
+        }
         FolderAccess::Read(id) => check_read(&state, &caller, id).map(|()| None),
         FolderAccess::Write(write) => check_write(&state, &caller, write),
     });
     let origin = checked.inspect_err(|fault| note_refusal(shared, request, &caller, fault))?;
     let FolderAccess::Write(write) = &access else {
-        return Ok(encode(&AccessGranted { evicted: Vec::new() }));
+        return Ok(encode(&AccessGranted { evicted: Vec::new(), content_refusal }));
     };
     check_takes_files(&state, store, write)?;
     let is_counted = matches!(origin, Some(WriteOrigin::Upload | WriteOrigin::Attempt));
@@ -71,7 +77,7 @@ pub(crate) async fn access(shared: &Shared, request: &ClientRequest) -> Result<B
         let state = shared.group.state();
         evicted.retain(|id| !state.folders.contains(id));
     }
-    Ok(encode(&AccessGranted { evicted }))
+    Ok(encode(&AccessGranted { evicted, content_refusal }))
 }
 
 fn check_takes_files(state: &State, name: &StoreId, write: &WriteRequest) -> Result<(), Fault> {
@@ -147,8 +153,13 @@ fn is_of_peer(state: &State, site: &SiteId, key: KeyId) -> bool {
         && !entries.any(|entry| matches!(&entry.subject, Revoked::Key(it) if it.key == key))
 }
 
+/// Records the store's caller as the actor, and the store as the object.
 fn note_refusal(shared: &Shared, request: &ClientRequest, caller: &StoreCaller, fault: &Fault) {
-    if matches!(fault.code, FaultCode::Forbidden | FaultCode::TokenInvalid) {
-        audited::note_refusal(shared, request, &caller.identity, fault.code);
+    if !matches!(fault.code, FaultCode::Forbidden | FaultCode::TokenInvalid) {
+        return;
     }
+    let identity = Identity::parse(&caller.identity).unwrap_or(Identity::Anonymous);
+    let refused = ClientRequest::own(identity, caller.key, request.method, Vec::new());
+    let object = store_name(request).map(|name| format!("store/{name}")).unwrap_or_default();
+    audited::note_refusal(shared, &refused, &object, fault.code);
 }

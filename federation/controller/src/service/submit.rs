@@ -205,6 +205,9 @@ async fn prepare(
     let id = stored_id(shared, request.principal()?, submit.request);
     let spec =
         in_scope(shared, request, state, with_known_account(request, state, &id, submit.spec))?;
+    if !state.requests.contains(&id) {
+        check_data_sets(shared, request, state, &spec)?;
+    }
     let spec = with_priority(state, &submitter, Some(&id), spec);
     let spec = with_known_options(state, spec);
     let spec = if spec.files.is_some() {
@@ -262,6 +265,21 @@ pub(crate) fn in_scope(
         Arc::make_mut(&mut spec).account = account;
     }
     Ok(spec)
+}
+
+/// Refuses a data set that is unknown, or that the user may not see. This precedes every check whose
+/// answer depends on the data set's rules or size.
+pub(super) fn check_data_sets(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    spec: &JobSpec,
+) -> Result<(), Fault> {
+    if spec.data.is_empty() || state.version < ClusterVersion::SITES {
+        return Ok(());
+    }
+    let principal = request.principal()?;
+    shared.with_leader(|leader, now| check_data(state, leader, now, principal, spec))?
 }
 
 /// The id under which a request is recorded. Each user has its own ids, so that it can neither
@@ -356,9 +374,6 @@ pub(crate) fn check(
     if spec.due(at).is_some_and(|due| due <= at) {
         let message = "the job is not valid: spec.time.finishBy: has passed";
         return Err(Fault::new(FaultCode::InvalidArgument, message));
-    }
-    if !spec.data.is_empty() {
-        shared.with_leader(|leader, now| check_data(state, leader, now, spec))??;
     }
     placeable(shared, state, spec)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fabric_quic::pki::key_id;
 use federation_core::{
     AddUser, AddUserToken, Command, NewToken, RemoveUser, RevokeUserKey, State, UpdateUser,
-    active_jobs, no_user, principal_view, unknown_accounts, user_view,
+    active_jobs, check_not_revived, no_user, principal_view, unknown_accounts, user_view,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, KeyId, UserId};
@@ -39,15 +39,16 @@ async fn confirm(shared: &Shared) -> Result<State, Fault> {
 }
 
 pub(crate) async fn add(shared: &Shared, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let UserAdd { user, role, accounts, expires_at, open_id, token } = decode(request)?;
+    let UserAdd { user, role, accounts, expires_at, open_id, token, unix_name } = decode(request)?;
     let state = confirm(shared).await?;
     let at = shared.env.clock.wall();
     check_expiry(expires_at, at)?;
+    check_not_revived(&state, &accounts)?;
     let token = new_token(shared, token, at)?;
     let key = token.key;
     let new_accounts = unknown_accounts(&state, &accounts);
     let rights = UserRights { role, accounts, expires_at, accepts_unknown_keys: false };
-    let command = Command::AddUser(AddUser { user, rights, open_id, token, at });
+    let command = Command::AddUser(AddUser { user, rights, open_id, token, at, unix_name });
     audited::propose(shared, request, command).await?;
     Ok(registered(shared, key, new_accounts))
 }
@@ -98,6 +99,7 @@ pub(crate) async fn set(shared: &Shared, request: &ClientRequest) -> Result<Byte
     check_expiry(change.expires_at.filter(|end| *end != Timestamp(0)), shared.env.clock.wall())?;
     let name = change.user.clone();
     let named = change.accounts.as_ref().map(|list| list.accounts.as_slice());
+    check_not_revived(&state, named.unwrap_or_default())?;
     let new_accounts = unknown_accounts(&state, named.unwrap_or_default());
     audited::propose(shared, request, Command::UpdateUser(UpdateUser { change })).await?;
     Ok(encode(&UserChanged { user: view(&shared.group.state(), &name)?, new_accounts }))

@@ -123,7 +123,13 @@ impl Site {
         };
         let client = self.connect(self.leader).await;
         let added: ControllerAdded = ask(&client, Method::ControllerAdd, &question).await;
-        let options = MemberOptions { listen, advertise: None, metrics: None, store: None };
+        let options = MemberOptions {
+            listen,
+            advertise: None,
+            metrics: None,
+            store: None,
+            tables: String::new(),
+        };
         federation_controller::write_member(env, &dir, &options, &added, key).unwrap();
         self.controllers.push(Controller::start(env, dir));
         let client = self.connect(listen).await;

@@ -34,6 +34,8 @@ pub(crate) fn no_change(name: &str) -> UserSet {
         expires_at: None,
         open_id: None,
         known_keys_only: false,
+        removes_unix_name: false,
+        unix_name: None,
     }
 }
 
@@ -53,6 +55,7 @@ impl Site {
             expires_at: None,
             open_id: None,
             token: TokenRequest { public_key, ttl: HOUR, is_reusable: false, role: None },
+            unix_name: None,
         };
         let registered = ask(&self.connect(self.leader).await, Method::UserAdd, &question).await;
         self.complete(secret, TokenKind::Login, name, &registered)

@@ -120,7 +120,7 @@ fn check_jobs(state: &State, principal: &Principal, ids: &[JobId]) -> Result<(),
         return Ok(());
     }
     let mut jobs = ids.iter().filter_map(|id| state.jobs.get(id));
-    match jobs.find(|job| !principal.sees(job)) {
+    match jobs.find(|job| !principal.sees_account(&job.account())) {
         Some(job) => Err(Fault::new(FaultCode::NotFound, format!("there is no job {}", job.id))),
         None => Ok(()),
     }

@@ -9,7 +9,7 @@ use specs::signals::{
     CARBON_MAX, CostFigure, DATA_BYTES_MAX, DATA_RULES_MAX, DATA_SETS_MAX, LINK_MBIT_MAX,
     PRICE_MAX, PRICES_MAX, PUE_MAX, PUE_MIN, Price, SiteCosts, WATER_MAX, Weights,
 };
-use specs::unit::{MicroEuro, Millis, Timestamp};
+use specs::unit::{MicroEuro, Millis};
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
@@ -64,16 +64,16 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Re
         signals.prices.retain(|price| price.class != new.class);
         signals
             .prices
-            .push(Price { class: new.class.clone(), signal: figure(new.price.0, command.at) });
+            .push(Price { class: new.class.clone(), signal: figure(new.price.0, command) });
     }
     signals.prices.sort_by(|one, other| one.class.cmp(&other.class));
     if signals.prices.len() > PRICES_MAX {
         return refuse(alloc::format!("a site has at most {PRICES_MAX} prices"));
     }
-    signals.energy = request.energy.map(|price| figure(price.0, command.at)).or(signals.energy);
-    signals.pue = request.pue.map(|value| figure(value, command.at)).or(signals.pue);
-    signals.carbon = request.carbon.map(|value| figure(value, command.at)).or(signals.carbon);
-    signals.water = request.water.map(|value| figure(value, command.at)).or(signals.water);
+    signals.energy = request.energy.map(|price| figure(price.0, command)).or(signals.energy);
+    signals.pue = request.pue.map(|value| figure(value, command)).or(signals.pue);
+    signals.carbon = request.carbon.map(|value| figure(value, command)).or(signals.carbon);
+    signals.water = request.water.map(|value| figure(value, command)).or(signals.water);
     signals.revision = state.revision;
     let is_empty = signals == SiteCosts { revision: state.revision, ..SiteCosts::default() };
     state.agreed.signals = (!is_empty).then(|| Arc::new(signals));
@@ -81,8 +81,9 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Re
     Reply::Done
 }
 
-fn figure(value: u64, set_at: Timestamp) -> CostFigure {
-    CostFigure { value, set_at, age: Millis::ZERO }
+fn figure(value: u64, command: &SetCosts) -> CostFigure {
+    let expires_after = command.request.expires_after;
+    CostFigure { value, set_at: command.at, age: Millis::ZERO, expires_after }
 }
 
 fn sync_peers(state: &State, fx: &mut Effects) {
@@ -110,7 +111,7 @@ pub(crate) fn set_weights(state: &mut State, fx: &mut Effects, command: &SetWeig
     if let Some(refusal) = refusal {
         return refusal;
     }
-    let is_usual = command.weights == Weights::default();
+    let is_usual = command.weights == Weights::default_at(state.version);
     state.agreed.weights = (!is_usual).then(|| Arc::new(command.weights.clone()));
     fx.insert(Effect::Plan);
     Reply::Done
@@ -178,6 +179,8 @@ mod tests {
     use specs::signals::{DataSet, Link};
     use specs::wire::client::{SetCostsRequest, SetPriceRequest};
 
+    use specs::unit::Timestamp;
+
     use super::*;
     use crate::apply::apply;
     use crate::command::{Command, SetVersion};
@@ -198,6 +201,7 @@ mod tests {
             carbon: None,
             water: None,
             clear: false,
+            expires_after: Millis::ZERO,
         }
     }
 
@@ -262,7 +266,7 @@ mod tests {
     #[test]
     fn the_number_of_data_sets_is_limited() {
         let mut state = site();
-        let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![] };
+        let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![], account: None };
         let command = |nth: usize| {
             let name = alloc::format!("set-{nth}").parse().unwrap();
             Command::SetDataSet(SetDataSet { name, set: set.clone() })
@@ -286,9 +290,9 @@ mod tests {
             at: Timestamp(7),
         };
         let name: specs::id::DataName = "a".parse().unwrap();
-        let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![] };
+        let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![], account: None };
         let peer: specs::id::SiteId = "giga".parse().unwrap();
-        let weights = Weights { wait: MicroEuro(5), ..Weights::default() };
+        let weights = Weights { wait: MicroEuro(5), ..Weights::default_at(ClusterVersion::STORES) };
         let kept: [(Command, &[u8]); 5] = [
             (Command::SetCosts(signals), &[0x82, 0x05, 7, 0x0a, 3, 0x18, 0xcc, 0x08, 0x10, 7]),
             (Command::SetWeights(SetWeights { weights }), WEIGHTS),

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Epoch, JobId, LeaseId, NodeId, SiteId};
+use specs::id::{Epoch, JobId, LeaseId, NodeId, SiteId, UserId};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
@@ -55,10 +55,12 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     if command.jobs.iter().any(|id| state.jobs.contains(id)) {
         return Reply::Refused(Fault::new(FaultCode::Internal, "the stamped job id is taken"));
     }
+    let user = UserId::new(&command.submitter).ok().and_then(|name| state.users.get(&name));
+    let unix_name = user.and_then(|user| user.unix_name.clone()).map(Box::new);
     for (array_index, &id) in (0..).zip(&command.jobs) {
         let new =
             Job::queued(id, command.spec.clone(), &command.submitter, command.at, state.revision);
-        let job = Job { array_index, ..new };
+        let job = Job { array_index, unix_name: unix_name.clone(), ..new };
         state.queue.insert(job.queue_key(), job.spec.time_limit());
         state.agreed.jobs.insert(id, job);
     }

@@ -12,9 +12,7 @@ use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
 use super::uid_pool;
-use crate::command::{
-    PartPlan, RemoveAccount, RemoveQuota, Reply, SetCpuQuota, SetPriorities, SetQuota,
-};
+use crate::command::{PartPlan, RemoveQuota, Reply, SetCpuQuota, SetPriorities, SetQuota};
 use crate::state::charge::{ArrayLimit, Charge, GpuUse, add, charge_of, keys};
 use crate::state::{Job, JobPhase, State};
 
@@ -152,59 +150,6 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveQuota)
     state.agreed.storage_limits.remove(&command.account);
     fx.insert(Effect::Plan);
     Reply::Done
-}
-
-/// All or nothing: an account that is still in use stays as it is.
-pub(crate) fn remove_account(
-    state: &mut State,
-    fx: &mut Effects,
-    command: &RemoveAccount,
-) -> Reply {
-    if state.version < ClusterVersion::WORKFLOWS {
-        return Reply::NoOp("the site's version removes no accounts");
-    }
-    if let Err(fault) = check_unused(state, &command.account) {
-        return Reply::Refused(fault);
-    }
-    let recorded: Vec<AccountId> = state
-        .recent
-        .keys()
-        .filter(|account| account.is_within(&command.account))
-        .cloned()
-        .collect();
-    let had_quota = state.agreed.quotas.remove(&command.account);
-    let had_identity = uid_pool::retire(state, &command.account);
-    let had_logins = super::registry::remove_all(state, &command.account);
-    let had_files = super::files::folders::delete_of_account(state, &command.account);
-    if !had_quota && !had_identity && !had_logins && !had_files && recorded.is_empty() {
-        return Reply::NoOp("there is no such account");
-    }
-    for account in &recorded {
-        state.agreed.recent.remove(account);
-    }
-    fx.insert(Effect::Plan);
-    Reply::Done
-}
-
-fn check_unused(state: &State, account: &AccountId) -> Result<(), Fault> {
-    let below = state.quotas.keys().find(|it| *it != account && it.is_within(account));
-    if let Some(below) = below {
-        let message = alloc::format!("the subaccount {below} has a quota");
-        let hint = alloc::format!("remove it first: `federation quota rm {below} --purge`");
-        return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
-    }
-    let reserved = state.reservations.iter().find(|(_, it)| it.account.is_within(account));
-    if let Some((name, _)) = reserved {
-        let message = alloc::format!("{account} has the reservation {name}");
-        return Err(Fault::new(FaultCode::Conflict, message).with_hint("delete it first"));
-    }
-    let mut open = state.jobs.values().filter(|job| !job.has_ended());
-    if let Some(job) = open.find(|job| job.account().is_within(account)) {
-        let message = alloc::format!("{account} has jobs that have not ended, such as {}", job.id);
-        let hint = "cancel them, or wait until they have ended";
-        return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
-    }
-    Ok(())
 }
 
 /// Recharges all running local jobs with the current class of their GPUs.

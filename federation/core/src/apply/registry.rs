@@ -49,7 +49,7 @@ pub(super) fn remove_all(state: &mut State, account: &AccountId) -> bool {
     !keys.is_empty()
 }
 
-fn keys_within<'a>(
+pub(crate) fn keys_within<'a>(
     state: &'a State,
     account: &'a AccountId,
 ) -> impl Iterator<Item = &'a RegistryLoginKey> {

@@ -15,6 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::peer::LoanBody;
 
 use super::era::era;
+use crate::rules::account::identities_within;
 use crate::state::charge::account_of;
 use crate::state::uid_pool::{AccountIdentity, GuestAccount};
 use crate::state::{Lease, State};
@@ -74,7 +75,7 @@ pub(super) fn for_guest(state: &mut State, home: &SiteId, loan: &LoanBody) -> u3
 
 /// Removes the identities of an account and its subaccounts. Returns false if there were none.
 pub(super) fn retire(state: &mut State, account: &AccountId) -> bool {
-    let retired: Vec<AccountId> = within(state, account).cloned().collect();
+    let retired: Vec<AccountId> = identities_within(state, account).cloned().collect();
     for account in &retired {
         state.agreed.identities.remove(account);
     }
@@ -175,12 +176,5 @@ fn identity_of(state: &State, account: &AccountId) -> AccountIdentity {
 
 fn has_too_many_relatives(state: &State, account: &AccountId) -> bool {
     let Some(top) = account.line().next() else { return false };
-    within(state, &top).nth(SUBACCOUNTS_MAX - 1).is_some()
-}
-
-/// The account and its subaccounts, as far as they have an identity.
-fn within<'a>(state: &'a State, account: &'a AccountId) -> impl Iterator<Item = &'a AccountId> {
-    let from = state.identities.range(account.clone()..).map(|(other, _)| other);
-    let prefixed = from.take_while(|other| other.as_str().starts_with(account.as_str()));
-    prefixed.filter(|other| other.is_within(account))
+    identities_within(state, &top).nth(SUBACCOUNTS_MAX - 1).is_some()
 }

@@ -12,6 +12,7 @@
 
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::SIZED_SINCE;
+use specs::id::Revision;
 use specs::version::{ClusterVersion, Versions};
 
 use super::{access, quota, sized_classes, uid_pool};
@@ -24,7 +25,7 @@ use crate::state::State;
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::STORES;
+const NEWEST: ClusterVersion = ClusterVersion::TENANTS;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -34,6 +35,11 @@ impl Command {
     #[allow(clippy::too_many_lines, reason = "a table with a line for each command")]
     pub fn since(&self) -> ClusterVersion {
         match self {
+            Self::RemoveAccount(it) if it.listed_in > Revision(0) => ClusterVersion::TENANTS,
+            Self::SetDataSet(it) if it.set.account.is_some() => ClusterVersion::TENANTS,
+            Self::SetCosts(it) if it.request.expires_after.0 > 0 => ClusterVersion::TENANTS,
+            Self::AddUser(it) if it.unix_name.is_some() => ClusterVersion::TENANTS,
+            Self::UpdateUser(it) if it.change.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::FoundSite(_)
             | Self::AdmitJobs(_)
             | Self::CancelJob(_)

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use specs::codec::Blob;
 use specs::fault::FaultCode;
-use specs::id::{CallId, ControllerId, KeyId, NodeId, SiteId, UserId};
+use specs::id::{CallId, ControllerId, KeyId, NodeId, SiteId, UnixName, UserId};
 use specs::unit::Timestamp;
 use specs::wire::client::{Actor, KeyKind, OpenIdIdentity, UserRights, UserRole, UserSet};
 use specs::wire::method::Method;
@@ -67,6 +67,7 @@ specs::message! {
         3 => open_id: Option<OpenIdIdentity>,
         4 => token: NewToken,
         5 => at: Timestamp,
+        6 => unix_name: Option<UnixName>,
     }
 
     pub struct UpdateUser {

@@ -92,16 +92,10 @@ fn capacity_of(state: &State, counts: fn(&Node) -> bool) -> Vec<ClassCapacity> {
     for node in state.nodes.values().filter(|node| counts(node)) {
         let gpus = node.gpus.iter().filter(|gpu| gpu.is_fit());
         let on_node: BTreeSet<&GpuClass> = gpus.map(|gpu| &gpu.info.class).collect();
-        let all = CpuMemory::of_node(&node.facts);
         let free = resources::left(state, node);
         for name in on_node {
             let Some(class) = classes.get_mut(name) else { continue };
-            class.cpu_milli += all.cpu_milli;
-            class.cpu_milli_free += free.cpu_milli;
-            class.memory_mib += all.memory_mib;
-            class.memory_mib_free += free.memory_mib;
-            class.node_cpu_milli_max = class.node_cpu_milli_max.max(node.facts.cpu_milli);
-            class.node_memory_mib_max = class.node_memory_mib_max.max(node.facts.memory_mib);
+            add_cpu_and_memory(class, node, free);
             let names = node.facts.attributes.iter().map(|(name, value)| attribute(name, value));
             attributes.entry(name).or_default().extend(names);
         }
@@ -111,6 +105,27 @@ fn capacity_of(state: &State, counts: fn(&Node) -> bool) -> Vec<ClassCapacity> {
         set_attributes(class, names.into_iter());
     }
     classes.into_values().collect()
+}
+
+/// The usable nodes that have no GPUs; none without such nodes. They are not offered to peers.
+pub(crate) fn without_gpus(state: &State) -> Option<ClassCapacity> {
+    let mut class = empty(&GpuClass::new("cpu").ok()?);
+    class.reports_attributes = false;
+    for node in state.nodes.values().filter(|node| node.gpus.is_empty() && node.is_usable()) {
+        class.nodes += 1;
+        add_cpu_and_memory(&mut class, node, resources::left(state, node));
+    }
+    (class.nodes > 0).then_some(class)
+}
+
+fn add_cpu_and_memory(class: &mut ClassCapacity, node: &Node, free: CpuMemory) {
+    let all = CpuMemory::of_node(&node.facts);
+    class.cpu_milli += all.cpu_milli;
+    class.cpu_milli_free += free.cpu_milli;
+    class.memory_mib += all.memory_mib;
+    class.memory_mib_free += free.memory_mib;
+    class.node_cpu_milli_max = class.node_cpu_milli_max.max(node.facts.cpu_milli);
+    class.node_memory_mib_max = class.node_memory_mib_max.max(node.facts.memory_mib);
 }
 
 /// Sets the attributes, which must be sorted, unless there are too many to report.

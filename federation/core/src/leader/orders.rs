@@ -221,5 +221,5 @@ pub(crate) fn endpoint_of(state: &State, lease: &Lease) -> Option<JobEndpoint> {
 fn own_submitter(state: &State, lease: &Lease) -> String {
     let is_own = state.own() == Some(&lease.home);
     let job = state.jobs.get(&lease.job).filter(|_| is_own);
-    job.map(|job| job.submitter.clone()).unwrap_or_default()
+    job.map(|job| job.unix_user().into()).unwrap_or_default()
 }

@@ -8,12 +8,15 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, ControllerId, KeyId, NodeId, ReservationName, Revision, UserId};
+use specs::id::{
+    AccountId, ControllerId, DataName, KeyId, NodeId, ReservationName, Revision, UserId,
+};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::{KeyKind, KeyView, UserRights, UserRole};
 use specs::wire::method::Method;
 
+use super::account::is_purged;
 use super::reservation;
 use crate::state::access::{FIRST_ADMIN, KeyHolder, KeyRecord, User};
 use crate::state::{Job, State};
@@ -57,13 +60,10 @@ impl Principal {
     /// # Errors
     /// `forbidden`, with the roles that may.
     pub fn authorize(&self, method: Method) -> Result<(), Fault> {
-        let permission = method.permission();
-        if permission.is_granted(self.role, self.sees_all_accounts) {
+        if method.permission().is_granted(self.role, self.sees_all_accounts) {
             return Ok(());
         }
-        let message = format!("{} ({}) may not call {method}", self.user, self.role);
-        let hint = format!("only {} may; see `federation user whoami`", permission.holders());
-        Err(Fault::new(FaultCode::Forbidden, message).with_hint(hint))
+        Err(method.refusal(&format!("{} ({})", self.user, self.role)))
     }
 
     /// Checks that the principal may read the values of the variables of the jobs that it sees.
@@ -84,15 +84,23 @@ impl Principal {
         self.sees_all_accounts || self.accounts.iter().any(|own| account.is_within(own))
     }
 
+    /// The jobs of a purged account are visible only to users that see all accounts.
     #[must_use]
-    pub fn sees(&self, job: &Job) -> bool {
-        self.sees_all_accounts || self.sees_account(&job.account())
+    pub fn sees(&self, state: &State, job: &Job) -> bool {
+        self.sees_all_accounts || (self.sees_account(&job.account()) && !is_purged(state, job))
     }
 
-    /// True if the principal may see and use the reservations of that account: its own accounts,
-    /// their sub-accounts and their ancestors.
+    /// False for a data set of another account. This site's record also covers the copies at peers.
     #[must_use]
-    pub fn sees_reservations_of(&self, account: &AccountId) -> bool {
+    pub fn sees_data_set(&self, state: &State, name: &DataName) -> bool {
+        let owner = state.data_sets.get(name).and_then(|set| set.account.as_ref());
+        owner.is_none_or(|owner| self.sees_resources_of(owner))
+    }
+
+    /// True if the principal may see and use the reservations, registry logins and data sets of that
+    /// account: its own accounts, their sub-accounts and their ancestors.
+    #[must_use]
+    pub fn sees_resources_of(&self, account: &AccountId) -> bool {
         self.sees_account(account) || self.accounts.iter().any(|own| own.is_within(account))
     }
 
@@ -135,7 +143,7 @@ impl Principal {
     /// `not-found`.
     pub fn check_reservation(&self, state: &State, name: &ReservationName) -> Result<(), Fault> {
         match state.reservations.get(name) {
-            Some(reservation) if self.sees_reservations_of(&reservation.account) => Ok(()),
+            Some(reservation) if self.sees_resources_of(&reservation.account) => Ok(()),
             Some(_) | None => Err(reservation::unknown(name)),
         }
     }

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use specs::id::{GpuClass, GrantId, SiteId};
 use specs::site::{LendRule, LendTerms};
 use specs::unit::{GpuCount, Timestamp};
+use specs::wire::peer::LendingPause;
 
 use super::recall;
 use crate::state::{Grant, GrantSlot, State};
@@ -60,6 +61,17 @@ pub(crate) fn weight(state: &State, home: &SiteId) -> u32 {
 pub(crate) fn granted_of(state: &State, class: &GpuClass) -> GpuCount {
     let slots = state.grants.values().flat_map(|grant| &grant.slots);
     count(slots.filter(|slot| slot.class == *class).map(|slot| slot.gpus.len()).sum())
+}
+
+/// The classes of which a recall holds GPUs.
+pub(crate) fn pauses(state: &State, at: Timestamp) -> Vec<LendingPause> {
+    let active = state.recall_holds.iter().filter(|(_, hold)| hold.is_active(at));
+    let pauses = active.map(|(class, hold)| LendingPause {
+        class: class.clone(),
+        gpus: hold.gpus,
+        remaining: hold.until.since(at),
+    });
+    pauses.collect()
 }
 
 /// The most GPUs of the class that may be granted while a recall holds some; none without a hold.

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
-use specs::id::{ControllerId, KeyId, NodeId, Revision, UserId};
+use specs::id::{ControllerId, KeyId, NodeId, Revision, UnixName, UserId};
 use specs::unit::Timestamp;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
@@ -29,6 +29,8 @@ specs::message! {
         /// Its jobs may use the account of its own name without a quota. Only [`FIRST_ADMIN`] has
         /// this, as before sites had users.
         6 => has_own_account: bool,
+        /// None if its Unix user has the same name, and below [`ClusterVersion::TENANTS`].
+        7 => unix_name: Option<UnixName>,
     }
 
     /// A public key that the site accepts.

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, Revision, SiteId};
+use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, Revision, SiteId, UnixName};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::site::Notice;
@@ -62,6 +62,8 @@ specs::message! {
         /// None without `spec.resume`, before the first attempt, and below
         /// [`ClusterVersion::USERS`].
         80 => service: Option<Box<ServiceRecord>>,
+        /// Its submitter's Unix name at the admission. The job may outlive that user.
+        140 => unix_name: Option<Box<UnixName>>,
     }
 
     /// A job that waits to be placed.
@@ -183,6 +185,7 @@ impl Job {
             tries: None,
             is_limit_changed: false,
             service: None,
+            unix_name: None,
         }
     }
 
@@ -232,6 +235,11 @@ impl Job {
     #[must_use]
     pub fn account(&self) -> AccountId {
         self.spec.account().unwrap_or_else(|| charge::account_of(&self.submitter))
+    }
+
+    /// The Unix user of its submitter.
+    pub(crate) fn unix_user(&self) -> &str {
+        self.unix_name.as_deref().map_or(&self.submitter, UnixName::as_str)
     }
 
     #[must_use]

@@ -206,6 +206,7 @@ tables! {
     132 => job_files: Plain,
     133 => file_waits: Plain,
     134 => storage_limits: Plain,
+    140 => purges: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -1,6 +1,6 @@
 //! The views of jobs, nodes, GPUs, sites, grants and loans that clients receive.
 
-mod job_query;
+pub(super) mod job_query;
 mod listing;
 
 use alloc::borrow::Cow;
@@ -14,6 +14,7 @@ use specs::gpu::{GpuState, HealthProof, SignedProof};
 use specs::id::{DataName, GrantId, Incarnation, ReservationName, SiteId};
 use specs::job::JobSpec;
 use specs::signals::DataSet;
+use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, Cause, Ending, JobEndpoint, Outcome};
 use specs::wire::client::{
@@ -29,7 +30,7 @@ use crate::apply::address::own_addresses;
 use crate::apply::breaker::{limits, spared};
 use crate::apply::burn_in::permitted;
 use crate::leader::Leader;
-use crate::leader::class_capacity::capacity;
+use crate::leader::class_capacity::{capacity, without_gpus};
 use crate::leader::orders::endpoint_of;
 use crate::leader::placement::sites::weights;
 use crate::rules::health::asks_for_proofs;
@@ -37,7 +38,8 @@ use crate::rules::quota::PlannedUse;
 use crate::rules::{self, peer_proofs, resources};
 use crate::state::index::DrawKey;
 use crate::state::{
-    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Lease, Node, State,
+    Attempt, BorrowedGrant, BorrowedGrantKey, Gpu, GuestKey, Job, JobPhase, Lease, Node, Peer,
+    State,
 };
 
 pub use job_query::{ArrayElements, JobQuery, JobScope, ids_from, resolve_jobs, resolve_jobs_for};
@@ -181,6 +183,9 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
             }
             (None, None) => waits_for(state, job, spec, at),
         },
+        JobPhase::Loaned(loan) if state.peering(&loan.peer).stage == PeeringStage::Forced => {
+            alloc::format!("this site has left {} with --force", loan.peer)
+        }
         JobPhase::Loaned(loan) => {
             let silent = state.peers.get(&loan.peer).is_some_and(|peer| peer.suspicion.is_some());
             if silent { alloc::format!("{} is not heard", loan.peer) } else { String::new() }
@@ -414,6 +419,8 @@ fn gpu_view(
         None => (GpuState::Healthy, out_of_service(node)),
     };
     let lease = gpu.lease.and_then(|id| state.leases.get(&id));
+    let shares = gpu.shares.iter().filter_map(|share| state.leases.get(&share.lease));
+    let sharing_jobs: Vec<_> = shares.map(|lease| lease.job).collect();
     let grant = gpu.grant.and_then(|id| state.grants.get(&id));
     let proof = leader.and_then(|it| it.proof(&node.id, gpu.info.index));
     // The leader receives a proof shortly before the log records the GPU as healthy.
@@ -430,7 +437,8 @@ fn gpu_view(
         why,
         fit: gpu.is_fit() && node.is_usable(),
         withheld: gpu.withheld.clone(),
-        job: lease.map(|lease| lease.job),
+        job: lease.map(|lease| lease.job).or(sharing_jobs.first().copied()),
+        sharing_jobs,
         granted_to: grant.map(|grant| grant.home.clone()),
         proof: proof.and_then(proof_view),
         wanted: gpu.burn_in_request.as_ref().map(|request| request.tier),
@@ -496,40 +504,47 @@ pub fn site_views(
             link_errors: Vec::new(),
             recovers_until: None,
             peering: None,
+            cpu_nodes: without_gpus(state),
+            lending_pauses: leader
+                .map(|(it, _)| rules::lend::pauses(state, it.wall()))
+                .unwrap_or_default(),
         });
     }
-    for peer in state.peers.values() {
-        let heard = leader.and_then(|(leader, now)| leader.peer_silence(now, &peer.site));
-        let capacity: Vec<ClassCapacity> =
-            leader.map(|(leader, _)| leader.peer_capacity(&peer.site).to_vec()).unwrap_or_default();
-        let reported = leader.and_then(|(leader, _)| leader.host_status(&peer.site));
-        views.push(SiteView {
-            site: peer.site.clone(),
-            country: Some(peer.country),
-            own: false,
-            connected: heard.is_some() && peer.suspicion.is_none(),
-            suspected: peer.suspicion.is_some(),
-            heard,
-            addresses: peer.addresses.clone(),
-            capacity,
-            loans_out: saturating_u32(state.loans_to(&peer.site).count()),
-            guests_in: saturating_u32(state.guests_of(&peer.site).count()),
-            signals: leader.and_then(|(leader, now)| leader.peer_signals(now, &peer.site)),
-            data: reported
-                .iter()
-                .flat_map(|it| &it.data)
-                .map(|name| data_view(name, None))
-                .collect(),
-            link: state.links.get(&peer.site).cloned(),
-            weights: None,
-            outlook: reported.map(|it| it.outlook.clone()).unwrap_or_default(),
-            trouble: String::new(),
-            link_errors: Vec::new(),
-            recovers_until: None,
-            peering: super::lending::peering_view(state, leader.map(|it| it.0), &peer.site),
-        });
-    }
+    views.extend(state.peers.values().map(|peer| peer_view(state, peer, leader)));
     views
+}
+
+fn peer_view(state: &State, peer: &Peer, leader: Option<(&Leader, Instant)>) -> SiteView {
+    let heard = leader.and_then(|(leader, now)| leader.peer_silence(now, &peer.site));
+    let capacity: Vec<ClassCapacity> =
+        leader.map(|(leader, _)| leader.peer_capacity(&peer.site).to_vec()).unwrap_or_default();
+    let reported = leader.and_then(|(leader, _)| leader.host_status(&peer.site));
+    SiteView {
+        site: peer.site.clone(),
+        country: Some(peer.country),
+        own: false,
+        connected: heard.is_some() && peer.suspicion.is_none(),
+        suspected: peer.suspicion.is_some(),
+        heard,
+        addresses: peer.addresses.clone(),
+        capacity,
+        loans_out: saturating_u32(state.loans_to(&peer.site).count()),
+        guests_in: saturating_u32(state.guests_of(&peer.site).count()),
+        signals: leader.and_then(|(leader, now)| leader.peer_signals(now, &peer.site)),
+        data: reported.iter().flat_map(|it| &it.data).map(|name| data_view(name, None)).collect(),
+        link: state.links.get(&peer.site).cloned(),
+        weights: None,
+        outlook: reported.map(|it| it.outlook.clone()).unwrap_or_default(),
+        trouble: String::new(),
+        link_errors: Vec::new(),
+        recovers_until: None,
+        peering: super::lending::peering_view(state, leader.map(|it| it.0), &peer.site),
+        cpu_nodes: None,
+        lending_pauses: reported
+            .filter(|_| peer.suspicion.is_none())
+            .map(|it| it.lending_pauses.clone())
+            .unwrap_or_default(),
+    }
 }
 
 fn held_view(

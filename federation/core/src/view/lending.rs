@@ -11,6 +11,7 @@ use specs::site::{LendRule, LendTerms, NOTICE_MAX, PeeringStage};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{LendRuleRequest, LoanView, PeeringView, RecallRequest, RecallView};
 
+use super::client::job_query::{ids_from, name_and_prefix};
 use super::why::messages::span;
 use crate::apply::peering::stages::check_peer;
 use crate::command::{Command, Reply, SetLendRule};
@@ -99,6 +100,11 @@ fn matches(guests: &[(String, &Lease)], text: &str) -> Result<Vec<LeaseId>, Faul
     let named: Vec<&Lease> =
         guests.iter().map(|it| it.1).filter(|it| it.spec.name() == text).collect();
     let by_id = guests.iter().filter(|(id, _)| !text.is_empty() && id.starts_with(text));
+    let other = by_id.clone().find(|(_, lease)| lease.spec.name() != text);
+    if let Some((named, (_, other))) = named.first().zip(other).filter(|_| ids_from(text).is_some())
+    {
+        return Err(name_and_prefix(text, named.job, other.job));
+    }
     let is_name = !named.is_empty();
     let found = if is_name { named } else { by_id.map(|it| it.1).collect() };
     let Some(first) = found.first() else {

@@ -1,4 +1,4 @@
-//! Removes the jobs, accounts and reservations of others from the views that a user receives.
+//! Removes the jobs, accounts, reservations and data sets of others from a user's views.
 //!
 //! Views are built for an administrator and then redacted. Every text is searched for job ids, so a
 //! new explanation that names a job needs no change here.
@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use specs::id::{JobId, ReservationName};
 use specs::job::JobSpec;
 use specs::wire::client::{
-    GpuView, JobView, LoanView, NodeView, QueueWhy, QuotaView, ReservationView, SiteWhy,
+    GpuView, JobView, LoanView, NodeView, QueueWhy, QuotaView, ReservationView, SiteView, SiteWhy,
 };
 
 use crate::rules::access::Principal;
@@ -82,12 +82,20 @@ impl<'a> Redaction<'a> {
 
     #[must_use]
     pub fn gpu(self, mut view: GpuView) -> GpuView {
-        view.job.take_if(|id| !self.sees_job(*id));
+        self.remove_hidden(&mut view.sharing_jobs);
+        view.job = view.job.filter(|id| self.sees_job(*id)).or(view.sharing_jobs.first().copied());
         view.reservations.retain(|name| self.sees_reservation(name));
         if !self.principal.sees_all_accounts {
             self.text(&mut view.why);
         }
         view
+    }
+
+    pub fn site(self, view: &mut SiteView) {
+        view.data.retain(|data| self.principal.sees_data_set(self.state, &data.name));
+        if let Some(peering) = &mut view.peering {
+            self.remove_hidden(&mut peering.jobs_with_pending_files);
+        }
     }
 
     #[must_use]
@@ -104,7 +112,7 @@ impl<'a> Redaction<'a> {
 
     #[must_use]
     pub fn reservations(self, mut views: Vec<ReservationView>) -> Vec<ReservationView> {
-        views.retain(|view| self.principal.sees_reservations_of(&view.account));
+        views.retain(|view| self.principal.sees_resources_of(&view.account));
         for view in &mut views {
             view.hidden_others = self.remove_hidden(&mut view.others);
         }
@@ -121,7 +129,7 @@ impl<'a> Redaction<'a> {
     /// The account of an archived job is not known here, so such a job counts as hidden.
     fn sees_job(self, id: JobId) -> bool {
         self.principal.sees_all_accounts
-            || self.state.jobs.get(&id).is_some_and(|job| self.principal.sees(job))
+            || self.state.jobs.get(&id).is_some_and(|job| self.principal.sees(self.state, job))
     }
 
     fn sees_reservation(self, name: &ReservationName) -> bool {
@@ -129,7 +137,7 @@ impl<'a> Redaction<'a> {
             || self.principal.check_reservation(self.state, name).is_ok()
     }
 
-    /// Replaces the ids of hidden jobs, together with the name or the site that follows one.
+    /// Replaces the ids of hidden jobs, together with the name in parentheses that follows one.
     fn text(self, text: &mut String) {
         let mut from = 0;
         while let Some(found) = text.get(from..).and_then(|rest| rest.find(JobId::PREFIX)) {
@@ -138,19 +146,31 @@ impl<'a> Redaction<'a> {
             let id = text.get(start..start + JOB_ID_BYTES).and_then(|it| it.parse::<JobId>().ok());
             let Some(id) = id.filter(|id| !self.sees_job(*id)) else { continue };
             let end = start + JOB_ID_BYTES;
-            let name = self.state.jobs.get(&id).map(|job| format!(" ({}, ", job.spec().name()));
-            match name.filter(|name| text[end..].starts_with(name.as_str())) {
-                Some(name) => {
-                    text.replace_range(start..end + name.len(), &format!("{OTHER_JOB} ("))
-                }
-                None => text.replace_range(start..end, OTHER_JOB),
-            }
+            let named = self
+                .name_of(id)
+                .and_then(|name| text[end..].strip_prefix(" (")?.strip_prefix(name.as_str()));
+            let rest = match named {
+                Some(rest) if let Some(details) = rest.strip_prefix(", ") => format!(" ({details}"),
+                Some(rest) if let Some(after) = rest.strip_prefix(')') => after.into(),
+                Some(_) | None => text[end..].into(),
+            };
+            text.replace_range(start.., &format!("{OTHER_JOB}{rest}"));
         }
+    }
+
+    /// The name of a job of this site, or of a guest.
+    fn name_of(self, id: JobId) -> Option<String> {
+        if let Some(job) = self.state.jobs.get(&id) {
+            return Some(job.spec().name().into());
+        }
+        let mut guests = self.state.peers.keys().flat_map(|home| self.state.guests_for(home, id));
+        let lease = guests.find_map(|guest| self.state.leases.get(&guest.lease?))?;
+        Some(lease.spec.name().into())
     }
 
     fn reservations_in(self, text: &mut String) {
         for (name, reservation) in self.state.reservations.iter() {
-            if !self.principal.sees_reservations_of(&reservation.account) {
+            if !self.principal.sees_resources_of(&reservation.account) {
                 *text =
                     text.replace(&format!("{} ({name})", reservation.account), "another account");
             }

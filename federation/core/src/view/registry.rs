@@ -11,7 +11,7 @@ use crate::state::{RegistryLogin, RegistryLoginKey, State};
 #[must_use]
 pub fn registry_login_views(state: &State, principal: &Principal) -> Vec<RegistryLoginView> {
     let logins = state.registry_logins.iter();
-    let visible = logins.filter(|(key, _)| principal.sees_reservations_of(&key.account));
+    let visible = logins.filter(|(key, _)| principal.sees_resources_of(&key.account));
     visible.map(|(key, login)| registry_login_view(key, login)).collect()
 }
 

@@ -15,7 +15,7 @@ use crate::leader::Leader;
 use crate::rules::files::inputs::start_files;
 use crate::rules::files::parts::id_of;
 use crate::rules::files::stores::{is_orphaned, is_standby, sole_folders};
-use crate::state::{Job, State};
+use crate::state::{Job, State, StoredFolder};
 
 /// Most entries in a list of files.
 const ENTRIES_MAX: usize = 1_000;
@@ -60,28 +60,48 @@ pub fn sole_files_except(
     store: &StoreId,
     is_copied: impl Fn(&FolderId) -> bool,
 ) -> SoleFiles {
-    let mut sizes: BTreeMap<Entry<'_>, u64> = BTreeMap::new();
-    let mut folders = 0;
-    for (id, folder) in sole_folders(state, store).filter(|(id, _)| !is_copied(id)) {
-        folders += 1;
-        *sizes.entry(entry_of(state, id)).or_default() += folder.bytes;
-    }
-    let entries = sizes.iter().take(ENTRIES_MAX).map(|(entry, bytes)| {
-        let what = match entry {
-            Entry::Results(job) => format!("results of {}", job_text(state, *job)),
-            Entry::Checkpoints(job) => format!("checkpoints of {}", job_text(state, *job)),
-            Entry::Uploads(account) => format!("uploads of the account {account}"),
-        };
-        format!("{what}: {}", size_text(*bytes))
-    });
+    let folders: Vec<_> = sole_folders(state, store).filter(|(id, _)| !is_copied(id)).collect();
+    let mut entries = describe_folders(state, folders.iter().copied());
     SoleFiles {
         store: store.clone(),
-        bytes: sizes.values().sum(),
-        folders,
-        entries: entries.collect(),
-        further: sizes.len().saturating_sub(ENTRIES_MAX) as u64,
+        bytes: folders.iter().map(|(_, folder)| folder.bytes).sum(),
+        folders: folders.len() as u64,
+        entries: entries.by_ref().take(ENTRIES_MAX).collect(),
+        further: entries.len() as u64,
         owner: state.stores.get(store).and_then(|store| store.owner.clone()),
     }
+}
+
+/// The files of an account and its subaccounts, including results that have not arrived.
+pub(super) fn files_of_account(state: &State, account: &AccountId) -> Vec<String> {
+    let folders = state.folders.iter().filter(|(id, _)| id.account.is_within(account));
+    let awaited = state.file_waits.keys().filter(|job| {
+        state.job_files.get(*job).is_some_and(|record| record.account.is_within(account))
+    });
+    let awaited = awaited.map(|job| format!("results of {}: in transit", job_text(state, *job)));
+    let mut entries = describe_folders(state, folders).chain(awaited);
+    let mut listed: Vec<String> = entries.by_ref().take(ENTRIES_MAX).collect();
+    let further = entries.count();
+    listed.extend((further > 0).then(|| format!("and {further} more")));
+    listed
+}
+
+fn describe_folders<'a>(
+    state: &State,
+    folders: impl Iterator<Item = (&'a FolderId, &'a StoredFolder)>,
+) -> impl ExactSizeIterator<Item = String> {
+    let mut sizes: BTreeMap<Entry<'_>, u64> = BTreeMap::new();
+    for (id, folder) in folders {
+        *sizes.entry(entry_of(state, id)).or_default() += folder.bytes;
+    }
+    sizes.into_iter().map(|(entry, bytes)| {
+        let what = match entry {
+            Entry::Results(job) => format!("results of {}", job_text(state, job)),
+            Entry::Checkpoints(job) => format!("checkpoints of {}", job_text(state, job)),
+            Entry::Uploads(account) => format!("uploads of the account {account}"),
+        };
+        format!("{what}: {}", size_text(bytes))
+    })
 }
 
 fn entry_of<'a>(state: &State, id: &'a FolderId) -> Entry<'a> {

@@ -22,6 +22,7 @@ pub fn user_view(state: &State, name: &UserId, user: &User) -> UserView {
         user: name.clone(),
         rights: user.rights.clone(),
         open_id: user.open_id.clone(),
+        unix_name: user.unix_name.clone(),
         created_at: user.created_at,
         key_count: u32::try_from(keys.len()).unwrap_or(u32::MAX),
         keys,

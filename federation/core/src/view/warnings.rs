@@ -16,10 +16,12 @@ use specs::quota::Limit;
 use specs::unit::{GpuCount, Instant};
 
 use crate::leader::Leader;
+use crate::rules::access::Principal;
 use crate::rules::suggestions::{COMPARED_MAX, meant};
 use crate::state::{JobPhase, State};
 
-/// Refuses a job that reads a data set of which neither this site nor a peer knows.
+/// Refuses a job that reads a data set of which neither this site nor a peer knows. A data set that
+/// the principal may not see is reported like an unknown one.
 ///
 /// # Errors
 /// The unknown data set, with the closest known name. [`FaultCode::Busy`] while a peer has not yet
@@ -28,18 +30,22 @@ pub fn check_data(
     state: &State,
     leader: &Leader,
     now: Instant,
+    principal: &Principal,
     spec: &JobSpec,
 ) -> Result<(), Fault> {
     let foreign = spec.data.iter().map(|need| &need.name);
-    let mut foreign = foreign.filter(|name| !state.data_sets.contains(*name)).peekable();
+    let mut foreign = foreign
+        .filter(|name| !state.data_sets.contains(*name) || !principal.sees_data_set(state, name))
+        .peekable();
     if foreign.peek().is_none() {
         return Ok(());
     }
     let reported =
         state.peers.keys().filter_map(|peer| leader.host_status(peer)).map(|status| &status.data);
     let reported: Vec<&BTreeSet<DataName>> = reported.collect();
-    let Some(unknown) = foreign.find(|name| !reported.iter().any(|names| names.contains(*name)))
-    else {
+    let Some(unknown) = foreign.find(|name| {
+        !principal.sees_data_set(state, name) || !reported.iter().any(|names| names.contains(*name))
+    }) else {
         return Ok(());
     };
     let mut peers = state.peers.values().filter(|peer| peer.suspicion.is_none());
@@ -50,11 +56,12 @@ pub fn check_data(
         );
         return Err(Fault::new(FaultCode::Busy, message).with_hint("try again in a moment"));
     }
-    let all = state.data_sets.keys().chain(reported.into_iter().flatten()).map(DataName::as_str);
+    let all = state.data_sets.keys().chain(reported.into_iter().flatten());
+    let visible = all.filter(|name| principal.sees_data_set(state, name)).map(DataName::as_str);
     let message = alloc::format!("no site knows the data set {unknown}, nor where it may be used");
     let hint = alloc::format!(
         "{}see `federation site data ls`; an operator adds data sets with `federation site data add`",
-        meant(unknown.as_str(), all)
+        meant(unknown.as_str(), visible)
     );
     Err(Fault::new(FaultCode::NotFound, message).with_hint(hint))
 }

@@ -66,7 +66,7 @@ pub(super) fn add_user(site: &mut Site, name: &str, role: UserRole, account: &st
         role: None,
     };
     let user = name.parse().unwrap();
-    let command = AddUser { user, rights, open_id: None, token, at: site.wall() };
+    let command = AddUser { user, rights, open_id: None, token, at: site.wall(), unix_name: None };
     assert_eq!(site.apply(Command::AddUser(command)), Reply::Done);
 }
 

@@ -6,6 +6,7 @@ use federation_core::{
     RecoverFromRollback, RemoveAccount, RemoveQuota, RestorePlan, guest_uid_views,
     isolation_settings, quota_views, restore,
 };
+use specs::id::Revision;
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Ending, Outcome};
@@ -29,7 +30,10 @@ fn create(site: &mut Site, account: &str) -> u32 {
 
 fn purge(site: &mut Site, account: &str) {
     let account = account.parse().unwrap();
-    assert_eq!(site.apply(Command::RemoveAccount(RemoveAccount { account })), Reply::Done);
+    assert_eq!(
+        site.apply(Command::RemoveAccount(RemoveAccount { account, listed_in: Revision(0) })),
+        Reply::Done
+    );
 }
 
 /// Runs a job to its end, and returns its id.

@@ -1,8 +1,8 @@
 //! Jobs without GPUs: their room on nodes, and how they share the queue with other jobs.
 
 use federation_core::{
-    Assignment, AssignmentPlace, Command, CommitPlan, CreateReservation, LeasePlan, PartPlan,
-    RecordFeatures, Reply, cpu_remark, never, why,
+    Assignment, AssignmentPlace, Command, CommitPlan, CreateReservation, DrainNode, LeasePlan,
+    PartPlan, RecordFeatures, Reply, cpu_remark, never, site_views, why,
 };
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId};
 use specs::job::{JobFeature, JobSpec};
@@ -322,4 +322,21 @@ fn plan_visits_one_job_of_a_long_array_that_does_not_fit() {
     // A plan that left jobs unvisited would not be repeated for a new job until time has passed.
     run(&mut site, 1, JobSpec { priority: 0, ..gang(1, 8) });
     assert_eq!(site.holding([1, 100, 101]), [1, 100]);
+}
+
+#[test]
+fn views_include_idle_and_drained_nodes_without_gpus() {
+    let mut site = with_nodes(&[0, 0]);
+    let nodes = site_views(&site.state, Vec::new(), None).remove(0).cpu_nodes.unwrap();
+    assert_eq!((nodes.nodes, nodes.cpu_milli_free), (2, 64_000));
+    site.apply(Command::DrainNode(DrainNode {
+        node: "n1".parse().unwrap(),
+        drain: true,
+        note: None,
+    }));
+    run(&mut site, 1, step(32));
+    run(&mut site, 2, step(32));
+    let reason = reasons(&mut site, 2).remove(0);
+    assert!(reason.constraint.ends_with("; n1 is drained"), "{reason:?}");
+    assert!(reason.change.contains("`federation node drain n1 --undo`"), "{reason:?}");
 }

@@ -96,7 +96,7 @@ fn unplaceable_jobs_block_no_other_job() {
     for many in [elsewhere, abroad, on_data, with_fabric, with_memory, job("acme", 3, 1)] {
         let mut site = site();
         let sites = vec!["giga".parse().unwrap()];
-        let set = DataSet { bytes: 1, held: false, countries: vec![], sites };
+        let set = DataSet { bytes: 1, held: false, countries: vec![], sites, account: None };
         site.apply(Command::SetDataSet(SetDataSet { name: "scans".parse().unwrap(), set }));
         starts_behind(&mut site, many, job("acme", 1, 1));
     }

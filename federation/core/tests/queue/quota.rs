@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Command, RemoveQuota, Reply, SetDataSet, SetPriorities, account_remark, check_data, no_quota,
-    queue_why, quota_remarks, quota_views, with_priority,
+    Command, Principal, RemoveQuota, Reply, SetDataSet, SetPriorities, account_remark, check_data,
+    no_quota, queue_why, quota_remarks, quota_views, with_priority,
 };
 use specs::codec::{Message, OrDefault};
 use specs::fault::FaultCode;
@@ -332,7 +332,7 @@ fn an_unknown_data_set_is_refused() {
         site.add_node("n1", "b200", 8);
     }
     let add = |site: &mut Site, name: &str| {
-        let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![] };
+        let set = DataSet { bytes: 1, held: true, countries: vec![], sites: vec![], account: None };
         let name = name.parse().unwrap();
         assert_eq!(site.apply(Command::SetDataSet(SetDataSet { name, set })), Reply::Done);
     };
@@ -341,7 +341,8 @@ fn an_unknown_data_set_is_refused() {
     let check = |site: &Site, name: &str| {
         let data = vec![DataNeed { name: name.parse().unwrap(), bytes: 7 }];
         let spec = JobSpec { data, ..job("ada", 1, 1) };
-        check_data(&site.state, &site.leader, Instant(site.now), &spec)
+        let admin = Principal::administrator("admin".parse().unwrap());
+        check_data(&site.state, &site.leader, Instant(site.now), &admin, &spec)
     };
     assert_eq!(check(&turku, "acme/patients"), Ok(()));
     let unknown = check(&turku, "acme/patient").unwrap_err();

@@ -280,17 +280,28 @@ fn a_job_waits_for_its_home_if_a_host_lacks_its_directory() {
 }
 
 #[test]
-fn the_failed_filter_matches_non_zero_exit_codes() {
+fn the_failed_filter_matches_every_end_but_success_and_cancellation() {
     let mut site = berlin(&["n1"]);
-    for (id, code) in [(1, 0), (2, 3)] {
-        run(&mut site, id, job("acme", 1, 1));
-        site.end(id, Millis(500), &Outcome::exited(code, 0));
+    let outcomes = [
+        Outcome::exited(0, 0),
+        Outcome::exited(3, 0),
+        limited(),
+        Outcome::of(Ending::Lost, ""),
+        refused(Cause::Start),
+    ];
+    for (id, outcome) in (1..).zip(&outcomes) {
+        run(&mut site, id, JobSpec { retries: 0, ..job("acme", 1, 1) });
+        site.end(id, Millis(500), outcome);
+        assert_eq!(is_failed(&site, id), id > 1, "{outcome:?}");
     }
+    site.submit(6, JobSpec { account: None, ..job("acme", 1, 1) });
+    site.apply(Command::CancelJob(federation_core::CancelJob { job: JobId(6), at: site.wall() }));
+    assert!(!is_failed(&site, 6));
+}
+
+fn is_failed(site: &Site, id: u128) -> bool {
     let filter = JobFilter { states: vec!["failed".into()], ..JobFilter::default() };
     assert_eq!(check_filter(&filter), Ok(()));
-    let found = |id| {
-        let job = site.state.jobs.get(&JobId(id)).unwrap();
-        matches(&site.state, job, &job.spec(), &filter)
-    };
-    assert_eq!([1, 2].map(found), [false, true]);
+    let job = site.state.jobs.get(&JobId(id)).unwrap();
+    matches(&site.state, job, &job.spec(), &filter)
 }

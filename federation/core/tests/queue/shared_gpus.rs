@@ -1,6 +1,6 @@
 //! On a node whose jobs have their own users, only jobs of one account share a GPU.
 
-use federation_core::{Command, RecordIsolation, Reply, SetIsolation};
+use federation_core::{Command, RecordIsolation, Reply, SetIsolation, gpu_views};
 use specs::id::{GpuIndex, Incarnation, JobId};
 use specs::isolation::{NodeIsolation, RunAs};
 use specs::job::JobSpec;
@@ -88,4 +88,12 @@ fn accounts_share_a_gpu_while_jobs_run_as_the_agent() {
     site.finish(2);
     site.poll();
     assert_eq!(site.holding(1..=3), [1, 3]);
+}
+
+#[test]
+fn the_view_of_a_shared_gpu_lists_its_jobs() {
+    let mut site = with_node(1, pool());
+    run(&mut site, 10, JobSpec { array: 2, ..quarter(None) });
+    let view = gpu_views(&site.state, None).remove(0);
+    assert_eq!((view.job, view.sharing_jobs), (Some(JobId(10)), vec![JobId(10), JobId(11)]));
 }

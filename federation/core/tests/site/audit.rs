@@ -25,7 +25,14 @@ fn add_user(name: &str, role: UserRole, key: KeyId) -> Command {
     let accounts = vec![format!("team-{name}").parse().unwrap()];
     let rights = UserRights { role, accounts, expires_at: None, accepts_unknown_keys: false };
     let user = name.parse().unwrap();
-    Command::AddUser(AddUser { user, rights, open_id: None, token: token(key, true), at: AT })
+    Command::AddUser(AddUser {
+        user,
+        rights,
+        open_id: None,
+        token: token(key, true),
+        at: AT,
+        unix_name: None,
+    })
 }
 
 fn lower_ada() -> Command {
@@ -36,6 +43,8 @@ fn lower_ada() -> Command {
         expires_at: None,
         open_id: None,
         known_keys_only: false,
+        removes_unix_name: false,
+        unix_name: None,
     };
     Command::UpdateUser(UpdateUser { change })
 }

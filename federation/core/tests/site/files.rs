@@ -5,6 +5,7 @@ mod built_in;
 mod guests;
 mod lab;
 mod late_results;
+mod purge;
 mod residency;
 mod restore;
 mod space;

@@ -30,7 +30,14 @@ fn site_with(role: UserRole, names: &[&str], limit: Option<UserRole>) -> Site {
         is_reusable: true,
         role: limit,
     };
-    let add = AddUser { user: "ada".parse().unwrap(), rights, open_id: None, token, at: AT };
+    let add = AddUser {
+        user: "ada".parse().unwrap(),
+        rights,
+        open_id: None,
+        token,
+        at: AT,
+        unix_name: None,
+    };
     assert_eq!(site.apply(Command::AddUser(add)), Reply::Done);
     site
 }
@@ -43,6 +50,8 @@ fn set(site: &mut Site, role: Option<UserRole>, names: &[&str]) {
         expires_at: None,
         open_id: None,
         known_keys_only: false,
+        removes_unix_name: false,
+        unix_name: None,
     };
     assert_eq!(site.apply(Command::UpdateUser(UpdateUser { change })), Reply::Done);
 }

@@ -305,7 +305,10 @@ fn an_account_is_removed_with_its_usage_once_its_jobs_have_ended() {
     }
     site.submit(1, JobSpec { account: Some("acem/vision".parse().unwrap()), ..gang(1, 1) });
     site.poll();
-    let remove = Command::RemoveAccount(RemoveAccount { account: "acem".parse().unwrap() });
+    let remove = Command::RemoveAccount(RemoveAccount {
+        account: "acem".parse().unwrap(),
+        listed_in: Revision(0),
+    });
     assert_conflict(&site.apply(remove.clone()));
     let end = AttemptReport {
         started_at: AT,

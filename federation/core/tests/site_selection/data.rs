@@ -17,7 +17,7 @@ fn reads(name: &str) -> JobSpec {
 fn only_in(countries: &str) -> DataSet {
     let countries: Vec<Country> =
         countries.split(' ').map(|country| country.parse().unwrap()).collect();
-    DataSet { bytes: 1, held: false, countries, sites: vec![] }
+    DataSet { bytes: 1, held: false, countries, sites: vec![], account: None }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use federation_core::{
 use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::signals::{DataSet, Link, Weights};
-use specs::unit::{Instant, MicroEuro, Timestamp};
+use specs::unit::{Instant, MicroEuro, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{SetCostsRequest, SetPriceRequest, SiteWhy};
 
@@ -148,9 +148,10 @@ fn no_costs() -> SetCostsRequest {
         carbon: None,
         water: None,
         clear: false,
+        expires_after: Millis::ZERO,
     }
 }
 
 fn held(bytes: u64) -> DataSet {
-    DataSet { bytes, held: true, countries: vec![], sites: vec![] }
+    DataSet { bytes, held: true, countries: vec![], sites: vec![], account: None }
 }

@@ -148,6 +148,8 @@ crate::message! {
         6 => controllers: Vec<String>,
         /// The files in the built-in store of the controller that is replaced.
         7 => sole_files: Option<SoleFiles>,
+        /// The leader's `controller.toml` without comments. Empty from earlier releases.
+        8 => leader_config: String,
     }
 
     pub struct ControllerRemove {

@@ -4,10 +4,11 @@ use alloc::vec::Vec;
 
 use crate::id::{DataName, GpuClass, SiteId};
 use crate::signals::{DataSet, Link, Weights};
-use crate::unit::MicroEuro;
+use crate::unit::{MicroEuro, Millis};
 
 crate::message! {
     /// Sets the costs of running at this site. Absent figures are unchanged.
+    #[derive(Default)]
     pub struct SetCostsRequest {
         1 => prices: Vec<SetPriceRequest>,
         /// The price of a kilowatt-hour.
@@ -20,6 +21,8 @@ crate::message! {
         5 => water: Option<u64>,
         /// Clears all figures before the others are set.
         6 => clear: bool,
+        /// When the figures of this request expire; zero for never.
+        7 => expires_after: Millis,
     }
 
     /// The price of a GPU-hour.
@@ -38,6 +41,9 @@ crate::message! {
     pub struct SetDataSetRequest {
         1 => name: DataName,
         2 => set: DataSet,
+        /// Without this and without an owner in `set`, a known data set keeps its owner. A new one
+        /// belongs to the account with which its name begins.
+        3 => is_public: bool,
     }
 
     /// Removes a data set and its residency rules.

@@ -24,6 +24,7 @@ crate::message! {
         8 => fit: bool,
         /// The reason for which an operator cordoned the GPU; absent if it is not cordoned.
         9 => withheld: Option<String>,
+        /// For a shared GPU, the first of `sharing_jobs`.
         10 => job: Option<JobId>,
         /// A granted GPU's home.
         11 => granted_to: Option<SiteId>,
@@ -43,6 +44,8 @@ crate::message! {
         50 => behind: Vec<SlowMetric>,
         /// The digests in which the leader found this GPU to differ from comparable ones.
         51 => differs: Vec<DigestMismatch>,
+        /// The jobs that each have a fraction of it.
+        60 => sharing_jobs: Vec<JobId>,
     }
 
     /// The user-facing content of a proof.

@@ -108,6 +108,10 @@ crate::message! {
     pub struct NodeRemoved {
         /// What the removal still waits for; empty if it is complete.
         1 => pending: String,
+        /// The jobs that lose an attempt.
+        2 => jobs: Vec<JobId>,
+        /// The number of attempts whose files the node had not delivered.
+        3 => pending_files: u32,
     }
 
     /// Asserts that the machine of an unresponsive node is off, so that its attempts have ended.

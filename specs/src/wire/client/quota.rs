@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::id::{AccountId, GpuClass, Revision, SiteId};
+use crate::id::{AccountId, DataName, GpuClass, Revision, SiteId, UserId};
 use crate::quota::{Limit, Quota};
 use crate::unit::GpuCount;
 
@@ -43,6 +43,34 @@ crate::message! {
     /// Removes all limits of an account.
     pub struct RemoveQuotaRequest {
         1 => account: AccountId,
+    }
+
+    /// Purges an account, or lists what that would delete as [`AccountContents`].
+    pub struct PurgeRequest {
+        /// The account to purge. Earlier releases refuse a request without it, so they never take a
+        /// listing for a purge.
+        1 => account: Option<AccountId>,
+        /// The revision of the listing that the user has confirmed; zero without one.
+        2 => listed_in: Revision,
+        /// The account to list instead.
+        3 => list: Option<AccountId>,
+    }
+
+    /// What a purge deletes of an account and its subaccounts.
+    #[derive(Default)]
+    pub struct AccountContents {
+        1 => revision: Revision,
+        /// Descriptions of its results, checkpoints and uploads.
+        2 => files: Vec<String>,
+        3 => stored_bytes: u64,
+        /// Viewers and submitters without another account.
+        4 => removed_users: Vec<UserId>,
+        /// Its other users. They lose the account.
+        5 => changed_users: Vec<UserId>,
+        6 => registries: Vec<String>,
+        7 => data_sets: Vec<DataName>,
+        /// Public data sets whose names begin with the account's. They stay.
+        8 => public_data_sets: Vec<DataName>,
     }
 
     /// GPUs of a class.

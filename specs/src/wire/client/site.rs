@@ -8,7 +8,7 @@ use crate::codec::Blob;
 use crate::id::{ControllerId, Country, Epoch, GpuClass, GrantId, JobId, NodeId, Revision, SiteId};
 use crate::signals::{ClassForecast, Link, SiteCosts, Weights};
 use crate::unit::{GpuCount, Millis, Timestamp};
-use crate::wire::peer::{ClassCapacity, DialResult};
+use crate::wire::peer::{ClassCapacity, DialResult, LendingPause};
 
 crate::message! {
     pub struct SiteView {
@@ -43,6 +43,10 @@ crate::message! {
         41 => recovers_until: Option<Timestamp>,
         /// None for the own site, and below `ClusterVersion::RECALLS`.
         50 => peering: Option<super::PeeringView>,
+        /// Only for the own site: its nodes without GPUs, as the class `cpu`.
+        60 => cpu_nodes: Option<ClassCapacity>,
+        /// The GPUs that the site does not lend at present because it has recalled guests.
+        61 => lending_pauses: Vec<LendingPause>,
     }
 
     /// Why one direction of the link to a peer did not work.

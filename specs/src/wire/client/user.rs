@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
-use crate::id::{AccountId, ControllerId, KeyId, NodeId, Revision, SiteId, UserId};
+use crate::id::{AccountId, ControllerId, KeyId, NodeId, Revision, SiteId, UnixName, UserId};
 use crate::unit::{Millis, Timestamp};
 use crate::wire::join::TokenProof;
 use crate::wire::method::Method;
@@ -78,6 +78,7 @@ crate::message! {
         4 => expires_at: Option<Timestamp>,
         5 => open_id: Option<OpenIdIdentity>,
         6 => token: TokenRequest,
+        7 => unix_name: Option<UnixName>,
     }
 
     pub struct UserToken {
@@ -109,6 +110,8 @@ crate::message! {
         5 => open_id: Option<OpenIdIdentity>,
         /// Stops accepting keys that are not recorded.
         6 => known_keys_only: bool,
+        7 => unix_name: Option<UnixName>,
+        8 => removes_unix_name: bool,
     }
 
     pub struct UserChanged {
@@ -152,6 +155,7 @@ crate::message! {
         5 => key_count: u32,
         /// Empty in a listing of all users.
         6 => keys: Vec<KeyView>,
+        7 => unix_name: Option<UnixName>,
     }
 
     pub struct UserViews {

@@ -6,6 +6,7 @@ mod ignored;
 mod list;
 mod local;
 pub(super) mod notices;
+mod remove;
 pub(super) mod results;
 mod store_access;
 mod tracked;
@@ -19,14 +20,13 @@ use specs::fault::Fault;
 use specs::job::{JobFeature, JobSpec};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::client::{Empty, JobFilesQuery, JobFilesViews, JobSelector, JobView};
+use specs::wire::client::{JobFilesQuery, JobFilesViews, JobView};
 use specs::wire::method::Method;
 use specs::wire::parts::{NodeFolder, StoreAddress};
 
 use crate::app::App;
 use crate::client::Client;
 use crate::error::Outcome;
-use crate::output::note;
 
 const FEATURE: &str = "the files of jobs";
 
@@ -45,19 +45,10 @@ pub(crate) enum FilesCommand {
 }
 
 pub(super) async fn run(app: &App, command: FilesCommand) -> Outcome<()> {
-    let jobs = match command {
-        FilesCommand::Ls(args) => return list::run(app, args).await,
-        FilesCommand::Rm { jobs } => jobs,
-    };
-    let mut client = app.client()?;
-    client.require_version(ClusterVersion::FILES, FEATURE).await?;
-    for text in jobs {
-        let selector = JobSelector { text };
-        let Empty {} = client.change(Method::FilesRemove, &selector).await?;
-        note(&format!("the files of {} are deleted", selector.text));
+    match command {
+        FilesCommand::Ls(args) => list::run(app, args).await,
+        FilesCommand::Rm { jobs } => remove::run(app, jobs).await,
     }
-    client.close().await;
-    Ok(())
 }
 
 /// The files of all jobs that a text names.

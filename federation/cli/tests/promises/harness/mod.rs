@@ -5,4 +5,5 @@ pub(crate) mod disk;
 pub(crate) mod process;
 pub(crate) mod prometheus;
 pub(crate) mod registry;
+pub(crate) mod user;
 pub(crate) mod work;

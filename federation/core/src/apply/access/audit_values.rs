@@ -17,6 +17,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue};
 
 use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
+use crate::rules::data_sets::data_sets_of;
 use crate::state::access::KeyHolder;
 use crate::state::{RegistryLoginKey, State};
 
@@ -39,8 +40,8 @@ enum Subject<'a> {
     Controller(ControllerId),
     Account(&'a AccountId),
     Reservation(&'a ReservationName),
-    DataSet(&'a DataName),
-    User(&'a UserId),
+    DataSet(DataName),
+    User(UserId),
     Key(KeyId),
     Store(&'a specs::id::StoreId),
     RegistryLogin(&'a RegistryLoginKey),
@@ -168,15 +169,15 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::RemoveQuota(it) => Subject::Account(&it.account),
         Command::SetCpuQuota(it) => Subject::Account(&it.account),
         Command::SetPriorities(it) => Subject::Account(&it.account),
-        Command::RemoveAccount(it) => Subject::Account(&it.account),
+        Command::RemoveAccount(it) => return account_and_contents(state, &it.account),
         Command::CreateReservation(it) => Subject::Reservation(&it.name),
         Command::DeleteReservation(it) => Subject::Reservation(&it.name),
-        Command::SetDataSet(it) => Subject::DataSet(&it.name),
-        Command::RemoveDataSet(it) => Subject::DataSet(&it.name),
+        Command::SetDataSet(it) => Subject::DataSet(it.name.clone()),
+        Command::RemoveDataSet(it) => Subject::DataSet(it.name.clone()),
         Command::AddUser(it) => {
-            return [Subject::User(&it.user), Subject::Key(it.token.key)].into();
+            return [Subject::User(it.user.clone()), Subject::Key(it.token.key)].into();
         }
-        Command::UpdateUser(it) => Subject::User(&it.change.user),
+        Command::UpdateUser(it) => Subject::User(it.change.user.clone()),
         Command::RemoveUser(it) => return user_and_jobs(state, it),
         Command::AddUserToken(it) => Subject::Key(it.token.key),
         Command::RevokeUserKey(it) => Subject::Key(it.key),
@@ -191,10 +192,20 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
     [one].into()
 }
 
+fn account_and_contents<'a>(state: &State, account: &'a AccountId) -> Vec<Subject<'a>> {
+    let mut subjects = Vec::from([Subject::Account(account)]);
+    if state.version >= ClusterVersion::TENANTS {
+        let users = super::users::of_account(state, account);
+        subjects.extend(users.map(|(name, _)| Subject::User(name.clone())));
+        subjects.extend(data_sets_of(state, account).into_iter().map(Subject::DataSet));
+    }
+    subjects
+}
+
 fn user_and_jobs<'a>(state: &State, command: &'a RemoveUser) -> Vec<Subject<'a>> {
     let active = super::users::active_jobs(state, &command.user);
     let mut subjects = jobs(if command.cancel_jobs { &active } else { &[] });
-    subjects.insert(0, Subject::User(&command.user));
+    subjects.insert(0, Subject::User(command.user.clone()));
     subjects
 }
 
@@ -366,6 +377,7 @@ impl AuditAttributes {
         let set = state.data_sets.get(name)?;
         self.set("bytes", set.bytes);
         self.set("held", set.held);
+        self.set_some("account", set.account.as_ref());
         self.set_list("countries", &set.countries);
         self.set_list("sites", &set.sites);
         Some(())
@@ -377,6 +389,7 @@ impl AuditAttributes {
         self.set_list("accounts", &user.rights.accounts);
         self.set_some("expires_ms", user.rights.expires_at);
         self.set("known_keys_only", !user.rights.accepts_unknown_keys);
+        self.set_some("unix_name", user.unix_name.as_ref());
         self.set_some("oidc_issuer", user.open_id.as_ref().map(|it| &it.issuer));
         self.set_some("oidc_subject", user.open_id.as_ref().map(|it| &it.subject));
         self.set_keys(state, &KeyHolder::User(name.clone()));

@@ -46,7 +46,15 @@ pub(super) fn first_admin(created: Revision, created_at: Timestamp) -> User {
         expires_at: None,
         accepts_unknown_keys: false,
     };
-    User { rights, created, created_at, changed: created, open_id: None, has_own_account: true }
+    User {
+        rights,
+        created,
+        created_at,
+        changed: created,
+        open_id: None,
+        has_own_account: true,
+        unix_name: None,
+    }
 }
 
 pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Reply {
@@ -65,6 +73,7 @@ pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Rep
         changed: state.revision,
         open_id: command.open_id.clone(),
         has_own_account: false,
+        unix_name: command.unix_name.clone(),
     };
     state.agreed.users.insert(name.clone(), user);
     create_accounts(state, fx, &command.rights.accounts);
@@ -74,8 +83,14 @@ pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Rep
 
 fn check_new(state: &State, command: &AddUser) -> Result<(), Fault> {
     let name = &command.user;
-    if state.users.contains(name) {
-        let hint = format!("`federation user token {name}` prints another login token for it");
+    if let Some(known) = state.users.get(name) {
+        let hint = match command.unix_name.as_ref().filter(|_| command.unix_name != known.unix_name)
+        {
+            Some(unix) => {
+                format!("choose another name: `federation user add NAME --unix-name '{unix}'`")
+            }
+            None => format!("`federation user token {name}` prints another login token for it"),
+        };
         return Err(
             Fault::new(FaultCode::Conflict, format!("the user {name} exists")).with_hint(hint)
         );
@@ -154,7 +169,9 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     };
     let revision = state.revision;
     let changed = if change.role.is_some() { revision } else { old.changed };
-    let user = User { rights: rights.clone(), open_id, changed, ..old.clone() };
+    let kept_name = old.unix_name.clone().filter(|_| !change.removes_unix_name);
+    let unix_name = change.unix_name.clone().or(kept_name);
+    let user = User { rights: rights.clone(), open_id, changed, unix_name, ..old.clone() };
     state.agreed.users.insert(name.clone(), user);
     if change.accounts.is_some() {
         create_accounts(state, fx, &rights.accounts);
@@ -254,11 +271,49 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveUser) 
             job::cancel(state, fx, id, command.at);
         }
     }
+    let revoked = remove_record(state, name);
+    revocations::revoke(state, fx, revoked, command.call);
+    Reply::Done
+}
+
+/// Returns the entries for the revocation list.
+fn remove_record(state: &mut State, name: &UserId) -> Vec<Revoked> {
     let mut revoked = revocations::all_keys(state, &KeyHolder::User(name.clone()));
     revoked.push(Revoked::User(name.clone()));
     state.agreed.users.remove(name);
-    revocations::revoke(state, fx, revoked, command.call);
-    Reply::Done
+    revoked
+}
+
+/// The users that have the account or one of its subaccounts.
+pub(crate) fn of_account<'a>(
+    state: &'a State,
+    account: &AccountId,
+) -> impl Iterator<Item = (&'a UserId, &'a User)> {
+    let users = state.users.iter();
+    users.filter(|(_, user)| user.rights.accounts.iter().any(|own| own.is_within(account)))
+}
+
+/// Takes a purged account from its users, and returns the entries for the revocation list. A viewer
+/// without accounts would see all jobs, so users and tokens that depend on the account are removed.
+pub(crate) fn withdraw_account(state: &mut State, account: &AccountId) -> Vec<Revoked> {
+    let names: Vec<UserId> = of_account(state, account).map(|(name, _)| name.clone()).collect();
+    let mut revoked = Vec::new();
+    for name in names {
+        let Some(user) = state.agreed.users.get_mut(&name) else { continue };
+        user.rights.accounts.retain(|own| !own.is_within(account));
+        let rights = user.rights.clone();
+        if rights.accounts.is_empty() && !rights.role.includes(UserRole::Operator) {
+            revoked.extend(remove_record(state, &name));
+            continue;
+        }
+        let tokens = state.keys_of(&KeyHolder::User(name.clone())).filter(|(_, token)| {
+            rights.accounts.is_empty()
+                && token.role.is_some_and(|it| !it.includes(UserRole::Operator))
+        });
+        revoked.extend(tokens.map(|(key, _)| Revoked::Key(RevokedKey { key })));
+        revoked.push(Revoked::Rights(LoweredUser { user: name, rights }));
+    }
+    revoked
 }
 
 /// The jobs that this user has submitted and that have not ended.

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{JobId, Revision, SiteId};
-use specs::signals::{DATA_SETS_MAX, PRICES_MAX, SiteCosts};
+use specs::signals::{PRICES_MAX, SiteCosts};
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::peer::{
@@ -23,7 +23,7 @@ use crate::leader::nodes::attempt_updates::is_caused_by_job;
 use crate::leader::placement::sites::PeerStatus;
 use crate::leader::placement::sites::cost::signals_of;
 use crate::leader::placement::sites::forecast::CLASSES_MAX;
-use crate::rules::peer_proofs;
+use crate::rules::{data_sets, peer_proofs};
 use crate::state::{JobPhase, Peer, State};
 
 /// What this leader, as a home, knows of one host.
@@ -48,7 +48,7 @@ impl TrackedHost {
         report: &PeerReport,
     ) -> Vec<Command> {
         let is_heard = self.heartbeat.record(clock.now, report.question, report.answered);
-        self.status = status_of(clock.now, report);
+        self.status = status_of(clock.now, state, report);
         self.supports_limits = report.supports_limits;
 
         let mut commands = Vec::new();
@@ -162,7 +162,7 @@ impl TrackedHost {
 }
 
 /// The part of a report that placement reads. Entries beyond a site's limits are dropped.
-fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
+fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
     let mut signals = report.signals.clone();
     if let Some(signals) = &mut signals {
         signals.prices.truncate(PRICES_MAX);
@@ -177,7 +177,8 @@ fn status_of(now: Instant, report: &PeerReport) -> PeerStatus {
     PeerStatus {
         capacity,
         signals,
-        data: report.data.iter().take(DATA_SETS_MAX).cloned().collect(),
+        data: data_sets::stored_at(state, report),
+        lending_pauses: report.lending_pauses.iter().take(report.capacity.len()).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
         has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_read_only),

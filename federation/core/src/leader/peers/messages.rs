@@ -19,7 +19,9 @@ use specs::wire::peer::{
 use crate::apply::address::own_addresses;
 use crate::leader::orders::endpoint_of;
 use crate::rules::isolation::has_fixed_work_folder;
-use crate::rules::{cpu_jobs, lend, peer_proofs, recall, registry, residency, resources};
+use crate::rules::{
+    cpu_jobs, data_sets, lend, peer_proofs, recall, registry, residency, resources,
+};
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
 
@@ -60,7 +62,6 @@ pub(super) fn report(
         has_fixed_work_folder: has_fixed_work_folder(state, &guest.nodes, guest.image.is_some()),
     });
     let grants = state.grants.values().filter(|grant| grant.home == *home);
-    let data_sets = state.data_sets.iter().filter(|(_, set)| set.held);
     Some(PeerReport {
         host: site.site.clone(),
         revision: state.revision,
@@ -72,7 +73,9 @@ pub(super) fn report(
         capacity,
         country: site.country,
         signals: None,
-        data: data_sets.map(|(name, _)| name.clone()).collect(),
+        data: data_sets::public_names(state),
+        private_data: data_sets::private_digests(state),
+        lending_pauses: Vec::new(),
         outlook: Vec::new(),
         shows: state.version >= peer_proofs::SINCE,
         proofs: Vec::new(),

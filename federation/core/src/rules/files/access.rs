@@ -31,9 +31,20 @@ pub enum FolderCaller {
 /// # Errors
 /// `forbidden`, also for a folder that does not exist.
 pub fn check_read(state: &State, caller: &FolderCaller, id: &FolderId) -> Result<(), Fault> {
+    if let FolderCaller::User(principal) = caller {
+        principal.authorize(Method::FilesSnapshot)?;
+    }
+    check_list(state, caller, id)
+}
+
+/// Checks that the caller may read the folder's list of files.
+///
+/// # Errors
+/// As [`check_read`].
+pub fn check_list(state: &State, caller: &FolderCaller, id: &FolderId) -> Result<(), Fault> {
     match caller {
         FolderCaller::User(principal) => {
-            principal.authorize(Method::FilesSnapshot)?;
+            principal.authorize(Method::FilesList)?;
             if principal.sees_account(&id.account) && state.folders.contains(id) {
                 return Ok(());
             }

@@ -38,11 +38,11 @@ pub enum JobScope<'a> {
 
 impl JobScope<'_> {
     #[must_use]
-    pub fn includes(self, job: &Job) -> bool {
+    pub fn includes(self, state: &State, job: &Job) -> bool {
         match self {
             Self::All => true,
-            Self::Visible(principal) => principal.sees(job),
-            Self::Own(principal) => principal.owns(job) && principal.sees(job),
+            Self::Visible(principal) => principal.sees(state, job),
+            Self::Own(principal) => principal.owns(job) && principal.sees(state, job),
         }
     }
 
@@ -144,6 +144,23 @@ impl<'a> JobQuery<'a> {
         by_name(state, self, at)
     }
 
+    /// Refuses a text that is the name of `named`, and also begins the id of another job in the state
+    /// or in `archived`.
+    ///
+    /// # Errors
+    /// `conflict`, with both jobs.
+    pub fn check_unambiguous(
+        self,
+        state: &State,
+        named: &Job,
+        archived: &[Job],
+    ) -> Result<(), Fault> {
+        let Some((from, to)) = ids_from(self.name) else { return Ok(()) };
+        let mut by_id = state.jobs.range(from..=to).map(|(_, job)| job).chain(archived);
+        let other = by_id.find(|job| job.order != named.order && self.scope.includes(state, job));
+        other.map_or(Ok(()), |other| Err(name_and_prefix(self.name, named.id, other.id)))
+    }
+
     /// The job whose id begins with the text, or the selected elements of its array.
     ///
     /// # Errors
@@ -162,6 +179,12 @@ impl<'a> JobQuery<'a> {
         let jobs = self.elements.in_array_of(state, job);
         if jobs.is_empty() { Err(none(self.text)) } else { Ok(jobs) }
     }
+}
+
+/// The error for a text that is the name of one job and begins the id of another.
+pub(crate) fn name_and_prefix(text: &str, named: JobId, other: JobId) -> Fault {
+    let message = alloc::format!("`{text}` is the name of {named} and the beginning of {other}");
+    Fault::new(FaultCode::Conflict, message).with_hint("name the job by its whole id")
 }
 
 fn split(text: &str) -> Option<(&str, ArrayElements)> {
@@ -191,19 +214,13 @@ pub fn ids_from(text: &str) -> Option<(JobId, JobId)> {
 
 /// The jobs that a text names, by their array index: one, or those of one array. `at` is the time.
 ///
-/// A name means the job that is active. If none is, it means the latest that ended. An exact name
-/// takes precedence over the beginning of an id.
+/// A name means the job that is active. If none is, it means the latest that ended.
 ///
 /// # Errors
-/// There is no such job, several active ones have the name, or several ids begin so.
+/// There is no such job, several active ones have the name, several ids begin so, or the text is
+/// both a name and the beginning of another id.
 pub fn resolve_jobs(state: &State, text: &str, at: Timestamp) -> Result<Vec<JobId>, Fault> {
-    let query = JobQuery::parse(text);
-    if query.complete_id().is_none()
-        && let Some(found) = query.by_name(state, at)?
-    {
-        return Ok(found);
-    }
-    query.by_id(state)
+    resolve(state, JobQuery::parse(text), &[JobScope::All], at)
 }
 
 /// As [`resolve_jobs`], among the jobs that the principal may see. Its own jobs take precedence.
@@ -217,11 +234,23 @@ pub fn resolve_jobs_for(
     at: Timestamp,
 ) -> Result<Vec<JobId>, Fault> {
     let query = JobQuery::parse(text).within(JobScope::Visible(principal));
+    resolve(state, query, &[JobScope::Own(principal), JobScope::Visible(principal)], at)
+}
+
+/// Searches `name_scopes` in order for the name.
+fn resolve<'a>(
+    state: &State,
+    query: JobQuery<'a>,
+    name_scopes: &[JobScope<'a>],
+    at: Timestamp,
+) -> Result<Vec<JobId>, Fault> {
     if query.complete_id().is_some() {
         return query.by_id(state);
     }
-    for scope in [JobScope::Own(principal), JobScope::Visible(principal)] {
-        if let Some(found) = query.within(scope).by_name(state, at)? {
+    for scope in name_scopes {
+        if let Some(found) = query.within(*scope).by_name(state, at)? {
+            let named = found.first().and_then(|id| state.jobs.get(id));
+            named.map_or(Ok(()), |named| query.check_unambiguous(state, named, &[]))?;
             return Ok(found);
         }
     }
@@ -252,9 +281,10 @@ fn none(text: &str) -> Fault {
 fn by_id<'a>(state: &'a State, query: JobQuery<'_>) -> Result<Option<&'a Job>, Fault> {
     let text = query.name;
     let Some((from, to)) = ids_from(text) else { return Ok(None) };
-    let count = state.jobs.range(from..=to).filter(|(_, job)| query.scope.includes(job)).count();
+    let count =
+        state.jobs.range(from..=to).filter(|(_, job)| query.scope.includes(state, job)).count();
     let found = state.jobs.range(from..=to).map(|(_, job)| job);
-    let mut found = found.filter(|job| query.scope.includes(job));
+    let mut found = found.filter(|job| query.scope.includes(state, job));
     if count < 2 {
         return Ok(found.next());
     }
@@ -276,8 +306,10 @@ fn by_name(state: &State, query: JobQuery<'_>, at: Timestamp) -> Result<Option<V
     let name = query.name;
     let mut admitted: BTreeMap<Revision, Admitted<'_>> = BTreeMap::new();
     let mut elements = 0;
-    for job in
-        state.jobs.values().filter(|job| job.spec.is_named(name) && query.scope.includes(job))
+    for job in state
+        .jobs
+        .values()
+        .filter(|job| job.spec.is_named(name) && query.scope.includes(state, job))
     {
         if !query.elements.include(job) {
             elements = elements.max(job.array_index + 1);

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Epoch, GrantId, JobId, Revision, SiteId};
+use specs::id::{Epoch, GrantId, JobId, Revision, SiteId, UserId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::unit::Timestamp;
@@ -43,14 +43,13 @@ const TIMEOUT: &str = "timeout";
 /// A part of the state `starting`.
 const PULLING: &str = "pulling";
 
-/// The state name in filters for a job that finished with a non-zero exit code.
+/// The state name in filters for a job that has ended without success, and was not cancelled.
 const FAILED: &str = "failed";
 
-fn has_failed(job: &Job) -> bool {
-    match &job.phase {
-        JobPhase::Ended(ended) => ended.state == JobState::Finished && !ended.outcome.is_success(),
-        JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => false,
-    }
+fn has_failed(state: &State, job: &Job) -> bool {
+    job.has_ended()
+        && !job.has_succeeded()
+        && state_word(state, job) != JobState::Cancelled.as_str()
 }
 
 /// The state of a job as listings show it and filters name it.
@@ -87,7 +86,7 @@ pub fn check_filter(filter: &JobFilter) -> Result<(), Fault> {
 #[must_use]
 pub fn matches(state: &State, job: &Job, spec: &JobSpec, filter: &JobFilter) -> bool {
     (filter.states.is_empty() || filter.states.iter().any(|word| has_state(state, job, word)))
-        && (filter.submitter.is_empty() || filter.submitter == job.submitter)
+        && (filter.submitter.is_empty() || is_submitted_by(job, &filter.submitter))
         && filter.labels.iter().all(|(name, value)| spec.labels.get(name) == Some(value))
         && filter.account.as_ref().is_none_or(|account| {
             let own = spec.account.clone().unwrap_or_else(|| account_of(&job.submitter));
@@ -95,9 +94,14 @@ pub fn matches(state: &State, job: &Job, spec: &JobSpec, filter: &JobFilter) -> 
         })
 }
 
+/// A text that cannot be a user's name is compared with the Unix name.
+fn is_submitted_by(job: &Job, name: &str) -> bool {
+    job.submitter == name || (job.unix_user() == name && UserId::new(name).is_err())
+}
+
 fn has_state(state: &State, job: &Job, word: &str) -> bool {
     word == state_word(state, job)
-        || (word == FAILED && has_failed(job))
+        || (word == FAILED && has_failed(state, job))
         || (word == PULLING && super::is_pulling(state, job))
 }
 

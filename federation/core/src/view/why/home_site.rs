@@ -37,7 +37,7 @@ const HINTS_MAX: usize = 6;
 
 /// One step of the explanation.
 pub(super) struct Hint {
-    reason: Reason,
+    pub(super) reason: Reason,
     /// The state after the suggested change; none if it cannot be predicted.
     after: Option<State>,
 }

@@ -4,13 +4,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use specs::id::GpuClass;
 use specs::job::JobSpec;
 use specs::site::PeeringStage;
 use specs::unit::Timestamp;
 use specs::wire::client::QueueWhy;
 
 use super::messages::{Reason, list, span};
-use crate::leader::placement::sites::Sites;
+use crate::leader::placement::sites::{PeerStatus, Sites};
 use crate::rules::{fits, recall};
 use crate::state::{Job, Lease, Peer, State};
 use crate::view::lending::recall_view;
@@ -70,6 +71,13 @@ pub(super) fn paused(state: &State, sites: &Sites<'_>, peer: &Peer) -> Option<Re
     }
     sites.status(site)?.stage.filter(|stage| *stage >= PeeringStage::Paused)?;
     Some(Reason::new("it has paused the peering", format!("`federation site resume` at {site}")))
+}
+
+/// The peer does not lend some GPUs of the class, because it has recalled guests.
+pub(super) fn pause_after_recall(status: Option<&PeerStatus>, class: &GpuClass) -> Option<Reason> {
+    let pause = status?.lending_pauses.iter().find(|pause| class.covers(&pause.class))?;
+    let constraint = format!("has paused the lending of {} {class} after a recall", pause.gpus);
+    Some(Reason::new(constraint, format!("time: {}", span(pause.remaining))))
 }
 
 /// The peer's notice excludes the job from every class that it could use there.

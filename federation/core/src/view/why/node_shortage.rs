@@ -45,11 +45,14 @@ pub(super) fn why(
     let others: Vec<&Node> =
         in_service.iter().copied().filter(|node| !avoided.contains(&node.id)).collect();
     let nodes = feasible_nodes(spec, &others, NodeView::EmptyAndFit).unwrap_or(in_service);
+    let unusable = degraded(suitable.iter().copied().filter(|node| !node.is_usable()));
     if spec.is_cpu_only() {
-        return cpu_shortage::why(state, at, spec, &nodes);
+        let mut hint = cpu_shortage::why(state, at, spec, &nodes);
+        hint.reason.constraint += &describe_unusable(&unusable);
+        add_remedy(state, spec, &unusable, &mut hint.reason.change);
+        return hint;
     }
     let Some(rule) = shortage(state, spec, &nodes) else { return waits_for_reclaim(state) };
-    let unusable = degraded(suitable.iter().copied().filter(|node| !node.is_usable()));
     let mut constraint = messages::not_met_now(&rule, spec);
     constraint += &describe_use(state, spec, &nodes, matches!(rule, UnmetRule::Gpus { .. }));
     if nodes.iter().any(|node| has_fraction_of_others(state, spec, node)) {
@@ -60,9 +63,7 @@ pub(super) fn why(
         return Hint::last(Reason::new(constraint, "more room"));
     };
     let mut change = blocking_leases::describe(state, &leases, at);
-    if let Some(node) = unusable.iter().take(NAMED_MAX).find(|it| would_fit(state, spec, it.node)) {
-        change += &format!(", or {}", node.remedy());
-    }
+    add_remedy(state, spec, &unusable, &mut change);
     Hint::new(Reason::new(constraint, change), blocking_leases::without(state, &leases, at))
 }
 
@@ -142,10 +143,22 @@ fn shortage(state: &State, spec: &JobSpec, nodes: &[&Node]) -> Option<UnmetRule>
     Some(closest)
 }
 
+/// Adds the return of a node to service, if that would also let the job start.
+fn add_remedy(state: &State, spec: &JobSpec, unusable: &[DegradedNode<'_>], change: &mut String) {
+    if let Some(node) = unusable.iter().take(NAMED_MAX).find(|it| would_fit(state, spec, it.node)) {
+        let separator = if change.is_empty() { "" } else { ", or " };
+        *change += &format!("{separator}{}", node.remedy());
+    }
+}
+
 /// True if the job would fit on this node alone once it is back in service.
 fn would_fit(state: &State, spec: &JobSpec, node: &Node) -> bool {
     let mut restored = node.clone();
     restore(&mut restored);
+    if spec.is_cpu_only() {
+        return feasible_nodes(spec, &[&restored], NodeView::After(state, &BTreeSet::new()))
+            .is_ok();
+    }
     feasible_nodes(spec, &[&restored], NodeView::EmptyAndFit).is_ok()
         && shortage(state, spec, &[&restored]).is_none()
 }

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use specs::id::GpuClass;
 use specs::job::JobSpec;
+use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::{SiteCost, SiteWhy};
 
@@ -77,6 +78,10 @@ fn not_considered(
     if let Some(reason) = policy::forbids_peer(state, spec, peer) {
         return Some(reason);
     }
+    // A peer that was left by force is silent because this site does not answer it.
+    if state.peering(&peer.site).stage == PeeringStage::Forced {
+        return Some(Reason::new("this site has left it with --force", ""));
+    }
     if peer.suspicion.is_some() {
         let constraint = match leader.peer_silence(now, &peer.site) {
             Some(silence) => format!("not heard for {} s", silence.0 / 1_000),
@@ -113,8 +118,11 @@ fn not_chosen(
     candidate: &SiteCandidate,
     status: Option<&PeerStatus>,
 ) -> Reason {
+    let pause = super::lending::pause_after_recall(status, &candidate.class);
     if !candidate.has_room {
-        return no_room(spec, candidate, status);
+        let mut reason = no_room(spec, candidate, status);
+        reason.constraint.extend(pause.map(|pause| format!("; it {}", pause.constraint)));
+        return reason;
     }
     if timer.expired_for().is_none() {
         return waits_at_home(timer, candidate);
@@ -125,10 +133,12 @@ fn not_chosen(
         let less = money(candidate.total.minus(best.total));
         return Reason::new(constraint, format!("{less} less, or no grant from {}", best.site));
     }
-    Reason::new(
-        "has room; no grant covers the job yet",
-        "a grant, which it is being asked for; its lend rules may be against it",
-    )
+    pause.unwrap_or_else(|| {
+        Reason::new(
+            "has room; no grant covers the job yet",
+            "a grant, which it is being asked for; its lend rules may be against it",
+        )
+    })
 }
 
 fn waits_at_home(timer: &SpillTimer, candidate: &SiteCandidate) -> Reason {

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::job::OnPartition;
+use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::SiteWhy;
 
@@ -20,11 +21,15 @@ pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Ve
     let terms = state.longest_terms();
     match &job.phase {
         JobPhase::Loaned(loan) => {
+            let silence = leader.peer_silence(now, &loan.peer);
+            let timeout = terms.suspect_peer_after.plus(terms.release_peer_after());
+            if state.peering(&loan.peer).stage == PeeringStage::Forced {
+                let left = timeout.minus(silence.unwrap_or_default());
+                return alloc::vec![left_by_force(job, left).at(&loan.peer)];
+            }
             if state.peers.get(&loan.peer).is_none_or(|peer| peer.suspicion.is_none()) {
                 return Vec::new();
             }
-            let silence = leader.peer_silence(now, &loan.peer);
-            let timeout = terms.suspect_peer_after.plus(terms.release_peer_after());
             let reason = Reason::new(describe("the site", silence), remedy(job, silence, timeout));
             alloc::vec![reason.at(&loan.peer)]
         }
@@ -62,6 +67,15 @@ pub(super) fn first(state: &State, job: &Job) -> Option<String> {
         }
         JobPhase::Queued(_) | JobPhase::Ended(_) => None,
     }
+}
+
+fn left_by_force(job: &Job, left: Millis) -> Reason {
+    let restarts = job.spec().on_partition == OnPartition::Restart && !job.cancel;
+    let next = if restarts { "restarts elsewhere" } else { "ends" };
+    Reason::new(
+        "this site has left it with --force, and waits until its loans have expired",
+        format!("time: the job {next} in at most {}", span(left)),
+    )
 }
 
 fn describe(host: &str, silence: Option<Millis>) -> String {

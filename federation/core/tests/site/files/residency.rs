@@ -75,7 +75,13 @@ fn a_job_may_run_only_in_the_countries_that_all_its_inputs_allow() {
 fn the_restrictions_of_a_data_set_pass_along_a_chain_of_jobs() {
     let mut home = site("berlin");
     let sites = vec!["berlin".parse().unwrap()];
-    let set = DataSet { bytes: 0, held: true, countries: countries(&["DE"]), sites: sites.clone() };
+    let set = DataSet {
+        bytes: 0,
+        held: true,
+        countries: countries(&["DE"]),
+        sites: sites.clone(),
+        account: None,
+    };
     home.apply(Command::SetDataSet(SetDataSet { name: "patients".parse().unwrap(), set }));
     let data = vec![DataNeed { name: "patients".parse().unwrap(), bytes: 0 }];
     let first = JobSpec { data, ..trainer(1) };

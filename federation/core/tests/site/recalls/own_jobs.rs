@@ -1,6 +1,6 @@
 //! Recalls for the host's own jobs.
 
-use federation_core::{Command, RecordFeatures};
+use federation_core::{Command, Principal, RecordFeatures, Redaction, queue_why, site_views};
 use specs::id::{Incarnation, JobId};
 use specs::job::{Colocation, JobClass, JobFeature, JobSpec, TopologyLevel};
 use specs::site::Notice;
@@ -233,4 +233,37 @@ fn short_own_jobs_cause_few_recalls_in_an_hour() {
         lab.run(Millis(20_000).minus(waited).max(STEP));
     }
     assert!((3..=8).contains(&lab.recalls()), "{}", lab.recalls());
+}
+
+#[test]
+fn a_tenant_does_not_learn_the_name_of_a_guest_that_leaves_for_its_job() {
+    let mut lab = Lab::new(1);
+    lab.saves_slowly = true;
+    lab.start_guest(1, on_one_node(8));
+    lab.host.submit(2, on_one_node(8));
+    lab.run(Millis(1_000));
+    let host = &lab.host;
+    let job = host.state.jobs.get(&JobId(2)).unwrap();
+    let mut queue = queue_why(&host.state, &host.leader, host.wall(), job);
+    let tenant =
+        Principal { sees_all_accounts: false, ..Principal::administrator("zed".parse().unwrap()) };
+    Redaction::new(&host.state, &tenant).why(&mut [], &mut queue);
+    assert_eq!(queue[0].constraint, "guests are leaving for it: another job of berlin");
+}
+
+#[test]
+fn both_sites_show_the_pause_in_lending_after_a_recall() {
+    let mut lab = Lab::new(1);
+    lab.start_guest(1, on_one_node(8));
+    lab.durations.insert(2, Millis(1_000));
+    lab.host.submit(2, on_one_node(8));
+    lab.run_until(|lab| lab.host.state_of(2) == JobState::Finished);
+    lab.run(Millis(3_000));
+    for site in [&lab.host, &lab.homes[0]] {
+        let views = site_views(&site.state, Vec::new(), Some((&site.leader, site.instant())));
+        let giga = views.iter().find(|view| view.site.as_str() == "giga").unwrap();
+        assert_eq!(giga.lending_pauses[0].gpus.0, 8);
+    }
+    let why = reasons(&mut lab.homes[0], 1);
+    assert!(why.contains("has paused the lending of 8 b200 after a recall"), "{why}");
 }

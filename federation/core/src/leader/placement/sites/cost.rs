@@ -54,39 +54,35 @@ pub(crate) fn aged(costs: &SiteCosts, at: Timestamp) -> SiteCosts {
 }
 
 impl AgedSignals<'_> {
-    /// Prices and PUE are long-lived settings. The other figures are measurements, which expire.
+    /// `stale_after` applies only to measurements: prices and PUE are long-lived settings.
     pub(crate) fn rates(self, class: &GpuClass, weights: &Weights) -> SiteRates {
         let Some(signals) = self.signals else { return SiteRates::default() };
-        let mut stale = Vec::new();
-        let measurements = [
-            ("energy", signals.energy, PRICE_MAX.0),
-            ("carbon", signals.carbon, CARBON_MAX),
-            ("water", signals.water, WATER_MAX),
-        ];
-        let [energy, carbon, water] = measurements.map(|(name, signal, max)| {
-            let signal = signal?;
-            let age = signal.age.plus(self.since);
-            if weights.stale_after > Millis::ZERO && age > weights.stale_after {
-                stale.push(alloc::format!("{name}, said {} min ago", age.0 / 60_000));
-                return None;
-            }
-            // A peer's figures are clamped to plausible values.
-            Some(signal.value.min(max))
-        });
         let of_class = signals.prices.iter().find(|price| price.class.as_ref() == Some(class));
         let of_class = of_class.or_else(|| {
             let mut prices = signals.prices.iter();
             prices.rfind(|price| price.class.as_ref().is_some_and(|name| name.covers(class)))
         });
         let price = of_class.or_else(|| signals.prices.iter().find(|price| price.class.is_none()));
-        SiteRates {
-            price: price.map(|price| price.signal.value.min(PRICE_MAX.0)),
-            energy,
-            pue: signals.pue.map(|it| it.value.clamp(PUE_MIN, PUE_MAX)),
-            carbon,
-            water,
-            stale,
-        }
+        let mut stale = Vec::new();
+        let figures = [
+            ("price", price.map(|price| price.signal), Millis::ZERO, PRICE_MAX.0),
+            ("PUE", signals.pue, Millis::ZERO, PUE_MAX),
+            ("energy", signals.energy, weights.stale_after, PRICE_MAX.0),
+            ("carbon", signals.carbon, weights.stale_after, CARBON_MAX),
+            ("water", signals.water, weights.stale_after, WATER_MAX),
+        ];
+        let [price, pue, energy, carbon, water] =
+            figures.map(|(name, figure, stale_after, max)| {
+                let mut figure = figure?;
+                figure.age = figure.age.plus(self.since);
+                if figure.is_expired(stale_after) {
+                    stale.push(alloc::format!("{name}, said {} min ago", figure.age.0 / 60_000));
+                    return None;
+                }
+                // A peer's figures are clamped to plausible values.
+                Some(figure.value.min(max))
+            });
+        SiteRates { price, energy, pue: pue.map(|it| it.max(PUE_MIN)), carbon, water, stale }
     }
 }
 
@@ -151,7 +147,7 @@ mod tests {
     use super::*;
 
     fn signal(value: u64, age: u64) -> CostFigure {
-        CostFigure { value, set_at: Timestamp(0), age: Millis(age) }
+        CostFigure { value, set_at: Timestamp(0), age: Millis(age), expires_after: Millis::ZERO }
     }
 
     fn class() -> GpuClass {
@@ -195,19 +191,29 @@ mod tests {
             revision: Revision(1),
             ..SiteCosts::default()
         };
-        let weights = Weights::default();
+        let weights = Weights { stale_after: Millis(7_200_000), ..Weights::default() };
         let figures = |since| AgedSignals { signals: Some(&signals), since: Millis(since) };
         let known = figures(0).rates(&class(), &weights);
         assert_eq!((known.price, known.carbon, known.water), (Some(7), Some(300), Some(5)));
         let known = figures(1).rates(&class(), &weights);
         assert_eq!((known.price, known.carbon, known.water), (Some(7), Some(300), None));
         assert_eq!(known.stale, ["water, said 120 min ago"]);
-        let never = Weights { stale_after: Millis(0), ..weights };
+        let never = Weights::default();
         assert!(figures(u64::MAX).rates(&class(), &never).stale.is_empty());
         assert_eq!(
             AgedSignals { signals: None, since: Millis(0) }.rates(&class(), &never).price,
             None
         );
+    }
+
+    #[test]
+    fn a_figure_expires_when_its_operator_has_asked_for_that() {
+        let figure = CostFigure { expires_after: Millis(60_000), ..signal(1_200, 0) };
+        let signals = SiteCosts { pue: Some(figure), ..SiteCosts::default() };
+        for (since, pue) in [(60_000, Some(1_200)), (60_001, None)] {
+            let figures = AgedSignals { signals: Some(&signals), since: Millis(since) };
+            assert_eq!(figures.rates(&class(), &Weights::default()).pue, pue);
+        }
     }
 
     #[test]

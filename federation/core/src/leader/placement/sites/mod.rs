@@ -34,7 +34,7 @@ use specs::site::{Notice, PeeringStage};
 use specs::unit::{GpuCount, Instant, MicroEuro, Millis, Timestamp};
 use specs::wire::agent::Ending;
 use specs::wire::image::PullProgress;
-use specs::wire::peer::ClassCapacity;
+use specs::wire::peer::{ClassCapacity, LendingPause};
 
 use super::pending_jobs::PendingJob;
 use super::spill::work_patience;
@@ -58,6 +58,7 @@ pub(crate) struct PeerStatus {
     pub capacity: Vec<ClassCapacity>,
     pub signals: Option<SiteCosts>,
     pub data: BTreeSet<DataName>,
+    pub lending_pauses: Vec<LendingPause>,
     pub outlook: Vec<ClassForecast>,
     pub runs_images: bool,
     /// The host has a store that is up.
@@ -412,7 +413,7 @@ fn first_class() -> GpuClass {
 }
 
 pub(crate) fn weights(state: &State) -> Weights {
-    state.weights.as_deref().cloned().unwrap_or_default()
+    state.weights.as_deref().cloned().unwrap_or_else(|| Weights::default_at(state.version))
 }
 
 /// The bytes of a key beyond the request: numbers and an account. Refusals need more.

@@ -1,0 +1,108 @@
+//! Words a refusal in terms of what the user asked for. Many commands read before they act, and a role
+//! that may not read is refused there.
+
+use std::env;
+
+use clap::CommandFactory;
+use specs::fault::FaultCode;
+use specs::wire::method::Method;
+use specs::wire::permission::Permission;
+
+use crate::args::Cli;
+use crate::error::Failure;
+
+/// The main method of each command that may read first. No such read needs more rights than it.
+const MAIN_METHODS: &[(&str, Method)] = &[
+    ("controller add", Method::ControllerAdd),
+    ("controller replace", Method::ControllerAdd),
+    ("controller remove", Method::ControllerRemove),
+    ("upgrade finalize", Method::UpgradeFinalize),
+    ("site set", Method::SiteSet),
+    ("site lend set", Method::LendSet),
+    ("site lend rm", Method::LendSet),
+    ("site pause", Method::SitePause),
+    ("site resume", Method::SitePause),
+    ("site drain", Method::SitePause),
+    ("site leave", Method::SiteLeave),
+    ("site costs set", Method::SignalsSet),
+    ("site costs clear", Method::SignalsSet),
+    ("site weights set", Method::WeightsSet),
+    ("site weights reset", Method::WeightsSet),
+    ("site data add", Method::DataSetSet),
+    ("site data rm", Method::DataSetRemove),
+    ("site link rm", Method::LinkSet),
+    ("node drain", Method::NodeDrain),
+    ("node resume", Method::NodeDrain),
+    ("node rename", Method::NodeRename),
+    ("node fence", Method::NodeFence),
+    ("node burn-in start", Method::BurnInStart),
+    ("node token rm", Method::TokenRemove),
+    ("store enroll", Method::StoreEnrol),
+    ("store serve", Method::StoreEnrol),
+    ("store ls", Method::StoreList),
+    ("store rm", Method::StoreRemove),
+    ("gpu quarantine", Method::GpuWithhold),
+    ("gpu release", Method::GpuWithhold),
+    ("loan recall", Method::LoanRecall),
+    ("quota set", Method::QuotaSet),
+    ("quota rm", Method::QuotaRemove),
+    ("reservation create", Method::ReservationMake),
+    ("reservation delete", Method::ReservationEnd),
+    ("job run", Method::JobSubmit),
+    ("job rerun", Method::JobSubmit),
+    ("job logs", Method::JobLogs),
+    ("job wait", Method::JobWait),
+    ("job cp", Method::FilesSnapshot),
+    ("job files ls", Method::FilesList),
+    ("job files rm", Method::FilesRemove),
+    ("registry login", Method::RegistryLogin),
+    ("registry logout", Method::RegistryLogout),
+    ("user add", Method::UserAdd),
+    ("user set", Method::UserSet),
+    ("user rm", Method::UserRemove),
+    ("user token", Method::UserToken),
+    ("audit verify", Method::AuditVerify),
+];
+
+/// Replaces a refused preparation with the main method of the command that this process runs.
+pub(crate) fn name_main_method(failure: Failure) -> Failure {
+    let is_refusal = failure.code() == Some(FaultCode::Forbidden);
+    match is_refusal.then(main_method).flatten() {
+        Some(main) => name_method(failure, main),
+        None => failure,
+    }
+}
+
+/// The same for a command whose flags select its main method.
+pub(crate) fn name_method(failure: Failure, main: Method) -> Failure {
+    let Some((caller, refused)) = failure.message().split_once(" may not call ") else {
+        return failure;
+    };
+    let refused = Method::ALL.iter().find(|method| method.to_string() == refused);
+    let is_preparation = refused
+        .is_some_and(|it| *it == Method::UploadPrepare || it.permission() <= Permission::ReadAll);
+    if is_preparation { main.refusal(caller).into() } else { failure }
+}
+
+fn main_method() -> Option<Method> {
+    let matches = Cli::command().ignore_errors(true).try_get_matches_from(env::args_os()).ok()?;
+    let levels = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
+    let command = levels.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
+    MAIN_METHODS.iter().find(|(name, _)| *name == command).map(|(_, method)| *method)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_of_the_table_exists() {
+        let root = Cli::command();
+        for (command, _) in MAIN_METHODS {
+            let found = command.split(' ').try_fold(&root, |parent, name| {
+                parent.get_subcommands().find(|it| it.get_name() == name)
+            });
+            assert!(found.is_some(), "{command}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The variables that `--export ALL` copies: the user's settings, and nothing that describes the user's
+//! machine or session. `--env NAME` copies any of the others.
+
+use std::path::Path;
+
+use specs::job::JobSpec;
+use specs::job::container::ContainerSpec;
+use specs::jobfile::ENV_RESERVED;
+
+use super::script::is_shell_identifier;
+
+/// Names, separated by spaces. A final `*` stands for any text.
+const SESSION_VARIABLES: &[&str] = &[
+    // The shell and the machine.
+    "_ PWD OLDPWD SHLVL SHELL HOST HOSTNAME",
+    // The user and its home.
+    "HOME USER USERNAME LOGNAME LNAME MAIL SUDO_*",
+    // Temporary and runtime directories.
+    "TMP TEMP TMPDIR TEMPDIR XDG_RUNTIME_DIR RUNTIME_DIRECTORY CREDENTIALS_DIRECTORY",
+    // The display and the terminal.
+    "DISPLAY WAYLAND_DISPLAY XAUTHORITY ICEAUTHORITY WINDOWID SESSION_MANAGER DESKTOP_SESSION",
+    "XDG_SESSION_* XDG_SEAT* XDG_VTNR XDG_CURRENT_DESKTOP TMUX TMUX_* STY GPG_TTY",
+    // Agents and their sockets.
+    "SSH_AUTH_SOCK SSH_AGENT_* SSH_ASKPASS SSH_CLIENT SSH_CONNECTION SSH_TTY GPG_AGENT_INFO",
+    "KRB5CCNAME DBUS_* GNOME_KEYRING_* PULSE_SERVER VSCODE_* WSL_INTEROP",
+    // The service that runs this command.
+    "NOTIFY_SOCKET LISTEN_FDS LISTEN_PID INVOCATION_ID JOURNAL_STREAM",
+];
+/// These follow the job's home if they are below the user's. Elsewhere they are a setting.
+const HOME_DIRECTORIES: &[&str] =
+    &["XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"];
+/// Holds the sockets of a login session. No job sees it.
+const RUNTIME_DIRECTORIES: &str = "/run/user/";
+/// Variables that an image's programs depend on.
+const IMAGE_VARIABLES: &[&str] = &["LD_LIBRARY_PATH", "LD_PRELOAD", "PATH", "PYTHONPATH"];
+
+pub(super) fn is_exported(spec: &JobSpec, name: &str, value: &str) -> bool {
+    !name.starts_with("SPILLWAY_")
+        && !ENV_RESERVED.contains(&name)
+        && !spec.env.contains_key(name)
+        && !is_of_session(name, value)
+        && spec.container.as_deref().is_none_or(|container| applies_in(container, name, value))
+}
+
+fn is_of_session(name: &str, value: &str) -> bool {
+    if HOME_DIRECTORIES.contains(&name) {
+        return std::env::var_os("HOME").is_some_and(|home| Path::new(value).starts_with(home));
+    }
+    let path = value.trim_start_matches("unix://");
+    let mut patterns = SESSION_VARIABLES.iter().flat_map(|names| names.split(' '));
+    (path.starts_with(RUNTIME_DIRECTORIES) && !path.contains(':'))
+        || patterns.any(|it| it.strip_suffix('*').map_or(it == name, |it| name.starts_with(it)))
+}
+
+/// False for shell functions, and for paths of the submitting machine that are on no mount.
+fn applies_in(container: &ContainerSpec, name: &str, value: &str) -> bool {
+    is_shell_identifier(name)
+        && !IMAGE_VARIABLES.contains(&name)
+        && (!value.starts_with('/') || container.mount_at(value).is_some())
+}

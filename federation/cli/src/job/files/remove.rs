@@ -1,0 +1,43 @@
+//! `federation job files rm`.
+
+use specs::job::files::{Folder, size_text};
+use specs::version::ClusterVersion;
+use specs::wire::client::{Empty, JobFilesView, JobSelector};
+use specs::wire::method::Method;
+
+use super::{FEATURE, files_text, read};
+use crate::app::App;
+use crate::error::Outcome;
+use crate::output::note;
+
+pub(super) async fn run(app: &App, jobs: Vec<String>) -> Outcome<()> {
+    let mut client = app.client()?;
+    client.require_version(ClusterVersion::FILES, FEATURE).await?;
+    for text in jobs {
+        let before = read(&mut client, &text).await?.jobs;
+        let Empty {} =
+            client.change(Method::FilesRemove, &JobSelector { text: text.clone() }).await?;
+        let after = read(&mut client, &text).await?.jobs;
+        note(&format!("the files of {text} are deleted"));
+        note_sum("results", before.iter().flat_map(|job| &job.results).map(|part| &part.folder));
+        let checkpoints = before.iter().flat_map(|job| &job.checkpoints);
+        note_sum("checkpoints", checkpoints.flat_map(|it| &it.parts).map(|part| &part.folder));
+        note_sum("uploads", uploads(&before).iter().filter(|it| !uploads(&after).contains(it)));
+        note_sum("except uploads that active jobs need", uploads(&after).iter());
+    }
+    client.close().await;
+    Ok(())
+}
+
+/// The elements of an array share their uploads.
+fn uploads(jobs: &[JobFilesView]) -> &[Folder] {
+    jobs.first().map_or(&[], |job| &job.uploads)
+}
+
+fn note_sum<'a>(kind: &str, folders: impl Iterator<Item = &'a Folder> + Clone) {
+    let files = folders.clone().map(|folder| folder.files).sum();
+    let bytes = folders.map(|folder| folder.bytes).sum();
+    if files > 0 {
+        note(&format!("  {kind}: {}, {}", files_text(files), size_text(bytes)));
+    }
+}

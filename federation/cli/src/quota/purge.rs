@@ -1,0 +1,93 @@
+//! `federation quota rm --purge`: lists what it deletes, and asks before it deletes files.
+
+use std::io::{self, IsTerminal};
+
+use specs::fault::FaultCode;
+use specs::id::{AccountId, Revision};
+use specs::job::files::size_text;
+use specs::wire::client::{AccountContents, Empty, PurgeRequest, QuotaViews};
+use specs::wire::method::Method;
+
+use crate::access::confirmation::Unconfirmed;
+use crate::app::App;
+use crate::client::Client;
+use crate::error::{Failure, Outcome};
+use crate::output::{error_bytes, joined, note};
+
+pub(super) struct PurgeOptions {
+    pub(super) is_confirmed: bool,
+    pub(super) is_dry_run: bool,
+}
+
+pub(super) async fn run(app: &App, account: AccountId, options: PurgeOptions) -> Outcome<()> {
+    let mut client = app.consistent_client()?;
+    let contents = list(&mut client, &account).await?;
+    client.close().await;
+    note_contents(&account, &contents);
+    if options.is_dry_run {
+        note("nothing is changed");
+        return Ok(());
+    }
+    if !contents.files.is_empty() && !options.is_confirmed && !ask_user(app) {
+        let message = format!("{account} has stored files, and their deletion was not confirmed");
+        return Err(Failure::new(FaultCode::Conflict, message).with_hint(
+            "nothing is deleted; save what is needed with `federation job cp`, then add --yes",
+        ));
+    }
+    let mut client = app.client()?;
+    let request =
+        PurgeRequest { account: Some(account.clone()), listed_in: contents.revision, list: None };
+    let Empty {} = client.change(Method::AccountRemove, &request).await?;
+    note(&format!("{account} is removed"));
+    if !contents.removed_users.is_empty() || !contents.changed_users.is_empty() {
+        Unconfirmed::wait_for(&mut client).await.note();
+    }
+    client.close().await;
+    Ok(())
+}
+
+async fn list(client: &mut Client, account: &AccountId) -> Outcome<AccountContents> {
+    let request =
+        PurgeRequest { account: None, listed_in: Revision(0), list: Some(account.clone()) };
+    match client.read(Method::AccountRemove, &request).await {
+        Err(failure) if failure.code() == Some(FaultCode::InvalidArgument) => {}
+        answer => return answer,
+    }
+    note("warning: the leader is of an earlier release, so the account's users keep their rights");
+    let views: QuotaViews = client.read(Method::QuotaList, &Empty {}).await?;
+    let within = views.quotas.iter().filter(|view| view.account.is_within(account));
+    let stored_bytes = within.map(|view| view.stored_bytes).max().unwrap_or_default();
+    let files = (stored_bytes > 0).then(|| "all results, checkpoints and uploads".to_owned());
+    Ok(AccountContents { files: Vec::from_iter(files), stored_bytes, ..AccountContents::default() })
+}
+
+fn note_contents(account: &AccountId, contents: &AccountContents) {
+    note(&format!("the purge of {account} and its subaccounts deletes:"));
+    note("  the limits, the recorded usage and the Unix user ids");
+    note_names("  users, with their keys and tokens", &contents.removed_users);
+    note_names("  registry logins", &contents.registries);
+    note_names("  data sets, with their residency rules", &contents.data_sets);
+    if !contents.files.is_empty() {
+        note(&format!("  {} of files, which no backup holds:", size_text(contents.stored_bytes)));
+        contents.files.iter().for_each(|entry| note(&format!("    {entry}")));
+    }
+    note_names("users that stay, and lose the account", &contents.changed_users);
+    note_names("public data sets that stay", &contents.public_data_sets);
+}
+
+fn note_names(heading: &str, names: &[impl ToString]) {
+    if !names.is_empty() {
+        note(&format!("{heading}: {}", joined(names)));
+    }
+}
+
+/// False without a terminal.
+fn ask_user(app: &App) -> bool {
+    if !io::stdin().is_terminal() || !app.terminal().is_stderr {
+        return false;
+    }
+    error_bytes(b"Delete all of this? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok()
+        && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+}

@@ -1,0 +1,203 @@
+//! Every row of the manual's table of permissions, by every role, through the command line.
+
+use std::fs;
+
+use crate::harness::cluster::{PATIENCE, Site, SitePlan, World, free_address};
+use crate::harness::process::await_that;
+use crate::harness::user::User;
+use crate::health::emulated_agent;
+
+const MANUAL: &str = include_str!("../../../../specs/manual/reference/permissions.md");
+
+/// Each line has methods, their command, and the commands with which an admin prepares each try. The
+/// first method is the one that a refusal names. `{}` is the output of the last preparation, `{n}` a new
+/// name and `{address}` a free address. `@giga` runs a preparation at the peer.
+const COMMANDS: &str = "
+audit.list | audit ls
+audit.verify | audit verify
+backup.open backup.read | backup {n}
+capacity.show | capacity
+controller.list controller.status | controller ls
+controller.transfer | controller transfer c1
+job.submit upload.prepare | job run --upload src --wait job.sh
+job.check | job check job.sh
+job.list job.count | job ls --all --limit 1 -o json
+job.logs | job logs done
+job.show | job show done
+job.status | job state done
+job.wait | job wait done
+job.why | job why done
+files.list | job files ls done
+files.snapshot | job cp done:result {n}
+files.remove | job files rm done
+job.set | job set busy --time-limit 2h
+job.cancel | job cancel busy
+data.set | site data add {n}
+data.remove | site data rm {n} | site data add {n}
+gpu.list | gpu ls
+grant.list | grant ls
+health-limits.set | gpu limits --quarantines 5
+health-limits.show | gpu limits
+site.invite | invite
+site.join | join {} | @giga invite
+site.list | site ls
+site.probe | site probe giga
+site.set | site set --spill-after 1s
+site.show | site lend ls
+signals.set | site costs set --price b200=2
+weights.set | site weights set --gpu-watts 900
+lend.set | site lend set giga --gpus 1
+link.set | site link set giga 10Gbit
+loan.list | loan ls
+loan.recall | loan recall --peer giga
+site.pause | site pause giga
+site.leave | site leave giga
+quota.list | quota ls
+quota.set | quota set {n} --class b200 --max 1 --cpus 1
+quota.remove | quota rm {n} | quota set {n} --max 1
+account.remove | quota rm {n} --purge | quota set {n} --max 1
+registry.list | registry ls
+registry.login | registry login {n}.example --password-stdin
+registry.logout | registry logout {n}.example | registry login {n}.example --account acme --password-stdin
+reservation.end | reservation delete {n} | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
+reservation.make | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
+reservation.list | reservation ls
+store.list | store ls
+store.enrol | store enroll --dir {n} --name {n}
+store.remove | store rm {n} --force | store enroll --dir {n} --name {n}
+upgrade.finalize | upgrade finalize
+upgrade.status | upgrade status
+user.add | user add {n} --role viewer
+user.list | user ls
+user.set | user set {n} --unix-name J_Doe | user add {n} --role viewer
+user.token | user token viewer
+user.remove | user rm {n} | user add {n} --role viewer
+user.whoami stale.read | user whoami --stale
+nodes.enroll | node enroll {n}-[1-2]
+token.list | node token ls
+token.remove | node token rm {} | node enroll {n}-[1-2] | node token ls -o name
+node.enroll | node enroll {n}
+node.list | node ls
+burn-in.start | node burn-in start h1
+gpu.withhold | gpu quarantine b1 0
+node.drain | node drain b1
+node.reboot | node drain {node} --reboot
+node.rename | node rename {node} {n} | node drain {node}
+node.fence | node fence {node} --is-off
+node.remove | node rm {node}
+controller.remove | controller remove {} | controller add --dir {n} --listen {address}
+controller.add | controller add --dir {n} --listen {address}
+";
+/// No command has one of these as its purpose. The controller's tests call them.
+const WITHOUT_COMMAND: [&str; 3] = ["gateway.call", "revocation.status", "upgrade.rehearse"];
+
+/// Which of the table's columns allow the method.
+fn allowed(method: &str) -> Vec<bool> {
+    let row = MANUAL.lines().find(|line| line.starts_with(&format!("| `{method}` "))).unwrap();
+    row.trim_end_matches(" |").split(" | ").skip(1).map(|cell| cell != "-").collect()
+}
+
+struct Trial<'a, 'w> {
+    site: &'a Site<'w>,
+    peer: &'a Site<'w>,
+    count: usize,
+}
+
+impl Trial<'_, '_> {
+    /// Runs the preparations, and returns the command without placeholders.
+    fn prepare(&mut self, cells: &str) -> String {
+        self.count += 1;
+        let node = format!("silent-{}", self.count);
+        if cells.contains("{node}") {
+            self.add_silent_node(&node);
+        }
+        let cells = cells
+            .replace("{n}", "name-{count}")
+            .replace("{count}", &self.count.to_string())
+            .replace("{node}", &node)
+            .replace("{address}", &free_address());
+        let mut cells = cells.split(" | ");
+        let command = cells.next().unwrap();
+        let mut output = String::new();
+        for line in cells {
+            let site = if line.starts_with("@giga") { self.peer } else { self.site };
+            output = User::admin(site)
+                .run_with_input(line.trim_start_matches("@giga"), "password")
+                .success();
+        }
+        command.replace("{}", output.lines().next().unwrap_or_default())
+    }
+
+    fn add_silent_node(&self, name: &str) {
+        let token = self.site.world.file(&self.site.run_with_retries(&["node", "enroll", name]));
+        let mut agent = self.site.agent_of(name);
+        agent.start_with(&["--token-file", &token, "--reboot-command=true"]);
+        await_node(self.site, name, "ready");
+        agent.kill();
+        await_node(self.site, name, "suspected");
+    }
+}
+
+fn await_node(site: &Site<'_>, name: &str, state: &str) {
+    await_that(&format!("{name} is {state}"), PATIENCE, || {
+        site.list(&["node", "ls"]).iter().any(|it| it["node"] == name && it["state"] == state)
+    });
+}
+
+#[test]
+fn every_method_of_the_manual_has_a_command() {
+    let listed = COMMANDS.lines().filter_map(|line| line.split_once(" | "));
+    let mut listed: Vec<&str> =
+        listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).collect();
+    listed.sort_unstable();
+    let rows = MANUAL.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    assert_eq!(listed, rows.collect::<Vec<_>>());
+}
+
+#[test]
+fn allowed_roles_succeed_and_others_are_refused_the_method_of_their_command() {
+    let world = World::new();
+    let terms = &["--suspect-node-after=3s"];
+    let site = world.site(SitePlan { has_store: true, terms, ..SitePlan::small("berlin") });
+    let peer = world.site(SitePlan { nodes: 0, ..SitePlan::small("giga") });
+    let users = [
+        User::add(&site, "viewer", &["--role=viewer", "--account=acme"]),
+        User::add(&site, "auditor", &["--role=viewer"]),
+        User::add(&site, "submitter", &["--role=submitter", "--account=acme"]),
+        User::add(&site, "operator", &["--role=operator", "--account=acme"]),
+        User::add(&site, "owner", &["--role=admin", "--account=acme"]),
+        User::add(&site, "gateway", &["--role=gateway"]),
+    ];
+    fs::create_dir(world.path("src")).unwrap();
+    fs::write(world.path("src/input"), "text").unwrap();
+    fs::write(world.path("job.sh"), "#!/bin/sh\necho text >result\nsleep ${PAUSE:-0}\n").unwrap();
+    users[2].run_line("job run --name done --outputs result --wait job.sh").success();
+    users[2].run_line("job run --name busy --env PAUSE=1000 --time 1h job.sh").success();
+    let _tested = emulated_agent(&site, "h1", None);
+    await_node(&site, "h1", "ready");
+
+    let mut trial = Trial { site: &site, peer: &peer, count: 0 };
+    let mut faults = Vec::new();
+    for (methods, cells) in COMMANDS.lines().filter_map(|line| line.split_once(" | ")) {
+        let method = methods.split(' ').next().unwrap();
+        assert!(methods.split(' ').all(|other| allowed(other) == allowed(method)), "{methods}");
+        // Refused tries change nothing, so they share the preparation of the first allowed one.
+        let mut tries: Vec<(bool, &User<'_>)> = allowed(method).into_iter().zip(&users).collect();
+        tries.sort_by_key(|(is_allowed, _)| *is_allowed);
+        let mut prepared = None;
+        for (is_allowed, user) in tries {
+            let line = prepared.take().unwrap_or_else(|| trial.prepare(cells));
+            let result = user.run_with_input(&line, "password");
+            // `job check` also works without a site, so it only notes the refusal.
+            let has_failed = result.code != 0 && result.err.contains("error[forbidden]");
+            let is_refused = (has_failed || method == "job.check")
+                && result.err.contains(&format!("may not call {method}\n"));
+            let is_expected = if is_allowed { result.code == 0 } else { is_refused };
+            if !is_expected {
+                faults.push(format!("{} runs `{line}`: {result:?}", user.context));
+            }
+            prepared = Some(line).filter(|_| !is_allowed);
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
