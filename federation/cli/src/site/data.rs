@@ -78,7 +78,7 @@ impl DataRow<'_> {
 impl Listed for DataRow<'_> {
     const KIND: &'static str = "Data";
     const HEADERS: &'static [&'static str] =
-        &["DATA", "SITE", "HELD", "BYTES", "COUNTRIES", "SITES ONLY", "ACCOUNT"];
+        &["DATA", "SITE", "HELD", "BYTES", "COUNTRIES", "SITES ONLY", "OWNER"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let set = self.data.set.as_ref();
@@ -106,7 +106,7 @@ impl Listed for DataRow<'_> {
             "bytes": set.map(|set| set.bytes).filter(|bytes| *bytes > 0),
             "countries": set.map(|set| texts(&set.countries)),
             "sites": set.map(|set| texts(&set.sites)),
-            "account": self.account().map(AccountId::as_str),
+            "owner": self.account().map(AccountId::as_str),
         })
     }
 }
