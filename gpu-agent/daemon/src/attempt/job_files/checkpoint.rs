@@ -14,7 +14,7 @@ use specs::job::checkpoint_logs;
 use specs::job::files::CheckpointSpec;
 use specs::wire::parts::LABEL_BYTES_MAX;
 
-use super::copy::{Copied, copy_entry, modified, skipped_note};
+use super::copy::{Copied, await_truncation, copy_entry, modified, skipped_note};
 use super::history::{AnnouncedFiles, Damage};
 use super::watcher::CheckpointWatcher;
 use crate::attempt::files::Attempts;
@@ -98,6 +98,11 @@ impl AnnouncedCheckpoint {
             matches!(skipped.reason, SkipReason::Unreadable(_))
                 || !is_log(&self.spec, &skipped.path)
         });
+        for entry in scan.entries.iter().map(|scanned| &scanned.entry) {
+            if entry.kind == EntryKind::File && !self.is_log(entry) && !self.is_new(entry) {
+                await_truncation(work, entry);
+            }
+        }
         let mut selected = self.select(&scan)?;
         // Logs come last: any other file may be overwritten while they are copied.
         selected.sort_by_cached_key(|scanned| self.is_log(&scanned.entry));

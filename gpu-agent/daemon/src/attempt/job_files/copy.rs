@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use fabric_files::directory::{Directory, Owners, Rights};
 use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::scan::{SkipReason, Skipped};
 use fabric_files::unpack::set_modified;
+use rustix::fs::SeekFrom;
 use rustix::thread::CapabilitySet;
 use specs::id::LeaseId;
 use specs::job::files::WORK_FOLDER;
@@ -97,6 +98,16 @@ fn copy_file(source: &File, to: &Directory, entry: &Entry) -> io::Result<Copied>
     let metadata = source.metadata()?;
     let is_unchanged = metadata.len() == entry.bytes && modified(&metadata) == entry.modified;
     Ok(if is_unchanged { Copied::Unchanged } else { Copied::Changed })
+}
+
+/// Waits for the end of a truncation of the file. The kernel sets the size first, and changes the file's
+/// times and notifies watchers only after it has freed the content.
+pub(super) fn await_truncation(from: &Directory, entry: &Entry) {
+    // The copy reports any error.
+    let Ok(file) = from.open_file(&entry.path.0) else { return };
+    // The seek takes the inode's lock on ext4, Btrfs and tmpfs, and the read takes it on XFS.
+    let _ = rustix::fs::seek(&file, SeekFrom::Data(0));
+    let _ = file.read_at(&mut [0], entry.bytes);
 }
 
 /// In nanoseconds since 1970.

@@ -113,6 +113,24 @@ fn files_created_after_the_announcement_are_left_out() {
     assert_eq!(job.copy(), "next/model next/train.log step-1 step-2");
 }
 
+/// Freeing the pages of a large file takes milliseconds, during which only its size has changed.
+#[test]
+fn a_truncation_in_progress_discards_the_checkpoint() {
+    let job = Job::new();
+    let model = job.path("model");
+    for _ in 0..5 {
+        fs::write(&model, vec![1; 64 << 20]).unwrap();
+        job.save(&[]);
+        std::thread::scope(|scope| {
+            scope.spawn(|| fs::File::create(&model).unwrap());
+            while model.metadata().unwrap().len() > 0 {
+                std::thread::yield_now();
+            }
+            assert_eq!(job.copy(), "`ckpt/model` changed");
+        });
+    }
+}
+
 #[test]
 fn logs_may_grow_appear_and_vanish() {
     let job = Job::new();
