@@ -22,6 +22,8 @@ const WARNINGS_MAX: usize = 20;
 #[derive(Default)]
 pub(crate) struct FileNotices {
     warnings: BTreeSet<String>,
+    /// Why the newest checkpoint was not at home at the last poll.
+    last_obstacle: String,
     down: BTreeMap<StoreId, DownStore>,
 }
 
@@ -58,6 +60,11 @@ impl FileNotices {
         let answer = client.poll::<JobFilesViews>(Method::FilesList, &query, Millis::ZERO).await;
         if let Some(view) = answer.iter().flat_map(|views| &views.jobs).next() {
             self.report_discard(view, name);
+            // An obstacle that lasts, such as a full quota, leaves the job with an old checkpoint.
+            if self.last_obstacle == view.checkpoint_note {
+                self.report_checkpoints(view, name);
+            }
+            self.last_obstacle.clone_from(&view.checkpoint_note);
             self.report_down_stores(client.env().clock.now(), &view.down_stores);
         }
     }
@@ -72,7 +79,7 @@ impl FileNotices {
         }
     }
 
-    /// For a job that has ended.
+    /// Also reports why the last checkpoint is not at home.
     pub(super) fn report_checkpoints(&mut self, view: &JobFilesView, name: &str) {
         self.report_discard(view, name);
         let reason = &view.checkpoint_note;

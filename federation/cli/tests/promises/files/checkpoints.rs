@@ -303,3 +303,17 @@ fn the_successor_of_a_job_that_was_killed_in_a_save_reads_its_last_complete_chec
     site.run_with_retries(&[&copy[..], &["--checkpoint"]].concat());
     assert_eq!(fs::read_to_string(world.path("model")).unwrap(), "good\n");
 }
+
+#[test]
+fn a_wait_reports_a_checkpoint_that_exceeds_the_quota_while_the_job_runs() {
+    let world = World::new();
+    let site = world.site(SitePlan { has_store: true, ..SitePlan::small("berlin") });
+    site.run(&["quota", "set", "acme", "--storage=1Mi"]).success();
+    let script = "head -c 2M /dev/zero >ckpt; touch $SPILLWAY_CHECKPOINT_FILE; sleep 1000";
+    let id = submit(&site, "train", script, "checkpoint: {path: ckpt}, account: acme");
+    await_that("the warning", PATIENCE, || {
+        site.run(&["job", "wait", &id, "--timeout=8s"])
+            .err
+            .contains("is not stored: acme may store")
+    });
+}
