@@ -149,6 +149,7 @@ impl Archive {
         loop {
             let next = self.pending().first_key_value().map(|(number, job)| record(*number, job));
             let Some(next) = next else { break };
+            store.truncate_on_conflict(next.number, &next.bytes)?;
             store.write(&next)?;
             self.pending().remove(&next.number);
         }

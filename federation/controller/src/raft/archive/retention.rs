@@ -47,6 +47,13 @@ impl Files {
         self.newest
     }
 
+    /// Records that no file holds job `number` or a later one.
+    pub(super) fn forget_from(&mut self, number: u64) {
+        for file in self.all.values_mut() {
+            file.last = file.last.min(number.saturating_sub(1));
+        }
+    }
+
     pub(super) fn name(&self, file: u32) -> Option<&str> {
         self.all.get(&file).map(|file| file.name.as_str())
     }

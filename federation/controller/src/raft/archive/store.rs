@@ -6,7 +6,8 @@
 //! ```
 //!
 //! # Invariants
-//! * A stored number is never written again: a duplicate is ignored.
+//! * A duplicate is ignored. A different record for a stored number replaces it and all later ones:
+//!   they were archived after the backup from which the site was restored.
 //! * A file from before the last start is only read, and truncated after its last complete frame.
 //! * In memory a job costs 32 bytes: its place and a hash of its name by its number, its number by
 //!   its id.
@@ -15,6 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use federation_core::Job;
@@ -99,10 +101,9 @@ impl Ids {
         self.sorted.shrink_to_fit();
     }
 
-    /// Removes the numbers up to `upto`.
-    fn drop(&mut self, upto: u64) {
+    fn retain(&mut self, numbers: impl RangeBounds<u64>) {
         self.merge();
-        self.sorted.retain(|(_, number)| u64::from(*number) > upto);
+        self.sorted.retain(|(_, number)| numbers.contains(&u64::from(*number)));
         self.sorted.shrink_to_fit();
     }
 
@@ -166,8 +167,22 @@ impl Store {
         self.files.add(name, end as u64);
         for frame in frames {
             let record = &bytes[frame.offset + HEAD_BYTES..][..frame.length];
+            self.truncate_on_conflict(frame.number, record)?;
             self.place(frame.number, frame.job, frame.offset as u64, record);
         }
+        Ok(())
+    }
+
+    /// Forgets `number` and all later ones, if it is stored with other bytes.
+    pub(super) fn truncate_on_conflict(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
+        let differs = self.read(number)?.is_some_and(|stored| stored.bytes != bytes);
+        let Some(nth) = self.nth(number).filter(|_| differs) else { return Ok(()) };
+        let count = self.places.drain(nth..).filter(|place| place.file != 0).count();
+        tracing::info!(count, "jobs that were archived after the restored backup are left out");
+        self.held = self.held.saturating_sub(count as u64);
+        self.first_missing = self.first_missing.min(number);
+        self.ids.retain(..number);
+        self.files.forget_from(number);
         Ok(())
     }
 
@@ -215,7 +230,7 @@ impl Store {
         self.places.shrink_to_fit();
         self.held = self.held.saturating_sub(held as u64);
         self.dropped = self.dropped.max(upto);
-        self.ids.drop(self.dropped);
+        self.ids.retain(self.dropped.saturating_add(1)..);
     }
 
     /// The first missing range above `after` and up to `upto`, of at most `most` numbers.

@@ -163,6 +163,27 @@ fn archive(state: &mut State, archive: &Arc<Archive>, count: u64) {
     apply(state, &Command::ArchiveJobs(it));
 }
 
+#[test]
+fn a_restored_site_archives_jobs_under_numbers_that_a_copied_archive_has_used() {
+    let disk = SimDisk::new(ROOM);
+    let mut backup = state(60);
+    let old = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
+    archive(&mut backup, &old, 10);
+    archive(&mut backup.clone(), &old, 30);
+    drop(old);
+
+    let command = ArchiveJobs { jobs: [11, 55, 12].map(JobId).into(), requests: Vec::new() };
+    // The second start replays the log.
+    for _ in 0..2 {
+        let copy = Archive::open(Arc::new(disk.clone()), at_once(), FILE_BYTES);
+        copy.add(leaving(&backup, &command));
+        copy.settle().unwrap();
+        assert_eq!(copy.find(JobId(55), JobId(55), 9).unwrap().len(), 1);
+    }
+    let found = open(&disk).find(JobId(10), JobId(60), 99);
+    assert_eq!(found, [(JobId(10), 10), (JobId(11), 11), (JobId(12), 13), (JobId(55), 12)]);
+}
+
 /// The power fails at any disk operation. Jobs that the last snapshot lacks are in the archive, and
 /// later ones are archived again by the replay of the log.
 #[test]
