@@ -2,10 +2,10 @@
 //! `whoami`, `ssh` and PyTorch look up their user.
 //!
 //! The copies cannot be mounted on the node's files: `useradd` renames new files over them, and the
-//! kernel then removes such mounts. So the attempt has its own `/etc`, whose other entries are links to
+//! kernel then removes such mounts. So the attempt has its own `/etc`, whose other files are links to
 //! the node's. An overlay would keep showing the old content of a replaced file, such as `resolv.conf`.
 
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File};
 use std::io;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
@@ -18,9 +18,8 @@ pub(super) const PASSWD: &str = "/etc/passwd";
 pub(super) const GROUP: &str = "/etc/group";
 /// Where the attempt's `/etc` is built.
 const STAGING: &str = "/run/etc";
-/// Stands for the node's root directory in the attempt's `/etc`, so that relative links in the node's
-/// `/etc` resolve.
-const NODE_ROOT: &str = ".node";
+/// The node's `/etc` in the attempt's.
+const NODE_ETC: &str = ".node";
 
 /// A database that the node lacks has no copy.
 pub(super) struct UserDatabases {
@@ -37,12 +36,18 @@ impl UserDatabases {
     /// The calling thread needs its own mount namespace with a private `/run`.
     pub(super) fn mount() -> io::Result<Self> {
         let staging = Path::new(STAGING);
-        let node_etc = Path::new(NODE_ROOT).join("etc");
-        bind(Path::new(ETC), &staging.join(&node_etc))?;
+        bind(Path::new(ETC), &staging.join(NODE_ETC))?;
         let passwd = DatabaseCopy::create(PASSWD, &staging.join("passwd"))?;
         let group = DatabaseCopy::create(GROUP, &staging.join("group"))?;
-        link_entries(Path::new("/"), Path::new("/"), &staging.join(NODE_ROOT))?;
-        link_entries(Path::new(ETC), &node_etc, staging)?;
+        for entry in fs::read_dir(ETC)? {
+            let entry = entry?;
+            match add_entry(&entry, staging) {
+                // It is one of the copies, or it was removed meanwhile.
+                Err(error)
+                    if error.kind() == io::ErrorKind::AlreadyExists || !entry.path().exists() => {}
+                other => other?,
+            }
+        }
         bind(staging, Path::new(ETC))?;
         Ok(Self { passwd, group })
     }
@@ -75,18 +80,16 @@ impl DatabaseCopy {
     }
 }
 
-/// Creates a link in `directory` for each entry of `source` that it lacks. `target` is the path of
-/// `source` in the links. A link is copied, because programs read the time zone from that of `localtime`.
-fn link_entries(source: &Path, target: &Path, directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(source)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-        let copied = is_link.then(|| fs::read_link(entry.path()).ok()).flatten();
-        match symlink(copied.unwrap_or_else(|| target.join(&name)), directory.join(&name)) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            other => other?,
-        }
+/// Adds an entry of the node's `/etc`. A directory is mounted, because `find` and `cp -r` follow no links.
+/// A link is copied, because programs read the time zone from that of `localtime`.
+fn add_entry(entry: &DirEntry, staging: &Path) -> io::Result<()> {
+    let path = staging.join(entry.file_name());
+    let kind = entry.file_type()?;
+    if kind.is_dir() {
+        return bind(&entry.path(), &path);
     }
-    Ok(())
+    if kind.is_symlink() {
+        return symlink(fs::read_link(entry.path())?, path);
+    }
+    symlink(Path::new(ETC).join(NODE_ETC).join(entry.file_name()), path)
 }

@@ -225,7 +225,7 @@ async fn pool_user_keeps_its_name_when_files_in_etc_are_replaced() {
     let Some(machine) = Machine::start_after(own_etc, &FOUR_GPUS) else { return };
     let lease = machine.order(own(script(
         "set -e; cat /etc/hosts; until grep -q new /etc/hosts; do sleep 0.1; done
-        whoami; id -gn; /etc/app/shell -c 'readlink /etc/localtime'",
+        whoami; id -gn; $(find /etc/app -name shell) -c 'readlink /etc/localtime'",
     )));
     eventually("the job's start", || machine.stdout(lease).contains("old").then_some(()));
     // `useradd` replaces its files in this way.
