@@ -44,6 +44,7 @@ mod image_wait;
 mod launcher_files;
 mod output_copy;
 mod output_drain;
+mod output_limit;
 mod output_pipes;
 mod reaper;
 mod signal_order;
@@ -55,6 +56,7 @@ mod wrapper_processes;
 use attempt_state::{AttemptState, Step};
 use disk_full::DiskFullWatch;
 use output_copy::OutputCopy;
+use output_limit::OutputLimit;
 use output_pipes::OutputPipes;
 use reaper::Reaper;
 use socket::SupervisorSocket;
@@ -71,7 +73,7 @@ const TICK_REST: Millis = Millis(50);
 const MONITOR_DELAY: Millis = Millis(10);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
-/// How long the copy of the output to a file may stall after the tasks have ended.
+/// How long the copy of the output to a file may stall while something waits for it.
 const COPY_STALL_MAX: Millis = Millis(30_000);
 /// After this many kills the pause between them grows: the remaining processes hang in the kernel.
 const KILLS_QUICK: u32 = 400;
@@ -282,7 +284,8 @@ impl Supervisor {
     /// Starts the threads that store an isolated attempt's output and measure its disk space.
     fn start_threads(&mut self, pipes: &mut OutputPipes) -> io::Result<()> {
         let Some(sandbox) = &mut self.sandbox else { return Ok(()) };
-        pipes.start(sandbox.disk_meter())?;
+        let copy = self.output_copy.as_ref().map(OutputCopy::progress);
+        pipes.start(OutputLimit::new(sandbox.disk_meter(), copy))?;
         sandbox.watch_disk(&self.env)
     }
 

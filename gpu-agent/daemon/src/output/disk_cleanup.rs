@@ -27,6 +27,10 @@ const DISK_LOW_BYTES: u64 = 256 << 20;
 const OUTPUT_BYTES_MAX: u64 = 16 << 30;
 /// How much of the end of an output remains when it is shortened on a full disk.
 const LAST_BYTES: u64 = 64 << 20;
+/// An attempt's output of this size is never trimmed. A writer checks its limit after as many bytes.
+pub(crate) const OUTPUT_BYTES_MIN: u64 = 1 << 20;
+/// The least that remains of each log of an ended attempt.
+const TAIL_BYTES_MIN: u64 = 16 << 10;
 /// Holes are aligned to pages.
 const PAGE_BYTES: u64 = 4_096;
 const BLOCK_BYTES: u64 = 512;
@@ -113,12 +117,9 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
     }
     let total = statvfs(directory).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
     let last = LAST_BYTES.min(total / 32);
-    let ended = attempts.reported(now).unwrap_or_default();
     // One job's long output must not cost the whole output of others.
-    for path in ended.iter().flat_map(|lease| outputs_of(&attempts.path(*lease))) {
-        shorten(&path, last.saturating_mul(2), last);
-    }
-    for lease in ended {
+    shorten_ended(attempts);
+    for lease in attempts.reported(now).unwrap_or_default() {
         if !attempts.is_nearly_full() {
             return;
         }
@@ -133,6 +134,31 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
             return;
         }
         shorten(&path, last.saturating_mul(2), last);
+    }
+}
+
+/// Shortens the longest logs of ended attempts, until they take at most a quarter of the space that
+/// would be free without them.
+pub(crate) fn shorten_ended(attempts: &Attempts) {
+    let mut logs = Vec::new();
+    for lease in attempts.leases().unwrap_or_default() {
+        let outputs = outputs_of(&attempts.path(lease));
+        let written: u64 = outputs.iter().filter_map(|it| Some(fs::metadata(it).ok()?.len())).sum();
+        if written > OUTPUT_BYTES_MIN && attempts.exit(lease).is_some() {
+            logs.extend(outputs);
+        }
+    }
+    let Some(free) = attempts.disk_free() else { return };
+    let sizes: Vec<u64> = logs.iter().map(|log| stored_bytes(log)).collect();
+    let budget = free.saturating_add(sizes.iter().sum()) / 4;
+    let mut tail = sizes.iter().copied().max().unwrap_or(0);
+    while tail / 2 >= TAIL_BYTES_MIN
+        && sizes.iter().map(|size| tail.min(*size)).sum::<u64>() > budget
+    {
+        tail /= 2;
+    }
+    for log in &logs {
+        shorten(log, tail + PAGE_BYTES, tail);
     }
 }
 

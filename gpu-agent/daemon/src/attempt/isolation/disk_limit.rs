@@ -26,15 +26,13 @@ use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
 use crate::attempt::protocol::Assignment;
-use crate::output::disk_cleanup::{keep_tail, stored_bytes};
+use crate::output::disk_cleanup::{OUTPUT_BYTES_MIN, keep_tail, shorten_ended, stored_bytes};
 
 const POLL_INTERVAL: Millis = Millis(250);
 /// The pause after a measurement is this many times its duration.
 const PAUSE_FACTOR: u64 = 10;
 /// The lower limit of a share. Smaller users are not the reason for a full disk.
 const SHARE_BYTES_MIN: u64 = 16 << 20;
-/// Output of this size is never trimmed. A writer checks the limit after as many bytes.
-pub(crate) const OUTPUT_BYTES_MIN: u64 = 1 << 20;
 
 /// Measures on a thread, because a disk may hang. The thread ends when this is dropped.
 pub(super) struct DiskLimit {
@@ -47,10 +45,13 @@ pub(crate) struct DiskMeter {
     lease: LeaseId,
     requested_bytes: Option<u64>,
     share_bytes: u64,
-    free_at_start: u64,
+    /// Includes the space that was reclaimed for its output.
+    free_at_start: AtomicU64,
     /// The size of its files at the last measurement.
     file_bytes: AtomicU64,
     logs: Vec<PathBuf>,
+    /// Its logs are copied to other files, so only their writer knows when they may be trimmed.
+    has_output_files: bool,
     has_container: bool,
     violation: OnceLock<Outcome>,
     is_stopped: AtomicBool,
@@ -71,9 +72,11 @@ impl DiskLimit {
             requested_bytes: (spec.disk_mib > 0).then_some(u64::from(spec.disk_mib) << 20),
             // A job with the whole node has to reach its share before the disk is full.
             share_bytes: (share / 10 * 9).max(SHARE_BYTES_MIN),
-            free_at_start,
+            free_at_start: AtomicU64::new(free_at_start),
             file_bytes: AtomicU64::new(0),
             logs: logs.collect(),
+            has_output_files: !spec.output_files.stdout.is_empty()
+                || !spec.output_files.stderr.is_empty(),
             has_container: spec.container.is_some(),
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
@@ -114,18 +117,25 @@ impl Drop for DiskLimit {
 }
 
 impl DiskMeter {
-    /// Trims the output of tasks that are writing, so that it leaves as much space free as it takes.
-    /// Returns false if that is needed and the file system cannot do it. Blocks on the disk.
-    pub(crate) fn make_room_for_output(&self) -> bool {
-        let Some(free) = self.scarce_space() else { return true };
-        let used = self.output_bytes();
-        self.trim_output(used, self.output_share().min(free))
+    /// Shortens the output of ended attempts. A series of jobs would fill the disk before the agent's
+    /// next cleanup.
+    pub(crate) fn reclaim_space(&self) {
+        shorten_ended(&self.attempts);
+        self.free_at_start.fetch_max(self.attempts.disk_free().unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// The limit that the output exceeds, if any. Tasks that are writing also have to leave as much
+    /// space free as their output takes.
+    pub(crate) fn exceeded_output_limit(&self) -> Option<u64> {
+        let limit = self.output_share().min(self.scarce_space()?).max(OUTPUT_BYTES_MIN);
+        (self.output_bytes() > limit).then_some(limit)
     }
 
     /// The free space, if the share limits the output.
     fn scarce_space(&self) -> Option<u64> {
         let free = self.attempts.disk_free()?;
-        (free < self.free_at_start / 2 || self.attempts.is_nearly_full()).then_some(free)
+        (free < self.free_at_start.load(Ordering::Relaxed) / 2 || self.attempts.is_nearly_full())
+            .then_some(free)
     }
 
     fn output_bytes(&self) -> u64 {
@@ -134,15 +144,14 @@ impl DiskMeter {
 
     /// What its files leave of its share.
     fn output_share(&self) -> u64 {
-        self.share_bytes.saturating_sub(self.file_bytes.load(Ordering::Relaxed))
+        self.share_bytes
+            .saturating_sub(self.file_bytes.load(Ordering::Relaxed))
+            .max(OUTPUT_BYTES_MIN)
     }
 
-    /// Trims the logs to half of `bytes_max` if they exceed it. Short logs stay complete.
-    fn trim_output(&self, used_bytes: u64, bytes_max: u64) -> bool {
-        let bytes_max = bytes_max.max(OUTPUT_BYTES_MIN);
-        if used_bytes <= bytes_max {
-            return true;
-        }
+    /// Trims the logs to half of `bytes_max`. Short logs stay complete. Returns false if the file
+    /// system has no holes.
+    pub(crate) fn trim_output(&self, bytes_max: u64) -> bool {
         let each = bytes_max / 2 / self.logs.len().max(1) as u64;
         self.logs.iter().all(|log| keep_tail(log, each).is_ok())
     }
@@ -176,7 +185,9 @@ impl DiskMeter {
         let workdir = self.attempts.container(self.lease).map(|container| container.workdir);
         add_deleted_files(&mut usage, &work, workdir.as_deref());
         self.file_bytes.store(usage.bytes, Ordering::Relaxed);
-        self.trim_output(output_bytes, self.output_share());
+        if !self.has_output_files && output_bytes > self.output_share() {
+            self.trim_output(self.output_share());
+        }
         if usage.is_too_deep {
             let detail = format!("its directories are nested more than {DEPTH_MAX} deep");
             return Some(exceeded(Cause::DiskLimit, detail));

@@ -1,7 +1,7 @@
 //! Copies the tasks' logs to the files that `spec.run.stdout` and `spec.run.stderr` name.
 //!
 //! A thread follows the logs. The files are often on network storage, and a write that hangs there
-//! must block neither the tasks nor the supervisor's deadline.
+//! must not block the supervisor's deadline. Tasks wait for it only before their logs are trimmed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, Thread};
 use std::time::Duration;
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, mkdirat, open, openat, openat2};
@@ -18,8 +18,10 @@ use rustix::io::Errno;
 use specs::id::Epoch;
 use specs::job::JobSpec;
 use specs::job::output_files::{Placeholders, placeholders};
+use specs::unit::Millis;
 use specs::wire::agent::{Cause, LogStream};
 
+use super::COPY_STALL_MAX;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::isolation::user::JobUser;
@@ -28,6 +30,7 @@ use crate::attempt::refusal::Refusal;
 use crate::output::disk_cleanup::next_data;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PASS_POLL_INTERVAL: Millis = Millis(2);
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// The thread that copies one attempt's output.
@@ -43,6 +46,36 @@ struct Control {
     /// The attempt has ended, so nothing more may be written.
     is_abandoned: AtomicBool,
     copied_bytes: AtomicU64,
+    passes: AtomicU64,
+}
+
+/// Lets the writer of the logs wait for the copy.
+pub(super) struct CopyProgress {
+    thread: Thread,
+    control: Arc<Control>,
+}
+
+impl CopyProgress {
+    /// Waits for one complete pass over the logs. Returns false if the copy stalls, or once
+    /// `is_cancelled` is set.
+    pub(super) fn await_pass(&self, is_cancelled: &AtomicBool) -> bool {
+        // The current pass may have begun before the last write.
+        let target = self.control.passes.load(Ordering::Acquire) + 2;
+        let mut stalled = Millis::ZERO;
+        let mut copied = 0;
+        while self.control.passes.load(Ordering::Acquire) < target {
+            if stalled >= COPY_STALL_MAX || is_cancelled.load(Ordering::Acquire) {
+                return false;
+            }
+            self.thread.unpark();
+            thread::park_timeout(Duration::from_millis(PASS_POLL_INTERVAL.0));
+            let before =
+                std::mem::replace(&mut copied, self.control.copied_bytes.load(Ordering::Relaxed));
+            stalled =
+                if copied == before { stalled.plus(PASS_POLL_INTERVAL) } else { Millis::ZERO };
+        }
+        true
+    }
 }
 
 /// A file that the job names, and the logs that are copied to it.
@@ -93,6 +126,10 @@ impl OutputCopy {
     pub(super) fn begin_last_pass(&self) {
         self.control.is_finishing.store(true, Ordering::Release);
         self.thread.thread().unpark();
+    }
+
+    pub(super) fn progress(&self) -> CopyProgress {
+        CopyProgress { thread: self.thread.thread().clone(), control: self.control.clone() }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -251,6 +288,7 @@ fn follow(mut destinations: Vec<Destination>, control: &Control) -> Result<(), S
         if is_last || control.is_abandoned.load(Ordering::Acquire) {
             return result;
         }
+        control.passes.fetch_add(1, Ordering::Release);
         thread::park_timeout(POLL_INTERVAL);
     }
 }

@@ -14,8 +14,8 @@ use std::thread::{self, JoinHandle};
 use rustix::event::{PollFd, PollFlags};
 use specs::unit::Millis;
 
+use super::output_limit::OutputLimit;
 use super::pause;
-use crate::attempt::isolation::disk_limit::{DiskMeter, OUTPUT_BYTES_MIN};
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// The most reads that empty a pipe of the largest size that a task can set.
@@ -61,14 +61,14 @@ impl OutputPipes {
     }
 
     /// Starts the thread that empties the pipes, if there are any.
-    pub(super) fn start(&mut self, meter: Arc<DiskMeter>) -> io::Result<()> {
+    pub(super) fn start(&mut self, limit: OutputLimit) -> io::Result<()> {
         if self.pipes.is_empty() {
             return Ok(());
         }
         let pipes = std::mem::take(&mut self.pipes);
         let flag = self.is_finishing.clone();
         let thread = thread::Builder::new().name("output-pipes".into());
-        let started = thread.spawn(move || copy(pipes, &flag, Some(&meter)));
+        let started = thread.spawn(move || copy(pipes, &flag, Some(limit)));
         self.has_lost_pipes = started.is_err();
         self.thread = Some(started?);
         Ok(())
@@ -87,12 +87,14 @@ impl OutputPipes {
 }
 
 /// Returns false if a log is incomplete. Tasks continue when their output cannot be stored.
-fn copy(mut pipes: Vec<LogPipe>, is_finishing: &AtomicBool, meter: Option<&DiskMeter>) -> bool {
+fn copy(
+    mut pipes: Vec<LogPipe>,
+    is_finishing: &AtomicBool,
+    mut limit: Option<OutputLimit>,
+) -> bool {
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut is_complete = true;
     let mut last_reads = 0;
-    let mut unchecked_bytes = 0;
-    let mut has_space = true;
     while !pipes.is_empty() && last_reads < LAST_READS {
         if is_finishing.load(Ordering::Acquire) {
             last_reads += 1;
@@ -103,11 +105,7 @@ fn copy(mut pipes: Vec<LogPipe>, is_finishing: &AtomicBool, meter: Option<&DiskM
         pipes.retain_mut(|pipe| match pipe.reader.read(&mut buffer) {
             Ok(0) => false,
             Ok(len) => {
-                unchecked_bytes += len as u64;
-                if unchecked_bytes >= OUTPUT_BYTES_MIN {
-                    has_space = meter.is_none_or(DiskMeter::make_room_for_output);
-                    unchecked_bytes = 0;
-                }
+                let has_space = limit.as_mut().is_none_or(|it| it.admit(len, is_finishing));
                 is_complete &= has_space && pipe.log.write_all(&buffer[..len]).is_ok();
                 true
             }

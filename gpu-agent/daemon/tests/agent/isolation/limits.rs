@@ -1,7 +1,7 @@
 //! The limits of an isolated attempt, and the removal of its cgroups.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use rustix::process::{Pid, Signal, kill_process};
 use specs::id::GpuIndex;
@@ -58,8 +58,7 @@ async fn job_that_exceeds_a_limit_ends_with_its_cause_and_disturbs_nothing_else(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_that_fills_the_disk_ends_whatever_it_has_requested() {
-    let small_disk = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
-    let Some(machine) = Machine::start_after(small_disk, &FOUR_GPUS) else { return };
+    let Some(machine) = Machine::start_after(SMALL_DISK, &FOUR_GPUS) else { return };
     let above_its_share = machine.run(own(script("head -c 100M /dev/zero >/tmp/file; sleep 1")));
     assert!(above_its_share.outcome.is_success(), "{:?}", above_its_share.outcome);
     for disk_mib in [0, 1 << 20] {
@@ -139,6 +138,8 @@ async fn nothing_is_left_after_agent_and_supervisor_are_killed_at_once() {
     eventually("the removal of /tmp", || (!private.exists()).then_some(()));
 }
 
+const SMALL_DISK: &str = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn output_is_trimmed_before_it_takes_the_space_of_a_neighbour() {
     let small_disk = "mkdir agent/attempts; mount -t tmpfs -o size=200m tmpfs agent/attempts";
@@ -149,6 +150,10 @@ async fn output_is_trimmed_before_it_takes_the_space_of_a_neighbour() {
     let noisy = machine.order(own(JobSpec { disk_mib: 10, ..noisy }));
     let outcome = machine.wait(noisy).outcome;
     assert!(outcome.is_success() && !outcome.lacks_output, "{outcome:?}");
+    for _ in 0..20 {
+        let next = machine.order(own(script("yes warning | head -c 30M")));
+        assert!(!machine.wait(next).outcome.lacks_output);
+    }
     fs::write(machine.root.join("mnt/done"), "").unwrap();
     let outcome = machine.wait(quiet).outcome;
     assert!(outcome.is_success(), "{outcome:?}");
@@ -159,4 +164,18 @@ async fn output_is_trimmed_before_it_takes_the_space_of_a_neighbour() {
     let mut end = [0; 8];
     fs::File::open(format!("{logs}.out")).unwrap().read_exact_at(&mut end, 600 << 20).unwrap();
     assert_eq!(&end, b"the end\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_output_file_is_complete_although_the_log_is_trimmed() {
+    let Some(machine) = Machine::start_after(SMALL_DISK, &FOUR_GPUS) else { return };
+    let file = machine.root.join("mnt/out");
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::File::create(&file).unwrap().set_permissions(fs::Permissions::from_mode(0o666)).unwrap();
+    let mut spec = script("yes warning | head -c 300M");
+    spec.output_files.0.stdout = "/mnt/out".into();
+    spec.require_features();
+    let outcome = machine.wait(machine.order(own(spec))).outcome;
+    assert!(outcome.is_success() && !outcome.lacks_output, "{outcome:?}");
+    assert_eq!(fs::metadata(file).unwrap().len(), 300 << 20);
 }
