@@ -66,12 +66,18 @@ fn note_contents(account: &AccountId, contents: &AccountContents) {
     note("  the limits, the recorded usage and the Unix user ids");
     note_names("  users, with their keys and tokens", &contents.removed_users);
     note_names("  registry logins", &contents.registries);
-    note_names("  data sets, with their residency rules", &contents.data_sets);
+    note_names(
+        "  data sets, whose residency rules then bind no job or result",
+        &contents.data_sets,
+    );
     if !contents.files.is_empty() {
         note(&format!("  {} of files, which no backup holds:", size_text(contents.stored_bytes)));
         contents.files.iter().for_each(|entry| note(&format!("    {entry}")));
     }
-    note_names("users that stay, and lose the account", &contents.changed_users);
+    note_names(
+        "users that stay, and lose the account and any tokens that are limited to it",
+        &contents.changed_users,
+    );
     note_names("public data sets that stay", &contents.public_data_sets);
 }
 

@@ -4,8 +4,8 @@
 //! * An archived job has ended, and none of its attempts has a lease or a lapsed lease. Later
 //!   reports of agents and hosts about it change nothing, as for any ended job.
 //! * Jobs are numbered from one in the order of archiving, identically on every member.
-//! * A request is retained while one of its jobs is in the state, and a repetition returns the same
-//!   jobs. After its removal, a repetition would count as a new request.
+//! * A request is retained while one of its jobs is in the state, unless its account is purged. A
+//!   repetition returns the same jobs. After its removal, it would count as a new request.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

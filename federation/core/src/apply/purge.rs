@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, Revision};
+use specs::id::{AccountId, RequestId, Revision};
 use specs::version::ClusterVersion;
 use specs::wire::revocation::{Revoked, RevokedKey};
 
@@ -42,6 +42,7 @@ pub(crate) fn purge(state: &mut State, fx: &mut Effects, command: &RemoveAccount
         return Reply::NoOp("there is no such account");
     }
     if is_complete {
+        remove_requests(state, account);
         let revision = state.revision;
         state.agreed.purges.insert(account.clone(), revision);
     }
@@ -76,6 +77,18 @@ fn remove_records(state: &mut State, fx: &mut Effects, account: &AccountId) -> b
     had_records |= registry::remove_all(state, account);
     had_records |= folders::delete_of_account(state, account);
     had_records
+}
+
+/// A user who gets the next account of the name may use the same request ids again.
+fn remove_requests(state: &mut State, account: &AccountId) {
+    let requests = state.requests.iter().filter(|(_, record)| {
+        let job = record.jobs.as_slice().iter().find_map(|id| state.jobs.get(id));
+        job.is_some_and(|job| job.account().is_within(account))
+    });
+    let ids: Vec<RequestId> = requests.map(|(id, _)| id.clone()).collect();
+    for id in &ids {
+        state.agreed.requests.remove(id);
+    }
 }
 
 fn check(state: &State, command: &RemoveAccount) -> Result<(), Fault> {

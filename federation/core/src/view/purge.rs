@@ -8,7 +8,6 @@ use specs::id::{AccountId, Revision, UserId};
 use specs::version::ClusterVersion;
 use specs::wire::client::AccountContents;
 
-use super::quota::no_quota;
 use super::stores::files_of_account;
 use crate::apply::access::users;
 use crate::apply::registry;
@@ -29,7 +28,8 @@ pub fn rehearse_purge(state: &State, account: &AccountId) -> Result<AccountConte
     }
     if let Reply::NoOp(_) = reply {
         let message = format!("there is no account {account}");
-        return Err(Fault { message, ..no_quota(state, account, None) });
+        // A similar name would be that of another tenant, so none is suggested.
+        return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation quota ls`"));
     }
     if let Some((user, _)) = users::of_account(&after, account).next() {
         let version = ClusterVersion::TENANTS;

@@ -6,7 +6,7 @@ use federation_core::{
 };
 use specs::codec::{Blob, Message};
 use specs::fault::FaultCode;
-use specs::id::{AccountId, JobId, KeyId, Revision};
+use specs::id::{AccountId, JobId, KeyId, RequestId, Revision};
 use specs::job::{DataNeed, JobSpec};
 use specs::signals::DataSet;
 use specs::unit::Timestamp;
@@ -91,6 +91,8 @@ fn the_next_account_of_a_name_sees_only_its_own_jobs() {
     site.add_user(2, UserRole::Submitter, &["lab/vision"]);
     assert_eq!(site.visible_jobs(2), [1, 2], "jobs may be older than the identity");
     assert_eq!(site.purge("lab/vision", Revision(0)), Reply::Done);
+    let requests: Vec<&str> = site.state.requests.keys().map(RequestId::as_str).collect();
+    assert_eq!(requests, ["request-3"]);
     site.add_user(3, UserRole::Submitter, &["lab/vision"]);
     site.add_ended_job(4, "lab/vision/ada");
     assert_eq!([site.visible_jobs(1), site.visible_jobs(3)], [vec![3, 4], vec![4]]);
