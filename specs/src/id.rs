@@ -66,6 +66,18 @@ impl ParseIdError {
     }
 }
 
+/// Checks a name that has no type of its own. `kind` lists the allowed characters.
+pub(crate) fn check_name(
+    kind: &'static str,
+    text: &str,
+    is_valid: fn(&str) -> bool,
+) -> Result<(), ParseIdError> {
+    if is_valid(text) {
+        return Ok(());
+    }
+    Err(ParseIdError::new(kind, text).suggesting(spelling::valid(text, is_valid)))
+}
+
 fn is_name(text: &str) -> bool {
     is_name_bytes(text.as_bytes())
 }
@@ -344,7 +356,7 @@ impl FromStr for Country {
             &[a, b] if a.is_ascii_uppercase() && b.is_ascii_uppercase() => Ok(Self([a, b])),
             other => {
                 let is_code = other.len() == 2 && other.iter().all(u8::is_ascii_alphabetic);
-                let error = ParseIdError::new("country (two capital letters)", text);
+                let error = ParseIdError::new("country (two capital letters, such as DE)", text);
                 Err(error.suggesting(is_code.then(|| text.to_ascii_uppercase())))
             }
         }

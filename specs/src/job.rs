@@ -377,6 +377,15 @@ pub fn is_attribute(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/'))
 }
 
+/// Checks a text with [`is_attribute`].
+///
+/// # Errors
+/// The allowed characters, and a valid spelling.
+pub fn check_attribute(text: &str) -> Result<(), String> {
+    let kind = "valid name or value (1 to 63 of A-Z, a-z, 0-9, '-', '_', '.', '/')";
+    crate::id::check_name(kind, text, is_attribute).map_err(|error| alloc::format!("{error}"))
+}
+
 impl NodeRequirements {
     /// True if every loan can meet these requirements, even from a host that reports only the
     /// number and class of the granted GPUs on each node.
@@ -430,11 +439,8 @@ impl NodeRequirements {
             let reason = alloc::format!("{} are more than {ATTRIBUTES_MAX}", self.attributes.len());
             return Err(JobSpecError { path, reason });
         }
-        if !self.attributes.iter().all(|(name, value)| is_attribute(name) && is_attribute(value)) {
-            let reason = alloc::format!(
-                "a name and a value are 1 to {ATTRIBUTE_BYTES_MAX} letters, digits, `-`, `_`, `.` or `/`"
-            );
-            return Err(JobSpecError { path, reason });
+        for text in self.attributes.keys().chain(self.attributes.values()) {
+            check_attribute(text).map_err(|reason| JobSpecError { path, reason })?;
         }
         let group = self.together.as_ref().map_or(0, |together| together.group_nodes);
         if group > 0 && nodes.checked_rem(group) != Some(0) {

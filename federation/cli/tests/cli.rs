@@ -232,3 +232,14 @@ fn a_context_outlives_the_controllers_data_directory() {
         "not 4: it has its credentials"
     );
 }
+
+#[test]
+fn an_empty_filter_does_not_select_everything() {
+    let home = Home::new();
+    for line in
+        ["job cancel --state=running --submitter=", "job ls --submitter=", "audit ls --user="]
+    {
+        let result = home.run(&line.split(' ').collect::<Vec<_>>());
+        assert!(result.err.contains("a value is required"), "{line}: {}", result.err);
+    }
+}

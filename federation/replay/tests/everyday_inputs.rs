@@ -288,6 +288,7 @@ fn a_restriction_without_a_value_is_refused() {
         ("#WORKLOAD", "gpusMax:", "spec.workload[0].gpusMax"),
         ("#WORKLOAD", "home: #giga", "spec.workload[0].home"),
         ("#SPEC", "policy:\n    spill: # false", "spec.policy.spill"),
+        ("#SPEC", "policy:\n    quota:\n    # lab: {max: 1}", "spec.policy.quota"),
         ("#SPEC", "policy: {quota: {lab: {guaranteed: 8, max: }}}", "spec.policy.quota.lab.max"),
     ];
     for (place, text, key) in cases {

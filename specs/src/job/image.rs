@@ -236,7 +236,10 @@ fn is_host_label(label: &str) -> bool {
 
 fn check_repository(path: &str) -> Result<(), String> {
     if path.bytes().any(|c| c.is_ascii_uppercase()) {
-        return Err(format!("the repository `{path}` has to be in lower case"));
+        return Err(format!(
+            "the repository `{path}` has to be in lower case; try `{}`",
+            path.to_ascii_lowercase().replace(' ', "-")
+        ));
     }
     if !path.split('/').all(is_path_component) {
         return Err(format!(

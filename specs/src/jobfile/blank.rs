@@ -11,7 +11,7 @@ use super::error::{JobFileError, Path};
 use super::parse::{Format, parse, place};
 use crate::text::plain;
 
-/// The lists and maps that restrict a job. `sites` and `dataResidency` refuse every empty value.
+/// The keys that restrict a job. `sites` and `dataResidency` refuse every empty value.
 const JOB_RESTRICTIONS: &[Restriction] = &[
     Restriction {
         key: "spec.resources",
@@ -67,6 +67,41 @@ const JOB_RESTRICTIONS: &[Restriction] = &[
         key: "spec.retry",
         refuses: Blank::CommentedOut("max"),
         without: "allow the default retries",
+    },
+    Restriction {
+        key: "spec.retry.max",
+        refuses: Blank::CommentedOut(""),
+        without: "allow the default retries",
+    },
+    Restriction {
+        key: "spec.time.limit",
+        refuses: Blank::CommentedOut(""),
+        without: "run without a time limit",
+    },
+    Restriction {
+        key: "spec.placement.spill",
+        refuses: Blank::CommentedOut(""),
+        without: "let the job spill",
+    },
+    Restriction {
+        key: "spec.placement.exclusive",
+        refuses: Blank::CommentedOut(""),
+        without: "share nodes",
+    },
+    Restriction {
+        key: "spec.array.maxRunning",
+        refuses: Blank::CommentedOut(""),
+        without: "run all elements at once",
+    },
+    Restriction {
+        key: "spec.resources",
+        refuses: Blank::CommentedOut("disk"),
+        without: "set no disk limit",
+    },
+    Restriction {
+        key: "spec.resources.disk",
+        refuses: Blank::CommentedOut(""),
+        without: "set no disk limit",
     },
 ];
 

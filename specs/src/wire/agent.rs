@@ -15,7 +15,7 @@ use crate::id::{
     SiteId,
 };
 use crate::isolation::NodeIsolation;
-use crate::job::{ATTRIBUTES_MAX, JobSpec, is_attribute};
+use crate::job::{ATTRIBUTES_MAX, JobSpec, check_attribute};
 use crate::unit::{Millis, Timestamp};
 use crate::version::ClusterVersion;
 use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
@@ -427,19 +427,18 @@ impl NodeFacts {
     /// A description of the invalid field.
     pub fn check(&self) -> Result<(), String> {
         for (what, name) in [("hall", &self.hall), ("rack", &self.rack), ("domain", &self.domain)] {
-            if !name.is_empty() && !is_attribute(name) {
-                return Err(alloc::format!("`{name}` cannot be the name of a {what}"));
+            if !name.is_empty() {
+                check_attribute(name).map_err(|why| alloc::format!("{what}: {why}"))?;
             }
         }
         if self.attributes.len() > ATTRIBUTES_MAX {
             let count = self.attributes.len();
             return Err(alloc::format!("{count} attributes are more than {ATTRIBUTES_MAX}"));
         }
-        let mut attributes = self.attributes.iter();
-        match attributes.find(|(name, value)| !is_attribute(name) || !is_attribute(value)) {
-            Some((name, value)) => Err(alloc::format!("`{name}={value}` cannot be an attribute")),
-            None => Ok(()),
-        }
+        let mut texts = self.attributes.keys().chain(self.attributes.values());
+        texts
+            .try_for_each(|it| check_attribute(it))
+            .map_err(|why| alloc::format!("attribute: {why}"))
     }
 }
 

@@ -20,6 +20,8 @@ fn a_restriction_whose_entries_are_commented_out_is_refused_at_its_line() {
         ("after:\n  # - prepare", "after", 8),
         ("health:\n    # tier: soak", "health", 8),
         ("time:\n    # limit: 1h", "time", 8),
+        ("time:\n    limit: # 1h", "time.limit", 9),
+        ("placement:\n    spill: # false", "placement.spill", 9),
     ] {
         let error = yaml(&format!("{MINIMAL}  {text}\n")).unwrap_err();
         assert_eq!(error.path().to_string(), format!("spec.{field}"), "{error}");
@@ -61,4 +63,11 @@ fn fences_and_no_break_spaces_are_named() {
         let error = jobfile::read(&text, format, "job").unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn a_refused_attribute_has_a_suggestion() {
+    let error =
+        yaml(&format!("{MINIMAL}  placement: {{attributes: {{My_Lab X: a}}}}\n")).unwrap_err();
+    assert!(error.reason().ends_with("'/'); try `My_Lab-X`"), "{error}");
 }

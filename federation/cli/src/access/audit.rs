@@ -1,5 +1,6 @@
 //! `federation audit ls` and `federation audit verify`.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use federation_controller::audit_json;
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ pub(crate) struct AuditListArgs {
     #[arg(long, value_parser = parse_since, value_name = "TIME")]
     since: Option<Moment>,
     /// Only requests of this user or gateway
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
     /// Only this method, such as `job.cancel`, or all methods of a noun, such as `job`
     #[arg(long, value_parser = parse_verb)]

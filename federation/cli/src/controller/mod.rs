@@ -118,7 +118,7 @@ async fn add(
         if let Some(source) = &adoption.source {
             settings = settings.or_near(source);
         }
-        old.store.inherit(adoption, |default| settings.store(&address, default));
+        old.store.inherit(adoption, |default| settings.store(listen, &address, default));
     }
     let options = MemberOptions {
         listen,

@@ -66,14 +66,23 @@ impl OldSettings {
 
     /// The old advertised address, if the controller listens where the old one did.
     pub(crate) fn advertise(&self, listen: SocketAddr) -> Option<String> {
+        self.parse("advertise").filter(|_| self.has_address(listen))
+    }
+
+    fn has_address(&self, listen: SocketAddr) -> bool {
         // On a wildcard address, this may be another machine.
-        let stays = self.parse("listen") == Some(listen) && !listen.ip().is_unspecified();
-        self.parse("advertise").filter(|_| stays)
+        self.parse("listen") == Some(listen) && !listen.ip().is_unspecified()
     }
 
     /// The limits of the old built-in store. It keeps its addresses only if the controller does.
-    pub(crate) fn store(&self, advertised: &str, default: StoreListen) -> BuiltInStoreConfig {
-        let stays = self.parse::<String>("advertise").is_some_and(|old| old == advertised);
+    pub(crate) fn store(
+        &self,
+        listen: SocketAddr,
+        advertised: &str,
+        default: StoreListen,
+    ) -> BuiltInStoreConfig {
+        let stays = self.has_address(listen)
+            || self.parse::<String>("advertise").is_some_and(|old| old == advertised);
         BuiltInStoreConfig {
             listen: self.parse("store_listen").filter(|_| stays).unwrap_or(default),
             advertise: self.parse("store_advertise").filter(|_| stays),
@@ -92,11 +101,19 @@ impl OldSettings {
 
     /// Compares the new controller's file with the old one, or else with the leader's.
     pub(crate) fn note_differences(&self, new_dir: &Path, leader_config: &str) {
-        let new = flatten(&read_config_table(new_dir).unwrap_or_default());
+        let table = read_config_table(new_dir).unwrap_or_default();
+        let new = flatten(&table);
         let file = new_dir.join("controller.toml");
         if let Some(dir) = &self.dir {
             note(&format!("the settings of {} are copied to {}", dir.display(), file.display()));
             note_each_difference(&flatten(&self.table), &new, "the old controller had");
+            let old =
+                self.table.get("advertise").filter(|it| Some(*it) != self.table.get("listen"));
+            if let Some((old, new)) =
+                old.zip(table.get("advertise")).filter(|(old, new)| old != new)
+            {
+                note(&format!("  advertise is {new}; the old controller had {old}"));
+            }
             return;
         }
         let metrics = new.get("metrics").map_or("", String::as_str);

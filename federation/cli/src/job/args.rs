@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum, ValueHint};
 use specs::id::AccountId;
 use specs::wire::listing::JobFilter;
@@ -23,7 +24,7 @@ pub(crate) struct FilterArgs {
     #[arg(long, value_name = "ACCOUNT")]
     pub(crate) account: Option<AccountId>,
     /// Only jobs that this user submitted
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) submitter: Option<String>,
 }
 

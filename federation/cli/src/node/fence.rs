@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use specs::fault::FaultCode;
 use specs::id::NodeId;
@@ -48,7 +49,7 @@ pub(crate) struct FenceArgs {
     is_off: bool,
     /// A fence agent that switches them off, such as 'fence_ipmilan --ip={node}-bmc --username=spillway
     /// --password-script=/etc/spillway/bmc'. The shell runs it
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     with: Option<String>,
     /// Go on for ever, and fence each node with jobs that was silent for so long, unless its agent was being restarted
     #[arg(long, value_name = "SPAN", value_parser = parse_span, requires = "with")]

@@ -7,7 +7,7 @@ use std::fs;
 use std::str::FromStr;
 use std::thread;
 
-use specs::job::is_attribute;
+use specs::job::check_attribute;
 use specs::wire::agent::NodeFacts;
 
 const MEMORY: &str = "/proc/meminfo";
@@ -38,9 +38,7 @@ impl FromStr for Topology {
                 "domain" => &mut topology.domain,
                 _ => return Err(format!("`{level}` is not hall, rack or domain")),
             };
-            if !is_attribute(name) {
-                return Err(format!("`{name}` cannot be the name of a {level}"));
-            }
+            check_attribute(name).map_err(|why| format!("{level}: {why}"))?;
             if !place.is_empty() {
                 return Err(format!("`{text}` names two of a {level}"));
             }
@@ -70,12 +68,12 @@ impl FromStr for Attribute {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once('=') {
-            Some((name, value)) if is_attribute(name) && is_attribute(value) => {
-                Ok(Self { name: name.into(), value: value.into() })
-            }
-            _ => Err(format!("`{text}` is not NAME=VALUE, such as fabric=ndr")),
-        }
+        let Some((name, value)) = text.split_once('=') else {
+            return Err(format!("`{text}` is not NAME=VALUE, such as fabric=ndr"));
+        };
+        check_attribute(name)?;
+        check_attribute(value)?;
+        Ok(Self { name: name.into(), value: value.into() })
     }
 }
 

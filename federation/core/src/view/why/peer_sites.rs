@@ -80,7 +80,7 @@ fn not_considered(
     }
     // A peer that was left by force is silent because this site does not answer it.
     if state.peering(&peer.site).stage == PeeringStage::Forced {
-        return Some(Reason::new("this site has left it with --force", ""));
+        return Some(Reason::new("the peering was ended with --force", ""));
     }
     if peer.suspicion.is_some() {
         let constraint = match leader.peer_silence(now, &peer.site) {

@@ -71,9 +71,9 @@ pub(super) fn first(state: &State, job: &Job) -> Option<String> {
 
 fn left_by_force(job: &Job, left: Millis) -> Reason {
     let restarts = job.spec().on_partition == OnPartition::Restart && !job.cancel;
-    let next = if restarts { "restarts elsewhere" } else { "ends" };
+    let next = if restarts { "is queued again" } else { "ends" };
     Reason::new(
-        "this site has left it with --force, and waits until its loans have expired",
+        "the peering was ended with --force, and this site waits until its loans have expired",
         format!("time: the job {next} in at most {}", span(left)),
     )
 }

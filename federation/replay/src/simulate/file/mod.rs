@@ -83,6 +83,21 @@ const RESTRICTIONS: &[Restriction] = &[
         refuses: Blank::Omitted,
         without: "let the jobs be preempted",
     },
+    Restriction {
+        key: "spec.policy.quota",
+        refuses: Blank::CommentedOut(""),
+        without: "set no quotas",
+    },
+    Restriction {
+        key: "spec.policy.quota.*",
+        refuses: Blank::CommentedOut(""),
+        without: "set no quota",
+    },
+    Restriction {
+        key: "spec.compare.*.policy.quota",
+        refuses: Blank::CommentedOut(""),
+        without: "use the value of `spec.policy`",
+    },
     Restriction { key: "spec.policy.spill", refuses: Blank::Omitted, without: "let jobs spill" },
     Restriction {
         key: "spec.policy.spillAfter",
