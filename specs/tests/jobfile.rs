@@ -213,7 +213,7 @@ fn invalid_node_requirements_are_refused() {
             "  placement: {attributes: {a b: c}}",
             "spec.placement.attributes",
             "attributes",
-            "letters",
+            "A-Z, a-z, 0-9",
         ),
         (
             "  placement: {topology: {sameRack: must}}",

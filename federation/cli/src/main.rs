@@ -84,7 +84,7 @@ fn main() -> ExitCode {
     let config_home = env_path("XDG_CONFIG_HOME");
     let app = App::new(Env::system(), global, terminal, config_home, env_path("HOME"));
     let app = app.with_log(log.as_ref().map(Log::reopen));
-    match start(&app, command).map_err(access::refusal::name_main_method) {
+    match start(&app, command).map_err(|it| access::refusal::name_main_method(it, Cli::command())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             output::failure(&failure, terminal);

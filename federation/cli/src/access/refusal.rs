@@ -3,12 +3,11 @@
 
 use std::env;
 
-use clap::CommandFactory;
+use clap::Command;
 use specs::fault::FaultCode;
 use specs::wire::method::Method;
 use specs::wire::permission::Permission;
 
-use crate::args::Cli;
 use crate::error::Failure;
 
 /// The main method of each command that may read first. No such read needs more rights than it.
@@ -65,9 +64,9 @@ const MAIN_METHODS: &[(&str, Method)] = &[
 ];
 
 /// Replaces a refused preparation with the main method of the command that this process runs.
-pub(crate) fn name_main_method(failure: Failure) -> Failure {
+pub(crate) fn name_main_method(failure: Failure, commands: Command) -> Failure {
     let is_refusal = failure.code() == Some(FaultCode::Forbidden);
-    match is_refusal.then(main_method).flatten() {
+    match is_refusal.then(|| main_method(commands)).flatten() {
         Some(main) => name_method(failure, main),
         None => failure,
     }
@@ -84,8 +83,8 @@ pub(crate) fn name_method(failure: Failure, main: Method) -> Failure {
     if is_preparation { main.refusal(caller).into() } else { failure }
 }
 
-fn main_method() -> Option<Method> {
-    let matches = Cli::command().ignore_errors(true).try_get_matches_from(env::args_os()).ok()?;
+fn main_method(commands: Command) -> Option<Method> {
+    let matches = commands.ignore_errors(true).try_get_matches_from(env::args_os()).ok()?;
     let levels = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
     let command = levels.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
     MAIN_METHODS.iter().find(|(name, _)| *name == command).map(|(_, method)| *method)
@@ -93,7 +92,10 @@ fn main_method() -> Option<Method> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::args::Cli;
 
     #[test]
     fn every_command_of_the_table_exists() {

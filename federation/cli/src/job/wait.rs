@@ -10,7 +10,7 @@ use super::files::notices::FileNotices;
 use super::files::results;
 use super::show::{details, select};
 use super::view::{self, state_word};
-use crate::access::refusal::name_main_method;
+use crate::access::refusal::name_method;
 use crate::app::{App, unless_interrupted};
 use crate::client::Client;
 use crate::error::{EXIT_NOT_THE_JOB, EXIT_TIMED_OUT, Failure, Outcome};
@@ -26,7 +26,9 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let mut client = app.client_for_waiting()?;
     let resume = format!("federation job wait {text}");
     let work = async {
-        let found = find(&mut client, text).await.map_err(|failure| no_job(app, failure))?;
+        let found = find(&mut client, text)
+            .await
+            .map_err(|failure| no_job(app, failure, Method::JobWait))?;
         let ids: Vec<JobId> = found.iter().map(|job| job.id).collect();
         let all = all_complete(&mut client, &ids).await;
         all.map_err(|failure| abort(app, failure, &resume))
@@ -79,9 +81,9 @@ pub(crate) fn abort(app: &App, failure: Failure, resume: &str) -> Failure {
 }
 
 /// Reports that no job was found, and that the exit code is therefore not a job's.
-pub(crate) fn no_job(app: &App, failure: Failure) -> Failure {
+pub(crate) fn no_job(app: &App, failure: Failure, method: Method) -> Failure {
     let code = failure.exit_code();
-    output::failure(&name_main_method(failure), app.terminal());
+    output::failure(&name_method(failure, method), app.terminal());
     note(&format!("no job is waited for; exit code {code} is not a job's own"));
     Failure::Exit(code)
 }

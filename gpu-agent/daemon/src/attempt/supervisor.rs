@@ -55,7 +55,7 @@ mod wrapper_processes;
 
 use attempt_state::{AttemptState, Step};
 use disk_full::DiskFullWatch;
-use output_copy::OutputCopy;
+use output_copy::{COPY_STALL_MAX, OutputCopy};
 use output_limit::OutputLimit;
 use output_pipes::OutputPipes;
 use reaper::Reaper;
@@ -73,8 +73,6 @@ const TICK_REST: Millis = Millis(50);
 const MONITOR_DELAY: Millis = Millis(10);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
-/// How long the copy of the output to a file may stall while something waits for it.
-const COPY_STALL_MAX: Millis = Millis(30_000);
 /// After this many kills the pause between them grows: the remaining processes hang in the kernel.
 const KILLS_QUICK: u32 = 400;
 /// Tries to write the exit record to a disk that is full.

@@ -10,6 +10,7 @@ use specs::job::first_exit::first_in;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::LogChunk;
 use specs::wire::client::{JobState, JobView};
+use specs::wire::method::Method;
 
 use super::reader::{LogReader, ReadStatus};
 use super::{LogsArgs, Selection, Tasks, one_of, print_last_errors};
@@ -55,7 +56,7 @@ pub(crate) async fn run(app: &App, args: &LogsArgs, selection: Selection) -> Out
         let jobs = wait::find(&mut client, &args.job).await;
         let view = jobs.and_then(|jobs| one_of(jobs, args.index, &args.job));
         let view = view.and_then(|view| selection.readers(&view).map(|_| view));
-        view.map(|view| view.id).map_err(|failure| wait::no_job(app, failure))
+        view.map(|view| view.id).map_err(|failure| wait::no_job(app, failure, Method::JobLogs))
     };
     let job = wait::with_deadline(app, begun, &resume, find).await?;
     Follower { job, selection, only: args.epoch.map(Epoch) }.to_end(app, begun, client).await

@@ -21,7 +21,6 @@ use specs::job::output_files::{Placeholders, placeholders};
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, LogStream};
 
-use super::COPY_STALL_MAX;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::isolation::user::JobUser;
@@ -29,6 +28,8 @@ use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
 use crate::output::disk_cleanup::next_data;
 
+/// How long the copy of the output to a file may stall while something waits for it.
+pub(super) const COPY_STALL_MAX: Millis = Millis(30_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PASS_POLL_INTERVAL: Millis = Millis(2);
 const BUFFER_BYTES: usize = 256 << 10;
