@@ -56,6 +56,8 @@ impl ClusterVersion {
     /// Complete purges of accounts, owners of data sets, Unix names of users, and the expiry of cost
     /// figures: `specs/decisions/0065-tenants.md`.
     pub const TENANTS: Self = Self(18);
+    /// Jobs that wait for a new registry login: `specs/decisions/0061-containers.md`.
+    pub const LOGIN_WAITS: Self = Self(19);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -116,6 +116,7 @@ fn report(n: u64, number: u64) -> NodeReport {
         isolation: None,
         features: Vec::new(),
         containers: None,
+        findings: Vec::new(),
         images: Vec::new(),
         awaiting_output: Vec::new(),
         pending_files: Vec::new(),

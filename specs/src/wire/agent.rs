@@ -19,7 +19,7 @@ use crate::job::{ATTRIBUTES_MAX, JobSpec, check_attribute};
 use crate::unit::{Millis, Timestamp};
 use crate::version::ClusterVersion;
 use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
-use crate::wire::node::{RebootOrder, RebootReport};
+use crate::wire::node::{NodeFinding, RebootOrder, RebootReport};
 
 /// Longest reason for which a node accepts no new jobs.
 pub const TROUBLE_BYTES_MAX: usize = 256;
@@ -186,7 +186,7 @@ crate::message! {
     pub struct NodeTrouble {
         /// The number of a [`Cause`].
         1 => cause_number: u32,
-        /// For display; at most [`TROUBLE_BYTES_MAX`]. It does not change while the cause lasts.
+        /// For display; at most [`TROUBLE_BYTES_MAX`].
         2 => why: String,
         /// The agent is about to restart, and its attempts continue.
         3 => restarts: bool,
@@ -240,6 +240,8 @@ crate::message! {
         30 => awaiting_output: Vec<SiteId>,
         /// The attempts whose files no store has yet.
         31 => pending_files: Vec<PendingFiles>,
+        /// The problems that the agent's last check of its machine found.
+        32 => findings: Vec<NodeFinding>,
     }
 
     /// How long an attempt may go on.

@@ -196,4 +196,5 @@ methods! {
     501 => EnrolRedeem, "enrol.redeem", Token, 0x1_0000, 15_000;
     502 => CertificateRenew, "certificate.renew", Token, 0x1_0000, 5_000;
     503 => UserLogin, "user.login", Token, 0x1_0000, 10_000;
+    504 => NodeRoutes, "node.routes", Token, 4_096, 5_000;
 }

@@ -1,4 +1,4 @@
-//! Maintenance of nodes: outages, reboots and renames.
+//! Maintenance of nodes: checks, outages, reboots and renames.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -6,11 +6,34 @@ use alloc::vec::Vec;
 use crate::codec::Blob;
 use crate::id::{Incarnation, NodeId, Revision};
 use crate::unit::{Millis, Timestamp};
+use crate::wire::join::EnrolRequest;
 
 /// Most nodes of a site that have a pending reboot.
 pub const REBOOTS_MAX: usize = 10_000;
+/// Most findings that the leader keeps for a node.
+pub const FINDINGS_MAX: usize = 32;
+/// Longest text in a finding.
+pub const FINDING_BYTES_MAX: usize = 512;
 
 crate::enumeration! {
+    /// What `gpu-agent check` examines. It is encoded as a plain number, so that a check from a later
+    /// release does not make a report undecodable.
+    pub enum NodeCheck {
+        1 => Driver = "driver",
+        2 => FabricManager = "fabric-manager",
+        3 => Cgroups = "cgroups",
+        4 => Sandbox = "sandbox",
+        5 => UserNamespaces = "user-namespaces",
+        6 => Containers = "containers",
+        7 => Address = "address",
+        8 => Limits = "limits",
+        9 => Clock = "clock",
+        10 => Disk = "disk",
+        11 => Upgrades = "upgrades",
+        12 => Controllers = "controllers",
+        13 => Stores = "stores",
+    }
+
     /// The state of a node as people see it.
     pub enum NodeState {
         1 => Ready = "ready",
@@ -106,6 +129,46 @@ crate::message! {
         2 => certificate: Blob,
         /// The agent's next incarnation must be higher than this.
         3 => incarnation: Incarnation,
+    }
+
+    /// A problem that an agent has found on its machine.
+    pub struct NodeFinding {
+        /// The number of a [`NodeCheck`].
+        1 => check_number: u32,
+        2 => fails_jobs: bool,
+        3 => detail: String,
+        4 => advice: String,
+    }
+
+    /// Asks what a node has to reach. An enrolled node shows its certificate.
+    pub struct RoutesQuery {
+        /// From a machine that is not enrolled. It has no signing request, and does not use up the token.
+        1 => enrolment: Option<EnrolRequest>,
+    }
+
+    /// What a node has to reach.
+    pub struct SiteRoutes {
+        1 => controllers: Vec<String>,
+        /// The addresses of the stores that are up.
+        2 => stores: Vec<String>,
+        /// The leader's wall clock.
+        3 => at: Timestamp,
+    }
+}
+
+impl NodeFinding {
+    /// The name of its check.
+    #[must_use]
+    pub fn check(&self) -> &'static str {
+        NodeCheck::from_number(self.check_number).map_or("machine", NodeCheck::as_str)
+    }
+
+    /// A copy whose texts have at most [`FINDING_BYTES_MAX`] bytes.
+    #[must_use]
+    pub fn truncated(&self) -> Self {
+        let detail = &self.detail[..self.detail.floor_char_boundary(FINDING_BYTES_MAX)];
+        let advice = &self.advice[..self.advice.floor_char_boundary(FINDING_BYTES_MAX)];
+        Self { detail: detail.into(), advice: advice.into(), ..*self }
     }
 }
 

@@ -202,6 +202,7 @@ impl Method {
             | Self::FolderHold
             | Self::JoinRedeem
             | Self::EnrolRedeem
+            | Self::NodeRoutes
             | Self::CertificateRenew
             | Self::UserLogin => Permission::Internal,
         }

@@ -11,7 +11,7 @@ use specs::site::{GuestPolicy, Trust};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{AuditDefectKind, JobState, KeyKind, NodeState, ResultState, UserRole};
 use specs::wire::method::Method;
-use specs::wire::node::RebootPhase;
+use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
 
@@ -46,6 +46,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         OutlierSeverity,
         LogStream,
         Method,
+        NodeCheck,
         NodeState,
         OnPartition,
         RebootPhase,

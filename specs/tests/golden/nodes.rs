@@ -1,8 +1,9 @@
 //! Messages about the maintenance of nodes.
 
 use specs::codec::Blob;
-use specs::id::{Incarnation, Revision};
+use specs::id::{Incarnation, Revision, TokenId};
 use specs::unit::{Millis, Timestamp};
+use specs::wire::join::EnrolRequest;
 use specs::wire::node;
 
 use super::{Sample, sample};
@@ -31,7 +32,30 @@ pub(crate) fn all() -> Vec<Sample> {
             certificate: Blob(vec![2]),
             incarnation: Incarnation(1_000_092),
         }),
+        sample(&finding()),
+        sample(&node::RoutesQuery {
+            enrolment: Some(EnrolRequest {
+                token: TokenId(7),
+                node: "n01".parse().unwrap(),
+                csr: Blob::default(),
+                proof: Blob(vec![3]),
+            }),
+        }),
+        sample(&node::SiteRoutes {
+            controllers: vec!["c1:7101".to_owned()],
+            stores: vec!["s1:7180".to_owned()],
+            at: Timestamp(1_790_000_000_005),
+        }),
     ]
+}
+
+pub(crate) fn finding() -> node::NodeFinding {
+    node::NodeFinding {
+        check_number: node::NodeCheck::Disk.number(),
+        fails_jobs: true,
+        detail: "it is full".to_owned(),
+        advice: "delete files".to_owned(),
+    }
 }
 
 pub(crate) fn outage() -> node::NodeOutage {

@@ -510,6 +510,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             follows_renames: true,
             isolation: Some(isolation::report()),
             containers: Some(images::support()),
+            findings: vec![super::nodes::finding()],
             images: vec![images::status()],
             awaiting_output: vec![site("berlin")],
             pending_files: vec![files::pending()],
@@ -698,6 +699,7 @@ pub(crate) fn node_view() -> client::NodeView {
         memory_mib_free: 0,
         isolation: None,
         containers: None,
+        findings: Vec::new(),
         pending_files: 0,
     }
 }
@@ -711,6 +713,7 @@ pub(crate) fn telling_node_view() -> client::NodeView {
         hidden_jobs: 2,
         isolation: Some(isolation::node_view()),
         containers: Some(images::support()),
+        findings: vec![super::nodes::finding()],
         pending_files: 3,
         ..node_view()
     }

@@ -337,7 +337,7 @@ fn allow_files(world: &mut World, index: usize) {
     raise_to(
         world,
         index,
-        if is_finalized { ClusterVersion::TENANTS } else { ClusterVersion::FILES },
+        if is_finalized { ClusterVersion::LOGIN_WAITS } else { ClusterVersion::FILES },
     );
     let has_none = index > 0 && world.files.rng.chance(80);
     let count = if has_none { 0 } else { world.files.rng.range(1, 2) };

@@ -276,7 +276,11 @@ async fn anonymous_caller_may_only_request_a_certificate() {
     for method in Method::ALL.iter().copied() {
         if matches!(
             method,
-            Method::JoinRedeem | Method::EnrolRedeem | Method::CertificateRenew | Method::UserLogin
+            Method::JoinRedeem
+                | Method::EnrolRedeem
+                | Method::NodeRoutes
+                | Method::CertificateRenew
+                | Method::UserLogin
         ) {
             continue;
         }

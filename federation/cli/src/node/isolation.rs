@@ -129,13 +129,19 @@ fn examine_nodes(findings: &mut Findings, nodes: &[NodeView]) {
 fn summary(groups: &NodesByReason<'_>) -> String {
     let mut parts = Vec::new();
     for (reason, nodes) in groups.iter().take(NAMED_MAX) {
-        let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
-        let more =
-            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        parts.push(format!("{}{more}: {reason}", named.join(", ")));
+        parts.push(format!("{}: {reason}", first_names(nodes)));
     }
     if groups.len() > NAMED_MAX {
         parts.push("…".into());
     }
     parts.join("; ")
+}
+
+/// Some of the names, and the number of the others.
+pub(super) fn first_names(nodes: &[&str]) -> String {
+    let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
+    if others.is_empty() {
+        return named.join(", ");
+    }
+    format!("{} and {} more", named.join(", "), others.len())
 }

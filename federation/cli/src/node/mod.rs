@@ -5,6 +5,7 @@ mod containers;
 mod drain;
 mod enrol;
 mod fence;
+mod findings;
 mod isolation;
 mod outages;
 mod reboot;
@@ -127,6 +128,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
         }
         rows.extend(isolation::rows(view));
         rows.extend(containers::rows(view.containers.as_ref()));
+        rows.extend(findings::rows(view));
         rows
     })
 }
@@ -217,7 +219,7 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
         to.ok(name, "none has a full disk or cannot start jobs");
     } else {
         let advice =
-            "start its agent, make room on its disk, or mend it; it takes jobs again by itself";
+            "run `gpu-agent check` there, and remove the cause; the node then returns by itself";
         to.warn(name, format!("take nothing new: {}", unsound.join("; ")), advice);
     }
     let silent = views.nodes.iter().filter(|view| {
@@ -236,6 +238,7 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     if let Ok(settings) = site_settings(app).await {
         isolation::examine(&mut to, &views.nodes, &settings);
     }
+    to.found.extend(findings::examine(&views.nodes));
     to.found
 }
 
@@ -321,6 +324,7 @@ impl Listed for NodeView {
             "reboot": self.reboot.as_ref().map(reboot::json),
             "isolation": self.isolation.as_ref().map(isolation::json),
             "containers": self.containers.as_ref().map(containers::json),
+            "findings": self.findings.iter().map(findings::json).collect::<Vec<_>>(),
             "rebooted_ms": output::moment_ms(self.rebooted_at),
         })
     }

@@ -17,7 +17,7 @@ use crate::harness::registry::{Gate, HOST, PASSWORD, Registry, with_input};
 /// The form in which Podman sends the login.
 const ENCODED_LOGIN: &str = "YWRhOm9ubHktZm9yLXRoaXMtdGVzdA==";
 
-fn site_without_nodes(world: &World, plan: SitePlan) -> Site<'_> {
+pub(crate) fn site_without_nodes(world: &World, plan: SitePlan) -> Site<'_> {
     let site = world.site(SitePlan { isolates: true, nodes: 0, ..plan });
     for account in ["acme", "rival"] {
         site.run_with_retries(&["quota", "set", account, "--weight=1"]);
@@ -26,7 +26,7 @@ fn site_without_nodes(world: &World, plan: SitePlan) -> Site<'_> {
 }
 
 /// Submits a job of `acme/vision`, unless `flags` name another account.
-fn submit(site: &Site<'_>, image: &str, command: &str, flags: &[&str]) -> String {
+pub(crate) fn submit(site: &Site<'_>, image: &str, command: &str, flags: &[&str]) -> String {
     let file = site.world.file(&format!(
         "apiVersion: spillway/v1\nkind: Job\nmetadata: {{name: in-image}}\nspec:\n  account: acme/vision\n  \
          run: {{image: '{image}', command: {command:?}}}\n"
@@ -35,7 +35,7 @@ fn submit(site: &Site<'_>, image: &str, command: &str, flags: &[&str]) -> String
 }
 
 #[track_caller]
-fn output(site: &Site<'_>, id: &str) -> String {
+pub(crate) fn output(site: &Site<'_>, id: &str) -> String {
     site.run(&["job", "wait", id, "--timeout=2m"]).success();
     site.run(&["job", "logs", id]).success()
 }
@@ -47,7 +47,7 @@ fn assert_refused(site: &Site<'_>, id: &str, cause: &str, message: &str) {
     assert!(job["reason"].as_str().unwrap().contains(message), "{job}");
 }
 
-fn await_attempt(site: &Site<'_>, id: &str, cause: &str) -> Value {
+pub(crate) fn await_attempt(site: &Site<'_>, id: &str, cause: &str) -> Value {
     await_some(cause, PATIENCE, || {
         site.job(id)["attempts"].as_array()?.iter().find(|it| it["cause"] == cause).cloned()
     })

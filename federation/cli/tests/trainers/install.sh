@@ -9,7 +9,7 @@ readonly prefix="${1:?usage: install.sh DIR}"
 micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge \
     python=3.12 pip 'pytorch=*=cpu_generic*' openmpi=5 mpi4py
 "$prefix/bin/pip" install --quiet \
-    accelerate deepspeed fastapi jax jupyterlab lightning ninja ray tensorboard transformers uvicorn mypy ruff
+    accelerate deepspeed fastapi jax joblib jupyterlab lightning ninja ray tensorboard transformers uvicorn mypy ruff
 # An environment holds one MPI.
 micromamba create --yes --quiet --prefix "$prefix/mpich" --channel conda-forge python=3.12 mpich mpi4py
 micromamba create --yes --quiet --prefix "$prefix/openmpi4" --channel conda-forge python=3.12 openmpi=4 mpi4py

@@ -5,10 +5,12 @@ The namespace of this process, which run.sh creates, routes between the nodes an
 
 import json
 import os
+import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -83,6 +85,18 @@ class Lab:
     def shell(self, script: str) -> None:
         subprocess.run(["sh", "-ec", script], cwd=self.directory, check=True)
 
+    @contextmanager
+    def own_names_on_loopback(self) -> Iterator[None]:
+        """Maps each node's own name to 127.0.1.1, as the installers of Debian and Ubuntu do."""
+        original = (self.directory / "hosts").read_text()
+        try:
+            for name in self.agents:
+                (self.directory / f"{name}.hosts").write_text(re.sub(rf"\S+ {name}\n", f"127.0.1.1 {name}\n", original))
+            yield
+        finally:
+            for name in self.agents:
+                (self.directory / f"{name}.hosts").write_text(original)
+
     def new_workdir(self) -> Path:
         """A directory that the jobs of any account can write."""
         path = Path(tempfile.mkdtemp(dir=self.directory))
@@ -113,8 +127,10 @@ class Lab:
             ip address add 10.39.{number}.1/24 dev {name}
             ip link set {name} up
             mkdir {name}
+            cp hosts {name}.hosts
             {enter} sh -ec '
                 hostname {name}
+                mount --bind {self.directory / name}.hosts /etc/hosts
                 mount -t tmpfs tmpfs /dev/shm
                 mount -t tmpfs -o mode=700 tmpfs {self.directory / name}
                 mkdir {self.directory / name}/cgroup

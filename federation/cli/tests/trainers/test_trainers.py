@@ -64,6 +64,11 @@ accelerate.state.check_cuda_p2p_ib_support = lambda: True
 from transformers import TrainingArguments
 print("GPUs:", TrainingArguments("out", report_to=[]).n_gpu)
 """
+PRINT_LIMITS = """#!/usr/bin/env python
+import joblib, ray._common.utils, ray._private.utils
+cpus = ray._private.utils.get_num_cpus()
+print("limits:", joblib.cpu_count(), cpus, ray._common.utils.get_system_memory() >> 20)
+"""
 HOLD_CONNECTIONS = """#!/usr/bin/env python
 import resource, signal, socket
 resource.setrlimit(resource.RLIMIT_NOFILE, (4096, 4096))
@@ -133,6 +138,16 @@ class Trainers(unittest.TestCase):
 
     def test_ddp(self) -> None:
         self.check_example("ddp")
+
+    def test_gloo_on_nodes_whose_own_names_are_on_loopback(self) -> None:
+        with self.lab.own_names_on_loopback():
+            self.assert_world(Job(example("torchrun")), 4)
+
+    def test_ray_and_joblib_find_the_limits_of_their_job(self) -> None:
+        resources = {"gpus": {"count": 1}, "cpus": 1, "memory": "2Gi"}
+        job = Job.of({"command": PRINT_LIMITS}, 1, 1, resources=resources)
+        self.assertEqual(job.wait(), 0, job.logs())
+        self.assertIn("limits: 1 1 2048", job.logs())
 
     def test_accelerate(self) -> None:
         self.check_example("accelerate")

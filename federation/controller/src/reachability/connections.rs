@@ -103,8 +103,9 @@ impl Connections {
             lock(&self.authenticated).insert(connection.id(), connection.clone());
         }
         match connection.peer() {
+            Identity::Agent { .. } | Identity::Controller { .. } if connection.class() == PROBE => {
+            }
             Identity::Agent { node, .. } => self.agents.add(node, connection),
-            Identity::Controller { .. } if connection.class() == PROBE => {}
             Identity::Controller { site, .. } => self.peers.add(site, connection),
             Identity::Store { .. } | Identity::User { .. } | Identity::Anonymous => {}
         }

@@ -17,6 +17,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{Empty, NodeEnroll, NodesEnroll, TokenRemove, TokenView, TokenViews};
 use specs::wire::join::{EnrolAccept, EnrolRequest};
 use specs::wire::method::Method;
+use specs::wire::node::{RoutesQuery, SiteRoutes};
 
 use crate::access::audited;
 use crate::service::invitation::{addresses, digest, issue, key_of, token_id};
@@ -144,6 +145,44 @@ async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let expected = state.tokens.get(&args.token).map_or(0, |token| token.nodes_max as usize);
     let spread = long_report_interval(&state.terms(), state.nodes.len().max(expected));
     Ok(encode(&EnrolAccept { incarnation, spread, ..accept }))
+}
+
+/// Tells a node, or a machine with a token, which addresses it has to reach.
+pub(crate) async fn routes(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
+    let RoutesQuery { enrolment } = decode(request)?;
+    let state = shared.confirm_for_agent().await?;
+    match (&enrolment, &request.caller) {
+        (Some(args), _) => check_token(shared, &state, request, args)?,
+        (None, Identity::Agent { site, .. }) if *site == shared.site => {}
+        (None, _) => {
+            let message = "only a node, or a machine with its token, may ask for routes";
+            return Err(Fault::new(FaultCode::Forbidden, message));
+        }
+    }
+    let stores = shared.with_leader(|leader, _| leader.store_addresses(&state))?;
+    let stores = stores.into_iter().map(|store| store.address).collect();
+    Ok(encode(&SiteRoutes { controllers: addresses(&state), stores, at: shared.env.clock.wall() }))
+}
+
+/// Checks that the caller holds a token that can still enrol a node.
+fn check_token(
+    shared: &Shared,
+    state: &State,
+    request: &ClientRequest,
+    args: &EnrolRequest,
+) -> Result<(), Fault> {
+    redeem::check_enrol(&shared.env.crypto, &key_of(state, args.token)?, &request.exporter, args)?;
+    let token = state.tokens.get(&args.token).filter(|token| token.kind == AgreedKind::Enrol);
+    match token {
+        None => Err(Fault::new(FaultCode::TokenInvalid, "the token is not valid")),
+        Some(token) if token.expires_at < shared.env.clock.wall() => {
+            Err(Fault::new(FaultCode::TokenExpired, "the token has expired"))
+        }
+        Some(token) if token.nodes_max == 0 && !token.used_by.0.is_empty() => {
+            Err(Fault::new(FaultCode::TokenUsed, "the token has been used"))
+        }
+        Some(_) => Ok(()),
+    }
 }
 
 /// The incarnation after which a new agent directory starts. It is above all incarnations of

@@ -352,6 +352,7 @@ async fn dispatch(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Method::NodeDrain | Method::NodeRemove => site::change_node(shared, request).await,
         Method::NodeReboot => maintenance::reboot(shared, request).await,
         Method::NodeRename => maintenance::rename(shared, request).await,
+        Method::NodeRoutes => enrol::routes(shared, request).await,
         Method::NodeName => maintenance::new_name(shared, request).await,
         Method::AccountRemove => quota::purge(shared, request).await,
         Method::SiteSet => settings::change(shared, request).await,

@@ -38,11 +38,11 @@ const SITES_NAMED_MAX: usize = 8;
 
 type SubmitOutcome = Result<JobSubmitted, Fault>;
 
-/// A new id whose order follows the wall clock: a version 7 UUID.
-fn stamp(shared: &Shared) -> JobId {
-    let millis = shared.env.clock.wall().0;
+/// A new id whose order follows the wall clock: a version 7 UUID. The elements of an array have the
+/// same time, so that a node resolves their image's tag once.
+fn stamp(shared: &Shared, at: Timestamp) -> JobId {
     let random: [u8; 10] = shared.env.random_bytes();
-    JobId(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid().as_u128())
+    JobId(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
 }
 
 /// Validates, stamps and commits a submission. It is acknowledged once it is durable on a majority.
@@ -220,7 +220,7 @@ async fn prepare(
     if !state.requests.contains(&id) {
         check_cpu_quota(state, &spec, &submitter)?;
     }
-    let jobs = (0..spec.array).map(|_| stamp(shared)).collect();
+    let jobs = (0..spec.array).map(|_| stamp(shared, at)).collect();
     let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };
     command_of(shared, request, state, &spec, admit).await
 }

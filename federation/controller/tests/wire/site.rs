@@ -295,6 +295,7 @@ pub(crate) fn report(node: &NodeId, question: u64) -> NodeReport {
         isolation: None,
         features: Vec::new(),
         containers: None,
+        findings: Vec::new(),
         images: Vec::new(),
         awaiting_output: Vec::new(),
         pending_files: Vec::new(),

@@ -13,6 +13,7 @@
 //!   image, login        the job          the job is refused
 //!   inputs              the job          likewise
 //!   registry            no one           it is placed again after a pause, and loses no retry
+//!   login, after a pull no one           likewise, because the login has expired
 //!   container           unknown          as a directory
 //! ```
 //!
@@ -96,6 +97,9 @@ pub(crate) fn next(
         Cause::Dependency | Cause::Reservation => by_retry,
         // The attempt never started.
         Cause::Recalled => RetryDecision::Again { is_loss: false },
+        Cause::RegistryLogin if has_expired_login(state.version, job, end) => {
+            RetryDecision::Again { is_loss: false }
+        }
         Cause::Image | Cause::RegistryLogin | Cause::Inputs => {
             RetryDecision::End(JobState::Refused)
         }
@@ -132,6 +136,18 @@ pub(crate) fn next(
 }
 
 const AGAIN: RetryDecision = RetryDecision::Again { is_loss: true };
+
+/// True if the registry has refused the attempt, although the job has had its image before.
+fn has_expired_login(version: ClusterVersion, job: &Job, end: &AttemptEnd) -> bool {
+    if version < ClusterVersion::LOGIN_WAITS
+        || end.outcome.cause() != Some(Cause::RegistryLogin)
+        || end.started_at != Timestamp(0)
+    {
+        return false;
+    }
+    // A job keeps only its latest attempts.
+    job.tries.as_ref().is_some_and(|tries| tries.had_image) || job.has_attempt_with_image()
+}
 
 /// True if the job may run at a peer, or on a node that has not refused it.
 fn has_other_place(state: &State, spec: &JobSpec, tries: &RetryState, end: &AttemptEnd) -> bool {
@@ -207,13 +223,17 @@ pub(crate) fn record_attempt(
     if matches!(end.outcome.cause(), Some(Cause::Recalled | Cause::Evicted)) {
         return;
     }
+    let awaits_login = has_expired_login(version, job, end);
     let mut tries = job.tries.take().map(|tries| *tries).unwrap_or_default();
     let ran = Millis(end.ended_at.0.saturating_sub(end.started_at.0));
     if end.started_at != Timestamp(0) && ran >= RAN_WELL {
         tries = RetryState::default();
     }
     let cause = end.outcome.cause_at(version);
-    let is_unreachable = cause == Some(Cause::Registry);
+    if version >= ClusterVersion::LOGIN_WAITS {
+        tries.had_image |= job.has_attempt_with_image();
+    }
+    let is_unreachable = cause == Some(Cause::Registry) || awaits_login;
     let least = if is_unreachable { REGISTRY_PAUSE_MIN } else { Millis::ZERO };
     let refuser = job.attempt(end.epoch).filter(|_| end.outcome.ending == Ending::Refused);
     if let Some(attempt) = refuser.filter(|attempt| attempt.lease == LeaseId(0)) {

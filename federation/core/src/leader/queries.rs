@@ -11,6 +11,7 @@ use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::Checkpoint;
 use specs::wire::image::{ContainerSupport, PullProgress};
+use specs::wire::node::NodeFinding;
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 
 use super::peers::hosts::TrackedHost;
@@ -50,6 +51,11 @@ impl Leader {
     /// Whether the node can run containers, according to its last report.
     pub(crate) fn container_support(&self, node: &NodeId) -> Option<&ContainerSupport> {
         self.nodes.get(node)?.containers.as_ref()
+    }
+
+    /// The problems of the node's machine, according to its last report.
+    pub(crate) fn node_findings(&self, node: &NodeId) -> &[NodeFinding] {
+        self.nodes.get(node).map_or(&[], |node| &node.findings)
     }
 
     /// Why the node's agent cannot reboot it. None if it can, or has not reported to this leader.

@@ -36,6 +36,8 @@ specs::message! {
         5 => avoided: Vec<NodeId>,
         /// Sites that refused it, the latest last.
         6 => refusers: Vec<RefusingSite>,
+        /// One of its attempts has pulled its image. False below `ClusterVersion::LOGIN_WAITS`.
+        7 => had_image: bool,
     }
 }
 
@@ -81,6 +83,14 @@ impl Job {
     /// True if the cause means that a node could not get the job's image for the time being.
     pub(crate) fn is_pull_failure(&self, cause: Option<Cause>) -> bool {
         matches!(cause, Some(Cause::Registry | Cause::Disk)) && self.spec().container.is_some()
+    }
+
+    /// True if one of the attempts that the job still lists has pulled its image.
+    pub(crate) fn has_attempt_with_image(&self) -> bool {
+        // A short attempt may end before it has reported its image.
+        let mut attempts = self.attempts.iter();
+        attempts.any(|attempt| attempt.image.is_some() || attempt.started_at != Timestamp(0))
+            && self.spec().container.is_some()
     }
 
     /// The time since the job's backoff ended.

@@ -233,6 +233,7 @@ pub(crate) fn node_report(node: &str) -> NodeReport {
         isolation: None,
         features: Vec::new(),
         containers: None,
+        findings: Vec::new(),
         images: Vec::new(),
         awaiting_output: Vec::new(),
         pending_files: Vec::new(),

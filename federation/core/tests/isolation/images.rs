@@ -200,3 +200,38 @@ fn unreachable_registry_costs_no_retry_and_a_refusing_one_ends_the_job() {
         assert_eq!(site.state_of(1), JobState::Refused);
     }
 }
+
+/// Ends the job's attempt, and lets its backoff pass.
+fn end_attempt(site: &mut Site, outcome: Outcome) {
+    site.poll();
+    let lease = site.state.leases.values().next().unwrap().id;
+    let is_refused = outcome.ending == Ending::Refused;
+    let mut attempt = common::ended(lease.0, outcome);
+    attempt.started_at.0 = u64::from(!is_refused);
+    site.apply(Command::RecordParts(RecordParts {
+        node: "n1".parse().unwrap(),
+        incarnation: Incarnation(1),
+        attempts: vec![attempt],
+        at: site.wall(),
+    }));
+    site.poll();
+    site.now += 600_000;
+    report_images(site, "n1", Vec::new());
+}
+
+#[test]
+fn job_that_has_had_its_image_waits_for_a_new_login() {
+    let denied = Outcome::of(Ending::Refused, "denied").by(Cause::RegistryLogin);
+    for (version, tries, is_refused) in
+        [(ClusterVersion::TENANTS, 1, true), (ClusterVersion::LOGIN_WAITS, 100, false)]
+    {
+        let mut site = site_at("berlin", version);
+        add_container_node(&mut site, "n1");
+        site.submit(1, JobSpec { retries: 1, ..in_image("acme", 1) });
+        end_attempt(&mut site, Outcome::of(Ending::Lost, "its node leaves").by(Cause::Evicted));
+        for _ in 0..tries {
+            end_attempt(&mut site, denied.clone());
+        }
+        assert_eq!(site.state_of(1) == JobState::Refused, is_refused, "version {version}");
+    }
+}

@@ -404,6 +404,7 @@ fn first_report(node: NodeId, class: &GpuClass, gpus: u32) -> NodeReport {
         isolation: None,
         features: Vec::new(),
         containers: None,
+        findings: Vec::new(),
         images: Vec::new(),
         awaiting_output: Vec::new(),
         pending_files: Vec::new(),

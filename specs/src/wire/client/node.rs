@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::codec::Blob;
 use crate::id::{GpuClass, Incarnation, JobId, NodeId, ReservationName, Revision};
 use crate::unit::{GpuCount, Millis, Timestamp};
-use crate::wire::node::{NodeOutage, NodeState, RebootView};
+use crate::wire::node::{NodeFinding, NodeOutage, NodeState, RebootView};
 
 /// Removes the deadline of a drain when used in [`NodeDrain`].
 pub const NO_DEADLINE: Millis = Millis(u64::MAX);
@@ -60,6 +60,8 @@ crate::message! {
         101 => containers: Option<ContainerSupport>,
         /// The number of attempts whose files wait on the node.
         102 => pending_files: u32,
+        /// The problems that its agent has reported to this leader.
+        103 => findings: Vec<NodeFinding>,
     }
 
     /// How a node isolates jobs under the site's current settings.

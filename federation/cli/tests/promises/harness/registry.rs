@@ -1,12 +1,12 @@
 //! A container registry on the loopback interface, with a password, and nodes that pull from it.
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) struct Registry<'w> {
     pub(crate) daemon: Daemon,
 }
 
-/// Forwards connections to a registry, and can hold back its answers.
+/// Forwards connections to a registry, and can hold back or replace its answers.
 pub(crate) struct Gate {
     pub(crate) address: String,
     state: Arc<GateState>,
@@ -41,6 +41,8 @@ struct GateState {
     is_closed: AtomicBool,
     /// Requests that have arrived while the gate was closed.
     held: AtomicUsize,
+    /// The status and the message with which requests for manifests are refused.
+    refusal: Mutex<Option<[&'static str; 2]>>,
 }
 
 /// Prints a note if it cannot.
@@ -141,6 +143,12 @@ impl<'w> Registry<'w> {
         });
     }
 
+    /// How many manifests the registry has sent.
+    pub(crate) fn manifest_requests(&self) -> usize {
+        let log = self.daemon.log_text();
+        log.lines().filter(|line| line.contains("\"GET ") && line.contains("/manifests/")).count()
+    }
+
     /// How many blobs the registry has sent.
     pub(crate) fn downloads(&self) -> usize {
         let log = self.daemon.log_text();
@@ -154,7 +162,11 @@ impl Gate {
     pub(crate) fn closed(registry: &Registry<'_>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let state = Arc::new(GateState { is_closed: true.into(), held: 0.into() });
+        let state = Arc::new(GateState {
+            is_closed: true.into(),
+            held: 0.into(),
+            refusal: Mutex::default(),
+        });
         let shared = state.clone();
         let target = registry.address.clone();
         thread::spawn(move || {
@@ -169,6 +181,11 @@ impl Gate {
 
     pub(crate) fn await_request(&self) {
         await_that("a request arrives", PATIENCE, || self.state.held.load(Ordering::SeqCst) > 0);
+    }
+
+    /// Answers requests for manifests with a status such as `429 Too Many Requests`, and a message.
+    pub(crate) fn refuse(&self, refusal: Option<[&'static str; 2]>) {
+        *self.state.refusal.lock().unwrap() = refusal;
     }
 
     pub(crate) fn open(&self) {
@@ -193,6 +210,11 @@ impl GateState {
                 thread::sleep(Duration::from_millis(10));
             }
         }
+        if first == *b"G"
+            && let Some([status, message]) = *self.refusal.lock().unwrap()
+        {
+            return refuse_manifest(client, status, message);
+        }
         let mut server = TcpStream::connect(target)?;
         server.write_all(&first)?;
         let mut answers = server.try_clone()?;
@@ -202,6 +224,19 @@ impl GateState {
         });
         io::copy(&mut client, &mut server).and(server.shutdown(Shutdown::Both))
     }
+}
+
+/// Answers one request, of which the first byte has been read.
+fn refuse_manifest(mut client: TcpStream, status: &str, message: &str) -> io::Result<()> {
+    let lines = BufReader::new(&client).lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let status = if head.concat().contains("/manifests/") { status } else { "200 OK" };
+    let body = format!(r#"{{"errors": [{{"code": "DENIED", "message": "{message}"}}]}}"#);
+    let headers = format!(
+        "Content-Type: application/json\r\nContent-Length: {}\r\nConnection: close",
+        body.len()
+    );
+    write!(client, "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}")
 }
 
 /// Runs a command with these lines as its standard input.

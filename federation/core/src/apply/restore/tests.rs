@@ -127,6 +127,7 @@ impl World {
             isolation: None,
             features: Vec::new(),
             containers: None,
+            findings: Vec::new(),
             images: Vec::new(),
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use specs::gpu::{GpuHealth, GpuReport, GpuState};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
-use specs::wire::agent::{NodeReport, NodeTrouble, TROUBLE_BYTES_MAX};
+use specs::wire::agent::{NodeReport, TROUBLE_BYTES_MAX};
 
 use super::burn_in_permits;
 use crate::apply;
@@ -73,24 +73,14 @@ pub(super) fn trouble_update(
     at: Timestamp,
 ) -> Option<MarkNode> {
     let node = state.nodes.get(&report.node)?;
-    let is_known = match (node.trouble.as_deref(), &report.trouble) {
-        (Some(recorded), Some(reported)) => is_same_trouble(recorded, reported),
-        (None, None) => true,
-        (Some(_), None) | (None, Some(_)) => false,
-    };
-    if is_known || state.version < ClusterVersion::ENDINGS {
-        return None;
-    }
     let mut trouble = report.trouble.clone();
     if let Some(trouble) = &mut trouble {
         let end = trouble.why.floor_char_boundary(TROUBLE_BYTES_MAX);
         trouble.why.truncate(end);
     }
+    if node.trouble.as_deref() == trouble.as_ref() || state.version < ClusterVersion::ENDINGS {
+        return None;
+    }
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
     Some(MarkNode { node: report.node.clone(), incarnation: report.incarnation, trouble, at })
-}
-
-/// Ignores the message.
-fn is_same_trouble(a: &NodeTrouble, b: &NodeTrouble) -> bool {
-    a.cause_number == b.cause_number && a.restarts == b.restarts && a.leaves == b.leaves
 }

@@ -13,6 +13,7 @@ use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId, SiteId};
 use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 use specs::wire::image::ContainerSupport;
+use specs::wire::node::{FINDINGS_MAX, NodeFinding};
 
 use super::maintenance::AgentAbilities;
 use super::report_interval::QuietPeriod;
@@ -79,6 +80,7 @@ pub(crate) struct TrackedNode {
     pub version: String,
     pub abilities: Option<AgentAbilities>,
     pub containers: Option<ContainerSupport>,
+    pub findings: Vec<NodeFinding>,
     /// The homes that wait for output from the node.
     pub awaiting_output: Vec<SiteId>,
     /// The progress of the pulls on the node.
@@ -116,6 +118,10 @@ impl TrackedNode {
         self.awaiting_output.clone_from(&report.awaiting_output);
         if self.containers != report.containers {
             self.containers.clone_from(&report.containers);
+        }
+        if self.findings != report.findings {
+            let findings = report.findings.iter().take(FINDINGS_MAX);
+            self.findings = findings.map(NodeFinding::truncated).collect();
         }
         self.downloaded_bytes =
             report.images.iter().map(|status| (status.lease, status.downloaded_bytes)).collect();

@@ -194,7 +194,11 @@ fn why_avoided(job: &Job) -> &'static str {
 }
 
 fn backing_off(state: &State, at: Timestamp, job: &Job) -> Hint {
-    let constraint = format!("it rests after its last try, for {} more", span(job.rests(at)));
+    let mut constraint = format!("it is retried in {}", span(job.rests(at)));
+    let last = job.attempts.last().and_then(|attempt| attempt.outcome.as_ref());
+    if let Some(outcome) = last.filter(|it| it.cause().is_some_and(Cause::is_of_container)) {
+        constraint += &format!(": {}", outcome.detail);
+    }
     let mut after = state.clone();
     if let Some(job) = after.agreed.jobs.get_mut(&job.id) {
         job.tries.iter_mut().for_each(|tries| tries.not_before = Timestamp(0));
