@@ -1,34 +1,45 @@
 #!/usr/bin/env bash
-# All that needs a real GPU, in one call of less than nine minutes: what was found, where the time went
-# and each bar with what was measured beside it, and exit code 0 only if every step passed and no bar was
-# missed.
+# Runs the checks that only a real GPU can decide, in less than nine minutes. Prints each target with its measurement, and
+# exits with 0 only if every step has passed and every target is met.
 #
 #   gpu-agent/on-gpu.sh AGENT REPORT     AGENT is a built gpu-agent, REPORT a folder
 #
-# Writes REPORT/summary.txt, which is also what it prints last, and REPORT/reports.tar.gz.
+# The report to send us is REPORT/reports.tar.gz. It has the summary, which is also in REPORT/summary.txt.
 #
-# Needs the NVIDIA driver (CUDA 12.8 or newer) and coreutils; one GPU, number 0 or $GPU, is tested.
-# nvidia-smi and compute-sanitizer are used where they are installed. A rehearsal without a GPU runs
-# the same against the emulator: with its folder of libraries in LD_LIBRARY_PATH and SECONDS_OF_WORK=0.
+# Needs the NVIDIA driver (CUDA 12.8 or newer) and coreutils. The burn-ins use GPU 0, or $GPU. The rows about jobs need root,
+# `federation` beside AGENT, two GPUs, and a `python3` with PyTorch that all users can run, or $PYTHON. nvidia-smi and
+# compute-sanitizer are used if they are installed. Without a driver, the script runs on the emulator, and marks the rows
+# about jobs as skipped.
 set -uo pipefail
 
 readonly agent=${1:?usage: on-gpu.sh AGENT REPORT} report=${2:?usage: on-gpu.sh AGENT REPORT}
 readonly gpu=${GPU:-0} limit_seconds=520 sanitizer_seconds=40
-work=()
-[[ -n ${SECONDS_OF_WORK:-} ]] && work=(--seconds "$SECONDS_OF_WORK")
 mkdir -p "$report"
 out=$(mktemp -d)
-readonly out
+# For the agent's directory, which needs a local disk. It is not part of the report.
+scratch=$(mktemp -d -p /var/tmp)
+readonly out scratch
+if [[ ! -e /proc/driver/nvidia ]] && ! "$agent" inventory >/dev/null 2>&1; then
+    "$agent" emulator "$scratch/lib"
+    printf '[[gpu]]\nmemory_kib = 512\nsms = 4\n%.0s' 0 1 >"$scratch/emulator.toml"
+    export LD_LIBRARY_PATH=$scratch/lib SPILLWAY_EMULATOR=$scratch/emulator.toml SECONDS_OF_WORK=0
+fi
+work=()
+[[ -n ${SECONDS_OF_WORK:-} ]] && work=(--seconds "$SECONDS_OF_WORK")
 keep=
 running=
 failed=0
 
 # One archive, also of a run that is ended half-way.
-# shellcheck disable=SC2329 # The trap calls it.
+# shellcheck disable=SC2317,SC2329 # The trap calls it.
 finish() {
     [[ -n $running ]] && kill "$running" 2>/dev/null
     [[ -n $keep ]] && kill "$keep" 2>/dev/null
+    wait
+    cp "$report/summary.txt" "$out/"
     tar -C "$out" -czf "$report/reports.tar.gz" . && rm -rf "$out"
+    rm -rf "$scratch"
+    echo "The report is $report/reports.tar.gz."
 }
 trap finish EXIT
 trap 'exit 1' INT TERM
@@ -63,6 +74,59 @@ step() { # name, expected exit code, seconds at most, command…
     ((code == expected)) || head -n 3 "$out/$name.err" | sed 's/^/    /' | say
 }
 
+# Prints a row that only real hardware decides. The level is `ok`, `skipped`, or that of a problem.
+row() { # name, level, detail
+    local status=FAIL detail=$3
+    if [[ ! -e /proc/driver/nvidia ]]; then
+        status=skipped detail="emulated: $3"
+    elif [[ $2 == ok ]]; then
+        status=PASS
+    elif [[ $2 == skipped ]]; then
+        status=skipped
+    else
+        failed=1
+    fi
+    printf '%-15s %-34s %s\n' "$status" "$1" "$detail" | say
+}
+
+row_of_check() { # name, check
+    local level detail
+    read -r level _ detail < <(grep -E "^[a-z]+ +$2 " "$out/machine.out")
+    # A node without Podman has a warning, and has started no container.
+    [[ $level != warn ]] || level=skipped
+    row "$1" "$level" "$detail"
+}
+
+# The agent asks CUDA for the order of the GPUs before each job.
+time_cuda_start() {
+    local runs=5 began level=ok
+    echo '{"check":"order","gpu":0,"uuid":"","seed":0,"passes":0,"seconds":0}' >"$scratch/order"
+    began=$(date +%s%N)
+    for _ in $(seq "$runs"); do
+        timeout 10 "$agent" gpu-check <"$scratch/order" | grep -q '"devices"' || level=bad
+    done
+    row "time that CUDA adds to a start" "$level" "$((($(date +%s%N) - began) / runs / 1000000)) ms"
+}
+
+all_reduce() {
+    local backend=nccl level=bad
+    [[ -e /proc/driver/nvidia ]] || backend=gloo
+    timeout --kill-after=20 120 "$(dirname "$0")/on-gpu-all-reduce.sh" "$agent" "$scratch" "$backend" >"$out/all-reduce.out" 2>&1 &
+    running=$!
+    wait "$running"
+    case $? in 0) level=ok ;; 3) level=skipped ;; esac
+    running=
+    row "NCCL all-reduce in an isolated job" "$level" "$(tail -n 1 "$out/all-reduce.out")"
+}
+
+test_jobs() {
+    timeout 100 "$agent" check --dir "$scratch/node" >"$out/machine.out" 2>&1
+    row_of_check "CUDA sees only the job's GPU" sandbox
+    row_of_check "container with the real CDI file" containers
+    all_reduce
+    time_cuda_start
+}
+
 : >"$report/summary.txt"
 {
     uname -r
@@ -84,13 +148,14 @@ step inventory 0 60 "$agent" inventory -o json
 step t0 0 60 "$agent" burn-in --tier t0 --gpu "$gpu" -o json
 step t1 0 200 "$agent" burn-in --tier t1 --gpu "$gpu" "${work[@]}" -o json
 step t2 0 300 "$agent" burn-in --tier t2 --gpu "$gpu" "${work[@]}" -o json
+test_jobs
 sanitize() { # tool
     # A sanitizer is slow: one check, asked as the burn-in asks its children. One that does not end, that
     # cannot use this device, or that the check does not run under, says nothing.
     local before=$failed
     # shellcheck disable=SC2016 # The inner shell expands it.
     step "sanitizer-$1" 0 "$sanitizer_seconds" sh -c \
-        'compute-sanitizer --error-exitcode 9 --tool "$1" "$2" check <"$3"' \
+        'compute-sanitizer --error-exitcode 9 --tool "$1" "$2" gpu-check <"$3"' \
         sh "$1" "$agent" "$out/question"
     local answers=("$out/sanitizer-$1.out" "$out/sanitizer-$1.err")
     [[ -e ${answers[0]} ]] || return

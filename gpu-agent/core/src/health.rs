@@ -582,6 +582,12 @@ impl Health {
         self.gpus.get(&index).is_some_and(Gpu::is_quarantined)
     }
 
+    /// True if the GPU is quarantined, by the agent or by its site.
+    #[must_use]
+    pub fn is_out_of_service(&self, index: GpuIndex) -> bool {
+        self.gpus.get(&index).is_some_and(|gpu| gpu.is_quarantined() || gpu.is_withheld)
+    }
+
     /// The next reset, if one is due. It counts as in progress from now on. Its GPU is unused, and
     /// for a restart of the machine all GPUs are.
     pub fn poll_reset(&mut self, now: Instant) -> Option<Reset> {

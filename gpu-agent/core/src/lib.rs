@@ -23,10 +23,12 @@ extern crate alloc;
 
 pub mod burn_in;
 pub mod health;
+mod probe_schedule;
 mod reboot;
 mod report_filter;
 mod runner;
 pub mod xid;
 
+pub use probe_schedule::{ProbeSchedule, ProbeTarget};
 pub use reboot::{REBOOT_TIMEOUT, RebootAttempt, Rebooter};
 pub use runner::{Action, AdoptedAttempt, KnownAttempt, Runner};

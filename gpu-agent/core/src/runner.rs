@@ -17,6 +17,7 @@ use specs::wire::agent::{
     LeaseOrder, LeaseValidity, NodeOrders, NodeReport, NodeTrouble, Outcome, ValidityKind,
 };
 use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
+use specs::wire::node::NodeFinding;
 use specs::wire::parts::PendingFiles;
 
 use crate::reboot::Rebooter;
@@ -158,6 +159,7 @@ pub struct Runner {
     machine: u64,
     isolation: Option<NodeIsolation>,
     containers: Option<ContainerSupport>,
+    findings: Vec<NodeFinding>,
     awaiting_output: Vec<SiteId>,
     pending_files: Vec<PendingFiles>,
     /// The images of the attempts that the site has not allowed to start yet.
@@ -215,6 +217,7 @@ impl Runner {
             machine: 0,
             isolation: None,
             containers: None,
+            findings: Vec::new(),
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),
             images: BTreeMap::new(),
@@ -407,6 +410,7 @@ impl Runner {
             follows_renames: true,
             isolation: self.isolation.clone(),
             containers: self.containers.clone(),
+            findings: self.findings.clone(),
             awaiting_output: self.awaiting_output.clone(),
             pending_files: self.pending_files.clone(),
             images: self.images.values().cloned().collect(),
@@ -434,6 +438,11 @@ impl Runner {
     /// Sets whether the node can run containers. By default it cannot.
     pub fn set_containers(&mut self, containers: ContainerSupport) {
         self.containers = Some(containers);
+    }
+
+    /// Sets the problems that the last check of the machine found.
+    pub fn set_findings(&mut self, findings: Vec<NodeFinding>) {
+        self.findings = findings;
     }
 
     /// Records how far an attempt is with its image.

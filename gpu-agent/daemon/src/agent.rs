@@ -4,6 +4,7 @@
 
 mod attempt_store;
 mod local_node;
+mod machine_checks;
 mod priority;
 pub(crate) mod reporter;
 mod running_attempts;
@@ -13,29 +14,34 @@ use std::sync::Arc;
 
 use fabric_daemon::systemd;
 use fabric_quic::env::Env;
-use gpu_agent_core::{Action, KnownAttempt, Runner};
+use gpu_agent_core::{Action, KnownAttempt, ProbeTarget, Runner};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::LeaseId;
 use specs::job::GRACE_MAX;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Launch, NodeOrders, NodeTrouble, Outcome};
+use specs::wire::node::NodeCheck;
 use tokio::sync::Notify;
 
 use crate::attempt::engine::AttemptProgress;
 use crate::attempt::job_files::FileOrdersOfNode;
+use crate::attempt::probe::ProbeUse;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::gpu::health::GpuHealthTask;
+use crate::gpu::inventory;
 use crate::link::REPORT_DEADLINE;
 use crate::link::spread::Spread;
 use crate::metrics::Metrics;
+use crate::node::check::finding::{CheckLevel, CheckResult};
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
 use crate::node::{self, leave};
 use crate::start::{AgentEnd, Departure};
 use attempt_store::AttemptStore;
 use local_node::LocalNode;
+use machine_checks::MachineChecks;
 use reporter::{ReportResult, Reporter};
 use running_attempts::RunningAttempts;
 
@@ -55,6 +61,7 @@ pub(crate) struct Agent {
     node: LocalNode,
     runner: Runner,
     self_test: SelfTest,
+    checks: MachineChecks,
     store: AttemptStore,
     metrics: Metrics,
     gpu_health: GpuHealthTask,
@@ -80,6 +87,8 @@ impl Agent {
     ) -> Result<AgentEnd, Fault> {
         let mut shutdown = std::pin::pin!(shutdown);
         let mut ended = Ok(AgentEnd::Stopped);
+        let env = self.env.clone();
+        let mut driver = std::pin::pin!(inventory::wait_for_driver(&env));
         *self.runner.rebooter() = self.reboot.load();
         loop {
             let now = self.env.clock.now();
@@ -102,8 +111,14 @@ impl Agent {
                         ended = Err(fault);
                         self.leave(FAREWELL_GRACE);
                     } else if self.adopt_new_name(data_dir).await {
-                        return Ok(AgentEnd::Renamed);
+                        return Ok(AgentEnd::Restart);
                     }
+                }
+                Some(result) = self.self_test.next_result() => self.handle_probe_result(result),
+                Some(results) = self.checks.next_results() => self.handle_check_results(&results),
+                () = &mut driver, if self.node.driver_failure().is_some() && !self.is_leaving() => {
+                    tracing::info!("the driver works again; the agent restarts to list its GPUs");
+                    return Ok(AgentEnd::Restart);
                 }
                 Some(failure) = self.reboot.failure() => {
                     self.reboot.handle_failure(self.runner.rebooter(), failure);
@@ -140,6 +155,7 @@ impl Agent {
             self.act(action).await;
         }
         self.self_test.handle_timeout(now, self.env.clock.wall());
+        self.start_checks(now);
         self.update_metrics();
         if self.gpu_health.handle_timeout(now, &mut self.runner, self.running.busy_gpus()) {
             self.reporter.report_soon();
@@ -147,16 +163,54 @@ impl Agent {
         self.store.sweep(now, self.env.clock.wall(), &self.metrics);
     }
 
+    /// Starts the probe and the checks of the machine, if they are due.
+    fn start_checks(&mut self, now: Instant) {
+        if let Some(mut target) = self.self_test.schedule.poll_probe(now) {
+            target.gpus.retain(|gpu| !self.gpu_health.is_out_of_service(*gpu));
+            let probe = self.running.probe_planner(&self.node).plan(ProbeUse::SelfTest, &target);
+            self.self_test.start_probe(&self.env, probe);
+        }
+        if self.checks.is_due(now) && !self.is_leaving() {
+            self.checks.start(&self.env, &self.node, self.running.probe_planner(&self.node));
+        }
+    }
+
+    fn handle_probe_result(&mut self, result: Result<(), String>) {
+        let now = self.env.clock.now();
+        if result.as_ref().err().map(String::as_str) != self.self_test.schedule.failure() {
+            self.reporter.report_soon();
+            self.checks.request(now);
+        }
+        self.self_test.handle_result(now, result);
+    }
+
+    fn handle_check_results(&mut self, results: &[CheckResult]) {
+        if self.checks.handle_results(self.env.clock.now(), &self.node, results) {
+            self.reporter.report_soon();
+        }
+        // Every job with a GPU would be refused, so the node need not wait for one.
+        let mut failed = results.iter().filter(|it| it.level == CheckLevel::Bad);
+        if failed.any(|it| it.check == NodeCheck::FabricManager) {
+            let gpus = self.node.gpus().gpus.iter().map(|gpu| gpu.index).collect();
+            self.self_test.schedule.request(ProbeTarget { gpus, ..ProbeTarget::default() });
+        }
+    }
+
     /// When the next work is due.
     fn poll_timeout(&self, now: Instant) -> Instant {
-        let due = [self.runner.poll_timeout(), self.store.poll_timeout()];
+        let due = [
+            self.runner.poll_timeout(),
+            self.store.poll_timeout(),
+            self.self_test.schedule.poll_timeout(),
+        ];
         due.into_iter().flatten().fold(self.reporter.poll_timeout(now), Instant::min)
     }
 
     fn update_metrics(&self) {
         let count = i64::try_from(self.runner.running().count()).unwrap_or(i64::MAX);
         self.metrics.attempts_running.set(count);
-        let is_unsound = self.self_test.trouble(self.env.clock.now()).is_some();
+        let is_unsound = self.self_test.trouble(self.env.clock.now()).is_some()
+            || self.node.driver_failure().is_some();
         self.metrics.unsound.set(i64::from(is_unsound));
     }
 
@@ -177,6 +231,7 @@ impl Agent {
     fn report(&mut self, now: Instant) {
         self.runner.set_checkpoints(self.store.checkpoints());
         self.runner.set_containers(self.running.containers().support());
+        self.runner.set_findings(self.checks.findings().to_vec());
         self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_pending_files(self.store.job_files.pending());
         self.runner.set_trouble(self.trouble(now));
@@ -338,6 +393,7 @@ impl Agent {
             cuda_devices: Vec::new(),
             isolation: None,
             container,
+            is_probe: false,
         };
         self.store.handle_start(&assignment);
         self.running.start(assignment, download);
@@ -373,10 +429,13 @@ impl Agent {
                 self.reporter.report_by(self.env.clock.now().after(START_SPAN));
             }
             AttemptProgress::Ended { lease, exit } => {
-                self.running.remove(lease);
+                let used = self.running.remove(lease);
                 self.store.handle_exit(lease, &exit);
-                self.self_test.handle_end(self.env.clock.now(), &exit.outcome);
-                if exit.started_at > Timestamp(0) {
+                let has_started = exit.started_at > Timestamp(0);
+                let ran =
+                    if has_started { exit.ended_at.0.saturating_sub(exit.started_at.0) } else { 0 };
+                self.self_test.handle_end(self.env.clock.now(), &exit.outcome, Millis(ran), used);
+                if has_started {
                     self.runner.handle_started(lease, exit.started_at);
                 }
                 self.end(lease, exit.outcome, exit.ended_at);

@@ -11,6 +11,7 @@ pub(crate) mod isolation;
 pub(crate) mod job_files;
 pub(crate) mod mount_wait;
 pub(crate) mod namespace;
+pub(crate) mod probe;
 pub(crate) mod process_table;
 pub(crate) mod program;
 pub mod protocol;

@@ -1,12 +1,13 @@
 //! The command line of the GPU agent.
 
+mod cli;
 mod emulator;
 
 #[cfg(test)]
 mod reference;
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -15,34 +16,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{Arg, Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use fabric_daemon::flag_file;
 use fabric_daemon::log::{self, Log, Reopen};
 use fabric_daemon::systemd;
 use fabric_quic::env::{Env, abort_on_panic};
-use fabric_quic::token::Token;
 use gpu_agent_core::burn_in::Tier;
 use gpu_agent_daemon::burn_in::{self, BurnInProgress, Outcome, Stop};
 use gpu_agent_daemon::hollow::{self, HollowAction, HollowOptions};
 use gpu_agent_daemon::{
-    AgentEnd, AgentOptions, AllowedMount, Attribute, ContainerOptions, Declared, Departure,
-    HealthOptions, RebootOptions, Topology, inventory, remote_shell,
+    AgentEnd, Declared, Departure, PACKAGE_CONFIG, PACKAGE_DIRECTORY, host_name, inventory,
+    remote_shell,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use specs::fault::{Fault, FaultCode};
-use specs::id::NodeId;
-use specs::isolation::RunAs;
 use specs::node_names::NodeNames;
 use specs::unit::Millis;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-/// Environment variable with the enrolment token.
-const TOKEN_VARIABLE: &str = "SPILLWAY_ENROL_TOKEN";
-/// The file name that selects standard input for the token.
-const STANDARD_INPUT: &str = "-";
+use crate::cli::faults::{file_fault, internal};
+use crate::cli::probe::{self, ProbeArgs};
+use crate::cli::settings::{AgentSettings, DeclareArgs, token};
+
 /// Environment variable with the directory of the agent that a supervisor works for.
 const DIRECTORY_VARIABLE: &str = "SPILLWAY_AGENT_DIR";
 /// Worker threads of the runtime. Enough remain if one blocks on a disk.
@@ -50,8 +48,6 @@ const WORKERS: usize = 4;
 /// The exit code that tells systemd that the node has left. After any other exit, except for an
 /// invalid configuration, systemd restarts the agent.
 const LEFT: u8 = 9;
-/// Longest token file that is read.
-const TOKEN_BYTES_MAX: u64 = 64 * 1_024;
 
 /// Runs on every node: says which GPUs it has, and runs what the controllers want.
 #[derive(Parser)]
@@ -65,6 +61,11 @@ struct Cli {
 enum Command {
     /// Runs the agent. The first start needs a token, in SPILLWAY_ENROL_TOKEN or in a file.
     Run(Box<RunArgs>),
+    /// Checks whether this machine can run jobs, and prints a remedy for each problem. Changes nothing.
+    ///
+    /// Accepts the flags of `run`. Without --config and --dir, it reads /etc/spillway/agent.toml. Exit code: 0 if the
+    /// machine is ready, 1 if jobs would fail, 2 for invalid settings.
+    Check(Box<CheckArgs>),
     /// Shows which GPUs this machine has.
     Inventory {
         #[command(flatten)]
@@ -124,7 +125,10 @@ enum Command {
     },
     /// Runs one check for a burn-in, which calls this itself.
     #[command(hide = true)]
-    Check,
+    GpuCheck,
+    /// The task of an agent's probe.
+    #[command(hide = true)]
+    Probe(ProbeArgs),
     /// Tells an agent of the driver's events, which calls this itself.
     #[command(hide = true)]
     Listen {
@@ -145,101 +149,24 @@ enum Command {
 
 #[derive(Args)]
 struct RunArgs {
-    /// A TOML file that says what these flags would: `burn_in_seconds = 60`. Flags go before it.
-    #[arg(id = flag_file::ID, long = "config", value_name = "FILE")]
-    _config: Option<PathBuf>,
-    /// Says whether all of it is right, and starts nothing.
+    /// Validates the settings, and starts nothing. `gpu-agent check` examines the machine.
     #[arg(long)]
     check: bool,
-    /// Where the agent keeps its identity, its boot number and the output of tasks.
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
-    /// A file with the enrolment token; `-` reads standard input. Once the directory is enrolled, the file may
-    /// be gone.
-    #[arg(long, value_name = "FILE")]
-    token_file: Option<PathBuf>,
-    /// The node's name, if the token enrols many; the machine's name if left out.
-    #[arg(long, value_name = "NAME")]
-    node: Option<NodeId>,
     #[command(flatten)]
-    declare: DeclareArgs,
-    /// Where other nodes of a gang reach this one; the host's name if left out.
-    #[arg(long, value_name = "HOST", value_parser = parse_host)]
-    address: Option<String>,
-    /// Where the machine stands, each part of which may be left out; as said before if none is.
-    #[arg(long, value_name = "hall=H,rack=R,domain=D")]
-    topology: Option<Topology>,
-    /// Attributes that jobs may ask nodes for; may be repeated; as given before if left out.
-    #[arg(long = "attribute", value_name = "NAME=VALUE")]
-    attributes: Vec<Attribute>,
-    /// Removes the attributes that were given before; `attribute = []` in the file.
-    #[arg(long, conflicts_with = "attributes")]
-    no_attribute: bool,
-    /// Removes the GPUs that were declared before, and asks the driver; `declare = []` in the file.
-    #[arg(long, conflicts_with = "declare")]
-    no_declare: bool,
-    /// Offers only CPUs and memory. Not needed on a machine that has neither an NVIDIA GPU nor its driver.
-    #[arg(long, conflicts_with = "declare")]
-    no_gpus: bool,
-    /// The Unix user of jobs: `pool` (an id for each account), `submitter`, `user:NAME`, or `agent` (this agent's
-    /// user, without isolation). The site's default if left out.
-    #[arg(long, value_name = "USER")]
-    run_as: Option<RunAs>,
+    settings: AgentSettings,
+}
+
+// The other flags of `run` are accepted too, because both commands read one file.
+#[derive(Args)]
+#[command(mut_args = |arg: Arg| {
+    let is_shown = [flag_file::ID, "dir", "token_file", "output"].contains(&arg.get_id().as_str());
+    arg.hide(!is_shown)
+})]
+struct CheckArgs {
     #[command(flatten)]
-    containers: ContainerArgs,
-    /// Where metrics are served, over HTTP. Port 0 is 7190, or the next one that is free.
-    #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))]
-    metrics: SocketAddr,
-    /// The UDP address of the agent's own connections.
-    #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))]
-    listen: SocketAddr,
-    /// Where the kernel's messages are read, for events of the driver.
-    #[arg(long, value_name = "FILE", default_value = "/dev/kmsg")]
-    kernel_log: PathBuf,
-    /// How long a burn-in for a proof keeps the units at work, in seconds.
-    #[arg(
-        long,
-        value_name = "SECONDS",
-        default_value_t = 60,
-        value_parser = clap::value_parser!(u32).range(..=3_600)
-    )]
-    burn_in_seconds: u32,
-    /// How long a GPU is soaked before its first proof, and after a reset or a repair; 0 for the
-    /// usual burn-in. One GPU of a node after the other.
-    #[arg(
-        long,
-        value_name = "MINUTES",
-        default_value_t = 0,
-        value_parser = clap::value_parser!(u32).range(..=1_440)
-    )]
-    soak_minutes: u32,
-    /// How long nothing must have used a GPU before its idle moments are used for checks.
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-    idle_after_seconds: u64,
-    /// A program that resets, called with `gpu`, `machine` or `power` and the GPU's id. Without one
-    /// the agent says what an operator should do.
-    #[arg(long, value_name = "PROGRAM")]
-    reset_command: Option<PathBuf>,
-    /// A shell command that reboots this machine, for `federation node drain --reboot`; empty to forbid that. The
-    /// packaged service uses `systemctl reboot` by default, and any other agent has no default.
-    #[arg(long, value_name = "COMMAND")]
-    reboot_command: Option<String>,
-    /// The service's default for `--reboot-command`, which the configuration file can override.
-    #[arg(long, value_name = "COMMAND", hide = true)]
-    default_reboot_command: Option<String>,
-    /// Where the boot id is read that shows whether a reboot has happened.
-    #[arg(long, value_name = "FILE", default_value = "/proc/sys/kernel/random/boot_id")]
-    boot_id_file: PathBuf,
-    /// Set by an agent that restarts itself after a rename: its token has been read already.
-    #[arg(long, hide = true)]
-    renamed: bool,
-    /// A file to which each change of a GPU's state is added, as a line in the form of NVSentinel's
-    /// events.
-    #[arg(long, value_name = "FILE")]
-    health_events: Option<PathBuf>,
-    /// Where the log goes instead of standard error; SIGHUP opens the file again.
-    #[arg(long, value_name = "FILE")]
-    log_file: Option<PathBuf>,
+    settings: AgentSettings,
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    output: Format,
 }
 
 #[derive(Args)]
@@ -262,46 +189,6 @@ struct HollowArgs {
     /// A file to which the start and the end of each attempt are appended, as lines of JSON.
     #[arg(long, value_name = "FILE")]
     attempt_log: Option<PathBuf>,
-}
-
-#[derive(Args)]
-struct ContainerArgs {
-    /// A folder that jobs with an image may mount, `:ro` for reading only; may be repeated.
-    #[arg(long = "mounts", value_name = "PATH[:ro]")]
-    mounts: Vec<AllowedMount>,
-    /// The name or path of `runc` or `crun`; the first of them that is installed if left out.
-    #[arg(long, value_name = "PROGRAM")]
-    container_runtime: Option<String>,
-    /// A directory of CDI files; may be repeated, and later ones take precedence.
-    #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
-    cdi_dirs: Vec<String>,
-    /// Lets every job use every image of this machine's Docker daemon, as `docker-daemon:NAME`.
-    #[arg(long)]
-    docker_images: bool,
-    /// Creates no user namespaces: every container runs as with `spec.run.user: self`.
-    #[arg(long)]
-    no_user_namespaces: bool,
-    /// How long a pull may make no progress before its job releases its GPUs, in seconds.
-    #[arg(
-        long,
-        value_name = "SECONDS",
-        default_value_t = 300,
-        value_parser = clap::value_parser!(u64).range(1..=86_400)
-    )]
-    pull_stall_seconds: u64,
-}
-
-impl From<ContainerArgs> for ContainerOptions {
-    fn from(args: ContainerArgs) -> Self {
-        Self {
-            mounts: args.mounts,
-            runtime: args.container_runtime,
-            cdi_directories: args.cdi_dirs,
-            allows_docker_images: args.docker_images,
-            allows_user_namespaces: !args.no_user_namespaces,
-            pull_stall_max: Millis(args.pull_stall_seconds * 1_000),
-        }
-    }
 }
 
 #[derive(Args)]
@@ -373,13 +260,6 @@ enum TierArg {
     T4,
 }
 
-#[derive(Args)]
-struct DeclareArgs {
-    /// GPUs to take for granted instead of asking the driver; may be repeated.
-    #[arg(long, value_name = "CLASS:COUNT")]
-    declare: Vec<Declared>,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
     Table,
@@ -398,8 +278,13 @@ fn main() -> ExitCode {
     if arguments.next().is_some_and(|it| Path::new(&it).ends_with(remote_shell::PROGRAM)) {
         return run_remote_shell(arguments);
     }
-    let outcome = match flag_file::parse::<Cli>().command {
+    let parsed = flag_file::parse_from::<Cli>(command_line()).unwrap_or_else(|error| error.exit());
+    let outcome = match parsed.command {
         Command::Run(args) => match run(*args) {
+            Ok(code) => return code,
+            Err(fault) => Err(fault),
+        },
+        Command::Check(args) => match check(*args) {
             Ok(code) => return code,
             Err(fault) => Err(fault),
         },
@@ -422,7 +307,8 @@ fn main() -> ExitCode {
         }
         Command::Manual { dir } => write_manual(&dir),
         Command::Bars { reports } => return show_criteria(&reports),
-        Command::Check => burn_in::answer_stdin(),
+        Command::GpuCheck => burn_in::answer_stdin(),
+        Command::Probe(args) => return probe::run(&args),
         Command::Listen { gpus } => burn_in::listen(&gpus, &mut io::stdout().lock()),
         Command::Supervise { probe, of: _ } => supervise(probe),
     };
@@ -434,6 +320,56 @@ fn main() -> ExitCode {
             ExitCode::from(fault.code.exit_code())
         }
     }
+}
+
+/// The arguments. A `check` that names no agent gets that of the packaged service.
+fn command_line() -> Vec<OsString> {
+    let mut line: Vec<OsString> = std::env::args_os().collect();
+    let mut flags = line.iter().filter_map(|argument| argument.to_str()?.split('=').next());
+    let names_agent = flags.any(|flag| ["--config", "--dir"].contains(&flag));
+    if line.get(1).is_some_and(|command| command == "check") && !names_agent {
+        let has_config = Path::new(PACKAGE_CONFIG).exists();
+        let default =
+            if has_config { ["--config", PACKAGE_CONFIG] } else { ["--dir", PACKAGE_DIRECTORY] };
+        line.splice(2..2, default.map(OsString::from));
+    }
+    line
+}
+
+fn check(args: CheckArgs) -> Result<ExitCode, Fault> {
+    let options = args.settings.without_missing_token().into_options()?;
+    gpu_agent_daemon::check(&options)?;
+    let env = Env::system();
+    let runtime = runtime()?;
+    let checked = runtime.block_on(async {
+        // A signal drops the check, which then removes its files.
+        let signalled = termination()?;
+        tokio::select! {
+            report = Box::pin(gpu_agent_daemon::check_machine(&env, &options)) => report,
+            () = signalled => Err(Fault::new(FaultCode::Internal, "the check was interrupted")),
+        }
+    });
+    runtime.shutdown_background();
+    let report = checked?;
+    let mut out = io::stdout().lock();
+    let written = match args.output {
+        Format::Table => report.write_table(&mut out),
+        Format::Json => report.write_json(&mut out),
+    };
+    finish_output(written, out)?;
+    Ok(if report.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Completes at the first SIGTERM or SIGINT.
+fn termination() -> Result<impl Future<Output = ()>, Fault> {
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
 }
 
 fn leave(directory: Option<PathBuf>, config: Option<&Path>) -> Result<(), Fault> {
@@ -463,39 +399,10 @@ fn write_manual(dir: &Path) -> Result<(), Fault> {
 }
 
 fn run(args: RunArgs) -> Result<ExitCode, Fault> {
-    let log = start_log(args.log_file.clone().filter(|_| !args.check))?;
+    let log = start_log(args.settings.log_file.clone().filter(|_| !args.check))?;
     // Supervisors handle an abort like any other exit of the agent.
     abort_on_panic();
-    let token_file = args.token_file.filter(|file| !is_spent(file, &args.dir));
-    let reboot_command = args.reboot_command.or(args.default_reboot_command);
-    let options = AgentOptions {
-        token: if args.renamed { None } else { token(token_file.as_deref())? },
-        directory: args.dir,
-        node: args.node,
-        declared: args.declare.declare,
-        address: args.address,
-        topology: args.topology,
-        attributes: args.attributes,
-        clears_attributes: args.no_attribute,
-        clears_declared: args.no_declare,
-        has_no_gpus: args.no_gpus,
-        run_as: args.run_as,
-        containers: args.containers.into(),
-        metrics: args.metrics,
-        listen: args.listen,
-        health: HealthOptions {
-            kernel_log: args.kernel_log,
-            burn_in_seconds: args.burn_in_seconds,
-            soak_minutes: args.soak_minutes,
-            idle_after: Millis(args.idle_after_seconds.saturating_mul(1_000)),
-            reset_command: args.reset_command,
-            events: args.health_events,
-        },
-        reboot: RebootOptions {
-            command: reboot_command.filter(|command| !command.trim().is_empty()),
-            boot_id_file: args.boot_id_file,
-        },
-    };
+    let options = args.settings.into_options()?;
     if args.check {
         let what = gpu_agent_daemon::check(&options)?;
         let written = writeln!(io::stdout(), "{what}");
@@ -510,9 +417,9 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
     });
     // A hanging name lookup must not delay the exit.
     runtime.shutdown_background();
-    if ended? == AgentEnd::Renamed {
+    if ended? == AgentEnd::Restart {
         drop(log);
-        return Err(restart_renamed());
+        return Err(restart());
     }
     let has_left = left.load(Ordering::Relaxed) && is_service;
     Ok(if has_left { ExitCode::from(LEFT) } else { ExitCode::SUCCESS })
@@ -539,30 +446,14 @@ fn run_hollow(args: HollowArgs) -> Result<(), Fault> {
     // The other half of the processors is left to the controllers under test.
     let workers = std::thread::available_parallelism().map_or(1, |all| all.get().div_ceil(2));
     let runtime = runtime_with(workers)?;
-    let ended = runtime.block_on(async {
-        let mut terminate = listen(SignalKind::terminate())?;
-        let mut interrupt = listen(SignalKind::interrupt())?;
-        let signalled = async {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-        };
-        hollow::run(Env::system(), options, signalled).await
-    });
+    let ended =
+        runtime.block_on(async { hollow::run(Env::system(), options, termination()?).await });
     runtime.shutdown_background();
     ended
 }
 
-/// A service names the token file at each start, but the file may be deleted after the first.
-fn is_spent(token_file: &Path, data_dir: &Path) -> bool {
-    token_file != Path::new(STANDARD_INPUT)
-        && !token_file.exists()
-        && gpu_agent_daemon::is_enrolled(data_dir)
-}
-
 /// Replaces this process with a new agent that has the same arguments. Returns only on an error.
-fn restart_renamed() -> Fault {
+fn restart() -> Fault {
     const RENAMED: &str = "--renamed";
     // An upgrade may have replaced the file. The path is preferred, because it names the process.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
@@ -571,16 +462,7 @@ fn restart_renamed() -> Fault {
     let mut arguments = std::env::args_os();
     command.arg0(arguments.next().unwrap_or_default());
     command.args(arguments.filter(|argument| argument != RENAMED)).arg(RENAMED);
-    internal("restart under the node's new name", &command.exec())
-}
-
-fn parse_host(text: &str) -> Result<String, String> {
-    match specs::address::check_host(text) {
-        Ok(()) => Ok(text.to_owned()),
-        Err(error) => {
-            Err(format!("{error}; write the host as other nodes reach it, without a port"))
-        }
-    }
+    internal("restart the agent", &command.exec())
 }
 
 fn runtime() -> Result<Runtime, Fault> {
@@ -640,28 +522,6 @@ fn start_log_at(default: LevelFilter, file: Option<PathBuf>) -> Result<Log, Faul
     let filter = configured.unwrap_or_else(|| Targets::new().with_default(default));
     let name = file.as_ref().map_or_else(|| "log".into(), |path| path.display().to_string());
     log::start(filter, file).map_err(|error| internal(&format!("open {name}"), &error))
-}
-
-fn token(file: Option<&Path>) -> Result<Option<Token>, Fault> {
-    let text = match (file, std::env::var(TOKEN_VARIABLE)) {
-        (Some(path), _) => read_token(path)?,
-        (None, Ok(text)) if !text.trim().is_empty() => text,
-        (None, _) => return Ok(None),
-    };
-    gpu_agent_daemon::parse_token(&text).map(Some)
-}
-
-fn read_token(path: &Path) -> Result<String, Fault> {
-    let mut bytes = Vec::new();
-    let read = if path == Path::new(STANDARD_INPUT) {
-        io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut bytes)
-    } else {
-        std::fs::File::open(path)
-            .and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut bytes))
-    };
-    read.map_err(|error| file_fault("read the token from", path, &error))?;
-    specs::text::decode(bytes)
-        .map_err(|fault| file_fault("read the token from", path, &fault).with_hint(fault.hint()))
 }
 
 fn show_inventory(declared: &[Declared], output: Format) -> Result<(), Fault> {
@@ -818,10 +678,6 @@ fn show_criteria(reports: &Path) -> ExitCode {
     }
 }
 
-fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
 fn supervise(is_probe: bool) -> Result<(), Fault> {
     gpu_agent_daemon::settle().map_err(|error| internal("have a /proc of its own", &error))?;
     if is_probe {
@@ -840,13 +696,4 @@ fn supervise(is_probe: bool) -> Result<(), Fault> {
     let socket = socket.map_err(|error| internal("take the socket", &error))?;
     gpu_agent_daemon::supervise(&Env::system(), directory.into(), socket)
         .map_err(|error| internal("supervise an attempt", &error))
-}
-
-/// The fault for a file or directory that the user named.
-fn file_fault(action: &str, path: &Path, error: &dyn std::fmt::Display) -> Fault {
-    Fault::new(FaultCode::InvalidArgument, format!("cannot {action} {}: {error}", path.display()))
-}
-
-fn internal(action: &str, error: &dyn std::error::Error) -> Fault {
-    Fault::new(FaultCode::Internal, format!("cannot {action}: {error}"))
 }

@@ -1,7 +1,9 @@
-//! The node as a whole: its attributes, its self-test, rebooting it, and removing it from its site.
+//! The node as a whole: its attributes, its checks, rebooting it, and removing it from its site.
 
+pub(crate) mod check;
 pub(crate) mod facts;
 pub(crate) mod leave;
+pub(crate) mod network;
 pub(crate) mod reboot;
 pub(crate) mod self_test;
 

@@ -28,6 +28,7 @@ use crate::link::enrol;
 use crate::link::node_rename;
 use crate::node::facts::{self, Attribute, Topology};
 use crate::node::leave;
+use crate::node::network::host_name;
 use crate::node::reboot::RebootOptions;
 
 /// How an agent is started.
@@ -65,8 +66,8 @@ pub struct AgentOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentEnd {
     Stopped,
-    /// Its directory has a new identity, with which the agent has to be started again.
-    Renamed,
+    /// The agent has to be started again: its directory has a new identity, or its driver works again.
+    Restart,
 }
 
 /// Why an agent is being stopped.
@@ -218,8 +219,4 @@ async fn configure(env: &Env, data_dir: &DataDir, options: &AgentOptions) -> Res
         config.save(&data_dir.path)?;
     }
     Ok(config)
-}
-
-fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -9,20 +9,22 @@ use specs::fault::Fault;
 use specs::id::{GpuIndex, Incarnation, NodeId};
 use specs::isolation::NodeIsolation;
 use specs::unit::Instant;
-use specs::wire::agent::{AttemptReport, Inventory, NodeFacts, NodeTrouble};
+use specs::wire::agent::{AttemptReport, Cause, Inventory, NodeFacts, NodeTrouble};
 
 use crate::attempt::adopt::Takeover;
 use crate::data_dir::agent_lifetime::{self, AgentLifetime, DataDir};
 use crate::data_dir::config::Config;
 use crate::data_dir::registration::Registration;
-use crate::gpu::inventory::Gpus;
+use crate::gpu::inventory::{Driver, Gpus};
 use crate::link::{Link, node_rename};
 use crate::metrics::Metrics;
+use crate::node;
 
 pub(super) struct LocalNode {
     config: Config,
     data_dir: PathBuf,
     incarnation: Incarnation,
+    gpus: Gpus,
     inventory: Inventory,
     isolation: NodeIsolation,
     registration: Registration,
@@ -39,7 +41,7 @@ impl LocalNode {
     ) -> Self {
         let inventory = Inventory {
             source: gpus.source,
-            gpus: gpus.gpus,
+            gpus: gpus.gpus.clone(),
             address: config.address.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             facts: OrDefault(facts),
@@ -51,6 +53,7 @@ impl LocalNode {
             config,
             data_dir: data_dir.to_owned(),
             incarnation,
+            gpus,
             inventory,
             isolation,
             registration,
@@ -67,6 +70,22 @@ impl LocalNode {
 
     pub(super) fn data_dir(&self) -> &Path {
         &self.data_dir
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(super) fn gpus(&self) -> &Gpus {
+        &self.gpus
+    }
+
+    /// Why the driver failed when this process started.
+    pub(super) fn driver_failure(&self) -> Option<&str> {
+        match &self.gpus.driver {
+            Driver::Failed(why) => Some(why),
+            Driver::Unused | Driver::Version(_) => None,
+        }
     }
 
     pub(super) fn has_gpu(&self, index: GpuIndex) -> bool {
@@ -97,9 +116,10 @@ impl LocalNode {
         }
     }
 
-    /// Why an outdated registration prevents new attempts.
+    /// Why the driver or an outdated registration prevents new attempts.
     pub(super) fn trouble(&self, is_idle: bool) -> Option<NodeTrouble> {
-        self.registration.trouble(is_idle)
+        let of_driver = self.driver_failure().map(|why| node::trouble(Cause::Start, why));
+        of_driver.or_else(|| self.registration.trouble(is_idle))
     }
 
     /// Counts a response with orders. Returns true if the registration needs another report soon.
@@ -129,8 +149,7 @@ impl LocalNode {
         self.incarnation = Incarnation(lifetime.incarnation);
         tracing::info!(boot = %self.incarnation, "the site is told anew what this node has");
         self.registration = Registration::for_lifetime(true, &self.data_dir, &self.inventory);
-        let Inventory { source, gpus, .. } = self.inventory.clone();
-        metrics.set_node(self.name(), self.incarnation, &Gpus { source, gpus });
+        metrics.set_node(self.name(), self.incarnation, &self.gpus);
         Some(lifetime)
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use fabric_quic::env::Env;
+use gpu_agent_core::ProbeTarget;
 use specs::gpu::GpuInfo;
 use specs::id::{GpuIndex, LeaseId};
 use specs::job::{GPU_MILLI, JobSpec};
@@ -13,6 +14,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::image::ImageOrder;
 use tokio::sync::{mpsc, watch};
 
+use super::local_node::LocalNode;
 use super::priority;
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
@@ -21,6 +23,7 @@ use crate::attempt::image::store::ImageStore;
 use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions};
 use crate::attempt::isolation::isolator::Isolator;
 use crate::attempt::job_files::download::Download;
+use crate::attempt::probe::ProbePlanner;
 use crate::attempt::process_table::Marks;
 use crate::attempt::protocol::{Assignment, Attendance, End, SupervisorOrders};
 
@@ -37,7 +40,8 @@ pub(super) struct RunningAttempts {
 struct RunningAttempt {
     orders: watch::Sender<SupervisorOrders>,
     grace: Millis,
-    gpus: Vec<GpuIndex>,
+    /// Its GPUs, and how it runs. Of an adopted attempt, only the GPUs are known.
+    uses: ProbeTarget,
     /// Its share of each GPU, in thousandths.
     gpu_milli: u32,
 }
@@ -65,6 +69,16 @@ impl RunningAttempts {
         &self.containers
     }
 
+    pub(super) fn probe_planner<'a>(&'a mut self, node: &'a LocalNode) -> ProbePlanner<'a> {
+        ProbePlanner {
+            directory: node.data_dir().to_owned(),
+            node: node.name(),
+            gpus: &node.gpus().gpus,
+            isolator: &mut self.isolator,
+            containers: &self.containers,
+        }
+    }
+
     pub(super) fn start(&mut self, mut assignment: Assignment, download: Option<Download>) {
         assignment.isolation = self.isolator.plan(&assignment);
         if assignment.isolation.is_some() {
@@ -72,10 +86,14 @@ impl RunningAttempts {
         }
         let lease = assignment.lease;
         let grace = assignment.launch.spec.grace;
-        let gpus = assignment.launch.gpus.clone();
+        let uses = ProbeTarget {
+            gpus: assignment.launch.gpus.clone(),
+            is_isolated: assignment.isolation.is_some(),
+            has_image: assignment.container.is_some(),
+        };
         let gpu_milli = share(assignment.launch.spec.needs.gpu_milli);
         let orders = self.engine.start(assignment, download);
-        self.attempts.insert(lease, RunningAttempt { orders, grace, gpus, gpu_milli });
+        self.attempts.insert(lease, RunningAttempt { orders, grace, uses, gpu_milli });
     }
 
     /// Adds an attempt that an earlier process of this agent started.
@@ -83,7 +101,8 @@ impl RunningAttempts {
         let lease = supervisor.lease;
         let Attendance { gpus, gpu_milli, grace, .. } = supervisor.attendance.clone();
         let orders = self.engine.adopt(supervisor);
-        let attempt = RunningAttempt { orders, grace, gpus, gpu_milli: share(gpu_milli) };
+        let uses = ProbeTarget { gpus, ..ProbeTarget::default() };
+        let attempt = RunningAttempt { orders, grace, uses, gpu_milli: share(gpu_milli) };
         self.attempts.insert(lease, attempt);
     }
 
@@ -92,8 +111,9 @@ impl RunningAttempts {
         self.progress.recv().await
     }
 
-    pub(super) fn remove(&mut self, lease: LeaseId) {
-        self.attempts.remove(&lease);
+    /// Returns what the attempt has used.
+    pub(super) fn remove(&mut self, lease: LeaseId) -> ProbeTarget {
+        self.attempts.remove(&lease).map(|attempt| attempt.uses).unwrap_or_default()
     }
 
     /// Replaces these three fields of the attempt's [`SupervisorOrders`].
@@ -146,14 +166,15 @@ impl RunningAttempts {
 
     /// An attempt that uses the GPU, if too little of the GPU is left for this job.
     pub(super) fn conflict(&self, gpu: GpuIndex, spec: &JobSpec) -> Option<LeaseId> {
-        let mut users = self.attempts.iter().filter(|(_, attempt)| attempt.gpus.contains(&gpu));
+        let mut users =
+            self.attempts.iter().filter(|(_, attempt)| attempt.uses.gpus.contains(&gpu));
         let used: u32 = users.clone().map(|(_, attempt)| attempt.gpu_milli).sum();
         let (lease, _) = users.next()?;
         (used.saturating_add(share(spec.needs.gpu_milli)) > GPU_MILLI).then_some(*lease)
     }
 
     pub(super) fn busy_gpus(&self) -> BTreeSet<GpuIndex> {
-        self.attempts.values().flat_map(|attempt| attempt.gpus.iter().copied()).collect()
+        self.attempts.values().flat_map(|attempt| attempt.uses.gpus.iter().copied()).collect()
     }
 
     pub(super) fn longest_grace(&self) -> Millis {

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use super::Agent;
 use super::attempt_store::AttemptStore;
 use super::local_node::LocalNode;
+use super::machine_checks::MachineChecks;
 use super::reporter::Reporter;
 use super::running_attempts::RunningAttempts;
 use crate::attempt::adopt::{AdoptedSupervisor, Takeover};
@@ -28,7 +29,7 @@ use crate::attempt::job_files::JobFiles;
 use crate::attempt::process_table::Marks;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::Config;
-use crate::data_dir::other_agents;
+use crate::data_dir::{other_agents, registration};
 use crate::error;
 use crate::gpu::device_files;
 use crate::gpu::health::GpuHealthTask;
@@ -60,7 +61,11 @@ impl Agent {
     ) -> Result<(Self, Endpoint), Fault> {
         let path = data_dir.path.as_path();
         let credentials = certificate_renewal::at_start(env, path, &config).await?;
-        let gpus = inventory::of_node(&config.declared, options.has_no_gpus)?;
+        let gpus = inventory::or_registered(
+            &config.declared,
+            options.has_no_gpus,
+            registration::load(path),
+        )?;
         let facts = facts::of_machine(&config.topology, &config.attributes)
             .map_err(error::invalid_argument)?;
 
@@ -98,8 +103,15 @@ impl Agent {
             .map_err(error::disk("read", path))?;
 
         let health = options.health.clone();
-        let gpu_health =
-            GpuHealthTask::new(env, path, &config.node, &gpus, credentials, health, &metrics);
+        let gpu_health = GpuHealthTask::new(
+            env,
+            path,
+            &config.node,
+            &gpus,
+            credentials.clone(),
+            health,
+            &metrics,
+        );
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let runner = resume(env, runner, &takeover.adopted);
@@ -114,6 +126,7 @@ impl Agent {
         let ended = runner.ended();
         let agent = Self {
             env: env.clone(),
+            checks: MachineChecks::new(env, &node, credentials),
             node,
             self_test,
             store: AttemptStore::new(now, files, log_index, uploads, cleaner, job_files, ended),

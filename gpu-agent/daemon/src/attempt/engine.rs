@@ -84,6 +84,11 @@ impl SelfLauncher {
         }
         Self { directory, node, has_namespaces: probed.is_ok() }
     }
+
+    /// For the supervisor of a probe, which has a directory of its own.
+    pub(super) fn for_probe(directory: PathBuf, has_namespaces: bool) -> Self {
+        Self { directory, node: "probe".into(), has_namespaces }
+    }
 }
 
 impl Launcher for SelfLauncher {
@@ -128,7 +133,12 @@ impl SupervisorProcess {
         match self {
             // An error means that there is no such child.
             Self::Child(child) => !matches!(child.try_wait(), Ok(None)),
-            Self::Adopted(known) => !known.is_alive(),
+            Self::Adopted(known) if known.is_alive() => false,
+            Self::Adopted(known) => {
+                // It is a child of this process if the agent has executed itself again.
+                let _ = Pid::from_raw(known.pid).map(|it| waitpid(Some(it), WaitOptions::NOHANG));
+                true
+            }
         }
     }
 

@@ -233,10 +233,7 @@ impl Attempts {
 
     /// True if less space is free than the agent tries to keep.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return false };
-        let total = disk.f_blocks.saturating_mul(disk.f_frsize);
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        free < (total / FREE_SHARE).min(FREE_BYTES)
+        is_nearly_full(&self.directory)
     }
 
     /// Creates the directory of an attempt that is about to start. Its existence prevents a second
@@ -520,6 +517,14 @@ pub(crate) fn leases_in(directory: &Path) -> io::Result<Vec<LeaseId>> {
     }
     leases.sort_unstable();
     Ok(leases)
+}
+
+/// See [`Attempts::is_nearly_full`].
+pub(crate) fn is_nearly_full(directory: &Path) -> bool {
+    let Ok(disk) = rustix::fs::statvfs(directory) else { return false };
+    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    free < (total / FREE_SHARE).min(FREE_BYTES)
 }
 
 fn directory_builder() -> DirBuilder {

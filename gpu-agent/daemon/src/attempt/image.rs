@@ -13,6 +13,7 @@
 //! * A password is in no file on a disk, no argument list and no environment.
 
 mod podman;
+mod probe_image;
 pub(crate) mod pull;
 mod pull_failure;
 pub(crate) mod store;

@@ -2,9 +2,9 @@
 
 use std::env;
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
@@ -62,6 +62,11 @@ impl RunningProgram {
         self.child.id()
     }
 
+    /// What the program has written to its standard error so far.
+    pub(crate) fn stderr(&self) -> io::Result<String> {
+        read(&self.stderr)
+    }
+
     /// Waits briefly. None if the program still runs.
     pub(crate) fn poll(&mut self) -> io::Result<Option<ProgramOutput>> {
         // A signal only shortens the wait.
@@ -102,9 +107,10 @@ impl ProgramOutput {
     }
 }
 
-fn read(mut file: &File) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    file.rewind()?;
-    file.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+/// Leaves the file's offset alone, because the program shares it.
+fn read(file: &File) -> io::Result<String> {
+    let len = file.metadata()?.len().min(OUTPUT_BYTES_MAX);
+    let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
+    file.read_exact_at(&mut bytes, 0)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

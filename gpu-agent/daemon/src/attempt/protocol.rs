@@ -43,6 +43,8 @@ specs::message! {
         13 => container: Option<ContainerPlan>,
         /// The supervisor's process id outside its namespace. It names the spare sandbox.
         14 => supervisor_pid: u32,
+        /// The agent's own job. Its image is built on the node.
+        15 => is_probe: bool,
     }
 
     /// The node's settings for the container of an attempt.
@@ -99,9 +101,12 @@ specs::message! {
         2 => is_v2: bool,
         /// The controllers that its children have.
         3 => controllers: Vec<String>,
+        /// Where the hierarchy is mounted. Tasks see their own cgroup there.
+        4 => mount_point: String,
     }
 
     /// The agent's complete orders for an attempt.
+    #[derive(Default)]
     pub struct SupervisorOrders {
         /// Kill all processes at this instant, even without contact to the agent.
         1 => deadline: Option<Instant>,

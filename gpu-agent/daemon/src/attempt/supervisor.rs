@@ -78,6 +78,8 @@ const KILLS_QUICK: u32 = 400;
 /// Tries to write the exit record to a disk that is full.
 const RECORD_TRIES: u32 = 5;
 const RECORD_PAUSE: Millis = Millis(200);
+const UNCONFIRMED_IMAGE: &str = "the registry's rate limit is reached, so the job runs the node's \
+                                 stored image; its tag may have moved since";
 
 /// Runs one attempt that the agent at the other end of `socket` assigns.
 ///
@@ -208,8 +210,14 @@ impl Supervisor {
         if self.assignment.launch.spec.container.is_some() && image.is_none() {
             return Ok(None);
         }
+        let is_unconfirmed = image.as_ref().is_some_and(|image| image.is_unconfirmed);
         let sources = SandboxSources { users, image, spare };
         let mut plan = task::prepare(&self.env, attempts, &self.assignment, sources)?;
+        if is_unconfirmed {
+            // `job show` has the digest.
+            let _ =
+                task::LogNote::general(UNCONFIRMED_IMAGE).write(attempts, self.assignment.lease);
+        }
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
         self.receive(attempt);

@@ -26,6 +26,11 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
+/// The inventory that the last lifetime reported. Early releases did not store it.
+pub(crate) fn load(data_dir: &Path) -> Option<Inventory> {
+    Inventory::decode(&fs::read(path(data_dir)).ok()?).ok()
+}
+
 /// Stores the inventory that a new lifetime reports to its site.
 fn store(data_dir: &Path, inventory: &Inventory) {
     if let Err(error) = atomic_file::fill(&path(data_dir), &inventory.encode()) {
@@ -64,9 +69,7 @@ impl Registration {
     }
 
     fn find(data_dir: &Path, inventory: &Inventory) -> Self {
-        let bytes = fs::read(path(data_dir)).unwrap_or_default();
-        // Earlier releases did not store it.
-        let Ok(registered) = Inventory::decode(&bytes) else { return Self::default() };
+        let Some(registered) = load(data_dir) else { return Self::default() };
         let gone: Vec<String> = registered
             .gpus
             .iter()

@@ -17,6 +17,7 @@ mod child_main;
 mod child_process;
 mod compute_units;
 mod cuda;
+mod device_list;
 mod golden;
 mod kernels;
 mod links;
@@ -35,6 +36,8 @@ mod sm_launch;
 
 pub use child_main::answer_stdin;
 pub use child_process::{Stop, StopHandle};
+pub use device_list::own_uuids;
+pub(crate) use device_list::{CudaError, cuda_uuids, supported_uuids};
 pub use gpu_agent_core::burn_in::dump::BYTES_MAX as DUMP_BYTES_MAX;
 pub(crate) use kernels::MANIFEST;
 pub(crate) use nvml_gauges::Gauges;
@@ -45,4 +48,4 @@ pub use replay::{
 };
 pub use report::{Report, write_events, write_json, write_text};
 pub use run::{BurnInOptions, BurnInProgress, Listener, Outcome, run};
-pub(crate) use run::{Reading, cuda_uuids, watch};
+pub(crate) use run::{Reading, watch};

@@ -11,7 +11,7 @@ use specs::gpu::GpuInfo;
 use specs::id::GpuIndex;
 use tokio::sync::Mutex;
 
-use crate::gpu::burn_in;
+use crate::gpu::burn_in::{self, CudaError};
 
 #[derive(Debug)]
 pub(crate) struct CudaOrder {
@@ -19,30 +19,30 @@ pub(crate) struct CudaOrder {
     uuids: BTreeMap<GpuIndex, String>,
     /// The number of enumerations that have begun.
     begun: AtomicU64,
-    /// The latest enumeration; none if CUDA did not answer.
-    latest: Mutex<Option<Vec<String>>>,
+    latest: Mutex<Result<Vec<String>, CudaError>>,
 }
 
 impl CudaOrder {
     pub(crate) fn new(gpus: &[GpuInfo]) -> Self {
         let known = gpus.iter().filter(|gpu| !gpu.uuid.is_empty());
         let uuids = known.map(|gpu| (gpu.index, gpu.uuid.clone())).collect();
-        Self { uuids, begun: AtomicU64::new(0), latest: Mutex::new(None) }
+        Self { uuids, begun: AtomicU64::new(0), latest: Mutex::new(Err(CudaError::NoAnswer)) }
     }
 
     /// The sorted entries of `CUDA_VISIBLE_DEVICES` for these GPUs.
     ///
     /// # Errors
-    /// CUDA does not list one of them.
+    /// CUDA does not start, or does not list one of them.
     pub(crate) async fn devices(&self, gpus: &[GpuIndex]) -> Result<Vec<String>, String> {
         if self.uuids.is_empty() || gpus.is_empty() {
             return Ok(Vec::new());
         }
-        let listed = self.enumerate().await;
         let wanted = self.uuids.iter().filter(|(index, _)| gpus.contains(index));
-        let Some(listed) = listed else {
-            // A UUID never names another GPU.
-            return Ok(wanted.map(|(_, uuid)| uuid.clone()).collect());
+        let listed = match self.enumerate().await {
+            Ok(listed) => listed,
+            Err(error) => {
+                return by_uuid(wanted.map(|(_, uuid)| uuid.clone()).collect(), error).await;
+            }
         };
         let mut numbers = Vec::new();
         for (index, uuid) in wanted {
@@ -54,16 +54,26 @@ impl CudaOrder {
     }
 
     /// Attempts that start together share an enumeration, provided that it began after their call.
-    async fn enumerate(&self) -> Option<Vec<String>> {
+    async fn enumerate(&self) -> Result<Vec<String>, CudaError> {
         let begun_before = self.begun.load(Ordering::Relaxed);
         let mut latest = self.latest.lock().await;
         if self.begun.load(Ordering::Relaxed) == begun_before {
             self.begun.fetch_add(1, Ordering::Relaxed);
-            *latest = burn_in::cuda_uuids().await;
-            if latest.is_none() {
-                tracing::warn!("CUDA does not list its devices; tasks get their GPUs by UUID");
-            }
+            *latest = burn_in::cuda_uuids(&[]).await;
         }
         latest.clone()
     }
+}
+
+/// Names GPUs by UUID after CUDA has failed to list all. A UUID never names another GPU.
+async fn by_uuid(uuids: Vec<String>, error: CudaError) -> Result<Vec<String>, String> {
+    // One faulty GPU can prevent the driver from starting with all of them.
+    if error != CudaError::NoAnswer
+        && let Err(error) = burn_in::cuda_uuids(&uuids).await
+        && error != CudaError::NoAnswer
+    {
+        return Err(error.message().to_owned());
+    }
+    tracing::warn!(why = error.message(), "CUDA does not list all GPUs; tasks get theirs by UUID");
+    Ok(uuids)
 }

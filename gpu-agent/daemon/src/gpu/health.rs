@@ -36,7 +36,7 @@ use tokio::sync::mpsc;
 use crate::data_dir::file_writer::FileWriter;
 use crate::gpu::burn_in::Gauges;
 use crate::gpu::health_event::{self, Origin};
-use crate::gpu::inventory::Gpus;
+use crate::gpu::inventory::{Driver, Gpus};
 use crate::link::certificate_renewal::SharedCredentials;
 use crate::metrics::Metrics;
 use gpu_tasks::{GpuTasks, RunningBurnIn};
@@ -85,6 +85,7 @@ pub(crate) struct GpuHealthTask {
     health: Health,
     recent_events: RecentEvents,
     tasks: Arc<GpuTasks>,
+    driver: Driver,
     metrics: Metrics,
     updates: mpsc::Receiver<HealthUpdate>,
     /// Counts burn-ins.
@@ -116,12 +117,13 @@ impl GpuHealthTask {
         options: HealthOptions,
         metrics: &Metrics,
     ) -> Self {
+        let driver = gpus.driver.clone();
         let gpus = match gpus.source {
             InventorySource::Nvml => gpus.gpus.clone(),
             InventorySource::Declared => Vec::new(),
         };
         let (sender, updates) = mpsc::channel(UPDATE_QUEUE);
-        let stored = state_file::load(directory, &gpus, env.clock.wall());
+        let stored = state_file::load(directory, &gpus, &driver, env.clock.wall());
         let all = gpus.iter().map(|gpu| (gpu.index, stored.get(&gpu.index).cloned()));
         let policy = Policy {
             soaks: options.soak_minutes > 0,
@@ -144,6 +146,7 @@ impl GpuHealthTask {
             health,
             recent_events: RecentEvents::default(),
             tasks,
+            driver,
             metrics: metrics.clone(),
             updates,
             runs: 0,
@@ -158,6 +161,11 @@ impl GpuHealthTask {
             logged: BTreeMap::new(),
             submitters: BTreeMap::new(),
         }
+    }
+
+    /// See [`Health::is_out_of_service`].
+    pub(crate) fn is_out_of_service(&self, gpu: GpuIndex) -> bool {
+        self.health.is_out_of_service(gpu)
     }
 
     /// A job starts.
@@ -382,7 +390,7 @@ impl GpuHealthTask {
         let gpus = &self.tasks.gpus;
         let wall = self.env.clock.wall();
         let cursor = self.tasks.cursor.get();
-        match state_file::text(gpus, &stored, cursor, wall) {
+        match state_file::text(gpus, &self.driver, &stored, cursor, wall) {
             Ok(text) => self.writer.replace(state_file::path(&self.directory), text),
             Err(error) => tracing::warn!(%error, "cannot keep what is known of the GPUs"),
         }

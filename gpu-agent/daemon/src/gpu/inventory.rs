@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::io::{self, Write};
+use std::process::Stdio;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use fabric_quic::env::Env;
 use gpu_agent_core::xid;
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
@@ -13,18 +15,36 @@ use serde::Serialize;
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::{GpuInfo, InventorySource, class_of_product, usual_class};
 use specs::id::{GpuClass, GpuIndex};
+use specs::unit::Millis;
+use specs::wire::agent::Inventory;
+use tokio::process::Command;
 
+use crate::THIS_PROGRAM;
 use crate::data_dir::config::Declared;
 
 /// The version of the JSON format.
 const API_VERSION: &str = "spillway/v1";
 const NO_DRIVER: &str = "there is no NVIDIA driver";
+const NO_GPU: &str = "no GPU is known here: ";
+/// The pause between two queries of a driver that fails.
+const RETRY_PAUSE: Millis = Millis(5_000);
 
 /// The GPUs of this machine and how they are known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gpus {
     pub source: InventorySource,
     pub gpus: Vec<GpuInfo>,
+    pub driver: Driver,
+}
+
+/// The driver that has listed the GPUs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Driver {
+    /// The GPUs are declared, or there are none.
+    Unused,
+    Version(String),
+    /// Why the driver lists no GPUs. They are those that the node registered last.
+    Failed(String),
 }
 
 /// The declared GPUs; the driver's if none are declared.
@@ -34,16 +54,51 @@ pub struct Gpus {
 pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
     let driver = from_driver();
     if !declared.is_empty() {
-        if let Ok(gpus) = &driver {
-            let seen = gpus.len();
+        if let Ok(found) = &driver {
+            let seen = found.gpus.len();
             tracing::warn!(seen, "the driver knows GPUs; the declaration is used all the same");
         }
-        return Ok(Gpus { source: InventorySource::Declared, gpus: from_declaration(declared) });
+        return Ok(from_declaration(declared));
     }
-    match driver {
-        Ok(gpus) => Ok(Gpus { source: InventorySource::Nvml, gpus }),
-        Err(why) => Err(Fault::new(FaultCode::NotFound, format!("no GPU is known here: {why}"))
-            .with_hint("declare what the machine has: --declare b200:8")),
+    driver.map_err(|why| {
+        Fault::new(FaultCode::NotFound, format!("{NO_GPU}{why}"))
+            .with_hint("declare what the machine has: --declare b200:8")
+    })
+}
+
+/// As [`of_node`]. If the driver fails, returns the `registered` GPUs, so that the agent can keep
+/// its jobs and take orders during an upgrade of the driver.
+pub(crate) fn or_registered(
+    declared: &[Declared],
+    has_no_gpus: bool,
+    registered: Option<Inventory>,
+) -> Result<Gpus, Fault> {
+    let fault = match of_node(declared, has_no_gpus) {
+        Ok(gpus) => return Ok(gpus),
+        Err(fault) => fault,
+    };
+    let Some(Inventory { source: source @ InventorySource::Nvml, gpus, .. }) = registered else {
+        return Err(fault);
+    };
+    let why = reason(&fault);
+    tracing::error!(why, "the node takes no jobs until its driver works");
+    Ok(Gpus { source, gpus, driver: Driver::Failed(why) })
+}
+
+/// The driver's part of an error of [`of_node`].
+pub(crate) fn reason(fault: &Fault) -> String {
+    fault.message.trim_start_matches(NO_GPU).to_owned()
+}
+
+/// Completes once the driver lists GPUs. A new process asks it, and loads the current libraries.
+pub(crate) async fn wait_for_driver(env: &Env) {
+    loop {
+        env.sleep(RETRY_PAUSE).await;
+        let mut command = Command::new(THIS_PROGRAM);
+        command.arg("inventory").stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+        if command.status().await.is_ok_and(|status| status.success()) {
+            return;
+        }
     }
 }
 
@@ -52,7 +107,7 @@ pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
 /// # Errors
 /// The machine has a GPU or a driver, but the driver lists no GPU.
 pub(crate) fn of_node(declared: &[Declared], has_no_gpus: bool) -> Result<Gpus, Fault> {
-    let none = Gpus { source: InventorySource::Declared, gpus: Vec::new() };
+    let none = from_declaration(&[]);
     if has_no_gpus {
         return Ok(none);
     }
@@ -77,24 +132,22 @@ fn has_nvidia_gpu_on_bus() -> bool {
     })
 }
 
-fn from_declaration(declared: &[Declared]) -> Vec<GpuInfo> {
+fn from_declaration(declared: &[Declared]) -> Gpus {
     let classes = declared.iter().flat_map(|it| (0..it.count).map(|_| it.class.clone()));
-    classes
-        .zip(0..)
-        .map(|(class, index)| GpuInfo {
-            index: GpuIndex(index),
-            memory_mib: class.nominal_memory_mib(),
-            class,
-            uuid: String::new(),
-        })
-        .collect()
+    let gpus = classes.zip(0..).map(|(class, index)| GpuInfo {
+        index: GpuIndex(index),
+        memory_mib: class.nominal_memory_mib(),
+        class,
+        uuid: String::new(),
+    });
+    Gpus { source: InventorySource::Declared, gpus: gpus.collect(), driver: Driver::Unused }
 }
 
 /// The timeout for NVML, which a failing GPU can block indefinitely.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Queries the driver, with a timeout.
-fn from_driver() -> Result<Vec<GpuInfo>, String> {
+fn from_driver() -> Result<Gpus, String> {
     let answer = spawn_query(|sender| drop(sender.send(query_driver())))
         .map_err(|error| format!("cannot ask the driver: {error}"))?;
     answer.recv_timeout(PATIENCE).unwrap_or_else(|_| {
@@ -113,7 +166,7 @@ pub(super) fn spawn_query<T: Send + 'static>(
 }
 
 /// Queries NVML, whose library is loaded at run time.
-fn query_driver() -> Result<Vec<GpuInfo>, String> {
+fn query_driver() -> Result<Gpus, String> {
     let nvml = Nvml::init().map_err(|error| explain(&error))?;
     let count = nvml.device_count().map_err(|error| explain(&error))?;
     let mut gpus = Vec::new();
@@ -125,7 +178,11 @@ fn query_driver() -> Result<Vec<GpuInfo>, String> {
             }
         }
     }
-    if gpus.is_empty() { Err("the driver knows no usable GPU".into()) } else { Ok(gpus) }
+    if gpus.is_empty() {
+        return Err("the driver knows no usable GPU".into());
+    }
+    let driver = Driver::Version(nvml.sys_driver_version().unwrap_or_default());
+    Ok(Gpus { source: InventorySource::Nvml, gpus, driver })
 }
 
 fn device(nvml: &Nvml, index: u32) -> Result<GpuInfo, NvmlError> {
@@ -173,6 +230,9 @@ fn explain(error: &NvmlError) -> String {
             "the NVIDIA driver is too old (its library lacks a function)".into()
         }
         NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".into(),
+        NvmlError::LibRmVersionMismatch => {
+            "the NVIDIA driver's library and its kernel module are of different versions".into()
+        }
         NvmlError::NoPermission => "the NVIDIA driver denies this user access".into(),
         other => format!("the NVIDIA driver says: {other}"),
     }
@@ -272,11 +332,11 @@ mod tests {
     #[test]
     fn declared_gpus_are_numbered_consecutively_and_marked_as_declared() {
         let declared = ["b200:2", "odd-one:1"].map(|it| it.parse().unwrap());
-        let gpus = from_declaration(&declared);
+        let it = from_declaration(&declared);
+        let gpus = &it.gpus;
         let seen: Vec<_> = gpus.iter().map(|it| (it.index.0, it.class.as_str())).collect();
         assert_eq!(seen, [(0, "b200"), (1, "b200"), (2, "odd-one")]);
         assert_eq!((gpus[0].memory_mib, gpus[2].memory_mib), (180 * 1_024, 0));
-        let it = Gpus { source: InventorySource::Declared, gpus };
         let mut text = Vec::new();
         write_table(&it, &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
@@ -306,7 +366,7 @@ mod tests {
     #[test]
     fn asking_the_driver_gives_gpus_or_a_plain_reason() {
         match from_driver() {
-            Ok(gpus) => assert!(gpus.iter().all(|gpu| !gpu.uuid.is_empty())),
+            Ok(found) => assert!(found.gpus.iter().all(|gpu| !gpu.uuid.is_empty())),
             Err(why) => assert!(!why.is_empty() && !why.contains('\n'), "{why}"),
         }
     }

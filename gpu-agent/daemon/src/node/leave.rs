@@ -28,8 +28,10 @@ const ANSWER_SPAN: Duration = Duration::from_secs(2);
 /// Longer than an agent takes to end its attempts and report that.
 const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + LEAVE_SPAN.0 + 10_000);
 
-const PACKAGE_CONFIG: &str = "/etc/spillway/agent.toml";
-const PACKAGE_DIRECTORY: &str = "/var/lib/spillway/agent";
+/// The configuration file of the packaged service.
+pub const PACKAGE_CONFIG: &str = "/etc/spillway/agent.toml";
+/// The directory that the file names at first.
+pub const PACKAGE_DIRECTORY: &str = "/var/lib/spillway/agent";
 
 /// Exists if no controller received the final report. Agents of earlier releases do not create it.
 const UNREPORTED_FILE: &str = "unheard";

@@ -1,9 +1,10 @@
-//! Tests whether new attempts can start on this node: its disk is writable, and processes start. If
-//! not, each report includes the reason, and the site places nothing new here.
+//! Tests whether new attempts can start on this node: its disk is writable, and a probe runs after
+//! jobs have failed. If not, each report includes the reason, and the site places nothing new here.
 //!
 //! ```text
-//!   a probe every few seconds ─┐
-//!   a failed start ────────────┴─▶ trouble ─▶ NodeReport ─▶ the site places jobs elsewhere
+//!   the disk, every few seconds ─┐
+//!   a refused start ─────────────┼─▶ trouble ─▶ NodeReport ─▶ the site places jobs elsewhere
+//!   a failed probe ──────────────┘
 //! ```
 
 use std::io;
@@ -12,13 +13,15 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::thread;
 
 use fabric_quic::env::Env;
+use gpu_agent_core::{ProbeSchedule, ProbeTarget};
 use rustix::io::Errno;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 use crate::attempt::files::Attempts;
 use crate::attempt::image::store::ImageStore;
+use crate::attempt::probe::Probe;
 use crate::node;
 use crate::output::disk_cleanup;
 use crate::output::logs::LogIndex;
@@ -61,14 +64,14 @@ impl Disk {
     }
 }
 
-/// The result of the last probe, shared with the thread that runs it.
+/// The result of the last check of the disk, shared with the thread that runs it.
 #[derive(Debug, Default)]
-struct DiskProbe {
+struct DiskCheck {
     disk: AtomicU8,
     is_running: AtomicBool,
 }
 
-impl DiskProbe {
+impl DiskCheck {
     fn disk(&self) -> Disk {
         let all = [Disk::Good, Disk::Full, Disk::ReadOnly, Disk::Unwritable];
         let found = self.disk.load(Ordering::Relaxed);
@@ -89,10 +92,13 @@ pub(crate) struct SelfTest {
     log_index: LogIndex,
     /// Notified when the state of the disk changes.
     wake: Arc<Notify>,
-    probe: Arc<DiskProbe>,
+    probe: Arc<DiskCheck>,
     probed_at: Option<Instant>,
     paused: Option<StartPause>,
     pause: Millis,
+    pub(crate) schedule: ProbeSchedule,
+    result_sender: mpsc::Sender<Result<(), String>>,
+    results: mpsc::Receiver<Result<(), String>>,
 }
 
 /// The pause after a failed start.
@@ -111,6 +117,7 @@ impl SelfTest {
     ) -> Self {
         let probe = Arc::default();
         let images = ImageStore::beside(env, &attempts);
+        let (result_sender, results) = mpsc::channel(1);
         Self {
             attempts,
             images,
@@ -120,7 +127,40 @@ impl SelfTest {
             probed_at: None,
             paused: None,
             pause: PAUSE_MIN,
+            schedule: ProbeSchedule::default(),
+            result_sender,
+            results,
         }
+    }
+
+    /// Runs a probe that the schedule has asked for.
+    pub(crate) fn start_probe(&self, env: &Env, probe: Probe) {
+        let results = self.result_sender.clone();
+        // The receiver is gone once the agent has exited.
+        env.spawn(async move { drop(results.send(probe.run().await).await) });
+    }
+
+    /// Waits for the result of the running probe.
+    pub(crate) async fn next_result(&mut self) -> Option<Result<(), String>> {
+        self.results.recv().await
+    }
+
+    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), String>) {
+        match (&result, self.schedule.failure()) {
+            (Err(why), before) if before != Some(why) => {
+                tracing::error!(
+                    why,
+                    "the probe has failed; the node takes no jobs until it passes"
+                );
+            }
+            (Ok(()), Some(_)) => {
+                tracing::info!("the probe has passed; the node takes jobs again");
+                self.handle_start();
+            }
+            (Ok(()), None) => tracing::debug!("the probe has passed"),
+            (Err(_), _) => {}
+        }
+        self.schedule.handle_result(now, result);
     }
 
     /// Frees disk space and probes the disk when that is due. Uses a thread, because a disk may
@@ -151,8 +191,15 @@ impl SelfTest {
         }
     }
 
-    /// An attempt has ended. If this node refused it, it would refuse others too.
-    pub(crate) fn handle_end(&mut self, now: Instant, outcome: &Outcome) {
+    /// An attempt has ended after `ran`. If this node refused it, it would refuse others too.
+    pub(crate) fn handle_end(
+        &mut self,
+        now: Instant,
+        outcome: &Outcome,
+        ran: Millis,
+        target: ProbeTarget,
+    ) {
+        self.schedule.handle_end(outcome, ran, target);
         if outcome.ending != Ending::Refused {
             return;
         }
@@ -163,6 +210,8 @@ impl SelfTest {
                 }
                 self.probed_at = Some(now);
             }
+            // Attempts that were placed together count once.
+            Some(Cause::Start) if self.paused.as_ref().is_some_and(|pause| now < pause.until) => {}
             Some(Cause::Start) => {
                 let until = now.after(self.pause);
                 self.paused = Some(StartPause { until, why: outcome.detail.clone() });
@@ -210,6 +259,9 @@ impl SelfTest {
         if let Some(why) = self.probe.disk().why() {
             return Some(node::trouble(Cause::Disk, why));
         }
+        if let Some(why) = self.schedule.failure() {
+            return Some(node::trouble(Cause::Start, why));
+        }
         let StartPause { until, why } = self.paused.as_ref()?;
         (now < *until).then(|| node::trouble(Cause::Start, why))
     }
@@ -225,6 +277,10 @@ mod tests {
         SelfTest::new(&Env::system(), attempts, LogIndex::default(), Arc::default())
     }
 
+    fn end(self_test: &mut SelfTest, now: u64, outcome: &Outcome) {
+        self_test.handle_end(Instant(now), outcome, Millis::ZERO, ProbeTarget::default());
+    }
+
     fn cause(self_test: &SelfTest, now: u64) -> Option<Cause> {
         let trouble = self_test.trouble(Instant(now));
         trouble.and_then(|trouble| Cause::from_number(trouble.cause_number))
@@ -236,11 +292,11 @@ mod tests {
         let mut self_test = self_test(&directory);
         assert_eq!(cause(&self_test, 0), None);
         let refused = Outcome::of(Ending::Refused, "cannot fork").by(Cause::Start);
-        self_test.handle_end(Instant(0), &refused);
+        end(&mut self_test, 0, &refused);
         assert_eq!(cause(&self_test, PAUSE_MIN.0 - 1), Some(Cause::Start));
         assert_eq!(cause(&self_test, PAUSE_MIN.0), None);
-        self_test.handle_end(Instant(0), &refused);
-        assert_eq!(cause(&self_test, PAUSE_MIN.0), Some(Cause::Start), "twice as long");
+        end(&mut self_test, PAUSE_MIN.0, &refused);
+        assert_eq!(cause(&self_test, 2 * PAUSE_MIN.0), Some(Cause::Start), "twice as long");
         self_test.handle_start();
         assert_eq!(cause(&self_test, 0), None);
     }
@@ -254,7 +310,7 @@ mod tests {
             Outcome::of(Ending::Refused, "its GPU is sick"),
             Outcome::exited(1, 0),
         ] {
-            self_test.handle_end(Instant(0), &outcome);
+            end(&mut self_test, 0, &outcome);
         }
         assert_eq!(cause(&self_test, 0), None);
     }
@@ -264,7 +320,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut self_test = self_test(&directory);
         let refused = Outcome::of(Ending::Refused, "no space left").by(Cause::Disk);
-        self_test.handle_end(Instant(0), &refused);
+        end(&mut self_test, 0, &refused);
         assert_eq!(cause(&self_test, 0), Some(Cause::Disk));
         assert!(self_test.attempts.probe().is_ok(), "there is room for a probe");
         self_test.probe.set(Disk::of(&self_test.attempts.probe()));

@@ -1,5 +1,6 @@
 //! Jobs with an image, from archives. `promises` has the tests with a registry.
 
+mod cdi_hooks;
 mod lifecycle;
 pub(crate) mod plain_tests;
 mod visibility;

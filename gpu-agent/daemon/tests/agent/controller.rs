@@ -288,6 +288,9 @@ impl Service for Serve {
             if request.method == Method::NodeRelay {
                 return self.relay(&request);
             }
+            if request.method == Method::NodeRoutes {
+                return Err(Fault::new(FaultCode::Unimplemented, "an earlier release"));
+            }
             if request.method == Method::NodeOutput {
                 return Ok(Bytes::new());
             }

@@ -56,6 +56,7 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         cuda_devices: Vec::new(),
         isolation: None,
         container: None,
+        is_probe: false,
     }
 }
 

@@ -32,6 +32,7 @@ const WAIT_SECONDS: u32 = 1_800;
 
 specs::message! {
     /// What a container needs to know of an image in the storage.
+    #[derive(Default)]
     pub struct StoredImage {
         1 => id: String,
         2 => digest: String,
@@ -112,7 +113,15 @@ impl Podman {
         let mut auth_file = program::memory_file()?;
         auth_file.write_all(json!({ "auths": auths }).to_string().as_bytes())?;
         let mut command = self.command();
-        command.args(["pull", "--quiet", "--authfile", "/proc/self/fd/0", source]);
+        // Only the debug log shows a rate limit before Podman has retried for two minutes.
+        command.args([
+            "--log-level=debug",
+            "pull",
+            "--quiet",
+            "--authfile",
+            "/proc/self/fd/0",
+            source,
+        ]);
         RunningProgram::start(command.stdin(auth_file).env("TMPDIR", scratch).current_dir(scratch))
     }
 

@@ -13,13 +13,14 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use specs::codec::Message;
+use specs::id::JobId;
 use specs::job::image::{ImageArchive, ImageSource, ImageVersion, is_image_id};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::Cause;
 
 use super::podman::RegistryAuth;
-use super::pull_failure;
 use super::store::{HeldImage, ImageStore, NameRecord, PullSlot};
+use super::{probe_image, pull_failure};
 use crate::attempt::directory_tree::DiskUsage;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::user::JobUser;
@@ -35,6 +36,8 @@ const ARCHIVE_COPY: &str = "image.tar";
 /// A pull leaves the other jobs this much of the disk, or one of [`RESERVE_PARTS`] if that is less.
 const RESERVE_BYTES: u64 = 256 << 20;
 const RESERVE_PARTS: u64 = 50;
+/// How long the elements of an array share one resolution of their tag.
+const RESOLUTION_SPAN: Millis = Millis(3_600_000);
 
 specs::message! {
     /// The progress of a pull, as attempts that wait for the same name read it.
@@ -141,6 +144,9 @@ impl Puller {
     fn fetch(&mut self) -> Result<HeldImage, Refusal> {
         let requested_at = self.env.clock.wall();
         let _store_lock = self.store.open().map_err(|error| self.failed(&error))?;
+        if self.assignment.is_probe {
+            return probe_image::create(&self.store).map_err(|error| self.failed(&error));
+        }
         let archive = match &self.source {
             ImageSource::Archive(archive) => Some(self.open_archive(archive)?),
             ImageSource::DockerDaemon(_) if !self.allows_docker() => {
@@ -208,7 +214,7 @@ impl Puller {
         Ok(self.store.key(format!("{source:?} {proof}").as_bytes()))
     }
 
-    /// The image of an earlier pull. A tag may have moved unless that pull began after this one.
+    /// The image of an earlier pull, unless its tag has to be resolved again.
     fn reuse(&self, name_key: &str, requested_at: Timestamp) -> Option<HeldImage> {
         let record = self.store.name(name_key).filter(|record| is_image_id(&record.id))?;
         let is_immutable = match &self.source {
@@ -218,12 +224,47 @@ impl Puller {
             ImageSource::Archive(_) => true,
             ImageSource::DockerDaemon(_) => false,
         };
-        let is_fresh =
-            requested_at < record.resolved_at && record.resolved_at <= self.env.clock.wall();
-        if !is_immutable && !is_fresh {
+        if !is_immutable && !self.is_fresh(&record, requested_at) {
             return None;
         }
-        self.hold(&record.id).ok()
+        let mut held = self.hold(&record.id).ok()?;
+        held.is_unconfirmed = record.is_unconfirmed;
+        Some(held)
+    }
+
+    /// True if the tag was resolved after this attempt asked for it. For a job's first attempt it
+    /// is enough that the tag was resolved after the job was submitted. No clocks of two machines are
+    /// compared for that: the pull was for a job that the same home has received no earlier.
+    fn is_fresh(&self, record: &NameRecord, requested_at: Timestamp) -> bool {
+        let now = self.env.clock.wall();
+        let Assignment { home, job, epoch, .. } = &self.assignment;
+        let follows_submission = epoch.0 == 1
+            && record.home.as_ref() == Some(home)
+            && record.submitted_at >= submitted_at(*job)
+            && now.0.saturating_sub(record.resolved_at.0) < RESOLUTION_SPAN.0;
+        record.resolved_at <= now && (requested_at < record.resolved_at || follows_submission)
+    }
+
+    fn record_of(&self, id: &str, resolved_at: Timestamp) -> NameRecord {
+        NameRecord {
+            id: id.to_owned(),
+            resolved_at,
+            home: Some(self.assignment.home.clone()),
+            submitted_at: submitted_at(self.assignment.job),
+            is_unconfirmed: false,
+        }
+    }
+
+    /// The image that the account's last pull of this name returned, for a registry with a rate limit.
+    fn fall_back(&self, name_key: &str, resolved_at: Timestamp) -> Option<HeldImage> {
+        let earlier = self.store.name(name_key).filter(|record| is_image_id(&record.id))?;
+        let mut held = self.hold(&earlier.id).ok()?;
+        held.is_unconfirmed = true;
+        let record =
+            NameRecord { is_unconfirmed: true, ..self.record_of(&earlier.id, resolved_at) };
+        // Without the record, the next attempt asks the registry again.
+        let _ = self.store.set_name(name_key, &record);
+        Some(held)
     }
 
     fn hold(&self, id: &str) -> io::Result<HeldImage> {
@@ -261,6 +302,11 @@ impl Puller {
             if let Some(output) = running.poll().map_err(|error| self.failed(&error))? {
                 break output;
             }
+            if pull_failure::is_rate_limited(&running.stderr().unwrap_or_default(), &self.source)
+                && let Some(held) = self.fall_back(name_key, resolved_at)
+            {
+                return Ok(held);
+            }
             self.watch(slot, written_bytes(running.pid()))?;
         };
         if !output.status.success() {
@@ -271,7 +317,7 @@ impl Puller {
             ids.next().ok_or_else(|| self.refuse(Cause::Container, "Podman names no image"))?;
         let held = self.hold(id).map_err(|error| self.failed(&error))?;
         // Without the record, the next attempt pulls again.
-        let record = NameRecord { id: id.to_owned(), resolved_at };
+        let record = self.record_of(id, resolved_at);
         let _ = self.store.set_name(name_key, &record);
         if let ImageSource::Registry(reference) = &self.source {
             let pinned = ImageSource::Registry(reference.with_digest(&held.image.digest));
@@ -348,6 +394,7 @@ impl Puller {
     fn open_archive(&self, archive: &ImageArchive) -> Result<File, Refusal> {
         let user = self.user()?;
         open_regular_file(&user, Path::new(&archive.path)).map_err(|error| {
+            let error = user.explain(Path::new(&archive.path), &error);
             let why = format!("the Unix user `{}` cannot read the file: {error}", user.name);
             self.refuse(Cause::Container, &why)
         })
@@ -393,6 +440,11 @@ impl Puller {
         let image = container.map_or("", |container| &container.image);
         Refusal::new(cause, format!("cannot pull `{image}` on {}: {why}", self.assignment.node))
     }
+}
+
+/// A job's id is a version 7 UUID, which begins with the time.
+fn submitted_at(job: JobId) -> Timestamp {
+    Timestamp(u64::try_from(job.0 >> 80).unwrap_or_default())
 }
 
 fn open_regular_file(user: &JobUser, path: &Path) -> io::Result<File> {

@@ -6,6 +6,10 @@ use specs::wire::agent::{Cause, Launch};
 /// The longest message of a registry that an outcome repeats.
 const MESSAGE_BYTES_MAX: usize = 600;
 
+/// Log lines that never have the reason of a failure.
+const CHATTER: [&str; 2] = [" level=debug msg=", " level=info msg="];
+/// ECR's answer to a password that is older than 12 hours.
+const EXPIRED: &str = "token has expired";
 const DISK: [&str; 2] = ["no space left on device", "disk quota exceeded"];
 const NETWORK: [&str; 19] = [
     "digest did not match",
@@ -48,9 +52,18 @@ const UNKNOWN_NAME: [&str; 6] = [
     "repository name not known",
 ];
 
+/// True if Podman's debug log shows that the registry itself, and not a mirror, has answered 429.
+pub(super) fn is_rate_limited(stderr: &str, source: &ImageSource) -> bool {
+    let Some(registry) = source.registry() else { return false };
+    let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
+    let mut lines = stderr.lines().filter(|line| line.contains("Too many requests to "));
+    lines.any(|line| line.contains(&format!("://{host}/")))
+}
+
 /// The final error in Podman's output, on one line.
 pub(super) fn message(stderr: &str) -> String {
-    let lines: Vec<&str> = stderr.lines().map(str::trim).filter(|it| !it.is_empty()).collect();
+    let lines = stderr.lines().map(str::trim).filter(|it| !it.is_empty() && !has_any(it, &CHATTER));
+    let lines: Vec<&str> = lines.collect();
     let first = lines.iter().rposition(|line| line.starts_with("Error: ")).unwrap_or(0);
     let text = lines[first..].join(" ").replace(char::is_control, " ");
     let text = text.trim_start_matches("Error: ");
@@ -77,7 +90,8 @@ pub(super) fn cause(source: &ImageSource, message: &str) -> Cause {
     if let Some((_, rest)) = text.split_once("reading manifest ") {
         text = rest.split_once(' ').map_or(rest, |(_, after_tag)| after_tag).to_owned();
     }
-    if has_any(&text, &NETWORK) {
+    // A job waits for a new login, as it waits for a registry that is down.
+    if has_any(&text, &NETWORK) || text.contains(EXPIRED) {
         Cause::Registry
     } else if has_any(&text, &LOGIN) && !text.contains("permission denied") {
         Cause::RegistryLogin
@@ -106,12 +120,17 @@ pub(super) fn hint(
                     `insecure` in registries.conf";
         return Some(hint.into());
     }
-    if cause != Cause::RegistryLogin {
+    let is_expired = message.contains(EXPIRED);
+    if cause != Cause::RegistryLogin && !is_expired {
         return None;
     }
     let account = launch.spec.account.iter().map(|account| format!(" --account {account}"));
     let command = format!("`federation registry login {registry}{}`", account.collect::<String>());
     Some(match &launch.credential {
+        Some(_) if is_expired || registry.contains(".dkr.ecr.") => format!(
+            "the login may have expired, as those of ECR do after 12 hours; repeat {command} from a \
+             timer"
+        ),
         Some(credential) => format!(
             "the job has the login of `{}`, which only {registry} itself receives. Check the name, \
              or replace the login with {command}",
@@ -143,6 +162,7 @@ mod tests {
                 "unable to retrieve auth token: invalid username/password".into(),
                 Cause::RegistryLogin,
             ),
+            (format!("{read}denied: Your authorization token has expired."), Cause::Registry),
             (format!("{read}toomanyrequests: pull rate limit"), Cause::Registry),
             (format!("{read}received unexpected HTTP status: 503"), Cause::Registry),
             ("dial tcp: lookup r.example: no such host".into(), Cause::Registry),
@@ -154,6 +174,16 @@ mod tests {
             ("open /etc/containers/policy.json: permission denied".into(), Cause::Container),
         ] {
             assert_eq!(cause(&source, &format!("{start}{end}")), expected, "{end}");
+        }
+    }
+
+    #[test]
+    fn rate_limit_of_a_mirror_does_not_count() {
+        let source = "python:3.13".parse().unwrap();
+        for (host, expected) in [("registry-1.docker.io", true), ("mirror.example", false)] {
+            let line =
+                format!("level=debug msg=\"Too many requests to https://{host}/v2/: sleeping");
+            assert_eq!(is_rate_limited(&line, &source), expected, "{host}");
         }
     }
 

@@ -21,6 +21,7 @@ use fabric_quic::env::Env;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use specs::codec::Message;
+use specs::id::SiteId;
 use specs::unit::Timestamp;
 
 use super::podman::Podman;
@@ -45,6 +46,11 @@ specs::message! {
         1 => id: String,
         /// When that pull began.
         2 => resolved_at: Timestamp,
+        /// The home of the job that it was for, and when the job was submitted by that site's clock.
+        3 => home: Option<SiteId>,
+        4 => submitted_at: Timestamp,
+        /// The registry did not answer because of a rate limit, so `id` is from an earlier pull.
+        5 => is_unconfirmed: bool,
     }
 }
 
@@ -60,6 +66,8 @@ pub(crate) struct HeldImage {
     pub(crate) image: StoredImage,
     /// The directory that has a subdirectory for each layer.
     pub(crate) layers_directory: PathBuf,
+    /// See [`NameRecord::is_unconfirmed`].
+    pub(crate) is_unconfirmed: bool,
     _image_lock: File,
     _store_lock: File,
 }
@@ -143,6 +151,17 @@ impl ImageStore {
         atomic_file::fill(&self.directory.join(NAMES).join(key), &record.encode())
     }
 
+    /// Adds an image with one empty layer, without Podman. Returns the directory of that layer.
+    pub(super) fn add_empty(&self, id: &str) -> io::Result<PathBuf> {
+        let _store_lock = self.open()?;
+        let image =
+            StoredImage { id: id.into(), layers: vec![id.into()], ..StoredImage::default() };
+        atomic_file::fill(&self.directory.join(RECORDS).join(id), &image.encode())?;
+        let layer = self.directory.join(STORAGE).join("overlay").join(id).join("diff");
+        fs::create_dir_all(&layer)?;
+        Ok(layer)
+    }
+
     /// Fails if the storage does not have the image.
     pub(super) fn hold(&self, id: &str) -> io::Result<HeldImage> {
         let store_lock = self.open()?;
@@ -160,7 +179,13 @@ impl ImageStore {
             }
         };
         let layers_directory = self.directory.join(STORAGE).join("overlay");
-        Ok(HeldImage { image, layers_directory, _image_lock: image_lock, _store_lock: store_lock })
+        Ok(HeldImage {
+            image,
+            layers_directory,
+            is_unconfirmed: false,
+            _image_lock: image_lock,
+            _store_lock: store_lock,
+        })
     }
 
     /// Deletes the downloads of killed pulls. If the disk is nearly full, removes unused images too.

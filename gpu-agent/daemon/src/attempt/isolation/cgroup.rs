@@ -10,6 +10,7 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::devices::GPU_MAJOR;
 use super::hierarchies::{CPU, DEVICES, MEMORY, PIDS};
+use super::mount_calls::bind_read_only;
 use crate::attempt::files::CGROUPS;
 use crate::attempt::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
 
@@ -71,6 +72,17 @@ impl AttemptCgroups {
             membership: membership.collect::<io::Result<_>>()?,
             denied_devices: denied_devices.transpose()?,
         })
+    }
+
+    /// Covers each hierarchy with the attempt's cgroup, in the file system below `root`. Ray, joblib
+    /// and others read their limits at the top of a hierarchy, where Docker shows them.
+    pub(super) fn mount_below(&self, root: &Path) -> io::Result<()> {
+        for cgroup in self.cgroups.iter().filter(|it| it.has(CPU) || it.has(MEMORY) || it.has(PIDS))
+        {
+            let target = root.join(cgroup.parent.mount_point.trim_start_matches('/'));
+            bind_read_only(&cgroup.path, &target)?;
+        }
+        Ok(())
     }
 
     /// False after the jobs' systemd unit was stopped.
@@ -247,7 +259,12 @@ mod tests {
     fn version_2_files_get_the_limits_and_report_violations() {
         let folder = tempfile::tempdir().unwrap();
         let controllers = [CPU, MEMORY, PIDS].map(str::to_owned).into();
-        let parent = CgroupParent { path: String::new(), is_v2: true, controllers };
+        let parent = CgroupParent {
+            path: String::new(),
+            is_v2: true,
+            controllers,
+            mount_point: String::new(),
+        };
         let cgroup = Cgroup { path: folder.path().to_owned(), parent };
         for name in ["cpu.max", "cpu.weight", "memory.max"] {
             File::create(folder.path().join(name)).unwrap();

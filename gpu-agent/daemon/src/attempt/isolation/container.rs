@@ -18,13 +18,13 @@
 //! * The runtime and its hooks never see a mount of the job, nor the image's environment.
 //! * As root, the supervisor writes only to the writable layer.
 
-mod cdi;
+pub(crate) mod cdi;
 pub(crate) mod host;
 mod id_map;
 pub(crate) mod job_mounts;
 mod mount_tree;
 mod overlay;
-mod remote_shell_files;
+pub(crate) mod remote_shell_files;
 mod root;
 mod runtime;
 
@@ -39,6 +39,7 @@ use specs::job::container::ContainerSpec;
 use specs::job::files::WORK_FOLDER;
 use specs::wire::agent::Cause;
 
+use super::cgroup::AttemptCgroups;
 use super::devices;
 use super::entry::Namespaces;
 use super::mount_calls::{PathHandle, bind, in_private_namespace};
@@ -83,6 +84,7 @@ pub(super) struct ContainerBuilder<'a> {
     pub(super) plan: &'a ContainerPlan,
     pub(super) spec: &'a ContainerSpec,
     pub(super) user: &'a JobUser,
+    pub(super) cgroups: &'a AttemptCgroups,
 }
 
 impl ContainerBuilder<'_> {
@@ -121,7 +123,8 @@ impl ContainerBuilder<'_> {
         let work = self.mount_image(&stage, &image, ids.as_ref())?;
         let dev = stage.directory("dev")?;
         devices::PrivateDev::mount(&dev, self.isolation)?;
-        edits.create_devices(&dev)?;
+        edits.create_devices(&dev, has_map.then_some(self.user))?;
+        self.stage_sys(&stage)?;
         let attempt_files = self.stage_attempt_files(&stage, &work)?;
         let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
@@ -206,6 +209,13 @@ impl ContainerBuilder<'_> {
             fs::set_permissions(attempt.join(name), Permissions::from_mode(0o777))?;
         }
         Ok(())
+    }
+
+    /// A read-only `/sys` with the attempt's cgroups.
+    fn stage_sys(&self, stage: &Stage) -> io::Result<()> {
+        let sys = stage.directory("sys")?;
+        MountTree::of_path(Path::new("/sys"))?.restrict(true)?.attach_at(&sys)?;
+        self.cgroups.mount_below(stage.path())
     }
 
     /// The part of the attempt's directory that tasks see.

@@ -14,6 +14,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use nix::libc;
+use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{FileType, Mode, OFlags, fchmod, fchown, fstat, open};
 use rustix::io::{Errno, write};
 use rustix::process::{
@@ -72,6 +73,11 @@ impl SandboxEntry {
     fn enter(&self) -> io::Result<()> {
         for cgroup in &self.cgroups {
             write(cgroup, b"0")?;
+        }
+        if !self.cgroups.is_empty() {
+            // `/proc/self/cgroup` then names the top of each hierarchy. Without the namespace,
+            // programs find the same path in `mountinfo`.
+            let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
         }
         let score = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty())?;
         // This may fail if the agent's score is higher. The task then keeps that score.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use specs::isolation::CgroupLayout;
 
+use super::mount_table::{self, MountEntry};
 use super::systemd_unit::JobsUnit;
 use crate::attempt::protocol::CgroupParent;
 
@@ -109,7 +110,8 @@ impl CgroupMount {
             }
         }
         let path = path.to_string_lossy().into_owned();
-        Ok(Some(CgroupParent { path, is_v2: self.is_v2, controllers }))
+        let mount_point = self.point.to_string_lossy().into_owned();
+        Ok(Some(CgroupParent { path, is_v2: self.is_v2, controllers, mount_point }))
     }
 
     /// The controllers that attempts use and that are available in a cgroup.
@@ -158,7 +160,7 @@ fn move_to_child(cgroup: &Path) -> io::Result<()> {
 }
 
 fn mounted() -> Vec<CgroupMount> {
-    let mut mounts = parse_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+    let mut mounts = cgroup_mounts(mount_table::read());
     // Another mount may cover it.
     mounts.retain(|mount| {
         mount.point.join(if mount.is_v2 { "cgroup.controllers" } else { "tasks" }).exists()
@@ -167,27 +169,23 @@ fn mounted() -> Vec<CgroupMount> {
 }
 
 /// The last mount of each hierarchy below `/sys/fs/cgroup`.
-fn parse_mounts(mountinfo: &str) -> Vec<CgroupMount> {
+fn cgroup_mounts(table: Vec<MountEntry>) -> Vec<CgroupMount> {
     let mut mounts: Vec<CgroupMount> = Vec::new();
-    for mount in mountinfo.lines().filter_map(parse_mount) {
+    for mount in table.into_iter().filter_map(cgroup_mount) {
         mounts.retain(|known| known.is_v2 != mount.is_v2 || known.options != mount.options);
         mounts.push(mount);
     }
     mounts
 }
 
-fn parse_mount(line: &str) -> Option<CgroupMount> {
-    let (mount, file_system) = line.split_once(" - ")?;
-    let mut fields = mount.split(' ').skip(3);
-    let root = fields.next()?.to_owned();
-    let point = PathBuf::from(fields.next()?);
-    let mut fields = file_system.split(' ');
-    let is_v2 = match fields.next()? {
+fn cgroup_mount(entry: MountEntry) -> Option<CgroupMount> {
+    let MountEntry { root, point, kind, options } = entry;
+    let is_v2 = match kind.as_str() {
         "cgroup" => false,
         "cgroup2" => true,
         _ => return None,
     };
-    let options = fields.nth(1)?.split(',').filter(|_| !is_v2).map(str::to_owned).collect();
+    let options = options.split(',').filter(|_| !is_v2).map(str::to_owned).collect();
     point.starts_with("/sys/fs/cgroup").then_some(CgroupMount { root, point, is_v2, options })
 }
 
@@ -210,6 +208,10 @@ mod tests {
     const V1: &str =
         "21 20 0:6 /box/7 /sys/fs/cgroup/cpu,cpuacct rw shared:3 - cgroup none rw,cpu,cpuacct\n";
     const V2: &str = "22 20 0:7 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw,nsdelegate\n";
+
+    fn parse_mounts(mountinfo: &str) -> Vec<CgroupMount> {
+        cgroup_mounts(mount_table::parse(mountinfo))
+    }
 
     #[test]
     fn layout_follows_from_the_mounts() {

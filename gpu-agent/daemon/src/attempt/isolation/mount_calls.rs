@@ -126,6 +126,15 @@ pub(super) fn bind(source: &Path, target: &Path) -> io::Result<()> {
         .map_err(|error| failed(target, error.into()))
 }
 
+/// Mounts `source` on the existing directory `target`, for reading only.
+pub(super) fn bind_read_only(source: &Path, target: &Path) -> io::Result<()> {
+    bind(source, target)?;
+    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(None::<&str>, target, None::<&str>, flags, None::<&str>)
+        .map_err(|error| failed(target, error.into()))
+}
+
 /// Later mounts of the node still appear, such as automounted homes. No mount leaves the namespace.
 fn stop_propagation_to_node() -> io::Result<()> {
     let flags = MsFlags::MS_SLAVE | MsFlags::MS_REC;

@@ -5,6 +5,7 @@
 //! | `/dev` | see [`super::devices`] |
 //! | `/tmp`, `/var/tmp` | the attempt's own, on the agent's disk |
 //! | `/run` | only [`RUN_PATHS`], so no socket of D-Bus, systemd or a container engine |
+//! | `/sys/fs/cgroup` | the attempt's cgroups, read-only |
 //! | [`WORK_FOLDER`] | the attempt's work folder |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
 //! | the agent's directory | only the attempt's work folder and the files for launchers |
@@ -19,6 +20,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Mode;
 use specs::job::files::WORK_FOLDER;
 
+use super::cgroup::AttemptCgroups;
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
 use super::file_version::FileVersion;
@@ -67,6 +69,7 @@ pub(super) struct MountPlan<'a> {
     /// All users from the pool get the same mounts.
     pub(super) user: &'a JobUser,
     pub(super) attempts: &'a Attempts,
+    pub(super) cgroups: &'a AttemptCgroups,
     /// The directory of the attempt, or of a spare sandbox.
     pub(super) directory: &'a Path,
     /// Resolved directories that stay visible even if they are below a temporary directory.
@@ -169,6 +172,7 @@ impl MountPlan<'_> {
             bind(&directory.handle.path(), &directory.path)?;
         }
         self.replace_run()?;
+        self.cgroups.mount_below(Path::new("/"))?;
         for directory in HIDDEN_DIRECTORIES {
             if fs::symlink_metadata(directory).is_ok_and(|it| it.is_dir()) {
                 cover(Path::new(directory))?;

@@ -103,8 +103,10 @@ impl Sandbox {
             Refusal::new(Cause::User, why)
         })?;
         let SandboxView { namespaces, home, workdir, container } = match image {
-            Some(image) => SandboxView::of_image(attempts, assignment, plan, &user, image)?,
-            None => SandboxView::of_node(attempts, assignment, plan, &user, mounts)?,
+            Some(image) => {
+                SandboxView::of_image(attempts, assignment, plan, &user, &cgroups, image)?
+            }
+            None => SandboxView::of_node(attempts, assignment, plan, &user, &cgroups, mounts)?,
         };
         let disk = DiskLimit::new(attempts, assignment, plan.limits.share_ppm);
         let entry = SandboxEntry {
@@ -175,11 +177,13 @@ impl SandboxView {
         assignment: &Assignment,
         plan: &IsolationPlan,
         user: &JobUser,
+        cgroups: &AttemptCgroups,
         spare: Option<UnassignedMounts>,
     ) -> Result<Self, Refusal> {
         let JobDirectories { home, workdir, shared } = JobDirectories::find(assignment, user)?;
         let directory = attempts.path(assignment.lease);
-        let own = MountPlan { plan, user, attempts, directory: &directory, shared: &shared };
+        let own =
+            MountPlan { plan, user, attempts, cgroups, directory: &directory, shared: &shared };
         // Spare mounts may lead through a directory that only the previous user can enter.
         if let Some(mounts) = spare.filter(|_| shared.is_empty())
             && let Ok(namespaces) = own.assign(mounts, &workdir)
@@ -199,13 +203,15 @@ impl SandboxView {
         assignment: &Assignment,
         isolation: &IsolationPlan,
         user: &JobUser,
+        cgroups: &AttemptCgroups,
         image: HeldImage,
     ) -> Result<Self, Refusal> {
         let (Some(plan), Some(spec)) = (&assignment.container, &assignment.launch.spec.container)
         else {
             return Err(Refusal::new(None, "the agent has planned no container"));
         };
-        let builder = ContainerBuilder { attempts, assignment, isolation, plan, spec, user };
+        let builder =
+            ContainerBuilder { attempts, assignment, isolation, plan, spec, user, cgroups };
         let CreatedContainer { container, namespaces, home, workdir } = builder.create(image)?;
         Ok(Self { namespaces, home, workdir, container: Some(container) })
     }
@@ -279,6 +285,7 @@ fn closed_workdir(assignment: &Assignment, user: &JobUser, error: &io::Error) ->
     let why = if error.kind() == io::ErrorKind::NotFound {
         format!("there is no directory `{workdir}` on {node}")
     } else {
+        let error = user.explain(Path::new(workdir), error);
         format!("the Unix user `{}` cannot enter `{workdir}` on {node}: {error}", user.name)
     };
     Refusal::new(Cause::Directory, why)

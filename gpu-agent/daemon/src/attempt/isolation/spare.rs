@@ -74,8 +74,10 @@ impl SpareSandbox {
         create_private_directories(&path).ok()?;
         let cgroups = AttemptCgroups::create(plan, &plan.spare_cgroup_name, &path).ok()?;
         let sources = source_versions();
-        let mounts = MountPlan { plan, user, attempts, directory: &path, shared: &[] };
-        Some(Self { cgroups, mounts: mounts.build().ok()?, sources, listener, directory })
+        let mounts =
+            MountPlan { plan, user, attempts, cgroups: &cgroups, directory: &path, shared: &[] };
+        let mounts = mounts.build().ok()?;
+        Some(Self { cgroups, mounts, sources, listener, directory })
     }
 
     /// False if the node has changed, or if an operator has removed a part.

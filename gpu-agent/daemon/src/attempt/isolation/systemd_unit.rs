@@ -61,9 +61,13 @@ impl JobsUnit {
     }
 
     fn cgroup(&self) -> io::Result<String> {
-        let arguments = ["show", "--property=ControlGroup", "--value", &self.name];
-        run(Command::new("systemctl").args(arguments))
+        property(&self.name, "ControlGroup")
     }
+}
+
+/// The value of a unit's property.
+pub(crate) fn property(unit: &str, name: &str) -> io::Result<String> {
+    run(Command::new("systemctl").args(["show", "--property", name, "--value", unit]))
 }
 
 fn run(command: &mut Command) -> io::Result<String> {

@@ -2,7 +2,7 @@
 
 use std::ffi::CString;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::{User, getgrouplist, setfsgid, setfsuid};
 use rustix::process::{DumpableBehavior, Gid, Uid, getgroups, set_dumpable_behavior};
@@ -10,6 +10,7 @@ use rustix::thread::{
     CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_thread_groups,
 };
 
+use super::mount_table::{self, MountEntry};
 use crate::attempt::protocol::IsolationPlan;
 
 /// The beginning of the names of users from the pool.
@@ -103,6 +104,27 @@ impl JobUser {
         Ok(Self { name, uid: Uid::from_raw(id), gid, groups: vec![gid], home: None, shell })
     }
 
+    /// The text of an error that this user got for a path of the node, with its likely cause.
+    pub(crate) fn explain(&self, path: &Path, error: &io::Error) -> String {
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return error.to_string();
+        }
+        let resolved = path.ancestors().find_map(|it| it.canonicalize().ok());
+        self.explain_denial(&mount_table::read(), resolved.as_deref().unwrap_or(path), error)
+    }
+
+    fn explain_denial(&self, mounts: &[MountEntry], path: &Path, error: &io::Error) -> String {
+        if mount_table::containing(mounts, path).is_none_or(|mount| mount.kind != "lustre") {
+            return error.to_string();
+        }
+        let Self { name, uid, .. } = self;
+        let other = if self.home.is_none() { ", or set `run_as = submitter`" } else { "" };
+        format!(
+            "{error}. Lustre denies all access to a user that its metadata servers do not know: \
+             create `{name}` with the id {uid} there{other}"
+        )
+    }
+
     /// Gives the calling thread the file access rights of this user until the result is dropped.
     /// The thread's real id remains root, so the user cannot signal it.
     pub(crate) fn assume_rights(&self) -> io::Result<UserRights> {
@@ -147,4 +169,21 @@ impl Drop for UserRights {
 /// needs it to find its supervisors.
 fn allow_inspection() {
     let _ = set_dumpable_behavior(DumpableBehavior::Dumpable);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denial_on_lustre_names_the_metadata_servers() {
+        let mounts = mount_table::parse(
+            "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:6 / /lustre rw - lustre 10.0.0.1@o2ib:/fs rw\n",
+        );
+        let user = JobUser::from_pool(2_100_000_007).unwrap();
+        let denied = io::Error::from(io::ErrorKind::PermissionDenied);
+        let text = user.explain_denial(&mounts, Path::new("/lustre/acme"), &denied);
+        assert!(text.contains("create `spillway-2100000007` with the id 2100000007"), "{text}");
+        assert_eq!(user.explain_denial(&mounts, Path::new("/home"), &denied), denied.to_string());
+    }
 }

@@ -34,6 +34,8 @@ pub(super) struct Environment<'a> {
     pub(super) attempts: &'a Attempts,
     pub(super) files: &'a LauncherFiles,
     pub(super) sandbox: Option<&'a Sandbox>,
+    /// The network interface on which the other nodes of a gang reach this one.
+    pub(super) interface: Option<String>,
 }
 
 /// The tasks that `RANK` and `WORLD_SIZE` count.
@@ -137,6 +139,11 @@ impl Environment<'_> {
         let launch = &self.assignment.launch;
         // Python buffers output to a file, and the buffer is lost when the job is stopped.
         variables.set("PYTHONUNBUFFERED", 1);
+        // Gloo and TensorPipe would announce the address of the host name, which may be 127.0.1.1.
+        if let Some(interface) = &self.interface {
+            variables.set_if_missing("GLOO_SOCKET_IFNAME", interface);
+            variables.set_if_missing("TP_SOCKET_IFNAME", interface);
+        }
         if world.tasks_per_node > 1 {
             return;
         }

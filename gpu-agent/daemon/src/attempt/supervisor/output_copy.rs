@@ -200,19 +200,25 @@ fn open_destinations(
                 Some(relative) => open_in_work_folder(workdir, relative, user),
                 None => open_file(&path, sandbox),
             };
-            let file = opened.map_err(|error| unwritable(&path, assignment, &error))?;
+            let file = opened.map_err(|error| unwritable(&path, assignment, user, &error))?;
             by_path
                 .insert(path.clone(), Destination { path, file, truncates, sources: vec![source] });
         }
     }
     // Only now is it certain that the attempt is not refused because of another file.
     for Destination { path, file, .. } in by_path.values().filter(|it| it.truncates) {
-        truncate(file, user).map_err(|error| unwritable(path, assignment, &error))?;
+        truncate(file, user).map_err(|error| unwritable(path, assignment, user, &error))?;
     }
     Ok(by_path.into_values().collect())
 }
 
-fn unwritable(path: &Path, assignment: &Assignment, error: &io::Error) -> Refusal {
+fn unwritable(
+    path: &Path,
+    assignment: &Assignment,
+    user: Option<&JobUser>,
+    error: &io::Error,
+) -> Refusal {
+    let error = user.map_or_else(|| error.to_string(), |user| user.explain(path, error));
     let place = if assignment.container.is_some() { "in the container on" } else { "on" };
     let why = format!("cannot write `{}` {place} {}: {error}", path.display(), assignment.node);
     Refusal::new(Cause::Directory, why)

@@ -13,6 +13,7 @@ use fabric_quic::env::Env;
 use rustix::fs::{Access, access};
 use rustix::process::Pid;
 use specs::id::LeaseId;
+use specs::job::host_list;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use crate::attempt::files::Attempts;
@@ -27,6 +28,7 @@ use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
 use crate::attempt::supervisor::output_pipes::OutputPipes;
 use crate::data_dir::atomic_file;
+use crate::node::network;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
 
 /// Exit code of a shell whose command is not there.
@@ -110,8 +112,10 @@ pub(super) fn prepare(
             None
         }
     };
+    let hosts = host_list::expand(&assignment.launch.hosts);
+    let interface = network::gang_interface(&hosts, assignment.launch.node_rank as usize);
     let environment =
-        Environment { assignment, attempts, files: &files, sandbox: sandbox.as_ref() };
+        Environment { assignment, attempts, files: &files, sandbox: sandbox.as_ref(), interface };
     let container = sandbox.as_ref().and_then(Sandbox::container);
     let mut pipes = OutputPipes::default();
     let mut tasks = Vec::new();
@@ -247,6 +251,7 @@ fn is_programs_fault(error: &io::Error) -> bool {
         Errno::NAMETOOLONG,
         Errno::TOOBIG,
         Errno::LIBBAD,
+        Errno::TXTBSY,
     ];
     Errno::from_io_error(error).is_some_and(|errno| program.contains(&errno))
 }

@@ -43,17 +43,16 @@ fn answer(request: &Request) -> Result<CheckAnswer, Failure> {
 
 /// Like [`answer`], but catches panics. The bindings panic if the library is not a real driver's
 /// and lacks a function, and this process is expendable.
-fn answer_catching_panics(request: &Request) -> CheckAnswer {
+pub(super) fn answer_catching_panics(request: &Request) -> Result<CheckAnswer, Failure> {
     std::panic::set_hook(Box::new(|_| ()));
     let answered = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| answer(request)));
-    let result = answered.unwrap_or_else(|cause| {
+    answered.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| cause.downcast_ref::<&str>().copied()).unwrap_or_default();
         let line = text.lines().next().unwrap_or_default();
         let message = format!("the NVIDIA driver's library cannot be used: {line}");
         Err(Failure::driver(message))
-    });
-    result.unwrap_or_else(CheckAnswer::Failed)
+    })
 }
 
 /// Opens the requested GPU by its UUID. If an earlier GPU is gone, the driver's indexes have
@@ -97,7 +96,8 @@ pub fn answer_stdin() -> Result<(), Fault> {
         .map_err(|error| invalid("a check is started by a burn-in alone", error))?;
     let read = stdin.take(dump::BYTES_MAX as u64 + 1).read_to_end(&mut request.dump);
     read.map_err(|error| invalid("cannot read what follows the question", error))?;
-    let text = serde_json::to_string(&answer_catching_panics(&request)).map_err(error::internal)?;
+    let answer = answer_catching_panics(&request).unwrap_or_else(CheckAnswer::Failed);
+    let text = serde_json::to_string(&answer).map_err(error::internal)?;
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Fault::new(FaultCode::Internal, format!("cannot answer: {error}")))

@@ -78,13 +78,13 @@ pub(super) async fn run_check(
     input.push(b'\n');
     input.extend(&request.dump);
     let mut command = Command::new(THIS_PROGRAM);
-    command.arg("check").kill_on_drop(true);
+    command.arg("gpu-check").kill_on_drop(true);
+    if request.check == Check::Order {
+        command.env_remove("CUDA_VISIBLE_DEVICES").env("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+    }
     if !request.uuid.is_empty() && request.check != Check::Peers {
         // So that another, faulty GPU cannot prevent the driver from starting.
         command.env("CUDA_VISIBLE_DEVICES", &request.uuid);
-    }
-    if request.check == Check::Order {
-        command.env_remove("CUDA_VISIBLE_DEVICES").env("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
     }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
     let mut child =

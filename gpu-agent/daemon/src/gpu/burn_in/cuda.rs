@@ -20,6 +20,9 @@ pub(super) use copies::Stream;
 
 /// The CUDA release whose PTX and functions are used. Older drivers cannot load that PTX.
 const RELEASE_MIN: i32 = 12_080;
+/// The message for error 802.
+pub(super) const FABRIC_NOT_READY: &str =
+    "the NVIDIA driver is not ready: with NVSwitch, the fabric manager must run first";
 
 /// Why there are no measurements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,9 +131,7 @@ fn init() -> Result<(), Failure> {
     result::init().map_err(|error| match error.0 as u32 {
         34 => no_gpu("libcuda.so.1 is a stub, not a driver"),
         100 => no_gpu("the NVIDIA driver knows no GPU"),
-        802 => Failure::driver(
-            "the NVIDIA driver is not ready: with NVSwitch, the fabric manager must run first",
-        ),
+        802 => Failure::driver(FABRIC_NOT_READY),
         803 => Failure::driver(
             "the NVIDIA driver's library and its kernel module are of different versions",
         ),

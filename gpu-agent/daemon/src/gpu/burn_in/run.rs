@@ -162,16 +162,6 @@ pub(crate) async fn watch(uuid: &str, patience: Duration) -> Reading {
     }
 }
 
-/// The UUIDs of all GPUs, by the device numbers that a task would see. None if CUDA fails or does
-/// not answer.
-pub(crate) async fn cuda_uuids() -> Option<Vec<String>> {
-    // Without persistence mode, the driver takes seconds for each GPU.
-    const TIMEOUT: Duration = Duration::from_secs(30);
-    let answer = run_check(&Request::of(Check::Order, ""), TIMEOUT, &Stop::never()).await;
-    let Ok(CheckAnswer::Devices(devices)) = answer else { return None };
-    Some(devices.into_iter().map(|device| device.uuid).collect())
-}
-
 /// The GPUs that the driver lists; only the one with this UUID, unless it is empty.
 async fn devices(
     uuid: &str,

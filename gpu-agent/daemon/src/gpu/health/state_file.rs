@@ -12,8 +12,11 @@ use specs::id::GpuIndex;
 use specs::unit::{Millis, Timestamp};
 
 use crate::data_dir::agent_lifetime::boot_id;
+use crate::gpu::inventory::Driver;
 
 const FILE: &str = "health.json";
+/// Stands for the version of a driver that the agent could not use.
+const FAILED_DRIVER: &str = "failed";
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -26,6 +29,9 @@ struct StateFile {
     /// The last line of the kernel log that was read in that boot.
     #[serde(default)]
     heard: Option<u64>,
+    /// The driver's version, or [`FAILED_DRIVER`]. Empty from earlier releases.
+    #[serde(default)]
+    driver: String,
     gpus: Vec<StoredGpu>,
 }
 
@@ -68,13 +74,19 @@ pub(super) fn path(directory: &Path) -> PathBuf {
 /// The whole file.
 pub(super) fn text(
     gpus: &[GpuInfo],
+    driver: &Driver,
     kept: &[KeptHealth],
     heard: Option<u64>,
     at: Timestamp,
 ) -> io::Result<Vec<u8>> {
     let boot_id = boot_id();
     let gpus = kept.iter().filter_map(|health| raw_gpu(health, gpus)).collect();
-    let raw = StateFile { at_millis: at.0, boot_id, heard, gpus };
+    let driver = match driver {
+        Driver::Version(version) => version.clone(),
+        Driver::Failed(_) => FAILED_DRIVER.into(),
+        Driver::Unused => String::new(),
+    };
+    let raw = StateFile { at_millis: at.0, boot_id, heard, driver, gpus };
     Ok(serde_json::to_vec(&raw)?)
 }
 
@@ -144,15 +156,21 @@ pub(super) fn last_log_line(directory: &Path) -> Option<u64> {
 }
 
 /// The stored health of the GPUs that are present; empty if the file is unreadable. If the clock
-/// went back, all proofs count as expired.
+/// went back, or the driver is another one, all proofs count as expired.
 pub(super) fn load(
     directory: &Path,
     gpus: &[GpuInfo],
+    driver: &Driver,
     now: Timestamp,
 ) -> BTreeMap<GpuIndex, KeptHealth> {
     let Some(raw) = read(directory) else { return BTreeMap::new() };
     let passed = now.0.checked_sub(raw.at_millis);
     let is_restarted = !raw.boot_id.is_empty() && raw.boot_id != boot_id();
+    let has_new_driver =
+        matches!(driver, Driver::Version(version) if ![version, ""].contains(&raw.driver.as_str()));
+    if has_new_driver {
+        tracing::info!(before = raw.driver, "the driver has changed; the GPUs are burnt in again");
+    }
     let mut loaded = BTreeMap::new();
     for stored in raw.gpus {
         let Some(gpu) = gpus.iter().find(|gpu| !gpu.uuid.is_empty() && gpu.uuid == stored.uuid)
@@ -163,7 +181,7 @@ pub(super) fn load(
             continue;
         };
         let left = passed.map_or(0, |passed| stored.valid_for_millis.saturating_sub(passed));
-        let proof = stored.proof.map(|proof| SignedProof {
+        let proof = stored.proof.filter(|_| !has_new_driver).map(|proof| SignedProof {
             body: Blob(proof.body),
             signature: Blob(proof.signature),
             certificate: Blob(proof.certificate).into(),
@@ -182,6 +200,10 @@ mod tests {
     fn info(index: u16, uuid: &str) -> GpuInfo {
         let class = "b200".parse().unwrap();
         GpuInfo { index: GpuIndex(index), class, uuid: uuid.into(), memory_mib: 0 }
+    }
+
+    fn driver(version: &str) -> Driver {
+        Driver::Version(version.into())
     }
 
     fn kept(index: u16, state: GpuState) -> KeptHealth {
@@ -205,11 +227,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let before = [info(0, "GPU-a"), info(1, "GPU-b")];
         let all = [kept(0, GpuState::Healthy), kept(1, GpuState::Quarantined)];
-        let written = text(&before, &all, Some(7), Timestamp(10_000)).unwrap();
+        let written = text(&before, &driver("570"), &all, Some(7), Timestamp(10_000)).unwrap();
         fs::write(path(folder.path()), written).unwrap();
         assert!(boot_id().is_empty() || last_log_line(folder.path()) == Some(7));
         let after = [info(0, "GPU-b"), info(1, "GPU-c"), info(2, "GPU-a")];
-        let found = load(folder.path(), &after, Timestamp(10_400));
+        let found = load(folder.path(), &after, &driver("570"), Timestamp(10_400));
         assert_eq!(found.len(), 2);
         assert_eq!(found[&GpuIndex(0)].health.state, GpuState::Quarantined);
         let healthy = &found[&GpuIndex(2)];
@@ -225,17 +247,38 @@ mod tests {
         let text = fs::read_to_string(path(folder.path())).unwrap();
         fs::write(path(folder.path()), text.replace(&boot_id(), "another")).unwrap();
         assert_eq!(last_log_line(folder.path()), None);
-        let restarted = load(folder.path(), &after, Timestamp(10_400));
+        let restarted = load(folder.path(), &after, &driver("570"), Timestamp(10_400));
         assert!(boot_id().is_empty() || restarted[&GpuIndex(2)].history.is_restarted);
-        let early = load(folder.path(), &after, Timestamp(9_000));
+        let early = load(folder.path(), &after, &driver("570"), Timestamp(9_000));
         assert_eq!(early[&GpuIndex(2)].valid_for, Millis::ZERO, "the clock went back");
+    }
+
+    #[test]
+    fn another_driver_invalidates_proofs_and_keeps_quarantines() {
+        let folder = tempfile::tempdir().unwrap();
+        let gpus = [info(0, "GPU-a"), info(1, "GPU-b")];
+        let all = [kept(0, GpuState::Healthy), kept(1, GpuState::Quarantined)];
+        let failed = Driver::Failed("a mismatch".into());
+        for (before, after, keeps_proof) in [
+            (driver("570"), driver("570"), true),
+            (driver("570"), driver("580"), false),
+            (driver("570"), failed.clone(), true),
+            (failed, driver("570"), false),
+            (Driver::Unused, driver("570"), true),
+        ] {
+            let written = text(&gpus, &before, &all, None, Timestamp(0)).unwrap();
+            fs::write(path(folder.path()), written).unwrap();
+            let found = load(folder.path(), &gpus, &after, Timestamp(0));
+            assert_eq!(found[&GpuIndex(0)].proof.is_some(), keeps_proof, "{before:?} {after:?}");
+            assert_eq!(found[&GpuIndex(1)].health.state, GpuState::Quarantined);
+        }
     }
 
     #[test]
     fn missing_or_damaged_file_loads_nothing() {
         let folder = tempfile::tempdir().unwrap();
-        assert!(load(folder.path(), &[info(0, "GPU-a")], Timestamp(0)).is_empty());
+        assert!(load(folder.path(), &[info(0, "GPU-a")], &Driver::Unused, Timestamp(0)).is_empty());
         fs::write(path(folder.path()), "{\"atMillis\": 1, \"gpus\": [{}]}").unwrap();
-        assert!(load(folder.path(), &[info(0, "GPU-a")], Timestamp(0)).is_empty());
+        assert!(load(folder.path(), &[info(0, "GPU-a")], &Driver::Unused, Timestamp(0)).is_empty());
     }
 }

@@ -11,6 +11,7 @@ use specs::unit::GpuCount;
 use specs::wire::agent::{Cause, Ending, Launch};
 
 use super::{NODE_PROGRAMS, build_image, container, in_busybox, launch_in, machine};
+use crate::isolation::limits::{PRINTED_LIMITS, printing_limits};
 use crate::isolation::machine::{Machine, POOL_UID};
 use crate::support::script;
 
@@ -97,6 +98,8 @@ async fn container_has_the_devices_of_its_gpus_and_the_memory_of_its_job() {
         let output = machine.output(Launch { gpus, ..launch_in(container("busybox", &[]), spec) });
         let expected = "/dev/nvidia1 /dev/nvidia3 /dev/nvidiactl 0,1 1\ndriver\n0\n300\n";
         assert_eq!(output, expected, "{runtime}");
+        let limits = machine.output(launch_in(container("busybox", &[]), printing_limits()));
+        assert_eq!(limits, PRINTED_LIMITS, "{runtime}");
     }
 }
 

@@ -11,6 +11,19 @@ use specs::wire::agent::{Cause, Ending, Launch};
 use super::machine::{FOUR_GPUS, Finished, Machine, own};
 use crate::support::{eventually, is_alive, script};
 
+/// Prints the limits where Ray and joblib read them, and the paths of the task's cgroups.
+const PRINT_LIMITS: &str = "cd /sys/fs/cgroup
+    cat memory.max memory/memory.limit_in_bytes cpu.max cpu/cpu.cfs_quota_us | cut -d' ' -f1
+    cut -d: -f3 /proc/self/cgroup | sort -u";
+pub(crate) const PRINTED_LIMITS: &str = "67108864\n50000\n/\n";
+
+/// A job that prints [`PRINTED_LIMITS`].
+pub(crate) fn printing_limits() -> JobSpec {
+    let mut spec = with_memory(64, PRINT_LIMITS);
+    spec.needs.0.cpu_milli = 500;
+    spec
+}
+
 fn with_memory(mib: u32, text: &str) -> JobSpec {
     let mut spec = script(text);
     spec.needs.0.memory_mib = mib;
@@ -178,4 +191,10 @@ async fn an_output_file_is_complete_although_the_log_is_trimmed() {
     let outcome = machine.wait(machine.order(own(spec))).outcome;
     assert!(outcome.is_success() && !outcome.lacks_output, "{outcome:?}");
     assert_eq!(fs::metadata(file).unwrap().len(), 300 << 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_finds_its_limits_at_the_top_of_the_cgroup_hierarchy() {
+    let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
+    assert_eq!(machine.output(own(printing_limits())), PRINTED_LIMITS);
 }

@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use rustix::process::{Pid, Signal, kill_process};
-use specs::id::GpuIndex;
-use specs::job::JobSpec;
-use specs::wire::agent::{Cause, Launch};
+use specs::id::{GpuIndex, LeaseId};
+use specs::wire::agent::{Cause, DesiredState, Launch};
 
 use super::machine::{FOUR_GPUS, Finished, Machine, POOL_UID, own};
 use crate::support::{eventually, script};
@@ -54,20 +54,29 @@ impl Spare {
     }
 }
 
-/// A script whose standard error shows whether it has run in a spare.
-fn traced(text: &str) -> JobSpec {
-    script(&format!("cat /proc/self/cgroup >&2; {text}"))
+/// The time by the clock of files, which is coarser than the system's.
+fn file_time(machine: &Machine) -> SystemTime {
+    tempfile::tempfile_in(&machine.root).unwrap().metadata().unwrap().created().unwrap()
 }
 
-fn has_taken_spare(done: &Finished) -> bool {
-    done.stderr.contains("-sandbox-")
+/// A spare's directory is older than the order of its attempt.
+fn has_taken_spare(machine: &Machine, lease: LeaseId, ordered_at: SystemTime) -> bool {
+    fs::metadata(machine.attempt(lease)).unwrap().created().unwrap() < ordered_at
+}
+
+/// Runs a job. None unless it has taken a spare exactly if `in_spare` is true.
+fn run_if(machine: &Machine, launch: Launch, in_spare: bool) -> Option<Finished> {
+    let ordered_at = file_time(machine);
+    let lease = machine.order(launch);
+    let done = machine.wait(lease);
+    (has_taken_spare(machine, lease, ordered_at) == in_spare).then_some(done)
 }
 
 /// On a busy machine a spare may expire before the job arrives.
 fn run_in_spare(machine: &Machine, before: &Launch, launch: &Launch) -> Finished {
     eventually("a job in a spare sandbox", || {
         Spare::after(machine, before);
-        Some(machine.run(launch.clone())).filter(has_taken_spare)
+        run_if(machine, launch.clone(), true)
     })
 }
 
@@ -75,9 +84,9 @@ fn run_in_spare(machine: &Machine, before: &Launch, launch: &Launch) -> Finished
 async fn spare_after_another_tenant_equals_a_new_sandbox() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let gpus = vec![GpuIndex(2)];
-    let describe = Launch { pool_uid: POOL_UID + 1, gpus, ..own(traced(DESCRIBE)) };
-    let new = machine.run(describe.clone());
-    assert!(!has_taken_spare(&new) && new.stdout.contains("\n/dev/nvidia2 "), "{}", new.stdout);
+    let describe = Launch { pool_uid: POOL_UID + 1, gpus, ..own(script(DESCRIBE)) };
+    let new = run_if(&machine, describe.clone(), false).unwrap();
+    assert!(new.stdout.contains("\n/dev/nvidia2 "), "{}", new.stdout);
     let other = own(script("touch x /tmp/x /var/tmp/x /dev/shm/x /run/lock/x; ipcmk -Q"));
     assert_eq!(run_in_spare(&machine, &other, &describe).stdout, new.stdout);
 }
@@ -85,7 +94,7 @@ async fn spare_after_another_tenant_equals_a_new_sandbox() {
 #[tokio::test(flavor = "multi_thread")]
 async fn spare_of_a_named_user_equals_a_new_sandbox() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
-    let describe = Launch { run_as: "submitter".into(), ..own(traced(DESCRIBE)) };
+    let describe = Launch { run_as: "submitter".into(), ..own(script(DESCRIBE)) };
     let new = machine.output(describe.clone());
     assert_eq!(run_in_spare(&machine, &describe, &describe).stdout, new);
 }
@@ -94,15 +103,15 @@ async fn spare_of_a_named_user_equals_a_new_sandbox() {
 async fn spare_enforces_its_limits_and_serves_only_jobs_with_the_same() {
     let Some(machine) = Machine::start(&FOUR_GPUS) else { return };
     let [short, greedy] = ["true", "tail /dev/zero"].map(|text| {
-        let mut spec = traced(text);
+        let mut spec = script(text);
         spec.needs.0.memory_mib = 64;
         own(spec)
     });
     assert_eq!(run_in_spare(&machine, &short, &greedy).outcome.cause(), Some(Cause::MemoryLimit));
-    for other in [own(traced("true")), Launch { run_as: "submitter".into(), ..short.clone() }] {
+    for other in [own(script("true")), Launch { run_as: "submitter".into(), ..short.clone() }] {
         Spare::after(&machine, &short);
-        let done = machine.run(other);
-        assert!(done.outcome.is_success() && !has_taken_spare(&done), "{}", done.stderr);
+        let done = run_if(&machine, other, false).unwrap();
+        assert!(done.outcome.is_success(), "{}", done.stderr);
     }
 }
 
@@ -120,15 +129,16 @@ async fn job_sees_changes_of_the_node_that_are_newer_than_the_spare() {
 #[tokio::test(flavor = "multi_thread")]
 async fn attempt_in_a_spare_is_adopted() {
     let Some(mut machine) = Machine::start(&FOUR_GPUS) else { return };
-    let text = "grep -q sandbox- /proc/self/cgroup || exec echo new
-        echo spare; until test -e /mnt/go; do sleep 0.05; done; echo adopted";
+    let text = "echo spare; until test -e /mnt/go; do sleep 0.05; done; echo adopted";
     let lease = eventually("a job in a spare sandbox", || {
         Spare::after(&machine, &own(script("true")));
+        let ordered_at = file_time(&machine);
         let lease = machine.order(own(script(text)));
         eventually("its start", || machine.stdout(lease).contains('\n').then_some(()));
-        if machine.stdout(lease) == "spare\n" {
+        if has_taken_spare(&machine, lease, ordered_at) {
             return Some(lease);
         }
+        machine.controller.change(lease, |order| order.want = DesiredState::Stop);
         machine.wait(lease);
         None
     });
@@ -146,7 +156,7 @@ async fn workdir_below_tmp_is_visible_although_the_spare_covers_it() {
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     fs::write(folder.path().join("input"), "").unwrap();
     let workdir = folder.path().to_str().unwrap().to_owned();
-    let list = own(JobSpec { workdir, ..traced("ls") });
+    let list = own(JobSpec { workdir, ..script("ls") });
     assert_eq!(run_in_spare(&machine, &own(script("true")), &list).stdout, "input\n");
 }
 

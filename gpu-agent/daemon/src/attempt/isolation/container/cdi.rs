@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, makedev};
@@ -13,8 +13,9 @@ use specs::gpu::GpuInfo;
 use specs::jobfile::number_or_text;
 
 use crate::attempt::isolation::devices::create_device;
+use crate::attempt::isolation::user::JobUser;
 
-pub(super) const GENERATE_HINT: &str =
+pub(crate) const GENERATE_HINT: &str =
     "run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml`";
 const KIND: &str = "nvidia.com/gpu";
 
@@ -169,10 +170,12 @@ impl CdiEdits {
         }
     }
 
-    /// Creates the device nodes in the directory that becomes the container's `/dev`.
-    pub(super) fn create_devices(&self, dev: &Path) -> io::Result<()> {
+    /// Creates the device nodes in the directory that becomes the container's `/dev`. Hooks run as
+    /// the container's `root` and add links there, so that user owns all of its directories.
+    pub(super) fn create_devices(&self, dev: &Path, root: Option<&JobUser>) -> io::Result<()> {
+        transfer(dev, root)?;
         for node in &self.device_nodes {
-            node.create(dev).map_err(|error| {
+            node.create(dev, root).map_err(|error| {
                 io::Error::other(format!("CDI device `{}`: {error}", node.path.display()))
             })?;
         }
@@ -187,14 +190,22 @@ impl CdiMount {
 }
 
 impl CdiDeviceNode {
-    fn create(&self, dev: &Path) -> io::Result<()> {
+    fn create(&self, dev: &Path, root: Option<&JobUser>) -> io::Result<()> {
         let name =
             self.path.strip_prefix("/dev").map_err(|_| io::Error::other("not below /dev"))?;
         let target = dev.join(name);
         if target.exists() {
             return Ok(());
         }
-        fs::create_dir_all(target.parent().unwrap_or(dev))?;
+        let mut directory = dev.to_owned();
+        for component in name.parent().into_iter().flatten() {
+            directory.push(component);
+            // An existing directory may be one of the node, such as `infiniband`.
+            if !directory.exists() {
+                fs::create_dir(&directory)?;
+                transfer(&directory, root)?;
+            }
+        }
         let source = self.host_path.as_ref().unwrap_or(&self.path);
         // The numbers of some of the driver's devices change with each boot.
         match (fs::metadata(source), self.major) {
@@ -210,6 +221,11 @@ impl CdiDeviceNode {
             (Err(error), None) => Err(error),
         }
     }
+}
+
+fn transfer(directory: &Path, owner: Option<&JobUser>) -> io::Result<()> {
+    let Some(owner) = owner else { return Ok(()) };
+    chown(directory, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))
 }
 
 fn parse(path: &Path) -> Result<CdiFile, String> {

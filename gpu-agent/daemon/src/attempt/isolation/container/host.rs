@@ -28,7 +28,10 @@ use crate::attempt::protocol::ContainerPlan;
 use crate::attempt::{directory_tree, program};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const NO_USER_NAMESPACES: &str = "the agent has `no_user_namespaces`";
 const RUNTIMES: [&str; 2] = ["runc", "crun"];
+/// Installing the package `runc` would remove Docker's `containerd.io`, which has its own.
+const NO_RUNTIME: &str = "no container runtime is installed, such as crun";
 
 /// An operator's settings for containers.
 #[derive(Debug, Clone)]
@@ -160,7 +163,7 @@ impl Prober {
         program::find(Podman::PROGRAM).ok_or("Podman is not installed")?;
         let runtime = match &self.options.runtime {
             Some(name) => program::find(name).ok_or_else(|| format!("{name} is not installed"))?,
-            None => RUNTIMES.into_iter().find_map(program::find).ok_or("runc is not installed")?,
+            None => RUNTIMES.into_iter().find_map(program::find).ok_or(NO_RUNTIME)?,
         };
         self.findings.support.runtime =
             runtime.file_name().unwrap_or_default().display().to_string();
@@ -178,7 +181,7 @@ impl Prober {
                 format!("the kernel cannot map the ids of image layers here (Linux 5.19): {error}")
             })
         } else {
-            Err("the agent has `no_user_namespaces`".into())
+            Err(NO_USER_NAMESPACES.into())
         };
         if let Err(why) = mapped {
             self.probe_overlay(None).map_err(|error| {
@@ -245,6 +248,11 @@ impl Prober {
             (Some(gpu), None) => format!("the CDI file lacks GPU {}; {GENERATE_HINT}", gpu.index),
         };
     }
+}
+
+/// Tests whether this process can create the user namespace of a container.
+pub(crate) fn probe_user_namespace() -> io::Result<()> {
+    IdMap::for_probe().map(drop)
 }
 
 fn lock(findings: &Mutex<Findings>) -> MutexGuard<'_, Findings> {

@@ -12,6 +12,7 @@ use specs::job::container::Mount;
 use super::mount_tree::MountTree;
 use super::root::FileKind;
 use crate::attempt::isolation::mount_calls::PathHandle;
+use crate::attempt::isolation::mount_table;
 use crate::attempt::isolation::user::JobUser;
 
 /// A folder that jobs may mount, with all that is below it: `PATH` or `PATH:ro`.
@@ -78,6 +79,7 @@ fn open_one(mount: &Mount, rules: &[AllowedMount], user: &JobUser) -> io::Result
         return Err(io::Error::other("it is not in an allowed folder"));
     }
     let handle = open_as(user, source).map_err(|error| {
+        let error = user.explain(source, &error);
         io::Error::other(format!("the Unix user `{}` cannot open it: {error}", user.name))
     })?;
     // The handle is what gets mounted, so a link that changes later has no effect.
@@ -96,6 +98,7 @@ fn open_one(mount: &Mount, rules: &[AllowedMount], user: &JobUser) -> io::Result
             rule.path.display()
         )));
     }
+    trigger_automounts(user, &resolved)?;
     let fd = handle.into_fd();
     let is_directory = FileType::from_raw_mode(fstat(&fd)?.st_mode) == FileType::Directory;
     Ok(JobMount {
@@ -103,6 +106,31 @@ fn open_one(mount: &Mount, rules: &[AllowedMount], user: &JobUser) -> io::Result
         target: mount.target.clone().into(),
         kind: if is_directory { FileKind::Directory } else { FileKind::File },
     })
+}
+
+/// A job's mount receives no later mounts of the node, so automounts in it would fail with `ELOOP`.
+/// Mounts those that have a fixed path, and refuses a map of folders.
+fn trigger_automounts(user: &JobUser, source: &Path) -> io::Result<()> {
+    let mut is_triggered = false;
+    for point in pending_automounts(source) {
+        // A folder that the user cannot open is of no use to the job.
+        is_triggered |= open_as(user, &point).is_ok();
+    }
+    let pending = if is_triggered { pending_automounts(source) } else { Vec::new() };
+    let Some(point) = pending.first() else { return Ok(()) };
+    Err(io::Error::other(format!(
+        "`{0}` is an autofs directory, whose folders cannot be mounted later in a container; name \
+         each folder that the job needs, such as `{0}/NAME`",
+        point.display()
+    )))
+}
+
+/// The autofs directories at or below `source` that no other mount covers.
+fn pending_automounts(source: &Path) -> Vec<PathBuf> {
+    let table = mount_table::read();
+    let automounts = table.iter().filter(|it| it.kind == "autofs" && it.point.starts_with(source));
+    let pending = automounts.filter(|it| mount_table::containing(&table, &it.point) == Some(*it));
+    pending.map(|it| it.point.clone()).collect()
 }
 
 /// Opening a directory through `.` also triggers its automount.

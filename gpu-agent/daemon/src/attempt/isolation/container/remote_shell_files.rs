@@ -19,9 +19,9 @@ const LIST_SECONDS: u32 = 30;
 
 /// A line of the loader's list.
 #[derive(Debug, PartialEq, Eq)]
-struct Library {
+pub(crate) struct Library {
     name: String,
-    path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 /// Creates the files in `staged`, which the container sees at `visible`.
@@ -44,7 +44,7 @@ pub(super) fn create(staged: &Path, visible: &Path) -> io::Result<()> {
 }
 
 /// Empty for a statically linked program, which prints its version instead.
-fn list_libraries() -> io::Result<Vec<Library>> {
+pub(crate) fn list_libraries() -> io::Result<Vec<Library>> {
     let mut command = Command::new(THIS_PROGRAM);
     command.arg("--version").env_clear().env("LD_TRACE_LOADED_OBJECTS", "1").stdin(Stdio::null());
     let list = RunningProgram::start(&mut command)?.wait(LIST_SECONDS)?.into_result()?;

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
@@ -15,6 +15,7 @@ use super::id_map::{IdMap, IdMapping};
 use super::mount_tree::MountTree;
 use super::overlay::Stage;
 use crate::attempt::isolation::mount_calls::{PathHandle, cover, create_like};
+use crate::attempt::isolation::mount_table;
 use crate::attempt::process_table;
 use crate::attempt::program::{PATH_DEFAULT, RunningProgram};
 
@@ -84,25 +85,21 @@ fn failed(runtime: &str, error: &io::Error) -> io::Error {
     io::Error::other(format!("{runtime}: {message}"))
 }
 
-/// The supervisor's `/proc`, a read-only `/sys`, and the attempt's `/dev`.
+/// The supervisor's `/proc`, and the staged `/sys` and `/dev`.
 fn system_mounts(runtime: &str, stage: &Stage) -> io::Result<Vec<Value>> {
-    let sys = stage.directory("sys")?;
-    MountTree::of_path(Path::new("/sys"))?.restrict(true)?.attach_at(&sys)?;
     let mut mounts = vec![
         bind_mount(Path::new("/proc"), "/proc"),
-        bind_mount(&sys, "/sys"),
+        bind_mount(&stage.path().join("sys"), "/sys"),
         bind_mount(&stage.path().join("dev"), "/dev"),
     ];
     if !is_crun(runtime) {
         return Ok(mounts);
     }
     // In a user namespace, crun 1.8 binds only the topmost mount of a tree.
-    let table = fs::read("/proc/thread-self/mountinfo")?;
-    let table = String::from_utf8_lossy(&table);
-    let mut sources: Vec<&str> = table.lines().filter_map(|line| line.split(' ').nth(4)).collect();
+    let mut sources: Vec<PathBuf> = mount_table::read().into_iter().map(|it| it.point).collect();
     sources.sort_unstable();
     sources.dedup();
-    for source in sources.into_iter().map(Path::new) {
+    for source in &sources {
         let Ok(below) = source.strip_prefix(stage.path()) else { continue };
         let is_wanted = below.starts_with("dev") || below.starts_with("sys/fs/cgroup");
         if is_wanted && below != Path::new("dev") && source.exists() {

@@ -1,0 +1,5 @@
+//! The parts of the command line that `main.rs` calls.
+
+pub(crate) mod faults;
+pub(crate) mod probe;
+pub(crate) mod settings;

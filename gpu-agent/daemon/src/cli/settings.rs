@@ -1,0 +1,250 @@
+//! The settings of an agent, which `gpu-agent run` and `gpu-agent check` share.
+
+use std::io::{self, Read};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use fabric_daemon::flag_file;
+use fabric_quic::token::Token;
+use gpu_agent_daemon::{
+    AgentOptions, AllowedMount, Attribute, ContainerOptions, Declared, HealthOptions,
+    RebootOptions, Topology,
+};
+use specs::fault::Fault;
+use specs::id::NodeId;
+use specs::isolation::RunAs;
+use specs::unit::Millis;
+
+use super::faults::file_fault;
+
+/// Environment variable with the enrolment token.
+const TOKEN_VARIABLE: &str = "SPILLWAY_ENROL_TOKEN";
+/// The file name that selects standard input for the token.
+const STANDARD_INPUT: &str = "-";
+/// Longest token file that is read.
+const TOKEN_BYTES_MAX: u64 = 64 * 1_024;
+
+#[derive(Args)]
+pub(crate) struct AgentSettings {
+    /// A TOML file that says what these flags would: `burn_in_seconds = 60`. Flags go before it.
+    #[arg(id = flag_file::ID, long = "config", value_name = "FILE")]
+    _config: Option<PathBuf>,
+    /// Where the agent keeps its identity, its boot number and the output of tasks.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// A file with the enrolment token; `-` reads standard input. Once the directory is enrolled, the file may
+    /// be gone.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// The node's name, if the token enrols many; the machine's name if left out.
+    #[arg(long, value_name = "NAME")]
+    node: Option<NodeId>,
+    #[command(flatten)]
+    declare: DeclareArgs,
+    /// Where other nodes of a gang reach this one; the host's name if left out.
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    address: Option<String>,
+    /// Where the machine stands, each part of which may be left out; as said before if none is.
+    #[arg(long, value_name = "hall=H,rack=R,domain=D")]
+    topology: Option<Topology>,
+    /// Attributes that jobs may ask nodes for; may be repeated; as given before if left out.
+    #[arg(long = "attribute", value_name = "NAME=VALUE")]
+    attributes: Vec<Attribute>,
+    /// Removes the attributes that were given before; `attribute = []` in the file.
+    #[arg(long, conflicts_with = "attributes")]
+    no_attribute: bool,
+    /// Removes the GPUs that were declared before, and asks the driver; `declare = []` in the file.
+    #[arg(long, conflicts_with = "declare")]
+    no_declare: bool,
+    /// Offers only CPUs and memory. Not needed on a machine that has neither an NVIDIA GPU nor its driver.
+    #[arg(long, conflicts_with = "declare")]
+    no_gpus: bool,
+    /// The Unix user of jobs: `pool` (an id for each account), `submitter`, `user:NAME`, or `agent` (this agent's
+    /// user, without isolation). The site's default if left out.
+    #[arg(long, value_name = "USER")]
+    run_as: Option<RunAs>,
+    #[command(flatten)]
+    containers: ContainerArgs,
+    /// Where metrics are served, over HTTP. Port 0 is 7190, or the next one that is free.
+    #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))]
+    metrics: SocketAddr,
+    /// The UDP address of the agent's own connections.
+    #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))]
+    listen: SocketAddr,
+    /// Where the kernel's messages are read, for events of the driver.
+    #[arg(long, value_name = "FILE", default_value = "/dev/kmsg")]
+    kernel_log: PathBuf,
+    /// How long a burn-in for a proof keeps the units at work, in seconds.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 60,
+        value_parser = clap::value_parser!(u32).range(..=3_600)
+    )]
+    burn_in_seconds: u32,
+    /// How long a GPU is soaked before its first proof, and after a reset or a repair; 0 for the
+    /// usual burn-in. One GPU of a node after the other.
+    #[arg(
+        long,
+        value_name = "MINUTES",
+        default_value_t = 0,
+        value_parser = clap::value_parser!(u32).range(..=1_440)
+    )]
+    soak_minutes: u32,
+    /// How long nothing must have used a GPU before its idle moments are used for checks.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    idle_after_seconds: u64,
+    /// A program that resets, called with `gpu`, `machine` or `power` and the GPU's id. Without one
+    /// the agent says what an operator should do.
+    #[arg(long, value_name = "PROGRAM")]
+    reset_command: Option<PathBuf>,
+    /// A shell command that reboots this machine, for `federation node drain --reboot`; empty to forbid that. The
+    /// packaged service uses `systemctl reboot` by default, and any other agent has no default.
+    #[arg(long, value_name = "COMMAND")]
+    reboot_command: Option<String>,
+    /// The service's default for `--reboot-command`, which the configuration file can override.
+    #[arg(long, value_name = "COMMAND", hide = true)]
+    default_reboot_command: Option<String>,
+    /// Where the boot id is read that shows whether a reboot has happened.
+    #[arg(long, value_name = "FILE", default_value = "/proc/sys/kernel/random/boot_id")]
+    boot_id_file: PathBuf,
+    /// Set by an agent that restarts itself: its token has been read already.
+    #[arg(long, hide = true)]
+    renamed: bool,
+    /// A file to which each change of a GPU's state is added, as a line in the form of NVSentinel's
+    /// events.
+    #[arg(long, value_name = "FILE")]
+    health_events: Option<PathBuf>,
+    /// Where the log goes instead of standard error; SIGHUP opens the file again.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) log_file: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub(crate) struct DeclareArgs {
+    /// GPUs to take for granted instead of asking the driver; may be repeated.
+    #[arg(long, value_name = "CLASS:COUNT")]
+    pub(crate) declare: Vec<Declared>,
+}
+
+#[derive(Args)]
+struct ContainerArgs {
+    /// A folder that jobs with an image may mount, `:ro` for reading only; may be repeated.
+    #[arg(long = "mounts", value_name = "PATH[:ro]")]
+    mounts: Vec<AllowedMount>,
+    /// The name or path of `runc` or `crun`; the first of them that is installed if left out.
+    #[arg(long, value_name = "PROGRAM")]
+    container_runtime: Option<String>,
+    /// A directory of CDI files; may be repeated, and later ones take precedence.
+    #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
+    cdi_dirs: Vec<String>,
+    /// Lets every job use every image of this machine's Docker daemon, as `docker-daemon:NAME`.
+    #[arg(long)]
+    docker_images: bool,
+    /// Creates no user namespaces: every container runs as with `spec.run.user: self`.
+    #[arg(long)]
+    no_user_namespaces: bool,
+    /// How long a pull may make no progress before its job releases its GPUs, in seconds.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 300,
+        value_parser = clap::value_parser!(u64).range(1..=86_400)
+    )]
+    pull_stall_seconds: u64,
+}
+
+impl From<ContainerArgs> for ContainerOptions {
+    fn from(args: ContainerArgs) -> Self {
+        Self {
+            mounts: args.mounts,
+            runtime: args.container_runtime,
+            cdi_directories: args.cdi_dirs,
+            allows_docker_images: args.docker_images,
+            allows_user_namespaces: !args.no_user_namespaces,
+            pull_stall_max: Millis(args.pull_stall_seconds * 1_000),
+        }
+    }
+}
+
+impl AgentSettings {
+    /// The package's configuration names a token file, which may not be there yet.
+    pub(crate) fn without_missing_token(mut self) -> Self {
+        let default = Path::new(gpu_agent_daemon::PACKAGE_CONFIG).with_file_name("enrol.token");
+        self.token_file.take_if(|file| *file == default && !file.exists());
+        self
+    }
+
+    /// Reads the token.
+    pub(crate) fn into_options(self) -> Result<AgentOptions, Fault> {
+        let token_file = self.token_file.filter(|file| !is_spent(file, &self.dir));
+        let reboot_command = self.reboot_command.or(self.default_reboot_command);
+        Ok(AgentOptions {
+            token: if self.renamed { None } else { token(token_file.as_deref())? },
+            directory: self.dir,
+            node: self.node,
+            declared: self.declare.declare,
+            address: self.address,
+            topology: self.topology,
+            attributes: self.attributes,
+            clears_attributes: self.no_attribute,
+            clears_declared: self.no_declare,
+            has_no_gpus: self.no_gpus,
+            run_as: self.run_as,
+            containers: self.containers.into(),
+            metrics: self.metrics,
+            listen: self.listen,
+            health: HealthOptions {
+                kernel_log: self.kernel_log,
+                burn_in_seconds: self.burn_in_seconds,
+                soak_minutes: self.soak_minutes,
+                idle_after: Millis(self.idle_after_seconds.saturating_mul(1_000)),
+                reset_command: self.reset_command,
+                events: self.health_events,
+            },
+            reboot: RebootOptions {
+                command: reboot_command.filter(|command| !command.trim().is_empty()),
+                boot_id_file: self.boot_id_file,
+            },
+        })
+    }
+}
+
+/// A service names the token file at each start, but the file may be deleted after the first.
+fn is_spent(token_file: &Path, data_dir: &Path) -> bool {
+    token_file != Path::new(STANDARD_INPUT)
+        && !token_file.exists()
+        && gpu_agent_daemon::is_enrolled(data_dir)
+}
+
+fn parse_host(text: &str) -> Result<String, String> {
+    match specs::address::check_host(text) {
+        Ok(()) => Ok(text.to_owned()),
+        Err(error) => {
+            Err(format!("{error}; write the host as other nodes reach it, without a port"))
+        }
+    }
+}
+
+pub(crate) fn token(file: Option<&Path>) -> Result<Option<Token>, Fault> {
+    let text = match (file, std::env::var(TOKEN_VARIABLE)) {
+        (Some(path), _) => read_token(path)?,
+        (None, Ok(text)) if !text.trim().is_empty() => text,
+        (None, _) => return Ok(None),
+    };
+    gpu_agent_daemon::parse_token(&text).map(Some)
+}
+
+fn read_token(path: &Path) -> Result<String, Fault> {
+    let mut bytes = Vec::new();
+    let read = if path == Path::new(STANDARD_INPUT) {
+        io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path)
+            .and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut bytes))
+    };
+    read.map_err(|error| file_fault("read the token from", path, &error))?;
+    specs::text::decode(bytes)
+        .map_err(|fault| file_fault("read the token from", path, &fault).with_hint(fault.hint()))
+}

@@ -1,0 +1,63 @@
+//! Asks CUDA which GPUs it can use. This starts the driver, and allocates nothing on any GPU.
+
+use std::time::Duration;
+
+use super::child_main::answer_catching_panics;
+use super::child_process::{Missed, Stop, run_check};
+use super::cuda::FABRIC_NOT_READY;
+use super::request::{Check, CheckAnswer, Request};
+
+/// Without persistence mode, the driver takes seconds for each GPU.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why CUDA lists no GPUs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CudaError {
+    /// The process has hung or died, which says nothing about the next one.
+    NoAnswer,
+    /// The fabric manager has not set up the NVSwitches.
+    FabricNotReady,
+    Failed(String),
+}
+
+impl CudaError {
+    pub(crate) fn message(&self) -> &str {
+        match self {
+            Self::NoAnswer => "the NVIDIA driver does not answer",
+            Self::FabricNotReady => FABRIC_NOT_READY,
+            Self::Failed(message) => message,
+        }
+    }
+}
+
+/// The UUIDs by the device numbers that a task would see: of all GPUs, or of those in `visible`.
+pub(crate) async fn cuda_uuids(visible: &[String]) -> Result<Vec<String>, CudaError> {
+    uuids(run_check(&Request::of(Check::Order, &visible.join(",")), TIMEOUT, &Stop::never()).await)
+}
+
+/// As [`cuda_uuids`] for all GPUs, but the driver has to be recent enough for burn-ins.
+pub(crate) async fn supported_uuids() -> Result<Vec<String>, CudaError> {
+    uuids(run_check(&Request::of(Check::Devices, ""), TIMEOUT, &Stop::never()).await)
+}
+
+/// The UUIDs of the GPUs that this very process can use. The call may hang.
+///
+/// # Errors
+/// The driver's message.
+pub fn own_uuids() -> Result<Vec<String>, String> {
+    let answer = answer_catching_panics(&Request::of(Check::Order, "")).map_err(Missed::Failed);
+    uuids(answer).map_err(|error| error.message().to_owned())
+}
+
+fn uuids(answer: Result<CheckAnswer, Missed>) -> Result<Vec<String>, CudaError> {
+    match answer {
+        Ok(CheckAnswer::Devices(devices)) => Ok(devices.into_iter().map(|it| it.uuid).collect()),
+        Err(Missed::Failed(failure)) if failure.message == FABRIC_NOT_READY => {
+            Err(CudaError::FabricNotReady)
+        }
+        Err(Missed::Failed(failure)) => Err(CudaError::Failed(failure.message)),
+        Ok(_) | Err(Missed::Deadline { .. } | Missed::Stopped | Missed::Died(_)) => {
+            Err(CudaError::NoAnswer)
+        }
+    }
+}
