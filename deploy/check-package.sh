@@ -21,6 +21,8 @@ check_files() { # format, directory with the package's files, its units
     check "$1: the agent starts after network file systems" grep -Eq '^After=.*remote-fs\.target' "$3/spillway-agent.service"
     # shellcheck disable=SC2016 # systemd sets the variable.
     check "$1: shutdown signals the agent in any directory" grep -Fq 'kill -INT "$MAINPID"' "$3/spillway-agent.service"
+    check "$1: threads of jobs get stacks of 8 MiB" grep -qx 'LimitSTACK=8M:infinity' "$3/spillway-agent.service"
+    check "$1: needrestart is told to skip the services" grep -Fq '{qr(^spillway-)} = 0;' "$2/etc/needrestart/conf.d/spillway.conf"
     check "$1: the controller can read /proc/stat and the boot id" lacks '^ProcSubset=' "$3/spillway-controller.service"
     check "$1: the controller can write log files" grep -q '^LogsDirectory=' "$3/spillway-controller.service"
     check "$1: the store's unit is included" grep -q '^ExecStart=.* store serve ' "$3/spillway-store.service"
@@ -60,7 +62,9 @@ is_ascending() { # versions…
 }
 
 check "scripts pass shellcheck" shellcheck --external-sources deploy/*.sh deploy/stop-services deploy/debian/spillway.p* \
-    gpu-agent/daemon/tests/images/build.sh
+    deploy/vm/*.sh gpu-agent/*.sh gpu-agent/daemon/tests/images/build.sh
+# The package runc conflicts with Docker's containerd.io.
+check "the manual installs no runc" lacks 'install .*runc' specs/manual/operate/containers.md
 
 dpkg-deb --raw-extract target/package/spillway_*.deb "$scratch/deb"
 check_files deb "$scratch/deb" "$(dirname "$(find "$scratch/deb" -name spillway-agent.service)")"

@@ -37,6 +37,7 @@ stage() {
     done
     install -D -m 644 -t "$tree/etc/spillway" deploy/{agent.toml,controller.env,store.env,backup.env}
     install -D -m 644 deploy/logrotate.conf "$tree/etc/logrotate.d/spillway"
+    install -D -m 644 deploy/needrestart.conf "$tree/etc/needrestart/conf.d/spillway.conf"
     install -D -m 755 -t "$tree/usr/libexec/spillway" deploy/stop-services
     local doc="$tree/usr/share/doc/spillway"
     install -D -m 644 -t "$doc/prometheus" deploy/prometheus/{prometheus,spillway.rules}.yml

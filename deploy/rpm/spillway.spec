@@ -17,7 +17,6 @@ Requires(pre):  /usr/sbin/useradd
 Requires:       coreutils
 Recommends:     logrotate
 Suggests:       podman >= 4.3
-Suggests:       runc
 
 %description
 Sites lend each other GPUs, and jobs spill from a full site into another one.
@@ -89,6 +88,9 @@ fi
 %dir /etc/spillway
 %config(noreplace) /etc/spillway/*
 %config(noreplace) /etc/logrotate.d/spillway
+%dir /etc/needrestart
+%dir /etc/needrestart/conf.d
+%config(noreplace) /etc/needrestart/conf.d/spillway.conf
 %dir /var/lib/spillway
 %dir /var/log/spillway
 %dir %attr(0750, root, root) /var/log/spillway/agent
