@@ -30,7 +30,7 @@ fn a_missing_agent_is_reported_before_anything_starts() {
     let output = Command::new(&alone).arg("demo").arg("--dir").arg(&place).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{stderr}");
-    assert!(stderr.contains("gpu-agent is not there"), "{stderr}");
+    assert!(stderr.contains("gpu-agent does not exist"), "{stderr}");
     assert!(stderr.contains("cargo install"), "{stderr}");
     assert!(!place.exists());
 }

@@ -19,6 +19,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
     match command {
         Command::Store(StoreCommand::Serve(args)) if args.parent.is_some() => false,
         Command::Demo(_)
+        | Command::DemoRouter(_)
         | Command::Bench(_)
         | Command::Init(_)
         | Command::Serve(_)

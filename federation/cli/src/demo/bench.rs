@@ -19,7 +19,8 @@ use specs::wire::method::Method;
 use super::cluster::{self, Programs, Site, SitePlan, Workspace};
 use super::gpus::Gpus;
 use super::scale::usage::resident_kib;
-use super::{BenchArgs, await_capacity, client_of, create_dir, start_sites};
+use super::sites::{self, client_of};
+use super::{BenchArgs, create_dir};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -27,8 +28,9 @@ use crate::options::Format;
 use crate::output::{line, note};
 
 /// The demo's sites with declared GPUs. Otherwise burn-ins would dominate the measurement.
-const HOME: SitePlan = SitePlan { gpu_kind: Gpus::Declared, ..crate::demo::HOME };
-const HOST: SitePlan = SitePlan { gpu_kind: Gpus::Declared, nodes: 4, ..crate::demo::HOST };
+const HOME: SitePlan = SitePlan { gpu_kind: Gpus::Declared, subnet: None, ..crate::demo::HOME };
+const HOST: SitePlan =
+    SitePlan { gpu_kind: Gpus::Declared, subnet: None, nodes: 4, ..crate::demo::HOST };
 /// How long one job may take to run.
 const JOB_SPAN: Millis = Millis(60_000);
 /// How long a site may take to commit again after its leader was killed.
@@ -152,8 +154,9 @@ async fn figures(
 ) -> Outcome<Figures> {
     let begun = app.env().clock.now();
     note("starting two sites: 6 controllers, 6 nodes, 48 GPUs (declared, not real)");
-    let mut home = start_sites(app, workspace, sites, [HOME, HOST]).await?;
-    await_capacity(app, &mut home).await?;
+    sites::start(workspace, sites, [HOME, HOST]).await?;
+    let mut home = sites::join(workspace, HOME.name, HOST.name).await?;
+    sites::await_capacity(app.env(), &mut home, HOST.name).await?;
     let startup = app.env().clock.now().since(begun);
     note("measuring the way to running");
     let here = job(HOME.name, SHORT)?;

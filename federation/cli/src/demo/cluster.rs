@@ -19,7 +19,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
 use super::gpus::{self, Gpus};
+use super::router::{LINK_DOWN_FILE, Subnet};
 use crate::client::Client;
+use crate::context::TOKEN_VARIABLE;
 use crate::error::{Failure, Outcome};
 
 /// How long one command of the demo may take.
@@ -34,6 +36,8 @@ pub(crate) const POLL_INTERVAL: Millis = Millis(100);
 const PORT_FIRST: u16 = 20_000;
 const PORTS: u16 = 12_000;
 const PORT_TRIES: usize = 200;
+/// Shorter than the default, so that the demo notices its cut link soon.
+const SUSPECT_PEER_AFTER: &str = "3s";
 /// How much of a log an error shows.
 const LOG_LINES_SHOWN: usize = 8;
 
@@ -50,6 +54,8 @@ pub(crate) struct SitePlan {
     pub(super) lend: Option<&'static str>,
     /// With `None` the site has the default.
     pub(super) node_lease: Option<&'static str>,
+    /// With a subnet the site has a router and a store. With `None` it has neither.
+    pub(super) subnet: Option<Subnet>,
 }
 
 impl SitePlan {
@@ -57,10 +63,29 @@ impl SitePlan {
         u32::try_from(self.nodes).unwrap_or(u32::MAX).saturating_mul(self.gpus_per_node)
     }
 
+    /// Where its processes listen.
+    fn ip(&self) -> Ipv4Addr {
+        self.subnet.map_or(Ipv4Addr::LOCALHOST, Subnet::private)
+    }
+
+    /// The values of `--listen` and `--advertise` for a server with this port.
+    fn addresses(&self, port: u16) -> ServerAddresses {
+        let public = self.subnet.map_or(Ipv4Addr::LOCALHOST, Subnet::public);
+        ServerAddresses {
+            listen: format!("{}:{port}", self.ip()),
+            advertise: format!("{public}:{port}"),
+        }
+    }
+
     /// The name of its n-th node.
     pub(super) fn node(&self, nth: usize) -> String {
         format!("{}{nth:02}", self.name.get(..1).unwrap_or("n"))
     }
+}
+
+struct ServerAddresses {
+    listen: String,
+    advertise: String,
 }
 
 /// A process that is killed on drop unless it was detached.
@@ -85,7 +110,7 @@ impl Process {
     }
 
     /// Leaves the process running after the demo.
-    pub(super) fn detach(&mut self) {
+    fn detach(&mut self) {
         self.child = None;
     }
 
@@ -128,9 +153,22 @@ impl Drop for Process {
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(super) plan: SitePlan,
+    /// The controllers, then the agents.
     pub(super) processes: Vec<Process>,
+    router: Option<Process>,
     /// Where controllers serve metrics.
     pub(super) metrics: Vec<String>,
+}
+
+impl Site {
+    pub(super) fn all_processes(&self) -> impl Iterator<Item = &Process> {
+        self.processes.iter().chain(&self.router)
+    }
+
+    /// Leaves the site running after the demo.
+    pub(super) fn detach(&mut self) {
+        self.processes.iter_mut().chain(&mut self.router).for_each(Process::detach);
+    }
 }
 
 /// The executables that the demo runs.
@@ -155,9 +193,9 @@ impl Programs {
 
 /// The error for a missing executable.
 pub(super) fn not_built(path: &Path) -> Failure {
-    Failure::new(FaultCode::NotFound, format!("{} is not there", path.display())).with_hint(
-        "both programs belong side by side: `cargo build` builds them, `cargo install` \
-         takes the packages federation-cli and gpu-agent-daemon",
+    Failure::new(FaultCode::NotFound, format!("{} does not exist", path.display())).with_hint(
+        "both programs must be in one directory: run `cargo build`, or `cargo install` the \
+         packages federation-cli and gpu-agent-daemon",
     )
 }
 
@@ -175,7 +213,7 @@ pub(crate) struct Workspace {
 impl Workspace {
     /// Creates the subdirectories.
     pub(super) fn new(env: &Env, dir: &Path, programs: Programs) -> Outcome<Self> {
-        for part in ["logs", "jobs"] {
+        for part in ["logs", "batch", "project"] {
             let path = dir.join(part);
             fs::create_dir_all(&path).map_err(|error| Failure::file("make", &path, &error))?;
         }
@@ -198,8 +236,10 @@ impl Workspace {
         let mut command = Command::new(&self.programs.federation);
         command
             .args(args)
+            .current_dir(&self.dir)
             .env("SPILLWAY_CONFIG", &self.config)
             .env_remove("SPILLWAY_CONTEXT")
+            .env_remove(TOKEN_VARIABLE)
             .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -262,13 +302,20 @@ impl Workspace {
         Ok(process)
     }
 
-    /// Founds a site, adds controllers and enrols nodes. Returns when all of them are ready.
+    /// Creates a site, adds controllers and enrols nodes. Returns when all of them are ready.
     pub(super) async fn site(&self, plan: SitePlan, connect: Connect) -> Outcome<Site> {
+        // The store has the first port, and the n-th controller the n-th after it.
+        let ports = free_ports(&self.env, plan, plan.controllers + 1)?;
+        let router = self.router(plan, &ports).await?;
         let mut processes = Vec::new();
         let mut data_dirs = Vec::new();
         for nth in 1..=plan.controllers {
             let data_dir = self.controller_data_dir(plan, nth);
-            self.prepare_controller(plan, nth, &data_dir).await?;
+            if nth == 1 {
+                self.init(plan, ports[nth], ports[0], &data_dir).await?;
+            } else {
+                self.add_controller(plan, ports[nth], &data_dir).await?;
+            }
             processes.push(self.controller(plan, nth).await?);
             data_dirs.push(data_dir);
         }
@@ -278,7 +325,19 @@ impl Workspace {
         self.await_site(&mut client, plan, &mut processes).await?;
         client.close().await;
         let metrics = data_dirs.iter().map(|data_dir| metrics_url(data_dir)).collect();
-        Ok(Site { plan, metrics, processes })
+        Ok(Site { plan, metrics, processes, router })
+    }
+
+    async fn router(&self, plan: SitePlan, ports: &[u16]) -> Outcome<Option<Process>> {
+        let Some(subnet) = plan.subnet else { return Ok(None) };
+        let subnet = subnet.0.to_string();
+        let flag_file = self.dir.join(LINK_DOWN_FILE);
+        let flag_file = flag_file.to_string_lossy();
+        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+        let mut args = vec!["demo-router", "--subnet", &subnet, "--link-down-file", &flag_file];
+        args.extend(ports.iter().map(String::as_str));
+        let name = format!("{}-router", plan.name);
+        self.start(&name, &self.programs.federation, &args, &[], None).await.map(Some)
     }
 
     pub(super) fn controller_data_dir(&self, plan: SitePlan, nth: usize) -> PathBuf {
@@ -293,24 +352,26 @@ impl Workspace {
         self.start(&name, &self.programs.federation, &args, &[], None).await
     }
 
-    async fn prepare_controller(&self, plan: SitePlan, nth: usize, data_dir: &Path) -> Outcome<()> {
-        let listen = free_address(&self.env)?.to_string();
+    async fn add_controller(&self, plan: SitePlan, port: u16, data_dir: &Path) -> Outcome<()> {
+        let ServerAddresses { listen, advertise } = plan.addresses(port);
         let data_dir = data_dir.to_string_lossy();
-        if nth > 1 {
-            let args = [
-                "--context",
-                plan.name,
-                "controller",
-                "add",
-                "--listen",
-                &listen,
-                "--dir",
-                &data_dir,
-            ];
-            return self.run(&args).await.map(drop);
+        let mut args = vec!["--context", plan.name, "controller", "add", "--dir", &data_dir];
+        args.extend(["--listen", &listen, "--advertise", &advertise]);
+        self.run(&args).await.map(drop)
+    }
+
+    async fn init(&self, plan: SitePlan, port: u16, store_port: u16, dir: &Path) -> Outcome<()> {
+        let ServerAddresses { listen, advertise } = plan.addresses(port);
+        let store = plan.addresses(store_port);
+        let dir = dir.to_string_lossy();
+        let mut args = vec!["init", "--site", plan.name, "--country", plan.country, "--dir", &dir];
+        args.extend(["--listen", &listen, "--advertise", &advertise]);
+        if plan.subnet.is_some() {
+            args.extend(["--store-listen", &store.listen, "--store-advertise", &store.advertise]);
+            args.extend(["--suspect-peer-after", SUSPECT_PEER_AFTER]);
+        } else {
+            args.push("--no-store");
         }
-        let mut args = vec!["init", "--site", plan.name, "--listen", &listen, "--dir", &data_dir];
-        args.extend(["--country", plan.country, "--no-store"]);
         // The jobs write to the demo's directory, and the demo also runs without root.
         args.extend(["--run-as", "agent", "--guests", "any"]);
         match plan.gpu_kind {
@@ -328,7 +389,9 @@ impl Workspace {
         let data_dir = self.dir.join(plan.name).join(&node);
         let data_dir = data_dir.to_string_lossy();
         let mut args = vec!["run", "--token-file", "-", "--dir", &data_dir];
-        args.extend(["--address", "127.0.0.1", "--listen", "127.0.0.1:0"]);
+        let address = plan.ip().to_string();
+        let listen = format!("{address}:0");
+        args.extend(["--address", &address, "--listen", &listen]);
         let gpus = gpus::of_node(self, plan, nth)?;
         args.extend(gpus.args.iter().map(String::as_str));
         let name = format!("{}-{node}", plan.name);
@@ -390,26 +453,30 @@ pub(crate) async fn stop(env: &Env, sites: &mut [Site]) {
 }
 
 /// Fails if a process has exited unexpectedly.
-pub(crate) fn check_alive(sites: &mut [Site]) -> Outcome<()> {
-    let mut all = sites.iter_mut().flat_map(|site| &mut site.processes);
-    all.try_for_each(|process| process.check_running())
+pub(crate) fn check_alive(sites: &[Site]) -> Outcome<()> {
+    sites.iter().flat_map(Site::all_processes).try_for_each(Process::check_running)
 }
 
 fn exit_failure(process: &Process) -> Failure {
     let text = fs::read_to_string(&process.log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     let last = lines.get(lines.len().saturating_sub(LOG_LINES_SHOWN)..).unwrap_or_default();
-    let message = format!("{} ended by itself:\n{}", process.name, last.join("\n"));
+    let message = format!("{} exited unexpectedly:\n{}", process.name, last.join("\n"));
     Failure::internal(message)
 }
 
-/// An unused port on the loopback interface.
-fn free_address(env: &Env) -> Outcome<SocketAddr> {
+/// Ports that are unused at the site's address.
+fn free_ports(env: &Env, plan: SitePlan, count: usize) -> Outcome<Vec<u16>> {
+    let mut ports = Vec::new();
     for _ in 0..PORT_TRIES {
         let drawn = u16::try_from(env.random_u64() % u64::from(PORTS)).unwrap_or_default();
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT_FIRST + drawn));
-        if env.sockets.bind(address).is_ok() && TcpListener::bind(address).is_ok() {
-            return Ok(address);
+        let address = SocketAddr::from((plan.ip(), PORT_FIRST + drawn));
+        let is_free = env.sockets.bind(address).is_ok() && TcpListener::bind(address).is_ok();
+        if is_free && !ports.contains(&address.port()) {
+            ports.push(address.port());
+        }
+        if ports.len() == count {
+            return Ok(ports);
         }
     }
     Err(Failure::new(FaultCode::Busy, "no free port was found on the loopback interface"))

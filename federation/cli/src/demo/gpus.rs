@@ -33,7 +33,7 @@ const FAULT: &str = "[[gpu.fault]]\nkind = \"flaky-sm\"\nunit = \"tensor\"\nsm =
 /// How long it may take until all GPUs have a verdict, on a busy machine.
 const VERDICTS_SPAN: Millis = Millis(600_000);
 /// The minimum interval between two progress lines.
-const PROGRESS_INTERVAL: Millis = Millis(2_000);
+const PROGRESS_INTERVAL: Millis = Millis(5_000);
 /// Maximum number of GPUs that an error lists.
 const NAMED_MAX: usize = 6;
 
@@ -70,7 +70,7 @@ pub(crate) fn stage(workspace: &Workspace) -> Outcome<()> {
     }
     let message = format!("{} has no emulator of GPUs", agent.display());
     Err(Failure::new(FaultCode::VersionMismatch, message)
-        .with_hint("it is of another release: build or install both programs together"))
+        .with_hint("it has another version: build or install both programs together"))
 }
 
 fn libraries(workspace: &Workspace) -> PathBuf {
@@ -224,7 +224,7 @@ pub(crate) fn json(gpus: &[SeenGpu]) -> Value {
 /// Waits until every GPU has a verdict, and returns the GPUs.
 pub(crate) async fn await_verdicts(
     app: &App,
-    sites: &mut [Site],
+    sites: &[Site],
     clients: &mut [(&'static str, &mut Client)],
     progress: &dyn Fn(&str),
 ) -> Outcome<Vec<SeenGpu>> {
@@ -237,8 +237,8 @@ pub(crate) async fn await_verdicts(
         let seen = list(clients).await?;
         let proven = count(&seen, Admission::Proven);
         let out = count(&seen, Admission::Out);
-        let text = format!("burning in: {proven} of {expected} proven");
-        screen.show(app, if out > 0 { format!("{text}, {out} found bad") } else { text }, progress);
+        let text = format!("burn-in: {proven} of {expected} passed");
+        screen.show(app, if out > 0 { format!("{text}, {out} failed") } else { text }, progress);
         if seen.len() == expected && count(&seen, Admission::Open) == 0 {
             screen.end();
             return Ok(seen);
@@ -279,7 +279,7 @@ struct BurnInScreen {
 
 impl BurnInScreen {
     fn new(app: &App) -> Self {
-        let style = ProgressStyle::with_template("  {msg}");
+        let style = ProgressStyle::with_template("      {msg}");
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
         let is_terminal = app.terminal().is_stderr;
         Self { bar: is_terminal.then(|| ProgressBar::new(1).with_style(style)), last_printed: None }

@@ -17,6 +17,8 @@ const SUM_LAST: u64 = 300_000;
 const PRIMES_SPAN: u64 = 8_000;
 /// Starts among which the longest Collatz sequence is sought.
 const COLLATZ_LAST: u64 = 15_000;
+/// The name of the job that runs until it is cancelled.
+pub(super) const SERVICE: &str = "fleet-api";
 /// Tasks on each node of a gang.
 const GANG_TASKS: u32 = 2;
 
@@ -132,12 +134,13 @@ pub(super) fn plans() -> Vec<JobPlan> {
         nodes: 1,
         gpus_per_node: 8,
         array: 1,
-        seconds: 4,
+        seconds: 1,
         may_spill: true,
     };
-    // It stays at home and takes one GPU there, so that no gang of two nodes fits beside it.
+    // It takes one GPU of each node at home, so that no job for a whole node fits there.
     let service = JobPlan {
-        name: "fleet-api",
+        name: SERVICE,
+        nodes: 2,
         class: "service",
         work: Work::Serve,
         gpus_per_node: 1,
@@ -157,10 +160,9 @@ pub(super) fn plans() -> Vec<JobPlan> {
             work: Work::Primes,
             gpus_per_node: 1,
             array: 6,
-            seconds: 2,
             ..gang
         },
-        JobPlan { name: "protein", work: Work::Collatz, gpus_per_node: 4, seconds: 2, ..gang },
+        JobPlan { name: "protein", work: Work::Collatz, gpus_per_node: 4, ..gang },
         JobPlan { name: "speech-c", ..language },
         JobPlan { name: "speech-d", ..language },
     ]
@@ -207,7 +209,7 @@ spec:
     command: |{STAMP}
       {whole}
     env: {{WITNESS: {witness}}}
-  time: {{limit: 2m, grace: 5s}}
+  time: {{limit: 1h, grace: 5s}}
   placement: {{spill: {may_spill}}}
 "
         )
@@ -221,24 +223,31 @@ pub(crate) struct Submitted {
     pub(super) plan: JobPlan,
 }
 
-/// Submits all job files at a site, with the command that a tenant would use.
-pub(crate) async fn submit(workspace: &Workspace, site: &str) -> Outcome<Vec<Submitted>> {
-    let mut all = Vec::new();
-    for plan in plans() {
-        let path = workspace.dir.join("jobs").join(format!("{}.yaml", plan.name));
+/// Writes job files into a directory of the workspace, and submits them with one command.
+pub(super) async fn submit(
+    workspace: &Workspace,
+    dir: &Path,
+    plans: &[JobPlan],
+) -> Outcome<Vec<Submitted>> {
+    let mut files = Vec::new();
+    for plan in plans {
+        let path = workspace.dir.join(dir).join(format!("{}.yaml", plan.name));
         let text = plan.text(&witness(workspace));
         fs::write(&path, text).map_err(|error| Failure::file("write", &path, &error))?;
-        let path = path.to_string_lossy();
-        let stdout = workspace.run(&["--context", site, "job", "run", &path, "-o", "name"]).await?;
-        for line in stdout.lines() {
-            let id = line.parse().map_err(|_| {
-                let message = format!("`federation job run` printed `{line}`, which is no id");
-                Failure::internal(message)
-            })?;
-            all.push(Submitted { id, plan });
-        }
+        files.push(path.to_string_lossy().into_owned());
     }
-    Ok(all)
+    let mut args = vec!["job", "run", "-o", "name"];
+    args.extend(files.iter().map(String::as_str));
+    let stdout = workspace.run(&args).await?;
+    // The ids are printed in the order of the files, with one for each element of an array.
+    let elements = plans.iter().flat_map(|plan| (0..plan.array).map(move |_| *plan));
+    let jobs = stdout.lines().zip(elements);
+    jobs.map(|(line, plan)| Ok(Submitted { id: parse_id(line)?, plan })).collect()
+}
+
+pub(super) fn parse_id(line: &str) -> Outcome<JobId> {
+    let message = format!("`federation job run` printed `{line}` instead of a job id");
+    line.parse().map_err(|_| Failure::internal(message))
 }
 
 /// The file in which the tasks of both sites record their start and end.

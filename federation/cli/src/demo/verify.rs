@@ -1,6 +1,7 @@
 //! Checks Spillway's guarantees against what the demo's jobs and controllers reported. Does no I/O.
 
 mod gpus;
+pub(super) mod training;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -10,6 +11,7 @@ use specs::wire::client::{JobState, JobView};
 
 use super::gpus::{SeenGpu, SickGpu};
 use super::jobs::{Submitted, Work};
+use training::TrainingFindings;
 
 /// Minimum number of jobs that must have run at the host.
 const SPILLED_MIN: usize = 4;
@@ -83,6 +85,7 @@ pub(crate) struct Drawn {
 pub(crate) struct DemoFindings {
     /// How each job ended.
     pub(super) jobs: Vec<(Submitted, JobView)>,
+    pub(super) training: Option<TrainingFindings>,
     /// The stdout of each task by job and rank, fetched through the home.
     pub(super) logs: BTreeMap<(JobId, u32), String>,
     /// The contents of the witness file.
@@ -120,7 +123,7 @@ pub(crate) fn is_spilled(view: &JobView) -> bool {
 
 /// Runs all checks, in the order in which they are printed.
 pub(crate) fn judge(seen: &DemoFindings) -> Vec<Check> {
-    vec![
+    let mut checks = vec![
         gpus::sick_is_out(seen),
         gpus::others_are_proven(seen),
         endings(seen),
@@ -133,7 +136,9 @@ pub(crate) fn judge(seen: &DemoFindings) -> Vec<Check> {
         drew_on_grants(seen),
         gpus::verified_at_home(seen),
         returned(seen),
-    ]
+    ];
+    checks.extend(training::judge(seen));
+    checks
 }
 
 fn check(name: &'static str, faults: &[String], good: String) -> Check {

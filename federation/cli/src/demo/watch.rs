@@ -1,212 +1,161 @@
-//! Shows the demo's jobs while they run, and samples the grants meanwhile.
+//! Waits for the demo's jobs, and collects the observations that the checks use.
 
-use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use serde_json::Value;
+use std::fs;
+
 use specs::fault::FaultCode;
-use specs::unit::{Millis, Timestamp};
-use specs::wire::client::{Empty, GrantViews, JobState, JobView};
+use specs::id::{Epoch, JobId};
+use specs::unit::Millis;
+use specs::wire::agent::LogStream;
+use specs::wire::client::{Empty, GrantViews, JobView, LoanViews};
 use specs::wire::method::Method;
 
 use super::cluster::{POLL_INTERVAL, Site, Workspace, check_alive};
-use super::jobs::{Submitted, Work};
-use super::verify::{DemoFindings, Drawn, is_spilled};
-use crate::app::App;
+use super::gpus;
+use super::jobs::{self, Submitted};
+use super::sites::client_of;
+use super::verify::{DemoFindings, Drawn, training};
 use crate::client::Client;
-use crate::demo;
 use crate::error::{Failure, Outcome};
 use crate::job::list::{ListQuery, read};
-use crate::job::view::state_text;
-use crate::output::{CellStyle, Item, Listed, joined, note, span};
+use crate::job::logs::{self, Source};
+use crate::output::span;
 
-/// How long all jobs may take.
-const JOBS_SPAN: Millis = Millis(300_000);
+/// How long a job may take to reach a state.
+const JOB_TIMEOUT: Millis = Millis(180_000);
+/// How long loans may take to be returned after all jobs have ended.
+const RETURN_TIMEOUT: Millis = Millis(60_000);
 /// Maximum number of jobs in one listing.
 const LIST_MAX: u32 = 1_000;
 
-/// A job's name, with its index if it is an element of an array.
-pub(crate) fn name_of(view: &JobView) -> String {
-    if view.spec.array > 1 {
-        return format!("{}[{}]", view.spec.name(), view.array_index);
-    }
-    view.spec.name().to_owned()
+pub(super) struct Watcher<'a> {
+    pub(super) workspace: &'a Workspace,
+    pub(super) home: Client,
+    pub(super) sites: &'a [Site],
+    pub(super) seen: &'a mut DemoFindings,
 }
 
-fn place_of(view: &JobView) -> String {
-    match &view.host {
-        Some(host) if is_spilled(view) => format!("{host} ← spilled, on {}", joined(&view.nodes)),
-        Some(host) => format!("{host}, on {}", joined(&view.nodes)),
-        None => String::new(),
+impl Watcher<'_> {
+    /// Waits until a job has the state that `wanted` names, and samples the grants meanwhile.
+    pub(super) async fn await_job(
+        &mut self,
+        id: JobId,
+        wanted: &str,
+        is_wanted: impl Fn(&JobView) -> bool,
+    ) -> Outcome<JobView> {
+        let env = &self.workspace.env;
+        let deadline = env.clock.now().after(JOB_TIMEOUT);
+        loop {
+            check_alive(self.sites)?;
+            self.sample_grants().await?;
+            let query = ListQuery { limit: LIST_MAX, ..ListQuery::default() };
+            let views = read(&mut self.home, &query).await?;
+            let Some(view) = views.jobs.into_iter().find(|view| view.id == id) else {
+                return Err(Failure::internal(format!("job {id} was submitted and is not listed")));
+            };
+            if is_wanted(&view) {
+                return Ok(view);
+            }
+            if view.state.is_terminal() || env.clock.now() >= deadline {
+                let JobView { spec, state, reason, .. } = &view;
+                let message = format!("{} is {state} instead of {wanted}: {reason}", spec.name());
+                return Err(Failure::new(FaultCode::Timeout, message));
+            }
+            env.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The number of steps that the training job has recorded.
+    pub(super) fn training_steps(&self) -> Outcome<usize> {
+        self.witness().map(|witness| training::count_steps(&witness))
+    }
+
+    pub(super) async fn await_training_steps(&self, steps: usize) -> Outcome<()> {
+        let env = &self.workspace.env;
+        let deadline = env.clock.now().after(JOB_TIMEOUT);
+        while self.training_steps()? < steps {
+            if env.clock.now() >= deadline {
+                let message = format!("the training job made no step in {}", span(JOB_TIMEOUT));
+                return Err(Failure::new(FaultCode::Timeout, message));
+            }
+            env.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Fetches the logs, the GPUs and the loans after all jobs have ended.
+    pub(super) async fn gather(&mut self) -> Outcome<()> {
+        let Self { workspace, home, seen, .. } = self;
+        for (job, view) in &seen.jobs {
+            for rank in 0..job.plan.world() {
+                let log = whole_log(home, *job, view, rank).await?;
+                seen.logs.insert((job.id, rank), log);
+            }
+        }
+        let mut host = client_of(workspace, seen.host)?;
+        seen.gpus = gpus::list(&mut [(seen.home, &mut *home), (seen.host, &mut host)]).await?;
+        host.close().await;
+        self.seen.witness = self.witness()?;
+        let env = &self.workspace.env;
+        let deadline = env.clock.now().after(RETURN_TIMEOUT);
+        loop {
+            let views: LoanViews = self.home.read(Method::LoanList, &Empty {}).await?;
+            self.seen.loans_left = views.loans.len();
+            if views.loans.is_empty() || env.clock.now() >= deadline {
+                return Ok(());
+            }
+            env.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn witness(&self) -> Outcome<String> {
+        let path = jobs::witness(self.workspace);
+        fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))
+    }
+
+    async fn sample_grants(&mut self) -> Outcome<()> {
+        let seen = &mut *self.seen;
+        let views: GrantViews = self.home.read(Method::GrantList, &Empty {}).await?;
+        let mut granted = 0;
+        let mut drawn = 0;
+        let mut verified = 0;
+        for grant in views.grants.iter().filter(|grant| grant.home.as_str() == seen.home) {
+            let now = Drawn {
+                drawn: grant.gpus_used.0,
+                verified: grant.gpus_verified.map_or(0, |gpus| gpus.0),
+            };
+            let most = seen.grants.entry(grant.grant).or_default();
+            most.drawn = most.drawn.max(now.drawn);
+            most.verified = most.verified.max(now.verified);
+            granted += grant.gpus.0;
+            drawn += now.drawn;
+            verified += now.verified;
+        }
+        seen.gpus_granted = seen.gpus_granted.max(granted);
+        seen.gpus_drawn = seen.gpus_drawn.max(drawn);
+        seen.gpus_verified = seen.gpus_verified.max(verified);
+        Ok(())
     }
 }
 
-fn between(from: Timestamp, to: Timestamp) -> String {
-    if from == Timestamp::ZERO || to == Timestamp::ZERO {
-        return "-".to_owned();
-    }
-    let millis = to.minus(from).0;
-    format!("{}.{} s", millis / 1_000, millis % 1_000 / 100)
-}
-
-/// A job in the demo's table.
-pub(crate) struct WatchedJob<'a>(pub(super) &'a JobView);
-
-impl Listed for WatchedJob<'_> {
-    const KIND: &'static str = "Job";
-    const HEADERS: &'static [&'static str] =
-        &["JOB", "GPUS", "STATE", "SITE", "NODES", "EPOCH", "WAITED", "RAN"];
-
-    fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let view = self.0;
-        let site = view.host.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
-        vec![
-            Item::of(name_of(view)),
-            Item::of(view.spec.gpus()),
-            Item::of(state_text(view)),
-            Item::with(if is_spilled(view) { CellStyle::Good } else { CellStyle::Plain }, site),
-            Item::of(joined(&view.nodes)),
-            Item::of(view.epoch),
-            Item::of(between(view.submitted_at, view.started_at)),
-            Item::of(between(view.started_at, view.finished_at)),
-        ]
-    }
-
-    fn name(&self) -> String {
-        self.0.id.to_string()
-    }
-
-    fn json(&self) -> Value {
-        demo::job_json(self.0)
-    }
-}
-
-/// Follows the jobs until all have ended; cancels the service once all others have. Returns them
-/// in the order in which they were submitted.
-pub(crate) async fn until_ended(
-    app: &App,
-    workspace: &Workspace,
+/// All that a task wrote to stdout.
+async fn whole_log(
     home: &mut Client,
-    sites: &mut [Site],
-    submitted: &[Submitted],
-    seen: &mut DemoFindings,
-) -> Outcome<Vec<JobView>> {
-    let limit = app.env().clock.now().after(JOBS_SPAN);
-    let mut screen = JobScreen::new(app, submitted.len());
-    let mut is_cancelled = false;
-    loop {
-        check_alive(sites)?;
-        sample_grants(home, seen).await?;
-        let views = of_all(home, submitted).await?;
-        screen.show(&views);
-        if views.iter().all(|view| view.state.is_terminal()) {
-            return Ok(views);
-        }
-        if !is_cancelled && only_services_run(submitted, &views) {
-            is_cancelled = true;
-            for (job, view) in submitted.iter().zip(&views) {
-                if !view.state.is_terminal() {
-                    let id = job.id.to_string();
-                    workspace.run(&["--context", seen.home, "job", "cancel", &id]).await?;
-                }
-            }
-        }
-        if app.env().clock.now() >= limit {
-            let late = views.iter().filter(|view| !view.state.is_terminal());
-            let late: Vec<String> =
-                late.map(|view| format!("{} is {}", name_of(view), view.state)).collect();
-            let message = format!("not all jobs ended in {}: {}", span(JOBS_SPAN), late.join(", "));
-            return Err(Failure::new(FaultCode::Timeout, message));
-        }
-        app.env().sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn only_services_run(submitted: &[Submitted], views: &[JobView]) -> bool {
-    submitted.iter().zip(views).all(|(job, view)| match job.plan.work {
-        Work::Serve => view.state == JobState::Running,
-        Work::Sum | Work::Primes | Work::Collatz => view.state.is_terminal(),
-    })
-}
-
-async fn of_all(home: &mut Client, submitted: &[Submitted]) -> Outcome<Vec<JobView>> {
-    let views = read(home, &ListQuery { limit: LIST_MAX, ..ListQuery::default() }).await?;
-    let mut ordered = Vec::new();
-    for job in submitted {
-        let Some(view) = views.jobs.iter().find(|view| view.id == job.id) else {
-            let message = format!("{} was submitted and is not listed", job.plan.name);
-            return Err(Failure::internal(message));
-        };
-        ordered.push(view.clone());
-    }
-    Ok(ordered)
-}
-
-async fn sample_grants(home: &mut Client, seen: &mut DemoFindings) -> Outcome<()> {
-    let views: GrantViews = home.read(Method::GrantList, &Empty {}).await?;
-    let taken = views.grants.iter().filter(|grant| grant.home.as_str() == seen.home);
-    let mut granted = 0;
-    let mut drawn = 0;
-    let mut verified = 0;
-    for grant in taken {
-        let now = Drawn {
-            drawn: grant.gpus_used.0,
-            verified: grant.gpus_verified.map_or(0, |gpus| gpus.0),
-        };
-        let most = seen.grants.entry(grant.grant).or_default();
-        most.drawn = most.drawn.max(now.drawn);
-        most.verified = most.verified.max(now.verified);
-        granted += grant.gpus.0;
-        drawn += now.drawn;
-        verified += now.verified;
-    }
-    seen.gpus_granted = seen.gpus_granted.max(granted);
-    seen.gpus_drawn = seen.gpus_drawn.max(drawn);
-    seen.gpus_verified = seen.gpus_verified.max(verified);
-    Ok(())
-}
-
-/// Shows an updated line for each job on a terminal, otherwise a new line for each change.
-struct JobScreen {
-    bars: Vec<ProgressBar>,
-    last: Vec<String>,
-}
-
-impl JobScreen {
-    fn new(app: &App, jobs: usize) -> Self {
-        let mut bars = Vec::new();
-        if app.terminal().is_stderr {
-            let all = MultiProgress::new();
-            let style = ProgressStyle::with_template("  {prefix:<14} {msg}");
-            let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
-            for _ in 0..jobs {
-                bars.push(all.add(ProgressBar::new(1).with_style(style.clone())));
-            }
-        }
-        Self { bars, last: vec![String::new(); jobs] }
-    }
-
-    fn show(&mut self, views: &[JobView]) {
-        for (nth, (view, last)) in views.iter().zip(&mut self.last).enumerate() {
-            let text = format!(
-                "{:>2} GPUs  {:<13} {}",
-                view.spec.gpus(),
-                state_text(view),
-                place_of(view)
-            );
-            if text == *last {
-                continue;
-            }
-            match self.bars.get(nth) {
-                Some(bar) => {
-                    bar.set_prefix(name_of(view));
-                    if view.state.is_terminal() {
-                        bar.finish_with_message(text.clone());
-                    } else {
-                        bar.set_message(text.clone());
-                    }
-                }
-                None => note(&format!("  {:<14} {text}", name_of(view))),
-            }
-            *last = text;
+    job: Submitted,
+    view: &JobView,
+    rank: u32,
+) -> Outcome<String> {
+    let tasks = job.plan.tasks_per_node();
+    let node_rank = rank / tasks;
+    let task = rank % tasks;
+    let source = Source { job: job.id, node_rank, task, stream: LogStream::Stdout };
+    let mut bytes = Vec::new();
+    while view.epoch > Epoch(0) {
+        let offset = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        let chunk = logs::fetch(home, source, view.epoch, offset, Millis::ZERO).await?;
+        bytes.extend_from_slice(&chunk.data.0);
+        if chunk.end || chunk.data.0.is_empty() {
+            break;
         }
     }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -13,7 +13,7 @@ use super::row::{BenchRow, DISTURBED, LOST, REPEATED};
 use super::site::HollowSite;
 use super::usage::{processor_time, resident_kib};
 use crate::demo::cluster::Process;
-use crate::demo::join;
+use crate::demo::{HOME, HOST, sites};
 use crate::error::{Failure, Outcome};
 
 pub(super) const READY_NODES: &str = "spillway_agents{state=\"ready\"}";
@@ -128,7 +128,7 @@ pub(super) async fn spill(home: &HollowSite, host: &HollowSite, span: Millis) ->
     let jobs = home.gpus();
     submit(home, jobs, ENDLESS).await?;
     home.wait_for_running(jobs).await?;
-    join(&home.workspace).await?;
+    sites::join(&home.workspace, HOME.name, HOST.name).await?.close().await;
     let before = host.status().await?;
     let begun = home.now();
     submit(home, jobs, ENDLESS).await?;

@@ -28,6 +28,7 @@ const MAIN: SitePlan = SitePlan {
     nodes: 0,
     gpu_kind: Gpus::Emulated { sick: None },
     lend: Some("all=160000"),
+    subnet: None,
     ..super::HOST
 };
 const PEER: SitePlan = SitePlan { name: super::HOME.name, lend: None, ..MAIN };

@@ -19,8 +19,8 @@ use tokio::net::UnixStream;
 
 use super::usage::Scrape;
 use crate::client::Client;
-use crate::demo::client_of;
 use crate::demo::cluster::{Process, SitePlan, Workspace};
+use crate::demo::sites::client_of;
 use crate::error::{Failure, Outcome};
 
 pub(super) const GPUS_PER_NODE: u32 = 8;
