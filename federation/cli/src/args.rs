@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::access::audit::AuditCommand;
@@ -16,8 +16,10 @@ use crate::controller::doctor::DoctorArgs;
 use crate::controller::init::InitArgs;
 use crate::controller::serve::ServeArgs;
 use crate::controller::upgrade::UpgradeCommand;
+use crate::demo::router::RouterArgs;
 use crate::demo::{BenchArgs, DemoArgs};
 use crate::gpu::GpuCommand;
+use crate::help;
 use crate::job::JobCommand;
 use crate::node::NodeCommand;
 use crate::options::{FormatArgs, Global};
@@ -30,9 +32,9 @@ use crate::site::lending::{ListCommand, LoanCommand};
 use crate::site::peering::{InviteArgs, JoinArgs};
 use crate::store::StoreCommand;
 
-/// Run GPU jobs on a site and, when it is full, on the sites that lend to it.
-#[derive(Debug, Parser)]
-#[command(name = "federation", version, max_term_width = 100, after_help = EXIT_CODES)]
+/// Run GPU jobs at your site and, when it is full, at the sites that lend GPUs to it.
+#[derive(Debug, Args)]
+#[command(version, max_term_width = 100, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -40,92 +42,118 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
+impl CommandFactory for Cli {
+    fn command() -> clap::Command {
+        help::organise(Self::augment_args(clap::Command::new("federation")))
+    }
+
+    fn command_for_update() -> clap::Command {
+        Self::command()
+    }
+}
+
+impl Parser for Cli {}
+
 const EXIT_CODES: &str = "\
-Exit codes: 0 done; 1 other; 2 usage; 3 not found; 4 not allowed; 5 conflict; 6 unplaceable;
-7 unreachable or timed out, safe to repeat; 8 outcome unknown, repeat with the printed request id.
-`job wait` and `job run --wait` or `--follow` end with the job's own code, through restarts of the
-controllers. If stderr says that the code is not the job's own: 124 time ran out; 125 the job was
-lost, refused or cancelled, its results are lost or wait for space, or its site has not answered for
-an hour. 130 Ctrl-C.";
+Run `federation COMMAND --help` for the options and examples of a command.
+
+Exit codes:
+  0  Success                        5  Conflict with the current state
+  1  Other error                    6  No site can run the job
+  2  Invalid command line or file   7  Unreachable or timed out; safe to retry
+  3  Not found                      8  Outcome unknown; retry with the printed request id
+  4  Not allowed                  130  Interrupted
+
+`job wait`, `job run --wait` and `job run --follow` exit with the job's exit code. They keep waiting
+while controllers restart. If the job has no exit code, they print the reason and exit with 124 after
+a timeout, or with 125: the job was lost, refused or cancelled, its results are lost or wait for
+space, or its site has not answered for an hour.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// See it work: two sites on this machine, jobs that spill from one to the other
+    /// Submit, list, inspect and cancel jobs, and fetch their logs and results
+    #[command(subcommand)]
+    Job(JobCommand),
+    /// Show the number of GPUs at each site, by class
+    Capacity(FormatArgs),
+    /// Manage the credentials with which jobs pull private container images
+    #[command(subcommand)]
+    Registry(RegistryCommand),
+    /// Log in to a site with a one-time token
+    Login(LoginArgs),
+    /// Select the site that commands connect to
+    #[command(subcommand)]
+    Context(ContextCommand),
+    /// Run two sites with emulated GPUs on this machine, and move a job between them
     Demo(DemoArgs),
-    /// Measure start-up, latency, failover and memory on two sites on this machine
+    /// Forward UDP datagrams to the servers of one demo site
+    #[command(hide = true)]
+    DemoRouter(RouterArgs),
+    /// Simulate the scheduling of a job trace on sites that you describe
+    Simulate(Box<SimulateArgs>),
+    /// Compare Spillway's scheduler with published policies on a job trace
+    #[command(subcommand)]
+    Replay(ReplayCommand),
+    /// Measure start-up, latency, failover and memory of two sites on this machine
     Bench(BenchArgs),
-    /// Found a site: its keys, its first controller and a context for its administrator
+    /// Create a site: its keys, its first controller and the administrator's context
     Init(Box<InitArgs>),
     /// Run a controller
     Serve(ServeArgs),
-    /// The controllers of a site
+    /// Add, list, replace and remove the site's controllers
     #[command(subcommand)]
     Controller(ControllerCommand),
-    /// Write the site's state to a file, while the site goes on
-    Backup(BackupArgs),
-    /// Found the site's group again from a backup, when no majority of it is left
-    Restore(Box<RestoreArgs>),
-    /// Look for what is wrong with the controllers, and say what to do; changes nothing
-    Doctor(DoctorArgs),
-    /// Which versions the controllers know, and raising that of the site
+    /// Enroll, list, drain and remove the machines that run jobs
     #[command(subcommand)]
-    Upgrade(UpgradeCommand),
+    Node(NodeCommand),
+    /// Show the health of GPUs, and take them out of service or return them
+    #[command(subcommand)]
+    Gpu(GpuCommand),
+    /// Manage the servers that store the uploads, checkpoints and results of jobs
+    #[command(subcommand)]
+    Store(StoreCommand),
     /// Print a one-time token with which another site joins this one
     Invite(InviteArgs),
     /// Join the site that issued a token
     Join(JoinArgs),
-    /// The sites that this one knows
+    /// List this site and its peers, and configure lending and placement
     #[command(subcommand)]
     Site(SiteCommand),
-    /// The machines of a site
-    #[command(subcommand)]
-    Node(NodeCommand),
-    /// The processes that hold the files of a site's jobs
-    #[command(subcommand)]
-    Store(StoreCommand),
-    /// The GPUs of a site, and what is known of their health
-    #[command(subcommand)]
-    Gpu(GpuCommand),
-    /// How many GPUs of which class each site has
-    Capacity(FormatArgs),
-    /// Capacity promised between sites
-    #[command(subcommand)]
-    Grant(ListCommand),
-    /// Jobs that run at another site than their home
+    /// List or recall jobs that run on another site's GPUs
     #[command(subcommand)]
     Loan(LoanCommand),
-    /// How many GPUs organisations, projects and users may hold
+    /// List the GPUs that one site has set aside for another
     #[command(subcommand)]
-    Quota(QuotaCommand),
-    /// Nodes that are an account's alone for a time
-    #[command(subcommand)]
-    Reservation(ReservationCommand),
-    /// Jobs
-    #[command(subcommand)]
-    Job(JobCommand),
-    /// Logins with which jobs pull private container images
-    #[command(subcommand)]
-    Registry(RegistryCommand),
-    /// The users of a site, their roles, keys and tokens
+    Grant(ListCommand),
+    /// Manage users, their roles, keys and tokens
     #[command(subcommand)]
     User(UserCommand),
-    /// Create a context from a one-time token
-    Login(LoginArgs),
-    /// The record of all changes, refusals and reads of secrets
+    /// Limit the GPUs that organisations, projects and users can use
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+    /// Reserve nodes for an account
+    #[command(subcommand)]
+    Reservation(ReservationCommand),
+    /// Read and verify the log of changes, denied requests and reads of secrets
     #[command(subcommand)]
     Audit(AuditCommand),
-    /// What if: jobs of trace files on sites that you make up, with this very planner, in virtual time
-    Simulate(Box<SimulateArgs>),
-    /// Replay published scheduling protocols on trace files, with the published policies and ours
+    /// Diagnose problems of the site and suggest fixes; changes nothing
+    Doctor(DoctorArgs),
+    /// Save the state of a running site to a file
+    Backup(BackupArgs),
+    /// Restore a site from a backup after the loss of most of its controllers
+    Restore(Box<RestoreArgs>),
+    /// Show or finalize an upgrade
     #[command(subcommand)]
-    Replay(ReplayCommand),
-    /// Which site commands talk to
-    #[command(subcommand)]
-    Context(ContextCommand),
-    /// Print the completion script of a shell
-    Completion { shell: Shell },
-    /// Write a page of the manual for each command into a folder, for `man`
+    Upgrade(UpgradeCommand),
+    /// Print a shell completion script
+    Completion {
+        /// The shell that reads the script
+        shell: Shell,
+    },
+    /// Write a man page for each command
     Manual {
+        /// The directory for the pages
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
@@ -135,8 +163,6 @@ pub(crate) enum Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
     use crate::controller::args::parse_lend;
     use crate::options::parse_span;

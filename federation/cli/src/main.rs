@@ -21,6 +21,7 @@ mod controller;
 mod demo;
 mod error;
 mod gpu;
+mod help;
 mod input_file;
 mod job;
 #[cfg(test)]
@@ -66,7 +67,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const LOG_VARIABLE: &str = "SPILLWAY_LOG";
 
 fn main() -> ExitCode {
-    let line = job::input::protect_script_arguments(env::args_os().collect());
+    let line = job::input::mark_operands(env::args_os().collect());
     let Cli { global, command } =
         flag_file::parse_from(line).unwrap_or_else(|error| exit_with(&error));
     let is_stdout = io::stdout().is_terminal();
@@ -191,6 +192,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
     match command {
         Command::Demo(args) => Box::pin(demo::run(app, args)).await,
         Command::Bench(args) => Box::pin(demo::measure(app, args)).await,
+        Command::DemoRouter(args) => demo::router::run(app, args).await,
         Command::Init(args) => init::run(app, *args),
         Command::Serve(args) => serve::run(app, args).await,
         Command::Controller(command) => controller::run(app, command).await,

@@ -15,6 +15,9 @@ use crate::error::{Failure, Outcome};
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Job options (they override a job file)")]
 pub(crate) struct JobFlags {
+    /// Set by `mark_operands` for the words after `--`.
+    #[arg(long, hide = true)]
+    pub(crate) operands_are_command: bool,
     /// The job's name [default for a script: its file name]
     #[arg(long, short = 'J', alias = "job-name")]
     pub(crate) name: Option<JobName>,
@@ -167,10 +170,6 @@ impl JobFlags {
 
     pub(crate) fn has_upload(&self) -> bool {
         self.upload.is_some()
-    }
-
-    pub(crate) fn has_image(&self) -> bool {
-        self.image.is_some()
     }
 
     /// Adds the variables of `--export ALL`. Their values are literal, so the checks for mistakes

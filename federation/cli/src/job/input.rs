@@ -1,6 +1,9 @@
-//! The operands of `job run` and `job check`: job files, or one script with its arguments.
+//! The operands of `job run` and `job check`: job files, or one script or command with its
+//! arguments.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
@@ -23,19 +26,35 @@ const OPERANDS: &str = "files";
 /// Flags that are probably misplaced if they follow a script.
 const OWN_FLAGS: &[&str] = &["--wait", "--follow", "--request-id", "--context"];
 
-/// A job and the file that describes it.
+/// The hidden flag of [`JobFlags`] that marks the operands as a command.
+const COMMAND_FLAG: &str = "--operands-are-command";
+const JOB_FILE_EXTENSIONS: &[&str] = &["yaml", "yml", "json", "toml"];
+const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
+
+/// A job and the file that describes it. For a command, the file is its program.
 pub(crate) struct Input {
     pub(crate) file: PathBuf,
     pub(crate) spec: JobSpec,
 }
 
-/// Inserts `--` before the script of a command line, so that clap leaves the script's arguments
-/// alone. Flags after a job file remain flags. A pipe can be read only once, so it is not examined
-/// here.
-pub(crate) fn protect_script_arguments(mut line: Vec<OsString>) -> Vec<OsString> {
+/// Prepares a command line for clap, which neither reports a `--` nor looks into files.
+///
+/// Inserts `--` before a script, so that its arguments are left alone, and [`COMMAND_FLAG`] before
+/// the `--` of a command. Flags after a job file remain flags. A pipe can be read only once, so it
+/// is not examined here.
+pub(crate) fn mark_operands(mut line: Vec<OsString>) -> Vec<OsString> {
     let Some(first) = first_operand(&line) else { return line };
     let path = Path::new(&line[first]);
-    if line[first - 1] == "--" || path == Path::new("-") || !path.is_file() {
+    if path == Path::new("-") {
+        return line;
+    }
+    if line[first - 1] == "--" {
+        if is_program(path) {
+            line.insert(first - 1, COMMAND_FLAG.into());
+        }
+        return line;
+    }
+    if !path.is_file() {
         return line;
     }
     let text = input_file::read_text(path, FILE_BYTES_MAX);
@@ -45,8 +64,24 @@ pub(crate) fn protect_script_arguments(mut line: Vec<OsString>) -> Vec<OsString>
     line
 }
 
+/// True if `path` names a program for the nodes to find, and not a file to read here.
+fn is_program(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    if JOB_FILE_EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known)) {
+        return false;
+    }
+    if !path.is_file() {
+        return !path.exists() || path.is_dir();
+    }
+    let mut magic = [0; 4];
+    File::open(path).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == ELF_MAGIC
+}
+
 /// Reads the jobs that the operands describe, with one result for each job.
 pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input>> {
+    if flags.operands_are_command {
+        return vec![from_command(operands, flags)];
+    }
     let mut inputs = Vec::new();
     for (index, operand) in operands.iter().enumerate() {
         let file = PathBuf::from(operand);
@@ -58,9 +93,9 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
             }
             Ok(text) => from_job_file(&text, &name, flags)
                 .inspect(|_| super::warnings::print_of_text(&text, &name)),
-            Err(failure) if index == 0 && flags.has_image() && !file.exists() => {
-                Err(failure.with_hint("name a script or a job file; a command goes into either"))
-            }
+            Err(failure) if index == 0 && is_program(&file) => Err(failure.with_hint(format!(
+                "to run it as a command on the nodes, put `--` before it: `federation job run -- {name} …`"
+            ))),
             Err(failure) => Err(failure),
         };
         let spec = spec.and_then(|mut spec| resolve_paths(&mut spec, &file).map(|()| spec));
@@ -92,6 +127,28 @@ fn from_script(
     operands: &[OsString],
     flags: &JobFlags,
 ) -> Outcome<JobSpec> {
+    let script = Script::new(file, text, arguments(operands, "script")?)?;
+    from_words(&script::job_name(&script.file_name), &script.command(), flags)
+}
+
+fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
+    let command = arguments(operands, "command")?;
+    let program = command.first().map_or("", String::as_str);
+    if program.contains(char::is_whitespace) && !program.starts_with(['/', '.']) {
+        let failure = Failure::usage(format!("`{program}` is not the name of a program"));
+        return Err(failure.with_hint("remove the quotes, or use a shell: `-- sh -c '…'`"));
+    }
+    if program.split_once('=').is_some_and(|(name, _)| script::is_shell_identifier(name)) {
+        let failure = Failure::usage("the command begins with a variable, not with a program");
+        return Err(failure.with_hint("set variables with `--env NAME=VALUE` before `--`"));
+    }
+    let file = PathBuf::from(program);
+    let name = script::job_name(&file.file_name().unwrap_or_default().to_string_lossy());
+    from_words(&name, &command, flags).map(|spec| Input { file, spec })
+}
+
+/// Converts the operands to text. `receiver` is what they are passed to.
+fn arguments(operands: &[OsString], receiver: &str) -> Outcome<Vec<String>> {
     let mut arguments = Vec::new();
     for operand in operands {
         let Some(argument) = operand.to_str() else {
@@ -100,17 +157,20 @@ fn from_script(
         };
         if OWN_FLAGS.contains(&argument) {
             note(&format!(
-                "note: {argument} is passed to the script; flags for federation go before the script"
+                "note: {argument} is passed to the {receiver}; flags for federation go before the {receiver}"
             ));
         }
         arguments.push(argument.to_owned());
     }
-    let script = Script::new(file, text, arguments)?;
+    Ok(arguments)
+}
+
+fn from_words(name: &str, command: &[String], flags: &JobFlags) -> Outcome<JobSpec> {
     let tree = json!({
         "apiVersion": API_VERSION,
         "kind": KIND,
-        "metadata": { "name": script.job_name() },
-        "spec": { "run": { "command": script.command() } },
+        "metadata": { "name": name },
+        "spec": { "run": { "command": command } },
     });
     from_tree(tree, flags)
 }

@@ -100,18 +100,17 @@ impl Script {
         command.extend(["-c".to_owned(), self.text.clone()]);
         command
     }
+}
 
-    /// The file name, with `-` in place of the characters that a job name cannot have.
-    pub(crate) fn job_name(&self) -> String {
-        let mut name = String::new();
-        for c in self.file_name.chars().take(NAME_LEN_MAX) {
-            let is_valid =
-                c.is_ascii_alphanumeric() || c == '_' || (c == '.' && !name.ends_with('.'));
-            name.push(if is_valid { c } else { '-' });
-        }
-        let name = name.trim_matches(['-', '.']);
-        if JobName::new(name).is_ok() { name } else { DEFAULT_NAME }.to_owned()
+/// A file name, with `-` in place of the characters that a job name cannot have.
+pub(super) fn job_name(file_name: &str) -> String {
+    let mut name = String::new();
+    for c in file_name.chars().take(NAME_LEN_MAX) {
+        let is_valid = c.is_ascii_alphanumeric() || c == '_' || (c == '.' && !name.ends_with('.'));
+        name.push(if is_valid { c } else { '-' });
     }
+    let name = name.trim_matches(['-', '.']);
+    if JobName::new(name).is_ok() { name } else { DEFAULT_NAME }.to_owned()
 }
 
 /// Starts a script through Bash if the job has variables that `/bin/sh` may drop, such as the
@@ -162,7 +161,7 @@ mod tests {
             (&long, &long[..NAME_LEN_MAX]),
         ];
         for (path, expected) in cases {
-            let name = script(path, "#!/bin/sh\n").unwrap().job_name();
+            let name = job_name(&script(path, "#!/bin/sh\n").unwrap().file_name);
             assert_eq!(JobName::new(&name).unwrap().as_str(), expected);
         }
     }

@@ -17,7 +17,7 @@ fn job(text: &str, arguments: &str) -> Outcome<JobSpec> {
     let file = dir.path().join("train");
     fs::write(&file, text).unwrap();
     let line = format!("federation job run {arguments}").replace("FILE", file.to_str().unwrap());
-    let line = protect_script_arguments(line.split(' ').map(OsString::from).collect());
+    let line = mark_operands(line.split(' ').map(OsString::from).collect());
     let cli = Cli::try_parse_from(line).map_err(|error| Failure::usage(error.to_string()))?;
     let Command::Job(JobCommand::Run(args)) = cli.command else { panic!("not `job run`") };
     read(&args.files, &args.job).remove(0).map(|input| input.spec)
@@ -31,6 +31,33 @@ fn words_after_a_script_are_its_arguments() {
         assert_eq!(script.arguments, ["--gpus", "4", "", "-h", "--", "--lr=0.1"]);
         assert_eq!(spec.gpus_per_node, GpuCount(2));
         assert_eq!(spec.name(), "train");
+    }
+}
+
+#[test]
+fn words_after_two_dashes_are_a_command_unless_they_name_a_script_or_job_file() {
+    let spec = job(SCRIPT, "--gpus 2 -- python train.py --gpus 4 -- -h").unwrap();
+    assert_eq!(spec.command, ["python", "train.py", "--gpus", "4", "--", "-h"]);
+    assert_eq!(spec.gpus_per_node, GpuCount(2));
+    assert_eq!(spec.name(), "python");
+    // A local executable and a directory of the program's name are not read.
+    assert_eq!(job(SCRIPT, "-- /bin/sh -c true").unwrap().command, ["/bin/sh", "-c", "true"]);
+    assert_eq!(job(SCRIPT, "-- src").unwrap().command, ["src"]);
+    assert_eq!(job(JOB_FILE, "-- FILE").unwrap().command, ["x"]);
+    assert!(job(SCRIPT, "-- missing.YAML").unwrap_err().message().contains("cannot read"));
+}
+
+#[test]
+fn a_malformed_command_is_refused_with_a_hint() {
+    let hints = [
+        ("python train.py", "put `--` before it"),
+        ("/bin/sh", "put `--` before it"),
+        ("-- python\ttrain.py", "remove the quotes"),
+        ("-- RATE=0.1 python", "--env NAME=VALUE"),
+    ];
+    for (arguments, hint) in hints {
+        let failure = format!("{:?}", job(SCRIPT, arguments).unwrap_err());
+        assert!(failure.contains(hint), "{arguments}: {failure}");
     }
 }
 
