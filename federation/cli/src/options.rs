@@ -10,28 +10,29 @@ use specs::unit::{GpuCount, Millis};
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// Which context of the configuration to use
+    /// The context (saved site and credentials) to use instead of the current one
     #[arg(long, global = true, env = "SPILLWAY_CONTEXT", value_name = "NAME")]
     pub(crate) context: Option<String>,
-    /// Ask these controllers instead of the context's
+    /// Connect to these controllers instead of the context's
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
     pub(crate) server: Vec<String>,
-    /// How long to try [default: 15s]; with `job wait`, `--wait` and `--follow`, how long to wait
+    /// How long to wait for a response [default: 15s]; with `job wait`, `--wait` and `--follow`,
+    /// how long to wait for completion
     #[arg(long, global = true, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) timeout: Option<Millis>,
-    /// Answer from one controller's copy, which may be outdated
+    /// Read from any reachable controller, even without a leader; the data may be outdated
     #[arg(long, global = true)]
     pub(crate) stale: bool,
-    /// The configuration [default: ~/.config/spillway/config.toml]
+    /// The configuration file [default: ~/.config/spillway/config.toml]
     #[arg(long, global = true, env = "SPILLWAY_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people; not stable
+    /// A table for reading; its layout may change
     Table,
-    /// For programs; stable
+    /// JSON for scripts; its keys are stable
     Json,
     /// Names or ids only
     Name,
@@ -39,7 +40,7 @@ pub(crate) enum Format {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct FormatArgs {
-    /// How to print
+    /// Output format
     #[arg(
         short = 'o',
         long = "output",
@@ -48,7 +49,7 @@ pub(crate) struct FormatArgs {
         value_name = "FORMAT"
     )]
     pub(crate) format: Format,
-    /// Leave out a table's first line
+    /// Omit the table's header row
     #[arg(long)]
     pub(crate) no_headers: bool,
 }

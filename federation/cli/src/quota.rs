@@ -308,22 +308,23 @@ fn count_json(count: &ClassCount) -> Value {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// List the accounts: what each may hold, holds and held lately
+    /// List the accounts with their limits, current use and recent use
     #[command(visible_alias = "list")]
     Ls {
-        /// List the Unix user ids that accounts of peers have here; for users who see all accounts
+        /// List the Unix user ids that accounts of peers have at this site; needs access to all
+        /// accounts
         #[arg(long)]
         guests: bool,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Show an account, with the priorities that accounts above it leave to its jobs
+    /// Show an account's limits, use and allowed job priorities
     Show {
         account: AccountId,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Set what an account, and all accounts below it, may hold at this site and its peers
+    /// Set the limits of an account and its subaccounts, across this site and its peers
     Set(QuotaSetArgs),
     /// Remove an account's own limits, or purge the account
     #[command(visible_alias = "remove")]
@@ -343,40 +344,40 @@ pub(crate) enum QuotaCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct QuotaSetArgs {
-    /// Names with `/` between, the largest first: `acme/vision/ada`
+    /// The account's path, such as `acme/vision/ada`
     pub(crate) account: AccountId,
-    /// The class of GPUs that is meant [default: all together]
+    /// The GPU class that the limits apply to [default: all classes together]
     #[arg(long, value_name = "CLASS")]
     pub(crate) class: Option<GpuClass>,
-    /// Never more than this
+    /// Most GPUs that the account may use at once
     #[arg(long, value_parser = parse_gpus, value_name = "GPUS")]
     pub(crate) max: Option<GpuCount>,
-    /// GPUs guaranteed to the account: while it holds fewer, its jobs go before those of accounts above their
-    /// guarantee
+    /// GPUs guaranteed to the account: while it uses fewer, its jobs go before those of accounts
+    /// above their guarantee
     #[arg(long, value_parser = parse_gpus, value_name = "GPUS")]
     pub(crate) guaranteed: Option<GpuCount>,
-    /// Take the limit of that class away
+    /// Remove the GPU limit for the class
     #[arg(long, conflicts_with_all = ["max", "guaranteed"])]
     pub(crate) no_limit: bool,
-    /// Most CPUs that its jobs without GPUs hold together
+    /// Most CPUs that the account's CPU-only jobs may use at once
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<u32>,
-    /// Take the limit of CPUs away
+    /// Remove the CPU limit
     #[arg(long, conflicts_with = "cpus")]
     pub(crate) no_cpu_limit: bool,
-    /// Most space that the files of its jobs take in this site's stores, such as `2Ti`
+    /// Most space that the account's files may use in this site's stores, such as `2Ti`
     #[arg(long, value_parser = parse_bytes, value_name = "SIZE")]
     pub(crate) storage: Option<u64>,
-    /// Take the limit of space away
+    /// Remove the storage limit
     #[arg(long, conflicts_with = "storage")]
     pub(crate) no_storage_limit: bool,
-    /// Its share beside its siblings [default: 1]
+    /// The account's fair-share weight, relative to its sibling accounts [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     pub(crate) weight: Option<u32>,
-    /// Highest priority that new jobs of the account, and of those below it, may have; 100 for no limit
+    /// Highest priority of new jobs of the account and its subaccounts; 100 for no limit
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "N")]
     pub(crate) priority_max: Option<u32>,
-    /// Priority of new jobs that name none [default: that of the account above, or 50]
+    /// Priority of new jobs that set none [default: that of the parent account, or 50]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "N")]
     pub(crate) priority_default: Option<u32>,
 }

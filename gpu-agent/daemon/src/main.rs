@@ -66,15 +66,16 @@ enum Command {
     /// Accepts the flags of `run`. Without --config and --dir, it reads /etc/spillway/agent.toml. Exit code: 0 if the
     /// machine is ready, 1 if jobs would fail, 2 for invalid settings.
     Check(Box<CheckArgs>),
-    /// Shows which GPUs this machine has.
+    /// Lists this machine's GPUs.
     Inventory {
         #[command(flatten)]
         declare: DeclareArgs,
         #[arg(short, long, value_enum, default_value_t = Format::Table)]
         output: Format,
     },
-    /// Takes this machine out of its site: its agent ends, and its jobs begin again elsewhere, without losing a retry.
-    /// Nothing starts here until the agent is started again. To restart an agent, stop and start it: its jobs run on.
+    /// Takes this machine out of service: stops the agent, and requeues its jobs without using a
+    /// retry. No job starts here until the agent is started again. To restart an agent, just stop
+    /// and start it: its jobs keep running.
     Leave {
         /// The directory of the agent. The default is `dir` in /etc/spillway/agent.toml, or /var/lib/spillway/agent without
         /// that file.
@@ -84,64 +85,66 @@ enum Command {
         #[arg(long, value_name = "FILE", conflicts_with = "dir")]
         config: Option<PathBuf>,
     },
-    /// Makes GPUs work and says what is wrong with them. Exit code: 0 sound, 1 a fault was found,
-    /// 2 wrong usage, 3 no GPU, 4 it could not be judged.
+    /// Stress-tests GPUs and reports faults. Exit code: 0 healthy, 1 a fault was found, 2 invalid
+    /// usage, 3 no GPU, 4 inconclusive.
     BurnIn(BurnInArgs),
-    /// Runs the training step on operands that a failing job dumped, twice on every SM, and says
-    /// whether all agree, and on which digest. Exit codes are those of burn-in.
+    /// Reruns a training step that a failing job dumped, twice on every streaming multiprocessor
+    /// (SM), and reports whether the results agree. Exit codes are those of burn-in.
     Replay(ReplayArgs),
-    /// Writes libraries that stand in for the driver's into a folder, to try all of this without a GPU.
+    /// Writes emulated NVIDIA driver libraries into a folder, to try Spillway without a GPU.
     Emulator {
-        /// Programs find them there with LD_LIBRARY_PATH; SPILLWAY_EMULATOR names the file that says which
-        /// GPUs there are.
+        /// The folder to write. Add it to LD_LIBRARY_PATH, and set SPILLWAY_EMULATOR to a file that
+        /// describes the GPUs.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Plays many nodes in one process, to test a site at its real size. Jobs and GPUs are simulated.
+    /// Simulates many nodes in one process, to test a site at full scale. Jobs and GPUs are
+    /// simulated too.
     Hollow(HollowArgs),
-    /// Disconnects, kills or restarts hollow nodes, or makes them sick, and prints their status as JSON.
+    /// Disconnects, kills or restarts simulated (hollow) nodes, or injects a GPU fault, and prints
+    /// their status as JSON.
     HollowControl {
-        /// The socket that `gpu-agent hollow --control` has named.
+        /// The socket that was passed to `gpu-agent hollow --control`.
         #[arg(long, value_name = "SOCKET")]
         control: PathBuf,
         #[arg(value_enum)]
         action: HollowAction,
-        /// A node, or the names of many: 'dgx[0001-0100]', '*'.
+        /// A node name, or a pattern such as 'dgx[0001-0100]' or '*'.
         #[arg(value_name = "NODES")]
         nodes: NodeNames,
     },
-    /// Prints the completion script of a shell.
+    /// Prints a shell completion script.
     Completion { shell: Shell },
-    /// Writes a page of the manual for each command into a folder, for `man`.
+    /// Writes a man page for each command into a folder.
     Manual {
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Says which bars the reports in a folder meet, as `on-gpu.sh` leaves them.
+    /// Checks the reports that `on-gpu.sh` wrote against the acceptance criteria.
     #[command(hide = true)]
     Bars {
-        /// The folder.
+        /// The folder with the reports.
         reports: PathBuf,
     },
-    /// Runs one check for a burn-in, which calls this itself.
+    /// Internal: runs one check of a burn-in.
     #[command(hide = true)]
     GpuCheck,
     /// The task of an agent's probe.
     #[command(hide = true)]
     Probe(ProbeArgs),
-    /// Tells an agent of the driver's events, which calls this itself.
+    /// Internal: forwards the driver's events to an agent.
     #[command(hide = true)]
     Listen {
         /// Ids of the GPUs.
         gpus: Vec<String>,
     },
-    /// Runs one attempt for an agent, which calls this itself.
+    /// Internal: runs one attempt of a job for an agent.
     #[command(hide = true)]
     Supervise {
-        /// Says whether it could have a namespace, and does no more.
+        /// Only tests whether a namespace can be created.
         #[arg(long)]
         probe: bool,
-        /// The node, for whoever lists processes.
+        /// The node's name, shown in the process list.
         #[arg(long, value_name = "SITE/NODE")]
         of: Option<String>,
     },
@@ -193,24 +196,25 @@ struct HollowArgs {
 
 #[derive(Args)]
 struct BurnInArgs {
-    /// t0 reads counters, t1 is a gate of seconds, t2 the admission of a GPU, t3 repeats t2 for half
-    /// an hour, t4 is one check of 2 s.
+    /// The test level: t0 reads error counters, t1 is a test of a few seconds, t2 is the full test
+    /// that admits a GPU to service, t3 repeats t2 for half an hour, t4 is a single 2 s check.
     #[arg(long, value_enum)]
     tier: TierArg,
-    /// One GPU, as the driver numbers them; all if left out.
+    /// Tests only the GPU with this driver index. The default is all GPUs.
     #[arg(long, value_name = "INDEX")]
     gpu: Option<u16>,
-    /// How long the units are kept at work, in seconds: 5 for t1, 60 for t2 and 2 for t4 if left
-    /// out. For t3, how long it lasts: 1,800 if left out.
+    /// Duration of the load, in seconds. The default is 5 for t1, 60 for t2 and 2 for t4. For t3 it
+    /// is the total duration, by default 1,800.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(..=86_400))]
     seconds: Option<u32>,
-    /// Which check t4 does; they take turns.
+    /// Selects the check that t4 runs; consecutive numbers rotate through the checks.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     turn: u32,
-    /// The seed of the patterns. Equal seeds give equal digests on equal GPUs.
+    /// The seed of the test patterns. The same seed gives the same result digests on GPUs of the
+    /// same model.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How long one check may take beyond the time that it is kept at work, in seconds.
+    /// Timeout of each check, in seconds beyond the duration of its load.
     #[arg(
         long,
         value_name = "SECONDS",
@@ -218,23 +222,24 @@ struct BurnInArgs {
         value_parser = clap::value_parser!(u64).range(1..=3_600)
     )]
     patience: u64,
-    /// `health-events` are lines in the form of NVSentinel's events.
+    /// Output format; `health-events` prints lines in NVSentinel's event format.
     #[arg(short, long, value_enum, default_value_t = ReportFormat::Table)]
     output: ReportFormat,
 }
 
 #[derive(Args)]
 struct ReplayArgs {
-    /// The operands; how such a file looks is in specs/manual/internals/gpu-burn-in.md.
+    /// The dump with the step's operands; specs/manual/internals/gpu-burn-in.md describes the
+    /// format.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Writes an example to the file instead.
+    /// Writes an example dump to FILE instead of reading it.
     #[arg(long, conflicts_with_all = ["gpu", "output", "patience"])]
     example: bool,
-    /// One GPU, as the driver numbers them; all if left out.
+    /// Tests only the GPU with this driver index. The default is all GPUs.
     #[arg(long, value_name = "INDEX")]
     gpu: Option<u16>,
-    /// How long it may take on one GPU, in seconds.
+    /// Timeout for each GPU, in seconds.
     #[arg(
         long,
         value_name = "SECONDS",

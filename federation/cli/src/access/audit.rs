@@ -32,22 +32,22 @@ const VERIFY_TIMEOUT: Millis = Millis(60_000);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// List entries, the oldest first
+    /// List audit entries, oldest first
     #[command(visible_alias = "list")]
     Ls(AuditListArgs),
-    /// Check each controller's copy against the newest hash in the replicated state
+    /// Verify that each controller's copy of the audit log is complete and unmodified
     Verify(FormatArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditListArgs {
-    /// Only entries since then: a span ago, such as `24h`, or a date and time
+    /// Only entries since this time: a duration such as `24h`, or a date and time
     #[arg(long, value_parser = parse_since, value_name = "TIME")]
     since: Option<Moment>,
     /// Only requests of this user or gateway
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     user: Option<String>,
-    /// Only this method, such as `job.cancel`, or all methods of a noun, such as `job`
+    /// Only this API method, such as `job.cancel`, or all methods of a resource, such as `job`
     #[arg(long, value_parser = parse_verb)]
     verb: Option<String>,
     /// Only the newest N; 0 for all [default: 100 for a table without --since, otherwise all]

@@ -26,7 +26,8 @@ const RETRY_DELAY: Millis = Millis(200);
 
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// `-` reads the token from stdin. A token given here is visible in the process list
+    /// The login token, or `-` to read it from stdin. A token given here is visible in the process
+    /// list
     #[arg(value_name = "TOKEN", default_value = "-")]
     token: String,
     /// The name of the new context; by default the site's name, or USER@SITE if that is taken

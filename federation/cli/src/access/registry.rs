@@ -38,7 +38,7 @@ pub(crate) struct RegistryLoginName {
     /// The registry, such as `nvcr.io` or `docker.io`
     #[arg(value_name = "HOST", value_parser = registry_host)]
     registry: String,
-    /// The account [default: that of your jobs]
+    /// The account whose jobs use the login [default: your default account]
     #[arg(long, short = 'A')]
     account: Option<AccountId>,
 }
@@ -50,7 +50,7 @@ pub(crate) struct RegistryLoginArgs {
     /// The user name at the registry [default: the account's name; `$oauthtoken` for nvcr.io]
     #[arg(long, short = 'u', value_name = "NAME")]
     username: Option<String>,
-    /// Peers that receive the login with a job. Jobs that need it run at no other peer
+    /// Peer sites that receive the login with a job. Jobs that need it run at no other peer
     #[arg(long, value_delimiter = ',', value_name = "PEER")]
     share: Vec<SiteId>,
     /// Has no effect; accepted for scripts that were written for `docker login`

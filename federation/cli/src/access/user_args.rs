@@ -16,7 +16,7 @@ pub(crate) enum UserCommand {
     /// List the users
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Show a user with its keys and tokens
+    /// Show a user's role, accounts, keys and tokens
     Show {
         #[arg(value_name = "NAME")]
         user: UserName,
@@ -30,27 +30,28 @@ pub(crate) enum UserCommand {
     Rm(UserRemoveArgs),
     /// Print a one-time login token for another machine, or a reusable token for automation
     Token(UserTokenArgs),
-    /// Show as which user the site knows you, and what you may do
+    /// Show your user name, role and permissions
     Whoami(FormatArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UserAddArgs {
-    /// A name such as `J_Doe` becomes the Unix name of a user with a similar name: `j-doe`
+    /// The user's name. A name such as `J_Doe` creates the user `j-doe` with the Unix name `J_Doe`
     #[arg(value_name = "NAME")]
     pub(super) user: UserName,
-    /// viewer, submitter, operator, admin or gateway
+    /// The role: viewer, submitter, operator, admin or gateway
     #[arg(long, value_parser = parse_role)]
     pub(super) role: UserRole,
-    /// An account of the user, with its sub-accounts; the first is the default for its jobs
+    /// An account that the user may use, including its subaccounts; the first is the default for
+    /// jobs
     #[arg(long = "account", value_name = "ACCOUNT", value_delimiter = ',')]
     pub(super) accounts: Vec<AccountId>,
-    /// When the user's access ends: a span from now, or a date and time
+    /// When the user's access expires: a duration from now, or a date and time
     #[arg(long, value_parser = parse_moment, value_name = "TIME")]
     pub(super) expires: Option<Moment>,
     #[command(flatten)]
     pub(super) open_id: OpenIdArgs,
-    /// The Unix user of its jobs under `--run-as submitter` [default: NAME]
+    /// The Unix user of the user's jobs on nodes with `--run-as submitter` [default: NAME]
     #[arg(long, value_name = "NAME")]
     pub(super) unix_name: Option<UnixName>,
     /// How long the token is valid
@@ -64,16 +65,16 @@ pub(crate) struct UserAddArgs {
 pub(crate) struct UserSetArgs {
     #[arg(value_name = "NAME")]
     pub(super) user: UserName,
-    /// viewer, submitter, operator, admin or gateway
+    /// The role: viewer, submitter, operator, admin or gateway
     #[arg(long, value_parser = parse_role)]
     pub(super) role: Option<UserRole>,
     /// Replace the user's accounts with these
     #[arg(long = "account", value_name = "ACCOUNT", value_delimiter = ',')]
     pub(super) accounts: Vec<AccountId>,
-    /// Remove all its accounts; a viewer then reads the jobs of every account
+    /// Remove all of the user's accounts; a viewer can then read the jobs of every account
     #[arg(long, conflicts_with = "accounts")]
     pub(super) no_accounts: bool,
-    /// When the user's access ends: a span from now, or a date and time
+    /// When the user's access expires: a duration from now, or a date and time
     #[arg(long, value_parser = parse_moment, value_name = "TIME")]
     pub(super) expires: Option<Moment>,
     /// Remove the expiry
@@ -84,13 +85,14 @@ pub(crate) struct UserSetArgs {
     /// Remove the OpenID identity
     #[arg(long, conflicts_with = "oidc_issuer")]
     pub(super) no_oidc: bool,
-    /// The Unix user of its new jobs under `--run-as submitter`
+    /// The Unix user of the user's new jobs on nodes with `--run-as submitter`
     #[arg(long, value_name = "NAME")]
     pub(super) unix_name: Option<UnixName>,
     /// Use the user's own name on the nodes
     #[arg(long, conflicts_with = "unix_name")]
     pub(super) no_unix_name: bool,
-    /// Stop recording the keys of contexts from earlier releases on their first use
+    /// Accept only the keys that `federation user show` lists; do not add unlisted keys on first
+    /// use
     #[arg(long)]
     pub(super) known_keys_only: bool,
     #[command(flatten)]
@@ -125,7 +127,7 @@ pub(crate) struct UserRemoveArgs {
 pub(crate) struct UserTokenArgs {
     #[arg(value_name = "NAME")]
     pub(super) user: UserName,
-    /// A token for the variable SPILLWAY_TOKEN, which works until it expires or is revoked
+    /// Print a token for the variable SPILLWAY_TOKEN, which works until it expires or is revoked
     #[arg(long)]
     pub(super) reusable: bool,
     /// How long the token is valid [default: 7d, or 90d with --reusable]

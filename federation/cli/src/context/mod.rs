@@ -310,25 +310,25 @@ impl Listed for ContextRow {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
-    /// List the contexts
+    /// List the contexts: the saved addresses and credentials of sites
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Make a context the one that commands use
+    /// Switch to another context
     Use { name: String },
-    /// Say where a context finds its site: after the site's controllers have moved
+    /// Change a context's controller addresses, for example after the controllers have moved
     Set {
-        /// The one in use if left out
+        /// The context [default: the current one]
         name: Option<String>,
     },
-    /// Make a context for an administrator, with the authority in a controller's directory
+    /// Create an administrator's context, using the site's signing key in a controller's directory
     Add {
-        /// The site's name if left out
+        /// The name of the new context [default: the site's name]
         name: Option<String>,
-        /// The directory that `federation serve` runs with
+        /// A controller's data directory, as given to `federation serve`
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Show the context in use
+    /// Show the current context
     Show(FormatArgs),
 }
 

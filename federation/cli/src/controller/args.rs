@@ -13,17 +13,17 @@ use crate::options::parse_span;
 
 #[derive(Debug, Args)]
 pub(crate) struct Listen {
-    /// Where the controller listens (UDP)
+    /// The UDP address that the controller listens on
     #[arg(long, value_name = "ADDR")]
     pub(crate) listen: SocketAddr,
-    /// Where others reach it, if not at the address above; several with commas between them, such as
-    /// one for inside and one for outside
+    /// The address at which others reach the controller, if it differs from --listen; separate
+    /// several with commas, such as an internal and an external one
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
-    /// Where to serve metrics (HTTP)
+    /// The HTTP address for Prometheus metrics
     #[arg(long, value_name = "ADDR")]
     pub(crate) metrics: Option<SocketAddr>,
-    /// A directory for the controller's keys and log, not in use
+    /// An empty or new directory for the controller's keys and log
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
 }
@@ -48,28 +48,29 @@ impl TermsArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Terms")]
 pub(crate) struct TermsArgs {
-    /// How long a node keeps running jobs without contact with a controller; a new site has 5m
+    /// How long a node keeps running jobs without contact with a controller; initially 5m
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) node_lease: Option<Millis>,
-    /// How long a peer keeps running a job without contact with this site; a new site has 15m
+    /// How long a peer keeps running this site's jobs without contact with this site; initially 15m
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) loan_term: Option<Millis>,
-    /// Silence after which a node gets no new jobs; a new site has 5s
+    /// Send no new jobs to a node that has not reported for this long; initially 5s
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) suspect_node_after: Option<Millis>,
-    /// Silence after which a peer gets no new jobs; a new site has 8s
+    /// Send no new jobs to a peer that has not reported for this long; initially 8s
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) suspect_peer_after: Option<Millis>,
-    /// When an unused grant is given back; a new site has 30s
+    /// Return borrowed GPUs to their owner after they have been idle for this long; initially 30s
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) grant_idle: Option<Millis>,
-    /// When a silent peer's unused grant is taken back; a new site has 10m
+    /// Take back idle lent GPUs from a peer that has been unreachable for this long; initially 10m
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) grant_term: Option<Millis>,
-    /// Reclaim silent nodes only while at least this percentage of all nodes is reachable; a new site has 50
+    /// Reschedule the jobs of unreachable nodes only while at least this percentage of all nodes is
+    /// reachable; initially 50
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "PERCENT")]
     pub(crate) heard_percent_min: Option<u32>,
-    /// How long a job waits for its home before it may spill; a new site has 0s
+    /// How long a job waits at this site before it may run at a peer; initially 0s
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) spill_after: Option<Millis>,
 }
@@ -78,15 +79,15 @@ pub(crate) struct TermsArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Isolation")]
 pub(crate) struct IsolationArgs {
-    /// The Unix user of jobs on nodes whose agent names none: `pool`, `submitter`, `user:NAME` or `agent`; a new
-    /// site has `pool`
+    /// The Unix user of jobs, unless the node's agent sets one: `pool` (an id for each account),
+    /// `submitter`, `user:NAME` or `agent` (no isolation); initially `pool`
     #[arg(long, value_name = "USER")]
     run_as: Option<RunAs>,
-    /// The user ids that accounts get from the pool; a new site has 2100000000-2100999999
+    /// The Unix user ids that accounts get with `--run-as pool`; initially 2100000000-2100999999
     #[arg(long, value_name = "FIRST-LAST")]
     uid_range: Option<UidRange>,
-    /// Lend GPUs of `any` node, or only of nodes on which jobs are `isolated`; a new site has `isolated`, or
-    /// `any` with `--trust declared`
+    /// Which nodes run jobs of peers: `any`, or only those that run jobs `isolated`; initially
+    /// `isolated`, or `any` with `--trust declared`
     #[arg(long, value_parser = parse_guests, value_name = "ANY|ISOLATED")]
     guests: Option<GuestPolicy>,
 }

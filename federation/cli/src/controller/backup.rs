@@ -434,12 +434,13 @@ fn restored_json(done: &RestoredSite, dir: &Path) -> Value {
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     pub(crate) command: Option<BackupCommand>,
-    /// The file to write; with --stale, from any controller
+    /// The file to write, or a directory with --every or --keep; with --stale, any controller may
+    /// supply the backup
     pub(crate) file: Option<PathBuf>,
-    /// Take the place of a file of that name
+    /// Overwrite the file if it exists
     #[arg(long, conflicts_with = "every")]
     pub(crate) force: bool,
-    /// Go on until told to end: a backup after each such span, into a directory
+    /// Keep running, and write a backup into the directory at this interval
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) every: Option<Millis>,
     /// Write into a directory, and delete all but the newest N backups there; 28 with --every
@@ -452,7 +453,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Verify a backup and say what is in it
+    /// Verify a backup and show its contents
     Show {
         file: PathBuf,
         #[command(flatten)]
@@ -466,13 +467,14 @@ pub(crate) struct RestoreArgs {
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) listen: Listen,
-    /// The directory of any controller that the site had, or of its authority: for the site's key
+    /// The directory with the site's signing key: that of any former controller, or a copy of its
+    /// `authority` directory
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: PathBuf,
-    /// Restore although controllers of before still run
+    /// Restore even if the site's old controllers are still running
     #[arg(long)]
     pub(crate) force: bool,
-    /// Write no context
+    /// Do not save an administrator's context in your configuration file
     #[arg(long)]
     pub(crate) no_context: bool,
     #[command(flatten)]

@@ -430,10 +430,11 @@ impl Listed for Finding {
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
-    /// A controller's directory; may be given several times. Without any, the site is asked
+    /// Check this controller directory offline; may be repeated. Without it, the running site is
+    /// checked
     #[arg(long = "dir", value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
-    /// Ask the site too
+    /// Check the running site as well as the directories
     #[arg(long)]
     pub(crate) online: bool,
     #[command(flatten)]

@@ -101,10 +101,10 @@ fn check_unknown(path: &Path, name: &str, dir: &Path) -> Outcome<()> {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// A TOML file that says what these flags would: `site = "berlin"`; flags go before it
+    /// A TOML file with values for these flags, such as `site = "berlin"`; flags override it
     #[arg(id = flag_file::ID, long = "file", value_name = "FILE")]
     pub(crate) _file: Option<PathBuf>,
-    /// Say whether all of it is right, and found nothing
+    /// Validate only; create nothing
     #[arg(long)]
     pub(crate) check: bool,
     /// The site's name
@@ -112,16 +112,18 @@ pub(crate) struct InitArgs {
     pub(crate) site: SiteId,
     #[command(flatten)]
     pub(crate) listen: Listen,
-    /// Where the site stands
+    /// The site's country, as a two-letter code
     #[arg(long, default_value = "DE")]
     pub(crate) country: Country,
-    /// Lend up to MAX GPUs of a class, or of `all`, to peers; keep KEEP of the class free
+    /// Lend up to MAX GPUs of a class, or of `all` classes, to peers; keep KEEP GPUs of the class
+    /// free
     #[arg(long, value_parser = parse_lend, value_name = "CLASS=MAX[:KEEP]")]
     pub(crate) lend: Vec<LendRule>,
-    /// Run jobs on GPUs with a proof of their health, or also on those that were declared
+    /// Which GPUs may run jobs: only those that passed a burn-in, or also untested ones from
+    /// `gpu-agent run --declare`
     #[arg(long, value_parser = parse_trust, default_value = "proven", value_name = "PROVEN|DECLARED")]
     pub(crate) trust: Trust,
-    /// Write no context
+    /// Do not save an administrator's context in your configuration file
     #[arg(long)]
     pub(crate) no_context: bool,
     #[command(flatten)]

@@ -314,7 +314,7 @@ pub(crate) fn absolute(dir: &Path) -> Outcome<PathBuf> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ControllerCommand {
-    /// Prepare another controller; then run it with `federation serve`
+    /// Set up an additional controller; then start it with `federation serve`
     Add {
         #[command(flatten)]
         listen: Listen,
@@ -323,13 +323,13 @@ pub(crate) enum ControllerCommand {
         #[command(flatten)]
         settings: OldSettingsArgs,
     },
-    /// List the controllers, and ask each how it is
+    /// List the controllers and their status
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Prepare a controller that takes the place of a dead one, at the same address or another. The old one
-    /// is removed when the new one votes, or at once if they share an address
+    /// Set up a replacement for a failed controller, at the same address or another. The old one is
+    /// removed when the new one becomes a voter, or at once if they share an address
     Replace {
-        /// The dead controller
+        /// The id of the failed controller
         id: ControllerId,
         #[command(flatten)]
         listen: Listen,
@@ -340,17 +340,17 @@ pub(crate) enum ControllerCommand {
         #[command(flatten)]
         store: AdoptionArgs,
     },
-    /// Take a controller out of the site, with its built-in store; refused while those left could not agree
+    /// Remove a controller and its built-in store; refused if the others would have no quorum
     #[command(visible_alias = "rm")]
     Remove {
         id: ControllerId,
-        /// Give up the files that only its built-in store has
+        /// Remove it even if this loses files that only its built-in store has
         #[arg(long)]
         force: bool,
     },
-    /// Let another controller lead
+    /// Transfer leadership to another controller
     Transfer {
-        /// Which one [default: the one that has most of the log]
+        /// The new leader [default: the most up-to-date controller]
         id: Option<ControllerId>,
         #[command(flatten)]
         format: FormatArgs,

@@ -74,17 +74,17 @@ fn announce_ready(app: &App, up: &Ready) {
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// The directory that `init` or `controller add` wrote
+    /// The data directory that `federation init` or `federation controller add` created
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
     /// Check the configuration, the keys and the addresses, and start nothing; the controller may be running
     #[arg(long)]
     pub(crate) check: bool,
-    /// Vote although the end of the log was cut off, when other controllers are lost for good;
-    /// what only they and this one had acknowledged is lost
+    /// Let a controller with a truncated log vote, when other controllers are permanently lost;
+    /// changes that only they and this one had acknowledged are lost
     #[arg(long)]
     pub(crate) accept_cut_log: bool,
-    /// Where the log goes instead of standard error; SIGHUP opens the file again
+    /// Log to this file instead of stderr; SIGHUP reopens it
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
 }

@@ -153,11 +153,11 @@ impl Listed for VersionRow {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
-    /// Ask each controller which versions it knows, and what hinders a raise
+    /// Show which site versions each controller supports, and what blocks an upgrade
     Status(FormatArgs),
-    /// Raise the site's version by one, once all controllers know it; not to be taken back
+    /// Raise the site's version by one, once all controllers support it; this cannot be undone
     Finalize(FormatArgs),
-    /// Agree on what only a build with the feature `next` knows
+    /// Commit a test command that only a build with the feature `next` supports
     #[command(hide = true)]
     Rehearse { text: String },
 }

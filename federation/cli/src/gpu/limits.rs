@@ -101,27 +101,29 @@ fn bound_text(bound: &GpuBound) -> String {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutlierPolicy {
-    /// Name them, and use them
+    /// Report them, and keep using them
     Report,
-    /// Start nothing more on them, as far as the limits allow
+    /// Start no new jobs on them, within the quarantine limits
     Withhold,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct GpuLimitsArgs {
-    /// Burn-ins at once of GPUs that could run jobs meanwhile: a number, or a share of all as `2%`
+    /// Most concurrent burn-ins of GPUs that could otherwise run jobs: a number, or a percentage
+    /// such as `2%`
     #[arg(long, value_parser = parse_bound, value_name = "N")]
     pub(crate) retests: Option<GpuBound>,
-    /// Burn-ins at once of all other GPUs
+    /// Most concurrent burn-ins of GPUs that cannot run jobs until they pass
     #[arg(long, value_parser = parse_bound, value_name = "N")]
     pub(crate) admissions: Option<GpuBound>,
-    /// GPUs of a class that agents alone may take out of service
+    /// Most GPUs of one class that may be quarantined automatically
     #[arg(long, value_parser = parse_bound, value_name = "N")]
     pub(crate) quarantined: Option<GpuBound>,
-    /// GPUs that agents alone may take out of service within ten minutes
+    /// Most GPUs that may be quarantined automatically within ten minutes
     #[arg(long, value_name = "N")]
     pub(crate) quarantines: Option<u32>,
-    /// What becomes of GPUs that are far below others like them, or compute something else
+    /// What to do with GPUs that are much slower than others of their model, or compute different
+    /// results
     #[arg(long, value_enum, value_name = "ACTION")]
     pub(crate) outliers: Option<OutlierPolicy>,
     #[command(flatten)]

@@ -214,25 +214,25 @@ pub(crate) enum GpuCommand {
     /// Show one GPU
     Show {
         node: NodeId,
-        /// Its number on the node
+        /// The GPU's index on the node
         #[arg(value_parser = parse_gpu)]
         index: GpuIndex,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Show or set how many GPUs are tested and taken out of service at once
+    /// Show or set how many GPUs may be tested or quarantined at once
     Limits(GpuLimitsArgs),
-    /// Start nothing more on a GPU; what runs there runs on, unless its agent found it bad
+    /// Take a GPU out of service; running jobs continue, unless the agent has found the GPU faulty
     Quarantine {
         node: NodeId,
-        /// Its number on the node
+        /// The GPU's index on the node
         #[arg(value_parser = parse_gpu)]
         index: GpuIndex,
-        /// Why, for others to read
+        /// The reason, shown in `federation gpu ls`
         #[arg(long, default_value = "an operator said so", value_name = "TEXT",
             value_parser = NonEmptyStringValueParser::new())]
         why: String,
     },
-    /// Let GPUs go that are held back, suspect or quarantined; each is burnt in before anything runs on it
+    /// Return withheld, suspect or quarantined GPUs to service; each must pass a burn-in first
     Release(ReleaseArgs),
 }

@@ -24,13 +24,14 @@ pub(crate) struct ReleaseArgs {
     /// Only GPUs of this node
     #[arg(required_unless_present = "cause")]
     node: Option<NodeId>,
-    /// Only this one, by its number on the node; all that are out of service if left out
+    /// Only the GPU with this index on the node [default: all that are out of service]
     #[arg(value_parser = parse_gpu, conflicts_with = "cause")]
     index: Option<GpuIndex>,
-    /// Only GPUs whose reason holds this text, such as `Xid 149`; on all nodes if none is named
+    /// Only GPUs whose reason contains this text, such as `Xid 149`; on all nodes unless one is
+    /// named
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     cause: Option<String>,
-    /// List them, and let none go
+    /// List the GPUs that would be released, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

@@ -17,10 +17,10 @@ pub(crate) struct FilterArgs {
     /// code but 0, and also `timeout`, `lost` and `refused`
     #[arg(long, value_delimiter = ',', value_name = "STATE")]
     pub(crate) state: Vec<String>,
-    /// Only jobs with this label; may be given several times
+    /// Only jobs with this label; may be repeated
     #[arg(long, value_parser = parse_label, value_name = "NAME=VALUE")]
     pub(crate) label: Vec<(String, String)>,
-    /// Only jobs of this account and of accounts below it
+    /// Only jobs of this account and its subaccounts
     #[arg(long, value_name = "ACCOUNT")]
     pub(crate) account: Option<AccountId>,
     /// Only jobs that this user submitted
@@ -47,13 +47,13 @@ pub(super) fn parse_label(text: &str) -> Result<(String, String), String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct JobShowArgs {
-    /// Ids, beginnings of ids, or names; `sweep[3]` for an element of an array
+    /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
     #[arg(required = true, value_name = "JOB")]
     pub(crate) jobs: Vec<String>,
-    /// Print the values of its environment variables, too
+    /// Also print the values of the job's environment variables
     #[arg(long)]
     pub(crate) env: bool,
-    /// How to print
+    /// Output format
     #[arg(
         short = 'o',
         long = "output",
@@ -62,16 +62,16 @@ pub(crate) struct JobShowArgs {
         value_name = "FORMAT"
     )]
     pub(crate) format: ShowFormat,
-    /// Leave out a table's first line
+    /// Omit the table's header row
     #[arg(long)]
     pub(crate) no_headers: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ShowFormat {
-    /// For people; not stable
+    /// A table for reading; its layout may change
     Table,
-    /// For programs; stable
+    /// JSON for scripts; its keys are stable
     Json,
     /// Ids only
     Name,
@@ -81,7 +81,7 @@ pub(crate) enum ShowFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct JobCancelArgs {
-    /// Ids, beginnings of ids, or names; `sweep[3]` for an element of an array
+    /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
     #[arg(
         required_unless_present_any = ["state", "label", "account", "submitter"],
         value_name = "JOB"
@@ -95,9 +95,9 @@ pub(crate) struct JobCancelArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CheckFormat {
-    /// For people; not stable
+    /// A table for reading; its layout may change
     Table,
-    /// A job file; the sites' answers go to stderr
+    /// The equivalent job file; where the job could run is printed to stderr
     Yaml,
     /// The same file as JSON
     Json,
@@ -108,7 +108,7 @@ pub(crate) struct JobCheckArgs {
     /// Job files, or a script and its arguments, as for `job run`; `-` reads stdin
     #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) files: Vec<OsString>,
-    /// How to print what was understood
+    /// Output format
     #[arg(
         short = 'o',
         long = "output",

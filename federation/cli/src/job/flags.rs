@@ -42,7 +42,7 @@ pub(crate) struct JobFlags {
     /// Run the command on `all` nodes, or only on the `first` as sbatch does [default: all]
     #[arg(long, value_name = "NODES")]
     starts_on: Option<String>,
-    /// Cores on each node
+    /// CPU cores on each node
     #[arg(long, value_name = "N")]
     cpus: Option<u64>,
     /// Memory on each node, such as `64Gi`
@@ -60,16 +60,16 @@ pub(crate) struct JobFlags {
     /// Time between SIGTERM and SIGKILL [default: 10s]
     #[arg(long, value_name = "SPAN")]
     grace: Option<String>,
-    /// Retries after the loss of a node or a site [default: 10]
+    /// Most restarts after a node or a site is lost [default: 10]
     #[arg(long, value_name = "N")]
     retries: Option<u64>,
     /// The account to charge [default: the submitter]
     #[arg(long, short = 'A')]
     account: Option<String>,
-    /// From 0 (last) to 100 (first)
+    /// Queue priority, from 0 (lowest) to 100 (highest)
     #[arg(long, value_name = "N")]
     priority: Option<u64>,
-    /// `training`, `simulation`, `service` or `interactive`
+    /// The kind of workload: `training`, `simulation`, `service` or `interactive`
     #[arg(long)]
     class: Option<String>,
     /// Submit an array: `100` or `0-99` for 100 elements, `0-99%4` to run at most 4 at a time
@@ -99,10 +99,12 @@ pub(crate) struct JobFlags {
     /// Upload this folder, and start the job in it; `.gitignore` and `.spillwayignore` apply
     #[arg(long, value_name = "DIR", conflicts_with = "workdir")]
     upload: Option<PathBuf>,
-    /// Files and folders in the work folder that are sent home when the job ends; may be repeated
+    /// Files and folders in the working directory to keep when the job ends, for `job cp`; may be
+    /// repeated
     #[arg(long, value_delimiter = ',', value_name = "PATH")]
     outputs: Vec<String>,
-    /// The file or folder that is sent home whenever the job touches `$SPILLWAY_CHECKPOINT_FILE`
+    /// The file or folder to store as a checkpoint whenever the job touches
+    /// `$SPILLWAY_CHECKPOINT_FILE`
     #[arg(long, value_name = "PATH")]
     checkpoint: Option<String>,
     /// Files in the checkpoint's folder that may change at any time, besides `*.log`, `*.csv`, `*.jsonl` and `*tfevents*`; may be repeated

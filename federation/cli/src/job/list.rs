@@ -200,19 +200,20 @@ pub(crate) struct JobListArgs {
     /// Include jobs that have ended
     #[arg(long, short)]
     pub(crate) all: bool,
-    /// Jobs in the site's archive, the last first
+    /// List archived jobs, newest first
     #[arg(long, conflicts_with_all = ["all", "watch"])]
     pub(crate) archived: bool,
-    /// Go on printing as they change
+    /// Keep running, and print changes
     #[arg(long, short)]
     pub(crate) watch: bool,
-    /// A line for each element of an array; on a terminal, those that wait share one otherwise
+    /// Print a row for each element of an array; by default, waiting elements share one row on a
+    /// terminal
     #[arg(long)]
     pub(crate) each: bool,
-    /// At most this many, the latest; by default all, or 500 in a table on a terminal
+    /// List only the newest N jobs [default: all, or 500 in a table on a terminal]
     #[arg(long)]
     pub(crate) limit: Option<u32>,
-    /// Continue a listing that --limit cut, with the jobs before those that it showed
+    /// List the next page of older jobs, with the cursor that --limit printed
     #[arg(long, conflicts_with = "watch")]
     pub(crate) cursor: Option<Cursor>,
     #[command(flatten)]

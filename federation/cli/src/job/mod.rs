@@ -67,36 +67,36 @@ pub(crate) enum JobCommand {
     Run(Box<RunArgs>),
     /// Submit a job again, with its command and environment
     Rerun(Box<JobRerunArgs>),
-    /// Show what job files or a script ask for and where the jobs could run; submits nothing
+    /// Validate job files or a script, and show where the jobs could run; submits nothing
     Check(Box<JobCheckArgs>),
-    /// List jobs, the latest last
+    /// List jobs, oldest first
     #[command(visible_alias = "list")]
     Ls(JobListArgs),
-    /// Show what a job asks for, how it is and its attempts; of an array, its elements
+    /// Show a job's request, state and attempts, or the elements of an array
     Show(JobShowArgs),
     /// Print the id, state and exit code of jobs; waits while the controllers are unavailable
     State(JobStateArgs),
-    /// Print what a job's task wrote
+    /// Print a job's output
     Logs(LogsArgs),
     /// Copy the outputs or the last checkpoint of a job to this machine, also while it runs
     Cp(files::copy::CopyArgs),
-    /// The files that the site's stores hold for a job
+    /// List or delete a job's stored files
     #[command(subcommand)]
     Files(files::FilesCommand),
-    /// Stop jobs for good
+    /// Cancel jobs
     Cancel(JobCancelArgs),
-    /// Change the time limit of a job that waits or runs
+    /// Change the time limit of a queued or running job
     Set(SetArgs),
-    /// Wait until a job ends, and end as it did
+    /// Wait until a job ends, and exit with the job's exit code
     Wait {
-        /// An id, the beginning of one, or a name
+        /// A job name, id or id prefix
         job: String,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Say, for each site, why a job does not run there
+    /// Explain, for each site, why a job is not running there
     Why {
-        /// An id, the beginning of one, or a name
+        /// A job name, id or id prefix
         job: String,
         #[command(flatten)]
         format: FormatArgs,

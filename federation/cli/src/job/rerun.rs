@@ -19,7 +19,7 @@ use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobRerunArgs {
-    /// An id, the beginning of one, or a name; `sweep[3]` or `sweep[3-9]` for elements of an array
+    /// A job name, id or id prefix; `sweep[3]` or `sweep[3-9]` for elements of an array
     #[arg(value_name = "JOB")]
     text: String,
     /// Leave out its dependencies (`spec.after`)

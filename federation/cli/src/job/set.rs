@@ -13,7 +13,7 @@ use crate::output::{note, span};
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// An id, the beginning of one, or a name
+    /// A job name, id or id prefix
     job: String,
     /// Stop the job after this long, counted from its start: `90m`, `3d`, or `none`
     #[arg(long, value_parser = parse_limit, value_name = "SPAN")]

@@ -298,16 +298,16 @@ pub(crate) struct RunArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SubmitArgs {
-    /// Wait until it ends, and end as it did
+    /// Wait, and exit with the job's exit code
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Print its output until it ends, and end as it did
+    /// Stream the job's output, and exit with the job's exit code
     #[arg(long, conflicts_with = "wait")]
     pub(crate) follow: bool,
-    /// Upload even more than 10 GiB or 200,000 files
+    /// Allow an upload of more than 10 GiB or 200,000 files
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Name the request, so that repeating it submits nothing twice
+    /// An idempotency key: repeating the command with the same id does not submit the job again
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<RequestId>,
     #[command(flatten)]

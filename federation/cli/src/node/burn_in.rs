@@ -199,17 +199,19 @@ impl Listed for BurnInRow {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BurnInCommand {
-    /// Want the GPUs of a node to be burnt in before anything runs on them again
+    /// Request a burn-in (stress test) of a node's GPUs; they take no new jobs until it has
+    /// finished
     Start {
         node: NodeId,
-        /// How much is tested, from least to most: idle, quick, admission, soak; or t4, t1, t2, t3
+        /// The test level, from shortest to longest: idle, quick, admission, soak; or t4, t1, t2,
+        /// t3
         #[arg(long, default_value = "t2", value_parser = parse_tier, value_name = "TIER")]
         tier: BurnInTier,
-        /// Only this GPU, by its number on the node
+        /// Only the GPU with this index on the node
         #[arg(long, value_parser = parse_gpu, value_name = "N")]
         gpu: Option<GpuIndex>,
     },
-    /// What is wanted, permitted and found, GPU by GPU
+    /// Show each GPU's pending burn-ins and last result
     Report {
         node: NodeId,
         #[command(flatten)]

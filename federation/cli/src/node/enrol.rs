@@ -26,13 +26,13 @@ pub(crate) enum Enrolled {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// List the tokens with which nodes may still enrol
+    /// List the valid enrolment tokens
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Let nobody use a token any more; nodes that enrolled with it stay
+    /// Revoke an enrolment token; nodes that enrolled with it stay
     #[command(visible_alias = "remove")]
     Rm {
-        /// Its id, as `federation node token ls` lists it
+        /// The token's id, from `federation node token ls`
         #[arg(value_name = "ID")]
         token: TokenId,
     },

@@ -41,17 +41,18 @@ const HEARD_PERCENT_MIN: usize = 50;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("how").required(true).multiple(true).args(["is_off", "with", "watch"]))]
 pub(crate) struct FenceArgs {
-    /// The nodes
+    /// The nodes to fence
     #[arg(required_unless_present = "watch", conflicts_with = "watch", value_name = "NODE")]
     nodes: Vec<NodeId>,
-    /// You have made sure that their machines are off
+    /// Confirm that the machines are already powered off
     #[arg(long, conflicts_with_all = ["with", "watch"])]
     is_off: bool,
-    /// A fence agent that switches them off, such as 'fence_ipmilan --ip={node}-bmc --username=spillway
-    /// --password-script=/etc/spillway/bmc'. The shell runs it
+    /// A fence agent that powers the machines off, run by the shell, such as 'fence_ipmilan
+    /// --ip={node}-bmc --username=spillway --password-script=/etc/spillway/bmc'
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     with: Option<String>,
-    /// Go on for ever, and fence each node with jobs that was silent for so long, unless its agent was being restarted
+    /// Keep running, and fence each node with jobs that has been unreachable for this long, unless
+    /// its agent is being restarted
     #[arg(long, value_name = "SPAN", value_parser = parse_span, requires = "with")]
     watch: Option<Millis>,
 }

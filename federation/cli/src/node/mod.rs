@@ -347,21 +347,22 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Start nothing more on a node; what runs there runs on
+    /// Stop scheduling jobs on a node; running jobs continue
     Drain {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<NodeId>,
-        /// Use the node again
+        /// Return the node to service
         #[arg(long)]
         undo: bool,
-        /// Why, for whoever looks at the node
+        /// The reason, shown in `federation node ls --reason`
         #[arg(long, value_name = "TEXT", conflicts_with = "undo")]
         reason: Option<String>,
-        /// After this long, stop what still runs there, to start elsewhere; it loses no retry, and ends if
-        /// it allows none. `none` lifts the deadline of an earlier drain [default: as it was, at first none]
+        /// After this time, stop the remaining jobs and requeue them without using a retry; jobs
+        /// that allow no retry end. `none` removes an earlier deadline [default: unchanged,
+        /// initially none]
         #[arg(long, value_name = "SPAN", value_parser = parse_deadline, conflicts_with = "undo")]
         deadline: Option<Millis>,
-        /// Return when nothing runs there any more, or with `--reboot` when all nodes are back; `--timeout`
+        /// Wait until the nodes are empty, or with `--reboot` until all are back; `--timeout`
         /// limits the wait
         #[arg(long, conflicts_with = "undo")]
         wait: bool,
@@ -373,47 +374,48 @@ pub(crate) enum NodeCommand {
         #[arg(long, value_name = "N", requires = "reboot", value_parser = clap::value_parser!(u32).range(1..))]
         parallel: Option<u32>,
     },
-    /// Use drained nodes again and cancel their reboots, as `drain --undo` does
+    /// Return drained nodes to service and cancel their reboots, as `drain --undo` does
     #[command(visible_alias = "uncordon")]
     Resume {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<NodeId>,
     },
-    /// Switch off silent nodes, or say that they are off: their jobs run elsewhere at once
+    /// Power off unreachable nodes, or confirm that they are off, so that their jobs restart
+    /// elsewhere at once
     Fence(FenceArgs),
-    /// Take a node out of the site: its machine is given away, or will be installed anew
+    /// Remove a node from the site, before its machine is retired or reinstalled
     #[command(visible_alias = "remove")]
     Rm {
         node: NodeId,
-        /// Revoke its key at once, even while it has jobs; they are placed again when their leases have
-        /// expired
+        /// Revoke the node's key at once, even if it has jobs; they are rescheduled when their
+        /// leases expire
         #[arg(long)]
         force: bool,
     },
-    /// Give an idle node another name; it keeps its drain, its reservations and its GPUs' health
+    /// Rename an idle node; it keeps its drain, its reservations and its GPUs' health
     Rename {
         node: NodeId,
         #[arg(value_name = "NEW_NAME")]
         name: NodeId,
     },
-    /// Burn GPUs in, and see what came of it
+    /// Stress-test GPUs, and show the results
     #[command(subcommand)]
     BurnIn(BurnInCommand),
-    /// Print a token with which a node's agent gets its certificate, once; or many nodes get theirs
+    /// Print a token with which one node, or many, can join the site
     Enroll {
-        /// A node, or the names of many: 'dgx[0001-1250]', 'hall2-*'
+        /// A node name, or a pattern such as 'dgx[0001-1250]' or 'hall2-*'
         #[arg(value_name = "NODE", value_parser = parse_enrolled)]
         node: Enrolled,
         /// How many nodes may use the token [default: as many as there are names]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         count: Option<u32>,
-        /// How long the token is good for
+        /// How long the token is valid
         #[arg(long, value_parser = parse_span, default_value = "15m", value_name = "SPAN")]
         ttl: Millis,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// List and take back tokens that enrol nodes
+    /// List and revoke enrolment tokens
     #[command(subcommand)]
     Token(TokenCommand),
 }

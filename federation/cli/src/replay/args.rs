@@ -13,11 +13,12 @@ const SEEDS_MAX: u64 = 10_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplayCommand {
-    /// Placement quality: fill a cluster with pods, one at a time (Weng et al., USENIX ATC 2023)
+    /// Compare placement policies: fill a cluster with pods, one at a time (Weng et al., USENIX ATC
+    /// 2023)
     Fgd(FgdArgs),
-    /// Queueing: gangs on one cluster (Hu et al., SC 2021)
+    /// Compare queueing policies for multi-GPU jobs on one cluster (Hu et al., SC 2021)
     Queue(QueueArgs),
-    /// Spilling: a home and a remote site (after Luo et al., USENIX ATC 2024)
+    /// Compare policies for sending jobs to a remote site (after Luo et al., USENIX ATC 2024)
     Spill(SpillArgs),
 }
 
@@ -29,10 +30,10 @@ pub(crate) struct FgdArgs {
     /// The pods, as CSV or gzipped CSV
     #[arg(long, value_name = "FILE")]
     pub(crate) pods: PathBuf,
-    /// Which policy
+    /// The placement policy
     #[arg(long, value_enum, default_value = "all")]
     pub(crate) policy: FgdPolicy,
-    /// Which orders of arrival, the first and the last
+    /// The range of random seeds; each seed gives another order of arrival
     #[arg(long, default_value = "42..51", value_parser = parse_seeds, value_name = "A..B")]
     pub(crate) seeds: Seeds,
     #[command(flatten)]
@@ -47,7 +48,7 @@ pub(crate) struct QueueArgs {
     /// Only jobs with this `tenant` or, if there is none, with this `cluster`
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Nodes of the cluster
+    /// Number of nodes in the cluster
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) nodes: u32,
     #[arg(
@@ -58,13 +59,13 @@ pub(crate) struct QueueArgs {
         help = "GPUs of each node"
     )]
     pub(crate) gpus_per_node: u32,
-    /// The first second of submission
+    /// Only jobs submitted at or after this second of the trace
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     pub(crate) from: u64,
-    /// The last second of submission
+    /// Only jobs submitted up to this second of the trace
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true, value_name = "SECONDS")]
     pub(crate) to: u64,
-    /// Which rule
+    /// The queueing policy
     #[arg(long, value_enum, default_value = "all")]
     pub(crate) policy: QueuePolicy,
     #[command(flatten)]
@@ -76,10 +77,10 @@ pub(crate) struct SpillArgs {
     /// The jobs, as CSV or gzipped CSV
     #[arg(long, value_name = "FILE")]
     pub(crate) jobs: PathBuf,
-    /// GPUs at home
+    /// Number of GPUs at the home site
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub(crate) home: u32,
-    /// GPUs of the remote site
+    /// Number of GPUs at the remote site
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=10_000_000))]
     pub(crate) remote: u32,
     #[arg(
@@ -90,22 +91,22 @@ pub(crate) struct SpillArgs {
         help = "GPUs of each node"
     )]
     pub(crate) gpus_per_node: u32,
-    /// What becomes of the file's jobs
+    /// How the workload is derived from the trace
     #[arg(long, value_enum, default_value = "file")]
     pub(crate) scenario: Scenario,
-    /// Work that comes, as a part of what the home can do; for `s1` and `s2`
+    /// Offered load, as a fraction of the home site's capacity; for `s1` and `s2`
     #[arg(long, default_value_t = 1.2, value_parser = parse_factor, value_name = "FACTOR")]
     pub(crate) load: f64,
-    /// The part of the remote site that others have taken
+    /// The fraction of the remote site that other users occupy
     #[arg(long, default_value_t = 0.0, value_parser = parse_part, value_name = "PART")]
     pub(crate) remote_load: f64,
-    /// Set each rule so that this is the mean wait [default: the published settings]
+    /// Tune each policy to this mean wait [default: the published settings]
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) wait_budget: Option<Millis>,
-    /// A job that left went the wrong way if it could have started at home within this time
+    /// Count a spill as unnecessary if the job could have started at home within this time
     #[arg(long, default_value = "60s", value_parser = parse_span, value_name = "SPAN")]
     pub(crate) transfer: Millis,
-    /// The longest that `ours` holds a job at home at once
+    /// The longest single wait at home that the policy `ours` imposes before a job spills
     #[arg(
         long = "max-home-wait",
         alias = "patience-max",
@@ -114,10 +115,10 @@ pub(crate) struct SpillArgs {
         value_name = "SPAN"
     )]
     pub(crate) patience_max: Millis,
-    /// For copies and their times
+    /// The random seed for copying jobs and shifting their submit times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
-    /// Which rule
+    /// The spilling policy
     #[arg(long, value_enum, default_value = "all")]
     pub(crate) policy: SpillPolicy,
     #[command(flatten)]
@@ -127,9 +128,9 @@ pub(crate) struct SpillArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum FgdPolicy {
     Ours,
-    /// As a leader places: by the score, on the index
+    /// Spillway's placement, as a controller runs it
     Live,
-    /// The index of a leader without the score
+    /// Spillway's placement without its fragmentation score
     LiveTight,
     Fgd,
     Bestfit,
@@ -137,34 +138,34 @@ pub(crate) enum FgdPolicy {
     Packing,
     Clustering,
     Random,
-    /// Ours and the published ones
+    /// Spillway's policy and the published ones
     All,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum QueuePolicy {
-    /// The planner that leaders run, on jobs with `spec.resume`
+    /// Spillway's scheduler, with jobs that can resume from a checkpoint (`spec.resume`)
     Ours,
-    /// The same planner on jobs without `spec.resume`
+    /// Spillway's scheduler, with jobs that cannot resume from a checkpoint
     OursNopreempt,
     /// The same as `ours`
     LeastService,
     Fifo,
-    /// Is told durations
+    /// Shortest job first; knows job durations in advance
     Sjf,
-    /// Is told durations; evicts
+    /// Shortest remaining time first; knows job durations in advance, and preempts
     Srtf,
     All,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SpillPolicy {
-    /// The planner that leaders run, on jobs with `spec.resume`
+    /// Spillway's scheduler, with jobs that can resume from a checkpoint (`spec.resume`)
     Ours,
     NoWait,
     ConstantWait,
     ResourceWait,
-    /// Is told durations
+    /// Waits in proportion to a job's GPU time; knows job durations in advance
     ComputeWait,
     /// The same as `ours`
     CallBack,
@@ -173,11 +174,11 @@ pub(crate) enum SpillPolicy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
-    /// They come as they are
+    /// The jobs of the trace, unchanged
     File,
-    /// What runs for over 30 days comes once; copies of all others make up the load
+    /// Jobs longer than 30 days appear once; the others are copied to reach the load
     S1,
-    /// Copies that are shifted by whole weeks make up the load
+    /// Jobs are copied and shifted by whole weeks to reach the load
     S2,
 }
 

@@ -11,59 +11,59 @@ use crate::options::{FormatArgs, parse_gpus, parse_span};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReservationCommand {
-    /// List the reservations: whose, which GPUs, when, and how much of it is used
+    /// List the reservations with their accounts, GPUs, times and use
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Show a reservation, its nodes and the jobs of others that still run there
+    /// Show a reservation, its nodes, and the jobs of other accounts that still run on them
     Show {
         name: ReservationName,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Reserve GPUs, or nodes by their names, for an account and all below it
+    /// Reserve a number of GPUs, or named nodes, for an account and its subaccounts
     Create(Box<CreateArgs>),
-    /// End a reservation, or take it back before it begins; what runs there runs on
+    /// Delete a current or future reservation; running jobs continue
     #[command(visible_alias = "rm")]
     Delete { name: ReservationName },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// What to call it
+    /// The reservation's name
     pub(crate) name: ReservationName,
-    /// Whose jobs may use it: `acme`, or `acme/vision/ada`
+    /// The account whose jobs may use the reservation, such as `acme` or `acme/vision/ada`
     #[arg(long)]
     pub(crate) account: AccountId,
-    /// So many GPUs or more: whole nodes that together have them are chosen
+    /// Reserve whole nodes that together have at least this many GPUs
     #[arg(long, value_parser = parse_gpus, value_name = "GPUS", required_unless_present = "node")]
     pub(crate) gpus: Option<GpuCount>,
-    /// The class of GPUs that is meant [default: any]
+    /// The GPU class to reserve [default: any]
     #[arg(long, value_name = "CLASS")]
     pub(crate) class: Option<GpuClass>,
-    /// This node; may be repeated
+    /// Reserve this node; may be repeated
     #[arg(long, value_name = "NODE", conflicts_with = "gpus")]
     pub(crate) node: Vec<NodeId>,
-    /// `now`, a span from now as `2h`, or a time as `2026-12-01T08:00:00Z`
+    /// The start: `now`, a duration from now such as `2h`, or a time such as `2026-12-01T08:00:00Z`
     #[arg(long, default_value = "now", value_parser = parse_moment, value_name = "WHEN")]
     pub(crate) start: Moment,
-    /// When it ends, likewise
+    /// The end, written as for `--start`
     #[arg(long, value_parser = parse_moment, value_name = "WHEN", conflicts_with = "duration")]
     pub(crate) end: Option<Moment>,
-    /// How long it lasts
+    /// How long the reservation lasts
     #[arg(long, value_parser = parse_span, value_name = "SPAN", required_unless_present = "end")]
     pub(crate) duration: Option<Millis>,
     /// Reserve the nodes even if running jobs may still be there at the start; they are not stopped
     #[arg(long = "ignore-jobs", alias = "beside-jobs")]
     pub(crate) beside_jobs: bool,
-    /// Stop jobs of others that still run there when it begins; they start elsewhere and lose no retry.
-    /// Until an hour before, jobs start there as ever
+    /// Stop and requeue the jobs of other accounts when the reservation begins, without using a
+    /// retry. They may start on its nodes until an hour before
     #[arg(long, conflicts_with = "beside_jobs")]
     pub(crate) stop_jobs: bool,
-    /// Reserve the same nodes again each `day`, `week`, `month`, `2w` or `10d`, at the same time by this
-    /// machine's clock
+    /// Repeat the reservation every `day`, `week`, `month`, `2w` or `10d`, at the same local time
+    /// of this machine
     #[arg(long, value_parser = parse_repeat, value_name = "EVERY")]
     pub(crate) repeat: Option<Span>,
-    /// Until when it is repeated, as for `--start` [default: for a year]
+    /// When to stop repeating, written as for `--start` [default: after a year]
     #[arg(long, value_parser = parse_moment, value_name = "WHEN", requires = "repeat")]
     pub(crate) until: Option<Moment>,
     #[command(flatten)]

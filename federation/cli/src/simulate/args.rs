@@ -13,8 +13,8 @@ use crate::options::{FormatArgs, parse_span};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct SimulateArgs {
-    /// A file with sites, jobs and policies, of which several are compared: YAML, TOML or JSON, as
-    /// in `specs/examples/what-if.yaml`
+    /// A file with sites, jobs and the policies to compare: YAML, TOML or JSON, as in
+    /// `specs/examples/what-if.yaml`
     #[arg(
         long,
         value_name = "FILE",
@@ -24,42 +24,45 @@ pub(crate) struct SimulateArgs {
         ]
     )]
     pub(crate) scenario: Option<PathBuf>,
-    /// The jobs, as CSV or gzipped CSV; at home at the first site, or at the one named
+    /// A job trace, as CSV or gzipped CSV; its jobs are submitted at the first site, or at the one
+    /// named
     #[arg(long, required_unless_present_any = ["scenario", "schema"], value_name = "[SITE=]FILE")]
     pub(crate) jobs: Vec<String>,
-    /// A site; options after `:` are lend=N or N% (default all), keep=N (GPUs kept free for its own
-    /// jobs), busy=N or N% (taken for good) and class=NAME (then jobs' `gpu_type` counts)
+    /// A site to simulate; options after `:` are lend=N or N% (default all), keep=N (GPUs kept free
+    /// for its own jobs), busy=N or N% (permanently occupied) and class=NAME (matched against the
+    /// jobs' `gpu_type`)
     #[arg(long, required_unless_present_any = ["scenario", "schema"], value_name = "NAME=NODESxGPUS[:OPTION,…]")]
     pub(crate) site: Vec<SiteSetup>,
     /// Only jobs with this `tenant` or, if there is none, with this `cluster`
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// The first second of submission
+    /// Only jobs submitted at or after this second of the trace
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     pub(crate) from: u64,
-    /// The last second of submission
+    /// Only jobs submitted up to this second of the trace
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true, value_name = "SECONDS")]
     pub(crate) to: u64,
-    /// Copies of each job, in the mean; a copy comes up to half an hour sooner or later
+    /// Multiply the load by this factor, by copying jobs; a copy is submitted up to half an hour
+    /// earlier or later
     #[arg(long, value_parser = parse_load, value_name = "[SITE=]FACTOR")]
     pub(crate) load_scale: Vec<SiteSetting<f64>>,
-    /// The jobs come later by this
+    /// Delay every submission by this duration
     #[arg(long, value_parser = parse_shift, value_name = "[SITE=]SPAN")]
     pub(crate) time_shift: Vec<SiteSetting<Millis>>,
-    /// How long a job waits at home before it may leave
+    /// How long a job waits at its home site before it may run at another
     #[arg(long, default_value = "0s", value_parser = parse_span, value_name = "SPAN")]
     pub(crate) spill_after: Millis,
-    /// Jobs never leave
+    /// Run every job at its home site
     #[arg(long, conflicts_with = "spill_after")]
     pub(crate) no_spill: bool,
-    /// Waiting jobs and idle grants are looked at this often; at least 1s
+    /// The scheduling interval for waiting jobs and idle borrowed GPUs; at least 1s
     #[arg(long, default_value = "30s", value_parser = parse_span, value_name = "SPAN")]
     pub(crate) look: Millis,
-    /// Prices of electricity, as CSV: time_s (the jobs' clock), site, eur_per_kwh and, if you like,
+    /// Electricity prices, as CSV: time_s (on the trace's clock), site, eur_per_kwh and optionally
     /// kg_co2_per_kwh
     #[arg(long, value_name = "FILE")]
     pub(crate) prices: Option<PathBuf>,
-    /// What a GPU in use takes, with its part of the node and of the cooling
+    /// Power draw of a busy GPU, including its share of the node and of cooling
     #[arg(
         long,
         default_value_t = 1_000,
@@ -67,19 +70,22 @@ pub(crate) struct SimulateArgs {
         value_parser = clap::value_parser!(u32).range(0..=100_000)
     )]
     pub(crate) watts_per_gpu: u32,
-    /// For copies and their times
+    /// The random seed for copying jobs and shifting their submit times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
-    /// Vary one thing: GPUs of a site, lend(SITE), busy(SITE), load, load(SITE) or spill-after
+    /// Repeat the simulation for several values of one parameter: a site's GPUs, lend(SITE),
+    /// busy(SITE), load, load(SITE) or spill-after
     #[arg(long, value_name = "WHAT=A,B,C or WHAT=A..B")]
     pub(crate) sweep: Option<Sweep>,
-    /// Which value of the sweep will do; with a range it is searched for by halving
+    /// Find the value of --sweep that meets this condition, such as `p95_wait(berlin)<10m`; a range
+    /// is bisected
     #[arg(long, requires = "sweep", value_name = "CONDITION")]
     pub(crate) until: Option<Goal>,
-    /// Write a report with plots, a page of its own, in place of the one that the scenario names
+    /// Write a self-contained HTML report with plots to this file; overrides the scenario's report
+    /// file
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
-    /// Print the JSON Schema of scenario files, and do nothing else
+    /// Print the JSON Schema of scenario files, and exit
     #[arg(long, conflicts_with_all = OTHERS)]
     pub(crate) schema: bool,
     #[command(flatten)]

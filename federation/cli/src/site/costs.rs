@@ -177,27 +177,29 @@ pub(crate) enum CostsCommand {
     /// List the costs of each site, and their age; placement ignores those marked `expired`
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Set the costs of this site; a cost that is not given stays as it is
+    /// Set the costs of this site; omitted costs are unchanged
     Set(CostsSetArgs),
-    /// Forget the costs of this site
+    /// Clear the costs of this site
     Clear,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CostsSetArgs {
-    /// Euros for a GPU-hour without its energy, of a class or of all others: `2.35`, `h200=3.10`
+    /// Euros per GPU-hour without energy, for one class (`h200=3.10`) or for all other classes
+    /// (`2.35`)
     #[arg(long, value_parser = parse_price, value_name = "[CLASS=]EUROS")]
     pub(crate) price: Vec<SetPriceRequest>,
-    /// Euros for a kilowatt-hour
+    /// Euros per kilowatt-hour
     #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
     pub(crate) energy: Option<MicroEuro>,
-    /// What the building draws for each watt of its computers: `1.15`
+    /// Power usage effectiveness: the facility's total power divided by that of its computers, such
+    /// as `1.15`
     #[arg(long, value_parser = parse_thousandths, value_name = "FACTOR")]
     pub(crate) pue: Option<u64>,
-    /// Grams of carbon dioxide for a kilowatt-hour
+    /// Grams of carbon dioxide per kilowatt-hour
     #[arg(long, value_name = "GRAMS")]
     pub(crate) carbon: Option<u64>,
-    /// Litres of water for a kilowatt-hour: `1.8`
+    /// Litres of water per kilowatt-hour, such as `1.8`
     #[arg(long, value_parser = parse_thousandths, value_name = "LITRES")]
     pub(crate) water: Option<u64>,
     /// Placement ignores these figures after this time; for a program that updates them [default: never]

@@ -116,34 +116,35 @@ pub(crate) enum DataCommand {
     /// List the data sets of this site and its peers
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Say that this site holds a data set, how large it is and where it may be used; once more
-    /// changes all of it
+    /// Register a data set with its size and where it may be used; repeating the command replaces
+    /// the whole entry
     Add(DataAddArgs),
-    /// Forget a data set and what it is bound to
+    /// Unregister a data set and its residency rules; the data is not deleted
     #[command(visible_alias = "remove")]
     Rm { name: DataName },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DataAddArgs {
-    /// Names with `/` between: `acme/corpus-2026`
+    /// The data set's name, such as `acme/corpus-2026`
     pub(crate) name: DataName,
-    /// How large it is: `800Gi`, `2Ti`
+    /// The data set's size, such as `800Gi` or `2Ti`
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     pub(crate) size: Option<u64>,
-    /// It may be used in these countries only, or in the Union (`EU`); may be given several times
+    /// Allow its use only in these countries, or in the European Union (`EU`); may be repeated
     #[arg(long = "country", value_name = "COUNTRY")]
     pub(crate) countries: Vec<Country>,
-    /// It may be used at these sites only; may be given several times
+    /// Allow its use only at these sites; may be repeated
     #[arg(long = "site-only", value_name = "SITE")]
     pub(crate) sites: Vec<SiteId>,
-    /// It does not lie here; only the rules count
+    /// Register only the residency rules; this site has no copy of the data
     #[arg(long)]
     pub(crate) absent: bool,
-    /// Only users of this account see it and name it in jobs [default for a new one: the account with which its name begins]
+    /// The owner: only this account's users can see and use the data set [default for a new one:
+    /// the account with which its name begins]
     #[arg(long)]
     pub(crate) account: Option<AccountId>,
-    /// All users of this site and its peers see it
+    /// Make the data set visible to all users of this site and its peers
     #[arg(long, conflicts_with = "account")]
     pub(crate) public: bool,
 }

@@ -139,22 +139,23 @@ impl Listed for LoanView {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ListCommand {
-    /// List them
+    /// List the GPUs that this site and its peers have set aside for each other
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoanCommand {
-    /// List them
+    /// List the jobs that run on GPUs borrowed from or lent to a peer
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
-    /// Stop guests at this site, also protected ones; each has its grace period, and its home restarts it
+    /// Take GPUs back: stop peers' jobs at this site, even protected ones; each gets its grace
+    /// period, and its home site restarts it
     Recall {
-        /// An id, the beginning of one, or a name; see `federation loan ls`
+        /// Job names, ids or id prefixes; see `federation loan ls`
         #[arg(value_name = "JOB", required_unless_present = "peer")]
         jobs: Vec<String>,
-        /// Only guests of this peer; without JOB, all of them
+        /// Only jobs of this peer; without JOB, all of them
         #[arg(long)]
         peer: Option<SiteId>,
         #[command(flatten)]

@@ -67,17 +67,17 @@ impl Listed for LinkRow<'_> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LinkCommand {
-    /// List how fast the links to peers are
+    /// List the configured link speeds to peers
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set the speed of the link to a peer
     Set {
         peer: SiteId,
-        /// `10Gbit` or `500Mbit` a second
+        /// Bits per second, such as `10Gbit` or `500Mbit`
         #[arg(value_parser = parse_speed)]
         speed: Link,
     },
-    /// Forget the configured speed; 1 Gbit/s is assumed
+    /// Remove the configured speed; 1 Gbit/s is then assumed
     #[command(visible_alias = "remove")]
     Rm { peer: SiteId },
 }

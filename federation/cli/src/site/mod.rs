@@ -265,42 +265,43 @@ pub(crate) enum SiteCommand {
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// Change the terms of this site, what it lends and how it isolates jobs; without any, show them
+    /// Change this site's timeouts, lending and job isolation; without flags, show them
     Set(SiteSetArgs),
     /// List and change what this site lends, to whom, and with which notice
     #[command(subcommand)]
     Lend(lend_rules::LendCommand),
-    /// Send and lend nothing new to a peer; running jobs continue
+    /// Stop sending new jobs and lending more GPUs to a peer; running jobs continue
     Pause {
         /// The peer
         name: SiteId,
     },
-    /// End a pause or a drain of a peer
+    /// Resume sending jobs and lending GPUs to a paused or drained peer
     Resume {
         /// The peer
         name: SiteId,
     },
-    /// Pause a peer, recall its guests, and let this site's jobs there finish
+    /// Pause a peer, stop its jobs at this site, and let this site's jobs there finish
     Drain(stages::PeerDrainArgs),
     /// Drain a peer, and then end the peering on both sides
     Leave(stages::PeerLeaveArgs),
-    /// Measure the way to a peer, both ways: is UDP let through, packets, rate, clocks
+    /// Test the network path to a peer in both directions: UDP reachability, packet size,
+    /// throughput and clock skew
     Probe {
         /// The peer
         name: SiteId,
         #[command(flatten)]
         format: FormatArgs,
     },
-    /// What running at each site costs
+    /// List or set the prices, energy, carbon and water figures that placement uses
     #[command(subcommand, name = "costs", alias = "signals")]
     Costs(CostsCommand),
-    /// How this site weighs what others cost
+    /// Show or set placement weights: how waiting time and costs count in the choice of a site
     #[command(subcommand)]
     Weights(WeightsCommand),
-    /// Data sets: where they lie and where they may be used
+    /// List or register data sets, their locations and where they may be used
     #[command(subcommand)]
     Data(DataCommand),
-    /// How fast data comes to peers
+    /// List or set the link speeds to peers, for estimates of transfer times
     #[command(subcommand)]
     Link(LinkCommand),
 }

@@ -119,7 +119,7 @@ pub(crate) struct InviteArgs {
     /// The only site that may use the token
     #[arg(long, value_name = "NAME")]
     pub(crate) peer: Option<SiteId>,
-    /// How long the token is good for
+    /// How long the token is valid
     #[arg(long, value_parser = parse_span, default_value = "1h", value_name = "SPAN")]
     pub(crate) ttl: Millis,
     #[command(flatten)]

@@ -21,11 +21,11 @@ use crate::output::{self, note, pairs};
 pub(crate) struct SiteSetArgs {
     #[command(flatten)]
     terms: TermsArgs,
-    /// Lend up to MAX GPUs of a class, or of `all`, to peers; keep KEEP of the class free. In place of all that was said
-    /// before
+    /// Lend up to MAX GPUs of a class, or of `all` classes, to peers; keep KEEP GPUs of the class
+    /// free. Replaces all lending rules
     #[arg(long, value_parser = parse_lend, value_name = "CLASS=MAX[:KEEP]")]
     lend: Vec<LendRule>,
-    /// Lend nothing more; guests that run stay until they end
+    /// Stop lending; peers' running jobs continue until they end
     #[arg(long, conflicts_with = "lend")]
     no_lend: bool,
     #[command(flatten)]

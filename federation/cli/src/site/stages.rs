@@ -20,7 +20,7 @@ use crate::output::{moment, moment_ms, note};
 pub(crate) struct PeerDrainArgs {
     /// The peer
     name: SiteId,
-    /// After this time, stop protected guests, and bring this site's jobs home
+    /// After this time, stop the peer's protected jobs too, and bring this site's jobs back
     #[arg(long, value_name = "SPAN", value_parser = parse_span_or_zero)]
     deadline: Option<Millis>,
 }
@@ -29,7 +29,8 @@ pub(crate) struct PeerDrainArgs {
 pub(crate) struct PeerLeaveArgs {
     #[command(flatten)]
     drain: PeerDrainArgs,
-    /// End the peering without the peer; lists the jobs whose end or output is lost
+    /// End the peering without the peer's confirmation; lists the jobs whose result or output is
+    /// lost
     #[arg(long, conflicts_with = "deadline")]
     force: bool,
     /// List the jobs at either site, and change nothing

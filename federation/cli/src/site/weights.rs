@@ -133,45 +133,46 @@ impl Listed for WeightsRow {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum WeightsCommand {
-    /// Show how this site weighs what others cost
+    /// Show the placement weights
     Show(FormatArgs),
-    /// Change how it does; what is not given stays as it is
+    /// Set placement weights; omitted weights are unchanged
     Set(Box<WeightsSetArgs>),
-    /// Weigh as a new site does
+    /// Reset the placement weights to their defaults
     Reset,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct WeightsSetArgs {
-    /// What it is worth to have a GPU an hour sooner [default: 1]
+    /// The value in euros of getting one GPU an hour sooner [default: 1]
     #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
     pub(crate) wait: Option<MicroEuro>,
-    /// How much of a price counts [default: 1]
+    /// The factor applied to GPU prices [default: 1]
     #[arg(long, value_parser = parse_thousandths, value_name = "FACTOR")]
     pub(crate) price: Option<u64>,
-    /// How much of the price of energy counts [default: 1]
+    /// The factor applied to energy costs [default: 1]
     #[arg(long, value_parser = parse_thousandths, value_name = "FACTOR")]
     pub(crate) energy: Option<u64>,
-    /// What a kilogram of carbon dioxide counts for [default: 0.08]
+    /// The cost in euros assigned to a kilogram of carbon dioxide [default: 0.08]
     #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
     pub(crate) carbon: Option<MicroEuro>,
-    /// What a litre of water counts for [default: 0.002]
+    /// The cost in euros assigned to a litre of water [default: 0.002]
     #[arg(long, value_parser = parse_euros, value_name = "EUROS")]
     pub(crate) water: Option<MicroEuro>,
-    /// What a GPU and its share of the node draw [default: 1000]
+    /// Power draw of one GPU, including its share of the node [default: 1000]
     #[arg(long, value_name = "WATTS")]
     pub(crate) gpu_watts: Option<u32>,
     /// Ignore figures for energy, carbon and water that are older than this [default: 0s, no limit]
     #[arg(long, value_parser = parse_span_or_zero, value_name = "SPAN")]
     pub(crate) stale_after: Option<Millis>,
-    /// How long jobs are taken to wait at a full site that says nothing of it [default: 10m]
+    /// The queue wait to assume at a full site that reports no estimate [default: 10m]
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) unknown_wait: Option<Millis>,
     /// Make jobs that have used many GPU-hours wait longer at home: one that has used 1/RATE waits a day, and the
     /// wait grows with the fourth power; 0 turns this off [default: 0]
     #[arg(long, value_parser = parse_millionths, value_name = "RATE")]
     pub(crate) work_rate: Option<u64>,
-    /// The longest that a job waits at home for what leaving costs [default: 1d]
+    /// The longest that a job waits at its home site to avoid the cost of running at a peer
+    /// [default: 1d]
     #[arg(long = "max-home-wait", alias = "patience-max", value_parser = parse_span, value_name = "SPAN")]
     pub(crate) patience_max: Option<Millis>,
 }

@@ -30,7 +30,7 @@ const DOWN_PATIENCE: Millis = Millis(60_000);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreCommand {
-    /// Run a store; its first start enrols it through the current context
+    /// Run a store for jobs' files; its first start enrols it through the current context
     Serve(serve::StoreServeArgs),
     /// Enrol a store through the current context, so that a service can run it without one
     #[command(alias = "enrol")]
@@ -49,7 +49,7 @@ pub(crate) struct StoreRemoveArgs {
     /// Revoke it at once; files that no other store has are lost
     #[arg(long)]
     force: bool,
-    /// Cancel a removal that is not complete
+    /// Cancel a removal that is in progress
     #[arg(long, conflicts_with = "force")]
     undo: bool,
 }

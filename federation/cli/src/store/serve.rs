@@ -36,7 +36,7 @@ pub(crate) struct StoreIdentityArgs {
     /// The directory for the store's identity and files; it is created if it does not exist
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Its name in the site, fixed at the enrolment [default: the host name and four digits]
+    /// The store's name, fixed at enrolment [default: the host name and four digits]
     #[arg(long)]
     name: Option<StoreId>,
 }
@@ -45,10 +45,10 @@ pub(crate) struct StoreIdentityArgs {
 pub(crate) struct StoreServeArgs {
     #[command(flatten)]
     identity: StoreIdentityArgs,
-    /// Most space that it uses, such as `500Gi` or `20Ti`
+    /// Most disk space that the store uses, such as `500Gi` or `20Ti`
     #[arg(long, value_parser = parse_bytes, value_name = "SIZE")]
     max: u64,
-    /// The share of that space that the inputs of all guests may use together
+    /// The percentage of that space that the inputs of peers' jobs may use
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=100), value_name = "PERCENT",
         default_value_t = GUEST_PERCENT_DEFAULT)]
     guest_percent: u8,
@@ -58,10 +58,10 @@ pub(crate) struct StoreServeArgs {
     /// The address at which users, nodes and the stores of peers reach it [default: the one that the controllers see]
     #[arg(long, value_parser = parse_address, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Nodes that mount DIR at the same path read it in place
+    /// DIR is on a shared file system: nodes that mount it at the same path read it directly
     #[arg(long)]
     shared: bool,
-    /// Where the log goes instead of standard error; SIGHUP opens the file again
+    /// Log to this file instead of stderr; SIGHUP reopens it
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
     /// For a built-in store: the process id of its controller

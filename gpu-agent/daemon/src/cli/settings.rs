@@ -27,34 +27,35 @@ const TOKEN_BYTES_MAX: u64 = 64 * 1_024;
 
 #[derive(Args)]
 pub(crate) struct AgentSettings {
-    /// A TOML file that says what these flags would: `burn_in_seconds = 60`. Flags go before it.
+    /// A TOML file with values for these flags, such as `burn_in_seconds = 60`. Flags override it.
     #[arg(id = flag_file::ID, long = "config", value_name = "FILE")]
     _config: Option<PathBuf>,
-    /// Where the agent keeps its identity, its boot number and the output of tasks.
+    /// The data directory, for the agent's identity, its state and the output of jobs.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// A file with the enrolment token; `-` reads standard input. Once the directory is enrolled, the file may
-    /// be gone.
+    /// A file with the enrolment token; `-` reads stdin. The file is not needed after enrolment.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// The node's name, if the token enrols many; the machine's name if left out.
+    /// The node's name, if the token is for many nodes. The default is the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<NodeId>,
     #[command(flatten)]
     declare: DeclareArgs,
-    /// Where other nodes of a gang reach this one; the host's name if left out.
+    /// The address at which the other nodes of a multi-node job reach this one. The default is the
+    /// host name.
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     address: Option<String>,
-    /// Where the machine stands, each part of which may be left out; as said before if none is.
+    /// The machine's location; each level is optional. The default is the previous value.
     #[arg(long, value_name = "hall=H,rack=R,domain=D")]
     topology: Option<Topology>,
-    /// Attributes that jobs may ask nodes for; may be repeated; as given before if left out.
+    /// A node attribute that jobs can require; may be repeated. The default is the previous value.
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     attributes: Vec<Attribute>,
-    /// Removes the attributes that were given before; `attribute = []` in the file.
+    /// Removes the saved attributes; `attribute = []` in the configuration file.
     #[arg(long, conflicts_with = "attributes")]
     no_attribute: bool,
-    /// Removes the GPUs that were declared before, and asks the driver; `declare = []` in the file.
+    /// Removes the GPUs saved from `--declare`, and detects GPUs through the driver; `declare = []`
+    /// in the configuration file.
     #[arg(long, conflicts_with = "declare")]
     no_declare: bool,
     /// Offers only CPUs and memory. Not needed on a machine that has neither an NVIDIA GPU nor its driver.
@@ -66,16 +67,16 @@ pub(crate) struct AgentSettings {
     run_as: Option<RunAs>,
     #[command(flatten)]
     containers: ContainerArgs,
-    /// Where metrics are served, over HTTP. Port 0 is 7190, or the next one that is free.
+    /// The HTTP address for Prometheus metrics. Port 0 means 7190, or the next free port.
     #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))]
     metrics: SocketAddr,
-    /// The UDP address of the agent's own connections.
+    /// The local UDP address for the agent's connections.
     #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))]
     listen: SocketAddr,
-    /// Where the kernel's messages are read, for events of the driver.
+    /// The kernel log to watch for GPU driver errors (Xids).
     #[arg(long, value_name = "FILE", default_value = "/dev/kmsg")]
     kernel_log: PathBuf,
-    /// How long a burn-in for a proof keeps the units at work, in seconds.
+    /// How long the burn-in that admits a GPU to service keeps it under load, in seconds.
     #[arg(
         long,
         value_name = "SECONDS",
@@ -83,8 +84,8 @@ pub(crate) struct AgentSettings {
         value_parser = clap::value_parser!(u32).range(..=3_600)
     )]
     burn_in_seconds: u32,
-    /// How long a GPU is soaked before its first proof, and after a reset or a repair; 0 for the
-    /// usual burn-in. One GPU of a node after the other.
+    /// Length of the extended burn-in of a new, reset or repaired GPU; 0 for the normal burn-in. A
+    /// node tests its GPUs one at a time.
     #[arg(
         long,
         value_name = "MINUTES",
@@ -92,11 +93,11 @@ pub(crate) struct AgentSettings {
         value_parser = clap::value_parser!(u32).range(..=1_440)
     )]
     soak_minutes: u32,
-    /// How long nothing must have used a GPU before its idle moments are used for checks.
+    /// How long a GPU must be idle before short health checks run on it, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     idle_after_seconds: u64,
-    /// A program that resets, called with `gpu`, `machine` or `power` and the GPU's id. Without one
-    /// the agent says what an operator should do.
+    /// A program that resets a GPU or the machine, called with `gpu`, `machine` or `power` and the
+    /// GPU's id. Without one, the agent only reports which reset is needed.
     #[arg(long, value_name = "PROGRAM")]
     reset_command: Option<PathBuf>,
     /// A shell command that reboots this machine, for `federation node drain --reboot`; empty to forbid that. The
@@ -112,31 +113,33 @@ pub(crate) struct AgentSettings {
     /// Set by an agent that restarts itself: its token has been read already.
     #[arg(long, hide = true)]
     renamed: bool,
-    /// A file to which each change of a GPU's state is added, as a line in the form of NVSentinel's
-    /// events.
+    /// A file to which each change of a GPU's state is appended, as one line in NVSentinel's event
+    /// format.
     #[arg(long, value_name = "FILE")]
     health_events: Option<PathBuf>,
-    /// Where the log goes instead of standard error; SIGHUP opens the file again.
+    /// Logs to this file instead of stderr; SIGHUP reopens it.
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
 }
 
 #[derive(Args)]
 pub(crate) struct DeclareArgs {
-    /// GPUs to take for granted instead of asking the driver; may be repeated.
+    /// Declares GPUs instead of detecting them through the driver, such as `b200:8`; they are not
+    /// tested. May be repeated.
     #[arg(long, value_name = "CLASS:COUNT")]
     pub(crate) declare: Vec<Declared>,
 }
 
 #[derive(Args)]
 struct ContainerArgs {
-    /// A folder that jobs with an image may mount, `:ro` for reading only; may be repeated.
+    /// A folder that container jobs may mount; add `:ro` for read-only. May be repeated.
     #[arg(long = "mounts", value_name = "PATH[:ro]")]
     mounts: Vec<AllowedMount>,
     /// The name or path of `runc` or `crun`; the first of them that is installed if left out.
     #[arg(long, value_name = "PROGRAM")]
     container_runtime: Option<String>,
-    /// A directory of CDI files; may be repeated, and later ones take precedence.
+    /// A directory of Container Device Interface (CDI) files; may be repeated, and later ones take
+    /// precedence.
     #[arg(long, value_name = "DIR", default_values = ["/etc/cdi", "/var/run/cdi"])]
     cdi_dirs: Vec<String>,
     /// Lets every job use every image of this machine's Docker daemon, as `docker-daemon:NAME`.
@@ -145,7 +148,7 @@ struct ContainerArgs {
     /// Creates no user namespaces: every container runs as with `spec.run.user: self`.
     #[arg(long)]
     no_user_namespaces: bool,
-    /// How long a pull may make no progress before its job releases its GPUs, in seconds.
+    /// How long an image pull may make no progress before its job releases its GPUs, in seconds.
     #[arg(
         long,
         value_name = "SECONDS",

@@ -5,16 +5,16 @@ use clap::ValueEnum;
 /// What happens to hollow nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum HollowAction {
-    /// Changes nothing.
+    /// Only prints the status.
     Status,
-    /// Drops all their packets. Their attempts run until their leases expire.
+    /// Drops all packets of the nodes. Their jobs run until their leases expire.
     Disconnect,
-    /// Ends a disconnection.
+    /// Reconnects disconnected nodes.
     Connect,
-    /// Cuts their power.
+    /// Simulates a power failure.
     Kill,
-    /// Cuts their power if they run, and starts them again.
+    /// Simulates a power cycle, or starts killed nodes.
     Restart,
-    /// Makes their first GPU faulty.
+    /// Makes the first GPU of each node faulty.
     Sicken,
 }

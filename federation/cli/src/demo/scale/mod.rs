@@ -40,7 +40,7 @@ const BASE_KIB: u64 = 512 << 10;
 
 #[derive(Debug, Args)]
 pub(super) struct ScaleArgs {
-    /// Measure a site of this many hollow nodes with eight GPUs each
+    /// Benchmark a site with this many simulated (hollow) nodes of eight GPUs each
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(8..=20_000))]
     pub(super) nodes: Option<u32>,
     /// Join a second site of this many nodes, fill it, and spill as many jobs as it has GPUs
@@ -50,7 +50,7 @@ pub(super) struct ScaleArgs {
     /// instead of two
     #[arg(long, requires = "nodes")]
     long: bool,
-    /// Leave out these rows
+    /// Skip these measurements
     #[arg(long, value_name = "ROWS", requires = "nodes", value_delimiter = ',')]
     skip: Vec<OptionalRow>,
 }

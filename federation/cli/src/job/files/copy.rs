@@ -36,13 +36,14 @@ const LAST_CHECKPOINT: &str = "the last checkpoint";
 
 #[derive(Debug, Args)]
 pub(crate) struct CopyArgs {
-    /// A job, and a path in its outputs or its checkpoint: `train:results`, `'sweep[3]:results'`; without a path, all outputs
+    /// JOB:PATH in the job's outputs or checkpoint, such as `train:results` or
+    /// `'sweep[3]:results'`; without a path, all outputs
     #[arg(value_name = "JOB[:PATH]")]
     source: String,
-    /// The folder that receives the content of a folder, or the name of a file. Files of the same names are replaced
+    /// The local folder or file to write. Existing files with the same names are replaced
     #[arg(value_name = "DEST", value_hint = ValueHint::AnyPath)]
     destination: PathBuf,
-    /// Copy only the files of this node of a gang
+    /// Copy only the files from this node of a multi-node job
     #[arg(long)]
     node: Option<NodeId>,
     /// Copy from the checkpoint, also if the path is among the outputs

@@ -23,7 +23,7 @@ use crate::output::{Item, Listed, age, moment_ms, note};
 
 #[derive(Debug, Args)]
 pub(crate) struct FilesListArgs {
-    /// An id, the beginning of one, or a name; `sweep[3]` for an element of an array
+    /// A job name, id or id prefix; `sweep[3]` for an element of an array
     #[arg(value_name = "JOB")]
     text: String,
     /// List each uploaded file, instead of one row for each upload

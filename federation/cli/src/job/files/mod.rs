@@ -38,7 +38,7 @@ pub(crate) enum FilesCommand {
     /// Delete the stored files of jobs that have ended; an upload stays while an active job needs it
     #[command(visible_alias = "remove")]
     Rm {
-        /// Ids, beginnings of ids, or names; `sweep[3]` for an element of an array
+        /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },

@@ -248,15 +248,15 @@ async fn request_chunk_with_slack(
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// An id, the beginning of one, or a name
+    /// A job name, id or id prefix
     pub(crate) job: String,
-    /// Go on until the job ends; through failovers and further attempts
+    /// Stream the output until the job ends, across failovers and restarts
     #[arg(long, short)]
     pub(crate) follow: bool,
-    /// Print only what it wrote to stderr, and print it on stdout
+    /// Print only the job's stderr, on stdout
     #[arg(long)]
     pub(crate) stderr: bool,
-    /// Which node of the gang; `--task` then counts the tasks of that node
+    /// Which node of a multi-node job, counted from 0; `--task` then counts the tasks of that node
     #[arg(long, value_name = "N")]
     pub(crate) rank: Option<u32>,
     /// Which task, by its RANK; `all` prints all tasks and marks each line with its task
@@ -265,10 +265,10 @@ pub(crate) struct LogsArgs {
     /// Print only the last N lines of each output
     #[arg(long, value_name = "N")]
     pub(crate) tail: Option<u32>,
-    /// Which job of an array
+    /// Which element of an array
     #[arg(long, value_name = "N")]
     pub(crate) index: Option<u32>,
-    /// Which attempt [default: the last]
+    /// Which attempt of a restarted job, as in the column EPOCH of `job show` [default: the last]
     #[arg(long, value_name = "N")]
     pub(crate) epoch: Option<u32>,
 }
