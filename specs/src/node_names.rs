@@ -15,7 +15,7 @@ pub const PATTERN_LEN_MAX: usize = 127;
 
 /// Why a text is no pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` names no nodes: {why}")]
+#[error("`{text}` is not a valid node name or pattern: {why}")]
 pub struct PatternError {
     text: String,
     why: &'static str,
@@ -144,7 +144,8 @@ impl FromStr for Numbers {
         let is_padded = first.len() > 1 && first.starts_with('0');
         if is_padded && first.len() != last.len() {
             return Err(
-                "with leading zeros both ends of a range have as many digits, as in [001-128]",
+                "with leading zeros, both ends of a range need the same number of digits, as in \
+                 [001-128]",
             );
         }
         Ok(Self { first: low, last: high, digits: if is_padded { first.len() } else { 0 } })
@@ -165,7 +166,7 @@ impl FromStr for NodeNames {
 impl NodeNames {
     fn parse_pieces(text: &str) -> Result<Vec<Piece>, &'static str> {
         if text.is_empty() || text.len() > PATTERN_LEN_MAX {
-            return Err("it has 1 to 127 letters");
+            return Err("it must have 1 to 127 characters");
         }
         let mut pieces = Vec::new();
         let mut rest = text;
@@ -187,8 +188,8 @@ impl NodeNames {
                     let end = rest.find(|c| !is_name_char(c)).unwrap_or(rest.len());
                     if end == 0 {
                         return Err(
-                            "names have small letters, digits, '-' and '.'; '*' stands for any of them, \
-                             [1-16] for numbers",
+                            "names consist of lower-case letters, digits, '-' and '.'; '*' \
+                             matches any of them, and [1-16] a range of numbers",
                         );
                     }
                     pieces.push(Piece::Text(rest[..end].to_string()));
@@ -271,10 +272,10 @@ mod tests {
             ("n[a-b]", "hold numbers"),
             ("n[+1-4]", "hold numbers"),
             ("n[4-1]", "smaller"),
-            ("n[01-128]", "as many digits"),
-            ("DGX*", "small letters"),
-            ("n1 n2", "small letters"),
-            ("nö", "small letters"),
+            ("n[01-128]", "same number of digits"),
+            ("DGX*", "lower-case letters"),
+            ("n1 n2", "lower-case letters"),
+            ("nö", "lower-case letters"),
         ] {
             let error = text.parse::<NodeNames>().unwrap_err().to_string();
             assert!(error.contains(why), "{text}: {error}");

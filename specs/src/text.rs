@@ -23,7 +23,7 @@ pub enum NotText {
     Packed(&'static str),
     #[error("line {line} is not UTF-8")]
     Encoding { line: usize },
-    #[error("this is not a text: it holds zero bytes")]
+    #[error("this is not a text file: it contains zero bytes")]
     Binary,
 }
 

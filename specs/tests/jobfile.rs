@@ -146,7 +146,7 @@ fn a_signal_comes_before_a_limit_and_not_without_one() {
     let spec = with("  time: {limit: 1h, signal: {name: TERM}}").unwrap();
     assert_eq!(spec.signal.unwrap().before, Millis(60_000));
     let path = "spec.time.signal";
-    assert_error(with("  time: {signal: {name: USR1}}"), path, "signal", "there is no limit");
+    assert_error(with("  time: {signal: {name: USR1}}"), path, "signal", "needs a time limit");
     let late = with("  time: {limit: 5m, signal: {name: USR1, before: 5m}}");
     assert_error(late, "spec.time.signal.before", "5m", "no shorter than the limit");
     let short = with("  time: {limit: 30s, signal: {name: USR1}}");
@@ -196,8 +196,8 @@ fn invalid_node_requirements_are_refused() {
         ("  health: {}", "spec.health", "health", "demands nothing"),
         ("  health: {tier: t1}", "spec.health.tier", "t1", "proves nothing"),
         ("  health: {tier: t5}", "spec.health.tier", "t5", "not one of admission, soak"),
-        ("  health: {maxAge: 1x}", "spec.health.maxAge", "1x", "not a span"),
-        ("  health: {maxAge: 0s}", "spec.health.maxAge", "0s", "that young"),
+        ("  health: {maxAge: 1x}", "spec.health.maxAge", "1x", "not a duration"),
+        ("  health: {maxAge: 0s}", "spec.health.maxAge", "0s", "greater than zero"),
         ("  health: {maxAge: 59s}", "spec.health.maxAge", "59s", "not between 60 s"),
         ("  health: {maxAge: 366d}", "spec.health.maxAge", "366d", "365 days"),
         ("  health: {age: 1h}", "spec.health.age", "age", "not a known field"),
@@ -284,9 +284,9 @@ fn a_mistake_is_reported_with_its_path_and_place() {
         ("resources: {gpus: {model: [l4, '?']}}", "spec.resources.gpus.model[1]", "'?'", "`?`"),
         ("class: trainig", "spec.class", "trainig", "not one of training, simulation"),
         ("priority: 101", "spec.priority", "101", "101 is not between 0 and 100"),
-        ("time: {limit: 1 hour}", "spec.time.limit", "1 hour", "not a span of time"),
+        ("time: {limit: 1 hour}", "spec.time.limit", "1 hour", "not a duration"),
         ("time: {limit: 0s}", "spec.time.limit", "0s", "no time to run"),
-        ("time: {grace: 30}", "spec.time.grace", "30", "`30` is not a span"),
+        ("time: {grace: 30}", "spec.time.grace", "30", "`30` is not a duration"),
         ("onPartition: hope", "spec.onPartition", "hope", "not one of restart, wait"),
         ("placement: {spill: yes}", "spec.placement.spill", "yes", "expected true or false"),
         ("placement: {sites: berlin}", "spec.placement.sites", "berlin", "expected a list"),
@@ -295,7 +295,7 @@ fn a_mistake_is_reported_with_its_path_and_place() {
         ("placement: {sites: []}", "spec.placement.sites", "sites", "an empty list"),
         ("placement:\n    dataResidency:", "spec.placement.dataResidency", "data", "found nothing"),
         ("secrets: [a]", "spec.secrets", "secrets", "not a known field"),
-        ("run: {}", "", "run", "`run` is there twice"),
+        ("run: {}", "", "run", "`run` appears twice"),
     ];
     for (lines, path, under, reason) in cases {
         assert_error(with(&format!("  {lines}")), path, under, reason);
@@ -329,7 +329,7 @@ fn a_mistake_in_the_fixed_part_is_reported_with_its_path_and_place() {
         ("name: small", "name: Small Job", "metadata.name", "Small Job", "job name"),
         ("name: small", "name: 7", "metadata.name", "7", "expected a text, found the number `7`"),
         ("name: small", "name: 'small", "", "", "a quote is not closed"),
-        ("name: small", "name: small\n  name: b", "", "name: b", "`name` is there twice"),
+        ("name: small", "name: small\n  name: b", "", "name: b", "`name` appears twice"),
     ];
     for (from, to, path, under, reason) in cases {
         assert_error(yaml(&MINIMAL.replace(from, to)), path, under, reason);
@@ -365,7 +365,7 @@ fn a_mistake_in_toml_is_reported_with_its_path_and_place() {
         ("[spec.replicas]\nnode = 1", "spec.replicas.node", "node", "not a known field"),
         ("[spec.replicas]\nnodes = 99999999999999999999", "spec.replicas.nodes", "999", "number"),
         ("[spec.resources.gpus]\nmodel = ['l4', 5]", "spec.resources.gpus.model[1]", "5", "text"),
-        ("[spec.time]\nlimit = 2026-01-01", "spec.time.limit", "2026", "not a span"),
+        ("[spec.time]\nlimit = 2026-01-01", "spec.time.limit", "2026", "not a duration"),
         ("[spec.time\n", "", "", "a bracket is not closed"),
     ];
     for (lines, path, under, reason) in cases {
@@ -613,7 +613,7 @@ fn no_message_has_the_words_of_a_library() {
         let message = yaml(&text).unwrap_err().to_string().to_ascii_lowercase();
         let first = message.lines().next().unwrap();
         assert!(words.iter().all(|word| !first.contains(word)), "{message}");
-        assert!(!first.contains("this is not written as yaml"), "{message}");
+        assert!(!first.contains("this is not valid yaml"), "{message}");
     }
 }
 

@@ -75,7 +75,7 @@ fn serving_role(plane: Plane) -> Role {
 
 fn forbidden(method: Method, caller: &Identity, own: Role) -> Fault {
     let hint = match caller.role() {
-        Role::Anonymous => "no certificate was shown; use one that the site issued",
+        Role::Anonymous => "no certificate was presented; use one that the site issued",
         Role::Controller | Role::Agent | Role::Store | Role::User => {
             "the certificate's role does not allow it"
         }

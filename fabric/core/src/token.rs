@@ -110,15 +110,15 @@ pub enum TokenError {
     NotAToken,
     #[error("this token is of a later version")]
     Version,
-    #[error("this token enrols a node; to join a site, take one that begins with spw1.")]
+    #[error("this token enrols a node; to join a site, use one that begins with spw1.")]
     IsEnrol,
-    #[error("this token invites a site; to enrol a node, take one that begins with spe1.")]
+    #[error("this token invites a site; to enrol a node, use one that begins with spe1.")]
     IsInvite,
     #[error("this token {}; use one that begins with {}", found.purpose(), wanted.prefix())]
     OtherKind { found: TokenKind, wanted: TokenKind },
-    #[error("the token was cut or mistyped; copy it again, whole")]
+    #[error("the token is truncated or mistyped; copy all of it again")]
     Damaged,
-    #[error("the token's content makes no sense; ask for another")]
+    #[error("the token is malformed; ask for a new one")]
     Malformed,
 }
 

@@ -40,7 +40,7 @@ pub enum Refusal {
     Unreadable,
     #[error("the certificate has {0} URI names instead of one")]
     UriNames(usize),
-    #[error("the certificate belongs to an authority, not to a process")]
+    #[error("this token was made by a newer version of Spillway")]
     Authority,
     #[error("the certificate does not belong to an authority")]
     NotAuthority,
@@ -58,7 +58,7 @@ pub enum Refusal {
     Unexpected { found: String, expected: String },
     #[error("no authority in the chain has the pinned key")]
     Pin,
-    #[error("the other side showed no certificate")]
+    #[error("the other side presented no certificate")]
     Missing,
     #[error("the certificate's path does not verify: {0}")]
     Path(String),

@@ -17,5 +17,5 @@ pub async fn run<T: Send + 'static>(
     let thread = thread::Builder::new().name(name.into());
     // The caller may have been cancelled.
     thread.spawn(move || drop(sender.send(work())))?;
-    done.await.map_err(|_| io::Error::other("the work was broken off"))
+    done.await.map_err(|_| io::Error::other("the operation was interrupted"))
 }

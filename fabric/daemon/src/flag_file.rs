@@ -78,7 +78,7 @@ fn convert(
         let path = jobfile::Path::default().key(key);
         let arg = find(command, key).ok_or_else(|| unknown_key(command, key, value))?;
         if seen.contains(&arg) {
-            let error = JobFileError::new(path, "is there twice, with `_` and with `-`");
+            let error = JobFileError::new(path, "is set twice, with `_` and with `-`");
             return Err(error.with_hint("leave one of them out"));
         }
         seen.push(arg);

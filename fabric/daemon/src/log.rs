@@ -126,7 +126,8 @@ impl Writer {
         }
         if lost > 0 {
             text.extend(
-                format!("lines that are missing here, since nobody took them: {lost}\n").bytes(),
+                format!("log lines dropped because the log's reader was too slow: {lost}\n")
+                    .bytes(),
             );
         }
         text.extend(line);
@@ -204,7 +205,10 @@ mod tests {
         writer.write(b"three\n");
         writer.write(b"four\n");
         let text = std::fs::read_to_string(&path).unwrap();
-        assert_eq!(text, "\nlines that are missing here, since nobody took them: 2\nthree\nfour\n");
+        assert_eq!(
+            text,
+            "\nlog lines dropped because the log's reader was too slow: 2\nthree\nfour\n"
+        );
     }
 
     #[test]

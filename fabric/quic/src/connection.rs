@@ -40,7 +40,7 @@ pub enum CallError {
     #[error("the request was not delivered: {0}")]
     Unreachable(String),
     /// The request was sent and no answer came: it may have been carried out.
-    #[error("no answer came: {0}")]
+    #[error("no response: {0}")]
     Unknown(String),
 }
 
@@ -421,13 +421,13 @@ pub(crate) fn describe(error: &ConnectionError) -> String {
         }
         ConnectionError::TransportError(error) => format!("the connection broke: {error}"),
         ConnectionError::ConnectionClosed(close) => {
-            format!("the other side gave up the connection: {close}")
+            format!("the other side aborted the connection: {close}")
         }
         ConnectionError::ApplicationClosed(close) => {
             format!("closed by the other side: {}", String::from_utf8_lossy(&close.reason))
         }
-        ConnectionError::Reset => "the other side has forgotten the connection".into(),
-        ConnectionError::TimedOut => "the other side has fallen silent".into(),
+        ConnectionError::Reset => "the other side reset the connection".into(),
+        ConnectionError::TimedOut => "the other side stopped responding".into(),
         ConnectionError::LocallyClosed => "closed by this side".into(),
         ConnectionError::CidsExhausted => "no connection id is left".into(),
     }

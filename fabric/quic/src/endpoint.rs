@@ -57,7 +57,7 @@ pub struct EndpointConfig {
 pub enum BindError {
     #[error("cannot listen on {address}: the port is in use")]
     InUse { address: SocketAddr },
-    #[error("cannot listen on {address}: no device of this machine has the address")]
+    #[error("cannot listen on {address}: no network interface of this machine has the address")]
     NotHere { address: SocketAddr },
     #[error("cannot listen on {address}")]
     Io {
@@ -93,7 +93,7 @@ pub enum ConnectError {
     /// No address is known for the name.
     #[error("{0}")]
     Unnamed(String),
-    #[error("that is the address of this very process")]
+    #[error("that is this process's own address")]
     Itself,
 }
 

@@ -77,7 +77,7 @@ pub trait Spawn: Debug + Send + Sync {
 
 /// A future that did not end within its span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the time is up")]
+#[error("timed out")]
 pub struct Elapsed;
 
 /// Everything the fabric needs from outside. Cheap to clone.

@@ -36,7 +36,7 @@ pub type TokenKey = [u8; 32];
 pub enum RedeemError {
     #[error("the other side does not hold the token, or its answer was changed on the way")]
     Proof,
-    #[error("the other side's answer makes no sense")]
+    #[error("the other side's response is malformed")]
     Malformed,
     #[error("the other side is site {found}, but the token was made by {expected}")]
     OtherSite { found: SiteId, expected: SiteId },
@@ -280,5 +280,5 @@ fn wrong_token() -> Fault {
 }
 
 fn unsound(why: &str) -> Fault {
-    Fault::new(FaultCode::InvalidArgument, format!("the bundle is not sound: {why}"))
+    Fault::new(FaultCode::InvalidArgument, format!("the trust bundle is invalid: {why}"))
 }

@@ -88,7 +88,7 @@ pub async fn ask(connection: &Connection, own: &Credentials) -> Result<Credentia
         return Ok(new);
     }
     // One of the clocks is wrong.
-    let message = "the certificate that came ends no later than the present one";
+    let message = "the renewed certificate expires no later than the current one";
     Err(Fault::new(FaultCode::Internal, message).with_hint("compare the clocks of both machines"))
 }
 

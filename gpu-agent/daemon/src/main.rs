@@ -383,7 +383,7 @@ fn leave(directory: Option<PathBuf>, config: Option<&Path>) -> Result<(), Fault>
         None => gpu_agent_daemon::configured_directory(config)?,
     };
     let node = gpu_agent_daemon::leave(&directory)?;
-    writeln!(io::stdout(), "{node} has left; its jobs begin again elsewhere, if they allow a retry")
+    writeln!(io::stdout(), "{node} has left; its jobs are requeued if they allow a retry")
         .map_err(|error| internal("write", &error))
 }
 
@@ -689,7 +689,7 @@ fn supervise(is_probe: bool) -> Result<(), Fault> {
         return Ok(());
     }
     let directory = std::env::var_os(DIRECTORY_VARIABLE).ok_or_else(|| {
-        Fault::new(FaultCode::InvalidArgument, "a supervisor is started by an agent alone")
+        Fault::new(FaultCode::InvalidArgument, "this internal command is started only by an agent")
     })?;
     // A signal that is meant for the agent must not kill its supervisors. The handlers replace the
     // default action for as long as this runtime lives.

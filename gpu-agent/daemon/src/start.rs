@@ -200,7 +200,7 @@ async fn configure(env: &Env, data_dir: &DataDir, options: &AgentOptions) -> Res
     {
         let message = format!("the directory belongs to node {}, and not to {node}", config.node);
         return Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint("take another --dir for another node"));
+            .with_hint("use another --dir for another node"));
     }
     let before = config.clone();
     if !options.declared.is_empty() || options.clears_declared {

@@ -309,7 +309,7 @@ fn missing_driver_is_reported() {
 fn stub_means_no_gpu_and_mismatched_driver_means_unknown() {
     let with = |code| Node::new(vec![gpu(vec![Fault::Refusal { code }])]);
     assert_clean(&with(34).run(&["burn-in", "--tier", "t1"]), 3, &["stub"]);
-    assert_clean(&with(100).run(&["burn-in", "--tier", "t1"]), 3, &["knows no GPU"]);
+    assert_clean(&with(100).run(&["burn-in", "--tier", "t1"]), 3, &["finds no GPU"]);
     assert_clean(&with(803).run(&["burn-in", "--tier", "t1"]), 4, &["different versions"]);
     assert_clean(&Node::new(Vec::new()).run(&["burn-in", "--tier", "t1"]), 3, &["no GPU"]);
     assert_clean(&with(100).run(&["inventory"]), 3, &["driver is not loaded"]);
@@ -543,7 +543,7 @@ fn soak_finds_decaying_cells_and_admission_does_not_test_them() {
     let leak = Fault::Leak { address: 100 << 10 | 4, bit: 5, one: false, millis: 300 };
     let disturbed =
         Fault::Disturbed { address: 100 << 10 | 4, bit: 5, one: false, row: 2_048, times: 60 };
-    for (fault, word) in [(leak, "left alone"), (disturbed.clone(), "rows were read in turns")] {
+    for (fault, word) in [(leak, "while idle"), (disturbed.clone(), "rows were read repeatedly")] {
         let node = Node::new(vec![gpu(vec![fault])]);
         let arguments = ["burn-in", "--tier", "t3", "--seconds", "30", "-o", "json"];
         let done = node.run(&arguments);

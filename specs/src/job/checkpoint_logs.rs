@@ -40,7 +40,7 @@ pub fn check(patterns: &[String]) -> Result<(), String> {
             return Err(format!("`{pattern}`: a pattern has only the wildcards `*`, `?` and `**`"));
         }
         if pattern.split('/').all(|name| name.bytes().all(|byte| byte == b'*')) {
-            return Err(format!("`{pattern}` would make a log of the checkpoint itself"));
+            return Err(format!("`{pattern}` matches the checkpoint itself"));
         }
     }
     Ok(())

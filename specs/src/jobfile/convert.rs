@@ -357,18 +357,14 @@ fn signal(time: &RawTime) -> Result<Option<LimitSignal>, JobFileError> {
     let before = span(path, written.before.as_deref(), SIGNAL_BEFORE)?;
     let limit = time_limit(time.limit.as_deref())?;
     if limit == Millis::ZERO {
-        return Err(JobFileError::new(
-            Path::of("spec.time.signal"),
-            "there is no limit that it comes before",
-        )
-        .with_hint("add `limit`, such as `limit: 12h`"));
+        return Err(JobFileError::new(Path::of("spec.time.signal"), "needs a time limit")
+            .with_hint("add `limit`, such as `limit: 12h`"));
     }
     if before >= limit {
         let is = if written.before.is_some() { "is" } else { "is 1m if absent, which is" };
         let reason = format!("{is} no shorter than the limit itself");
-        return Err(JobFileError::new(Path::of(path), reason).with_hint(
-            "say how long before the limit the signal is to come, such as `before: 10s`",
-        ));
+        return Err(JobFileError::new(Path::of(path), reason)
+            .with_hint("set how long before the limit the signal is sent, such as `before: 10s`"));
     }
     Ok(Some(LimitSignal { number: *number, before }))
 }
@@ -393,7 +389,7 @@ fn restart_after(
     if after < SILENCE_MIN {
         let reason = format!("is shorter than {} s", SILENCE_MIN.0 / 1_000);
         return Err(JobFileError::new(Path::of(path), reason)
-            .with_hint("an agent that is upgraded is silent for some seconds"));
+            .with_hint("an agent is unreachable for some seconds during an upgrade"));
     }
     if on_partition == OnPartition::Wait {
         let reason = "a job with `onPartition: wait` does not begin again by itself";

@@ -31,8 +31,8 @@ pub(super) fn data(written: &[RawData]) -> Result<Vec<DataNeed>, JobFileError> {
 fn size(path: Path, written: Option<&str>) -> Result<u64, JobFileError> {
     let Some(written) = written else { return Ok(0) };
     match parse_mib(written).and_then(|mib| mib.checked_mul(MIB)) {
-        Some(0) => Err(JobFileError::new(path, "zero is nothing to read")
-            .with_hint("leave `size` out if its home knows it")),
+        Some(0) => Err(JobFileError::new(path, "must be greater than zero")
+            .with_hint("omit `size` to use the registered size of the data set")),
         Some(bytes) => Ok(bytes),
         None => {
             let reason = format!("`{}` is not a size", shown(written));

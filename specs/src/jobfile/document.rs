@@ -194,7 +194,7 @@ impl de::Error for TreeError {
         let hint = if is_scalar && wanted.contains("text") {
             "put it in quotes"
         } else if wanted.contains("whole number") && quoted.parse::<u64>().is_ok() {
-            "take the quotes away"
+            "remove the quotes"
         } else {
             ""
         };

@@ -39,9 +39,14 @@ const SECTIONS: &[Section] = &[
             (&["disk"], "write `spec.resources.disk`, which limits the work folder on each node"),
             (
                 &["partition"],
-                "write `spec.placement.attributes` for nodes of a kind, and `spec.account` for whom it is",
+                "write `spec.placement.attributes` to select nodes, and `spec.account` for the \
+                 account to charge",
             ),
-            (&["queue"], "write `spec.account` for whom it is, and `spec.priority` for how urgent"),
+            (
+                &["queue"],
+                "write `spec.account` for the account to charge, and `spec.priority` for the \
+                 priority",
+            ),
             (&["nodeselector"], "write `spec.placement.attributes`"),
             (&["command"], "write `spec.run.command`"),
             (&["args"], ARGUMENTS),

@@ -44,7 +44,7 @@ pub(super) fn needs(raw: &RawSpec) -> Result<NodeRequirements, JobFileError> {
 /// Refuses an explicit zero, because zero means unspecified.
 fn stated(path: &str, written: Option<u64>) -> Result<u32, JobFileError> {
     if written == Some(0) {
-        return Err(JobFileError::new(Path::of(path), "zero is nothing to ask for")
+        return Err(JobFileError::new(Path::of(path), "must be greater than zero")
             .with_hint("leave it out"));
     }
     number(path, written, 0)
@@ -95,7 +95,7 @@ fn together(written: &RawTopology) -> Result<Option<Colocation>, JobFileError> {
     let group_nodes = stated("spec.placement.topology.groupSize", written.group_size)?;
     let Some((name, preference, level)) = given.next() else {
         if group_nodes > 0 {
-            return Err(JobFileError::new(path.key("groupSize"), "says not where a group stands")
+            return Err(JobFileError::new(path.key("groupSize"), "needs a topology level")
                 .with_hint("add `sameRack: require`"));
         }
         return Ok(None);
@@ -137,8 +137,8 @@ fn proof(written: &RawHealth) -> Result<ProofNeed, JobFileError> {
     };
     let age_max = span(age, written.max_age.as_deref(), Millis::ZERO)?;
     if written.max_age.is_some() && age_max == Millis::ZERO {
-        return Err(JobFileError::new(Path::of(age), "no proof is that young")
-            .with_hint("leave `maxAge` out for any proof that holds"));
+        return Err(JobFileError::new(Path::of(age), "must be greater than zero")
+            .with_hint("omit `maxAge` to accept any valid proof"));
     }
     Ok(ProofNeed { tier, age_max })
 }

@@ -248,7 +248,8 @@ fn yaml(text: &str) -> Result<Tree, Unreadable> {
         None => Ok(first),
         Some(second) => {
             let reason = "a second document begins here; a file describes one thing".to_owned();
-            let hint = "make a file of each: several may be named at once".to_owned();
+            let hint =
+                "put each job into its own file; one command can submit several files".to_owned();
             Err(((reason, hint), Some(second.at)))
         }
     }

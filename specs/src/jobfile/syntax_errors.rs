@@ -18,38 +18,34 @@ const TWICE_HINT: &str = "leave one of them out";
 
 /// Fragments of parser messages with their replacements. The first match applies.
 const MEANINGS: &[(&str, &str, &str)] = &[
-    ("duplicate", "a name is there twice", TWICE_HINT),
+    ("duplicate", "a key appears twice", TWICE_HINT),
     ("recurs", "values are nested too deeply", ""),
-    ("tabs", "a tab stands where only spaces may", "indent with spaces"),
-    ("a tab", "a tab stands where only spaces may", "indent with spaces"),
-    ("tab cannot", "a tab stands where only spaces may", "indent with spaces"),
-    ("must be quoted", "a text stands without quotes", "put it in quotes"),
-    ("missing opening quote", "a text stands without quotes", "put it in quotes"),
-    ("escape", "a `\\` in quotes begins nothing that is known", "write `\\\\` for the character"),
-    (
-        "hexadecimal",
-        "a `\\` in quotes begins nothing that is known",
-        "write `\\\\` for the character",
-    ),
-    ("quote", "a quote is not closed, or too much follows it", ""),
-    ("basic string", "a quote is not closed, or too much follows it", ""),
-    ("literal string", "a quote is not closed, or too much follows it", ""),
+    ("tabs", "a tab is not allowed here", "indent with spaces"),
+    ("a tab", "a tab is not allowed here", "indent with spaces"),
+    ("tab cannot", "a tab is not allowed here", "indent with spaces"),
+    ("must be quoted", "a string is not quoted", "put it in quotes"),
+    ("missing opening quote", "a string is not quoted", "put it in quotes"),
+    ("escape", "unknown escape sequence after `\\`", "write `\\\\` for the character"),
+    ("hexadecimal", "unknown escape sequence after `\\`", "write `\\\\` for the character"),
+    ("quote", "a quote is not closed, or unexpected text follows it", ""),
+    ("basic string", "a quote is not closed, or unexpected text follows it", ""),
+    ("literal string", "a quote is not closed, or unexpected text follows it", ""),
     ("bracket", "a bracket is not closed, or a comma is missing", ""),
     ("flow", "a bracket is not closed, or a comma is missing", ""),
     ("array", "a bracket is not closed, or a comma is missing", ""),
     ("table", "a bracket is not closed, or a comma is missing", ""),
     (
         "mapping values",
-        "a `:` stands where none may",
-        "put a text that has one in quotes, and indent names of one mapping alike",
+        "a `:` is not allowed here",
+        "quote a string that contains `:`, and indent the keys of one mapping equally",
     ),
-    ("placement of ':'", "a `:` stands where none may", "a bracket or a quote before it is open"),
-    ("binary", "a tag such as `!!binary` means nothing here", "leave it out"),
-    ("anchor", "`*` refers to a name that no `&` gives", "put the text in quotes"),
-    ("indent", "the line is indented unlike those around it", ""),
-    ("block", "the line is indented unlike those around it", ""),
+    ("placement of ':'", "a `:` is not allowed here", "a bracket or a quote before it is open"),
+    ("binary", "a tag such as `!!binary` is not supported", "leave it out"),
+    ("anchor", "`*` refers to an anchor that no `&` defines", "put the text in quotes"),
+    ("indent", "the line's indentation does not match the lines around it", ""),
+    ("block", "the line's indentation does not match the lines around it", ""),
     ("simple key", "`:` and a value are missing", ""),
-    ("key", "a name, what separates it from its value, or the value is missing", ""),
+    ("key", "a key, its separator or its value is missing", ""),
     ("unexpected character", "a text that begins so stands without quotes", "put it in quotes"),
     ("end of", "the file ends in the middle of a value", ""),
     ("eof", "the file ends in the middle of a value", ""),
@@ -61,7 +57,7 @@ pub(super) fn plain(message: &str, form: &str) -> Complaint {
     let meaning = MEANINGS.iter().find(|(piece, ..)| message.contains(piece));
     match meaning {
         Some((_, reason, hint)) => ((*reason).to_owned(), (*hint).to_owned()),
-        None => (format!("this is not written as {form} is"), String::new()),
+        None => (format!("this is not valid {form}"), String::new()),
     }
 }
 
@@ -71,7 +67,7 @@ pub(super) fn yaml(error: &Error) -> Complaint {
     match error {
         Error::AliasError { error, .. } | Error::WithSnippet { error, .. } => yaml(error),
         Error::DuplicateMappingKey { key: Some(key), .. } => {
-            (format!("`{}` is there twice", shown(key)), TWICE_HINT.to_owned())
+            (format!("`{}` appears twice", shown(key)), TWICE_HINT.to_owned())
         }
         Error::Budget { .. }
         | Error::AliasReplayLimitExceeded { .. }

@@ -39,7 +39,7 @@ pub(super) fn span(
 ) -> Result<Millis, JobFileError> {
     let Some(written) = written else { return Ok(default) };
     span_or_hint(written).map_err(|hint| {
-        let reason = format!("`{}` is not a span of time", shown(written));
+        let reason = format!("`{}` is not a duration", shown(written));
         JobFileError::new(Path::of(path), reason).with_hint(hint)
     })
 }

@@ -200,7 +200,10 @@ impl Terms {
         ];
         for (name, span, min) in spans {
             if !(min..=SPAN_MAX).contains(&span) {
-                return Err(format!("`{name}` is {} seconds to 7 days", min.0 / 1_000));
+                return Err(format!(
+                    "`{name}` must be between {} seconds and 7 days",
+                    min.0 / 1_000
+                ));
             }
         }
         Ok(())

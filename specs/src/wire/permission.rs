@@ -64,7 +64,7 @@ impl Method {
     #[must_use]
     pub fn refusal(self, caller: &str) -> Fault {
         let hint =
-            format!("only {} may; see `federation user whoami`", self.permission().holders());
+            format!("this needs {}; see `federation user whoami`", self.permission().holders());
         Fault::new(FaultCode::Forbidden, format!("{caller} may not call {self}")).with_hint(hint)
     }
 

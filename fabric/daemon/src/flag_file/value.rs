@@ -73,8 +73,7 @@ fn is_off_when_absent(arg: &Arg) -> bool {
 fn list_as_flags(arg: &Arg, key: &Path, values: &[Value]) -> Result<Vec<OsString>, JobFileError> {
     if values.len() > 1 && !is_list(arg) {
         let reason = format!("expected {}, found a list", expected(arg));
-        let hint =
-            "write one value; a key that takes several has them in one text, separated by commas";
+        let hint = "write one value; for several, write one string with commas between them";
         return Err(JobFileError::new(key.clone(), reason).with_hint(hint));
     }
     let mut flags = Vec::new();

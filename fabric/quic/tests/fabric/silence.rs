@@ -103,8 +103,8 @@ async fn silence_makes_an_answer_unknown_and_then_the_connection_lost() {
     assert!((500..510).contains(&start.elapsed().as_millis()));
     assert!(!connection.is_closed());
 
-    assert!(connection.closed().await.contains("fallen silent"));
-    assert!(seen.closed().await.contains("fallen silent"));
+    assert!(connection.closed().await.contains("stopped responding"));
+    assert!(seen.closed().await.contains("stopped responding"));
     events.disconnected.recv().await.unwrap();
     assert!(start.elapsed().as_millis() <= 3 * u128::from(IDLE_SPAN.0));
     let error = connection.call(Method::JobSubmit, "x", None).await.unwrap_err();
@@ -158,5 +158,5 @@ async fn restarted_process_resets_its_old_connections() {
     };
     assert_eq!(connection.close_reason(), None);
     let error = connection.call(Method::JobSubmit, "", None).await.unwrap_err();
-    assert!(error.to_string().contains("has forgotten the connection"), "{error}");
+    assert!(error.to_string().contains("reset the connection"), "{error}");
 }

@@ -49,7 +49,7 @@ pub(crate) fn expect_controller(name: &str) -> Expect {
 /// only that the connection is forgotten.
 #[track_caller]
 pub(crate) fn assert_reason(reason: &str, expected: &str) {
-    let lost = reason.contains("has forgotten the connection");
+    let lost = reason.contains("reset the connection");
     assert!(lost || reason.contains(expected), "{reason}");
 }
 

@@ -66,12 +66,12 @@ pub fn judge(before: &Counters, after: &Counters) -> Vec<Finding> {
     if let (Some(up), Some(usual)) = (after.nvlinks, after.nvlinks_usual)
         && up < usual
     {
-        let message = format!("{up} NVLinks are up, and {usual} of each other GPU here");
+        let message = format!("{up} NVLinks are up, but the node's other GPUs have {usual} each");
         let blame = FaultLocation::Device { what: "NVLink".into() };
         findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
     if after.ecc_enabled == Some(false) {
-        let message = String::from("ECC is switched off: errors of its memory are not counted");
+        let message = String::from("ECC is switched off: memory errors are not counted");
         let blame = FaultLocation::Device { what: "ECC".into() };
         findings.push(Finding::new(CHECK, Severity::Warning, blame, message));
     }
@@ -105,7 +105,7 @@ pub fn counted(old: &Counters, new: &Counters) -> Vec<Finding> {
         ("sramThresholdExceeded", new.sram_exceeded),
     ];
     for (name, _) in flags.iter().filter(|(_, flag)| *flag == Some(true)) {
-        let message = format!("the driver says {name}");
+        let message = format!("the driver reports {name}");
         let blame = FaultLocation::Counter { name: (*name).into(), by: 1 };
         findings.push(Finding::new(CHECK, Fault, blame, message));
     }

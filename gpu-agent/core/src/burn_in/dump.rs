@@ -55,7 +55,7 @@ pub enum DumpError {
 impl fmt::Display for DumpError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Magic => f.write_str("it does not begin with SPWLSTEP, so it is no dump"),
+            Self::Magic => f.write_str("it does not begin with SPWLSTEP, so it is not a dump"),
             Self::Version(it) => write!(f, "version {it} at byte 8 is not known, only {VERSION}"),
             Self::Format(it) => write!(f, "format {it} at byte 12 is neither 1, bf16, nor 2, fp16"),
             Self::Unfit(Unfit::Side(name, it)) => {

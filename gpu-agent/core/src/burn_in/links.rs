@@ -135,7 +135,7 @@ pub fn judge(links: &Links) -> Vec<Finding> {
             continue;
         }
         if it.is_doubtful {
-            let what = format!("copies {way}{to} cannot be judged: the memory does not hold");
+            let what = format!("copies {way}{to} are inconclusive: the GPU's memory is faulty");
             findings.push(Finding::unclear(CHECK, what));
         } else if let Some(wrong) = it.wrong.first() {
             let bits = it.wrong.iter().fold(0, |all, it| all | (it.want ^ it.got));
@@ -179,7 +179,8 @@ pub fn judge(links: &Links) -> Vec<Finding> {
 #[must_use]
 pub fn unreached(links: &Links, nvlinks: Option<u32>) -> Option<Finding> {
     let up = nvlinks.filter(|up| *up > 0 && links.peers == Peers::NoAccess)?;
-    let message = format!("{up} NVLinks are up, and the driver gives no way to other GPUs");
+    let message =
+        format!("{up} NVLinks are up, but the driver reports no peer access to other GPUs");
     let blame = FaultLocation::Test { what: "other GPUs".into() };
     Some(Finding::new(CHECK, Severity::Warning, blame, message))
 }

@@ -110,8 +110,8 @@ impl Numbers {
 pub fn judge(numbers: &Numbers) -> Vec<Finding> {
     let mut findings = Vec::new();
     if numbers.spoiled > 0 {
-        let message = format!("{} records came damaged from the GPU", numbers.spoiled);
-        let blame = FaultLocation::Device { what: "results do not arrive whole".into() };
+        let message = format!("{} result records from the GPU were corrupted", numbers.spoiled);
+        let blame = FaultLocation::Device { what: "results are corrupted in transfer".into() };
         findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
     // At least 99 % of the free memory must be tested.
@@ -123,7 +123,10 @@ pub fn judge(numbers: &Numbers) -> Vec<Finding> {
     if let Some(canary) = &numbers.canary
         && !canary.found.contains(&canary.index)
     {
-        findings.push(Finding::unclear(CHECK, "a bit that was turned round was not found"));
+        findings.push(Finding::unclear(
+            CHECK,
+            "self-test failed: a deliberately flipped bit was not detected",
+        ));
     }
     let mut left: Vec<&Mismatch> = numbers.mismatches.iter().collect();
     take_aliases(numbers, &mut left, &mut findings);
@@ -173,7 +176,9 @@ fn take_aliases(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec
             continue;
         };
         let more = pairs.len() - 1;
-        let message = format!("{address:#x} and {other:#x} are one place ({more} more such pairs)");
+        let message = format!(
+            "{address:#x} and {other:#x} address the same memory cell ({more} more such pairs)"
+        );
         let blame = FaultLocation::Alias { address, other };
         findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
@@ -234,7 +239,9 @@ fn run_finding(numbers: &Numbers, run: &[(u64, Place)], count: usize) -> Vec<Fin
     };
     let findings = blames.into_iter().map(|blame| {
         let what = describe(&blame);
-        let message = format!("{what} is wrong whoever writes and reads ({count} such places)");
+        let message = format!(
+            "{what} is wrong regardless of which SM writes and reads it ({count} such places)"
+        );
         Finding::new(CHECK, Severity::Fault, blame, message)
     });
     findings.collect()
@@ -292,7 +299,7 @@ fn take_sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Fin
         // The two kinds can be confused: a second read can be wrong too, and so can the read of a
         // lost write.
         let is_main = once == is_read;
-        let what = if once { "reads of it are right when repeated" } else { "its writes are lost" };
+        let what = if once { "repeated reads are correct" } else { "its writes are lost" };
         let share_is_enough = count * 20 >= part.len() * 19;
         if share_is_enough && (count >= 2 || (is_main && left.len() > 2)) {
             named.entry(sm).or_insert((count, what));
@@ -300,8 +307,10 @@ fn take_sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Fin
     }
     for (sm, (count, what)) in &named {
         let unit = if *what == "its writes are lost" { "writes" } else { "reads" };
-        let message =
-            format!("{count} mismatches follow SM {sm}: {what} ({} in all)", numbers.count);
+        let message = format!(
+            "{count} mismatches are specific to SM {sm}: {what} ({} in all)",
+            numbers.count
+        );
         let blame = FaultLocation::Sm { sm: *sm, unit: unit.into() };
         findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     }
@@ -333,7 +342,7 @@ fn take_shared_path(left: &mut Vec<&Mismatch>, findings: &mut Vec<Finding>) {
     }
     let count = passing.len();
     let of = readers.len();
-    let message = format!("{count} reads by {of} SMs were wrong and right when repeated");
+    let message = format!("{count} reads by {of} SMs were wrong, but correct when repeated");
     let blame = FaultLocation::Device { what: SECOND_LEVEL.into() };
     findings.push(Finding::new(CHECK, Severity::Fault, blame, message));
     *left = if lasting.len() * 10 > count { lasting } else { Vec::new() };
@@ -346,9 +355,9 @@ fn report_rest(numbers: &Numbers, left: &[&Mismatch], findings: &mut Vec<Finding
         let blame = FaultLocation::Cell { address, bits: place.bits };
         let only_pass = place.passes.first().filter(|_| place.passes.len() == 1).copied();
         let how = if only_pass.is_some() && only_pass == numbers.held {
-            String::from("lost what it held when it was left alone")
+            String::from("lost its data while idle (retention test)")
         } else if only_pass.is_some() && only_pass == numbers.disturbed {
-            String::from("lost what it held when rows were read in turns")
+            String::from("lost its data when other rows were read repeatedly (row hammer test)")
         } else {
             format!("was wrong in {} passes", place.passes.len())
         };
@@ -449,7 +458,7 @@ mod tests {
             assert_eq!(found.blame, blame);
             found.message
         };
-        assert!(with(Some(11), Some(16)).contains("left alone"));
+        assert!(with(Some(11), Some(16)).contains("while idle"));
         assert!(with(Some(6), Some(11)).contains("rows were read"));
         assert!(with(None, None).contains("in 1 passes"));
     }

@@ -192,7 +192,8 @@ impl Suspects {
     fn name_the_vote(&self, finding: &mut Finding) {
         let sm = finding.blame.sm().filter(|sm| self.voted.contains(sm));
         if let Some(sm) = sm.filter(|_| finding.check == memory::CHECK) {
-            finding.message = format!("{}; the votes name SM {sm} too", finding.message);
+            finding.message =
+                format!("{}; the comparison of SMs also points to SM {sm}", finding.message);
         }
     }
 
@@ -207,7 +208,7 @@ impl Suspects {
         }
         if self.has_cause {
             finding.severity = Severity::Warning;
-            finding.message = format!("{}; another finding says why", finding.message);
+            finding.message = format!("{}; another finding gives the cause", finding.message);
         } else if self.is_widespread && sm.is_some() {
             finding.blame = FaultLocation::Device { what: memory::SECOND_LEVEL.into() };
         }

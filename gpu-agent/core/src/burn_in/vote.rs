@@ -129,8 +129,8 @@ pub fn judge(round: &Round) -> Vec<Finding> {
         return findings;
     }
     if round.spoiled > 0 {
-        let message = format!("{} records came damaged from the GPU", round.spoiled);
-        let blame = FaultLocation::Device { what: "results do not arrive whole".into() };
+        let message = format!("{} result records from the GPU were corrupted", round.spoiled);
+        let blame = FaultLocation::Device { what: "results are corrupted in transfer".into() };
         findings.push(Finding::new(name, Severity::Fault, blame, message));
     }
     let seen: BTreeSet<u32> = round.votes.iter().map(|it| it.sm).collect();
@@ -139,12 +139,12 @@ pub fn judge(round: &Round) -> Vec<Finding> {
         findings.push(Finding::unknown(name, message));
     }
     if seen.len() < 3 && round.expected.is_none() {
-        let message = format!("{} SMs are too few to vote", seen.len());
+        let message = format!("{} SMs are too few to compare results", seen.len());
         findings.push(Finding::unknown(name, message));
         return findings;
     }
     let Some(outliers) = outliers(round) else {
-        findings.push(Finding::unclear(name, "no digest has a majority"));
+        findings.push(Finding::unclear(name, "the SMs' results have no majority"));
         return findings;
     };
     if let Some(expected) = &round.expected
@@ -153,9 +153,9 @@ pub fn judge(round: &Round) -> Vec<Finding> {
         let differ = outliers.len();
         let all = seen.len();
         let message = if name == SECOND_LEVEL {
-            format!("{differ} of {all} SMs read something else than was written")
+            format!("{differ} of {all} SMs read different data than was written")
         } else {
-            format!("{differ} of {all} SMs compute something else than the processor")
+            format!("{differ} of {all} SMs computed a different result than the processor")
         };
         let what = if name == SECOND_LEVEL { memory::SECOND_LEVEL } else { "arithmetic" };
         let blame = FaultLocation::Device { what: what.into() };
@@ -164,14 +164,15 @@ pub fn judge(round: &Round) -> Vec<Finding> {
     }
     if let Some(canary) = round.canary {
         if !outliers.contains_key(&canary) {
-            let what = format!("the lie of SM {canary} was not found");
+            let what =
+                format!("self-test failed: the error injected into SM {canary} was not detected");
             findings.push(Finding::unclear(name, what));
         }
     } else {
         findings.extend(slow(round));
     }
     for (sm, warps) in outliers.iter().filter(|(sm, _)| Some(**sm) != round.canary) {
-        let message = format!("SM {sm} says something else than the others in warps {warps:?}");
+        let message = format!("SM {sm} computed a different result in warps {warps:?}");
         let blame = FaultLocation::Sm { sm: *sm, unit: name.into() };
         findings.push(Finding::new(name, Severity::Fault, blame, message));
     }

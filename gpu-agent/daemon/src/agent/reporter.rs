@@ -191,6 +191,6 @@ impl Reporter {
 
 fn decode_orders(bytes: &[u8]) -> Result<NodeOrders, Fault> {
     NodeOrders::decode(bytes).map_err(|error| {
-        Fault::new(FaultCode::Internal, format!("the orders make no sense: {error}"))
+        Fault::new(FaultCode::Internal, format!("the controller's orders are malformed: {error}"))
     })
 }

@@ -98,7 +98,7 @@ impl DataDir {
             let mut owner = String::new();
             let _ = lock.read_to_string(&mut owner);
             let message =
-                format!("another agent (pid {}) runs with {}", owner.trim(), path.display());
+                format!("another agent (pid {}) is using {}", owner.trim(), path.display());
             return Err(Fault::new(FaultCode::Conflict, message)
                 .with_hint("stop it first, or give this one a directory of its own"));
         }
@@ -135,9 +135,9 @@ impl DataDir {
             // The owner is just starting or exiting.
             std::thread::sleep(Duration::from_millis(PAUSE.0));
         }
-        let message = format!("the agent that has {} cannot be seen from here", path.display());
+        let message = format!("the agent that uses {} is not visible from here", path.display());
         Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint("it runs in another container: do this there"))
+            .with_hint("it runs in another container: run this command there"))
     }
 
     /// Stores the incarnation that precedes the first one: zero, or the last one of a lost
@@ -160,7 +160,8 @@ impl DataDir {
         let path = self.path.join(INCARNATION_FILE);
         let text = fs::read_to_string(&path).map_err(|error| {
             error::disk("read", &path)(error).with_hint(
-                "without its boot number an agent could be taken for an earlier one: enrol again",
+                "without its boot number this agent could be mistaken for an earlier one: enrol \
+                 again",
             )
         })?;
         let last = text.trim().parse::<u64>().ok().filter(|last| *last < u64::MAX);
@@ -362,7 +363,7 @@ impl Orphans {
         let named: Vec<String> = all.take(NAMED_MAX).map(|it| it.pid.to_string()).collect();
         let count = self.supervisors.len() + self.others.len();
         let message = format!(
-            "{count} processes of an earlier life cannot be ended: pid {}",
+            "{count} processes of an earlier agent cannot be killed: pid {}",
             named.join(", ")
         );
         Fault::new(FaultCode::Internal, message).with_hint(
@@ -398,7 +399,7 @@ mod tests {
         let other = std::os::unix::process::parent_id();
         fs::write(data_dir.path.join(LOCK), format!("{other}\n")).unwrap();
         let fault = DataDir::owner(&data_dir.path).unwrap_err();
-        assert!(fault.message.contains("cannot be seen"), "{fault}");
+        assert!(fault.message.contains("is not visible"), "{fault}");
         let path = data_dir.path.clone();
         drop(data_dir);
         assert_eq!(DataDir::owner(&path).unwrap(), None);

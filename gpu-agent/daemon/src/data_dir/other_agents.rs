@@ -32,7 +32,7 @@ pub(crate) async fn end(env: &Env, data_dir: &DataDir, config: &Config) -> Resul
             let message =
                 format!("another agent of node {} runs with {shown} (pid {pid})", config.node);
             return Err(Fault::new(FaultCode::Conflict, message)
-                .with_hint("stop it first; then this one ends what it left running"));
+                .with_hint("stop it first; this agent then ends any jobs that it left running"));
         }
         tracing::warn!(directory = %shown, "an agent of this node ran with another directory; its jobs are ended");
         end_all(env, || Orphans::find(&directory, &[])).await?;

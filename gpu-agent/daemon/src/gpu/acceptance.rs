@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), Some(("equal".into(), true)));
         assert_eq!(exact(gpu, "tensor_nvfp4"), None);
         let finding = |message: &str| json!([{"check": "tensor_wgmma_exact", "severity": "unknown", "message": message}]);
-        gpu["findings"] = finding("132 of 132 SMs compute something else than the processor");
+        gpu["findings"] = finding("132 of 132 SMs computed a different result than the processor");
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), Some(("differs".into(), false)));
         gpu["findings"] = finding("131 of 132 SMs took part");
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), None);

@@ -62,7 +62,7 @@ pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
     }
     driver.map_err(|why| {
         Fault::new(FaultCode::NotFound, format!("{NO_GPU}{why}"))
-            .with_hint("declare what the machine has: --declare b200:8")
+            .with_hint("to run without a driver, declare the GPUs: --declare b200:8")
     })
 }
 
@@ -179,7 +179,7 @@ fn query_driver() -> Result<Gpus, String> {
         }
     }
     if gpus.is_empty() {
-        return Err("the driver knows no usable GPU".into());
+        return Err("the driver finds no usable GPU".into());
     }
     let driver = Driver::Version(nvml.sys_driver_version().unwrap_or_default());
     Ok(Gpus { source: InventorySource::Nvml, gpus, driver })
@@ -306,8 +306,8 @@ pub fn write_json(inventory: &Gpus, out: &mut impl Write) -> io::Result<()> {
 /// Writing to `out` fails.
 pub fn write_table(inventory: &Gpus, out: &mut impl Write) -> io::Result<()> {
     let origin = match inventory.source {
-        InventorySource::Nvml => "as the driver says",
-        InventorySource::Declared => "declared; nothing has proven them",
+        InventorySource::Nvml => "detected by the driver",
+        InventorySource::Declared => "declared, not tested",
     };
     writeln!(out, "{} GPUs, {origin}", inventory.gpus.len())?;
     writeln!(out, "{:<6} {:<14} {:>10}  {:<9} UUID", "INDEX", "CLASS", "MEMORY", "SOURCE")?;
@@ -340,7 +340,7 @@ mod tests {
         let mut text = Vec::new();
         write_table(&it, &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
-        assert!(text.contains("declared; nothing has proven them"), "{text}");
+        assert!(text.contains("declared, not tested"), "{text}");
         let mut json = Vec::new();
         write_json(&it, &mut json).unwrap();
         let json: serde_json::Value = serde_json::from_slice(&json).unwrap();

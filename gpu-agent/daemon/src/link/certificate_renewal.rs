@@ -84,7 +84,7 @@ pub(crate) async fn at_start(
             Err(fault) if fault.code.is_retryable() => fault,
             Err(fault) if fault.code == FaultCode::Unimplemented => {
                 let message =
-                    "this node's certificate has ended, and its site's release renews none";
+                    "this node's certificate has expired, and the site's release cannot renew it";
                 return Err(Fault::new(FaultCode::Forbidden, message)
                     .with_hint("enrol again, with a fresh token and an empty directory"));
             }

@@ -57,7 +57,7 @@ pub(crate) fn load(env: &Env, data_dir: &Path, config: &Config) -> Result<Creden
         let found = credentials.identity();
         let message = format!("the certificate is for {found}, and this node is {expected}");
         return Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint("agent.toml and the certificate must be of one enrolment"));
+            .with_hint("agent.toml and the certificate must come from the same enrolment"));
     }
     Ok(credentials)
 }
@@ -83,7 +83,7 @@ pub(crate) fn check_same(config: &Config, former: &[NodeId], token: &Token) -> R
         token.site
     );
     Err(Fault::new(FaultCode::Conflict, message)
-        .with_hint("take another --dir for another node; an enrolled one needs no token"))
+        .with_hint("use another --dir for another node; an enrolled node needs no token"))
 }
 
 /// Redeems a token, and stores the credentials and the configuration.
@@ -110,12 +110,12 @@ pub(crate) async fn enrol(
     };
     let issued = key.into_credentials(&accept.certificate.0, &accept.ca.0);
     let credentials = issued.map_err(|error| {
-        let message = format!("the certificate that came cannot be used: {error}");
+        let message = format!("the issued certificate cannot be used: {error}");
         Fault::new(FaultCode::Internal, message)
     })?;
     if *credentials.identity() != identity(&config) {
         let found = credentials.identity();
-        let message = format!("the certificate that came is for {found}");
+        let message = format!("the issued certificate is for {found}");
         return Err(Fault::new(FaultCode::Internal, message));
     }
     credentials.save(&directory, IDENTITY).map_err(pki_fault)?;
@@ -165,9 +165,9 @@ pub(crate) fn node_of(
         // As Slurm does: without the domain.
         None => machine.split('.').next().unwrap_or_default().to_lowercase(),
     };
-    let hint = "--node NAME says what the node is called";
+    let hint = "set the node's name with --node NAME";
     if asked.is_none() && name == "localhost" {
-        return Err(error::invalid_argument("this machine has no name of its own").with_hint(hint));
+        return Err(error::invalid_argument("this machine has no usable host name").with_hint(hint));
     }
     let node = NodeId::new(&name)
         .map_err(|why| error::invalid_argument(why.to_string()).with_hint(hint))?;
@@ -243,7 +243,7 @@ async fn redeem_at(
     let answer = connection.call(Method::EnrolRedeem, request.encode(), None).await;
     let answer = answer.map_err(|error| hinted(error.into_fault()))?;
     let accept = EnrolAccept::decode(&answer).map_err(|error| {
-        Fault::new(FaultCode::Internal, format!("the answer makes no sense: {error}"))
+        Fault::new(FaultCode::Internal, format!("the response is malformed: {error}"))
     })?;
     redeem::check_enrolled(&env.crypto, token, &exporter, &request, &accept)
         .map_err(|error| Fault::new(FaultCode::TokenInvalid, error.to_string()))?;

@@ -49,7 +49,7 @@ impl Service for AgentService {
             }
             if request.method == Method::NodeLogs {
                 let query = NodeLogs::decode(&request.body).map_err(|error| {
-                    let message = format!("the request makes no sense: {error}");
+                    let message = format!("the request is malformed: {error}");
                     Fault::new(FaultCode::InvalidArgument, message)
                 })?;
                 let chunk = self.logs.read(&query, request.deadline).await?;

@@ -40,7 +40,7 @@ impl FromStr for Topology {
             };
             check_attribute(name).map_err(|why| format!("{level}: {why}"))?;
             if !place.is_empty() {
-                return Err(format!("`{text}` names two of a {level}"));
+                return Err(format!("`{text}` sets the {level} twice"));
             }
             name.clone_into(place);
         }

@@ -121,17 +121,18 @@ fn read_directory(config: &Path) -> Result<PathBuf, String> {
 /// No agent runs there, or it does not exit.
 pub fn leave(directory: &Path) -> Result<String, Fault> {
     let Some(config) = Config::load(directory)? else {
-        let message = format!("{} is no agent's directory", directory.display());
+        let message = format!("{} is not an agent's directory", directory.display());
         return Err(Fault::new(FaultCode::NotFound, message)
             .with_hint("pass the --dir or --config that `gpu-agent run` has"));
     };
     let name = format!("node {} of {}", config.node, config.site);
     let Some(pid) = DataDir::owner(directory)?.and_then(Pid::from_raw) else {
         let ended = end_without_agent(&DataDir::lock(directory)?);
-        let message =
-            format!("the agent of {name} does not run; {ended} of its jobs did, and are ended");
-        let hint =
-            "the site learns of that when their leases run out, or when the agent is started";
+        let message = format!(
+            "the agent of {name} is not running; {ended} of its jobs were still running, and \
+                 have been stopped"
+        );
+        let hint = "the site notices this when their leases expire, or when the agent is started";
         return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
     };
     let unreported = directory.join(UNREPORTED_FILE);
@@ -145,15 +146,17 @@ pub fn leave(directory: &Path) -> Result<String, Fault> {
     let begun = clock.now();
     while DataDir::owner(directory)?.is_some() {
         if clock.now().since(begun) >= PATIENCE {
-            let message = format!("the agent of {name} does not end");
+            let message = format!("the agent of {name} did not exit");
             return Err(Fault::new(FaultCode::Timeout, message).with_hint("its log says why"));
         }
         thread::sleep(POLL_INTERVAL);
     }
     if fs::remove_file(&unreported).is_ok() {
-        let message =
-            format!("{name} has left and its jobs are ended, but no controller heard of it");
-        let hint = "they begin again elsewhere when their leases have run out, or sooner if the agent is started for a moment";
+        let message = format!(
+            "{name} has left and its jobs are stopped, but no controller could be notified"
+        );
+        let hint = "they are requeued when their leases expire, or sooner if the agent is started \
+            for a moment";
         return Err(Fault::new(FaultCode::Unreachable, message).with_hint(hint));
     }
     Ok(name)

@@ -325,7 +325,10 @@ async fn a_node_without_an_agent_can_still_leave() {
     agent.wait();
     let finished = Command::new(AGENT).args(["leave", "--dir"]).arg(&directory).output().unwrap();
     let text = String::from_utf8(finished.stderr).unwrap();
-    assert!(finished.status.code() == Some(3) && text.contains("1 of its jobs did"), "{text}");
+    assert!(
+        finished.status.code() == Some(3) && text.contains("1 of its jobs were still running"),
+        "{text}"
+    );
     assert_eq!(agent.processes(), Vec::<i32>::new());
     agent.wait_for_output("saved");
 }

@@ -192,7 +192,7 @@ fn the_inventory_is_shown_as_declared() {
     };
     let (code, text) = show(&["--declare", "rtx-pro-6000:2"]);
     assert_eq!(code, Some(0));
-    assert!(text.starts_with("2 GPUs, declared; nothing has proven them\n"), "{text}");
+    assert!(text.starts_with("2 GPUs, declared, not tested\n"), "{text}");
     let (code, text) = show(&["-o", "json", "--declare", "b200:1", "--declare", "h100:1"]);
     assert_eq!(code, Some(0));
     assert!(text.contains("\"source\": \"declared\"") && text.contains("\"h100\""), "{text}");

@@ -356,7 +356,7 @@ async fn the_leader_is_found_among_others() {
     let second = first.other_member(2);
     let third = first.other_member(3);
     first.advertise_addresses([&first, &second, &third].map(Controller::address).into());
-    let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
+    let fault = Fault::new(FaultCode::NotLeader, "this controller is not the leader");
     first.state().behaviour = Behaviour::Refuses(fault.clone());
     second.state().behaviour = Behaviour::Silent;
     let _agent = Agent::start(&directory, Some(&first.mint()));
@@ -374,7 +374,7 @@ async fn unreachable_leader_is_reached_through_another_controller() {
     let (_guard, directory) = directory();
     let follower = leader.other_member(2);
     leader.advertise_addresses([&leader, &follower].map(Controller::address).into());
-    let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
+    let fault = Fault::new(FaultCode::NotLeader, "this controller is not the leader");
     let hint = format!("leader={}", leader.address());
     follower.state().behaviour = Behaviour::Refuses(fault.with_hint(hint));
     follower.state().relays_to = Some(leader.clone());
@@ -398,10 +398,11 @@ async fn agent_exits_for_a_later_incarnation() {
     controller.order(LEASE, script("sleep 100000"));
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
-    let fault = Fault::new(FaultCode::Conflict, "a later life of the agent of n01 is known");
+    let fault =
+        Fault::new(FaultCode::Conflict, "a newer instance of the agent of n01 has registered");
     controller.state().behaviour = Behaviour::Refuses(fault);
     assert_eq!(agent.wait().code(), Some(5));
-    assert!(agent.log().contains("error[conflict]: a later life"), "{}", agent.log());
+    assert!(agent.log().contains("error[conflict]: a newer instance"), "{}", agent.log());
     assert_eq!(agent.processes(), Vec::<i32>::new());
 }
 

@@ -87,7 +87,9 @@ pub(super) fn untested(compute: (u32, u32)) -> Option<Finding> {
     let (major, minor) = compute;
     let is_missing = major >= 9 && family(compute).is_none();
     let what = format!("tensor instructions of compute capability {major}.{minor}");
-    let message = format!("there is no test of the {what}: those that all GPUs have were tested");
+    let message = format!(
+        "there is no test of the {what}: only the instructions common to all GPUs were tested"
+    );
     let blame = FaultLocation::Test { what };
     is_missing.then(|| Finding::new(Check::Own.name(), Severity::Warning, blame, message))
 }

@@ -64,7 +64,7 @@ fn open(request: &Request) -> Result<CudaGpu, Failure> {
         return CudaGpu::open(request.gpu);
     }
     let Some(device) = known.into_iter().find(|device| device.uuid == request.uuid) else {
-        return Err(Failure::new(FailureKind::Device, "the driver does not know the GPU any more"));
+        return Err(Failure::new(FailureKind::Device, "the driver no longer lists the GPU"));
     };
     CudaGpu::open(device.index)
 }
@@ -93,7 +93,7 @@ pub fn answer_stdin() -> Result<(), Fault> {
     let read = stdin.by_ref().take(REQUEST_BYTES_MAX).read_line(&mut text);
     read.map_err(|error| invalid("cannot read the question", error))?;
     let mut request: Request = serde_json::from_str(&text)
-        .map_err(|error| invalid("a check is started by a burn-in alone", error))?;
+        .map_err(|error| invalid("this internal command is started only by a burn-in", error))?;
     let read = stdin.take(dump::BYTES_MAX as u64 + 1).read_to_end(&mut request.dump);
     read.map_err(|error| invalid("cannot read what follows the question", error))?;
     let answer = answer_catching_panics(&request).unwrap_or_else(CheckAnswer::Failed);

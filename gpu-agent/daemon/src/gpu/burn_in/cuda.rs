@@ -130,7 +130,7 @@ fn init() -> Result<(), Failure> {
     }
     result::init().map_err(|error| match error.0 as u32 {
         34 => no_gpu("libcuda.so.1 is a stub, not a driver"),
-        100 => no_gpu("the NVIDIA driver knows no GPU"),
+        100 => no_gpu("the NVIDIA driver finds no GPU"),
         802 => Failure::driver(FABRIC_NOT_READY),
         803 => Failure::driver(
             "the NVIDIA driver's library and its kernel module are of different versions",
@@ -154,7 +154,7 @@ fn start() -> Result<(), Failure> {
         let has = release_text(release);
         let needs = release_text(RELEASE_MIN);
         let message =
-            format!("the NVIDIA driver is too old: it knows CUDA {has}, needed is {needs}");
+            format!("the NVIDIA driver is too old: it supports CUDA {has}, but {needs} is needed");
         return Err(Failure::new(FailureKind::Driver, message));
     }
     Ok(())
@@ -287,7 +287,7 @@ impl CudaGpu {
         let device = result::device::get(i32::from(index)).map_err(unopened("find the GPU"))?;
         if attribute(device, Attribute::CU_DEVICE_ATTRIBUTE_COMPUTE_MODE) == Ok(PROHIBITED) {
             return Err(Failure::driver(
-                "the GPU's compute mode lets nobody use it (nvidia-smi --compute-mode=DEFAULT)",
+                "the GPU's compute mode prohibits its use (nvidia-smi --compute-mode=DEFAULT)",
             ));
         }
         Self::with_context(info, device).map_err(unopened("open the GPU"))

@@ -34,7 +34,7 @@ pub(crate) struct DriverInfo {
 impl DriverInfo {
     /// Why a burn-in cannot judge the GPU as a whole.
     pub(super) fn hindrance(&self) -> Option<Finding> {
-        let message = "the GPU is cut into instances (MIG), and one of them is not the whole";
+        let message = "the GPU is partitioned (MIG), and a burn-in needs the whole GPU";
         self.is_cut.then(|| Finding::unknown("counters", message))
     }
 }
@@ -100,7 +100,7 @@ fn with<T>(uuid: &str, query: impl FnOnce(&Nvml, &Device) -> T) -> Result<T, Fai
     let nvml = Nvml::init().map_err(|error| explain(&error))?;
     let device = nvml.device_by_uuid(uuid).map_err(|error| {
         if matches!(error, NvmlError::NotFound | NvmlError::Unknown) {
-            Failure::new(FailureKind::NoGpu, "the management library does not know the GPU")
+            Failure::new(FailureKind::NoGpu, "NVML does not list the GPU")
         } else {
             explain(&error)
         }
@@ -171,6 +171,6 @@ fn explain(error: &NvmlError) -> Failure {
                        the machine";
             Failure::new(FailureKind::Driver, why)
         }
-        other => Failure::new(FailureKind::Driver, format!("the management library: {other}")),
+        other => Failure::new(FailureKind::Driver, format!("NVML: {other}")),
     }
 }

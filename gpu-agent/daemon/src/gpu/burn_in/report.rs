@@ -309,12 +309,12 @@ pub fn write_text(report: &Report, out: &mut impl Write) -> io::Result<()> {
             let to = mib_rate(links, Way::DeviceToHost);
             let peers = match links.peers {
                 Peers::NotApplicable => "not applicable",
-                Peers::NoAccess => "no way to them",
+                Peers::NoAccess => "no peer access",
                 Peers::Tested => "tested",
             };
             writeln!(out, "  host: {from} MiB/s in, {to} MiB/s out; other GPUs: {peers}")?;
         }
-        let baseline = gpu.baseline.unwrap_or("none is known of this product");
+        let baseline = gpu.baseline.unwrap_or("none is known for this model");
         writeln!(out, "  baseline: {baseline}")?;
         for finding in &gpu.findings {
             let word = match finding.severity {

@@ -130,7 +130,7 @@ pub(super) async fn choose(
     if chosen.is_empty() {
         let by_index = gpu.map(|index| index.to_string());
         let wanted = uuid.map(str::to_owned).or(by_index).unwrap_or_default();
-        let message = format!("there is no GPU {wanted}; the driver knows {known}");
+        let message = format!("there is no GPU {wanted}; the driver lists {known}");
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     Ok(Some(chosen))
@@ -172,7 +172,7 @@ async fn devices(
     let message = match run_check(&request, patience, stop).await {
         Ok(CheckAnswer::Devices(devices)) if !devices.is_empty() => return Ok(Some(devices)),
         Ok(CheckAnswer::Devices(_)) => {
-            return Err(Fault::new(FaultCode::NotFound, "the NVIDIA driver knows no GPU"));
+            return Err(Fault::new(FaultCode::NotFound, "the NVIDIA driver finds no GPU"));
         }
         Ok(_) => "the check answered another question".to_owned(),
         Err(Missed::Stopped) => return Ok(None),
@@ -381,7 +381,7 @@ pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
     Some(match missed {
         Missed::Stopped => return None,
         Missed::Deadline { .. } if check == Check::Counters => {
-            Finding::hindered(name, "the management library did not answer in time")
+            Finding::hindered(name, "NVML did not answer in time")
         }
         Missed::Deadline { is_of_gpu: false } => {
             Finding::hindered(name, "the driver did not start in time")
@@ -397,7 +397,7 @@ pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
         // It is unknown which of the two GPUs is at fault.
         Missed::Deadline { .. } | Missed::Failed(_) | Missed::Died(_) if check == Check::Peers => {
             let blame = FaultLocation::Test { what: "other GPUs".into() };
-            let message = "copies to other GPUs were not tested: they did not end, or ended badly";
+            let message = "copies to other GPUs were not tested: they failed or timed out";
             Finding::new(name, Severity::Warning, blame, message)
         }
         Missed::Deadline { .. } => Finding::unknown(name, "it did not end in time"),
