@@ -16,7 +16,7 @@ docker cp deploy/provision/ansible.yml "$container:/srv/" >/dev/null
 readonly play="timeout 10m ansible-playbook -i /srv/hosts.ini /srv/ansible.yml -e package=/srv/spillway.deb"
 
 inside "printf '[gpu_nodes]\nn1 ansible_connection=local\n' >/srv/hosts.ini; dpkg -i /srv/spillway.deb" >/dev/null
-expect "a missing context is reported" "$play" "no context is chosen"
+expect "a missing context is reported" "$play" "no context is selected"
 expect "the site starts" "federation init --site berlin --trust declared --listen 127.0.0.1:7101 \
     --dir /var/lib/spillway/controller && systemctl start spillway-controller && echo started" started
 

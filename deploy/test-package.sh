@@ -113,7 +113,7 @@ test_backups() {
     expect "two of three backups are kept" 'for _ in 1 2 3; do systemctl start spillway-backup || exit; done
         echo "$(ls /srv/backups | wc -l) files"' "2 files"
     expect "all backups use one key" "federation user show admin -o json" '"key_count": 2'
-    expect "doctor sees a backup on the controller's disk" "federation doctor" "lies on the disk of c1"
+    expect "doctor sees a backup on the controller's disk" "federation doctor" "is on the disk of c1"
     expect "the timer is scheduled" "systemctl enable --now spillway-backup.timer; systemctl list-timers" spillway-backup.service
 }
 

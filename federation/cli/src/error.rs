@@ -148,9 +148,10 @@ impl From<io::Error> for Failure {
             return Self::Closed;
         }
         if HAS_CHANGED.load(Ordering::Relaxed) {
-            let message = format!("it is done, and what came of it cannot be written: {error}");
+            let message =
+                format!("the command succeeded, but its output cannot be written: {error}");
             return Self::new(FaultCode::OutcomeUnknown, message)
-                .with_hint("see what is there before you repeat it");
+                .with_hint("check the result before you repeat the command");
         }
         Self::new(FaultCode::Internal, format!("cannot write the output: {error}"))
     }

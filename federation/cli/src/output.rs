@@ -104,8 +104,8 @@ impl Output {
     fn note_age(&self, revision: Option<Revision>) {
         if let (Some(stale), Some(_)) = (self.stale, revision) {
             let heard = stale.heard.map_or_else(
-                || "which has heard no leader since it started".to_owned(),
-                |heard| format!("which heard a leader {} ago", span(heard)),
+                || "which has had no contact with a leader since it started".to_owned(),
+                |heard| format!("which last had contact with a leader {} ago", span(heard)),
             );
             note(&format!("as of revision {}: {}, {heard}", stale.revision, stale.controller));
         }

@@ -56,9 +56,9 @@ async fn remove(app: &App, account: AccountId) -> Outcome<()> {
     client.close().await;
     app.note_deleted(before.quotas.into_iter().filter(|view| view.account == account));
     note(&format!(
-        "{account} has no quota of its own any more; those above it still count. Without any, its \
-         waiting jobs start only once it is set up again. It keeps its users, its files, its recorded \
-         usage and its Unix user id until `federation quota rm {account} --purge`"
+        "the quota of {account} is removed; those of its parent accounts still apply. Without \
+         any, its waiting jobs start only once it is set up again. It keeps its users, its files, \
+         its recorded usage and its Unix user id until `federation quota rm {account} --purge`"
     ));
     Ok(())
 }
@@ -76,12 +76,12 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
     output.as_of(stale).one(view, Some(views.revision), || {
         vec![
             ("Account", view.account.to_string()),
-            ("May hold", max_text(view).unwrap_or_else(|| "-".into())),
+            ("Limit", max_text(view).unwrap_or_else(|| "-".into())),
             ("Guaranteed", guaranteed_text(view).unwrap_or_else(|| "-".into())),
             ("Weight", weight(view).to_string()),
-            ("Holds", counts(&view.used, view.used_cpu_milli)),
-            ("Held lately", counts(&view.lately, view.lately_cpu_milli)),
-            ("Stores", size_text(view.stored_bytes)),
+            ("In use", counts(&view.used, view.used_cpu_milli)),
+            ("Recent use", counts(&view.lately, view.lately_cpu_milli)),
+            ("Storage used", size_text(view.stored_bytes)),
             ("Priority", format!("up to {max}; {default} if a job names none")),
             ("Unix user id", pool_uid(view).map(|uid| uid.to_string()).unwrap_or_default()),
         ]
@@ -113,7 +113,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     let storage =
         (storage.is_some() || no_storage_limit).then_some(StorageLimit { max_bytes: storage });
     if !has_limit && weight.is_none() && !has_priority && cpus.is_none() && storage.is_none() {
-        let failure = Failure::new(FaultCode::InvalidArgument, "nothing is to be set");
+        let failure = Failure::new(FaultCode::InvalidArgument, "no setting was given");
         let hint = "give --max, --guaranteed, --no-limit, --cpus, --no-cpu-limit, --storage, \
              --no-storage-limit, --weight, --priority-max or --priority-default";
         return Err(failure.with_hint(hint));
@@ -247,7 +247,7 @@ impl Listed for QuotaView {
         "GUARANTEED",
         "WEIGHT",
         "USED",
-        "LATELY",
+        "RECENT USE",
         "PRIORITY MAX",
         "PRIORITY DEFAULT",
         "UID",

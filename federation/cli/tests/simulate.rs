@@ -280,7 +280,7 @@ fn an_invalid_scenario_exits_with_two_and_names_file_and_line() {
             ":7:",
             "sites[1].colour`: is not a known field",
         ),
-        (SCENARIO.replace("nobody leaves", "as it is"), ":12:", "another case has it"),
+        (SCENARIO.replace("nobody leaves", "as it is"), ":12:", "is used by another case"),
         (SCENARIO.replace("jobs.csv", "none.csv"), ":9:", "cannot read"),
         (SCENARIO.replace("kind: Simulation", "kind: Job"), ":2:", "write `Simulation`"),
         (SCENARIO.replace("nodes: 3", "nodes: [3"), ":6:", "what.yaml"),

@@ -337,7 +337,7 @@ async fn report_once(
     match &orders {
         Ok(_) => shared.alarms.end(&home),
         Err(fault) if lasts(fault) => {
-            let what = format!("asked what it wants of this site, {peer} gives: {fault}");
+            let what = format!("{peer} answered this site's poll with an error: {fault}");
             shared.alarms.raise(now, home, what);
         }
         Err(_) => {}

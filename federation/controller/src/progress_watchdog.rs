@@ -85,7 +85,7 @@ async fn watch(shared: Arc<Shared>, checks: Arc<AtomicU64>, end: fn(&str)) {
             shared.group.hand_over().await;
         }
         if stalled >= ABORT_AFTER {
-            end("the leader's work stands still");
+            end("the leader's scheduler is stalled");
         }
     }
 }
@@ -104,7 +104,7 @@ fn guard_loop(checks: &Weak<AtomicU64>, end: fn(&str)) {
         thread::sleep(Duration::from_millis(CHECK_INTERVAL.0));
         let Some(checks) = checks.upgrade() else { return };
         if stall.check(Some(checks.load(Ordering::Relaxed))) >= ABORT_AFTER {
-            end("the controller's tasks stand still");
+            end("the controller's tasks are stalled");
         }
     }
 }

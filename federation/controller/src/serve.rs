@@ -269,7 +269,7 @@ fn check_site(data_dir: &DataDir, group: &RaftNode) -> Result<(), ControllerErro
                 data_dir.dir.display(),
                 data_dir.site
             );
-            let hint = "put the directory back that belongs here; nothing was changed";
+            let hint = "restore this controller's own directory; nothing was changed";
             Err(ControllerError::new(FaultCode::Conflict, what).hint(hint))
         }
         Some(_) | None => Ok(()),

@@ -115,7 +115,7 @@ impl Shared {
     /// Refuses requests until the site is completely founded.
     pub(crate) fn check_founded(&self, state: &State) -> Result<(), Fault> {
         if state.site.is_none() || self.is_founding.load(Ordering::Relaxed) {
-            return Err(Fault::new(FaultCode::Busy, "the site is being founded"));
+            return Err(Fault::new(FaultCode::Busy, "the site is being created"));
         }
         Ok(())
     }
@@ -171,7 +171,7 @@ impl Shared {
     /// The `NotLeader` fault, with the leader's address if it is known.
     pub(crate) fn not_leader(&self) -> Fault {
         let leader = self.group.leadership().borrow().leader.clone();
-        let fault = Fault::new(FaultCode::NotLeader, "this controller does not lead its site");
+        let fault = Fault::new(FaultCode::NotLeader, "this controller is not the leader");
         match leader {
             Some((id, address)) if id != self.id => fault.with_hint(leader_hint(id, &address)),
             _ => fault,
@@ -251,11 +251,11 @@ impl Shared {
             }
             error @ ProposeError::TooNew { .. } => {
                 Fault::new(FaultCode::Conflict, error.to_string())
-                    .with_hint("once all controllers know it: `federation upgrade finalize`")
+                    .with_hint("once all controllers support it: `federation upgrade finalize`")
             }
             ProposeError::Unknown(why) => Fault::new(
                 FaultCode::OutcomeUnknown,
-                format!("the site could not say in time whether it agreed: {why}"),
+                format!("the site could not confirm the change in time: {why}"),
             ),
             ProposeError::Stopped(why) => {
                 Fault::new(FaultCode::Unreachable, format!("this controller is stopping: {why}"))

@@ -99,7 +99,7 @@ fn an_element_is_named_as_it_is_listed() {
     let none = site.named("sweep[3]").unwrap_err();
     assert!(none.hint.contains("`sweep[0]` to `sweep[2]`"), "{none:?}");
     site.admit(9, "plain", 1, 1);
-    assert!(site.named("plain[0]").unwrap_err().message.contains("no array"));
+    assert!(site.named("plain[0]").unwrap_err().message.contains("not an array"));
     for wrong in ["sweep[+1]", "sweep[]", "sweep[", "[1]", "", "sweep[1]x"] {
         assert_eq!(site.named(wrong).unwrap_err().code, FaultCode::NotFound, "{wrong:?}");
     }

@@ -200,9 +200,7 @@ fn an_empty_selection_reports_the_available_clusters_or_times() {
     };
     assert_eq!(error(Some("c"), 0, u64::MAX), "there is no cluster `c`; there are: a, b");
     let window = |window: &str, last| {
-        format!(
-            "no job of GPUs was submitted {window}; the first came at 5 s, the last at {last} s"
-        )
+        format!("no GPU job was submitted {window}; the first came at 5 s, the last at {last} s")
     };
     assert_eq!(error(Some("a"), 6, u64::MAX), window("from 6 s on", 5));
     assert_eq!(error(None, 10, 8), window("from 10 s to 8 s", 9));

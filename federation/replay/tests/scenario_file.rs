@@ -174,8 +174,8 @@ fn energy_includes_cooling_and_uses_a_flat_price() {
 fn a_name_that_matches_no_job_is_noted() {
     let text = WHOLE.replace("home: berlin}", "home: berlin, only: [lab, frim]}");
     let notes = read(&format!("{text}  policy: {{quota: {{lba: {{max: 1}}}}}}\n")).unwrap().notes;
-    assert!(notes[0].ends_with("is of `frim`; there are: firm, lab"), "{notes:?}");
-    assert_eq!(notes[1..], ["a quota names `lba`, but no job is of it; there are: lab"]);
+    assert!(notes[0].ends_with("belongs to `frim`; there are: firm, lab"), "{notes:?}");
+    assert_eq!(notes[1..], ["a quota names `lba`, but no job belongs to it; there are: lab"]);
     assert!(read(&with("  policy: {quota: {lab: {max: 1}}}\n")).unwrap().notes.is_empty());
 }
 
@@ -213,7 +213,7 @@ fn an_error_names_its_field_and_line() {
             WHOLE.replace("to: berlin", "to: rome"),
             "there is no site `rome`; there are: berlin, giga",
         ),
-        (WHOLE.replace("50%", "150%"), "`150%` is more than all"),
+        (WHOLE.replace("50%", "150%"), "`150%` is more than 100%"),
         (WHOLE.replace("name: giga", "name: berlin"), "site `berlin` is there twice"),
         (WHOLE.replace("home: berlin", "home: rome"), "there is no site `rome`"),
         (WHOLE.replace("jobs.csv", "none.csv"), "`spec.workload[0].jobs`: cannot read"),
@@ -221,12 +221,12 @@ fn an_error_names_its_field_and_line() {
         (WHOLE.replace("home: berlin", "load: -1"), "`spec.workload[0].load`: -1 is not between"),
         (WHOLE.replace("home: berlin", "from: 9, to: 3"), "comes before `from`, 9"),
         (WHOLE.replace("kind: Simulation", "kind: Job"), "write `Simulation`"),
-        (with("  policy: {spillAfter: soon}\n"), "`soon` is not a span of time"),
+        (with("  policy: {spillAfter: soon}\n"), "`soon` is not a duration"),
         (with("  policy: {spillAfter: 90}\n"), "write it as `90s` or `90m`"),
         (with("  policy: {spill: false, spillAfter: 1m}\n"), "jobs never leave"),
         (with("  policy: {quota: {lab: {}}}\n"), "limits nothing"),
         (with("  policy: {quota: {lab: {guaranteed: 9, max: 8}}}\n"), "is less than `guaranteed`"),
-        (with("  compare: [{name: a}, {name: a}]\n"), "another case has it"),
+        (with("  compare: [{name: a}, {name: a}]\n"), "is used by another case"),
         (with("  compare: [{name: a, set: {size(giga): 8}}]\n"), "`size` cannot be varied"),
         (with("  compare: [{name: a, set: {giga: 12}}]\n"), "12 GPUs of `giga` do not fill nodes"),
         (with("  look: 1ms\n"), "is shorter than a second"),

@@ -267,7 +267,7 @@ fn a_site_is_parsed_and_its_errors_are_named() {
         ("giga=-1x8", "`-1` nodes are not between 0 and"),
         ("giga=1x99", "`99` GPUs of a node are not between 0 and 72"),
         ("Giga=1x8", "`Giga` is not a site name"),
-        ("giga=1x8:lend=101%", "`101%` is more than all"),
+        ("giga=1x8:lend=101%", "`101%` is more than 100%"),
         ("giga=1x8:lend", "`lend` is not an option"),
         ("giga=1x8:lent=5", "`lent` is not an option of a site"),
         ("giga=1x8:busy=some", "`some` is neither a number of GPUs nor a percentage"),

@@ -29,7 +29,7 @@ pub(crate) fn controller(findings: &mut Findings, status: &AccessStatus) {
         findings.warn(
             "audit log",
             detail,
-            "it fetches them from the other controllers; look again",
+            "it is fetching them from the other controllers; check again later",
         );
     }
 }

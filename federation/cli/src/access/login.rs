@@ -48,8 +48,9 @@ pub(crate) async fn run(app: &App, args: LoginArgs) -> Outcome<()> {
     let dir = dir.map_err(|error| Failure::file("use", &path, &error))?;
     // The key is stored before it is sent, so that an interrupted login can be repeated.
     let stem = format!("login-{:032x}", token.id.0);
-    let key = pending_key(app.env(), &dir, &stem)
-        .map_err(|error| Failure::internal(chain(&error)).with_hint("the token is not used yet"))?;
+    let key = pending_key(app.env(), &dir, &stem).map_err(|error| {
+        Failure::internal(chain(&error)).with_hint("the token has not been used")
+    })?;
     let outcome = log_in_with_retries(app, &token, &key).await;
     if outcome.as_ref().is_err_and(|fault| !fault.code.is_retryable()) {
         remove_pending_key(&dir, &stem);
@@ -109,8 +110,10 @@ fn context_name(
             return Ok(name.clone());
         }
     }
-    let message =
-        format!("there is a context {} already, of another user or site", candidates.join(" and "));
+    let message = format!(
+        "a context named {} already exists, for another user or site",
+        candidates.join(" and ")
+    );
     Err(Failure::new(FaultCode::Conflict, message)
         .with_hint("choose another with --name; the token is not used yet"))
 }
@@ -181,7 +184,9 @@ async fn log_in_with_retries(
         env.sleep(RETRY_DELAY).await;
     }
     let message = format!("cannot log in to {}: {}", token.site, last.message);
-    let hint =
-        format!("it is safe to repeat; asked: {}; others: --server HOST:PORT", servers.join(", "));
+    let hint = format!(
+        "it is safe to retry; tried: {}; to try other controllers, add --server HOST:PORT",
+        servers.join(", ")
+    );
     Err(Fault::new(FaultCode::Unreachable, message).with_hint(hint))
 }

@@ -196,7 +196,7 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
     let sets_name = request.unix_name.is_some() || request.removes_unix_name;
     if !sets_rights && !sets_name && request.expires_at.is_none() && request.open_id.is_none() {
         return Err(
-            Failure::usage("nothing is to be set").with_hint("see `federation user set --help`")
+            Failure::usage("no setting was given").with_hint("see `federation user set --help`")
         );
     }
     if sets_name {

@@ -214,7 +214,7 @@ impl Client {
             return Ok(());
         }
         let message =
-            format!("{feature} need version {needed} of the site, which has version {version}");
+            format!("{feature} need site version {needed}, but the site is at version {version}");
         let hint = "upgrade the controllers, then run `federation upgrade finalize`";
         Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
     }
@@ -234,7 +234,7 @@ impl Client {
     ) -> Outcome<A> {
         if self.is_stale {
             let failure = Failure::usage(format!("{method} changes something"));
-            return Err(failure.with_hint("--stale is for listings: leave it out here"));
+            return Err(failure.with_hint("--stale applies only to commands that read; remove it"));
         }
         // A slow method, such as one that calls another site, must not time out too early.
         let span = if method.deadline() > Millis(10_000) { method.deadline() } else { TRY_SPAN };
@@ -344,7 +344,7 @@ impl Client {
         if is_unsure && effect == Effect::Changes {
             let message = format!("no controller of {site} confirmed {method}: {}", last.message);
             return Failure::new(FaultCode::OutcomeUnknown, message)
-                .with_hint("it may have taken effect; look before you repeat it");
+                .with_hint("the request may have taken effect; check before you retry");
         }
         let is_unknown = last.code == FaultCode::OutcomeUnknown;
         let code = if is_unknown { FaultCode::Timeout } else { last.code };
@@ -356,12 +356,14 @@ impl Client {
         }
         let message = format!("no answer from {site} in {spent} s: {}", last.message);
         let servers = Vec::from(self.servers.clone()).join(", ");
-        let asked =
-            format!("asked: {servers}; others: `federation context set --server HOST:PORT`");
+        let asked = format!(
+            "tried: {servers}; if the controllers have moved, run `federation context set \
+                 --server HOST:PORT`"
+        );
         let hint = match effect {
             _ if !last.hint.is_empty() && !last.hint.starts_with("leader=") => last.hint,
             Effect::Reads if may_be_stale(method) => {
-                format!("what any controller knew last: add --stale; {asked}")
+                format!("add --stale to read possibly outdated data from any controller; {asked}")
             }
             Effect::Reads | Effect::Changes => asked,
         };

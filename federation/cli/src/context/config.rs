@@ -83,7 +83,7 @@ impl Config {
     /// The context that a command uses, by name.
     pub(crate) fn pick(&self, named: Option<&str>) -> Outcome<(&str, &Context)> {
         let Some(name) = named.or(self.current.as_deref()) else {
-            return Err(Failure::usage("no context is chosen").with_hint(self.known_hint()));
+            return Err(Failure::usage("no context is selected").with_hint(self.known_hint()));
         };
         let found = self.contexts.get_key_value(name).ok_or_else(|| {
             let message = format!("there is no context `{name}`");
@@ -140,7 +140,7 @@ pub(crate) fn path(
         .filter(|path| path.is_absolute())
         .or_else(|| home.map(|home| home.join(".config")))
         .ok_or_else(|| {
-            Failure::usage("there is no place for the configuration: HOME is not set")
+            Failure::usage("cannot locate the configuration file: HOME is not set")
                 .with_hint("name a file with --config or SPILLWAY_CONFIG")
         })?;
     Ok(base.join("spillway/config.toml"))

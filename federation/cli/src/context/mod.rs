@@ -36,8 +36,8 @@ pub(crate) fn target(env: &Env, config: &Config, global: &Global) -> Outcome<Tar
         Credentials::load(env, &context.credentials, &context.user).map_err(|error| {
             let message = format!("context {name} has no usable credentials: {}", chain(&error));
             Failure::new(FaultCode::Forbidden, message).with_hint(format!(
-                "whoever can read the directory of any of the site's controllers makes new ones there: \
-                 `federation context add {name} --dir DIR`"
+                "to create new ones, run this on a controller's machine: `federation context add \
+                 {name} --dir DIR`"
             ))
         })?;
     check_servers(&global.server)?;
@@ -135,10 +135,10 @@ fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
     let mut servers: Vec<String> = known.iter().flat_map(|it| it.servers.clone()).collect();
     let own = known.and_then(|it| Credentials::load(app.env(), &it.credentials, &it.user).ok());
     if own.is_some_and(|own| own.ca() != admin.credentials.ca()) {
-        let message = format!("there is a context {name} already, of another site of that name");
-        return Err(Failure::new(FaultCode::Conflict, message).with_hint(
-            "give this one a name of its own: `federation context add NAME --dir DIR`",
-        ));
+        let message =
+            format!("a context named {name} already exists, for another site with the same name");
+        return Err(Failure::new(FaultCode::Conflict, message)
+            .with_hint("choose another name: `federation context add NAME --dir DIR`"));
     }
     let credentials = own_credentials(&path, &name);
     save(&admin.credentials, &credentials, ADMIN)?;
@@ -222,7 +222,7 @@ pub(crate) fn run(app: &App, command: ContextCommand) -> Outcome<()> {
             let servers = app.global().server.clone();
             check_servers(&servers)?;
             if servers.is_empty() {
-                let failure = Failure::usage("nothing is to be set");
+                let failure = Failure::usage("no setting was given");
                 return Err(failure.with_hint("name the site's controllers: --server HOST:PORT,…"));
             }
             let config = Config::load(&path)?;
@@ -234,7 +234,7 @@ pub(crate) fn run(app: &App, command: ContextCommand) -> Outcome<()> {
                     context.servers = servers;
                 }
             })?;
-            note(&format!("{name} is asked at {addresses} from now on"));
+            note(&format!("context {name} now connects to {addresses}"));
             Ok(())
         }
         ContextCommand::Show(format) => {

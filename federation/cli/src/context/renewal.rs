@@ -73,14 +73,14 @@ pub(crate) async fn renew_if_due(app: &App) {
         }
         Ok(Err(fault)) if is_over => {
             note(&format!(
-                "your certificate has ended, and there is no new one: {}",
+                "your certificate has expired, and could not be renewed: {}",
                 fault.message
             ));
             if !fault.hint.is_empty() {
                 note(&format!("  {}", fault.hint));
             }
         }
-        Err(_) if is_over => note("your certificate has ended, and no controller answers"),
+        Err(_) if is_over => note("your certificate has expired, and no controller answers"),
         Ok(Err(_)) | Err(_) => {}
     }
 }

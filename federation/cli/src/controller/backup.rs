@@ -82,17 +82,26 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
     let revision = meta.revision;
     note(&format!("{site} at revision {revision}, {bytes} bytes, from {}", meta.controller));
     if is_stale {
-        note("it may be old: nobody vouched for it");
+        note("the backup may be outdated: no leader confirmed it");
     }
-    note("it holds no keys: keep a copy of a controller's `authority` directory elsewhere");
-    note("the archive of ended jobs is apart: copy a controller's `archive` directory as well");
+    note(
+        "the backup contains no keys: keep a copy of a controller's `authority` directory \
+         elsewhere",
+    );
+    note(
+        "the backup does not include archived jobs: copy a controller's `archive` directory as \
+         well",
+    );
     output::line(&file.display().to_string(), "\n")
 }
 
 /// Writes backups into a directory until interrupted, and retains the newest.
 async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> {
     if every < EVERY_MIN {
-        return Err(Failure::usage(format!("--every is {} at least", output::span(EVERY_MIN))));
+        return Err(Failure::usage(format!(
+            "--every must be at least {}",
+            output::span(EVERY_MIN)
+        )));
     }
     let site = prepare_directory(app, dir)?;
     let work = async {
@@ -171,7 +180,7 @@ async fn write(
     loop {
         match write_once(client, file, is_stale, replaces).await {
             Err(failure) if tries < TRIES && is_gone(&failure) => {
-                note(&format!("the backup begins again: {}", failure.message()));
+                note(&format!("restarting the backup: {}", failure.message()));
                 tries += 1;
             }
             outcome => return outcome,
@@ -235,14 +244,14 @@ fn show(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
         Format::Name => output::line(meta.site.as_str(), "\n"),
         Format::Table => {
             let from = meta.controller.to_string();
-            let vouched = if meta.stale { "by nobody: it may be old" } else { "by the leader" };
+            let vouched = if meta.stale { "no: it may be outdated" } else { "yes, by the leader" };
             let mut lines = vec![
                 ("Site", meta.site.to_string()),
                 ("Revision", meta.revision.to_string()),
                 ("Made", moment(meta.at)),
                 ("Made by", format!("{from}, version {}", meta.version)),
-                ("Vouched for", vouched.to_owned()),
-                ("Whole", format!("yes: {} bytes in {} chunks", backup.bytes, backup.chunks)),
+                ("Confirmed", vouched.to_owned()),
+                ("Intact", format!("yes: {} bytes in {} chunks", backup.bytes, backup.chunks)),
             ];
             lines.extend(counts.map(|(name, count)| (name, count.to_string())));
             output::pairs(&lines)
@@ -309,11 +318,12 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     }
     let RestoredSite { site, controller, again, lost, guests, .. } = &done;
     note(&format!(
-        "site {site} goes on from {}, as {controller} alone; what it agreed on since is lost",
+        "site {site} is restored to {}, with {controller} as its only controller; later changes \
+         are lost",
         moment(done.at)
     ));
     note(&format!(
-        "{again} jobs are placed again, {lost} are given up as lost, {guests} guests were ended"
+        "{again} jobs are requeued, {lost} are marked as lost, {guests} jobs of peers were ended"
     ));
     note(&revocation_note(&done));
     if let Some(adoption) = &adoption {
@@ -325,17 +335,19 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
 
 fn note_next_steps(done: &RestoredSite, dir: &Path, old_addresses: &[String]) {
     note(
-        "no controller of before may run again: save their `archive`, remove their directories, then run",
+        "the old controllers must never run again: save their `archive`, remove their \
+         directories, then run",
     );
     note(&format!("  {}", how_to_run(dir)));
-    note("nothing is placed until all that ran before has surely ended; then add controllers");
+    note("no job starts until all earlier leases and loans have expired; then add controllers");
     note(
-        "the archive of ended jobs is in no backup: copy `archive` from a directory of before into this one",
+        "backups do not include archived jobs: copy `archive` from an old controller's directory \
+         into this one",
     );
     if !old_addresses.contains(&done.address) {
         note(&format!(
-            "agents know the old addresses alone, and find {} by a new token: `federation node enroll \
-             NODE`, then start the agent with it",
+            "agents know only the old addresses, and need a new token to find {}: run `federation \
+             node enroll NODE`, then start the agent with it",
             done.address
         ));
     }
@@ -365,17 +377,17 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
         .filter_map(|(server, status)| describe_if_alive(server, status))
         .collect();
     if alive.is_empty() {
-        note("no controller of before answers; be sure that none can come back");
+        note("no old controller answers; make sure that none can start again");
         return Ok(());
     }
-    let message = format!("controllers of before still run: {}", alive.join(", "));
+    let message = format!("old controllers are still running: {}", alive.join(", "));
     if is_forced {
         note(&format!("{message}; stop them before you run the restored one"));
         return Ok(());
     }
-    let hint = "with a majority of them the site needs no restore; else stop them for good, and keep the \
-                `authority` and `archive` directories of one: the restored site needs them. --force restores \
-                all the same; nothing was changed";
+    let hint = "if a majority of them runs, the site needs no restore; otherwise stop them \
+        permanently, and keep the `authority` and `archive` directories of one: the restored \
+        site needs them. --force restores anyway; nothing was changed";
     Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
 }
 
@@ -408,7 +420,7 @@ fn commit(app: &App, staged: Staged<RestoredSite>) -> Outcome<RestoredSite> {
     let name = staged.outcome().site.to_string();
     let known = Config::load(&path)?.contexts.contains_key(&name);
     let done = context::commit_with(app, &name, context, staged)?;
-    let how = if known { "now leads there" } else { "is made" };
+    let how = if known { "now points to the restored site" } else { "is made" };
     note(&format!("context {name} in {} {how}", path.display()));
     Ok(done)
 }

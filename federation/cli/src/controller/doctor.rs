@@ -55,7 +55,8 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
             }
             Err(failure) => {
                 let mut findings = Findings::of("site");
-                let advice = "run a majority of the controllers; see what `federation serve` says";
+                let advice =
+                    "start a majority of the controllers; see the log of `federation serve`";
                 findings.bad("group", failure.message(), advice);
                 found.extend(findings.found);
             }
@@ -71,7 +72,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
         }
     }
     if bad > 0 {
-        note(&format!("{bad} of {} checks are bad, {warnings} more doubtful", found.len()));
+        note(&format!("{bad} of {} checks failed; warnings: {warnings}", found.len()));
         return Err(Failure::Exit(FaultCode::Internal.exit_code()));
     }
     Ok(())
@@ -90,8 +91,8 @@ async fn health(app: &App) -> Vec<Finding> {
             let detail = format!(
                 "{spared} failed GPUs are over the quarantine limit and may still run jobs"
             );
-            let advice = "see `federation gpu ls --unfit`; quarantine those that are bad, or release \
-                          them and go back to the agents' release before this one";
+            let advice = "see `federation gpu ls --unfit`; quarantine the faulty ones, or release \
+                them and roll back the last upgrade of the agents";
             findings.bad(name, detail, advice);
         }
         Err(_) => {}
@@ -106,13 +107,15 @@ async fn exchanges(app: &App) -> Vec<Finding> {
     let sites: Outcome<SiteViews> = client.read(Method::SiteList, &Empty {}).await;
     let nodes: Outcome<NodeViews> = client.read(Method::NodeList, &Empty {}).await;
     client.close().await;
-    let advice = "bring both sides to the same release, and look again; what runs goes on until its \
-                  lease or loan runs out";
+    let advice = "run the same release on both sides, and check again; running jobs continue \
+        until their lease or loan expires";
     let sites = sites.map(|views| views.sites).unwrap_or_default();
     let nodes = nodes.map(|views| views.nodes).unwrap_or_default();
     for view in sites.iter().filter(|view| !view.trouble.is_empty()) {
-        let waits =
-            format!("{} jobs are lent to it, {} are its guests", view.loans_out, view.guests_in);
+        let waits = format!(
+            "{} jobs of this site run there, {} of its jobs run here",
+            view.loans_out, view.guests_in
+        );
         findings.bad("peer", format!("{}: {}; {waits}", view.site, view.trouble), advice);
     }
     for view in &sites {
@@ -128,13 +131,19 @@ async fn exchanges(app: &App) -> Vec<Finding> {
         let why: Vec<String> = open.collect();
         let since = heard(view.heard);
         if why.is_empty() && !view.suspected {
-            let detail = format!("{}: heard {since}: the leader or the peering is new", view.site);
-            findings.warn("link", detail, "look again in a moment");
+            let detail =
+                format!("{}: last seen {since}: the leader or the peering is new", view.site);
+            findings.warn("link", detail, "check again in a moment");
             continue;
         }
-        let why = if why.is_empty() { "it has not asked".to_owned() } else { why.join("; ") };
+        let why = if why.is_empty() {
+            "it has not contacted this site".to_owned()
+        } else {
+            why.join("; ")
+        };
         let advice = format!(
-            "see what is closed: `federation site probe {}` here, and there with the name of this site",
+            "find the blocked direction: run `federation site probe {}` here, and the same \
+             command there with the name of this site",
             view.site
         );
         findings.bad("link", format!("{}: heard {since}: {why}", view.site), &advice);
@@ -144,7 +153,7 @@ async fn exchanges(app: &App) -> Vec<Finding> {
         findings.bad("node", format!("{}: {}; {waits}", view.node, view.trouble), advice);
     }
     if findings.found.is_empty() {
-        findings.ok("exchanges", "with all peers and nodes as they should be");
+        findings.ok("exchanges", "no errors with any peer or node");
     }
     findings.found
 }
@@ -182,11 +191,15 @@ fn leader(findings: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>)
     match (stale, leaders.len()) {
         (Some(stale), _) => {
             let heard = stale.heard.map_or_else(|| "never".to_owned(), |it| span(it) + " ago");
-            let detail = format!("none answers; {} heard one {heard}", stale.controller);
-            findings.bad(name, detail, "run a majority of the controllers, or restore a backup");
+            let detail = format!(
+                "no leader answers; last contact of {} with a leader: {heard}",
+                stale.controller
+            );
+            findings.bad(name, detail, "start a majority of the controllers, or restore a backup");
         }
         (None, 2..) => {
-            let detail = format!("in term {term} several are taken for it: {leaders:?}");
+            let detail =
+                format!("several controllers are reported as leader in term {term}: {leaders:?}");
             findings.bad(name, detail, "stop all but one, keep their directories, and report this");
         }
         (None, _) => {
@@ -201,7 +214,11 @@ fn leader(findings: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>)
         findings.ok("terms", format!("all in {term}"));
     } else {
         let detail = format!("the latest is {term}; {}", behind.join(", "));
-        findings.warn("terms", detail, "look again in a moment; if it stays, check the network");
+        findings.warn(
+            "terms",
+            detail,
+            "check again in a moment; if it persists, check the network",
+        );
     }
 }
 
@@ -217,7 +234,7 @@ fn majority(findings: &mut Findings, rows: &[ControllerRow]) {
     let voters = voters(rows);
     let alive = voters_alive(rows);
     let needed = voters / 2 + 1;
-    let detail = format!("{alive} of {voters} voters answer, {needed} must");
+    let detail = format!("{alive} of {voters} voters answer, and a quorum needs {needed}");
     let name = "majority";
     if alive < needed {
         findings.bad(name, detail, "bring controllers back; if they are lost, restore a backup");
@@ -226,7 +243,7 @@ fn majority(findings: &mut Findings, rows: &[ControllerRow]) {
                       directory on another machine: without that key no backup can be restored";
         findings.warn(
             name,
-            format!("{detail}: nobody else has the site's log, nor its key"),
+            format!("{detail}: no other controller has the site's log or its key"),
             advice,
         );
     } else if voters < 3 {
@@ -260,14 +277,18 @@ fn agreement(findings: &mut Findings, rows: &[ControllerRow]) {
         let members: BTreeSet<_> = newest.members.iter().map(|it| it.id).collect();
         let learners = newest.members.iter().filter(|it| !it.voter).count();
         if agreed != members {
-            let detail = format!("agreed on {agreed:?}, and the group has {members:?}");
-            findings.warn("members", detail, "a change is under way: look again in a moment");
+            let detail = format!("the committed members are {agreed:?}, but Raft has {members:?}");
+            findings.warn(
+                "members",
+                detail,
+                "a membership change is in progress: check again in a moment",
+            );
         } else if learners > 0 {
             let detail = format!("{learners} of {} do not vote yet", members.len());
             findings.warn(
                 "members",
                 detail,
-                "run the new ones, and look again when they caught up",
+                "start the new controllers, and check again when they have caught up",
             );
         } else {
             findings.ok("members", format!("{}, as agreed", members.len()));
@@ -279,14 +300,18 @@ fn agreement(findings: &mut Findings, rows: &[ControllerRow]) {
     // The requests were sent at about the same time.
     if apart > CLOCKS_GOOD_MILLIS {
         let detail = format!("they differ by {apart} ms");
-        findings.warn("clocks", detail, "only people and tokens are confused by it; check NTP");
+        findings.warn(
+            "clocks",
+            detail,
+            "this affects only displayed times and token expiry; check NTP",
+        );
     } else {
         findings.ok("clocks", format!("within {apart} ms"));
     }
     if statuses(rows).any(|status| status.recovering) {
-        let detail = "the site was restored from a backup, and places nothing yet";
-        let advice = "wait for a node lease and a loan term together, as `federation site set` shows them: what ran before \
-                      must surely have ended";
+        let detail = "the site was restored from a backup, and starts no jobs yet";
+        let advice = "wait for the node lease plus the loan term (see `federation site set`), so \
+            that all earlier jobs have ended";
         findings.warn(RECOVERY, detail, advice);
     }
 }
@@ -304,12 +329,14 @@ fn backup(findings: &mut Findings, rows: &[ControllerRow], now: Timestamp) {
     let since = Millis(now.minus(last).0);
     let advice = "`federation backup DIR --every 6h --keep 28`, to the disk of another machine";
     if last == Timestamp::ZERO {
-        findings.warn(name, "none was ever made", advice);
+        findings.warn(name, "no backup was ever made", advice);
     } else if since > BACKUP_GOOD {
         findings.warn(name, format!("the last one is {} old", span(since)), advice);
     } else if !beside.is_empty() {
-        let detail =
-            format!("the last one lies on the disk of {}, and is lost with it", joined(&beside));
+        let detail = format!(
+            "the last one is on the disk of {}, and would be lost with it",
+            joined(&beside)
+        );
         findings.warn(name, detail, advice);
     } else {
         findings.ok(name, format!("the last one is {} old", span(since)));
@@ -324,7 +351,9 @@ fn controller(findings: &mut Findings, row: &ControllerRow, now: Timestamp, can_
         let advice = if can_agree {
             format!("run it, or `federation controller replace {} …`", row.view.id)
         } else {
-            "run it; if most are lost for good, `federation restore` a backup".into()
+            "start it; if a majority is permanently lost, restore a backup with `federation \
+             restore`"
+                .into()
         };
         if row.view.voter {
             findings.bad("reachable", detail, &advice);
@@ -347,15 +376,19 @@ fn controller(findings: &mut Findings, row: &ControllerRow, now: Timestamp, can_
         disk_space(findings, free);
     }
     if status.still_for > Millis::ZERO {
-        let detail = format!("it leads, and has planned nothing for {}", span(status.still_for));
-        let advice = "it lets another lead, or ends itself; keep its log, and report this";
+        let detail = format!(
+            "it is the leader, and its scheduler has been stalled for {}",
+            span(status.still_for)
+        );
+        let advice = "it will hand over leadership or exit; keep its log, and report this";
         findings.bad("work", detail, advice);
     }
     if let Some(lasts) = status.disk_lasts {
-        let detail = format!("the disk is full in {} at the pace of the last day", span(lasts));
+        let detail =
+            format!("the disk will be full in {} at the last day's rate of growth", span(lasts));
         if lasts < DISK_GOOD {
-            let advice = "see what grows there; a controller keeps what `ended_jobs` in its \
-                          controller.toml and `backup --keep` say";
+            let advice = "check what uses the space; `ended_jobs` in controller.toml and `backup \
+                --keep` limit what a controller keeps";
             findings.warn("disk pace", detail, advice);
         } else {
             findings.ok("disk pace", detail);
@@ -363,18 +396,19 @@ fn controller(findings: &mut Findings, row: &ControllerRow, now: Timestamp, can_
     }
     certificate(findings, status.certificate_until, now);
     if status.archive_full {
-        let detail = "its disk is full: what ends stays in memory, and no snapshot is kept";
+        let detail = "its disk is full: ended jobs stay in memory, and no snapshot is saved";
         findings.bad("archive", detail, "make room on the disk of `archive` in its directory");
     }
     if status.archive_missing > 0 {
         let detail = format!("{} ended jobs are missing from it", status.archive_missing);
         let advice =
-            "copy `archive` from the directory of a controller of before, and start this one again";
+            "copy `archive` from an old controller's directory, and restart this controller";
         findings.warn("archive", detail, advice);
     }
     if status.address != *address {
-        let detail = format!("it says {}, and the site knows {address}", status.address);
-        let advice = "look again in a moment: the controller tells the site at its start";
+        let detail =
+            format!("it advertises {}, but the site has recorded {address}", status.address);
+        let advice = "check again in a moment: a controller announces its address when it starts";
         findings.warn("address", detail, advice);
     }
 }
@@ -384,7 +418,7 @@ fn lag(findings: &mut Findings, row: &ControllerRow, status: &ControllerStatus) 
     let unapplied = status.last_log.saturating_sub(status.applied);
     let detail = format!("{lag} entries behind the leader, {unapplied} not applied");
     if lag > LAG_GOOD || unapplied > LAG_GOOD {
-        findings.warn("lag", detail, "look again; if it stays, check its disk and network");
+        findings.warn("lag", detail, "check again; if it persists, check its disk and network");
     } else {
         findings.ok("lag", detail);
     }

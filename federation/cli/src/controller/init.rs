@@ -64,7 +64,7 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         done
     };
     note(&format!(
-        "site {site} is founded; run its controller at {}:\n  {}",
+        "site {site} is created; run its controller at {}:\n  {}",
         done.address,
         how_to_run(&options.dir)
     ));
@@ -91,7 +91,7 @@ fn check_unknown(path: &Path, name: &str, dir: &Path) -> Outcome<()> {
         // later.
         Some(known) if known.credentials.parent() == Some(dir) => Ok(()),
         Some(known) if known.credentials.exists() => {
-            let message = format!("there is a context {name} already, in {}", path.display());
+            let message = format!("a context named {name} already exists in {}", path.display());
             Err(Failure::new(FaultCode::Conflict, message)
                 .with_hint("add --no-context, or name another file with --config"))
         }
@@ -139,6 +139,6 @@ fn parse_trust(text: &str) -> Result<Trust, String> {
     let found = known.clone().find(|it| it.as_str() == text);
     found.ok_or_else(|| {
         let names: Vec<&str> = known.map(Trust::as_str).collect();
-        format!("`{text}` is none of {}", names.join(", "))
+        format!("`{text}` is not one of {}", names.join(", "))
     })
 }

@@ -259,7 +259,7 @@ async fn remove(app: &App, id: ControllerId, force: bool) -> Outcome<()> {
     if !app.uses_token() {
         forget_controller(app, &views, id)?;
     }
-    note(&format!("controller {id} is no member any more; stop it and remove its directory"));
+    note(&format!("controller {id} is removed from the site; stop it and delete its directory"));
     note(
         "its directory still holds the site's signing key, with which it can sign certificates that \
          agents, peers and clients accept: erase its disk",

@@ -93,7 +93,7 @@ impl ControllerRow {
 impl Listed for ControllerRow {
     const KIND: &'static str = "Controller";
     const HEADERS: &'static [&'static str] =
-        &["ID", "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "SNAPSHOT", "ASKED"];
+        &["ID", "ADDRESS", "ROLE", "STATE", "LAG", "APPLIED", "SNAPSHOT", "CONNECTED"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let (cell_style, state) = self.state();

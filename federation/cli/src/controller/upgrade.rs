@@ -61,12 +61,12 @@ fn advice(version: ClusterVersion, rows: &[VersionRow]) -> String {
         .collect();
     if hindering.is_empty() {
         return format!(
-            "all controllers know version {next}; once no older release is to be used again: \
+            "all controllers support version {next}; when you will not need to roll back, run \
              `federation upgrade finalize`"
         );
     }
     if rows.iter().all(|row| row.controller.heard && row.controller.newest == version) {
-        return format!("the site has the newest version that its controllers know, {version}");
+        return format!("the site has the newest version that its controllers support, {version}");
     }
     format!("version {next} waits for {}", output::joined(&hindering))
 }
@@ -82,7 +82,7 @@ async fn finalize(app: &App, output: Output) -> Outcome<()> {
         let request = UpgradeFinalize { to: version };
         let _: UpgradeFinalized = client.read(Method::UpgradeFinalize, &request).await?;
         client.close().await;
-        note(&format!("the site has the newest version that its controllers know, {version}"));
+        note(&format!("the site has the newest version that its controllers support, {version}"));
         return print_version(output, version);
     }
     // The target version is explicit, so that a retried request raises the version once.
@@ -91,7 +91,10 @@ async fn finalize(app: &App, output: Output) -> Outcome<()> {
     client.close().await;
     note(&format!("the site has version {}; older releases can no longer be used", done.version));
     if before.controllers.iter().all(|controller| controller.newest > done.version) {
-        note(&format!("all controllers know version {}, too; finalize again", done.version.next()));
+        note(&format!(
+            "all controllers support version {}, too; finalize again",
+            done.version.next()
+        ));
     }
     print_version(output, done.version)
 }
@@ -114,7 +117,7 @@ struct VersionRow {
 impl Listed for VersionRow {
     const KIND: &'static str = "ControllerVersions";
     const HEADERS: &'static [&'static str] =
-        &["ID", "ADDRESS", "ROLE", "BUILD", "KNOWS", "SITE", "HINDERS"];
+        &["ID", "ADDRESS", "ROLE", "BUILD", "SUPPORTS", "SITE VERSION", "BLOCKED BY"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let Self { controller, version, is_next_known } = self;

@@ -47,9 +47,9 @@ impl Limits {
             ("GPUs", view.gpus.to_string()),
             ("Retests at once", self.usage(view.retests, &view.limits.retests)),
             ("Admissions at once", self.usage(view.admissions, &view.limits.admissions)),
-            ("Quarantined of a class", bound_text(&view.limits.quarantined)),
+            ("Quarantined per class", bound_text(&view.limits.quarantined)),
             ("Quarantines in 10 min", view.limits.quarantines.to_string()),
-            ("Bad, jobs run on", view.spared.to_string()),
+            ("Faulty but in use", view.spared.to_string()),
             ("Outliers", outliers(&view.limits).into()),
         ]
     }
@@ -136,11 +136,11 @@ fn parse_bound(text: &str) -> Result<GpuBound, String> {
         Some(number) => (BoundUnit::Percent, number),
         None => (BoundUnit::Gpus, text),
     };
-    let value: u32 = number
-        .parse()
-        .map_err(|_| format!("`{text}` is neither a number of GPUs nor a share as `2%`"))?;
+    let value: u32 = number.parse().map_err(|_| {
+        format!("`{text}` is neither a number of GPUs nor a percentage such as `2%`")
+    })?;
     if unit == BoundUnit::Percent && value > 100 {
-        return Err(format!("`{text}` is more than all"));
+        return Err(format!("`{text}` is more than 100%"));
     }
     Ok(GpuBound { unit, value })
 }

@@ -67,17 +67,17 @@ async fn show(app: &App, node: &NodeId, index: GpuIndex, output: Output) -> Outc
             ("Why", view.why.clone()),
             ("Fit", view.fit.to_string()),
             ("Held back", or_none(view.withheld.clone())),
-            ("Burn-in wanted", or_none(view.wanted.map(|tier| tier.to_string()))),
+            ("Burn-in requested", or_none(view.wanted.map(|tier| tier.to_string()))),
             ("Burn-in permitted", or_none(view.permitted.map(|tier| tier.to_string()))),
             ("Job", or_none(jobs_text(view))),
             ("Granted to", or_none(view.granted_to.as_ref().map(ToString::to_string))),
             ("Reserved", output::joined(&view.reservations)),
             ("Proof", or_none(proof.map(|it| it.tier.to_string()))),
             ("Passed", or_none(proof.map(|it| output::moment(it.passed_at)))),
-            ("Holds for", or_none(proof.map(|it| output::span(it.valid_for)))),
+            ("Valid for", or_none(proof.map(|it| output::span(it.valid_for)))),
             ("Kernels", or_none(proof.map(|it| it.kernels.clone()))),
             ("Baseline", or_none(proof.map(|it| it.baseline.clone()).filter(|it| !it.is_empty()))),
-            ("Behind", or_none(burn_in::behind(view))),
+            ("Below fleet", or_none(burn_in::behind(view))),
             ("Differs", or_none(burn_in::differs(view))),
         ]
     })
@@ -95,17 +95,18 @@ async fn withhold(app: &App, node: NodeId, index: GpuIndex, why: Option<String>)
     let Empty {} = client.change(Method::GpuWithhold, &request).await?;
     client.close().await;
     note(&if is_held {
-        format!("{name} takes nothing new; let it go with `federation gpu release`")
+        format!("{name} takes no new jobs; return it to service with `federation gpu release`")
     } else {
         format!(
-            "{name} is used again: at once if it was declared, else once it has passed a burn-in"
+            "{name} returns to service: at once if it was declared, otherwise after it has passed \
+             a burn-in"
         )
     });
     Ok(())
 }
 
 pub(crate) fn state(view: &GpuView) -> String {
-    let state = view.state.map_or_else(|| "unasked".into(), |state| state.to_string());
+    let state = view.state.map_or_else(|| "unchecked".into(), |state| state.to_string());
     if view.spared { format!("{state} (spared)") } else { state }
 }
 
@@ -120,8 +121,8 @@ fn jobs_text(view: &GpuView) -> Option<String> {
 /// Why the GPU accepts no new jobs, or why it perhaps should not.
 fn why(view: &GpuView) -> String {
     let wanted = view.wanted.map(|tier| match view.permitted {
-        Some(_) => format!("{tier} is wanted of it, and permitted"),
-        None => format!("{tier} is wanted of it"),
+        Some(_) => format!("a {tier} burn-in is requested, and may start"),
+        None => format!("a {tier} burn-in is requested"),
     });
     let reported = Some(view.why.clone()).filter(|why| !why.is_empty());
     let renewed = view.permitted.map(|tier| format!("{tier} is permitted"));

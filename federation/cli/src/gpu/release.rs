@@ -93,11 +93,12 @@ pub(crate) async fn run(app: &App, args: ReleaseArgs) -> Outcome<()> {
     let done = join_all(views.gpus.chunks(share).map(|gpus| release_all(app, gpus))).await;
     let is_done = done.iter().map(|(done, _)| done).sum::<usize>();
     if let Some(failure) = done.into_iter().find_map(|(_, failure)| failure) {
-        let hint = format!("{is_done} of {count} GPUs are let go; run it again for the others");
+        let hint =
+            format!("{is_done} of {count} GPUs are released; repeat the command for the others");
         return Err(failure.with_hint(hint));
     }
     let what = if count == 1 { "1 GPU is".to_owned() } else { format!("{count} GPUs are") };
-    note(&format!("{what} let go, and used again once burnt in; see `federation gpu ls`"));
+    note(&format!("{what} released, and back in service after a burn-in; see `federation gpu ls`"));
     Ok(())
 }
 

@@ -55,7 +55,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
             }
             Err(failure) => {
                 let failure = name_method(failure, Method::JobCheck);
-                note(&format!("no site was asked where it could run: {}", failure.message()));
+                note(&format!("could not check where the job can run: {}", failure.message()));
                 client = None;
             }
         }
@@ -70,7 +70,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
 fn client(app: &App) -> Option<Client> {
     app.consistent_client()
         .inspect_err(|failure| {
-            note(&format!("no site was asked where it could run: {}", failure.message()));
+            note(&format!("could not check where the job can run: {}", failure.message()));
         })
         .ok()
 }

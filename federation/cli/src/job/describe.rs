@@ -25,7 +25,7 @@ pub(crate) fn gang(spec: &JobSpec) -> String {
         classes => joined(classes),
     };
     if spec.needs.gpu_milli > 0 {
-        return format!("{} of 1,000 parts of a GPU of {classes}", spec.needs.gpu_milli);
+        return format!("{}/1000 of a GPU of {classes}", spec.needs.gpu_milli);
     }
     format!("{} GPUs: {} × {} of {classes}", spec.gpus(), spec.nodes, spec.gpus_per_node)
 }

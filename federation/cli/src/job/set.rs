@@ -27,7 +27,7 @@ fn parse_limit(text: &str) -> Result<Millis, String> {
     match text {
         "none" => Ok(Millis::ZERO),
         text => match parse_span(text)? {
-            Millis::ZERO => Err("0 would stop it at once; write `none` for no limit".into()),
+            Millis::ZERO => Err("0 would stop the job at once; write `none` for no limit".into()),
             limit => Ok(limit),
         },
     }
@@ -40,11 +40,11 @@ pub(crate) async fn run(app: &App, args: SetArgs) -> Outcome<()> {
     client.close().await;
     app.output(args.format).list(&done.jobs, None)?;
     note(&match args.time_limit {
-        Millis::ZERO => "there is no time limit any more".to_owned(),
+        Millis::ZERO => "the time limit is removed".to_owned(),
         limit => format!("the time limit is {}, counted from the start", span(limit)),
     });
     for job in done.jobs.iter().filter(|job| job.state == JobState::Stopping) {
-        note(&format!("{} is being stopped already: that goes on", name(job)));
+        note(&format!("{} is already being stopped, and this does not cancel the stop", name(job)));
     }
     done.remarks.iter().for_each(|remark| note(remark));
     Ok(())

@@ -321,11 +321,11 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
         details.push(("Preempted", times(job.preemptions)));
     }
     if !job.preempted.is_empty() {
-        details.push(("Stopped for it", joined(&job.preempted)));
+        details.push(("Preempted jobs", joined(&job.preempted)));
     }
     if job.remote_age > Millis::ZERO {
         let text = format!("{} ago", output::span(job.remote_age));
-        details.push(("Peer heard", text));
+        details.push(("Peer last seen", text));
     }
     details
 }

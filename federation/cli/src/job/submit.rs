@@ -115,7 +115,7 @@ fn check(args: &SubmitArgs, inputs: &[Input]) -> Outcome<()> {
 }
 
 fn for_one_job(flag: &str, count: usize) -> Failure {
-    Failure::usage(format!("{flag} is for one file, not {count}"))
+    Failure::usage(format!("{flag} works with one job file, but {count} were given"))
         .with_hint("submit them one by one")
 }
 
@@ -136,7 +136,7 @@ async fn check_site_version(client: &mut Client, inputs: &[Input]) -> Outcome<()
         return Ok(());
     }
     let message =
-        format!("{subject} version {needed} of the site, which has version {}", status.version);
+        format!("{subject} site version {needed}, but the site is at version {}", status.version);
     let hint = "upgrade the controllers, then run `federation upgrade finalize`";
     Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
 }
@@ -210,7 +210,8 @@ fn unprinted(failure: Failure, request: &RequestId) -> Failure {
     if matches!(failure, Failure::Closed) {
         return failure;
     }
-    let message = format!("the job is submitted, and its id is lost: {}", failure.message());
+    let message =
+        format!("the job was submitted, but its id could not be printed: {}", failure.message());
     Failure::new(FaultCode::OutcomeUnknown, message)
         .with_hint("do not submit it again, or repeat it with the request below as --request-id")
         .with_request(request.as_str())
@@ -220,7 +221,9 @@ fn repeatable(failure: Failure, request: &RequestId) -> Failure {
     let is_unsure = failure.code() == Some(FaultCode::OutcomeUnknown);
     let failure = failure.with_request(request.as_str());
     if is_unsure {
-        failure.with_hint(format!("repeat it with --request-id {request}: it counts once"))
+        failure.with_hint(format!(
+            "retry with --request-id {request}; the job is then submitted at most once"
+        ))
     } else {
         failure
     }
@@ -242,7 +245,7 @@ fn print_submitted(output: Output, request: &RequestId, done: &JobSubmitted) -> 
             let lines: String = done.jobs.iter().map(|id| format!("{id}\n")).collect();
             output::line(&lines, "")?;
             if done.repeated {
-                note("this request had been admitted before; nothing new was submitted");
+                note("this request was already accepted; nothing new was submitted");
             }
             if let ([id], Format::Table) = (done.jobs.as_slice(), output.format()) {
                 note(&format!("follow it with: federation job logs -f {id}"));

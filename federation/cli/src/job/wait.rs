@@ -48,17 +48,17 @@ pub(crate) async fn with_deadline<T>(
     work: impl Future<Output = Outcome<T>>,
 ) -> Outcome<T> {
     let work = unless_interrupted(work, || {
-        format!("stopped waiting; the job is not affected; go on with: {resume}")
+        format!("stopped waiting; the job is not affected; continue with: {resume}")
     });
     let Some(span) = app.timeout() else { return work.await };
     let left = begun.after(span).since(app.env().clock.now());
     app.env().timeout(left, work).await.unwrap_or_else(|_| {
         let code = EXIT_TIMED_OUT;
         note(&format!(
-            "stopped waiting for the job after {}: exit code {code} is not its own",
+            "stopped waiting for the job after {}: exit code {code} is not the job's own",
             output::span(span)
         ));
-        note(&format!("go on with: {resume}"));
+        note(&format!("continue with: {resume}"));
         Err(Failure::Exit(code))
     })
 }
@@ -69,12 +69,12 @@ pub(crate) fn abort(app: &App, failure: Failure, resume: &str) -> Failure {
     match failure {
         Failure::Exit(_) | Failure::Closed => failure,
         Failure::Fault { .. } | Failure::JobFile(_) => {
-            let hint = format!("the job is not affected; go on with: {resume}");
+            let hint = format!("the job is not affected; continue with: {resume}");
             // The job of a removed user may have been cancelled, and the user cannot go on.
             let is_revoked = failure.code() == Some(FaultCode::TokenInvalid);
             let failure = if is_revoked { failure } else { failure.with_hint(hint) };
             output::failure(&failure, app.terminal());
-            note_foreign_exit_code("how the job ends is not known here");
+            note_foreign_exit_code("the job's result is unknown");
             Failure::Exit(EXIT_NOT_THE_JOB)
         }
     }
@@ -84,7 +84,7 @@ pub(crate) fn abort(app: &App, failure: Failure, resume: &str) -> Failure {
 pub(crate) fn no_job(app: &App, failure: Failure, method: Method) -> Failure {
     let code = failure.exit_code();
     output::failure(&name_method(failure, method), app.terminal());
-    note(&format!("no job is waited for; exit code {code} is not a job's own"));
+    note(&format!("there is no job to wait for; exit code {code} is not a job's own"));
     Failure::Exit(code)
 }
 

@@ -29,8 +29,8 @@ pub(crate) async fn run(app: &App, command: BurnInCommand) -> Outcome<()> {
             client.close().await;
             let target = gpu.map_or_else(|| node.to_string(), |gpu| format!("{node}/{gpu}"));
             note(&format!(
-                "{target} takes nothing new until {tier} has a result; what runs there runs on\n  \
-                 federation node burn-in report {node}"
+                "{target} takes no new jobs until the {tier} burn-in has finished; running jobs \
+                 continue\n  federation node burn-in report {node}"
             ));
             Ok(())
         }
@@ -48,7 +48,7 @@ async fn report(app: &App, node: &NodeId, format: FormatArgs) -> Outcome<()> {
     let stale = client.close().await;
     let gpus: Vec<BurnInRow> = views.gpus.into_iter().map(BurnInRow).collect();
     if gpus.is_empty() {
-        let message = format!("there is no node `{node}`, or its agent has named no GPU");
+        let message = format!("there is no node `{node}`, or its agent has reported no GPU");
         let failure = Failure::new(FaultCode::NotFound, message);
         return Err(failure.with_hint("see `federation node ls`"));
     }
@@ -111,7 +111,9 @@ pub(crate) fn at_fault(view: &GpuView) -> Option<String> {
     if let Some(outlier) = view.differs.first() {
         return Some(match outlier.lag {
             OutlierSeverity::Fault => format!("differs from its fleet, and in service: {outlier}"),
-            OutlierSeverity::Warning => format!("differs from others of its make: {outlier}"),
+            OutlierSeverity::Warning => {
+                format!("computes different results than others of its model: {outlier}")
+            }
         });
     }
     let worst = view.behind.first().filter(|outlier| outlier.lag == OutlierSeverity::Fault)?;
@@ -144,7 +146,7 @@ pub(crate) fn slow_metric_json(metric: &SlowMetric) -> Value {
 impl Listed for BurnInRow {
     const KIND: &'static str = "BurnIn";
     const HEADERS: &'static [&'static str] =
-        &["GPU", "STATE", "WANTED", "PERMITTED", "LAST", "VERDICT", "ENDED", "TOOK", "WHY"];
+        &["GPU", "STATE", "REQUESTED", "PERMITTED", "LAST", "VERDICT", "ENDED", "TOOK", "WHY"];
 
     fn row(&self, now: Timestamp) -> Vec<Item> {
         let view = &self.0;
@@ -222,6 +224,6 @@ pub(crate) enum BurnInCommand {
 fn parse_tier(text: &str) -> Result<BurnInTier, String> {
     let tier = BurnInTier::named(text).filter(|tier| *tier != BurnInTier::T0);
     tier.ok_or_else(|| {
-        format!("`{text}` is none of idle, quick, admission and soak (t4, t1, t2, t3)")
+        format!("`{text}` is not one of idle, quick, admission and soak (t4, t1, t2, t3)")
     })
 }

@@ -29,17 +29,13 @@ pub(super) async fn run(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Out
     let nodes: Vec<NodeId> = requests.into_iter().map(|request| request.node).collect();
     if !is_drain {
         client.close().await;
-        nodes.iter().for_each(|node| note(&format!("{node} is used again")));
+        nodes.iter().for_each(|node| note(&format!("{node} is back in service")));
         before.iter().filter(|view| nodes.contains(&view.node)).for_each(reboot::note_cancelled);
         return Ok(());
     }
     let views = pages::nodes(&mut client).await?.nodes;
     for view in views.iter().filter(|view| nodes.contains(&view.node)) {
-        note(&format!(
-            "{} starts nothing more{}; take it back with --undo",
-            view.node,
-            leaving(view)
-        ));
+        note(&format!("{} takes no new jobs{}; undo this with --undo", view.node, leaving(view)));
     }
     if waits {
         let named = joined(&nodes);
@@ -57,7 +53,7 @@ fn leaving(view: &NodeView) -> String {
     match view.evicts_at {
         Timestamp(0) => String::new(),
         at => format!(
-            "; what still runs there at {} is stopped, and starts elsewhere if it allows a retry",
+            "; jobs that still run there at {} are stopped, and requeued if they allow a retry",
             output::local(at)
         ),
     }
@@ -70,8 +66,8 @@ async fn until_empty(client: &mut Client, nodes: &[NodeId]) -> Outcome<()> {
         let mut drained = pages::nodes(client).await?.nodes;
         drained.retain(|view| nodes.contains(&view.node));
         if let Some(view) = drained.iter().find(|view| !view.draining) {
-            let message = format!("{} is used again: somebody took the drain back", view.node);
-            return Err(Failure::new(FaultCode::Conflict, message).with_hint("drain it once more"));
+            let message = format!("{} is back in service: someone cancelled the drain", view.node);
+            return Err(Failure::new(FaultCode::Conflict, message).with_hint("drain it again"));
         }
         let left: usize = drained.iter().map(|view| view.jobs.len()).sum();
         let pending: u32 = drained.iter().map(|view| view.pending_files).sum();

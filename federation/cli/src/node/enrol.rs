@@ -53,7 +53,8 @@ pub(crate) async fn enroll(
     output: Output,
 ) -> Outcome<()> {
     if let (Enrolled::One(node), Some(count)) = (&enrolled, count) {
-        let message = format!("`{node}` is one node, and --count {count} is for names of many");
+        let message =
+            format!("`{node}` is a single node, but --count {count} needs a pattern of names");
         let hint = format!("write them as '{node}*' or '{node}[01-{count:02}]'");
         return Err(Failure::new(FaultCode::InvalidArgument, message).with_hint(hint));
     }
@@ -75,7 +76,7 @@ pub(crate) async fn enroll(
     client.close().await;
     let name = match enrolled {
         Enrolled::One(_) => "",
-        Enrolled::Many(_) => "; each has its machine's name, or what `--node NAME` says",
+        Enrolled::Many(_) => "; each is named after its host, or by `--node NAME`",
     };
     let advice = format!(
         "this token enrols {subject} for {}; at the node, with the token on stdin:\n  \
@@ -98,7 +99,7 @@ pub(crate) async fn tokens(app: &App, command: TokenCommand) -> Outcome<()> {
             let Empty {} = client.change(Method::TokenRemove, &TokenRemove { token }).await?;
             client.close().await;
             app.note_deleted(before.tokens.into_iter().filter(|view| view.token == token));
-            note(&format!("{token} enrols nobody any more"));
+            note(&format!("token {token} is revoked"));
             Ok(())
         }
     }
@@ -106,7 +107,7 @@ pub(crate) async fn tokens(app: &App, command: TokenCommand) -> Outcome<()> {
 
 impl Listed for TokenView {
     const KIND: &'static str = "Token";
-    const HEADERS: &'static [&'static str] = &["TOKEN", "FOR", "NODES", "MOST", "EXPIRES"];
+    const HEADERS: &'static [&'static str] = &["TOKEN", "FOR", "NODES", "MAX", "EXPIRES"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         vec![

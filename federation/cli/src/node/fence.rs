@@ -60,8 +60,8 @@ pub(crate) struct FenceArgs {
 pub(crate) async fn run(app: &App, args: FenceArgs) -> Outcome<()> {
     let mut client = app.client()?;
     if client.is_stale() {
-        return Err(Failure::usage("an old answer may name a node that is heard by now")
-            .with_hint("leave --stale out: nothing is switched off by it"));
+        return Err(Failure::usage("outdated data may list a node that is reachable again")
+            .with_hint("remove --stale: fencing needs current data"));
     }
     if args.with.is_some() {
         check_version(&mut client).await?;
@@ -84,7 +84,8 @@ async fn check_version(client: &mut Client) -> Outcome<()> {
         return Ok(());
     }
     let needs = ClusterVersion::ENDINGS;
-    let message = format!("fencing needs version {needs} of the site, which has version {version}");
+    let message =
+        format!("fencing needs site version {needs}, but the site is at version {version}");
     Err(Failure::new(FaultCode::Conflict, message)
         .with_hint("once all controllers run this release: `federation upgrade finalize`"))
 }
@@ -97,9 +98,9 @@ async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Out
         Failure::new(FaultCode::NotFound, message).with_hint("see `federation node ls`")
     })?;
     if view.state != NodeState::Suspected {
-        let message = format!("{node} is heard, so its machine is not off");
-        let hint = "one that was switched off is silent after some seconds: repeat this then. One that should not run \
-                    jobs is drained: `federation node drain`";
+        let message = format!("{node} is still reporting, so its machine is not off");
+        let hint = "if it was just switched off, retry in a few seconds. To keep jobs off a \
+            running node, use `federation node drain`";
         return Err(Failure::new(FaultCode::Conflict, message).with_hint(hint));
     }
     if let Some(command) = command {
@@ -107,7 +108,7 @@ async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Out
     }
     let request = NodeFence { node: node.clone(), incarnation: view.incarnation };
     let Empty {} = client.change(Method::NodeFence, &request).await?;
-    note(&format!("{node} is off; what ran there runs elsewhere, if it allows a retry"));
+    note(&format!("{node} is off; its jobs are requeued if they allow a retry"));
     Ok(())
 }
 
@@ -118,10 +119,12 @@ async fn switch_off(client: &Client, node: &NodeId, command: &str) -> Outcome<()
     call(client, node, command, "off").await?;
     while call(client, node, command, "status").await? != STATUS_OFF {
         if client.env().clock.now().since(begun) > OFF_WITHIN {
-            let message =
-                format!("{node} was told to be off, and its fence agent says that it is on");
+            let message = format!(
+                "{node} was ordered to power off, but its fence agent reports that it is on"
+            );
             return Err(Failure::new(FaultCode::Timeout, message).with_hint(
-                "look at the machine; with --action=status the command ends with 0 for on and 2 for off",
+                "check the machine; with --action=status the fence agent must exit with 0 for on \
+                 and 2 for off",
             ));
         }
         client.env().sleep(POLL_INTERVAL).await;
@@ -145,7 +148,7 @@ async fn call(client: &Client, node: &NodeId, command: &str, action: &str) -> Ou
         Err(_) => "does not end".into(),
     };
     Err(Failure::new(FaultCode::Unreachable, format!("the fence agent for {node} {why}"))
-        .with_hint("try it by hand with --action=status: it ends with 0 for on and 2 for off"))
+        .with_hint("run it by hand with --action=status: it must exit with 0 for on and 2 for off"))
 }
 
 /// True if a node with jobs is silent, and has not announced a restart of its agent.

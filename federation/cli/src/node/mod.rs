@@ -109,11 +109,11 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
         let mut rows = vec![
             ("Node", view.node.to_string()),
             ("State", state_text(view)),
-            ("Heard", heard(view.heard)),
+            ("Last seen", heard(view.heard)),
             ("GPUs", if view.gpus.0 == 0 { "none".into() } else { gpus }),
             ("CPUs free", cpus(view.cpu_milli_free.into(), view.cpu_milli.into())),
             ("Memory free", memory(view.memory_mib_free.into(), view.memory_mib.into())),
-            ("Known from", view.source.clone()),
+            ("GPU source", view.source.clone()),
             ("Address", view.address.clone()),
             ("Agent", view.version.clone()),
             ("Boot", view.incarnation.to_string()),
@@ -157,8 +157,7 @@ async fn remove(app: &App, node: NodeId, force: bool) -> Outcome<()> {
     }
     if pending.is_empty() {
         note(&format!(
-            "{node} is no node of the site any more; to come back it is enrolled again, with a \
-             directory of its own"
+            "{node} is removed from the site; to add it again, enrol it with an empty directory"
         ));
     } else {
         note(&format!(
@@ -220,7 +219,7 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     } else {
         let advice =
             "run `gpu-agent check` there, and remove the cause; the node then returns by itself";
-        to.warn(name, format!("take nothing new: {}", unsound.join("; ")), advice);
+        to.warn(name, format!("these nodes take no new jobs: {}", unsound.join("; ")), advice);
     }
     let silent = views.nodes.iter().filter(|view| {
         view.state == NodeState::Suspected && view.unsound.is_empty() && !view.draining
@@ -230,8 +229,8 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
         let count = silent.len();
         let some = silent.get(..SILENT_NAMED).unwrap_or(&silent).join(", ");
         let more = if count > SILENT_NAMED { ", …" } else { "" };
-        let advice = "see whether the machine, its agent and its network are there; `federation node rm` if it \
-                      is gone for good";
+        let advice = "check the machine, its agent and its network; run `federation node rm` if \
+            it is permanently gone";
         to.warn("silent nodes", format!("{count} not heard: {some}{more}"), advice);
     }
     reboot::examine(&mut to, &views.nodes, app.env().clock.wall());
@@ -262,7 +261,7 @@ impl Listed for NodeView {
         "MEMORY FREE",
         "RESERVED",
         "JOBS",
-        "HEARD",
+        "LAST SEEN",
         "AGENT",
     ];
 

@@ -243,7 +243,7 @@ impl SpillArgs {
 
 /// Parses an inclusive range: `42..51` is ten seeds, as in the publication.
 fn parse_seeds(text: &str) -> Result<Seeds, String> {
-    let hint = "write it as `42..51` (both ends belong to it) or `42`";
+    let hint = "write it as `42..51` (inclusive) or `42`";
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     let first: u64 = first.parse().map_err(|_| hint)?;
     let last: u64 = last.trim_start_matches('=').parse().map_err(|_| hint)?;

@@ -178,7 +178,7 @@ impl Columns for Queueing {
         "P95 QUEUE",
         "LONGEST WAIT",
         "EVICTIONS",
-        "TOLD DURATIONS",
+        "KNOWS DURATIONS",
     ];
 }
 
@@ -193,7 +193,7 @@ impl Columns for Spilling {
         "LONGEST WAIT",
         "SPILLED",
         "WRONG WAY %",
-        "TOLD DURATIONS",
+        "KNOWS DURATIONS",
     ];
 }
 

@@ -128,8 +128,8 @@ impl Moment {
 }
 
 pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
-    const HINT: &str = "write it as `now`, `2h`, `2026-12-01T08:00` by this machine's clock, or with \
-                        its distance from UTC: `2026-12-01T08:00:00+01:00`";
+    const HINT: &str = "write it as `now`, `2h`, `2026-12-01T08:00` in local time, or with a UTC \
+        offset: `2026-12-01T08:00:00+01:00`";
     if text == "now" {
         return Ok(Moment::In(Millis::ZERO));
     }

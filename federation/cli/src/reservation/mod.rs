@@ -71,13 +71,13 @@ fn details(view: &ReservationView) -> Vec<(&'static str, String)> {
         ("State", state(view).into()),
         ("Nodes", joined(&view.nodes)),
         ("Repeated", repeats(view).unwrap_or_else(|| "-".into())),
-        ("Jobs of others", others),
+        ("Other accounts' jobs", others),
         (
             "At its start",
             if view.evicts {
                 "they are stopped"
             } else {
-                "they run on; guests of peers leave before"
+                "they continue; jobs of peers are stopped before"
             }
             .into(),
         ),
@@ -94,8 +94,10 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
         (None, None) => start,
     };
     if let Some(until) = args.until.filter(|until| until.from(now) < end) {
-        let message =
-            format!("--until is {}, before the first time ends", output::local(until.from(now)));
+        let message = format!(
+            "--until is {}, which is before the first occurrence ends",
+            output::local(until.from(now))
+        );
         return Err(Failure::usage(message));
     }
     let later = args.repeat.map_or_else(Vec::new, |every| {
@@ -118,15 +120,17 @@ async fn create(app: &App, args: CreateArgs) -> Outcome<()> {
     let made: ReservationViews = client.change(Method::ReservationMake, &request).await?;
     client.close().await;
     let Some(view) = made.reservations.first() else {
-        let message = format!("{} was made, and has been ended since", request.name);
+        let message = format!("{} was created, and has since been deleted", request.name);
         return Err(Failure::new(FaultCode::Conflict, message));
     };
     let more = repeats(view).map_or_else(String::new, |more| format!("; {more}"));
     note(&format!("from {} until {}{more}", output::local(view.start), output::local(view.end)));
     let before = if view.evicts {
-        "jobs start there until an hour before; those of others that still run then are stopped"
+        "other accounts' jobs may start there until an hour before; those that still run at the \
+         start are stopped"
     } else {
-        "until then only those jobs of others start there that their time limit ends before it"
+        "until then, other accounts' jobs start there only if their time limit ends before the \
+         reservation"
     };
     note(&format!("{before}. From now on its nodes are lent to no other site"));
     app.output(args.format).one(view, Some(made.revision), || details(view))
@@ -149,8 +153,17 @@ fn state(view: &ReservationView) -> &'static str {
 impl Listed for ReservationView {
     const KIND: &'static str = "Reservation";
     const HEADERS: &'static [&'static str] = &[
-        "NAME", "ACCOUNT", "CLASS", "GPUS", "USED", "NODES", "STATE", "START", "END", "OTHERS",
-        "MORE",
+        "NAME",
+        "ACCOUNT",
+        "CLASS",
+        "GPUS",
+        "USED",
+        "NODES",
+        "STATE",
+        "START",
+        "END",
+        "OTHER JOBS",
+        "REPEATS LEFT",
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {

@@ -54,8 +54,10 @@ pub(crate) fn run(app: &App, args: &SimulateArgs) -> Outcome<()> {
             write_page(page, || html::sweep_page(&report))?;
             print_sweep(app, args, report)
         }
-        (Some(_), _) => Err(Failure::usage("a sweep is over one case; the scenario has several")
-            .with_hint("take the list `compare` out of the scenario")),
+        (Some(_), _) => {
+            Err(Failure::usage("--sweep needs a scenario with one case; this one has several")
+                .with_hint("take the list `compare` out of the scenario"))
+        }
         (None, [case]) => {
             let report = simulate(&case.scenario, &mut bar);
             bar.end();
@@ -253,7 +255,8 @@ fn notes_of(report: &Report) -> Vec<String> {
     }
     if report.rounded_gangs > 0 {
         notes.push(format!(
-            "{} gangs do not fill their nodes alike and ask for a GPU or more besides",
+            "{} multi-node jobs do not divide evenly among their nodes, and were rounded up by a \
+             GPU or more",
             report.rounded_gangs
         ));
     }

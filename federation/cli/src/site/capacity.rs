@@ -34,7 +34,7 @@ impl Listed for CapacityRow<'_> {
         "LARGEST NODES",
         "CPUS FREE",
         "MEMORY FREE",
-        "HEARD",
+        "LAST SEEN",
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {

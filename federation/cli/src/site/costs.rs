@@ -34,7 +34,7 @@ pub(crate) async fn run(app: &App, command: CostsCommand) -> Outcome<()> {
             app.note_deleted(
                 rows(&before.sites).filter(|it| it.site.own && it.site.signals.is_some()),
             );
-            note("nothing is known any more of what this site costs");
+            note("the costs of this site are cleared");
             Ok(())
         }
     }
@@ -48,7 +48,7 @@ async fn set(app: &App, args: CostsSetArgs) -> Outcome<()> {
         && carbon.is_none()
         && water.is_none();
     if is_empty {
-        let failure = Failure::new(FaultCode::InvalidArgument, "nothing is said");
+        let failure = Failure::new(FaultCode::InvalidArgument, "no cost was given");
         return Err(failure.with_hint("give --price, --energy, --pue, --carbon or --water"));
     }
     let mut client = app.client()?;
@@ -72,7 +72,7 @@ async fn set(app: &App, args: CostsSetArgs) -> Outcome<()> {
     };
     let Empty {} = client.change(Method::SignalsSet, &request).await?;
     client.close().await;
-    note("peers are told with the next report; see `federation site costs ls`");
+    note("peers receive the change with the next report; see `federation site costs ls`");
     Ok(())
 }
 

@@ -34,7 +34,8 @@ pub(crate) async fn run(app: &App, command: DataCommand) -> Outcome<()> {
                 .await?;
             app.note_deleted(own_row(&before.sites, &name));
             note(&format!(
-                "no rule of this site binds the jobs that name {name} any more; the data itself stays"
+                "the residency rules of {name} are removed from this site; the data itself is not \
+                 deleted"
             ));
             Ok(())
         }

@@ -12,7 +12,7 @@ fn parse_decimal(text: &str, places: usize) -> Result<u64, String> {
     {
         return Ok(value);
     }
-    Err(format!("write a number with at most {places} places, as `1.5`"))
+    Err(format!("write a number with at most {places} decimal places, such as `1.5`"))
 }
 
 fn is_number(text: &str) -> bool {

@@ -40,7 +40,7 @@ struct LinkRow<'a>(&'a SiteView);
 
 impl Listed for LinkRow<'_> {
     const KIND: &'static str = "Link";
-    const HEADERS: &'static [&'static str] = &["PEER", "MBIT/S", "SAID"];
+    const HEADERS: &'static [&'static str] = &["PEER", "MBIT/S", "CONFIGURED"];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let speed = self.0.link.as_ref().map(|link| link.mbit_per_second);

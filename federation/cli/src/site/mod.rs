@@ -95,13 +95,13 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
         let mut rows = vec![
             ("Site", view.site.to_string()),
             ("State", state(view).1.to_owned()),
-            ("Trouble", view.trouble.clone()),
+            ("Problem", view.trouble.clone()),
             ("Recovery", recovery(view, now).unwrap_or_default()),
-            ("Heard", if view.own { String::new() } else { heard(view.heard) }),
+            ("Last seen", if view.own { String::new() } else { heard(view.heard) }),
             ("Country", country.unwrap_or_default()),
             ("Controllers", joined(&view.addresses)),
-            ("To it", link_error(view, false, now)),
-            ("From it", link_error(view, true, now)),
+            ("Outbound link", link_error(view, false, now)),
+            ("Inbound link", link_error(view, true, now)),
             ("Loans given", view.loans_out.to_string()),
             ("Guests taken", view.guests_in.to_string()),
         ];
@@ -158,7 +158,11 @@ fn link_error(view: &SiteView, inbound: bool, now: Timestamp) -> String {
     }
     let Some(error) = view.link_errors.iter().find(|error| error.inbound == inbound) else {
         let is_known = !is_unreachable(view);
-        return if is_known { String::new() } else { "nothing is known since it is silent".into() };
+        return if is_known {
+            String::new()
+        } else {
+            "unknown, because the peer is unreachable".into()
+        };
     };
     let ago = output::span(Millis(now.minus(error.at).0));
     let state = match (error.is_over, is_connected(view)) {
@@ -191,8 +195,17 @@ fn state(view: &SiteView) -> (CellStyle, &'static str) {
 
 impl Listed for SiteView {
     const KIND: &'static str = "Site";
-    const HEADERS: &'static [&'static str] =
-        &["SITE", "STATE", "COUNTRY", "GPUS", "FREE", "LOANS", "GUESTS", "HEARD", "CONTROLLERS"];
+    const HEADERS: &'static [&'static str] = &[
+        "SITE",
+        "STATE",
+        "COUNTRY",
+        "GPUS",
+        "FREE",
+        "LOANS",
+        "GUESTS",
+        "LAST SEEN",
+        "CONTROLLERS",
+    ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let (cell_style, state) = state(self);

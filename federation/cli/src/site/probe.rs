@@ -56,15 +56,14 @@ fn bits(bytes: u64) -> String {
 
 /// The measurements, each with its label.
 fn findings(probe: &SiteProbed) -> Vec<(&'static str, String)> {
-    let mut found =
-        vec![("Peer", probe.site.to_string()), ("From here to there", described(&probe.to))];
+    let mut found = vec![("Peer", probe.site.to_string()), ("Outbound", described(&probe.to))];
     if !probe.is_linked {
         let unfinished = if probe.unfinished {
             "open: its packets arrive here".to_owned()
         } else {
             format!("unknown: there is no connection to {} to ask over", probe.site)
         };
-        found.push(("From there to here", unfinished));
+        found.push(("Inbound", unfinished));
         found.push(("Link", format!("down: {}", probe.error)));
         return found;
     }
@@ -78,7 +77,7 @@ fn findings(probe: &SiteProbed) -> Vec<(&'static str, String)> {
         (None, None) => "unknown".to_owned(),
     };
     found.extend([
-        ("From there to here", described(&probe.from)),
+        ("Inbound", described(&probe.from)),
         ("Round trip", format!("{whole}.{part} ms")),
         ("Packets", format!("up to {} bytes", probe.packet_bytes)),
         ("Lost", format!("{percent}.{tenth} %")),
@@ -113,9 +112,9 @@ fn advice(own: &SiteId, probe: &SiteProbed) -> Vec<String> {
     }
     if probe.unfinished {
         return vec![format!(
-            "UDP from {own} to {site} is closed, and the other direction is open: ask the network's \
-             people of both sites to let UDP from {own} out, and in to {to}; each controller sends from the \
-             port that it listens on"
+            "UDP from {own} to {site} is closed, and the other direction is open: ask the network \
+             administrators of both sites to let UDP from {own} out, and in to {to}; each \
+             controller sends from the port that it listens on"
         )];
     }
     vec![
@@ -124,8 +123,9 @@ fn advice(own: &SiteId, probe: &SiteProbed) -> Vec<String> {
              probe {own}` there first"
         ),
         format!(
-            "if nobody is there to do that: its controllers may be stopped; or ask the network's people of \
-             both sites to let UDP through to {to}, and the answers back, in packets of up to 1,280 bytes"
+            "if nobody can do that: its controllers may be stopped; or ask the network \
+             administrators of both sites to let UDP through to {to}, and the answers back, in \
+             packets of up to 1,280 bytes"
         ),
     ]
 }

@@ -71,13 +71,16 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         (request.terms.loan_term, old.loan_term, new.loan_term),
     ];
     if pairs.iter().any(|(asked, old, new)| asked.is_some() && old <= new) {
-        note("make a backup now: one from before a longer term would place jobs again too early");
+        note(
+            "make a backup now: restoring one with the shorter timeouts would restart jobs too \
+             early",
+        );
     }
     let shortened = pairs.iter().filter(|(_, old, new)| old > new).map(|(_, old, _)| *old);
     if let Some(longest) = shortened.max() {
         note(&format!(
-            "leases that were given before still run: what is lost is placed again by the old terms for {} more, counted anew \
-             if another controller takes the lead",
+            "existing leases stay valid: the old timeouts apply to lost jobs for {} more, and \
+             that time restarts if the leader changes",
             output::span(longest)
         ));
     }

@@ -81,7 +81,7 @@ impl WeightsRow {
             rate => decimal(rate.into(), 6),
         };
         vec![
-            ("An hour sooner", format!("{} €", euros(weights.wait))),
+            ("Wait (per GPU-hour)", format!("{} €", euros(weights.wait))),
             ("Price", format!("× {}", decimal(weights.price_permille.into(), 3))),
             ("Energy", format!("× {}", decimal(weights.energy_permille.into(), 3))),
             ("Carbon", format!("{} €/kg", euros(weights.carbon))),

@@ -161,7 +161,16 @@ fn state_word(view: &StoreView) -> &'static str {
 impl Listed for StoreView {
     const KIND: &'static str = "Store";
     const HEADERS: &'static [&'static str] = &[
-        "NAME", "STATE", "ADDRESS", "USED", "MAX", "PENDING", "SHARED", "HEARD", "FREE", "GUESTS",
+        "NAME",
+        "STATE",
+        "ADDRESS",
+        "USED",
+        "MAX",
+        "PENDING",
+        "SHARED",
+        "LAST SEEN",
+        "FREE",
+        "GUESTS",
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {

@@ -136,15 +136,17 @@ g1 ready";
 #[test]
 fn network_errors_name_their_cause() {
     let gone =
-        "error[conflict]: cannot listen on 10.1.0.2:7101: no device of this machine has the address
+        "error[conflict]: cannot listen on 10.1.0.2:7101: no network interface of this machine has the \
+         address
   hint: change `listen` in controller.toml";
     let join =
-        "error[unreachable]: berlin is not reached: cannot connect to 10.1.0.2:7101 over UDP: no an
+        "error[unreachable]: cannot reach berlin: cannot connect to 10.1.0.2:7101 over UDP: no answ
   hint: let UDP through in both directions; packets of 1,200 bytes must pass; if only one 
 rc=7";
-    let same = "error[unreachable]: berlin is not reached: 10.0.0.2:7101, the address that it says, is that of \
-                this very controller
-  hint: let berlin say another one: `--advertise HOST:PORT`";
+    let same =
+        "error[unreachable]: cannot reach berlin: its advertised address, 10.0.0.2:7101, is \
+                this controller's own
+  hint: berlin has to advertise another address: `--advertise HOST:PORT`";
     let one_way = "giga: connected, berlin: connected
 site ls: suspected; site show tells why: rc=0
 doctor names giga

@@ -224,7 +224,7 @@ fn a_lost_site_is_restored_from_its_backup_and_runs_nothing_twice() {
     }
     let result = restore(&file, &dir, &old);
     result.refused(5, "conflict");
-    assert!(result.err.contains("still run"), "{result:?}");
+    assert!(result.err.contains("still running"), "{result:?}");
     let other = world.text("paris");
     world.run(&["init", "--site", "paris", "--listen", &free_address(), "--dir", &other]).success();
     site.kill_controllers();
@@ -332,7 +332,7 @@ fn a_foreign_or_damaged_data_directory_is_refused_and_left_unchanged() {
     refused("the log of another site", 5, "c1 of paris");
     fs::remove_dir_all(own_path.join("identity")).unwrap();
     swap(&theirs.join("identity"), &own_path.join("identity"));
-    refused("the keys of another site", 5, "mixed up");
+    refused("the keys of another site", 5, "is inconsistent");
 
     let segment = fs::read_dir(own_path.join("wal")).unwrap().flatten().map(|it| it.path());
     let segment = segment.filter(|it| it.extension().is_some_and(|it| it == "wal")).min().unwrap();

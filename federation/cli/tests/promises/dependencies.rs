@@ -80,7 +80,7 @@ fn a_graph_over_two_sites_survives_a_failure_a_link_cut_and_a_controller_restart
     fs::write(world.path("steps/Train.go"), "").unwrap();
     await_that("Train ends and its host is suspected", PATIENCE, || {
         let has_ended = fs::read(world.path("steps/Train.out")).is_ok_and(|it| !it.is_empty());
-        has_ended && pair.home.job("Train")["reason"] == "giga is not heard"
+        has_ended && pair.home.job("Train")["reason"] == "giga is unreachable"
     });
     assert_eq!(pair.home.job("triage")["state"], "queued");
     assert_eq!(pair.home.job("evaluate")["state"], "queued");

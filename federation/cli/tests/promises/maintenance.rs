@@ -196,7 +196,7 @@ fn the_peer_of_a_restored_site_shows_the_recovery() {
     assert!(shown.contains("recovers until") && !shown.contains("not trusted"), "{shown}");
     for site in [&east, &west] {
         let doctor = site.run(&["doctor"]);
-        assert!(!doctor.err.contains("see what is closed"), "{doctor:?}");
+        assert!(!doctor.err.contains("find the blocked direction"), "{doctor:?}");
         assert_eq!(doctor.out.matches("was restored").count(), 1, "{doctor:?}");
         assert!(doctor.out.contains("recovers until"), "{doctor:?}");
     }

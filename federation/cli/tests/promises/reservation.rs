@@ -10,7 +10,10 @@ fn a_reservation_excludes_other_accounts_until_it_ends() {
     let create = ["reservation", "create", "demo", "--account", "acme"];
     let much = site.run(&[&create[..], &["--gpus", "3", "--duration", "1h"]].concat());
     much.refused(6, "unplaceable");
-    assert!(much.err.contains("3 GPUs cannot be reserved then: of 2 here 2 can"), "{much:?}");
+    assert!(
+        much.err.contains("cannot reserve 3 GPUs for that time: of the site's 2, 2 are available"),
+        "{much:?}"
+    );
     let endless = site.run(&[&create[..], &["--gpus", "2"]].concat());
     assert_eq!(endless.code, 2, "neither an end nor a duration: {endless:?}");
 

@@ -55,7 +55,7 @@ fn controller_toml_errors_name_the_line_and_the_key() {
         ("[ended_jobs]\narchive_max_mib = \"20 GiB\"", "expected a whole number"),
         ("[ended_jobs]\narchive_max_mib = 2", "`ended_jobs.archive_max_mib`: 2 is less than 16"),
         ("[ended_jobs]\nkeep = -1", "`ended_jobs.keep`: expected a whole number"),
-        ("[ended_jobs]\nkeep = \"500\"", "take the quotes away"),
+        ("[ended_jobs]\nkeep = \"500\"", "remove the quotes"),
         ("[ended_jobs]\nkeep\u{a0}= 5", "U+00A0"),
         ("[certificates]\nrenew_late_day = 5", "did you mean `renew_late_days`?"),
         ("advertise = [\"10.0.0.1:7101\"]", "`advertise`: expected a text, found a list"),
@@ -124,7 +124,7 @@ fn agent_toml_errors_name_the_line_and_the_key() {
         ("burn_in_seconds = 7200", "7200 is not between 0 and 3600"),
         ("idle_after_seconds = -1", "expected a whole number"),
         ("topology = {rack = 'r07'}", "expected a text, found a table"),
-        ("soak-minutes = 1\nsoak_minutes = 2", "is there twice"),
+        ("soak-minutes = 1\nsoak_minutes = 2", "is set twice"),
         ("token = 'hunter2'", "did you mean `token_file`?"),
     ];
     for (change, message) in cases {

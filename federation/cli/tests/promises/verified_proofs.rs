@@ -62,7 +62,7 @@ fn a_job_spills_only_to_gpus_with_verified_proofs() {
     // Now only the other host has free GPUs.
     let works = [Work::new("waits", 1, 1), Work { health, ..Work::new("demands-too", 1, 1) }];
     let waiting = works.map(|work| berlin.submit(work));
-    let expected = "0 of 2 GPUs there have a proof to show, the job asks 1";
+    let expected = "0 of 2 GPUs there have a burn-in proof, the job asks 1";
     for id in &waiting {
         await_some("what binds is told", PATIENCE, || {
             let result = berlin.run(&["job", "why", id]);

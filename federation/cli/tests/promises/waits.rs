@@ -147,7 +147,7 @@ fn a_timed_out_wait_reports_that_its_exit_code_is_not_the_jobs() {
     let timed = |args: &[&str]| {
         let result = site.run(&[args, &["--timeout", "5s"]].concat());
         assert_eq!(result.code, 124, "{result:?}");
-        assert!(result.err.contains("is not its own"), "{result:?}");
+        assert!(result.err.contains("is not the job's own"), "{result:?}");
         result
     };
     timed(&["job", "run", &sleeper, "--wait"]);

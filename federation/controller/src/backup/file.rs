@@ -160,7 +160,7 @@ impl BackupWriter {
         match fs::symlink_metadata(path) {
             Ok(metadata) if metadata.is_file() && replaces => Ok(()),
             Ok(metadata) if metadata.is_file() => {
-                let message = format!("there is a file {} already", path.display());
+                let message = format!("the file {} already exists", path.display());
                 Err(ControllerError::new(FaultCode::Conflict, message)
                     .hint("choose another name, or add --force; nothing was changed"))
             }
@@ -240,15 +240,15 @@ impl Drop for BackupWriter {
 /// Why a file is not a valid backup.
 #[derive(Debug, thiserror::Error)]
 enum Flaw {
-    #[error("it does not begin like a backup")]
+    #[error("it is not a backup file")]
     Magic,
     #[error("its format is {0}, and this version knows only {FORMAT}")]
     Format(u32),
-    #[error("it is cut short after {0} bytes")]
+    #[error("it is truncated after {0} bytes")]
     Short(u64),
     #[error("the checksum at byte {0} is wrong: the file is damaged")]
     Checksum(u64),
-    #[error("there is something after its end, at byte {0}")]
+    #[error("it has unexpected data after its end, at byte {0}")]
     Rest(u64),
     #[error("its content is not one that this version knows: {0}")]
     Content(String),
@@ -334,7 +334,10 @@ impl BackupReader {
                 let state =
                     state.map_err(|error| self.flawed(&Flaw::Content(error.to_string())))?;
                 if !KNOWN.has(state.version) {
-                    let why = format!("the site had version {}, this knows {KNOWN}", state.version);
+                    let why = format!(
+                        "the site had version {}, and this program supports up to {KNOWN}",
+                        state.version
+                    );
                     return Err(self.flawed(&Flaw::Content(why)));
                 }
                 return Ok((state, frames));
@@ -517,5 +520,5 @@ fn encode_pieces(state: &State, sender: &mpsc::Sender<Option<Vec<u8>>>) {
 
 fn gone() -> Fault {
     let message = "this controller does not hold that backup any more";
-    Fault::new(FaultCode::NotFound, message).with_hint("begin the backup again")
+    Fault::new(FaultCode::NotFound, message).with_hint("start the backup again")
 }

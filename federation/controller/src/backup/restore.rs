@@ -91,7 +91,7 @@ impl PendingRestore {
         let digest = env.crypto.sha256(authority.certificate());
         if backup.meta.authority.0 != digest {
             let message = format!(
-                "the key in {} is of {}'s authority, and the backup is of another: that of {}",
+                "the key in {} belongs to {}, but the backup needs another key: that of {}",
                 options.authority.display(),
                 authority.site(),
                 backup.meta.site
@@ -100,7 +100,7 @@ impl PendingRestore {
             return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
         }
         if backup.state.own() != Some(&backup.meta.site) {
-            let message = format!("{} holds no founded site", options.file.display());
+            let message = format!("{} contains no site", options.file.display());
             return Err(ControllerError::new(FaultCode::InvalidArgument, message));
         }
         Ok(Self { options, address, authority, backup, setup })

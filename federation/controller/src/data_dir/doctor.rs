@@ -104,11 +104,7 @@ pub fn examine(env: &Env, dir: &Path) -> Vec<Finding> {
     }
     if dir.join(removal_check::FILE).exists() {
         let advice = "stop it, keep its `archive` if another lacks it, and remove its directory";
-        findings.bad(
-            "membership",
-            "it was removed from its site and takes part in nothing",
-            advice,
-        );
+        findings.bad("membership", "it was removed from its site and is inactive", advice);
     }
     secrets(&mut findings, dir);
     owner(&mut findings, dir);
@@ -118,7 +114,7 @@ pub fn examine(env: &Env, dir: &Path) -> Vec<Finding> {
             findings.bad(
                 "log",
                 format!("it cannot be read: {error}"),
-                "check the disk and its rights",
+                "check the disk and the permissions",
             );
         }
     }
@@ -136,18 +132,18 @@ pub fn certificate(findings: &mut Findings, until: Timestamp, now: Timestamp) {
             "start the controller: it renews its certificate; compare its clock with others";
         findings.bad(name, "it has expired: no other controller accepts it", advice);
     } else if left < CERTIFICATE_GOOD {
-        let advice =
-            "it renews itself at half of its life: see what `federation serve` says, and its clock";
+        let advice = "it should renew at half of its lifetime: check the log of `federation \
+            serve`, and the clock";
         findings.warn(name, format!("it expires in {days} days"), advice);
     } else {
-        findings.ok(name, format!("good for {days} days"));
+        findings.ok(name, format!("valid for {days} days"));
     }
 }
 
 /// Checks the free disk space.
 pub fn disk_space(findings: &mut Findings, free: u64) {
     let mib = free >> 20;
-    let advice = "make room on the disk: without it the controller agrees on nothing";
+    let advice = "free space on the disk: the controller cannot commit changes without it";
     match free {
         FREE_BYTES_GOOD.. => findings.ok("free space", format!("{mib} MiB")),
         FREE_BYTES_BAD.. => findings.warn("free space", format!("only {mib} MiB"), advice),
@@ -175,7 +171,7 @@ fn secrets(findings: &mut Findings, dir: &Path) {
         findings.bad(
             "secrets",
             detail,
-            "take the rights away: `chmod 600`; consider the keys known",
+            "run `chmod 600` on them, and treat the keys as compromised",
         );
     }
 }
@@ -190,8 +186,8 @@ fn owner(findings: &mut Findings, dir: &Path) {
 
 fn member(findings: &mut Findings, look: &Look, data_dir: Option<&DataDir>) {
     match &look.held_by {
-        Some(process) => findings.ok("process", format!("process {process} runs in it")),
-        None => findings.ok("process", "none runs in it"),
+        Some(process) => findings.ok("process", format!("in use by process {process}")),
+        None => findings.ok("process", "no controller is running in it"),
     }
     log(findings, look);
     for note in &look.notes {
@@ -208,7 +204,7 @@ fn member(findings: &mut Findings, look: &Look, data_dir: Option<&DataDir>) {
     let snapshot = match read {
         Ok(snapshot) => snapshot,
         Err(why) => {
-            findings.bad("snapshot", format!("{name} is of no use: {why}"), REPLACE);
+            findings.bad("snapshot", format!("{name} is unusable: {why}"), REPLACE);
             return;
         }
     };
@@ -219,7 +215,7 @@ fn member(findings: &mut Findings, look: &Look, data_dir: Option<&DataDir>) {
         && site != data_dir.site
     {
         let detail = format!("the snapshot is of site {site}, the directory of {}", data_dir.site);
-        findings.bad("snapshot", detail, "put the directory back that belongs here");
+        findings.bad("snapshot", detail, "restore this controller's own directory");
     }
     match look.purged {
         Some(purged) if purged > snapshot.index => {
@@ -246,7 +242,7 @@ fn log(findings: &mut Findings, look: &Look) {
         return;
     }
     if let Some(why) = &look.nonsense {
-        findings.bad("log", format!("it makes no sense: {why}"), REPLACE);
+        findings.bad("log", format!("it is invalid: {why}"), REPLACE);
         return;
     }
     let segments = report.segments.len();
@@ -267,11 +263,11 @@ fn file_system(findings: &mut Findings, env: &Env, dir: &Path) {
     match file_system::kind(dir) {
         Ok(FileSystemKind::Usual) => findings.ok("file system", "of a disk"),
         Ok(FileSystemKind::Volatile(name)) => {
-            let detail = format!("{name}: it may not outlive a restart of the machine");
+            let detail = format!("{name}: its data may not survive a reboot");
             findings.warn("file system", detail, advice);
         }
         Ok(FileSystemKind::Remote(name)) => {
-            let detail = format!("{name}: what it says of syncs and locks may not be true");
+            let detail = format!("{name}: its fsync and locks may be unreliable");
             findings.warn("file system", detail, advice);
         }
         Err(error) => findings.warn("file system", format!("unknown: {error}"), advice),
@@ -279,7 +275,7 @@ fn file_system(findings: &mut Findings, env: &Env, dir: &Path) {
     if let Some(free) = file_system::free_bytes(dir) {
         disk_space(findings, free);
     }
-    let advice = "use a faster disk, and share it with fewer";
+    let advice = "use a faster disk, or one with less other load";
     match file_system::sync_times(env, dir, SYNCS) {
         Ok(times) => {
             let median = times.median;

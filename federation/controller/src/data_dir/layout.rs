@@ -359,7 +359,7 @@ impl DataDir {
             return Ok(());
         };
         let dir = self.dir.display();
-        let message = format!("{dir} is mixed up: {CONFIG_FILE} is that of {own}, and {other}");
+        let message = format!("{dir} is inconsistent: {CONFIG_FILE} is that of {own}, and {other}");
         let hint = "undo any change to `site` and `id`, or put the directory back as it was; nothing was changed";
         Err(ControllerError::new(FaultCode::Conflict, message).hint(hint))
     }
@@ -428,13 +428,13 @@ pub(crate) fn awaits_authority(dir: &Path) -> bool {
 /// Other machines could not connect to it.
 pub fn address_of(listen: SocketAddr, advertise: Option<&str>) -> Result<String, ControllerError> {
     if listen.port() == 0 {
-        let message = "a controller needs a port that stays the same";
+        let message = "a controller needs a fixed port";
         return Err(
             ControllerError::new(FaultCode::InvalidArgument, message).hint("name one in --listen")
         );
     }
     if advertise.is_none() && listen.ip().is_unspecified() {
-        let message = format!("{listen} says nothing of where others reach this controller");
+        let message = format!("other machines cannot reach this controller at {listen}");
         return Err(ControllerError::new(FaultCode::InvalidArgument, message)
             .hint("add --advertise HOST:PORT"));
     }

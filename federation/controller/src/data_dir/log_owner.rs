@@ -66,7 +66,7 @@ impl DirOwner {
                 other.id,
                 other.site
             );
-            let hint = "put the directory back that belongs here; nothing was changed";
+            let hint = "restore this controller's own directory; nothing was changed";
             return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
         }
         let owner = match (inner, outer) {
@@ -130,9 +130,9 @@ pub(crate) fn look(dir: &Path) -> Result<Option<String>, ControllerError> {
 fn gone(wal: &Path, id: ControllerId, how: &str) -> ControllerError {
     let message = format!("the log of controller {id} in {} {how}", wal.display());
     let hint = format!(
-        "put it back, or give {id} up: a controller without its log must not come back under its \
-         id. Elsewhere: `federation controller replace {id} --dir NEW …`; if no majority is left, \
-         `federation restore`"
+        "restore the log, or replace {id}: a controller without its log must not rejoin under its \
+         id. On another controller, run `federation controller replace {id} --dir NEW …`; if no \
+         majority is left, `federation restore`"
     );
     ControllerError::new(FaultCode::Conflict, message).hint(hint)
 }

@@ -32,7 +32,7 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
     if let Some(owner) = log_owner::look(dir)?.filter(|owner| *owner != name) {
         let message = format!("the log in {} is that of {owner}, not of {name}", dir.display());
         return Err(ControllerError::new(FaultCode::Conflict, message)
-            .hint("put the directory back that belongs here"));
+            .hint("restore this controller's own directory"));
     }
     if dir.join(removal_check::FILE).exists() {
         let message = format!("controller {name} was removed from its site");

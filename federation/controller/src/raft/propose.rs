@@ -213,7 +213,7 @@ fn outcome_of(error: RaftError<Types, ClientWriteError<Types>>) -> ProposeError 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No effect. Retry at the leader, or after a moment if none is known.
-    #[error("this controller does not lead its site")]
+    #[error("this controller is not the leader")]
     NotLeader { leader: Option<(ControllerId, String)> },
     /// No effect.
     #[error("the disk of this controller's log is full")]
@@ -222,7 +222,7 @@ pub enum ProposeError {
     #[error("this needs version {needs}, and the site has {has}")]
     TooNew { needs: ClusterVersion, has: ClusterVersion },
     /// The command may have been committed, or may still be.
-    #[error("it is not known whether this was agreed on: {0}")]
+    #[error("it is not known whether the change was committed: {0}")]
     Unknown(String),
     /// The member has stopped. Commands in flight may have been committed.
     #[error("the controller is stopping: {0}")]

@@ -50,10 +50,10 @@ impl MemberVersions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaiseError {
     /// Nothing was done.
-    #[error("the site has version {0}, and rises by one")]
+    #[error("the site has version {0}, and can only be raised by one")]
     NotNext(ClusterVersion),
     /// Nothing was done. Names the members, each with its reason.
-    #[error("not all controllers know it: {0}")]
+    #[error("not all controllers support it: {0}")]
     Hindered(String),
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -67,7 +67,7 @@ pub struct Storage {
 /// Why a member does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("the timing of elections makes no sense: {0}")]
+    #[error("the election timeouts are invalid: {0}")]
     Config(String),
     #[error("cannot use {what}")]
     Directory {

@@ -74,7 +74,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         Some(orders)
     })?;
     let mut orders = orders.ok_or_else(|| {
-        Fault::new(FaultCode::Conflict, "another life of the agent was heard meanwhile")
+        Fault::new(FaultCode::Conflict, "another instance of the agent has reported meanwhile")
     })?;
     check_key(&state, request, &report.node)?;
     record_key(shared, &state, request, &report.node).await?;

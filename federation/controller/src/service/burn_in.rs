@@ -25,7 +25,7 @@ pub(crate) async fn change(shared: &Arc<Shared>, request: &ClientRequest) -> Res
 async fn start(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let BurnInStart { node, index, tier } = decode(request)?;
     if tier == BurnInTier::T0 {
-        let message = "t0 reads counters alone: nothing is burnt in";
+        let message = "t0 only reads counters, and is not a burn-in";
         return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint("use t1 to t4"));
     }
     let state = shared.confirm().await?;
@@ -35,15 +35,15 @@ async fn start(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, F
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation node ls`"));
     };
     if known.source == Some(InventorySource::Declared) {
-        let message = format!("the GPUs of {node} were only declared: nothing can burn them in");
-        let hint = "run its agent where the driver answers";
+        let message = format!("the GPUs of {node} come from --declare, so they cannot be tested");
+        let hint = "run its agent without --declare, on a machine with the NVIDIA driver";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
     let named = known.gpus.iter().filter(|gpu| index.is_none_or(|it| it == gpu.info.index));
     let named: Vec<_> = named.collect();
     if named.is_empty() {
         let which = index.map_or_else(|| "no GPU".to_owned(), |index| format!("no GPU {index}"));
-        let message = format!("{node} has {which}, as far as its agent said");
+        let message = format!("{node} has {which}, according to its agent");
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
     let sound = named.iter().filter(|gpu| {
@@ -52,8 +52,8 @@ async fn start(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, F
     });
     let gpus: Vec<_> = sound.map(|gpu| gpu.info.index).collect();
     if gpus.is_empty() {
-        let message = format!("all that is meant of {node} is quarantined");
-        let hint = "let it go, which burns it in: `federation gpu release`";
+        let message = format!("all selected GPUs of {node} are quarantined");
+        let hint = "run `federation gpu release`, which also starts a burn-in";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
     audited::propose(shared, request, Command::RequestBurnIns(RequestBurnIns { node, gpus, tier }))
@@ -71,11 +71,11 @@ async fn set_limits(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Byt
     let wrong =
         bounds.into_iter().find(|bound| bound.unit == BoundUnit::Percent && bound.value > 100);
     if let Some(bound) = wrong {
-        let message = format!("{} per cent are more than all", bound.value);
+        let message = format!("{}% is more than 100%", bound.value);
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     if limits.admissions.value == 0 {
-        let message = "without admissions no GPU would ever be proven";
+        let message = "--admissions cannot be 0: no GPU could ever enter service";
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     if limits.quarantines > QUARANTINES_MAX {
@@ -88,7 +88,7 @@ async fn set_limits(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Byt
         let has = state.version;
         let needs = ClusterVersion::ENDINGS;
         let message = format!(
-            "a site of version {has} takes no GPU out of service by comparison: {needs} does"
+            "withholding outliers is not available at site version {has}; it needs version {needs}"
         );
         let hint = "upgrade all controllers, then `federation upgrade finalize`";
         return Err(Fault::new(FaultCode::VersionMismatch, message).with_hint(hint));

@@ -139,7 +139,10 @@ async fn add(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     let Reply::Controller(id) =
         audited::propose(shared, request, Command::AddController(command)).await?
     else {
-        return Err(Fault::new(FaultCode::Internal, "the addition was answered strangely"));
+        return Err(Fault::new(
+            FaultCode::Internal,
+            "unexpected response to adding the controller",
+        ));
     };
     let identity = Identity::Controller { site: shared.site.clone(), id };
     let certificate = shared.authority.issue_vouched(
@@ -264,7 +267,8 @@ async fn check_replaced(
     }
     let members = shared.group.members();
     if members.iter().any(|member| member.id == old && member.is_reachable()) {
-        let message = format!("controller {old} answers its leader: it is not dead");
+        let message =
+            format!("controller {old} still responds to the leader, so it cannot be replaced");
         // With fewer than three voters, one dead voter leaves no majority.
         let hint = if members.iter().filter(|member| member.voter).count() < 3 {
             "use `federation controller add`, and `remove` once the new one votes"
@@ -310,7 +314,7 @@ fn check_has_moved(shared: &Shared, id: ControllerId, address: &str) -> Result<(
     let members = shared.group.members();
     let known = members.iter().find(|member| member.id == id);
     if known.is_some_and(Member::is_reachable) {
-        let message = format!("controller {id} is at work at {address}");
+        let message = format!("controller {id} is running at {address}");
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
     check_leader_has_listened(shared, id)
@@ -321,7 +325,7 @@ fn check_leader_has_listened(shared: &Shared, id: ControllerId) -> Result<(), Fa
     let now = shared.env.clock.now();
     let since = shared.leading.with(|leading| leading.as_ref().map(|it| it.since));
     if since.is_none_or(|since| now.since(since) < REACHABLE_SPAN) {
-        let message = format!("this leader does not know yet whether controller {id} is at work");
+        let message = format!("this leader does not know yet whether controller {id} is running");
         return Err(Fault::new(FaultCode::Busy, message));
     }
     Ok(())
@@ -354,11 +358,12 @@ fn check_majority(members: &[Member], id: ControllerId) -> Result<(), Fault> {
     let dead = members.iter().filter(|it| it.voter && it.id != id && !it.is_reachable());
     let dead: Vec<String> = dead.map(|member| member.id.to_string()).collect();
     let message = format!(
-        "without {id} there are {} voters of which {} answer, and {} must: the site would stop",
+        "without {id} there are {} voters of which {} answer, and a quorum needs {}: the site \
+         would stop",
         left.voters, left.reachable, left.needed
     );
     let hint = format!(
-        "bring {0} back, or put another in its place first: `federation controller replace {0} …`",
+        "bring {0} back, or replace it first: `federation controller replace {0} …`",
         dead.join(", ")
     );
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
@@ -430,7 +435,7 @@ fn best(shared: &Shared, members: &[Member], last: u64) -> Result<ControllerId, 
     let fit = others.filter(|member| check_fit(members, member.id, last).is_ok());
     let best = fit.max_by_key(|member| member.matched).map(|member| member.id);
     best.ok_or_else(|| {
-        let message = format!("no other controller than {} is fit to lead now", shared.id);
+        let message = format!("no controller other than {} can become the leader now", shared.id);
         Fault::new(FaultCode::Conflict, message).with_hint("see `federation controller ls`")
     })
 }

@@ -63,7 +63,7 @@ async fn many(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
         .map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let nodes_max = match (nodes_max, names.count()) {
         (0, None) => {
-            let message = format!("there is no end to the names of `{names}`");
+            let message = format!("`{names}` matches an unlimited number of names");
             return Err(Fault::new(FaultCode::InvalidArgument, message)
                 .with_hint("say how many nodes may enrol: --count N"));
         }
@@ -219,8 +219,9 @@ fn accept(
     let names = many.bound.parse::<NodeNames>();
     if !names.is_ok_and(|names| names.matches(node.as_str())) {
         let message = format!("the token was made for `{}`, not for `{node}`", many.bound);
-        return Err(Fault::new(FaultCode::TokenInvalid, message)
-            .with_hint("the machine's name counts, or what `gpu-agent run --node NAME` says"));
+        return Err(Fault::new(FaultCode::TokenInvalid, message).with_hint(
+            "the node's name is its host name, unless `gpu-agent run --node NAME` sets it",
+        ));
     }
     let member = member(shared, token, &node);
     Ok(Command::EnrolNode(EnrolNode { token, member, node, digest, at, before }))

@@ -89,8 +89,10 @@ fn add_sources(
             .with_hint("name the path in that job's `spec.outputs`"));
     }
     if !inherit_residency(state, &source, spec) {
-        let message =
-            format!("spec.inputs: the results of `{name}` may be nowhere that this job may run");
+        let message = format!(
+            "spec.inputs: data residency forbids the results of `{name}` at every site where \
+                 this job may run"
+        );
         return Err(Fault::new(FaultCode::Unplaceable, message).with_hint(
             "a job inherits `dataResidency` and the data sets of the jobs that it reads",
         ));

@@ -197,7 +197,7 @@ fn classify(leader: ControllerId, answer: Result<Bytes, CallError>) -> ForwardRe
         }
         Err(CallError::Fault(fault)) => ForwardResult::Answered(Err(fault)),
         Err(CallError::Unreachable(why)) => {
-            let message = format!("the leader, controller {leader}, is not reached: {why}");
+            let message = format!("cannot reach the leader, controller {leader}: {why}");
             ForwardResult::NotReached(Fault::new(FaultCode::NotLeader, message))
         }
         Err(error @ CallError::Unknown(_)) => ForwardResult::Lost(error.into_fault()),

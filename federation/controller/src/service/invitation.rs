@@ -52,7 +52,8 @@ pub(crate) async fn issue(
     open: impl FnOnce(TokenId, Blob, Timestamp) -> Command,
 ) -> Result<Bytes, Fault> {
     if ttl == Millis::ZERO || ttl > TTL_MAX {
-        let message = format!("a token lives between 1 ms and {} h", TTL_MAX.0 / 3_600_000);
+        let message =
+            format!("a token's lifetime must be between 1 ms and {} h", TTL_MAX.0 / 3_600_000);
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     let state = shared.confirm().await?;
@@ -145,7 +146,7 @@ async fn redeem(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
 
 fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
     let site = state.site.as_ref();
-    let site = site.ok_or_else(|| Fault::new(FaultCode::Busy, "the site is being founded"))?;
+    let site = site.ok_or_else(|| Fault::new(FaultCode::Busy, "the site is being created"))?;
     Ok(SiteBundle {
         site: site.site.clone(),
         ca: Blob(shared.authority.certificate().to_vec()),
@@ -187,7 +188,7 @@ async fn join(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
     let theirs = shared.env.timeout(REDEEM_MAX, redeem_at(shared, &token, &own)).await;
     let theirs = theirs.map_err(|_| {
         let seconds = REDEEM_MAX.0 / 1_000;
-        let message = format!("{} is not reached: no answer in {seconds} s", token.site);
+        let message = format!("cannot reach {}: no answer in {seconds} s", token.site);
         Fault::new(FaultCode::Unreachable, message)
             .with_hint("run the same command again: a token may be repeated by the same site")
     })??;
@@ -228,19 +229,19 @@ async fn redeem_at(
             other => return other,
         }
     }
-    let message = format!("{} is not reached: {}", token.site, last.message);
+    let message = format!("cannot reach {}: {}", token.site, last.message);
     Err(Fault { message, ..last })
 }
 
 /// Explains why the inviter was not reached, with a hint.
 fn explain(shared: &Shared, token: &Token, unreached: Unreached) -> Fault {
     let at = unreached.address.map_or_else(|| unreached.name.clone(), |it| it.to_string());
-    let other_address = "let it say another one: `--advertise HOST:PORT`";
+    let other_address = "the other site has to advertise another address: `--advertise HOST:PORT`";
     match &unreached.error {
         ConnectError::Itself => {
-            let message =
-                format!("{at}, the address that it says, is that of this very controller");
-            let hint = format!("let {} say another one: `--advertise HOST:PORT`", token.site);
+            let message = format!("its advertised address, {at}, is this controller's own");
+            let hint =
+                format!("{} has to advertise another address: `--advertise HOST:PORT`", token.site);
             Fault::new(FaultCode::Unreachable, message).with_hint(hint)
         }
         // Another machine of this site's own network has the address.
@@ -256,14 +257,16 @@ fn explain(shared: &Shared, token: &Token, unreached: Unreached) -> Fault {
                 .is_some_and(|it| shared.pool.endpoint().is_of_this_machine(it.ip())) =>
         {
             let message =
-                format!("{at}, the address that it says, is that of this very machine: no answer");
+                format!("its advertised address, {at}, belongs to this machine: no answer");
             Fault::new(FaultCode::Unreachable, message).with_hint(format!(
                 "run it if it is here; if both sites use the same private addresses, {other_address}"
             ))
         }
         ConnectError::Timeout => {
             let private = match unreached.address.filter(|it| is_private(*it)) {
-                Some(at) => format!("; {}, a private address, must mean the same here", at.ip()),
+                Some(at) => {
+                    format!("; the private address {} must be reachable from here", at.ip())
+                }
                 None => String::new(),
             };
             unreached.into_fault().with_hint(format!(

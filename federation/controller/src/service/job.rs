@@ -98,7 +98,7 @@ async fn set(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fau
     let state = shared.confirm().await?;
     if state.version < ClusterVersion::ENDINGS {
         let message = format!(
-            "the site has version {}, and time limits change from version {} on",
+            "the site has version {}, and changing a time limit needs version {}",
             state.version,
             ClusterVersion::ENDINGS
         );
@@ -184,8 +184,10 @@ pub(crate) fn show(
     let principal = request.principal()?;
     let found = lookup::find_in_state(shared, request, state, &args.text)?;
     if args.spec && args.values && state.version >= ClusterVersion::USERS {
-        let message = "the values of variables are shown only once the audit log has the read";
-        return Err(Fault::new(FaultCode::Forbidden, message).with_hint("ask without --stale"));
+        let message =
+            "the values of variables are shown only after the audit log has recorded the request";
+        return Err(Fault::new(FaultCode::Forbidden, message)
+            .with_hint("repeat the command without --stale"));
     }
     show_page(shared, principal, state, &args, &found)
 }

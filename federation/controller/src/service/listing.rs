@@ -87,9 +87,8 @@ pub(crate) fn list(
     let args: JobList = decode(request)?;
     if args.archived {
         let message = "the archive is not listed without the leader";
-        return Err(
-            Fault::new(FaultCode::InvalidArgument, message).with_hint("ask without --stale")
-        );
+        return Err(Fault::new(FaultCode::InvalidArgument, message)
+            .with_hint("repeat the command without --stale"));
     }
     check_filter(&args.filter)?;
     let before: Option<JobPlace> = place(&args.page.after)?;

@@ -75,7 +75,8 @@ pub(crate) async fn for_client(
             if !fault.hint.is_empty() {
                 return Err(fault);
             }
-            let hint = "nothing was kept of it here: it wrote nothing, or was lost with its node";
+            let hint =
+                "no output is stored: the job wrote nothing, or the output was lost with its node";
             Err(fault.with_hint(hint))
         }
         output => output,
@@ -92,8 +93,9 @@ fn silence(state: &State, host: &SiteId, node: &NodeId, waits: bool) -> Option<F
         let is_silent = state.peers.get(host).is_some_and(|peer| peer.suspicion.is_some());
         (is_silent, format!("site {host}"))
     };
-    let message = format!("{holder} has the output, and is silent");
-    let hint = "it can be read when that is heard again; `federation job why` says what becomes of the job";
+    let message = format!("{holder} has the output, and is unreachable");
+    let hint =
+        "try again when it is reachable; `federation job why` explains what happens to the job";
     // A caller that follows the output retries.
     let code = if waits { FaultCode::Unreachable } else { FaultCode::NotFound };
     is_silent.then(|| Fault::new(code, message).with_hint(hint))
@@ -206,7 +208,7 @@ async fn from_node(shared: &Arc<Shared>, node: &NodeId, query: &NodeLogs) -> Res
         Fault { message: format!("{message}: {}", fault.message), ..fault }
     })?;
     let chunk = LogChunk::decode(&answer).map_err(|error| {
-        Fault::new(FaultCode::Internal, format!("node {node} answered strangely: {error}"))
+        Fault::new(FaultCode::Internal, format!("node {node} sent an invalid response: {error}"))
     })?;
     Ok(encode(&chunk))
 }

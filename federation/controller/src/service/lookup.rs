@@ -125,8 +125,8 @@ fn not_here(shared: &Shared, fault: Fault) -> Fault {
         return fault;
     }
     fault.with_hint(
-        "if it ended long ago it was dropped from the archive: `archive_max_mib` in each `controller.toml` \
-         says how much stays",
+        "if it ended long ago, it was dropped from the archive, whose size `archive_max_mib` in \
+         `controller.toml` limits",
     )
 }
 
@@ -189,7 +189,7 @@ async fn find_archived_by_id(
     }
     let mut found = archived_by_prefix(shared, principal, state, text).await?;
     if found.len() > 1 {
-        let message = format!("`{text}` is the beginning of several archived jobs");
+        let message = format!("several archived jobs have ids that begin with `{text}`");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint("give more of the id"));
     }
     Ok(found.pop())

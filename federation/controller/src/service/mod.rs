@@ -468,7 +468,8 @@ fn read(shared: &Arc<Shared>, request: &ClientRequest, state: &State) -> Result<
         Ok(controller::views(shared, state))
     } else {
         let message = format!("{method} cannot be answered without the other controllers");
-        Err(Fault::new(FaultCode::InvalidArgument, message).with_hint("ask without --stale"))
+        Err(Fault::new(FaultCode::InvalidArgument, message)
+            .with_hint("repeat the command without --stale"))
     }
 }
 

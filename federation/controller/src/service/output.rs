@@ -100,10 +100,9 @@ async fn check(shared: &Arc<Shared>, host: &SiteId, tail: &OutputTail) -> Result
 }
 
 async fn store_locally(shared: &Arc<Shared>, tail: OutputTail) -> Result<(), Fault> {
-    let _permit =
-        shared.outputs.intake.try_acquire().map_err(|_| {
-            Fault::new(FaultCode::Busy, "this controller takes in much output already")
-        })?;
+    let _permit = shared.outputs.intake.try_acquire().map_err(|_| {
+        Fault::new(FaultCode::Busy, "this controller is busy receiving other output")
+    })?;
     let task = shared.clone();
     let kept =
         beside::run("outputs", move || task.outputs.keep(&tail, free_bytes(&task.local.dir))).await;

@@ -133,7 +133,7 @@ fn warn(host: &SiteId, refused: &[(ProofKey, String)]) {
         let node = &key.node;
         let gpu = key.index;
         let count = refused.len();
-        let text = "proofs of a peer's GPUs do not hold: they are not used";
+        let text = "the burn-in proofs of a peer's GPUs are invalid, so the GPUs are not used";
         tracing::warn!(%host, %node, %gpu, why, count, "{text}");
     }
 }

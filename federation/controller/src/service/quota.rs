@@ -115,7 +115,7 @@ fn check_priorities(
         return Ok(());
     }
     let message = format!(
-        "jobs of {account} may have priorities up to {most}, so those that name none cannot get {default}"
+        "jobs of {account} may have priorities up to {most}, so the default cannot be {default}"
     );
     let hint = format!("give --priority-default {most} or less, or a higher --priority-max");
     Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint))
@@ -174,7 +174,7 @@ pub(crate) fn check_version(
     if has >= needs {
         return Ok(());
     }
-    let message = format!("{feature} needs version {needs} of the site, which has version {has}");
+    let message = format!("{feature} needs site version {needs}, but the site is at version {has}");
     let hint = "once all controllers run this release: `federation upgrade finalize`";
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }

@@ -55,8 +55,8 @@ fn verify(
     holder.map_err(|refusal| {
         let days = late.0 / 86_400_000;
         let hint = format!(
-            "a certificate is renewed for up to {days} days after its end; then an agent is enrolled again, \
-             and a user gets another context"
+            "a certificate can be renewed for up to {days} days after it expires; after that, \
+             enrol the agent again, or log in again"
         );
         Fault::new(FaultCode::Forbidden, format!("no new certificate: {refusal}")).with_hint(hint)
     })

@@ -65,7 +65,7 @@ async fn make(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fa
     }
     let ask = match (args.nodes.as_slice(), args.gpus) {
         ([], GpuCount::ZERO) => {
-            let message = "neither GPUs nor nodes are asked for";
+            let message = "a reservation needs --gpus or --node";
             return Err(Fault::new(FaultCode::InvalidArgument, message));
         }
         ([], gpus) => ReserveAsk::Gpus(gpus),

@@ -118,9 +118,9 @@ pub(crate) fn check_deadline(span: Millis) -> Result<(), Fault> {
         return Ok(());
     }
     let days = DEADLINE_MAX.0 / 86_400_000;
-    let message = format!("a drain has a deadline within {days} days");
+    let message = format!("a drain's deadline must be within {days} days");
     Err(Fault::new(FaultCode::InvalidArgument, message)
-        .with_hint("leave it out, and the jobs take as long as they like"))
+        .with_hint("omit it to let the jobs run until they end"))
 }
 
 pub(crate) fn no_node(node: &NodeId) -> Fault {
@@ -135,14 +135,14 @@ pub(crate) async fn fence(shared: &Arc<Shared>, request: &ClientRequest) -> Resu
     check_version(&state, "fencing a node", ClusterVersion::ENDINGS)?;
     let known = state.nodes.get(&node).ok_or_else(|| no_node(&node))?;
     let Some(suspicion) = known.suspicion.filter(|_| known.incarnation == incarnation) else {
-        let message = format!("{node} is heard, so its machine is not off");
-        let hint = "one that was switched off is silent after some seconds: repeat this then";
+        let message = format!("{node} is still reporting, so its machine is not off");
+        let hint = "if it was just switched off, retry in a few seconds";
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     };
     let at = shared.env.clock.wall();
     let fence = FenceNode { node: node.clone(), suspicion, at };
     if let Reply::NoOp(why) = audited::propose(shared, request, Command::FenceNode(fence)).await? {
-        let message = format!("{node} was heard meanwhile: {why}");
+        let message = format!("{node} has reported meanwhile: {why}");
         return Err(Fault::new(FaultCode::Conflict, message));
     }
     Ok(encode(&Empty {}))
@@ -196,7 +196,7 @@ async fn remove_node(shared: &Arc<Shared>, request: &ClientRequest) -> Result<By
             fault.message
         ),
         None => {
-            format!("its jobs are placed again when their leases have expired, in about {left} s")
+            format!("its jobs are requeued when their leases have expired, in about {left} s")
         }
     };
     Ok(encode(&NodeRemoved { pending, ..removed }))
@@ -249,7 +249,7 @@ pub(crate) async fn withhold(
     }
     let state = shared.confirm().await?;
     if state.version < ClusterVersion::HEALTH {
-        let message = format!("the site's version {} knows nothing of health", state.version);
+        let message = format!("site version {} does not support GPU health states", state.version);
         return Err(Fault::new(FaultCode::VersionMismatch, message)
             .with_hint("raise it with `federation upgrade finalize`"));
     }

@@ -346,7 +346,7 @@ fn submitted(committed: Committed) -> SubmitOutcome {
         | Reply::Controller(_)
         | Reply::Placed { .. }
         | Reply::Each(_) => {
-            Err(Fault::new(FaultCode::Internal, "the admission was answered strangely"))
+            Err(Fault::new(FaultCode::Internal, "unexpected response to the submission"))
         }
     }
 }
@@ -359,7 +359,7 @@ pub(crate) fn check(
     spec: &JobSpec,
 ) -> Result<(), Fault> {
     if state.site.is_none() {
-        return Err(Fault::new(FaultCode::Busy, "the site is being founded"));
+        return Err(Fault::new(FaultCode::Busy, "the site is being created"));
     }
     spec.check().map_err(|error| {
         Fault::new(FaultCode::InvalidArgument, format!("the job is not valid: {error}"))
@@ -419,7 +419,8 @@ fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     } else {
         "what the job asks of its nodes"
     };
-    let message = format!("{feature} needs version {needed} of the site, which has version {has}");
+    let message =
+        format!("{feature} needs site version {needed}, but the site is at version {has}");
     let hint = "once all controllers run this release: `federation upgrade finalize`";
     Fault::new(FaultCode::Conflict, message).with_hint(hint)
 }
@@ -439,7 +440,7 @@ pub(super) fn placeable(shared: &Shared, state: &State, spec: &JobSpec) -> Resul
     let message = format!("no site could ever run `{}`: {}", spec.name(), sites.join("; "));
     let changes = reasons.iter().map(|it| it.change.as_str()).filter(|change| !change.is_empty());
     let hint = match changes.collect::<Vec<_>>().first() {
-        Some(change) => format!("would help: {change}; see `federation capacity`"),
+        Some(change) => format!("what would help: {change}; see `federation capacity`"),
         None => "see `federation capacity` for what each site has".to_owned(),
     };
     Err(Fault::new(FaultCode::Unplaceable, message).with_hint(hint))

@@ -66,8 +66,8 @@ async fn finalize(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes
         Err(RaiseError::Propose(error)) => Err(shared.propose_fault(error)),
         Err(error @ (RaiseError::NotNext(_) | RaiseError::Hindered(_))) => {
             let message = format!("the site cannot have version {to} yet: {error}");
-            let hint = "see `federation upgrade status`; install a release that knows it on each \
-                        controller, or remove those that are gone";
+            let hint = "see `federation upgrade status`; install a release that supports it on \
+                each controller, or remove those that are gone";
             Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
         }
     }

@@ -68,8 +68,10 @@ fn new_token(shared: &Shared, token: TokenRequest, at: Timestamp) -> Result<NewT
     let TokenRequest { public_key, ttl, is_reusable, role } = token;
     let ttl_max = if is_reusable { REUSABLE_TTL_MAX } else { LOGIN_TTL_MAX };
     if ttl == Millis::ZERO || ttl > ttl_max {
-        let message =
-            format!("such a token lives between 1 ms and {} days", ttl_max.0 / DAY_MILLIS);
+        let message = format!(
+            "this token's lifetime must be between 1 ms and {} days",
+            ttl_max.0 / DAY_MILLIS
+        );
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     if public_key.0.is_empty() || public_key.0.len() > PUBLIC_KEY_BYTES_MAX {
@@ -89,7 +91,7 @@ fn check_expiry(expires_at: Option<Timestamp>, now: Timestamp) -> Result<(), Fau
     if expires_at.is_none_or(|end| end > now) {
         return Ok(());
     }
-    Err(Fault::new(FaultCode::InvalidArgument, "the user's expiry has passed")
+    Err(Fault::new(FaultCode::InvalidArgument, "the expiry is in the past")
         .with_hint("to end its access now: `federation user rm NAME`"))
 }
 

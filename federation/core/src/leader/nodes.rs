@@ -286,7 +286,8 @@ impl Nodes {
             return Err(maintenance::unknown_node(state, &report.node));
         };
         if report.incarnation < node.incarnation || report.incarnation <= node.before {
-            let message = format!("a later life of the agent of {} is known", report.node);
+            let message =
+                format!("a newer instance of the agent of {} has registered", report.node);
             let hint = "run one agent per node and directory; if it came back from a backup, start it again";
             return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
         }
@@ -299,7 +300,7 @@ impl Nodes {
             &self.tracked,
         )?;
         if let Err(why) = report.inventory.facts.check() {
-            let message = format!("what {} says of itself is wrong: {why}", report.node);
+            let message = format!("the report of {} is invalid: {why}", report.node);
             return Err(Fault::new(FaultCode::InvalidArgument, message));
         }
         Ok(node)

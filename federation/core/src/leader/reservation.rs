@@ -50,10 +50,10 @@ impl UnreservableGpus {
 
     fn describe(&self) -> String {
         let kinds = [
-            (self.busy, "on nodes with jobs that may run into it"),
+            (self.busy, "on nodes with jobs that may still run at the start"),
             (self.reserved, "reserved in that time"),
             (self.granted, "on nodes that are lent"),
-            (self.unusable, "drained, not heard or not sound"),
+            (self.unusable, "drained, unreachable or unhealthy"),
         ];
         let some = kinds.iter().filter(|(gpus, _)| *gpus > 0);
         let texts: Vec<String> =
@@ -124,15 +124,16 @@ fn too_few(
     let reasons = unreservable.describe();
     let reasons = if reasons.is_empty() { reasons } else { alloc::format!(": {reasons}") };
     let message = alloc::format!(
-        "{wanted} GPUs{class} cannot be reserved then: of {total} here {available} can{reasons}"
+        "cannot reserve {wanted} GPUs{class} for that time: of the site's {total}, {available} \
+         are available{reasons}"
     );
     let hint = match unreservable.jobs.first() {
         _ if wanted.0 > total => alloc::format!("the site has {total}: ask for fewer"),
         Some(job) => alloc::format!(
-            "`--ignore-jobs` lets them run on, {job} for one, and `--stop-jobs` stops them at its start; or a \
-             later start, or fewer GPUs"
+            "`--ignore-jobs` lets running jobs such as {job} continue, and `--stop-jobs` stops \
+             them at the start; or choose a later start, or fewer GPUs"
         ),
-        None => "a later start, or fewer GPUs".into(),
+        None => "choose a later start, or fewer GPUs".into(),
     };
     Fault::new(FaultCode::Unplaceable, message).with_hint(hint)
 }

@@ -188,7 +188,7 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
         }
         JobPhase::Loaned(loan) => {
             let silent = state.peers.get(&loan.peer).is_some_and(|peer| peer.suspicion.is_some());
-            if silent { alloc::format!("{} is not heard", loan.peer) } else { String::new() }
+            if silent { alloc::format!("{} is unreachable", loan.peer) } else { String::new() }
         }
         JobPhase::Ended(ended) if ended.outcome.cause().is_some_and(Cause::is_exceeded_limit) => {
             in_words(&ended.outcome)

@@ -27,7 +27,7 @@ pub(crate) fn notice(state: &State, lease: &Lease, at: Timestamp) -> Option<Stri
     } else {
         "starts elsewhere, and loses no retry"
     };
-    Some(alloc::format!("is stopped in {left}, for {node} {why}; it {then}"))
+    Some(alloc::format!("is stopped in {left}, because {node} {why}; it {then}"))
 }
 
 /// A scheduled eviction from one node. The earliest sorts first.

@@ -51,7 +51,7 @@ pub fn check_data(
     let mut peers = state.peers.values().filter(|peer| peer.suspicion.is_none());
     if let Some(peer) = peers.find(|peer| leader.peer_silence(now, &peer.site).is_none()) {
         let message = alloc::format!(
-            "the data set {unknown} is not known here, and {} has not told yet which ones it has",
+            "the data set {unknown} is not known here, and {} has not reported its data sets yet",
             peer.site
         );
         return Err(Fault::new(FaultCode::Busy, message).with_hint("try again in a moment"));
@@ -132,8 +132,8 @@ pub fn quota_remarks(
     if limit.guaranteed > total {
         let of = limit.class.as_ref().map_or_else(|| "GPUs".into(), ToString::to_string);
         remarks.push(alloc::format!(
-            "{} GPUs are guaranteed to {account}, but this site has {total} {of}: others are stopped \
-             for no more than these",
+            "{} GPUs are guaranteed to {account}, but this site has {total} {of}: preemption can \
+             free at most that many",
             limit.guaranteed
         ));
     }
@@ -144,7 +144,7 @@ pub fn quota_remarks(
     });
     if let Some((gpus, above)) = above.min().filter(|(gpus, _)| limit.guaranteed > *gpus) {
         remarks.push(alloc::format!(
-            "{above} is guaranteed {gpus} GPUs, and {account} is due no more than that"
+            "{above} is guaranteed {gpus} GPUs, which also limits the guarantee of {account}"
         ));
     }
     remarks

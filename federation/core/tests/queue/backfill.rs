@@ -237,7 +237,7 @@ fn forecasts_behind(running: JobSpec) -> Vec<String> {
 
 #[test]
 fn start_behind_a_job_without_a_time_limit_is_reported_as_unknown() {
-    let unknown = "time: nobody knows how long the jobs there will run";
+    let unknown = "time: unknown, because jobs there have no time limit";
     assert_eq!(forecasts_behind(job("acme/a", 1, 1)), [unknown; 3]);
 }
 

@@ -216,7 +216,7 @@ fn large_cpu_job_holds_room_against_small_ones_but_not_against_gpu_jobs() {
     assert_eq!(site.holding([1, 2]), [2]);
     site.finish(100);
     site.poll();
-    assert!(reasons(&mut site, 200)[0].constraint.contains("kept for job_"));
+    assert!(reasons(&mut site, 200)[0].constraint.contains("held for job_"));
     finish_in_turn(&mut site, 101..104);
     assert_eq!(site.holding([1]), [1]);
 }

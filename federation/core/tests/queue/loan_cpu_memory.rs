@@ -50,10 +50,10 @@ fn a_loan_gets_at_most_the_cpu_and_memory_of_its_gpus() {
     assert_eq!(guests(&giga), [2, 5]);
     let reason = why_at_giga(&mut berlin, 3);
     assert!(
-        reason.contains("2 GPUs of a node carry 32000 milli-CPU and 200000 MiB there"),
+        reason.contains("a loan of 2 GPU(s) per node comes with 32000m CPU and 200000 MiB"),
         "{reason}"
     );
-    assert!(reason.ends_with("at most 32000 milli-CPU and 200000 MiB per node"), "{reason}");
+    assert!(reason.ends_with("at most 32000m CPU and 200000 MiB per node"), "{reason}");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn an_exclusive_loan_needs_all_gpus_of_its_nodes() {
         assert!(node.alone.is_some());
     }
     let reason = why_at_giga(&mut berlin, 3);
-    assert!(reason.contains("they have 2, the job asks 1: 2 GPUs per node"), "{reason}");
+    assert!(reason.contains("the nodes have 2, the job asks 1: 2 GPUs per node"), "{reason}");
     giga.finish_guest(2);
     assert!(giga.state.nodes.values().all(|node| node.alone.is_none()));
 }
@@ -185,7 +185,7 @@ fn below_the_version_at_either_side_cpu_and_memory_stay_at_home() {
         exchange(&mut berlin, &mut giga);
         assert_eq!(berlin.holding([2, 3, 4]), [3], "of a home at {home:?} and a host at {host:?}");
         let reason = why_at_giga(&mut berlin, 2);
-        let wanted = if home == old { "from version 7" } else { "its version is older" };
+        let wanted = if home == old { "version 7 of this site" } else { "its version is older" };
         assert!(reason.contains(wanted), "{reason}");
         let site = if home == old { &mut berlin } else { &mut giga };
         let held = site.state.held.values().flat_map(|held| &held.slots);

@@ -117,7 +117,7 @@ fn a_home_uses_a_grant_only_after_verifying_its_proofs() {
     assert_eq!(berlin.holding([2]), [], "and not used");
     assert_eq!(
         why_at_giga(&mut berlin, 2),
-        "4 of 4 GPUs granted there have no proof that holds here"
+        "4 of 4 GPUs granted there have no proof that this site accepts"
     );
     exchange(&mut berlin, &mut giga);
     let both = ["g1", "g2"].map(|node| (node.to_owned(), vec![0, 1]));
@@ -329,7 +329,7 @@ fn a_trusting_home_needs_proofs_only_for_demands() {
     assert_eq!(named(&berlin, 2), runs_on(&giga, 2), "its GPUs are named all the same");
     assert_eq!(
         why_at_giga(&mut berlin, 3),
-        "0 of 4 GPUs there have a proof to show, the job asks 1"
+        "0 of 4 GPUs there have a burn-in proof, the job asks 1"
     );
     // A home that requires proofs requests no GPUs without one.
     let mut paris = proving("berlin", NEW);
@@ -351,9 +351,9 @@ fn below_the_version_at_either_side_a_home_believes_its_host() {
         assert_eq!(berlin.holding([2, 3]), [2], "home {home:?}, host {host:?}");
         assert_eq!(named(&berlin, 2)[0].1, Vec::<u16>::new(), "the host chooses");
         let reason = why_at_giga(&mut berlin, 3);
-        let expected = if home == old { "from version 8" } else { "its version is older" };
-        let expected = if home == old { "a loan carries" } else { expected };
-        assert!(reason.contains(expected) || reason.contains("from version 8"), "{reason}");
+        let expected = if home == old { "needs version 8" } else { "its version is older" };
+        let expected = if home == old { "requesting " } else { expected };
+        assert!(reason.contains(expected) || reason.contains("needs version 8"), "{reason}");
         let slots = berlin.state.held.values().flat_map(|held| &held.slots);
         assert!(slots.into_iter().all(|slot| slot.which.is_empty()));
         assert!(!berlin.state.peers.values().any(|peer| peer.shows));

@@ -126,8 +126,8 @@ fn an_impossible_reservation_is_refused_with_numbers() {
     assert_eq!(fault.code, FaultCode::Unplaceable);
     assert_eq!(
         fault.message,
-        "6 GPUs cannot be reserved then: of 8 here 4 can: 2 are on nodes with jobs that may run \
-         into it, 2 are reserved in that time"
+        "cannot reserve 6 GPUs for that time: of the site's 8, 4 are available: 2 are on nodes with \
+         jobs that may still run at the start, 2 are reserved in that time"
     );
     let beside = CreateReservation { beside_jobs: true, ..ask(&site, "second", 6, 50..90) };
     assert_eq!(chosen(&site, beside).unwrap().nodes.len(), 3);

@@ -90,8 +90,11 @@ fn a_job_on_a_silent_node_reports_when_it_restarts() {
             Reply::Done
         );
         let (constraint, change) = site.why_at(1, "berlin");
-        assert!(constraint.starts_with("its node n1 has not been heard"), "{constraint}");
-        assert_eq!(change, format!("the link; else it begins anew elsewhere in {left}"));
+        assert!(constraint.starts_with("its node n1 has not reported"), "{constraint}");
+        assert_eq!(
+            change,
+            format!("a working link; otherwise the job restarts elsewhere in {left}")
+        );
     }
 }
 
@@ -168,7 +171,7 @@ fn a_job_that_fits_no_node_is_refused_with_the_constraint_that_binds() {
     assert!(could_ever_run(&site.state, &mut site.leader, &asks(with_memory(24_105))));
     let explanation = site.refuses(&asks(with_memory(921_600)));
     assert!(
-        explanation[0].ends_with("921600 MiB (n1 is silent; what it last told counts)"),
+        explanation[0].ends_with("921600 MiB (n1 is silent; its last report is used)"),
         "{explanation:?}"
     );
 }
@@ -189,7 +192,7 @@ fn nodes_that_are_not_in_use_are_named_as_such() {
     let class: GpuClass = "b200".parse().unwrap();
     let (constraint, _) =
         site.waits_for(2, JobSpec { gpu_classes: vec![class], ..job("acme", 1, 1) });
-    assert_eq!(constraint, "of 2 of its nodes that would do, 1 is drained, 1 is silent");
+    assert_eq!(constraint, "of 2 of its suitable nodes, 1 is drained, 1 is silent");
 }
 
 #[test]
@@ -221,7 +224,7 @@ fn a_time_limit_that_allows_backfill_is_suggested() {
         site.now += 1_000;
     }
     let (constraint, change) = site.waits_for(3, job("acme", 1, 1));
-    assert!(constraint.starts_with("its free nodes are kept for job_"), "{constraint}");
+    assert!(constraint.starts_with("its free nodes are held for job_"), "{constraint}");
     let limit: u64 = change
         .trim_start_matches("spec.time.limit of ")
         .split('s')

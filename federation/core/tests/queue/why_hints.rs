@@ -24,7 +24,7 @@ impl Site {
     fn follow_hint(&mut self, id: u128, change: &str) {
         for step in change.split("; then ") {
             let first = step.split(", or ").next().unwrap();
-            for part in first.split(" and `").flat_map(|it| it.split(" and a word")) {
+            for part in first.split(" and `").flat_map(|it| it.split(" and contact with")) {
                 self.follow_step(id, part.trim_matches('`'));
             }
             for _ in 0..4 {
@@ -71,9 +71,9 @@ impl Site {
             let time_limit = Millis(count.parse::<u64>().unwrap() * unit * 1_000);
             let set = SetTimeLimit { jobs: vec![JobId(id)], time_limit };
             assert_eq!(self.apply(Command::SetTimeLimit(set)), Reply::Done);
-        } else if hint.ends_with("in order again: its disk is full") {
+        } else if hint.starts_with("a repair of ") && hint.ends_with(": its disk is full") {
             let mark = MarkNode {
-                node: node(words[0]),
+                node: node(words[3].trim_end_matches(':')),
                 incarnation: Incarnation(1),
                 trouble: None,
                 at: None,
@@ -156,7 +156,7 @@ fn the_jobs_that_hold_the_gpus_are_named() {
     site.submit(2, of("b200", 1, 2));
     site.poll();
     let expected = (
-        "no node has 7 GPUs of b200 free; 5 of 8 GPUs of b200 that would do are free",
+        "no node has 7 GPUs of b200 free; 5 of 8 GPUs of b200 that match the job are free",
         "the end of job_2, or spec.resources.gpus.count of 5",
     );
     site.clone().waits_until(3, of("b200", 1, 7), expected);
@@ -188,8 +188,8 @@ fn a_guest_holds_its_gpus_until_it_ends() {
         giga.poll();
         giga.why_at(10, "giga")
     };
-    let expected =
-        "no node has 8 GPUs free; 7 of 8 GPUs that would do are free; a guest of berlin uses 1";
+    let expected = "no node has 8 GPUs free; 7 of 8 GPUs that match the job are free; a guest of \
+        berlin uses 1";
     assert_eq!(constraint, expected);
     let lease = giga.state.leases.values().next().unwrap().clone();
     let expected = format!("the end of {} of berlin, or spec.resources.gpus.count of 7", lease.job);
@@ -272,7 +272,7 @@ fn unusable_nodes_are_named_with_their_remedy() {
         trouble,
         at: None,
     }));
-    let expected = ("all of its nodes are unsound", "n1 in order again: its disk is full");
+    let expected = ("all of its nodes are unsound", "a repair of n1: its disk is full");
     site.waits_until(1, job("acme", 1, 1), expected);
 }
 
@@ -292,7 +292,7 @@ fn only_competing_jobs_are_listed_as_ahead() {
     let (constraint, change) = site.waits_for(6, of("b200", 1, 1));
     assert_eq!(
         constraint,
-        "no node has 1 GPU of b200 free; 0 of 2 GPUs of b200 that would do are free"
+        "no node has 1 GPU of b200 free; 0 of 2 GPUs of b200 that match the job are free"
     );
     assert_eq!(short(&change), "the end of job_1; then the end of job_5");
     site.follow_hint(6, &change);
@@ -304,7 +304,7 @@ fn a_demand_that_declared_gpus_can_never_meet_is_refused() {
     let mut site = proving("berlin", ClusterVersion::ENDINGS);
     site.apply(Command::SetTrust(SetTrust { trust: Trust::Declared }));
     site.add_node("n1", "b200", 2);
-    let never = "its GPUs were only declared: nothing can burn them in, so they never have a proof";
+    let never = "its GPUs come from --declare, so they cannot be tested and have no burn-in proof";
     let spec = demands(1, 1, BurnInTier::T3, 24);
     assert_eq!(site.refuses(&spec), [format!("berlin: {never}")]);
     let reason = site.waits_for(1, spec);
@@ -349,10 +349,7 @@ fn a_refusal_names_the_nodes_that_it_applies_to() {
             together(TopologyLevel::Rack),
             "rack-local: the job asks 2 nodes with 4 GPUs in one rack, and none has more than 1",
         ),
-        (
-            together(TopologyLevel::Domain),
-            "no node that would do says in which NVLink domain it stands",
-        ),
+        (together(TopologyLevel::Domain), "no suitable node reports its NVLink domain"),
     ];
     for (spec, expected) in cases {
         assert_eq!(site.refuses(&spec), [format!("berlin: {expected}")]);
@@ -460,7 +457,7 @@ proptest! {
             }
             let (constraint, change) = site.why_at(id, "berlin");
             // The hint does not list all obstacles.
-            if change.ends_with("more of that kind") {
+            if change.ends_with("further such changes") {
                 continue;
             }
             let mut after = site.clone();
@@ -500,7 +497,7 @@ proptest! {
             }
             let (constraint, change) = giga.why_at(id, "giga");
             // Too large for this site; the other site has not reported its capacity.
-            if change.starts_with("at most") || change.ends_with("more of that kind") {
+            if change.starts_with("at most") || change.ends_with("further such changes") {
                 continue;
             }
             let mut after = giga.clone();

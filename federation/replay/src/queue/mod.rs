@@ -86,9 +86,7 @@ pub struct QueueQuestion<'a> {
 pub enum QuestionError {
     #[error("there is no cluster `{name}`; there are: {has}")]
     NoCluster { name: String, has: String },
-    #[error(
-        "no job of GPUs was submitted {window}; the first came at {first} s, the last at {last} s"
-    )]
+    #[error("no GPU job was submitted {window}; the first came at {first} s, the last at {last} s")]
     NoJobs { window: String, first: u64, last: u64 },
     #[error("column `gpus`: a gang of {gpus} GPUs is larger than the cluster, which has {most}")]
     TooLarge { line: u64, gpus: u32, most: u64 },

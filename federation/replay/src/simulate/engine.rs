@@ -360,7 +360,7 @@ impl<'a> SimulatedWorld<'a> {
                 }
             }
         }
-        Err(SimulateError::Internal("sites and their peers do not come to rest"))
+        Err(SimulateError::Internal("the sites' exchanges do not converge"))
     }
 
     /// Sends one report from a host to a home, and the home's orders back.

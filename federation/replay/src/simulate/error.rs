@@ -45,6 +45,6 @@ pub enum SimulateError {
     Refused(String),
     #[error("after {at_s} s an invariant of {site} does not hold: {detail}")]
     Broken { site: String, at_s: u64, detail: String },
-    #[error("the simulation is wrong in itself: {0}")]
+    #[error("internal error of the simulation: {0}")]
     Internal(&'static str),
 }

@@ -30,7 +30,11 @@ impl Scenario {
             let known: BTreeSet<&str> =
                 source.rows.iter().map(|row| tenant_of(row).as_str()).collect();
             for name in source.filter.of.iter().filter(|name| !known.contains(name.as_str())) {
-                notes.push(format!("no job of {} is of `{name}`{}", source.path, listing(&known)));
+                notes.push(format!(
+                    "no job of {} belongs to `{name}`{}",
+                    source.path,
+                    listing(&known)
+                ));
             }
         }
         notes
@@ -42,7 +46,7 @@ impl Scenario {
         for (name, _) in &self.policy.quotas {
             if tenants.find(name).is_none() {
                 let known = listing(&tenants.labels().collect());
-                notes.push(format!("a quota names `{name}`, but no job is of it{known}"));
+                notes.push(format!("a quota names `{name}`, but no job belongs to it{known}"));
             }
         }
         notes

@@ -58,7 +58,7 @@ impl FromStr for Amount {
             .map_err(|_| format!("`{text}` is neither a number of GPUs nor a percentage"))?;
         match (is_percent, number) {
             (true, 0..=100) => Ok(Self::Percent(number)),
-            (true, _) => Err(format!("`{text}` is more than all")),
+            (true, _) => Err(format!("`{text}` is more than 100%")),
             (false, _) => Ok(Self::Gpus(number)),
         }
     }

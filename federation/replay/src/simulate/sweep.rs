@@ -255,7 +255,9 @@ impl FromStr for Sweep {
                 (Value::Gpus(from), Value::Gpus(to)) if from < to => {
                     Ok(Self { knob, values: Values::Between(from, to) })
                 }
-                (Value::Gpus(_), Value::Gpus(_)) => Err("the range has its end first".to_owned()),
+                (Value::Gpus(_), Value::Gpus(_)) => {
+                    Err("the range ends before it begins".to_owned())
+                }
                 (Value::Gpus(_) | Value::Factor(_) | Value::Span(_), _) => {
                     Err("only numbers of GPUs have a range; name the values".to_owned())
                 }
@@ -281,7 +283,7 @@ fn parse_span(text: &str) -> Result<Millis, String> {
             return Ok(Millis(span));
         }
     }
-    Err(format!("`{text}` is not a span: write it as `30s`, `10m`, `1h` or `2d`"))
+    Err(format!("`{text}` is not a duration: write it as `30s`, `10m`, `1h` or `2d`"))
 }
 
 impl FromStr for Goal {

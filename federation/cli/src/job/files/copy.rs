@@ -136,7 +136,8 @@ impl Copier {
         let sent = files.outputs.iter().chain(files.checkpoint.iter().map(|it| &it.path));
         let sent: Vec<&str> = sent.map(|path| shown(path)).collect();
         if sent.is_empty() {
-            let failure = Failure::new(FaultCode::NotFound, format!("{text} sends no files home"));
+            let failure =
+                Failure::new(FaultCode::NotFound, format!("{text} has no outputs to copy"));
             return Err(
                 failure.with_hint("name them in `spec.outputs`, or with `job run --outputs`")
             );
@@ -206,7 +207,8 @@ impl Copier {
             && !view.checkpoints.is_empty()
         {
             note(&format!(
-                "warning: `{}` may hold half a save; --checkpoint copies the last complete one",
+                "warning: `{}` may contain an incomplete checkpoint; --checkpoint copies the last \
+                 complete one",
                 shown(path)
             ));
         }
@@ -262,8 +264,10 @@ impl Copier {
             return Ok(CopySource { parts: last.parts.clone(), what: LAST_CHECKPOINT, note });
         }
         if !self.is_output {
-            let failure =
-                Failure::new(FaultCode::NotFound, format!("no checkpoint of {name} is at home"));
+            let failure = Failure::new(
+                FaultCode::NotFound,
+                format!("no checkpoint of {name} has reached this site"),
+            );
             return Err(failure.with_hint(view.checkpoint_note.clone()));
         }
         if view.result_state == ResultState::Expected && !view.snapshot_note.is_empty() {

@@ -73,7 +73,7 @@ pub(crate) fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
         let text = format!("{label}{} of attempt {epoch} ({})", moment(*saved_at), size(parts));
         rows.push(("Last checkpoint", text));
         if !note.is_empty() {
-            rows.push(("Left out of it", note.clone()));
+            rows.push(("Not in checkpoint", note.clone()));
         }
     }
     if !view.checkpoint_note.is_empty() {

@@ -77,7 +77,8 @@ impl PendingUploads {
         let message = format!(
             "an upload of more than {bytes_max} or {UNCONFIRMED_FILES_MAX} files needs --yes"
         );
-        Err(Failure::usage(message).with_hint("name what the job does not need in .spillwayignore"))
+        Err(Failure::usage(message)
+            .with_hint("exclude files that the job does not need in .spillwayignore"))
     }
 
     /// Uploads the folders, and records them in the jobs. The site checks each job first.

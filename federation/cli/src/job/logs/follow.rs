@@ -274,13 +274,13 @@ impl Outage {
             let patience = if is_past { REST_SPAN_SHORT } else { self.rest };
             let since = (*reader.missing_since.get_or_insert(now)).max(self.site_back_at);
             if failure.code() == Some(FaultCode::NotFound) || now.since(since) >= patience {
-                self.missing.push(format!("{reader} cannot be had: {}", failure.message()));
+                self.missing.push(format!("cannot read {reader}: {}", failure.message()));
                 return true;
             }
         }
         let since = *self.since.get_or_insert(now);
         if now.since(since) >= PATIENCE_SPAN && !self.is_reported {
-            note(&format!("the output cannot be had yet: {}", failure.message()));
+            note(&format!("the output is not available yet: {}", failure.message()));
             self.is_reported = true;
         }
         reader.pause = RETRY_SPAN;

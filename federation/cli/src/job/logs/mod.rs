@@ -151,7 +151,7 @@ async fn print_all(client: &mut Client, readers: Vec<LogReader>, epoch: Epoch) -
     let mut silent = BTreeSet::new();
     for mut reader in readers {
         if silent.contains(&reader.node_rank()) {
-            note(&format!("{reader} cannot be had either"));
+            note(&format!("cannot read {reader} either"));
             continue;
         }
         loop {
@@ -165,7 +165,7 @@ async fn print_all(client: &mut Client, readers: Vec<LogReader>, epoch: Epoch) -
                         silent.insert(reader.node_rank());
                     }
                     if missing.is_some() {
-                        note(&format!("{reader} cannot be had: {}", failure.message()));
+                        note(&format!("cannot read {reader}: {}", failure.message()));
                     }
                     missing.get_or_insert(failure);
                     break;
@@ -185,7 +185,7 @@ async fn print_last_errors(client: &mut Client, job: &JobView, rank: u32, lines:
         let source = Source { job: job.id, node_rank, task, stream: LogStream::Stderr };
         let reader = LogReader::new(source, Sink::Stderr, Some(rank), Some(lines));
         if let Err(failure) = print_all(client, vec![reader], job.epoch).await {
-            note(&format!("stderr of task {rank} cannot be had: {}", failure.message()));
+            note(&format!("cannot read stderr of task {rank}: {}", failure.message()));
         }
     }
 }
@@ -201,7 +201,7 @@ fn one_of(jobs: Vec<JobView>, index: Option<u32>, text: &str) -> Outcome<JobView
             Err(failure.with_hint("choose one with --index N"))
         }
         (None, _) => {
-            let message = format!("`{text}` has no job of that index");
+            let message = format!("`{text}` has no element with that index");
             Err(Failure::new(FaultCode::NotFound, message))
         }
     }

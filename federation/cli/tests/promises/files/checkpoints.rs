@@ -299,7 +299,7 @@ fn the_successor_of_a_job_that_was_killed_in_a_save_reads_its_last_complete_chec
     assert_eq!(fetch(&site, "second:ckpt/model"), "good\n");
 
     let copy = ["job", "cp", "first:ckpt/model", &world.text("model")];
-    assert!(site.run(&copy).err.contains("may hold half a save"));
+    assert!(site.run(&copy).err.contains("may contain an incomplete checkpoint"));
     site.run_with_retries(&[&copy[..], &["--checkpoint"]].concat());
     assert_eq!(fs::read_to_string(world.path("model")).unwrap(), "good\n");
 }

@@ -38,7 +38,7 @@ pub(super) fn unknown_node(state: &State, node: &NodeId) -> Fault {
         return fault.with_hint("if the agent does not adopt the new name by itself, upgrade it");
     }
     let fault = Fault::new(FaultCode::NotFound, format!("node {node} is not enrolled here"));
-    fault.with_hint("if it was taken out, enrol it again: a fresh token, an empty directory")
+    fault.with_hint("if it was removed, enrol it again with a new token and an empty directory")
 }
 
 pub(super) fn suspect(state: &State, node: &Node, at: Timestamp) -> Command {

@@ -49,13 +49,15 @@ pub(super) fn check(
     let (message, hint) = if is_elsewhere {
         (
             format!("node {name} runs jobs at {}, and this agent is at {here}", node.address),
-            "it takes over when the leases there are over, or at once after `federation node fence` if the other is off; \
-             enrol it under a name of its own if both are to stay",
+            "this agent takes over when those leases expire, or at once after `federation node \
+             fence` if the other machine is off; to keep both machines, enrol this one under \
+             another name",
         )
     } else {
         (
-            format!("node {name} runs jobs, and its agent was heard a moment ago"),
-            "it takes over when that one is silent; if there are two machines, enrol each under a name of its own",
+            format!("node {name} runs jobs, and its agent reported a moment ago"),
+            "this agent takes over when the other stops reporting; if there are two machines, \
+             enrol each under its own name",
         )
     };
     Err(Fault::new(FaultCode::Busy, message).with_hint(hint))

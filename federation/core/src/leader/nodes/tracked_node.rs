@@ -102,8 +102,8 @@ impl TrackedNode {
         } else if self.process > 0 && report.process > 0 && self.process != report.process {
             let node = &report.node;
             let message = format!("another agent of {node} runs with a copy of its directory");
-            let hint = "enrol this machine by itself: a fresh token, an empty directory. Is there no \
-                        other, since the directory came back from a backup? Start the agent again";
+            let hint = "enrol this machine with a new token and an empty directory. If there is \
+                no other agent and the directory was restored from a backup, restart the agent";
             return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
         }
         Ok(())

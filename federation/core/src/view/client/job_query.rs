@@ -183,7 +183,8 @@ impl<'a> JobQuery<'a> {
 
 /// The error for a text that is the name of one job and begins the id of another.
 pub(crate) fn name_and_prefix(text: &str, named: JobId, other: JobId) -> Fault {
-    let message = alloc::format!("`{text}` is the name of {named} and the beginning of {other}");
+    let message =
+        alloc::format!("`{text}` is both the name of {named} and an id prefix of {other}");
     Fault::new(FaultCode::Conflict, message).with_hint("name the job by its whole id")
 }
 
@@ -290,7 +291,7 @@ fn by_id<'a>(state: &'a State, query: JobQuery<'_>) -> Result<Option<&'a Job>, F
     }
     let shown = found.take(CANDIDATES_SHOWN);
     let shown: Vec<String> = shown.map(|job| alloc::format!("{}", job.id)).collect();
-    let message = alloc::format!("`{text}` is the beginning of {count} jobs");
+    let message = alloc::format!("`{text}` is an id prefix of {count} jobs");
     let hint = alloc::format!("give more of the id: {}", shown.join(", "));
     Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }
@@ -336,7 +337,7 @@ fn by_name(state: &State, query: JobQuery<'_>, at: Timestamp) -> Result<Option<V
         }
         None if elements > 0 => {
             let (message, hint) = match elements {
-                1 => (alloc::format!("`{name}` is no array"), alloc::format!("write `{name}`")),
+                1 => (alloc::format!("`{name}` is not an array"), alloc::format!("write `{name}`")),
                 _ => (
                     alloc::format!("the array `{name}` has no such element"),
                     alloc::format!("its elements are `{name}[0]` to `{name}[{}]`", elements - 1),

@@ -18,7 +18,7 @@ use crate::state::{Node, State};
 /// `nodes` are in service, and enough of them have the CPU and memory that the job asks for.
 pub(super) fn why(state: &State, at: Timestamp, spec: &JobSpec, nodes: &[&Node]) -> Hint {
     let Err(rule) = feasible_nodes(spec, nodes, NodeView::After(state, &BTreeSet::new())) else {
-        return Hint::last(Reason::new("no place was found for it", ""));
+        return Hint::last(Reason::new("no node can take the job now", ""));
     };
     let constraint = messages::not_met_now(&rule, spec) + &kept_for_gpus(state, spec, nodes);
     if let Some(leases) = blocking_leases::find(state, spec, nodes, &[]) {

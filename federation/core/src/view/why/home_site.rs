@@ -56,7 +56,8 @@ impl Hint {
 /// start. The job's policy must allow the home site.
 pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Reason {
     if state.recovering.is_some() {
-        let constraint = "it was restored from a backup, and what ran before may still run";
+        let constraint =
+            "the site was restored from a backup, and earlier jobs may still be running";
         return Reason::new(constraint, "time; see `federation doctor`");
     }
     let mut view = state.clone();
@@ -81,14 +82,14 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         }
         let Some(after) = after else { break };
         if step == HINTS_MAX {
-            changes.push("more of that kind".into());
+            changes.push("further such changes".into());
         }
         view = after;
     }
     leader.settle(state);
     match constraint {
         Some(constraint) => Reason::new(constraint, changes.join("; then ")),
-        None => Reason::new("fits; the next plan takes it", ""),
+        None => Reason::new("fits; it starts in the next scheduling cycle", ""),
     }
 }
 
@@ -244,12 +245,13 @@ fn behind_other_jobs(state: &State, leader: &mut Leader, now: Instant, job: &Job
     });
     let others: Vec<JobId> = in_the_way.map(|assignment| assignment.job).collect();
     if others.is_empty() {
-        let constraint = "more jobs wait than one plan looks at, and its turn is yet to come";
+        let constraint = "more jobs are queued than one scheduling cycle considers, and this one \
+            is further back";
         return Some(Hint::last(Reason::new(constraint, "time")));
     }
     let names = list(&others);
-    let has = if others.len() == 1 { "has its turn" } else { "have their turns" };
-    let constraint = format!("{names} {has} before it, and what is free goes there");
+    let has = if others.len() == 1 { "is ahead" } else { "are ahead" };
+    let constraint = format!("{names} {has} of it in the queue, and free GPUs go there first");
     let reason = Reason::new(constraint, format!("the end of {names}"));
     Some(Hint::new(reason, without_jobs(state, &others, leader.wall())))
 }
@@ -295,7 +297,7 @@ fn held_nodes(
     holder: JobId,
     time_limit: Option<Millis>,
 ) -> Hint {
-    let constraint = format!("its free nodes are kept for {holder}, which has its turn first");
+    let constraint = format!("its free nodes are held for {holder}, which is ahead in the queue");
     let Some(limit) = time_limit else {
         let reason = Reason::new(constraint, format!("the end of {holder}"));
         return Hint::new(reason, without_jobs(state, &[holder], at));
@@ -333,7 +335,7 @@ fn closed_classes(state: &State, leader: &mut Leader, job: &Job, closed: &[GpuCl
         .filter(|class| capacity.could_hold_on(spec, class) && capacity.free(class) >= spec.gpus())
         .find_map(|class| check(state, &Charge::new(job, spec, Some(class.clone()))).err());
     let Some(limit) = limit else {
-        let constraint = "quota: its account may hold no more of a class that has room";
+        let constraint = "quota: its account is at its limit for every GPU class that has room";
         return Hint::last(Reason::new(constraint, ""));
     };
     let others: Vec<String> = capacity
@@ -341,7 +343,7 @@ fn closed_classes(state: &State, leader: &mut Leader, job: &Job, closed: &[GpuCl
         .filter(|class| !closed.contains(class) && fits::class_will_do(spec, class))
         .map(|class| match capacity.free(class).0 {
             0 => format!("no {class} is free"),
-            free => format!("{free} {class} are free, which is no room for it"),
+            free => format!("{free} {class} are free, but the job does not fit on them"),
         })
         .collect();
     let mut hint = over_quota(state, &limit, spec);

@@ -28,7 +28,10 @@ pub(super) fn leaving_guests(state: &State, at: Timestamp, job: &Job) -> Option<
         Some(end) => format!("time: it starts in at most {}", span(end.since(at))),
         None => "their end".into(),
     };
-    Some(QueueWhy { constraint: format!("guests are leaving for it: {}", list(&names)), change })
+    Some(QueueWhy {
+        constraint: format!("jobs of peers are being stopped for it: {}", list(&names)),
+        change,
+    })
 }
 
 /// The guests on GPUs that the job could use, and that its site may not recall now.

@@ -213,7 +213,7 @@ fn largest_node(has: &str, asked: &str, spec: &JobSpec) -> String {
     let has_other_rules = spec.gpus_per_node.0 > 1
         || spec.needs.attributes.len() > usize::from(spec.is_cpu_only())
         || !spec.gpu_classes.is_empty();
-    let which = if has_other_rules { " that would do otherwise" } else { "" };
+    let which = if has_other_rules { " that meets the other requirements" } else { "" };
     format!("the largest node{which} has {has}, the job asks {asked}")
 }
 
@@ -255,8 +255,8 @@ pub(super) fn never_met(rule: &UnmetRule, spec: &JobSpec) -> Reason {
         UnmetRule::Gpus { nodes: 0, most, is_mixed } => node_too_small(*most, *is_mixed, spec),
         UnmetRule::Gpus { nodes, .. } => too_few(*nodes, &each(spec), spec),
         UnmetRule::Proof { .. } => Reason::new(
-            "its GPUs were only declared: nothing can burn them in, so they never have a proof",
-            "no spec.health, or agents that find GPUs by their driver",
+            "its GPUs come from --declare, so they cannot be tested and have no burn-in proof",
+            "no spec.health, or agents that detect their GPUs through the driver",
         ),
         UnmetRule::Alone { nodes } => too_few(*nodes, "no other job", spec),
         UnmetRule::CpuMilli { nodes: 0, most } => {
@@ -295,7 +295,7 @@ fn group_too_small(topology: TopologyLevel, largest: u32, wanted: u32, spec: &Jo
     let (level, field) = level(topology);
     let prefer = format!("`{field}: prefer`");
     if largest == 0 {
-        let constraint = format!("no node that would do says in which {level} it stands");
+        let constraint = format!("no suitable node reports its {level}");
         return Reason::new(constraint, format!("{prefer}, or agents with --topology"));
     }
     let each = each(spec);

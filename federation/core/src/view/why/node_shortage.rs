@@ -75,16 +75,16 @@ pub(super) fn never(state: &State, spec: &JobSpec, rule: &UnmetRule) -> Reason {
     silent.retain(|node| node.suspicion.is_some());
     match silent.as_slice() {
         [] => {}
-        [one] => constraint += &format!(" ({} is silent; what it last told counts)", one.id),
+        [one] => constraint += &format!(" ({} is silent; its last report is used)", one.id),
         several => {
             let nodes = messages::nodes(u32::try_from(several.len()).unwrap_or(u32::MAX));
-            constraint += &format!(" ({nodes} are silent; what they last told counts)");
+            constraint += &format!(" ({nodes} are silent; their last reports are used)");
         }
     }
     let unregistered =
         state.nodes.values().filter(|node| node.incarnation == Incarnation(0)).count();
     if unregistered > 0 {
-        constraint += &format!("; {unregistered} more have not told yet what they have");
+        constraint += &format!("; {unregistered} more have not reported their resources yet");
     }
     Reason { constraint, change }
 }
@@ -110,7 +110,7 @@ fn feasible_in_service<'a>(state: &'a State, spec: &JobSpec) -> Result<Vec<&'a N
 /// The job would fit if idle granted GPUs counted as free.
 fn waits_for_reclaim(state: &State) -> Hint {
     if state.grants.is_empty() {
-        return Hint::last(Reason::new("no place was found for it", ""));
+        return Hint::last(Reason::new("no node can take the job now", ""));
     }
     let after =
         if state.version >= reclaim::SINCE { reclaim::without_idle(state) } else { state.clone() };
@@ -202,7 +202,8 @@ fn describe_use(state: &State, spec: &JobSpec, nodes: &[&Node], with_free: bool)
     let mut text = String::new();
     if with_free {
         let are = if free == 1 { "is" } else { "are" };
-        text += &format!("; {free} of {} that would do {are} free", messages::gpus(total, spec));
+        text +=
+            &format!("; {free} of {} that match the job {are} free", messages::gpus(total, spec));
     }
     for (home, gpus) in guests {
         text += &match gpus {
@@ -224,7 +225,7 @@ fn too_few_in_service(state: &State, spec: &JobSpec, all: &[&Node], suitable: &[
     for node in &degraded {
         *counts.entry(node.cause).or_default() += 1;
     }
-    let which = if suitable.len() == all.len() { "its nodes" } else { "its nodes that would do" };
+    let which = if suitable.len() == all.len() { "its nodes" } else { "its suitable nodes" };
     let mut parts = Vec::new();
     for cause in DegradedBy::ALL {
         if let Some(&count) = counts.get(&cause) {
@@ -237,7 +238,7 @@ fn too_few_in_service(state: &State, spec: &JobSpec, all: &[&Node], suitable: &[
         None => format!("of {} of {which}, {}", suitable.len(), parts.join(", ")),
     };
     let Some(needed) = nodes_to_restore(state, spec, degraded) else {
-        return Hint::last(Reason::new(constraint, "more of them in use"));
+        return Hint::last(Reason::new(constraint, "more of them in service"));
     };
     let remedies: Vec<String> = needed.iter().map(DegradedNode::remedy).collect();
     Hint::new(Reason::new(constraint, remedies.join(" and ")), with_restored(state, &needed))
@@ -304,12 +305,12 @@ impl DegradedNode<'_> {
         match self.cause {
             DegradedBy::Drain => format!("`federation node drain {id} --undo`"),
             DegradedBy::Silence if trouble.is_some() => {
-                format!("the agent of {id}, which was stopped")
+                format!("a start of the agent of {id}, which was stopped")
             }
-            DegradedBy::Silence => format!("a word of the agent of {id}"),
+            DegradedBy::Silence => format!("contact with the agent of {id}"),
             DegradedBy::Trouble => {
                 let why = trouble.as_ref().map_or("", |trouble| trouble.why.as_str());
-                format!("{id} in order again: {why}")
+                format!("a repair of {id}: {why}")
             }
             DegradedBy::BurnIn => format!("the end of the burn-ins on {id}"),
             DegradedBy::UnfitGpus => {

@@ -34,7 +34,7 @@ pub(super) fn why(capacity: &[ClassCapacity], spec: &JobSpec) -> Reason {
     let total: u32 = fitting.iter().map(|it| it.total.0).sum();
     let ask = format!("{} x {} GPUs", spec.nodes, spec.gpus_per_node);
     if total < spec.gpus().0 {
-        let constraint = format!("has {total} GPUs that would do, the job asks {ask}");
+        let constraint = format!("has {total} suitable GPUs, the job asks {ask}");
         return Reason::new(constraint, format!("{} more GPUs", spec.gpus().0 - total));
     }
     let change = match spec.gpus().0.saturating_sub(free) {
@@ -74,20 +74,22 @@ fn too_little_cpu_or_memory(fitting: &[&ClassCapacity], spec: &JobSpec) -> Reaso
     if needs.exclusive && cpu >= needs.cpu_milli && memory >= needs.memory_mib {
         let size = fitting.iter().map(|it| it.node_gpus_max).max().unwrap_or_default();
         let constraint = format!(
-            "a loan has nodes for itself with all their GPUs: they have {size}, the job asks {gpus}"
+            "an exclusive job must borrow all GPUs of a node: the nodes have {size}, the job asks \
+             {gpus}"
         );
         return Reason::new(constraint, format!("{size} GPUs per node"));
     }
     if cpu == 0 && memory == 0 {
         return Reason::new(
-            "its loans carry GPUs alone: its version is older, or its nodes do not say",
-            "no CPU and no memory asked for",
+            "it lends GPUs without CPUs or memory: its version is older, or its nodes do not \
+             report them",
+            "a job that requests no CPUs and no memory",
         );
     }
     let constraint = format!(
-        "{gpus} GPUs of a node carry {cpu} milli-CPU and {memory} MiB there, the job asks {} milli-CPU \
-         and {} MiB",
+        "a loan of {gpus} GPU(s) per node comes with {cpu}m CPU and {memory} MiB, the job asks \
+         {}m CPU and {} MiB",
         needs.cpu_milli, needs.memory_mib
     );
-    Reason::new(constraint, format!("at most {cpu} milli-CPU and {memory} MiB per node"))
+    Reason::new(constraint, format!("at most {cpu}m CPU and {memory} MiB per node"))
 }

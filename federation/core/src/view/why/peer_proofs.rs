@@ -24,15 +24,16 @@ pub(super) fn why(
         return None;
     }
     if !peer_proofs::are_shown(state, &peer.site) {
-        let constraint = "it shows no proofs of its GPUs: its version is older";
+        let constraint = "it reports no burn-in proofs for its GPUs: its version is older";
         return Some(Reason::new(constraint, "no spec.health, or version 8 there"));
     }
     let asked = spec.gpus();
     let UnprovenGpus { lacking, free } = unproven_in_grants(state, spec, peer, at);
     if lacking > 0 && free - lacking < asked.0 {
         let proof = need.map_or_else(|| "proof".into(), proof);
-        let constraint =
-            format!("{lacking} of {free} GPUs granted there have no {proof} that holds here");
+        let constraint = format!(
+            "{lacking} of {free} GPUs granted there have no {proof} that this site accepts"
+        );
         return Some(Reason::new(constraint, "burn-ins there, or another spec.health"));
     }
     let mut classes = capacity.iter().filter(|it| fits::class_will_do(spec, &it.class));
@@ -42,7 +43,7 @@ pub(super) fn why(
         return None;
     }
     let constraint =
-        format!("{proven} of {total} GPUs there have a proof to show, the job asks {asked}");
+        format!("{proven} of {total} GPUs there have a burn-in proof, the job asks {asked}");
     Some(Reason::new(constraint, "burn-ins there"))
 }
 

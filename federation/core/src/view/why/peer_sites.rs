@@ -84,10 +84,10 @@ fn not_considered(
     }
     if peer.suspicion.is_some() {
         let constraint = match leader.peer_silence(now, &peer.site) {
-            Some(silence) => format!("not heard for {} s", silence.0 / 1_000),
+            Some(silence) => format!("unreachable for {} s", silence.0 / 1_000),
             None => "not heard".into(),
         };
-        return Some(Reason::new(constraint, "the link to it"));
+        return Some(Reason::new(constraint, "a working link to it"));
     }
     let has_reported = !leader.peer_capacity(&peer.site).is_empty();
     (!has_reported)
@@ -135,8 +135,8 @@ fn not_chosen(
     }
     pause.unwrap_or_else(|| {
         Reason::new(
-            "has room; no grant covers the job yet",
-            "a grant, which it is being asked for; its lend rules may be against it",
+            "has room, but has not granted GPUs for the job yet",
+            "a grant, which has been requested; its lend rules may refuse it",
         )
     })
 }
@@ -144,7 +144,7 @@ fn not_chosen(
 fn waits_at_home(timer: &SpillTimer, candidate: &SiteCandidate) -> Reason {
     let left = span(timer.remaining());
     let waits = format!(
-        "it waits {} at home first, and has for {}",
+        "it waits {} at home first, and has waited {}",
         span(timer.patience),
         span(timer.waited)
     );
@@ -162,7 +162,10 @@ fn no_room(spec: &JobSpec, candidate: &SiteCandidate, status: Option<&PeerStatus
     let each = spec.gpus_per_node;
     let class = &candidate.class;
     let Some(forecast) = status.and_then(|status| status.outlook_of(class)) else {
-        return Reason::new(format!("has not {} {class} free", spec.gpus()), "more free GPUs");
+        return Reason::new(
+            format!("does not have {} {class} free", spec.gpus()),
+            "more free GPUs",
+        );
     };
     let nodes = nodes_with(forecast, each);
     let wait = match wait_for(forecast, spec.nodes) {

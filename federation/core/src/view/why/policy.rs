@@ -62,22 +62,22 @@ fn unsupported_by_loans(state: &State, spec: &JobSpec) -> Reason {
     let needs = &spec.needs;
     if needs.gpu_milli > 0 {
         return Reason::new(
-            "the job asks for a part of a GPU, which no loan carries",
+            "the job asks for a fraction of a GPU, and only whole GPUs are lent",
             "whole GPUs",
         );
     }
     if needs.proof.is_some() {
         return Reason::new(
-            "a loan demands proofs from version 8 of this site on",
+            "requiring burn-in proofs at a peer needs version 8 of this site",
             "federation upgrade finalize, or no spec.health",
         );
     }
     let constraint = if needs.exclusive {
-        "a loan has nodes for itself from version 7 of this site on"
+        "exclusive nodes at a peer need version 7 of this site"
     } else if needs.ask_beside_gpus() && state.version < ClusterVersion::DEMANDS {
-        "a loan carries CPU and memory from version 7 of this site on"
+        "requesting CPU and memory at a peer needs version 7 of this site"
     } else {
-        "a loan carries places and attributes from version 6 of this site on"
+        "requesting topology or attributes at a peer needs version 6 of this site"
     };
     Reason::new(constraint, "federation upgrade finalize")
 }

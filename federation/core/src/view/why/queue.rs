@@ -55,7 +55,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
 fn stopping(state: &State, job: &Job, spec: &JobSpec) -> QueueWhy {
     let constraint = match silent_hosts::first(state, job) {
         Some(host) => {
-            format!("it is to stop; {host} may not know that yet, since it is silent")
+            format!("it is being stopped; {host} is unreachable, and may not know that yet")
         }
         None => format!(
             "its processes have been asked to end, and have {} for that (spec.time.grace)",
@@ -77,7 +77,7 @@ fn victims_stopping(state: &State, job: &Job) -> Option<QueueWhy> {
     if victims.is_empty() {
         return None;
     }
-    let constraint = format!("stopped for it, and still there: {}", join(victims, ", "));
+    let constraint = format!("preempted for it, and still stopping: {}", join(victims, ", "));
     Some(QueueWhy { constraint, change: String::from("their end") })
 }
 
@@ -91,8 +91,8 @@ fn last_preemption(at: Timestamp, job: &Job) -> Option<QueueWhy> {
     let seconds = at.0.saturating_sub(preempted.at.0) / 1_000;
     let left = PREEMPTIONS_MAX.saturating_sub(job.preemptions);
     let next = match left {
-        0 => String::from("next time it runs for an hour at least"),
-        left => format!("may be {left} times more before it is spared for a time"),
+        0 => String::from("its next attempt is protected from preemption for an hour"),
+        left => format!("it can be preempted {left} more times before it is protected"),
     };
     let constraint = format!("stopped {seconds} s ago for {}; {next}", preempted.by);
     Some(QueueWhy { constraint, change: String::new() })
@@ -112,7 +112,7 @@ fn held_nodes(state: &State, backfill: &Backfill, at: Timestamp, job: &Job) -> O
             let left = span(Millis(start.0.saturating_sub(at.0)));
             format!("time: at most {left}, by the time limits of the jobs there")
         }
-        None => String::from("time: nobody knows how long the jobs there will run"),
+        None => String::from("time: unknown, because jobs there have no time limit"),
     };
     Some(QueueWhy { constraint, change })
 }

@@ -80,8 +80,8 @@ fn left_by_force(job: &Job, left: Millis) -> Reason {
 
 fn describe(host: &str, silence: Option<Millis>) -> String {
     match silence {
-        Some(silence) => format!("{host} has not been heard for {}", span(silence)),
-        None => format!("{host} has not been heard by this leader"),
+        Some(silence) => format!("{host} has not reported for {}", span(silence)),
+        None => format!("{host} has not reported to the current leader"),
     }
 }
 
@@ -89,11 +89,17 @@ fn describe(host: &str, silence: Option<Millis>) -> String {
 fn remedy(job: &Job, silence: Option<Millis>, timeout: Millis) -> String {
     let left = span(timeout.minus(silence.unwrap_or_default()));
     match job.spec().on_partition {
-        OnPartition::Restart if job.cancel => format!("the link; else it is over in {left}"),
-        OnPartition::Restart => format!("the link; else it begins anew elsewhere in {left}"),
-        OnPartition::Wait if job.cancel => {
-            "the link; until then it may run on, as spec.onPartition says".into()
+        OnPartition::Restart if job.cancel => {
+            format!("a working link; otherwise the job ends in {left}")
         }
-        OnPartition::Wait => "the link; the job waits for it, as spec.onPartition says".into(),
+        OnPartition::Restart => {
+            format!("a working link; otherwise the job restarts elsewhere in {left}")
+        }
+        OnPartition::Wait if job.cancel => {
+            "a working link; until then the job may keep running, as spec.onPartition says".into()
+        }
+        OnPartition::Wait => {
+            "a working link; the job waits for it, as spec.onPartition says".into()
+        }
     }
 }

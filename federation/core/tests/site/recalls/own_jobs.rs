@@ -22,7 +22,8 @@ fn own_job_starts_during_a_cut_and_the_home_restarts_only_after_the_end() {
     lab.run(Millis(1_000));
     let waiting = reasons(&mut lab.host, 2);
     assert!(
-        waiting.contains("guests are leaving for it") && waiting.contains("it starts in at most"),
+        waiting.contains("jobs of peers are being stopped for it")
+            && waiting.contains("it starts in at most"),
         "{waiting}"
     );
     assert!(lab.run_until(|lab| lab.lease(2).is_some()) <= Millis(10_000));
@@ -248,7 +249,10 @@ fn a_tenant_does_not_learn_the_name_of_a_guest_that_leaves_for_its_job() {
     let tenant =
         Principal { sees_all_accounts: false, ..Principal::administrator("zed".parse().unwrap()) };
     Redaction::new(&host.state, &tenant).why(&mut [], &mut queue);
-    assert_eq!(queue[0].constraint, "guests are leaving for it: another job of berlin");
+    assert_eq!(
+        queue[0].constraint,
+        "jobs of peers are being stopped for it: another job of berlin"
+    );
 }
 
 #[test]

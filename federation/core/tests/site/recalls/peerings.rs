@@ -120,7 +120,7 @@ fn forced_leave_restarts_a_job_only_after_its_loan_has_expired() {
     home.submit(3, gang(1, 4));
     for id in [1, 3] {
         let why = reasons(home, id);
-        assert!(why.contains("with --force") && !why.contains("the link"), "{why}");
+        assert!(why.contains("with --force") && !why.contains("a working link"), "{why}");
     }
     let waited = lab.run_until(|lab| lab.homes[0].state_of(1) == JobState::Queued);
     assert!(waited > lab.homes[0].state.terms().loan_term, "{waited:?}");

@@ -63,7 +63,7 @@ fn count_or(path: Path, written: Option<u64>, default: u32) -> Converted<u32> {
 
 fn span(path: Path, written: &str) -> Converted<Millis> {
     span_or_hint(written)
-        .map_err(|hint| invalid(path, format!("`{written}` is not a span of time")).with_hint(hint))
+        .map_err(|hint| invalid(path, format!("`{written}` is not a duration")).with_hint(hint))
 }
 
 fn decimal(path: Path, written: Option<f64>, least: f64, most: f64) -> Converted<Option<f64>> {
@@ -256,7 +256,7 @@ fn power(path: &Path, site: &RawSite, prices: &mut Option<Prices>) -> Converted<
         if prices.has(&name) {
             return Err(invalid(
                 field(path, "eurPerKwh"),
-                "the file of prices has some for this site",
+                "the price file already has prices for this site",
             )
             .with_hint("leave one of them out"));
         }
@@ -427,7 +427,7 @@ fn cases(written: &[RawCase], base: &Scenario) -> Converted<Vec<Case>> {
     for (nth, raw) in written.iter().enumerate() {
         let path = path.clone().index(nth);
         if raw.name.is_empty() || cases.iter().any(|case| case.name == raw.name) {
-            return Err(invalid(path.key("name"), "is empty, or another case has it"));
+            return Err(invalid(path.key("name"), "is empty, or is used by another case"));
         }
         let mut scenario = base.clone();
         scenario.policy = policy(&field(&path, "policy"), &raw.policy, scenario.policy)?;

@@ -76,7 +76,8 @@ impl AgedSignals<'_> {
                 let mut figure = figure?;
                 figure.age = figure.age.plus(self.since);
                 if figure.is_expired(stale_after) {
-                    stale.push(alloc::format!("{name}, said {} min ago", figure.age.0 / 60_000));
+                    stale
+                        .push(alloc::format!("{name}, reported {} min ago", figure.age.0 / 60_000));
                     return None;
                 }
                 // A peer's figures are clamped to plausible values.
