@@ -17,20 +17,27 @@ fn commands(page: &str) -> String {
     blocks.by_ref().filter_map(|rest| rest.split("```").next()).collect()
 }
 
-/// Runs a page's commands in one shell, with addresses and a directory that are private to this
-/// test.
+fn read_page(page: &str) -> String {
+    fs::read_to_string(root().join("specs/manual").join(page)).unwrap()
+}
+
 fn run(page: &str) {
+    run_script(page, &commands(&read_page(page)));
+}
+
+/// Runs a page's commands in one shell, with addresses and a directory that are private to this
+/// test. Returns their stdout and stderr.
+fn run_script(page: &str, script: &str) -> String {
     let agent = Path::new(BINARY).with_file_name("gpu-agent");
     if !agent.exists() {
         let mut build = Command::new(env!("CARGO"));
         let built = build.args(["build", "--locked", "-p", "gpu-agent-daemon"]).current_dir(root());
         assert!(built.status().unwrap().success());
     }
-    let text = fs::read_to_string(root().join("specs/manual").join(page)).unwrap();
     let place = tempfile::tempdir().unwrap();
     let own = std::process::id();
     let address = format!("127.{}.{}.{}:", 20 + own % 200, own / 200 % 250, 1 + page.len() % 250);
-    let script = commands(&text)
+    let script = script
         .replace("$PWD/target/debug", Path::new(BINARY).parent().unwrap().to_str().unwrap())
         .replace("/tmp/spillway", place.path().join("s").to_str().unwrap())
         .replace("127.0.0.1:", &address);
@@ -42,6 +49,30 @@ fn run(page: &str) {
     let streams =
         [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{page}: {}\n{}\n{}", output.status, streams[0], streams[1]);
+    streams.concat()
+}
+
+#[test]
+fn the_job_in_the_readme_prints_what_the_readme_shows() {
+    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let block = readme.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
+    let typed: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
+    let tutorial = read_page("start.md");
+    let (sites, clean_up) = tutorial.split_once("## Fill Berlin").unwrap();
+    let clean_up = clean_up.split_once("## Clean up").unwrap().1;
+    let project = "mkdir /tmp/spillway/project && cd /tmp/spillway/project\n\
+                   printf '%s\\n' '#!/bin/sh' 'mkdir results' \
+                   'echo \"trained at $SPILLWAY_SITE\" >results/model' >train.sh";
+    let script =
+        [&commands(sites), project, &typed.join("\n"), "cat model; cd /", &commands(clean_up)];
+    let output = run_script("README.md", &script.join("\n"));
+    assert!(output.contains("trained at gigafactory"), "{output}");
+    for shown in block.lines().filter(|line| !line.starts_with("$ ")) {
+        // The README omits columns, and each run has its own ids.
+        let words: Vec<&str> = shown.split_whitespace().filter(|it| !it.starts_with("job_")).collect();
+        let is_printed = output.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        assert!(is_printed, "`{shown}` is not in:\n{output}");
+    }
 }
 
 #[test]

@@ -229,7 +229,7 @@ struct BurnInArgs {
 
 #[derive(Args)]
 struct ReplayArgs {
-    /// The dump with the step's operands; specs/manual/internals/gpu-burn-in.md describes the
+    /// The dump with the step's operands; specs/manual/reference/gpu-checks.md describes the
     /// format.
     #[arg(value_name = "FILE")]
     file: PathBuf,

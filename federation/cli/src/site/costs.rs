@@ -174,7 +174,7 @@ fn figure_json(figure: CostFigure, stale_after: Millis) -> Value {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CostsCommand {
-    /// List the costs of each site, and their age; placement ignores those marked `expired`
+    /// List the costs of each site, and their age; placement replaces `expired` ones with the median of the other sites
     #[command(visible_alias = "list")]
     Ls(FormatArgs),
     /// Set the costs of this site; omitted costs are unchanged
@@ -202,7 +202,7 @@ pub(crate) struct CostsSetArgs {
     /// Litres of water per kilowatt-hour, such as `1.8`
     #[arg(long, value_parser = parse_thousandths, value_name = "LITRES")]
     pub(crate) water: Option<u64>,
-    /// Placement ignores these figures after this time; for a program that updates them [default: never]
+    /// After this time, placement uses the median of the other sites instead; for a program that updates the figures [default: never]
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) expires_after: Option<Millis>,
 }

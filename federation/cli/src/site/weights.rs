@@ -161,7 +161,7 @@ pub(crate) struct WeightsSetArgs {
     /// Power draw of one GPU, including its share of the node [default: 1000]
     #[arg(long, value_name = "WATTS")]
     pub(crate) gpu_watts: Option<u32>,
-    /// Ignore figures for energy, carbon and water that are older than this [default: 0s, no limit]
+    /// Replace figures for energy, carbon and water that are older than this with the median of the other sites [default: 0s, no limit]
     #[arg(long, value_parser = parse_span_or_zero, value_name = "SPAN")]
     pub(crate) stale_after: Option<Millis>,
     /// The queue wait to assume at a full site that reports no estimate [default: 10m]

@@ -50,10 +50,10 @@ fn a_loan_gets_at_most_the_cpu_and_memory_of_its_gpus() {
     assert_eq!(guests(&giga), [2, 5]);
     let reason = why_at_giga(&mut berlin, 3);
     assert!(
-        reason.contains("a loan of 2 GPU(s) per node comes with 32000m CPU and 200000 MiB"),
+        reason.contains("a loan of 2 GPU(s) per node comes with 32 CPUs and 200000 MiB"),
         "{reason}"
     );
-    assert!(reason.ends_with("at most 32000m CPU and 200000 MiB per node"), "{reason}");
+    assert!(reason.ends_with("at most 32 CPUs and 200000 MiB per node"), "{reason}");
 }
 
 #[test]

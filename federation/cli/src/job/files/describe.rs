@@ -97,7 +97,7 @@ pub(crate) fn work_folder_row(job: &JobView) -> Option<(&'static str, String)> {
         pairs.rfind(|(one, next)| one.has_own_work_folder || next.has_own_work_folder)?;
     let text = format!(
         "its path changed between attempts {} and {}, so absolute paths in checkpoints may be wrong; \
-         it is {WORK_FOLDER} only where an agent of this release isolates the job",
+         it is {WORK_FOLDER} only where an up-to-date agent isolates the job",
         before.epoch, after.epoch
     );
     Some(("Work folder", text))

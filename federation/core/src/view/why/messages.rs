@@ -142,9 +142,10 @@ fn among(spec: &JobSpec, attributes: usize) -> String {
     let class = (!spec.gpu_classes.is_empty()).then(|| format!("GPUs of {}", wanted_classes(spec)));
     let named = spec.needs.attributes.iter().take(attributes);
     let named = named.filter_map(|(name, value)| match JobFeature::of_attribute(name) {
-        Some(JobFeature::NoGpus | JobFeature::ImageGpus) => None,
         Some(JobFeature::Image) => Some("support for images".into()),
-        Some(_) | None => Some(format!("{name}={value}")),
+        // Users do not write the attributes of features.
+        Some(_) => None,
+        None => Some(format!("{name}={value}")),
     });
     let all: Vec<String> = class.into_iter().chain(named).collect();
     if all.is_empty() { String::new() } else { format!(" with {}", all.join(" and ")) }
@@ -164,7 +165,7 @@ pub(super) fn has_no_attribute(spec: &JobSpec, attribute: &str) -> Reason {
 /// The remedy for a job feature that nodes do not support.
 fn remedy(feature: JobFeature) -> &'static str {
     match feature {
-        JobFeature::Image => "nodes with Podman, runc and an agent of this release",
+        JobFeature::Image => "nodes with Podman, runc and an up-to-date agent",
         JobFeature::ImageGpus => {
             "`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` on the nodes"
         }

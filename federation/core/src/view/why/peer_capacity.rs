@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::wire::peer::ClassCapacity;
 
-use super::messages::{self, Reason};
+use super::messages::{self, Reason, cores};
 use crate::rules::capacity::{could_carry, may_have_attributes};
 use crate::rules::fits;
 
@@ -87,9 +87,11 @@ fn too_little_cpu_or_memory(fitting: &[&ClassCapacity], spec: &JobSpec) -> Reaso
         );
     }
     let constraint = format!(
-        "a loan of {gpus} GPU(s) per node comes with {cpu}m CPU and {memory} MiB, the job asks \
-         {}m CPU and {} MiB",
-        needs.cpu_milli, needs.memory_mib
+        "a loan of {gpus} GPU(s) per node comes with {} and {memory} MiB, but the job requests \
+         {} and {} MiB",
+        cores(cpu),
+        cores(needs.cpu_milli),
+        needs.memory_mib
     );
-    Reason::new(constraint, format!("at most {cpu}m CPU and {memory} MiB per node"))
+    Reason::new(constraint, format!("at most {} and {memory} MiB per node", cores(cpu)))
 }
