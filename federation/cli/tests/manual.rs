@@ -69,7 +69,8 @@ fn the_job_in_the_readme_prints_what_the_readme_shows() {
     assert!(output.contains("trained at gigafactory"), "{output}");
     for shown in block.lines().filter(|line| !line.starts_with("$ ")) {
         // The README omits columns, and each run has its own ids.
-        let words: Vec<&str> = shown.split_whitespace().filter(|it| !it.starts_with("job_")).collect();
+        let words: Vec<&str> =
+            shown.split_whitespace().filter(|it| !it.starts_with("job_")).collect();
         let is_printed = output.lines().any(|line| words.iter().all(|word| line.contains(word)));
         assert!(is_printed, "`{shown}` is not in:\n{output}");
     }

@@ -71,7 +71,7 @@ impl MachineChecks {
         let results = self.result_sender.clone();
         let own_env = env.clone();
         // The receiver is gone once the agent has exited.
-        env.spawn(async move { drop(results.send(machine.check(&own_env).await).await) });
+        env.spawn(async move { drop(results.send(Box::pin(machine.check(&own_env)).await).await) });
     }
 
     /// Waits for the results of the running checks.

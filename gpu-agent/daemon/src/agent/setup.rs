@@ -61,11 +61,8 @@ impl Agent {
     ) -> Result<(Self, Endpoint), Fault> {
         let path = data_dir.path.as_path();
         let credentials = certificate_renewal::at_start(env, path, &config).await?;
-        let gpus = inventory::or_registered(
-            &config.declared,
-            options.has_no_gpus,
-            registration::load(path),
-        )?;
+        let registered = registration::load(path);
+        let gpus = inventory::or_registered(&config.declared, options.has_no_gpus, registered)?;
         let facts = facts::of_machine(&config.topology, &config.attributes)
             .map_err(error::invalid_argument)?;
 
@@ -103,15 +100,9 @@ impl Agent {
             .map_err(error::disk("read", path))?;
 
         let health = options.health.clone();
-        let gpu_health = GpuHealthTask::new(
-            env,
-            path,
-            &config.node,
-            &gpus,
-            credentials.clone(),
-            health,
-            &metrics,
-        );
+        let signer = credentials.clone();
+        let gpu_health =
+            GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics);
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let runner = resume(env, runner, &takeover.adopted);

@@ -75,7 +75,7 @@ pub async fn check_machine(env: &Env, options: &AgentOptions) -> Result<CheckRep
         sandbox,
         site,
     };
-    Ok(CheckReport(machine.check(env).await))
+    Ok(CheckReport(Box::pin(machine.check(env)).await))
 }
 
 fn site_access(

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use rustix::process::{Pid, Signal, kill_process};
 use specs::id::{GpuIndex, LeaseId};
+use specs::job::JobSpec;
 use specs::wire::agent::{Cause, DesiredState, Launch};
 
 use super::machine::{FOUR_GPUS, Finished, Machine, POOL_UID, own};
