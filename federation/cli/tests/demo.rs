@@ -50,11 +50,11 @@ fn jobs_spill_to_another_site_and_come_home() {
     );
     assert!(document["spilled"].as_u64().unwrap() >= 4, "{stdout}");
     let gpus = &document["gpus"];
-    assert_eq!(gpus["proven"], 55, "{stdout}");
+    assert_eq!(gpus["proven"], 13, "{stdout}");
     let out = gpus["out_of_service"].as_array().unwrap();
     assert_eq!(out.len(), 1, "{stdout}");
     let sick = [&out[0]["node"], &out[0]["index"], &out[0]["state"]];
-    assert_eq!(sick, [&Value::from("g05"), &3.into(), &"quarantined".into()], "{stdout}");
+    assert_eq!(sick, [&Value::from("g05"), &1.into(), &"quarantined".into()], "{stdout}");
     let jobs = document["jobs"].as_array().unwrap();
     assert!(jobs.len() >= 12, "{stdout}");
     let away = jobs.iter().filter(|job| job["host"] != job["home"]);
@@ -62,6 +62,13 @@ fn jobs_spill_to_another_site_and_come_home() {
         away.clone().all(|job| job["exit_code"] == 0 && job["state"] == "finished"),
         "{stdout}"
     );
+    let training = jobs.iter().find(|job| job["id"] == document["training"]["id"]).unwrap();
+    assert!(training["epoch"] == 2 && training["host"] == "berlin", "{stdout}");
+    assert!(document["training"]["steps_during_cut"].as_u64().unwrap() > 0, "{stdout}");
+    for command in ["gpu ls", "join", "job run", "site ls", "loan recall", "job cp"] {
+        let is_shown = stderr.lines().any(|line| line.contains("$ ") && line.contains(command));
+        assert!(is_shown, "{command}: {stderr}");
+    }
     assert_eq!(Some(away.count()), document["spilled"].as_u64().map(|n| n.try_into().unwrap()));
 }
 

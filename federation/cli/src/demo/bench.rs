@@ -28,9 +28,10 @@ use crate::options::Format;
 use crate::output::{line, note};
 
 /// The demo's sites with declared GPUs. Otherwise burn-ins would dominate the measurement.
-const HOME: SitePlan = SitePlan { gpu_kind: Gpus::Declared, subnet: None, ..crate::demo::HOME };
+const HOME: SitePlan =
+    SitePlan { gpu_kind: Gpus::Declared, gpus_per_node: 8, subnet: None, ..crate::demo::HOME };
 const HOST: SitePlan =
-    SitePlan { gpu_kind: Gpus::Declared, subnet: None, nodes: 4, ..crate::demo::HOST };
+    SitePlan { name: crate::demo::HOST.name, nodes: 4, lend: Some("all=32"), ..HOME };
 /// How long one job may take to run.
 const JOB_SPAN: Millis = Millis(60_000);
 /// How long a site may take to commit again after its leader was killed.

@@ -24,7 +24,7 @@ use crate::output::span;
 /// The product name that the emulated GPUs report, and their class.
 const PRODUCT: &str = "NVIDIA RTX PRO 6000 Blackwell Server Edition (emulated)";
 pub(crate) const CLASS: &str = "rtx-pro-6000";
-/// The smallest size that a burn-in can judge, so that one takes half a second of CPU time.
+/// The smallest size that a burn-in can judge.
 const MEMORY_KIB: u32 = 128;
 const SMS: u32 = 3;
 /// The injected fault: a tensor core of one SM intermittently flips a bit.

@@ -132,7 +132,7 @@ pub(super) fn plans() -> Vec<JobPlan> {
         class: "training",
         work: Work::Sum,
         nodes: 1,
-        gpus_per_node: 8,
+        gpus_per_node: 2,
         array: 1,
         seconds: 1,
         may_spill: true,
@@ -162,7 +162,7 @@ pub(super) fn plans() -> Vec<JobPlan> {
             array: 6,
             ..gang
         },
-        JobPlan { name: "protein", work: Work::Collatz, gpus_per_node: 4, ..gang },
+        JobPlan { name: "protein", work: Work::Collatz, gpus_per_node: 1, ..gang },
         JobPlan { name: "speech-c", ..language },
         JobPlan { name: "speech-d", ..language },
     ]
@@ -274,7 +274,7 @@ mod tests {
             jobs += spec.array;
         }
         assert!(jobs >= 12, "{jobs}");
-        assert!(gpus > 4 * 16, "{gpus}");
+        assert!(gpus > 4 * crate::demo::HOME.gpus(), "{gpus}");
     }
 
     #[test]

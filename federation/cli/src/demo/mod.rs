@@ -36,12 +36,13 @@ use router::{LINK_DOWN_FILE, Subnet};
 use story::StoryReport;
 use verify::Check;
 
+/// The nodes are small because each emulated burn-in takes seconds of CPU time.
 const HOME: SitePlan = SitePlan {
     name: "berlin",
     country: "DE",
     controllers: 3,
     nodes: 2,
-    gpus_per_node: 8,
+    gpus_per_node: 2,
     gpu_kind: Gpus::Emulated { sick: None },
     lend: None,
     node_lease: None,
@@ -53,9 +54,9 @@ const HOST: SitePlan = SitePlan {
     controllers: 3,
     // Four of them have no sick GPU.
     nodes: 5,
-    gpus_per_node: 8,
-    gpu_kind: Gpus::Emulated { sick: Some(Sick { node: 5, index: 3 }) },
-    lend: Some("all=32"),
+    gpus_per_node: 2,
+    gpu_kind: Gpus::Emulated { sick: Some(Sick { node: 5, index: 1 }) },
+    lend: Some("all=8"),
     node_lease: None,
     subnet: Some(Subnet(2)),
 };

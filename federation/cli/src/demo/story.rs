@@ -22,7 +22,7 @@ use crate::output::{note, span};
 
 const TRAINING_SCRIPT: &str = include_str!("train.sh");
 const TRAINING_JOB: &str = "train";
-const SUBMIT_TRAINING: &str = "job run --name train --gpus 8 --upload project --checkpoint ckpt \
+const SUBMIT_TRAINING: &str = "job run --name train --gpus 2 --upload project --checkpoint ckpt \
                                --outputs results -- sh train.sh";
 
 /// What the steps measured and observed.
@@ -85,7 +85,7 @@ pub(super) async fn tell(
     find_faulty_gpu(app, &narrator, sites, seen).await?;
     report.proofs = Millis(narrator.elapsed().0 - report.startup.0);
 
-    narrator.step(&format!("The sites join. {} lends up to 32 GPUs.", HOST.name));
+    narrator.step(&format!("The sites join. {} lends up to 8 GPUs.", HOST.name));
     let invite = format!("federation --context {} invite --peer {}", HOST.name, HOME.name);
     show_command(&format!("{invite} | federation join -"));
     let mut home = sites::join(workspace, HOME.name, HOST.name).await?;

@@ -164,7 +164,7 @@ fn endings(seen: &DemoFindings) -> Check {
         }
     }
     let good = format!("{} jobs: all finished with 0, the service cancelled", seen.jobs.len());
-    check("every job ended as it should", &faults, good)
+    check("every job ended as expected", &faults, good)
 }
 
 fn spilled(seen: &DemoFindings) -> Check {
@@ -243,7 +243,7 @@ fn logs_at_home(seen: &DemoFindings) -> Check {
         }
     }
     let good = format!("{logs} logs from {}: site, epoch and rank are right", seen.host);
-    check("logs came home", &faults, good)
+    check("logs are readable at home", &faults, good)
 }
 
 /// The interval in which a task ran, from its two stamps.
@@ -288,7 +288,7 @@ fn ran_once(seen: &DemoFindings) -> Check {
             faults.push(format!("{name} ran in attempts {epochs:?} at {sites:?}, not at {host}"));
         }
     }
-    let good = format!("{tasks} tasks started once and ended once, by their own stamps");
+    let good = format!("{tasks} tasks started once and ended once, by their own records");
     check("no job ran twice", &faults, good)
 }
 
@@ -316,7 +316,7 @@ fn one_owner(seen: &DemoFindings) -> Check {
     }
     let faults: Vec<String> = faults.into_iter().collect();
     let good = format!("{} GPUs, {} uses, none at the same time", of_gpu.len(), task_runs.len());
-    check("a GPU has one owner", &faults, good)
+    check("no GPU had two jobs at once", &faults, good)
 }
 
 fn drew_on_grants(seen: &DemoFindings) -> Check {
@@ -330,8 +330,8 @@ fn drew_on_grants(seen: &DemoFindings) -> Check {
     if drawn > granted {
         faults.push(format!("{drawn} GPUs were drawn and only {granted} were ever granted"));
     }
-    let good = format!("up to {drawn} GPUs drawn of {granted} granted by {}", seen.host);
-    check("spilled jobs drew on grants", &faults, good)
+    let good = format!("up to {drawn} GPUs used of {granted} granted by {}", seen.host);
+    check("spilled jobs used granted GPUs", &faults, good)
 }
 
 fn returned(seen: &DemoFindings) -> Check {
@@ -339,7 +339,7 @@ fn returned(seen: &DemoFindings) -> Check {
         0 => vec![],
         count => vec![format!("{count} loans are left")],
     };
-    check("every loan came back", &left, "no loan is left".into())
+    check("all lent GPUs were returned", &left, "no loan is left".into())
 }
 
 #[cfg(test)]
@@ -527,7 +527,7 @@ mod tests {
         assert_eq!(broken(&again), ["no job ran twice"]);
         // The node does not exist at that site either.
         let away = witness_with(|line| line.replace("site=giga", "site=berlin"));
-        assert_eq!(broken(&away), ["no job ran twice", "jobs ran on proven GPUs alone"]);
+        assert_eq!(broken(&away), ["no job ran twice", "jobs ran only on GPUs that passed"]);
     }
 
     #[test]
@@ -545,7 +545,7 @@ mod tests {
         });
         seen.witness = lines.collect();
         assert!(seen.witness.contains(&id));
-        assert_eq!(broken(&seen), ["a GPU has one owner"]);
+        assert_eq!(broken(&seen), ["no GPU had two jobs at once"]);
     }
 
     #[test]
@@ -554,7 +554,7 @@ mod tests {
         let (job, _) = seen.jobs.last().unwrap();
         let log = seen.logs.get_mut(&(job.id, 0)).unwrap();
         *log = log.replace("result ", "result 1").replace("home=berlin", "home=paris");
-        assert_eq!(broken(&seen), ["every result is right", "logs came home"]);
+        assert_eq!(broken(&seen), ["every result is right", "logs are readable at home"]);
     }
 
     #[test]
@@ -562,8 +562,11 @@ mod tests {
         let mut seen = good();
         (seen.gpus_drawn, seen.loans_left) = (0, 1);
         seen.jobs.last_mut().unwrap().1.exit_code = Some(1);
-        let wrong =
-            ["every job ended as it should", "spilled jobs drew on grants", "every loan came back"];
+        let wrong = [
+            "every job ended as expected",
+            "spilled jobs used granted GPUs",
+            "all lent GPUs were returned",
+        ];
         assert_eq!(broken(&seen), wrong);
     }
 }

@@ -28,6 +28,7 @@ const MAIN: SitePlan = SitePlan {
     nodes: 0,
     gpu_kind: Gpus::Emulated { sick: None },
     lend: Some("all=160000"),
+    gpus_per_node: 8,
     subnet: None,
     ..super::HOST
 };

@@ -17,9 +17,9 @@ fn find<'a>(sick: &SickGpu, gpus: &'a [SeenGpu]) -> Option<&'a SeenGpu> {
 
 /// Its admission found the sick GPU, and it stayed out of service.
 pub(crate) fn sick_is_out(seen: &DemoFindings) -> Check {
-    const NAME: &str = "the sick GPU was found";
+    const NAME: &str = "the faulty GPU was found";
     let Some(sick) = &seen.sick else {
-        return check(NAME, &["no GPU was made sick".into()], String::new());
+        return check(NAME, &["no fault was injected".into()], String::new());
     };
     let before = find(sick, &seen.admitted);
     let after = find(sick, &seen.gpus);
@@ -41,7 +41,7 @@ pub(crate) fn sick_is_out(seen: &DemoFindings) -> Check {
         faults.push(format!("the admission of {}: {end}", before.name()));
     }
     let why = &before.view.why;
-    let good = format!("{} of {}, by its admission: {why}", before.name(), sick.site);
+    let good = format!("{} of {}: {why}", before.name(), sick.site);
     check(NAME, &faults, good)
 }
 
@@ -59,8 +59,8 @@ pub(crate) fn others_are_proven(seen: &DemoFindings) -> Check {
     if seen.gpus.len() != seen.gpus_expected {
         faults.push(format!("{} of {} GPUs are known", seen.gpus.len(), seen.gpus_expected));
     }
-    let good = format!("{} GPUs, each by a burn-in of its own", proven.len());
-    check("all other GPUs are proven", &faults, good)
+    let good = format!("{} GPUs", proven.len());
+    check("all other GPUs passed their burn-in", &faults, good)
 }
 
 /// According to their own stamps, tasks ran only on proven GPUs.
@@ -77,11 +77,13 @@ pub(crate) fn ran_on_proven(seen: &DemoFindings) -> Check {
         });
         // The sick GPU is never acceptable, even if its agent reports it as proven.
         if !found.is_some_and(|gpu| gpu.admission() == Admission::Proven && !seen.is_sick(gpu)) {
-            faults.push(format!("a job ran on {node}/{index} of {site}, sick or not proven"));
+            faults.push(format!(
+                "a job ran on {node}/{index} of {site}, which is faulty or has not passed"
+            ));
         }
     }
-    let good = format!("{} GPUs were used, all proven before; none was the sick one", used.len());
-    check("jobs ran on proven GPUs alone", &faults, good)
+    let good = format!("{} GPUs were used", used.len());
+    check("jobs ran only on GPUs that passed", &faults, good)
 }
 
 /// Loans drew no more on any grant than the home had verified proofs of.
@@ -96,7 +98,7 @@ pub(crate) fn verified_at_home(seen: &DemoFindings) -> Check {
         faults.push(format!("{} verified no proof of {}", seen.home, seen.host));
     }
     let good = format!("signed proofs of {} GPUs of {}", seen.gpus_verified, seen.host);
-    check("the home verified what it borrowed", &faults, good)
+    check("the home verified the borrowed GPUs", &faults, good)
 }
 
 #[cfg(test)]
@@ -131,7 +133,7 @@ mod tests {
                 view.last.clone_from(&sound.last);
             },
         );
-        assert_eq!(broken(&seen), ["the sick GPU was found"]);
+        assert_eq!(broken(&seen), ["the faulty GPU was found"]);
         let mut seen = good();
         // Found, but not by the admission.
         edit(
@@ -142,9 +144,12 @@ mod tests {
                 view.last = Some(BurnInResult { tier: BurnInTier::T1, ..last });
             },
         );
-        assert_eq!(broken(&seen), ["the sick GPU was found"]);
+        assert_eq!(broken(&seen), ["the faulty GPU was found"]);
         seen.gpus.retain(|gpu| !sick.is(gpu));
-        assert_eq!(broken(&seen), ["the sick GPU was found", "all other GPUs are proven"]);
+        assert_eq!(
+            broken(&seen),
+            ["the faulty GPU was found", "all other GPUs passed their burn-in"]
+        );
     }
 
     #[test]
@@ -152,7 +157,7 @@ mod tests {
         let mut seen = good();
         let name = seen.gpus[0].name();
         edit(&mut seen, |gpu| gpu.name() == name, |view| view.withheld = Some("slow".into()));
-        let wrong = ["all other GPUs are proven", "jobs ran on proven GPUs alone"];
+        let wrong = ["all other GPUs passed their burn-in", "jobs ran only on GPUs that passed"];
         assert_eq!(broken(&seen), wrong);
     }
 
@@ -177,16 +182,16 @@ mod tests {
             }
         }
         seen.witness += &format!("{}\n", stamp.join(" "));
-        assert!(broken(&seen).contains(&"jobs ran on proven GPUs alone"));
+        assert!(broken(&seen).contains(&"jobs ran only on GPUs that passed"));
     }
 
     #[test]
     fn a_loan_without_a_verified_proof_is_reported() {
         let mut seen = good();
         seen.grants.insert(GrantId(7), Drawn { drawn: 8, verified: 7 });
-        assert_eq!(broken(&seen), ["the home verified what it borrowed"]);
+        assert_eq!(broken(&seen), ["the home verified the borrowed GPUs"]);
         let mut seen = good();
         seen.gpus_verified = 0;
-        assert_eq!(broken(&seen), ["the home verified what it borrowed"]);
+        assert_eq!(broken(&seen), ["the home verified the borrowed GPUs"]);
     }
 }
