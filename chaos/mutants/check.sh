@@ -90,7 +90,7 @@ survives() { # patch
 check_by_test() { # name, arguments of cargo test…
     local name=$1 found
     shift
-    (cd "$copy" && CARGO_PROFILE_DEV_DEBUG=false cargo test --profile dev "$@") >"$copy/log" 2>&1 || true
+    (cd "$copy" && cargo test --profile dev "$@") >"$copy/log" 2>&1 || true
     found="$(sed -n 's/^test \(.*\) \.\.\. FAILED$/found by the test \1/p' "$copy/log")"
     if [[ -z $found ]]; then
         fail "$name" "FAILS NO TEST: $(grep -m1 -E '^(error|test result)' "$copy/log")"
