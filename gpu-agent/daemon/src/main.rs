@@ -88,8 +88,8 @@ enum Command {
     /// Stress-tests GPUs and reports faults. Exit code: 0 healthy, 1 a fault was found, 2 invalid
     /// usage, 3 no GPU, 4 inconclusive.
     BurnIn(BurnInArgs),
-    /// Reruns a training step that a failing job dumped, twice on every streaming multiprocessor
-    /// (SM), and reports whether the results agree. Exit codes are those of burn-in.
+    /// Checks whether a GPU miscalculates, by repeating a training step that a job has saved. Exit
+    /// code: 0 the results agree, 1 they differ, 2 invalid usage, 3 no GPU, 4 inconclusive.
     Replay(ReplayArgs),
     /// Writes emulated NVIDIA driver libraries into a folder, to try Spillway without a GPU.
     Emulator {
@@ -229,8 +229,8 @@ struct BurnInArgs {
 
 #[derive(Args)]
 struct ReplayArgs {
-    /// The dump with the step's operands; specs/manual/reference/gpu-checks.md describes the
-    /// format.
+    /// The matrices of the step, written by the job; specs/manual/reference/gpu-checks.md describes
+    /// the format.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Writes an example dump to FILE instead of reading it.
@@ -247,6 +247,7 @@ struct ReplayArgs {
         value_parser = clap::value_parser!(u64).range(1..=3_600)
     )]
     patience: u64,
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }

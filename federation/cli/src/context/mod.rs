@@ -315,7 +315,7 @@ pub(crate) enum ContextCommand {
     Ls(FormatArgs),
     /// Switch to another context
     Use { name: String },
-    /// Change a context's controller addresses, for example after the controllers have moved
+    /// Save the addresses of `--server` in a context, for example after the controllers have moved
     Set {
         /// The context [default: the current one]
         name: Option<String>,

@@ -158,7 +158,8 @@ impl Listed for VersionRow {
 pub(crate) enum UpgradeCommand {
     /// Show which site versions each controller supports, and what blocks an upgrade
     Status(FormatArgs),
-    /// Raise the site's version by one, once all controllers support it; this cannot be undone
+    /// Enable the features of the next site version once all controllers are upgraded; older
+    /// controllers cannot run afterwards
     Finalize(FormatArgs),
     /// Commit a test command that only a build with the feature `next` supports
     #[command(hide = true)]

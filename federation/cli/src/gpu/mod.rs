@@ -214,6 +214,7 @@ pub(crate) enum GpuCommand {
     },
     /// Show one GPU
     Show {
+        /// The GPU's node
         node: NodeId,
         /// The GPU's index on the node
         #[arg(value_parser = parse_gpu)]
@@ -225,6 +226,7 @@ pub(crate) enum GpuCommand {
     Limits(GpuLimitsArgs),
     /// Take a GPU out of service; running jobs continue, unless the agent has found the GPU faulty
     Quarantine {
+        /// The GPU's node
         node: NodeId,
         /// The GPU's index on the node
         #[arg(value_parser = parse_gpu)]

@@ -27,7 +27,8 @@ pub(crate) fn gang(spec: &JobSpec) -> String {
     if spec.needs.gpu_milli > 0 {
         return format!("{}/1000 of a GPU of {classes}", spec.needs.gpu_milli);
     }
-    format!("{} GPUs: {} × {} of {classes}", spec.gpus(), spec.nodes, spec.gpus_per_node)
+    let gpus = if spec.gpus().0 == 1 { "GPU" } else { "GPUs" };
+    format!("{} {gpus}: {} × {} of {classes}", spec.gpus(), spec.nodes, spec.gpus_per_node)
 }
 
 /// Command, environment, limits and placement.

@@ -170,6 +170,11 @@ impl JobFlags {
             .with_hint("add `--mount .`, or name an absolute path in the image"))
     }
 
+    /// True if no flag gives the job files in its working directory.
+    pub(crate) fn starts_in_empty_dir(&self) -> bool {
+        self.upload.is_none() && self.workdir.is_none() && self.image.is_none()
+    }
+
     pub(crate) fn has_upload(&self) -> bool {
         self.upload.is_some()
     }
@@ -408,6 +413,9 @@ fn parse_array(text: &str) -> Result<ArrayRange, String> {
         return Ok(ArrayRange { count: parse_array_number(range)?, running_max });
     };
     let first = parse_array_number(first)?;
+    if parse_array_number(last).is_ok_and(|last| last < first) {
+        return Err("the range ends before it starts; write `0-7` for 8 elements".into());
+    }
     if first != 0 {
         return Err(format!(
             "elements are numbered from 0; start the range at 0, and add {first} to \

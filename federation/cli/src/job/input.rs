@@ -93,7 +93,10 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
             }
             Ok(text) => from_job_file(&text, &name, flags)
                 .inspect(|_| super::warnings::print_of_text(&text, &name)),
-            Err(failure) if index == 0 && is_program(&file) => Err(failure.with_hint(format!(
+            Err(failure) if index > 0 && is_program(&file) => {
+                Err(failure.with_hint("pass either job files or a command, not both"))
+            }
+            Err(failure) if is_program(&file) => Err(failure.with_hint(format!(
                 "to run it as a command on the nodes, put `--` before it: `federation job run -- {name} …`"
             ))),
             Err(failure) => Err(failure),
@@ -144,7 +147,18 @@ fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
     }
     let file = PathBuf::from(program);
     let name = script::job_name(&file.file_name().unwrap_or_default().to_string_lossy());
-    from_words(&name, &command, flags).map(|spec| Input { file, spec })
+    let spec = from_words(&name, &command, flags)?;
+    if let Some(missing) = local_file_among(&command[1..]).filter(|_| flags.starts_in_empty_dir()) {
+        note(&format!(
+            "note: {missing} is not sent with the job, which starts in an empty directory; add `--upload .`"
+        ));
+    }
+    Ok(Input { file, spec })
+}
+
+/// The first argument that names a file relative to the current directory.
+fn local_file_among(arguments: &[String]) -> Option<&String> {
+    arguments.iter().find(|it| Path::new(it).is_relative() && Path::new(it).is_file())
 }
 
 /// Converts the operands to text. `receiver` is what they are passed to.

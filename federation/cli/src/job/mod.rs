@@ -60,10 +60,15 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
     }
 }
 
+const RUN_USAGE: &str = "\
+federation job run [OPTIONS] -- <COMMAND> [ARG]...
+       federation job run [OPTIONS] <SCRIPT> [ARG]...
+       federation job run [OPTIONS] <FILE>...";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
-    /// Submit job files, or a script with its arguments
-    #[command(visible_alias = "submit")]
+    /// Submit a command, a script or job files
+    #[command(visible_alias = "submit", override_usage = RUN_USAGE)]
     Run(Box<RunArgs>),
     /// Submit a job again, with its command and environment
     Rerun(Box<JobRerunArgs>),

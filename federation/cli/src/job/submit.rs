@@ -289,8 +289,9 @@ fn print_all(
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// Job files (YAML, JSON or TOML), or a script that begins with `#!` and its arguments; `-` reads
-    /// stdin. Flags go before a script. All files are read before any is submitted
+    /// Job files (YAML, JSON or TOML), a script that begins with `#!`, or a command after `--`; `-`
+    /// reads stdin. A local script or job file is read here, also after `--`. Flags go before a
+    /// script or command
     #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) files: Vec<OsString>,
     #[command(flatten)]

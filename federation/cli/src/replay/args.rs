@@ -42,10 +42,10 @@ pub(crate) struct FgdArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct QueueArgs {
-    /// The jobs, as CSV or gzipped CSV
+    /// A CSV file, plain or gzipped, with the columns `gpus`, `submit_s` and `duration_s`
     #[arg(long, value_name = "FILE")]
     pub(crate) jobs: PathBuf,
-    /// Only jobs with this `tenant` or, if there is none, with this `cluster`
+    /// Only jobs with this value in the column `tenant` or, if there are none, in the column `cluster`
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
     /// Number of nodes in the cluster
@@ -74,7 +74,7 @@ pub(crate) struct QueueArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SpillArgs {
-    /// The jobs, as CSV or gzipped CSV
+    /// A CSV file, plain or gzipped, with the columns `gpus`, `submit_s` and `duration_s`
     #[arg(long, value_name = "FILE")]
     pub(crate) jobs: PathBuf,
     /// Number of GPUs at the home site

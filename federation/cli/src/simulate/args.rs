@@ -24,8 +24,8 @@ pub(crate) struct SimulateArgs {
         ]
     )]
     pub(crate) scenario: Option<PathBuf>,
-    /// A job trace, as CSV or gzipped CSV; its jobs are submitted at the first site, or at the one
-    /// named
+    /// A CSV file, plain or gzipped, with the columns `gpus`, `submit_s` and `duration_s`; its jobs
+    /// are submitted at SITE [default: the first site]
     #[arg(long, required_unless_present_any = ["scenario", "schema"], value_name = "[SITE=]FILE")]
     pub(crate) jobs: Vec<String>,
     /// A site to simulate; options after `:` are lend=N or N% (default all), keep=N (GPUs kept free
@@ -33,7 +33,7 @@ pub(crate) struct SimulateArgs {
     /// jobs' `gpu_type`)
     #[arg(long, required_unless_present_any = ["scenario", "schema"], value_name = "NAME=NODESxGPUS[:OPTION,…]")]
     pub(crate) site: Vec<SiteSetup>,
-    /// Only jobs with this `tenant` or, if there is none, with this `cluster`
+    /// Only jobs with this value in the column `tenant` or, if there are none, in the column `cluster`
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
     /// Only jobs submitted at or after this second of the trace

@@ -436,6 +436,7 @@ fn best(shared: &Shared, members: &[Member], last: u64) -> Result<ControllerId, 
     let best = fit.max_by_key(|member| member.matched).map(|member| member.id);
     best.ok_or_else(|| {
         let message = format!("no controller other than {} can become the leader now", shared.id);
-        Fault::new(FaultCode::Conflict, message).with_hint("see `federation controller ls`")
+        let hint = "a second voting controller must be running and up to date; see `federation controller ls`";
+        Fault::new(FaultCode::Conflict, message).with_hint(hint)
     })
 }

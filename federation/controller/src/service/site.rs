@@ -258,7 +258,7 @@ pub(crate) async fn withhold(
         .get(&node)
         .is_some_and(|node| node.gpus.iter().any(|gpu| gpu.info.index == index));
     if !known {
-        let message = format!("there is no GPU {index} of a node {node}");
+        let message = format!("node {node} does not exist or has no GPU {index}");
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
     audited::propose(shared, request, Command::CordonGpu(CordonGpu { node, index, why })).await?;

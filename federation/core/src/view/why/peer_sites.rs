@@ -136,7 +136,7 @@ fn not_chosen(
     pause.unwrap_or_else(|| {
         Reason::new(
             "has room, but has not granted GPUs for the job yet",
-            "a grant, which has been requested; its lend rules may refuse it",
+            "a grant from it, which its lend rules may refuse",
         )
     })
 }
