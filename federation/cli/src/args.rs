@@ -65,9 +65,9 @@ Exit codes:
   4  Not allowed                  130  Interrupted
 
 `job wait`, `job run --wait` and `job run --follow` exit with the job's exit code. They keep waiting
-while controllers restart. If the job has no exit code, they print the reason and exit with 124 after
-a timeout, or with 125: the job was lost, refused or cancelled, its results are lost or wait for
-space, or its site has not answered for an hour.";
+while controllers restart. Without such a code, they print the reason and exit with 124 (timeout)
+or 125 (the job was lost, refused or cancelled, its results are lost or wait for space, or its site
+has not answered for an hour).";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -54,7 +54,7 @@ async fn show(app: &App, node: &NodeId, index: GpuIndex, output: Output) -> Outc
     let (views, stale) = all(app, filter).await?;
     let found = views.gpus.iter().find(|it| it.node == *node && it.index == index);
     let view = found.ok_or_else(|| {
-        let message = format!("there is no GPU {index} of a node `{node}`");
+        let message = format!("node `{node}` does not exist or has no GPU {index}");
         Failure::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`")
     })?;
     output.as_of(stale).one(view, Some(views.revision), || {

@@ -77,7 +77,7 @@ pub(crate) async fn run(app: &App, args: ReleaseArgs) -> Outcome<()> {
     let filter = GpuList { node: args.node.clone(), ..GpuList::default() };
     let (mut views, stale) = all(app, GpuList { unfit: args.node.is_none(), ..filter }).await?;
     if let Some(node) = args.node.as_ref().filter(|_| views.gpus.is_empty()) {
-        let message = format!("there is no GPU of a node `{node}`");
+        let message = format!("node `{node}` does not exist or has no GPUs");
         return Err(Failure::new(FaultCode::NotFound, message).with_hint("see `federation gpu ls`"));
     }
     views.gpus.retain(|gpu| args.selects(gpu));
