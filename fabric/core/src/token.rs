@@ -108,7 +108,7 @@ pub struct Token {
 pub enum TokenError {
     #[error("this is not a token: a token begins with spw1., spe1., spl1. or spa1.")]
     NotAToken,
-    #[error("this token is of a later version")]
+    #[error("this token was made by a newer version of Spillway")]
     Version,
     #[error("this token enrols a node; to join a site, use one that begins with spw1.")]
     IsEnrol,

@@ -40,7 +40,7 @@ pub enum Refusal {
     Unreadable,
     #[error("the certificate has {0} URI names instead of one")]
     UriNames(usize),
-    #[error("this token was made by a newer version of Spillway")]
+    #[error("the certificate belongs to an authority, not to a process")]
     Authority,
     #[error("the certificate does not belong to an authority")]
     NotAuthority,

@@ -126,8 +126,7 @@ impl Writer {
         }
         if lost > 0 {
             text.extend(
-                format!("log lines dropped because the log's reader was too slow: {lost}\n")
-                    .bytes(),
+                format!("log lines dropped because they could not be written: {lost}\n").bytes(),
             );
         }
         text.extend(line);
@@ -205,10 +204,7 @@ mod tests {
         writer.write(b"three\n");
         writer.write(b"four\n");
         let text = std::fs::read_to_string(&path).unwrap();
-        assert_eq!(
-            text,
-            "\nlog lines dropped because the log's reader was too slow: 2\nthree\nfour\n"
-        );
+        assert_eq!(text, "\nlog lines dropped because they could not be written: 2\nthree\nfour\n");
     }
 
     #[test]

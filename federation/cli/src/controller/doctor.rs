@@ -146,7 +146,7 @@ async fn exchanges(app: &App) -> Vec<Finding> {
              command there with the name of this site",
             view.site
         );
-        findings.bad("link", format!("{}: heard {since}: {why}", view.site), &advice);
+        findings.bad("link", format!("{}: last seen {since}: {why}", view.site), &advice);
     }
     for view in nodes.iter().filter(|view| !view.trouble.is_empty()) {
         let waits = format!("{} jobs are there", view.jobs.len());

@@ -93,10 +93,7 @@ fn print(output: Output, done: &JobCancelled) -> Outcome<()> {
         (_, ended) => note(&format!("{ended} of them had already ended")),
     }
     if done.jobs.iter().any(|job| !job.state.is_terminal()) {
-        note(
-            "the cancellation is recorded; a running job stops within one node lease, even if its \
-             node is unreachable",
-        );
+        note("the cancellation is recorded; a running job is stopped within one lease");
     }
     Ok(())
 }

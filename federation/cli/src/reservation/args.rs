@@ -59,8 +59,8 @@ pub(crate) struct CreateArgs {
     /// retry. They may start on its nodes until an hour before
     #[arg(long, conflicts_with = "beside_jobs")]
     pub(crate) stop_jobs: bool,
-    /// Repeat the reservation every `day`, `week`, `month`, `2w` or `10d`, at the same local time
-    /// of this machine
+    /// Reserve the same nodes again every `day`, `week`, `month`, `2w` or `10d`, at the same local
+    /// time of this machine
     #[arg(long, value_parser = parse_repeat, value_name = "EVERY")]
     pub(crate) repeat: Option<Span>,
     /// When to stop repeating, written as for `--start` [default: after a year]

@@ -335,7 +335,7 @@ impl BackupReader {
                     state.map_err(|error| self.flawed(&Flaw::Content(error.to_string())))?;
                 if !KNOWN.has(state.version) {
                     let why = format!(
-                        "the site had version {}, and this program supports up to {KNOWN}",
+                        "the site had version {}, and this program supports {KNOWN}",
                         state.version
                     );
                     return Err(self.flawed(&Flaw::Content(why)));

@@ -131,8 +131,8 @@ fn gone(wal: &Path, id: ControllerId, how: &str) -> ControllerError {
     let message = format!("the log of controller {id} in {} {how}", wal.display());
     let hint = format!(
         "restore the log, or replace {id}: a controller without its log must not rejoin under its \
-         id. On another controller, run `federation controller replace {id} --dir NEW …`; if no \
-         majority is left, `federation restore`"
+         id. On the machine for its replacement, run `federation controller replace {id} --dir NEW \
+         …`; if no majority is left, `federation restore`"
     );
     ControllerError::new(FaultCode::Conflict, message).hint(hint)
 }

@@ -125,8 +125,7 @@ async fn measure(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes,
     let SiteProbe { site } = decode(request)?;
     let state = shared.confirm().await?;
     let Some(record) = state.peers.get(&site) else {
-        let what =
-            if site == shared.site { "that is this site; name a peer" } else { "not joined" };
+        let what = if site == shared.site { "this site; name a peer" } else { "not joined" };
         let fault = Fault::new(FaultCode::NotFound, format!("{site} is {what}"));
         return Err(fault.with_hint("see `federation site ls`"));
     };

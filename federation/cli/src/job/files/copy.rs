@@ -40,7 +40,8 @@ pub(crate) struct CopyArgs {
     /// `'sweep[3]:results'`; without a path, all outputs
     #[arg(value_name = "JOB[:PATH]")]
     source: String,
-    /// The local folder or file to write. Existing files with the same names are replaced
+    /// The local folder that receives a folder's content, or the file to write. Existing files with
+    /// the same names are replaced
     #[arg(value_name = "DEST", value_hint = ValueHint::AnyPath)]
     destination: PathBuf,
     /// Copy only the files from this node of a multi-node job
