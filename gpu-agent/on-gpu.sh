@@ -121,7 +121,7 @@ all_reduce() {
 
 test_jobs() {
     timeout 100 "$agent" check --dir "$scratch/node" >"$out/machine.out" 2>&1
-    row_of_check "CUDA sees only the job's GPU" sandbox
+    row_of_check "CUDA finds the GPU in a partial /dev" sandbox
     row_of_check "container with the real CDI file" containers
     all_reduce
     time_cuda_start

@@ -17,8 +17,12 @@ fail() {
 expect() { # what, command, text in its output
     local printed
     printed="$(bash -c "$2" 2>&1)"
-    [[ $printed == *"$3"* ]] || fail "$1: $2: '$printed' lacks '$3'"
-    printf 'ok  %s\n' "$1"
+    if [[ $printed == *"$3"* ]]; then
+        printf 'ok  %s\n' "$1"
+        return
+    fi
+    printf 'FAILED: %s\n' "$1: $2: '$printed' lacks '$3'"
+    touch failed
 }
 
 eventually() { # what, command, text in its output
@@ -74,7 +78,9 @@ install_site() {
 test_limits() {
     expect "the memory limit ends a job" "job 'tail /dev/zero' --memory 64Mi" "its limit is 64 MiB"
     expect "the CPU limit throttles a job" \
-        "job 'timeout 3 sha1sum /dev/zero; grep -c \"^nr_throttled [1-9]\" /sys/fs/cgroup/cpu.stat | sed s/1/throttled/' --cpus 0.2" throttled
+        "job 'for _ in 1 2 3; do timeout 5 sha1sum /dev/zero & done; wait
+grep -q \"^nr_throttled [1-9]\" /sys/fs/cgroup/cpu.stat' --cpus 1" "exit code 0"
+    expect "a job cannot raise its limits" "job 'echo max >/sys/fs/cgroup/memory.max'" "Read-only file system"
     expect "the process limit ends a job" \
         "job 'python3 -c \"import threading; threading.stack_size(65536); event = threading.Event()
 while True: threading.Thread(target=event.wait, daemon=True).start()\"' --memory 2Gi" "which is its limit"
@@ -97,6 +103,8 @@ test_containers() {
         expect "a container finds its limit" "job 'cat /sys/fs/cgroup/memory.max' --image $image --memory 256Mi" 268435456
         if [[ -x nvidia-cdi-hook ]]; then
             expect "NVIDIA's hook adds its link" "job 'readlink /dev/dri/by-path/*' --image $image" ../card1
+        else
+            echo "skipped  NVIDIA's hook adds its link: nvidia-cdi-hook is not on the PATH"
         fi
     done
 }
@@ -139,6 +147,7 @@ after_reboot() {
     eventually "the node returns after a reboot" "federation node ls" ready
     expect "its jobs have started again and finish" "federation --timeout 5m job wait sleeper; echo exit code \$?" "exit code 0"
     expect "an image still runs" "job 'echo in an image' --image $image" "in an image"
+    [[ ! -e failed ]] || fail "see above"
     echo "All passed."
     systemctl poweroff
 }

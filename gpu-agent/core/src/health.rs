@@ -588,11 +588,16 @@ impl Health {
         self.gpus.get(&index).is_some_and(|gpu| gpu.is_quarantined() || gpu.is_withheld)
     }
 
+    /// True while the reset of a GPU is in progress.
+    #[must_use]
+    pub fn is_resetting(&self) -> bool {
+        self.gpus.values().any(|gpu| gpu.state == GpuState::Resetting)
+    }
+
     /// The next reset, if one is due. It counts as in progress from now on. Its GPU is unused, and
     /// for a restart of the machine all GPUs are.
     pub fn poll_reset(&mut self, now: Instant) -> Option<Reset> {
-        let is_under_way = self.gpus.values().any(|gpu| gpu.state == GpuState::Resetting);
-        if !self.is_asked || !self.policy.resets || is_under_way {
+        if !self.is_asked || !self.policy.resets || self.is_resetting() {
             return None;
         }
         let is_node_free = self.busy.is_empty() && self.burning.is_empty();

@@ -170,8 +170,11 @@ impl Agent {
             let probe = self.running.probe_planner(&self.node).plan(ProbeUse::SelfTest, &target);
             self.self_test.start_probe(&self.env, probe);
         }
-        if self.checks.is_due(now) && !self.is_leaving() {
-            self.checks.start(&self.env, &self.node, self.running.probe_planner(&self.node));
+        // The checks open all GPUs, which would make a reset fail.
+        if self.checks.is_due(now) && !self.is_leaving() && !self.gpu_health.is_resetting() {
+            let indexes = self.node.gpus().gpus.iter().map(|gpu| gpu.index);
+            let out: Vec<_> = indexes.filter(|it| self.gpu_health.is_out_of_service(*it)).collect();
+            self.checks.start(&self.env, &self.node, self.running.probe_planner(&self.node), &out);
         }
     }
 

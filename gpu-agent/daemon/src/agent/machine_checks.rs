@@ -2,6 +2,7 @@
 
 use fabric_quic::env::Env;
 use specs::gpu::InventorySource;
+use specs::id::GpuIndex;
 use specs::job::JobFeature;
 use specs::unit::{Instant, Millis};
 use specs::wire::node::NodeFinding;
@@ -48,7 +49,13 @@ impl MachineChecks {
         self.due_at = self.due_at.map(|_| now);
     }
 
-    pub(super) fn start(&mut self, env: &Env, node: &LocalNode, planner: ProbePlanner<'_>) {
+    pub(super) fn start(
+        &mut self,
+        env: &Env,
+        node: &LocalNode,
+        planner: ProbePlanner<'_>,
+        out_of_service: &[GpuIndex],
+    ) {
         self.due_at = None;
         let gpus = node.gpus();
         // Without GPUs from a driver or a CDI file, a probe shows nothing that a refusal would not.
@@ -61,7 +68,7 @@ impl MachineChecks {
             address: node.config().address.clone(),
             gpus: Ok(gpus.clone()),
             limits: ProcessLimits::own(),
-            sandbox: Some(SandboxChecks::plan(planner, runs_probes)),
+            sandbox: Some(SandboxChecks::plan(planner, runs_probes, out_of_service)),
             site: Some(SiteAccess::Node(EnrolledNode {
                 credentials: self.credentials.get(),
                 site: node.config().site.clone(),

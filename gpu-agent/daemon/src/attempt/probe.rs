@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use fabric_daemon::beside;
@@ -66,13 +67,23 @@ pub(crate) struct Probe {
     gpus: Vec<GpuInfo>,
 }
 
+/// The result of a probe that has found no fault of the node.
+#[derive(Debug)]
+pub(crate) enum ProbeEnd {
+    Passed,
+    /// The probe could not run for this reason, which other jobs do not share.
+    Skipped(String),
+}
+
 impl ProbePlanner<'_> {
-    /// If the node takes no images at present, the probe has none either.
+    /// If the node takes no such images at present, the probe has none either.
     pub(crate) fn plan(&mut self, purpose: ProbeUse, target: &ProbeTarget) -> Probe {
         let gpus = self.gpus.iter().filter(|gpu| target.gpus.contains(&gpu.index));
         let gpus: Vec<GpuInfo> = gpus.cloned().collect();
         let mut launch = launch(&gpus, target.is_isolated);
-        let container = self.containers.plan(&launch).ok().filter(|_| target.has_image);
+        let allows_image = gpus.is_empty() || self.containers.support().gpu_obstacle.is_empty();
+        let has_image = target.has_image && allows_image;
+        let container = self.containers.plan(&launch).ok().filter(|_| has_image);
         if container.is_some() {
             let spec = Arc::make_mut(&mut launch.spec);
             spec.container = Some(Box::new(ContainerSpec::of("probe")));
@@ -109,14 +120,14 @@ impl ProbePlanner<'_> {
 impl Probe {
     /// # Errors
     /// Why jobs would fail on this node.
-    pub(crate) async fn run(mut self) -> Result<(), String> {
+    pub(crate) async fn run(mut self) -> Result<ProbeEnd, String> {
         let order = CudaOrder::new(&self.gpus);
         self.assignment.cuda_devices = order.devices(&self.assignment.launch.gpus).await?;
         let result = beside::run("probe", move || self.run_blocking()).await;
         result.map_err(|error| format!("cannot start a thread: {error}"))?
     }
 
-    fn run_blocking(&self) -> Result<(), String> {
+    fn run_blocking(&self) -> Result<ProbeEnd, String> {
         let attempts = Attempts::below(&self.directory);
         self.remove_files(&attempts);
         let result = match self.supervise(&attempts) {
@@ -142,7 +153,12 @@ impl Probe {
         let outcome = self.exchange(socket);
         // It has nothing left to do, or it hangs.
         let _ = supervisor.kill();
-        let _ = supervisor.wait();
+        if outcome.is_ok() {
+            let _ = supervisor.wait();
+        } else {
+            // It cannot exit while its task is blocked in the driver.
+            thread::Builder::new().name("probe-reaper".into()).spawn(move || supervisor.wait())?;
+        }
         outcome
     }
 
@@ -157,12 +173,13 @@ impl Probe {
         }
     }
 
-    fn judge(&self, attempts: &Attempts, outcome: &Outcome) -> Result<(), String> {
-        // The probe's own user is unsuitable, or may not execute this program. Other jobs differ.
+    fn judge(&self, attempts: &Attempts, outcome: &Outcome) -> Result<ProbeEnd, String> {
+        if outcome.cause() == Some(Cause::User) {
+            return Ok(ProbeEnd::Skipped(outcome.detail.clone()));
+        }
         let is_private = fs::metadata(THIS_PROGRAM).is_ok_and(|it| it.mode() & 0o001 == 0);
-        if outcome.cause() == Some(Cause::User) || (is_private && outcome.ending == Ending::Exited)
-        {
-            return Ok(());
+        if is_private && outcome.ending == Ending::Exited && !outcome.is_success() {
+            return Ok(ProbeEnd::Skipped("other users may not execute `gpu-agent`".into()));
         }
         if outcome.ending == Ending::Refused {
             return Err(outcome.detail.clone());
@@ -186,7 +203,7 @@ impl Probe {
             Some(gpu) if emulator_control().is_none() => {
                 Err(format!("in {place}, CUDA does not list GPU {}", gpu.index))
             }
-            Some(_) | None => Ok(()),
+            Some(_) | None => Ok(ProbeEnd::Passed),
         }
     }
 

@@ -168,6 +168,10 @@ impl GpuHealthTask {
         self.health.is_out_of_service(gpu)
     }
 
+    pub(crate) fn is_resetting(&self) -> bool {
+        self.health.is_resetting()
+    }
+
     /// A job starts.
     pub(crate) fn note_submitter(&mut self, gpus: &[GpuIndex], submitter: &str) {
         for gpu in gpus {

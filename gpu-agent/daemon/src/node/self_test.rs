@@ -30,7 +30,7 @@ use crate::output::logs::LogIndex;
 const POLL_INTERVAL: Millis = Millis(5_000);
 /// A disk that takes longer for one small file counts as hung.
 const ANSWER_SPAN: Millis = Millis(60_000);
-/// The pause after a failed start. It doubles until a start succeeds.
+/// The pause after a failed start, unless a probe passes sooner. It doubles until a start succeeds.
 const PAUSE_MIN: Millis = Millis(10_000);
 const PAUSE_MAX: Millis = Millis(300_000);
 
@@ -137,7 +137,7 @@ impl SelfTest {
     pub(crate) fn start_probe(&self, env: &Env, probe: Probe) {
         let results = self.result_sender.clone();
         // The receiver is gone once the agent has exited.
-        env.spawn(async move { drop(results.send(probe.run().await).await) });
+        env.spawn(async move { drop(results.send(probe.run().await.map(drop)).await) });
     }
 
     /// Waits for the result of the running probe.
@@ -157,7 +157,11 @@ impl SelfTest {
                 tracing::info!("the probe has passed; the node takes jobs again");
                 self.handle_start();
             }
-            (Ok(()), None) => tracing::debug!("the probe has passed"),
+            (Ok(()), None) => {
+                tracing::debug!("the probe has passed");
+                // A job's own program may have caused the refusal.
+                self.paused = None;
+            }
             (Err(_), _) => {}
         }
         self.schedule.handle_result(now, result);
@@ -299,6 +303,16 @@ mod tests {
         assert_eq!(cause(&self_test, 2 * PAUSE_MIN.0), Some(Cause::Start), "twice as long");
         self_test.handle_start();
         assert_eq!(cause(&self_test, 0), None);
+    }
+
+    #[test]
+    fn passed_probe_ends_the_pause() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut self_test = self_test(&directory);
+        end(&mut self_test, 0, &Outcome::of(Ending::Refused, "stale handle").by(Cause::Start));
+        assert!(self_test.schedule.poll_probe(Instant(0)).is_some());
+        self_test.handle_result(Instant(1), Ok(()));
+        assert_eq!(cause(&self_test, 1), None);
     }
 
     #[test]

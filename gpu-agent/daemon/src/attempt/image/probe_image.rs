@@ -1,8 +1,9 @@
 //! The image of a probe. It has only the node's C library, so it needs no registry. CUDA's library
 //! has to come from the CDI file, as in the image of a job.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::store::{HeldImage, ImageStore};
@@ -21,10 +22,17 @@ pub(super) fn create(store: &ImageStore) -> io::Result<HeldImage> {
     }
     for file in files {
         let copy = layer.join(file.strip_prefix("/").unwrap_or(&file));
-        fs::create_dir_all(copy.parent().unwrap_or(Path::new("/")))?;
+        create_public_dir(&layer, copy.parent().unwrap_or(&layer))?;
         fs::copy(file, copy)?;
     }
     // NVIDIA's hook updates the loader's cache in it.
-    fs::create_dir_all(layer.join("etc"))?;
+    create_public_dir(&layer, &layer.join("etc"))?;
     store.hold(ID)
+}
+
+/// Creates a directory of the layer that the probe's user can enter, whatever the umask is.
+fn create_public_dir(layer: &Path, directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let mut created = directory.ancestors().take_while(|path| path.starts_with(layer));
+    created.try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o755)))
 }

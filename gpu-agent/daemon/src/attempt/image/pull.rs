@@ -233,16 +233,16 @@ impl Puller {
     }
 
     /// True if the tag was resolved after this attempt asked for it. For a job's first attempt it
-    /// is enough that the tag was resolved after the job was submitted. No clocks of two machines are
-    /// compared for that: the pull was for a job that the same home has received no earlier.
+    /// is enough that the tag was resolved for the same submission, such as another element of its
+    /// array. Another job's result may be outdated: this job may have waited for a push of the tag.
     fn is_fresh(&self, record: &NameRecord, requested_at: Timestamp) -> bool {
         let now = self.env.clock.wall();
         let Assignment { home, job, epoch, .. } = &self.assignment;
-        let follows_submission = epoch.0 == 1
+        let is_same_submission = epoch.0 == 1
             && record.home.as_ref() == Some(home)
-            && record.submitted_at >= submitted_at(*job)
+            && record.submitted_at == submitted_at(*job)
             && now.0.saturating_sub(record.resolved_at.0) < RESOLUTION_SPAN.0;
-        record.resolved_at <= now && (requested_at < record.resolved_at || follows_submission)
+        record.resolved_at <= now && (requested_at < record.resolved_at || is_same_submission)
     }
 
     fn record_of(&self, id: &str, resolved_at: Timestamp) -> NameRecord {

@@ -52,12 +52,13 @@ const UNKNOWN_NAME: [&str; 6] = [
     "repository name not known",
 ];
 
-/// True if Podman's debug log shows that the registry itself, and not a mirror, has answered 429.
+/// True if Podman's debug log shows that the registry itself, and not a mirror, has answered 429
+/// before the tag was resolved.
 pub(super) fn is_rate_limited(stderr: &str, source: &ImageSource) -> bool {
     let Some(registry) = source.registry() else { return false };
     let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
     let mut lines = stderr.lines().filter(|line| line.contains("Too many requests to "));
-    lines.any(|line| line.contains(&format!("://{host}/")))
+    lines.any(|line| line.contains(&format!("://{host}/")) && !line.contains("/blobs/"))
 }
 
 /// The final error in Podman's output, on one line.

@@ -1,6 +1,7 @@
 //! Runs one check in a child process, and kills the child if it is late or the burn-in is stopped.
 
 use std::process::Stdio;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -68,6 +69,18 @@ impl Stop {
     }
 }
 
+/// The last child that a SIGKILL did not end.
+static ABANDONED: Mutex<Option<Child>> = Mutex::new(None);
+
+fn lock_abandoned() -> MutexGuard<'static, Option<Child>> {
+    ABANDONED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// True while a child is blocked in the driver. Further children would accumulate.
+pub(super) fn has_blocked_child() -> bool {
+    lock_abandoned().as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+}
+
 /// Runs one check in a child.
 pub(super) async fn run_check(
     request: &Request,
@@ -105,7 +118,9 @@ pub(super) async fn run_check(
             let missed = late.map_or(Missed::Stopped, |()| Missed::Deadline { is_of_gpu });
             // A child that is blocked in the driver may not die; it is abandoned then.
             let _ = child.start_kill();
-            let _ = timeout(EXIT_TIMEOUT, child.wait()).await;
+            if timeout(EXIT_TIMEOUT, child.wait()).await.is_err() {
+                *lock_abandoned() = Some(child);
+            }
             return Err(missed);
         }
     };

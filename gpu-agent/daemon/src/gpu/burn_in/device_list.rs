@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::child_main::answer_catching_panics;
-use super::child_process::{Missed, Stop, run_check};
+use super::child_process::{Missed, Stop, has_blocked_child, run_check};
 use super::cuda::FABRIC_NOT_READY;
 use super::request::{Check, CheckAnswer, Request};
 
@@ -37,6 +37,9 @@ pub(crate) async fn cuda_uuids(visible: &[String]) -> Result<Vec<String>, CudaEr
 
 /// As [`cuda_uuids`] for all GPUs, but the driver has to be recent enough for burn-ins.
 pub(crate) async fn supported_uuids() -> Result<Vec<String>, CudaError> {
+    if has_blocked_child() {
+        return Err(CudaError::NoAnswer);
+    }
     uuids(run_check(&Request::of(Check::Devices, ""), TIMEOUT, &Stop::never()).await)
 }
 

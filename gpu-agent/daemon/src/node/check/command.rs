@@ -130,7 +130,7 @@ impl Scratch {
             isolator,
             containers: &containers.map_err(error::internal)?,
         };
-        Ok(SandboxChecks::plan(planner, true))
+        Ok(SandboxChecks::plan(planner, true, &[]))
     }
 }
 

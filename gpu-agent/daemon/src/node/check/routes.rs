@@ -116,6 +116,8 @@ impl Dialer {
         let mut others = timed.routes.controllers.clone();
         others.retain(|address| !known.contains(address));
         reached.extend(self.reach_all(&others).await);
+        // A controller below site version 19 takes this connection for the agent's own.
+        reached.iter().flatten().for_each(|connection| connection.close("checked"));
         [controllers(&reached), self.stores(&timed.routes.stores).await, timed.clock()]
     }
 

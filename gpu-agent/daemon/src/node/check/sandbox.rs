@@ -1,6 +1,7 @@
 //! Checks what isolated jobs and containers need, and runs a probe in each.
 
 use gpu_agent_core::ProbeTarget;
+use specs::id::GpuIndex;
 use specs::isolation::{NodeIsolation, RunAs};
 use specs::wire::image::ContainerSupport;
 use specs::wire::node::NodeCheck;
@@ -8,7 +9,7 @@ use specs::wire::node::NodeCheck;
 use super::finding::CheckResult;
 use crate::attempt::isolation::container::cdi::GENERATE_HINT;
 use crate::attempt::isolation::container::host::{NO_USER_NAMESPACES, probe_user_namespace};
-use crate::attempt::probe::{Probe, ProbePlanner, ProbeUse};
+use crate::attempt::probe::{Probe, ProbeEnd, ProbePlanner, ProbeUse};
 
 const CHECKS: [NodeCheck; 4] =
     [NodeCheck::Cgroups, NodeCheck::Sandbox, NodeCheck::UserNamespaces, NodeCheck::Containers];
@@ -31,9 +32,17 @@ struct Probes {
 }
 
 impl SandboxChecks {
-    /// The probes get the last GPU. Its number in the sandbox differs from that on the node.
-    pub(crate) fn plan(mut planner: ProbePlanner<'_>, runs_probes: bool) -> Self {
-        let gpus = planner.gpus.last().map(|gpu| gpu.index).into_iter().collect();
+    /// The probes get the last GPU in service. Its number in the sandbox differs from that on the
+    /// node.
+    pub(crate) fn plan(
+        mut planner: ProbePlanner<'_>,
+        runs_probes: bool,
+        out_of_service: &[GpuIndex],
+    ) -> Self {
+        let mut indexes = planner.gpus.iter().map(|gpu| gpu.index);
+        let gpus: Vec<GpuIndex> =
+            indexes.rfind(|gpu| !out_of_service.contains(gpu)).into_iter().collect();
+        let has_gpus = !gpus.is_empty();
         let target = ProbeTarget { gpus, is_isolated: true, has_image: false };
         let probes = runs_probes.then(|| Probes {
             plain: planner.plan(ProbeUse::Check, &target),
@@ -42,7 +51,7 @@ impl SandboxChecks {
         Self {
             isolation: planner.isolator.report().clone(),
             support: planner.containers.support(),
-            has_gpus: !planner.gpus.is_empty(),
+            has_gpus,
             probes,
         }
     }
@@ -95,7 +104,8 @@ impl SandboxChecks {
     async fn sandbox(&self, probe: Option<Probe>) -> CheckResult {
         let Some(probe) = probe else { return CheckResult::skipped(NodeCheck::Sandbox, NO_PROBE) };
         match probe.run().await {
-            Ok(()) => {
+            Ok(ProbeEnd::Skipped(why)) => CheckResult::skipped(NodeCheck::Sandbox, &why),
+            Ok(ProbeEnd::Passed) => {
                 CheckResult::ok(NodeCheck::Sandbox, format!("a job has run{}", self.with_gpu()))
             }
             Err(why) => CheckResult::bad(
@@ -131,7 +141,8 @@ impl SandboxChecks {
         }
         let Some(probe) = probe else { return CheckResult::skipped(check, NO_PROBE) };
         match probe.run().await {
-            Ok(()) => CheckResult::ok(
+            Ok(ProbeEnd::Skipped(why)) => CheckResult::skipped(check, &why),
+            Ok(ProbeEnd::Passed) => CheckResult::ok(
                 check,
                 format!("a container has run{}, by {runtime}", self.with_gpu()),
             ),

@@ -10,7 +10,9 @@ use std::path::Path;
 
 use nix::sched::{CloneFlags, clone};
 use nix::sys::signal::{Signal, kill};
-use rustix::process::{Pid, WaitOptions, waitpid};
+use rustix::process::{
+    Pid, WaitOptions, getpid, getppid, set_parent_process_death_signal, waitpid,
+};
 
 use crate::attempt::image::store::try_lock;
 use crate::attempt::isolation::user::JobUser;
@@ -75,12 +77,16 @@ impl IdMap {
 
     fn new(uids: IdMapping, gids: IdMapping, range_lock: Option<File>) -> io::Result<Self> {
         let mut stack = vec![0; STACK_BYTES];
+        let parent = getpid();
         let sleep = Box::new(|| {
-            loop {
+            // An orphan would keep its parent's descriptors, such as the lock of the directory.
+            let _ = set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
+            while getppid() == Some(parent) {
                 nix::unistd::pause();
             }
+            0
         });
-        // SAFETY: the child has a copy of this memory, and makes one system call until it is killed.
+        // SAFETY: the child has a copy of this memory, and only makes system calls until it is killed.
         let child = unsafe {
             clone(sleep, &mut stack, CloneFlags::CLONE_NEWUSER, Some(Signal::SIGCHLD as i32))?
         };

@@ -109,19 +109,20 @@ fn open_one(mount: &Mount, rules: &[AllowedMount], user: &JobUser) -> io::Result
 }
 
 /// A job's mount receives no later mounts of the node, so automounts in it would fail with `ELOOP`.
-/// Mounts those that have a fixed path, and refuses a map of folders.
+/// Mounts those that have a fixed path, and refuses a source that is itself a map of folders.
 fn trigger_automounts(user: &JobUser, source: &Path) -> io::Result<()> {
-    let mut is_triggered = false;
-    for point in pending_automounts(source) {
-        // A folder that the user cannot open is of no use to the job.
-        is_triggered |= open_as(user, &point).is_ok();
+    let points = pending_automounts(source);
+    for point in &points {
+        // The job may not need a folder that cannot be opened.
+        let _ = open_as(user, point);
     }
-    let pending = if is_triggered { pending_automounts(source) } else { Vec::new() };
-    let Some(point) = pending.first() else { return Ok(()) };
+    if !points.iter().any(|point| point == source) {
+        return Ok(());
+    }
     Err(io::Error::other(format!(
         "`{0}` is an autofs directory, whose folders cannot be mounted later in a container; name \
          each folder that the job needs, such as `{0}/NAME`",
-        point.display()
+        source.display()
     )))
 }
 
