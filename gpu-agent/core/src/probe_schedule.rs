@@ -46,7 +46,7 @@ impl ProbeSchedule {
     /// An attempt that used `target` has ended after `ran`.
     pub fn handle_end(&mut self, outcome: &Outcome, ran: Millis, target: ProbeTarget) {
         let cause = outcome.cause();
-        if cause == Some(Cause::Start) {
+        if matches!(cause, Some(Cause::Start | Cause::User)) {
             return self.request(target);
         }
         // `Node` is the cause if a supervisor dies.

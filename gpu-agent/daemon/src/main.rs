@@ -350,7 +350,9 @@ fn check(args: CheckArgs) -> Result<ExitCode, Fault> {
     let checked = runtime.block_on(async {
         // A signal drops the check, which then removes its files.
         let signalled = termination()?;
+        let mut hangup = listen(SignalKind::hangup())?;
         tokio::select! {
+            _ = hangup.recv() => Err(Fault::new(FaultCode::Internal, "the terminal was closed")),
             report = Box::pin(gpu_agent_daemon::check_machine(&env, &options)) => report,
             () = signalled => Err(Fault::new(FaultCode::Internal, "the check was interrupted")),
         }

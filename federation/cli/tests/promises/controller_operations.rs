@@ -99,7 +99,7 @@ fn a_dead_controller_is_replaced_and_a_minority_serves_only_stale_reads() {
     });
     let result = site.run(&["controller", "remove", &third_id]);
     result.refused(5, "conflict");
-    assert!(result.err.contains("2 voters of which 1 answer, and 2 must"), "{result:?}");
+    assert!(result.err.contains("2 voters of which 1 answer, and a quorum needs 2"), "{result:?}");
     let (code, found) = findings(&site, &[]);
     assert_eq!(code, 1, "{found:?}");
     assert!(found.iter().any(|it| it["check"] == "majority" && it["level"] == "warn"));

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::harness::cluster::{PATIENCE, Site, SitePlan, World};
 use crate::harness::process::{Daemon, await_some, await_that};
+use crate::harness::registry::can_run_containers;
 use crate::harness::work::{FOR_EVER, Work};
 use crate::health::BURN_IN_MAX;
 
@@ -19,7 +20,7 @@ pub(crate) struct EmulatedNode<'w> {
 /// Writes the control file of a node whose driver starts with this CUDA error, or without any.
 pub(crate) fn set_cuda_error(world: &World, node: &str, code: Option<u32>) {
     let fault = code.map(|code| format!("[[gpu.fault]]\nkind = 'refusal'\ncode = {code}\n"));
-    let gpu = format!("[[gpu]]\nmemory_kib = 512\nsms = 2\nuuid = '{node}'\n");
+    let gpu = format!("[[gpu]]\nmemory_kib = 128\nsms = 3\nuuid = '{node}'\n");
     let new = world.file(&format!("{gpu}{gpu}{}", fault.unwrap_or_default()));
     fs::rename(new, world.path(&format!("{node}.toml"))).unwrap();
 }
@@ -114,6 +115,20 @@ fn failing_jobs_cause_a_probe_and_leave_their_node_in_service() {
     await_that("a probe", PATIENCE, || node.agent.log_text().contains("the probe has passed"));
     assert!(!node.agent.log_text().contains("the probe has failed"));
     await_state(&site, "b1", "ready");
+}
+
+#[test]
+fn node_whose_configured_user_is_missing_takes_no_jobs() {
+    if !can_run_containers() {
+        return;
+    }
+    let world = World::new();
+    let site = world.site(SitePlan { nodes: 0, isolates: true, ..SitePlan::small("berlin") });
+    let mut agent = site.agent_with("b1", &["--declare=b200:1", "--run-as=user:nobody-knows"]);
+    let token = world.file(&site.run_with_retries(&["node", "enroll", "b1"]));
+    agent.start_with(&["--token-file", &token]);
+    await_state(&site, "b1", "unsound");
+    assert!(site.run(&["node", "ls"]).success().contains("no Unix user `nobody-knows`"));
 }
 
 /// The steps are those of the manual's page `operate/nodes.md`.

@@ -8,6 +8,7 @@ use fabric_quic::endpoint::{Endpoint, EndpointConfig};
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::trust::TrustStore;
+use gpu_agent_core::ProbeTarget;
 use gpu_agent_core::Runner;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{HeartbeatSeq, Incarnation};
@@ -81,6 +82,7 @@ impl Agent {
         let node_mark = other_agents::mark(env, data_dir, &config)?;
         let isolator = new_isolator(options, &node_mark, launcher.as_ref(), &facts, &gpus);
         let isolation = isolator.report().clone();
+        let has_fixed_user = isolator.has_fixed_user();
         let marks = Marks::of_directory(path);
         let containers = &options.containers;
         let mut running =
@@ -113,7 +115,10 @@ impl Agent {
 
         let uploads = Uploader::start(env, &files, node.name(), &link);
         let now = env.clock.now();
-        let self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
+        let mut self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
+        if has_fixed_user {
+            self_test.schedule.request(ProbeTarget { is_isolated: true, ..ProbeTarget::default() });
+        }
         let ended = runner.ended();
         let agent = Self {
             env: env.clone(),

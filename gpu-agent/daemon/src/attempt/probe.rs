@@ -89,11 +89,12 @@ impl ProbePlanner<'_> {
             spec.container = Some(Box::new(ContainerSpec::of("probe")));
             spec.require_features();
         }
+        // A guest runs as a user from the pool, so it does not depend on any submitter.
+        let home = if self.isolator.has_fixed_user() { launch.host.clone() } else { site("peer") };
         let mut assignment = Assignment {
             // A lease names the cgroups. No site reaches these.
             lease: LeaseId(u64::MAX - purpose as u64),
-            // A guest runs as a user from the pool, whatever the node's `run_as` is.
-            home: site("probe-home"),
+            home,
             job: JobId(0),
             epoch: Epoch(1),
             node: self.node.clone(),
@@ -174,7 +175,8 @@ impl Probe {
     }
 
     fn judge(&self, attempts: &Attempts, outcome: &Outcome) -> Result<ProbeEnd, String> {
-        if outcome.cause() == Some(Cause::User) {
+        let is_guest = self.assignment.home != self.assignment.launch.host;
+        if is_guest && outcome.cause() == Some(Cause::User) {
             return Ok(ProbeEnd::Skipped(outcome.detail.clone()));
         }
         let is_private = fs::metadata(THIS_PROGRAM).is_ok_and(|it| it.mode() & 0o001 == 0);

@@ -77,6 +77,11 @@ impl Isolator {
         &self.report
     }
 
+    /// True if the node's own setting names one Unix user for the jobs of its site.
+    pub(crate) fn has_fixed_user(&self) -> bool {
+        matches!(self.report.run_as.parse(), Ok(RunAs::User(_)))
+    }
+
     /// None if the attempt runs as the agent's user, and not in a container.
     pub(crate) fn plan(&mut self, assignment: &Assignment) -> Option<IsolationPlan> {
         let launch = &assignment.launch;

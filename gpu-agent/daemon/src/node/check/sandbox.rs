@@ -108,6 +108,9 @@ impl SandboxChecks {
             Ok(ProbeEnd::Passed) => {
                 CheckResult::ok(NodeCheck::Sandbox, format!("a job has run{}", self.with_gpu()))
             }
+            Err(why) if why.contains("Unix user") => {
+                CheckResult::bad(NodeCheck::Sandbox, why, "create the user, or correct `run_as`")
+            }
             Err(why) => CheckResult::bad(
                 NodeCheck::Sandbox,
                 why,
@@ -148,6 +151,7 @@ impl SandboxChecks {
             ),
             Err(why) => {
                 let advice = format!("{GENERATE_HINT}, or set another `container_runtime`");
+                let why = why.trim_end_matches(GENERATE_HINT).trim_end_matches("; ");
                 CheckResult::bad(check, why, &advice)
             }
         }

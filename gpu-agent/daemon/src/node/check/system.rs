@@ -120,7 +120,7 @@ pub(super) fn disk(directory: &Path, error: Option<String>) -> CheckResult {
     let check = NodeCheck::Disk;
     let shown = directory.display();
     if let Some(error) = error {
-        let advice = "free space or mount the disk writable, and run this as the agent's user";
+        let advice = "free space or mount the disk writable, and run this as root, like the agent";
         return CheckResult::bad(check, format!("cannot write to {shown}: {error}"), advice);
     }
     let advice = "free space, or move the agent's `dir` to a larger disk";
