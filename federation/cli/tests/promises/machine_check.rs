@@ -154,7 +154,9 @@ fn check(world: &World, commands: &str) -> Vec<Value> {
 
 #[track_caller]
 fn assert_only_problem(items: &[Value], planted: &Planted) {
-    let problems: Vec<&Value> = items.iter().filter(|it| it["advice"] != "").collect();
+    let mut problems: Vec<&Value> = items.iter().filter(|it| it["advice"] != "").collect();
+    // runc needs cgroups too.
+    problems.retain(|it| planted.check != "cgroups" || it["check"] != "containers");
     let [problem] = problems[..] else { panic!("{}: {problems:?}", planted.commands) };
     let is_named = problem["check"] == planted.check
         && problem["level"] == planted.level

@@ -68,7 +68,7 @@ pub(crate) fn await_state(site: &Site<'_>, name: &str, state: &str) -> Value {
 fn run_array(site: &Site<'_>, name: &str, count: u32, command: &str) -> Vec<Value> {
     let script = site.world.file(&format!("#!/bin/sh\n{command}\n"));
     let array = format!("--array={count}");
-    site.run(&["job", "run", &script, &array, "--retries=0", "--name", name]).success();
+    site.run(&["job", "run", &array, "--retries=0", "--name", name, &script]).success();
     site.run(&["job", "wait", name, "--timeout=4m"]);
     let mut jobs = site.list(&["job", "ls", "--all"]);
     jobs.retain(|job| job["name"] == name);

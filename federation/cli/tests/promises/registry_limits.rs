@@ -66,17 +66,8 @@ fn preempted_job_waits_for_a_new_login() {
     site.await_state(&training, "running", PATIENCE);
 
     registry.log_in(&site, "expired", &["--account=acme"]).success();
-    let urgent = world.file("#!/bin/sh\n");
-    site.run(&[
-        "job",
-        "run",
-        &urgent,
-        "--account=acme/vision",
-        "--gpus=2",
-        "--priority=90",
-        "--wait",
-    ])
-    .success();
+    let urgent = ["--account=acme/vision", "--gpus=2", "--priority=90", "--wait", "--", "true"];
+    site.run(&[&["job", "run"], &urgent[..]].concat()).success();
     let attempt = await_attempt(&site, &training, "registry-login");
     assert!(
         attempt["outcome"].as_str().unwrap().contains("federation registry login"),
