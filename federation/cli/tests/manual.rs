@@ -53,7 +53,7 @@ fn run_script(page: &str, script: &str) -> String {
 }
 
 #[test]
-fn the_job_in_the_readme_prints_what_the_readme_shows() {
+fn readme_job_prints_the_output_in_the_readme() {
     let readme = fs::read_to_string(root().join("README.md")).unwrap();
     let block = readme.split("```console\n").nth(1).unwrap().split("```").next().unwrap();
     let typed: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
