@@ -146,7 +146,7 @@ fn driver_is_upgraded_under_a_running_job() {
     node.set_cuda_error(Some(803));
     node.restart_agent();
     await_that("the reason", PATIENCE, || {
-        site.run(&["node", "ls"]).out.contains("different versions")
+        site.run(&["node", "show", "b1"]).out.contains("different versions")
     });
     let waiting = site.submit(Work::new("next", 1, 1));
     site.run(&["node", "drain", "b1", "--reboot"]).success();
