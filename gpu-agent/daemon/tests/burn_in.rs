@@ -283,7 +283,7 @@ fn only_the_sick_one_of_two_gpus_is_blamed() {
 fn missing_gpu_is_a_usage_error() {
     let node = Node::new(vec![gpu(Vec::new())]);
     let done = node.run(&["burn-in", "--tier", "t1", "--gpu", "9"]);
-    assert_clean(&done, 2, &["there is no GPU 9", "knows 1"]);
+    assert_clean(&done, 2, &["there is no GPU 9", "lists 1"]);
     assert_clean(&node.run(&["burn-in", "--tier", "t9"]), 2, &["t9"]);
 }
 

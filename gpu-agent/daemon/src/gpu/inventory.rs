@@ -231,7 +231,7 @@ fn explain(error: &NvmlError) -> String {
         }
         NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".into(),
         NvmlError::LibRmVersionMismatch => {
-            "the NVIDIA driver's library and its kernel module are of different versions".into()
+            "version mismatch: the NVIDIA driver's library and its kernel module are of different versions".into()
         }
         NvmlError::NoPermission => "the NVIDIA driver denies this user access".into(),
         other => format!("the NVIDIA driver says: {other}"),

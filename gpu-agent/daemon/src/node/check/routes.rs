@@ -27,6 +27,7 @@ use crate::error;
 
 /// A larger difference confuses people who compare logs.
 const CLOCK_GOOD: Millis = Millis(5_000);
+const DIAL_TRIES: u32 = 3;
 const CLOCK_ADVICE: &str =
     "synchronize the clocks of nodes and controllers: `timedatectl set-ntp true`";
 const ROUTE_ADVICE: &str = "check that it runs, that its name resolves here, and that firewalls pass \
@@ -126,7 +127,18 @@ impl Dialer {
             SiteAccess::Node(node) => Expect::Controller { site: node.site.clone() },
             SiteAccess::Token { token, .. } => Expect::Pin(token.pin),
         };
-        join_all(addresses.iter().map(|address| self.endpoint.reach(address, &expect, PROBE))).await
+        join_all(addresses.iter().map(|address| self.reach(address, &expect))).await
+    }
+
+    /// A handshake on a busy machine can time out once.
+    async fn reach(&self, address: &str, expect: &Expect) -> Result<Connection, Unreached> {
+        for _ in 1..DIAL_TRIES {
+            match self.endpoint.reach(address, expect, PROBE).await {
+                Err(Unreached { error: ConnectError::Timeout, .. }) => {}
+                result => return result,
+            }
+        }
+        self.endpoint.reach(address, expect, PROBE).await
     }
 
     async fn ask(&self, connection: &Connection) -> Result<TimedRoutes, Fault> {
