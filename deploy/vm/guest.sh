@@ -63,6 +63,8 @@ install_site() {
     expect "the kernel has only cgroup v2" "stat -fc %T /sys/fs/cgroup" cgroup2fs
     expect "the package installs" "dpkg -i spillway.deb" "Spillway is installed"
     write_cdi_file
+    # A job's share of this is its process limit. Without KVM, thousands of threads take minutes.
+    sysctl --quiet kernel.threads-max=12000
     printf '%s\n' 'declare = ["b200:12"]' 'address = "127.0.0.1"' 'mounts = ["/net", "/srv/data"]' >>/etc/spillway/agent.toml
     expect "a site starts" 'federation init --site berlin --trust declared --listen 127.0.0.1:7101 \
         --dir /var/lib/spillway/controller && systemctl enable --now spillway-controller &&

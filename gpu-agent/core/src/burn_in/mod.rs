@@ -294,7 +294,7 @@ mod tests {
             Finding::new(check, Severity::Fault, blame, "x")
         };
         let settled = settle(vec![sm("unit_integer"), sm(memory::CHECK)]);
-        assert!(settled[1].message.contains("SM 3 too"), "{settled:?}");
+        assert!(settled[1].message.contains("also points to SM 3"), "{settled:?}");
     }
 
     #[test]
