@@ -198,7 +198,7 @@ mod tests {
         assert_eq!((known.price, known.carbon, known.water), (Some(7), Some(300), Some(5)));
         let known = figures(1).rates(&class(), &weights);
         assert_eq!((known.price, known.carbon, known.water), (Some(7), Some(300), None));
-        assert_eq!(known.stale, ["water, said 120 min ago"]);
+        assert_eq!(known.stale, ["water, reported 120 min ago"]);
         let never = Weights::default();
         assert!(figures(u64::MAX).rates(&class(), &never).stale.is_empty());
         assert_eq!(
