@@ -32,7 +32,8 @@ trap 'exit 1' INT TERM
 "$federation" serve --dir "$directory/site" 2>"$directory/site.log" &
 controller_pid=$!
 "$federation" --timeout 1m node enroll node >"$directory/token"
-"$agent" run --dir "$directory/node" --token-file "$directory/token" --address 127.0.0.1 --listen 127.0.0.1:0 2>"$directory/node.log" &
+"$agent" run --dir "$directory/node" --token-file "$directory/token" --address 127.0.0.1 --listen 127.0.0.1:0 \
+    --burn-in-seconds 0 2>"$directory/node.log" &
 agent_pid=$!
 until "$federation" node ls | grep -q ' ready '; do
     kill -0 "$agent_pid" 2>/dev/null || { tail -n 3 "$directory/node.log" && exit 1; }

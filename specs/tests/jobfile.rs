@@ -231,7 +231,7 @@ fn invalid_node_requirements_are_refused() {
             "  placement: {topology: {groupSize: 1}}",
             "spec.placement.topology.groupSize",
             "1",
-            "where",
+            "topology level",
         ),
         (
             "  placement: {topology: {sameRack: require, groupSize: 2}}",

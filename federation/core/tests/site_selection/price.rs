@@ -89,7 +89,7 @@ fn stale_costs_are_ignored_and_reported() {
     all.submit(3, job("acme", 1, 8));
     all.berlin.poll();
     let cost = all.berlin.why_at(3, "iris").cost.unwrap();
-    assert_eq!(cost.stale, ["carbon, said 1 min ago"]);
+    assert_eq!(cost.stale, ["carbon, reported 1 min ago"]);
     assert!(all.berlin.why_at(3, "giga").cost.unwrap().stale.is_empty());
     assert_eq!(all.goes_to(3).as_deref(), Some("giga"), "by the order of names");
 }

@@ -95,7 +95,7 @@ pub fn judge(folder: &Path, out: &mut impl Write) -> io::Result<bool> {
         };
         writeln!(
             out,
-            "{status:<15} {:<34} {:<24} bar: {}",
+            "{status:<15} {:<34} {:<24} target: {}",
             criterion.name, criterion.measured, criterion.target
         )?;
     }
