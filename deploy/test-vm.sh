@@ -6,6 +6,7 @@
 # BIN_DIR has `federation`, `gpu-agent` and `chaos`; without it, a release is built. Needs root, qemu-system-x86, mmdebstrap,
 # e2fsprogs, debhelper, busybox-static and pip. The guest's files are kept in target/package/vm; delete that to renew them.
 # If `nvidia-cdi-hook` of NVIDIA's container toolkit is on the PATH, the container's test uses it.
+# TESTS selects among `limits containers automounts`. Restarts, upgrades and the reboot are always tested.
 set -euo pipefail
 if (($# > 0)); then
     BUILT="$(realpath "$1")"
@@ -34,6 +35,7 @@ add_tests() {
     DPKG_DEB_COMPRESSOR_TYPE=none deploy/package.sh deb >/dev/null
     cp target/package/spillway_*.deb "$rootfs/test/spillway.deb"
     cp deploy/vm/guest.sh "$rootfs/test/"
+    echo "${TESTS-limits containers automounts}" >"$rootfs/test/selected"
     gpu-agent/daemon/tests/images/build.sh "$rootfs/test/busybox.tar" '{}' add_busybox
     if hook="$(command -v nvidia-cdi-hook)"; then cp "$hook" "$rootfs/test/"; fi
     cp deploy/vm/guest-test.service "$rootfs/etc/systemd/system/guest-test.service"

@@ -126,7 +126,7 @@ test_automounts() {
 test_restarts_and_upgrades() {
     local before
     printf '#!/bin/sh\ntest $SPILLWAY_EPOCH != 1 || exec sleep 100000\n' >sleeper.sh
-    federation job run --array 10 --name sleeper --memory 64Mi sleeper.sh >/dev/null 2>&1
+    expect "ten jobs are submitted" "federation --timeout 5m job run --array 10 --name sleeper --memory 64Mi sleeper.sh" job_
     eventually "ten jobs run" 'echo "$(job_pids | wc -w) jobs"' "10 jobs"
     before="$(job_pids)"
     expect "the agent restarts five times" 'for _ in 1 2 3 4 5; do
@@ -159,9 +159,8 @@ if [[ -e rebooted ]]; then
     exit
 fi
 install_site
-test_limits
-test_containers
-test_automounts
+read -ra selected <selected
+for name in "${selected[@]}"; do "test_$name"; done
 test_restarts_and_upgrades
 touch rebooted
 systemctl reboot
