@@ -159,8 +159,8 @@ if [[ -e rebooted ]]; then
     exit
 fi
 install_site
-read -ra selected <selected
-for name in "${selected[@]}"; do "test_$name"; done
+read -ra names <selected
+for name in "${names[@]}"; do "test_$name"; done
 test_restarts_and_upgrades
 touch rebooted
 systemctl reboot
