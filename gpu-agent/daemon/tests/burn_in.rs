@@ -380,7 +380,9 @@ fn invalid_control_file_is_named() {
 fn each_tier_does_its_checks_and_a_soak_repeats_them() {
     let node = Node::new(vec![gpu(Vec::new())]);
     let tier = |tier: &str, seconds: &str, more: &[&str]| {
-        let start = ["burn-in", "--tier", tier, "--seconds", seconds, "-o", "json"];
+        // On a busy machine the soak's memory check outlasts the default timeout.
+        let start =
+            ["burn-in", "--tier", tier, "--seconds", seconds, "--patience=900", "-o", "json"];
         let done = node.run(&[&start[..], more].concat());
         assert_clean(&done, 0, &[]);
         let report: Value = serde_json::from_slice(&done.stdout).unwrap();

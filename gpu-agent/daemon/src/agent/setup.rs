@@ -108,10 +108,7 @@ impl Agent {
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let runner = resume(env, runner, &takeover.adopted);
-        for supervisor in takeover.adopted {
-            log_index.mark_running(supervisor.lease);
-            running.adopt(supervisor);
-        }
+        adopt(takeover.adopted, &log_index, &mut running);
 
         let uploads = Uploader::start(env, &files, node.name(), &link);
         let now = env.clock.now();
@@ -233,4 +230,11 @@ fn log_start(
         metrics = %format_args!("http://{metrics}/metrics"),
         "the agent runs"
     );
+}
+
+fn adopt(supervisors: Vec<AdoptedSupervisor>, log_index: &LogIndex, running: &mut RunningAttempts) {
+    for supervisor in supervisors {
+        log_index.mark_running(supervisor.lease);
+        running.adopt(supervisor);
+    }
 }
