@@ -50,11 +50,11 @@ fn jobs_spill_to_another_site_and_come_home() {
     );
     assert!(document["spilled"].as_u64().unwrap() >= 4, "{stdout}");
     let gpus = &document["gpus"];
-    assert_eq!(gpus["proven"], 13, "{stdout}");
+    assert_eq!(gpus["proven"], 9, "{stdout}");
     let out = gpus["out_of_service"].as_array().unwrap();
     assert_eq!(out.len(), 1, "{stdout}");
     let sick = [&out[0]["node"], &out[0]["index"], &out[0]["state"]];
-    assert_eq!(sick, [&Value::from("g05"), &1.into(), &"quarantined".into()], "{stdout}");
+    assert_eq!(sick, [&Value::from("g03"), &1.into(), &"quarantined".into()], "{stdout}");
     let jobs = document["jobs"].as_array().unwrap();
     assert!(jobs.len() >= 12, "{stdout}");
     let away = jobs.iter().filter(|job| job["host"] != job["home"]);

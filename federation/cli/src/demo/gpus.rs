@@ -15,7 +15,7 @@ use specs::unit::Millis;
 use specs::wire::client::{Empty, GpuView, GpuViews};
 use specs::wire::method::Method;
 
-use super::cluster::{POLL_INTERVAL, Site, SitePlan, Workspace, check_alive};
+use super::cluster::{Site, SitePlan, Workspace, check_alive};
 use crate::app::App;
 use crate::client::Client;
 use crate::error::{Failure, Outcome};
@@ -32,6 +32,8 @@ const FAULT: &str = "[[gpu.fault]]\nkind = \"flaky-sm\"\nunit = \"tensor\"\nsm =
                      every = 20\nseed = 1\n";
 /// How long it may take until all GPUs have a verdict, on a busy machine.
 const VERDICTS_SPAN: Millis = Millis(600_000);
+/// Long, so that the listings leave the processors to the burn-ins.
+const VERDICT_POLL_INTERVAL: Millis = Millis(700);
 /// The minimum interval between two progress lines.
 const PROGRESS_INTERVAL: Millis = Millis(5_000);
 /// Maximum number of GPUs that an error lists.
@@ -246,7 +248,7 @@ pub(crate) async fn await_verdicts(
         if env.clock.now() >= limit {
             return Err(Failure::new(FaultCode::Timeout, late(&seen, expected)));
         }
-        env.sleep(POLL_INTERVAL).await;
+        env.sleep(VERDICT_POLL_INTERVAL).await;
     }
 }
 

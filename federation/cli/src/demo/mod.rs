@@ -52,11 +52,11 @@ const HOST: SitePlan = SitePlan {
     name: "gigafactory",
     country: "DE",
     controllers: 3,
-    // Four of them have no sick GPU.
-    nodes: 5,
+    // Two of them have no sick GPU.
+    nodes: 3,
     gpus_per_node: 2,
-    gpu_kind: Gpus::Emulated { sick: Some(Sick { node: 5, index: 1 }) },
-    lend: Some("all=8"),
+    gpu_kind: Gpus::Emulated { sick: Some(Sick { node: 3, index: 1 }) },
+    lend: Some("all=5"),
     node_lease: None,
     subnet: Some(Subnet(2)),
 };

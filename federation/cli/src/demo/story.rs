@@ -21,6 +21,7 @@ use crate::error::{Failure, Outcome};
 use crate::output::{note, span};
 
 const TRAINING_SCRIPT: &str = include_str!("train.sh");
+const SETTLE_TIME: Millis = Millis(700);
 const TRAINING_JOB: &str = "train";
 const SUBMIT_TRAINING: &str = "job run --name train --gpus 2 --upload project --checkpoint ckpt \
                                --outputs results -- sh train.sh";
@@ -85,7 +86,7 @@ pub(super) async fn tell(
     find_faulty_gpu(app, &narrator, sites, seen).await?;
     report.proofs = Millis(narrator.elapsed().0 - report.startup.0);
 
-    narrator.step(&format!("The sites join. {} lends up to 8 GPUs.", HOST.name));
+    narrator.step(&format!("The sites join. {} lends its healthy GPUs.", HOST.name));
     let invite = format!("federation --context {} invite --peer {}", HOST.name, HOME.name);
     show_command(&format!("{invite} | federation join -"));
     let mut home = sites::join(workspace, HOME.name, HOST.name).await?;
@@ -204,6 +205,9 @@ async fn cut_and_restore_link(
     let home = &mut watcher.home;
     sites::await_peer(env, home, HOST.name, "connected", |it| it.connected && !it.suspected)
         .await?;
+    // The first reports after a cut can arrive late, which raises the suspicion again.
+    env.sleep(SETTLE_TIME).await;
+    sites::await_peer(env, home, HOST.name, "connected", |it| !it.suspected).await?;
     narrator.run("site ls").await?;
     Ok(steps)
 }
