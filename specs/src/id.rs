@@ -428,6 +428,8 @@ wide_ids! {
     CallId, "req_";
     /// A public key: the first half of the SHA-256 of its `SubjectPublicKeyInfo`.
     KeyId, "key_";
+    /// A command or a set of forwarded ports in a running job.
+    SessionId, "ses_";
 }
 
 macro_rules! numbers {

@@ -7,6 +7,7 @@ pub mod cluster_options;
 pub mod container;
 mod cpu_only;
 pub mod dependency;
+mod feature;
 pub mod files;
 pub mod first_exit;
 pub mod host_list;
@@ -30,6 +31,7 @@ use crate::id::{
 use crate::job::cluster_options::ClusterOptions;
 use crate::job::container::ContainerSpec;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
+pub use crate::job::feature::{FEATURE_PREFIX, FEATURE_VALUE, JobFeature};
 use crate::job::output_files::{OutputFiles, check_pattern};
 use crate::signals::DATA_BYTES_MAX;
 use crate::unit::{GpuCount, Millis, Timestamp};
@@ -84,10 +86,6 @@ pub const GPU_MILLI: u32 = 1_000;
 pub const ATTRIBUTES_MAX: usize = 32;
 /// Longest name or value of an attribute, in bytes; also of a hall, a rack or a domain.
 pub const ATTRIBUTE_BYTES_MAX: usize = 63;
-/// Beginning of the names of attributes that report job features.
-pub const FEATURE_PREFIX: &str = "spillway/";
-/// The value of an attribute that reports a job feature.
-pub const FEATURE_VALUE: &str = "yes";
 /// Longest path of a working directory, in bytes.
 pub const WORKDIR_BYTES_MAX: usize = 4_096;
 /// Longest run of an attempt: a leap year.
@@ -196,6 +194,9 @@ crate::message! {
         3 => shows_all_gpus: bool,
         /// The job's only task starts a process for each GPU itself, so it gets no `LOCAL_RANK`.
         4 => spawns_ranks: bool,
+        /// No task is started. The submitter runs the command in a session, and the job ends with
+        /// it. Never below [`ClusterVersion::SESSIONS`].
+        5 => is_interactive: bool,
     }
 
     /// A signal that is sent before an attempt reaches its time limit.
@@ -292,72 +293,6 @@ crate::message! {
         85 => script: Option<Box<batch_script::BatchScript>>,
         /// Absent below [`ClusterVersion::ENGINES`].
         86 => pod: Option<Box<pod::PodOptions>>,
-    }
-}
-
-crate::enumeration! {
-    /// A field of a job that an agent or a site of an earlier release would ignore, so that the job would run wrongly.
-    /// A job runs only on nodes that report all of its features.
-    pub enum JobFeature {
-        1 => StartsOnFirst = "starts-on-first",
-        2 => EndsWithFirst = "ends-with-first",
-        3 => OutputFiles = "output-files",
-        4 => NoGpus = "no-gpus",
-        5 => Image = "image",
-        6 => ImageGpus = "image-gpus",
-        7 => Files = "files",
-        8 => CheckpointLogs = "checkpoint-logs",
-        9 => BatchScript = "batch-script",
-        10 => PodOptions = "pod-options",
-        11 => NamespaceObjects = "namespace-objects",
-    }
-}
-
-impl JobFeature {
-    /// The node attribute that reports the feature, with the value [`FEATURE_VALUE`].
-    #[must_use]
-    pub fn attribute(self) -> String {
-        alloc::format!("{FEATURE_PREFIX}{self}")
-    }
-
-    /// The feature that an attribute of that name reports.
-    #[must_use]
-    pub fn of_attribute(name: &str) -> Option<Self> {
-        name.strip_prefix(FEATURE_PREFIX)?.parse().ok()
-    }
-
-    /// The field of a job file that needs it, with its value.
-    #[must_use]
-    pub fn field(self) -> &'static str {
-        match self {
-            Self::StartsOnFirst => "`spec.run.startsOn: first`",
-            Self::EndsWithFirst => "`spec.run.endsWith: first`",
-            Self::OutputFiles => "`spec.run.stdout` or `stderr`",
-            Self::NoGpus => "`spec.resources.gpus.count: 0`",
-            Self::Image => "`spec.run.image`",
-            Self::ImageGpus => "`spec.run.image` with GPUs",
-            Self::Files => "`spec.inputs`, `outputs` or `checkpoint`",
-            Self::CheckpointLogs => "`spec.checkpoint.logs`",
-            Self::BatchScript => "`spec.slurm.script`",
-            Self::PodOptions => "Kubernetes Jobs (`spec.kubernetes`)",
-            Self::NamespaceObjects => "claims, Secrets or ConfigMaps",
-        }
-    }
-
-    /// The site version from which nodes are recorded with it.
-    #[must_use]
-    pub fn since(self) -> ClusterVersion {
-        match self {
-            Self::StartsOnFirst | Self::EndsWithFirst => ClusterVersion::FEATURES,
-            Self::OutputFiles => ClusterVersion::WORKFLOWS,
-            Self::NoGpus => ClusterVersion::ISOLATION,
-            Self::Image | Self::ImageGpus => ClusterVersion::IMAGES,
-            Self::Files => ClusterVersion::FILES,
-            Self::CheckpointLogs => ClusterVersion::STORES,
-            Self::BatchScript | Self::PodOptions | Self::NamespaceObjects => {
-                ClusterVersion::ENGINES
-            }
-        }
     }
 }
 
@@ -613,6 +548,7 @@ impl JobSpec {
         [starts, ends, files, no_gpus, image, image_gpus, transfers, logs, script, pod, objects]
             .into_iter()
             .flatten()
+            .chain(self.launch.is_interactive.then_some(JobFeature::Interactive))
     }
 
     fn has_log_patterns(&self) -> bool {
@@ -668,6 +604,9 @@ impl JobSpec {
     /// The lowest site version that stores all fields set in this spec.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
+        if self.launch.is_interactive {
+            return ClusterVersion::SESSIONS;
+        }
         if self.cluster.is_some() || self.script.is_some() || self.pod.is_some() {
             return ClusterVersion::ENGINES;
         }
@@ -765,6 +704,7 @@ impl JobSpec {
             self.script = None;
             self.pod = None;
         }
+        self.launch.0.is_interactive &= version >= ClusterVersion::SESSIONS;
     }
 
     /// When it should have ended, if it was admitted then.

@@ -21,6 +21,7 @@
 //! * *grant*: a host's durable promise of capacity to a home, made of *slots* on nodes. *loan*: a
 //!   host's right to run one attempt, drawn by the home against a grant. *recall*: asking for a
 //!   grant back.
+//! * *session*: a user's command or forwarded ports in a running attempt. It consists of *streams*.
 //! * *report*: all that one side knows, going up. *orders*: all that is wanted, going down.
 //!   *revision*: numbers states.
 //! * *command*: enters the log. *effect*: the key of something to be done. *plan*: a proposal.

@@ -62,6 +62,8 @@ impl ClusterVersion {
     pub const SIGN_ON: Self = Self(20);
     /// Engines, their temporary nodes, and Slurm scripts: `specs/decisions/0070-engines.md`.
     pub const ENGINES: Self = Self(21);
+    /// Sessions in running jobs, and interactive jobs: `specs/decisions/0071-sessions.md`.
+    pub const SESSIONS: Self = Self(22);
 
     #[must_use]
     pub fn next(self) -> Self {

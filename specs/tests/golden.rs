@@ -27,6 +27,7 @@ mod output;
 mod page;
 mod peers;
 mod reservations;
+mod sessions;
 mod settings;
 mod signals;
 mod values;
@@ -38,6 +39,7 @@ const SOURCES: &[&str] = &[
     "job/cluster_options",
     "job/container",
     "job/dependency",
+    "job/feature",
     "job/files",
     "fault",
     "gpu",
@@ -84,6 +86,7 @@ const SOURCES: &[&str] = &[
     "wire/parts",
     "wire/peer",
     "wire/revocation",
+    "wire/session",
     "wire/store",
 ];
 

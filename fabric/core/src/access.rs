@@ -24,7 +24,7 @@ pub fn allowed(
         && match (method.plane(), caller.role()) {
             (Plane::Client, Role::User | Role::Controller)
             | (Plane::Agent, Role::Agent)
-            | (Plane::Store, Role::Store)
+            | (Plane::Store | Plane::Relay, Role::Store)
             | (Plane::Files, Role::User | Role::Agent)
             | (Plane::Node | Plane::Raft, Role::Controller) => same_site,
             (Plane::Peer, Role::Controller) => !same_site,
@@ -34,7 +34,10 @@ pub fn allowed(
                 Plane::Token,
                 Role::Controller | Role::Agent | Role::Store | Role::User | Role::Anonymous,
             ) => true,
-            (Plane::Store, Role::Controller | Role::Agent | Role::User | Role::Anonymous)
+            (
+                Plane::Store | Plane::Relay,
+                Role::Controller | Role::Agent | Role::User | Role::Anonymous,
+            )
             | (Plane::Files, Role::Controller | Role::Anonymous)
             | (
                 Plane::Client | Plane::Agent | Plane::Node | Plane::Raft | Plane::Peer,
@@ -65,7 +68,7 @@ pub fn allowed_on_behalf(method: Method, caller: &Identity) -> Result<(), Fault>
 /// The role that serves a plane.
 fn serving_role(plane: Plane) -> Role {
     match plane {
-        Plane::Node => Role::Agent,
+        Plane::Node | Plane::Relay => Role::Agent,
         Plane::Files => Role::Store,
         Plane::Client | Plane::Agent | Plane::Store | Plane::Peer | Plane::Raft | Plane::Token => {
             Role::Controller
@@ -124,6 +127,7 @@ mod tests {
             Plane::Peer => (Role::Controller, &["peer's controller"]),
             Plane::Raft => (Role::Controller, &["controller"]),
             Plane::Store => (Role::Controller, &["store"]),
+            Plane::Relay => (Role::Agent, &["store"]),
             Plane::Files => (Role::Store, &["agent", "user", "store", "peer's store"]),
             Plane::Token => (
                 Role::Controller,

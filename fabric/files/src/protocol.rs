@@ -93,9 +93,22 @@ pub async fn connect(
     site: &SiteId,
     store: &StoreAddress,
 ) -> Result<Connection, Fault> {
+    connect_for(pool, site, store, BULK).await
+}
+
+/// As [`connect`], for a class of traffic.
+///
+/// # Errors
+/// As [`connect`].
+pub async fn connect_for(
+    pool: &Pool,
+    site: &SiteId,
+    store: &StoreAddress,
+    class: &'static str,
+) -> Result<Connection, Fault> {
     let name = &store.name;
     let expect = Expect::Store { site: site.clone(), name: name.clone() };
-    let connection = pool.get(&store.address, &expect, BULK).await;
+    let connection = pool.get(&store.address, &expect, class).await;
     let connection = connection.map_err(|why| unreachable(format!("the store {name}: {why}")))?;
     if connection.peer_key().is_none_or(|key| key.id != store.key) {
         connection.close("another key was expected");

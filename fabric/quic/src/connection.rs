@@ -6,7 +6,7 @@ pub(crate) mod stream;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use bytes::Bytes;
 use fabric_core::frame::{
@@ -85,6 +85,8 @@ struct ConnectionInner {
     class: String,
     dialed: bool,
     exporter: Exporter,
+    /// Falls with each block of a file.
+    block_priority: AtomicI32,
 }
 
 /// Measurements of a connection's network path.
@@ -141,6 +143,7 @@ impl Connection {
                 class,
                 dialed,
                 exporter,
+                block_priority: AtomicI32::new(0),
             }),
         }
     }
@@ -266,6 +269,12 @@ impl Connection {
         self.inner.exporter
     }
 
+    /// Identifies this connection at both ends. Unlike the exporter, it may be shown to others.
+    #[must_use]
+    pub fn fingerprint(&self) -> [u8; 32] {
+        self.inner.env.crypto.hmac(&self.inner.exporter, b"spillway connection fingerprint")
+    }
+
     /// Where the other end is.
     #[must_use]
     pub fn remote_address(&self) -> SocketAddr {
@@ -311,6 +320,15 @@ impl Connection {
         &self.inner.quinn
     }
 
+    /// Streams of equal priority take turns on connections with a store. Blocks are sent in order
+    /// instead, so that an interrupted transfer leaves whole ones.
+    pub(crate) fn next_priority(&self, method: Method) -> i32 {
+        if [Method::BlockGet, Method::BlockPut].contains(&method) {
+            return self.inner.block_priority.fetch_sub(1, Ordering::Relaxed).min(0);
+        }
+        priority(method)
+    }
+
     fn header(
         &self,
         method: Method,
@@ -336,7 +354,7 @@ impl Connection {
             .await
             .map_err(|error| CallError::Unreachable(describe(&error)))?;
         let writer = Writer::new(send);
-        writer.prioritize(priority(method));
+        writer.prioritize(self.next_priority(method));
         Ok((writer, Reader::new(recv)))
     }
 
@@ -386,7 +404,7 @@ fn without_answer(sent: &AtomicBool, message: String) -> CallError {
 }
 
 /// The stream priority: Raft traffic is highest, and bulky job output lowest.
-pub(crate) fn priority(method: Method) -> i32 {
+fn priority(method: Method) -> i32 {
     let large = [
         Method::PeerLogs,
         Method::NodeLogs,
@@ -402,8 +420,7 @@ pub(crate) fn priority(method: Method) -> i32 {
     }
     match method.plane() {
         Plane::Raft => 2,
-        Plane::Agent | Plane::Node | Plane::Peer | Plane::Store => 1,
-        Plane::Files => i32::from(![Method::BlockGet, Method::BlockPut].contains(&method)),
+        Plane::Agent | Plane::Node | Plane::Peer | Plane::Store | Plane::Files | Plane::Relay => 1,
         Plane::Client | Plane::Token => 0,
     }
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use fabric_core::identity::{Identity, Role};
 use fabric_core::trust::Refusal;
@@ -24,7 +24,7 @@ use crate::endpoint::address_cache::Names;
 use crate::endpoint::tls::OwnCredentials;
 use crate::env::Env;
 use crate::pki::Credentials;
-use crate::pool::SPARSE;
+use crate::pool::{SESSIONS, SPARSE};
 use crate::service::Service;
 use crate::settings::{
     FAR_KEEP_ALIVE_SPAN, HANDSHAKE_SPAN, KEEP_ALIVE_SPAN, SPARSE_KEEP_ALIVE_SPAN, client_config,
@@ -154,6 +154,16 @@ impl ConnectError {
 #[derive(Clone)]
 pub struct Endpoint {
     inner: Arc<EndpointInner>,
+}
+
+/// An endpoint as its own service holds it. It does not keep the endpoint open.
+pub struct WeakEndpoint(Weak<EndpointInner>);
+
+impl WeakEndpoint {
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Endpoint> {
+        self.0.upgrade().map(|inner| Endpoint { inner })
+    }
 }
 
 struct EndpointInner {
@@ -300,6 +310,11 @@ impl Endpoint {
         if is_far { FAR_KEEP_ALIVE_SPAN } else { KEEP_ALIVE_SPAN }
     }
 
+    #[must_use]
+    pub fn downgrade(&self) -> WeakEndpoint {
+        WeakEndpoint(Arc::downgrade(&self.inner))
+    }
+
     /// Where this endpoint listens.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
@@ -414,8 +429,8 @@ impl Endpoint {
         let verifier = Verifier::of_server(crypto, shared.trust.clone(), expect);
         let refusal = verifier.refusal();
         let tls = tls::client(&shared.env, own, verifier).map_err(ConnectError::broken)?;
-        let config =
-            client_config(tls, keep_alive, self.identity().role()).map_err(ConnectError::broken)?;
+        let config = client_config(tls, keep_alive, self.identity().role(), class == SESSIONS)
+            .map_err(ConnectError::broken)?;
         let connecting =
             self.dialer(address)?.connect_with(config, address, SERVER_NAME).map_err(|error| {
                 if error == quinn::ConnectError::EndpointStopping {

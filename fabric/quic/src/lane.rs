@@ -7,11 +7,14 @@
 //! Every operation is safe to cancel: a frame is queued whole or not at all, and what has arrived
 //! of a frame stays with the lane.
 
+pub mod session_stream;
+
 use bytes::{Buf, Bytes, BytesMut};
 use fabric_core::frame::{FrameHead, FrameKind, HEAD_LEN};
 use quinn::RecvStream;
 use specs::wire::method::{Method, RESPONSE_MAX};
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::connection::stream::Writer;
 use crate::env::Env;
@@ -26,6 +29,8 @@ const READ_CHUNKS: usize = 32;
 pub enum LaneError {
     #[error("the lane is closed")]
     Closed,
+    #[error("the lane's queue is full")]
+    Full,
     #[error("a frame of {len} bytes exceeds the lane's limit of {max}")]
     TooLarge { len: usize, max: usize },
 }
@@ -41,6 +46,8 @@ pub struct Lane {
 #[derive(Debug)]
 pub struct LaneSender {
     queue: Option<mpsc::Sender<Bytes>>,
+    /// Closes when the task that writes the queue has ended.
+    writer_end: oneshot::Receiver<()>,
     frame_max: usize,
 }
 
@@ -77,9 +84,13 @@ impl Lane {
             End::Server => (RESPONSE_MAX, method.request_max()),
         };
         let (queue, frames) = mpsc::channel(LANE_QUEUE);
-        env.spawn(write_frames(writer, frames));
+        let (writing, writer_end) = oneshot::channel();
+        env.spawn(async move {
+            write_frames(writer, frames).await;
+            drop(writing);
+        });
         Self {
-            sender: LaneSender { queue: Some(queue), frame_max: send_max },
+            sender: LaneSender { queue: Some(queue), writer_end, frame_max: send_max },
             receiver: LaneReceiver {
                 stream,
                 chunks: vec![Bytes::new(); READ_CHUNKS],
@@ -122,13 +133,31 @@ impl LaneSender {
     /// The lane is finished or lost, or the frame is larger than the lane carries.
     pub async fn send(&self, frame: impl Into<Bytes>) -> Result<(), LaneError> {
         let frame = frame.into();
-        let len = frame.len();
-        let max = self.frame_max;
-        if len > max {
-            return Err(LaneError::TooLarge { len, max });
+        self.queue_for(&frame)?.send(frame).await.map_err(|_| LaneError::Closed)
+    }
+
+    /// As [`LaneSender::send`], without waiting.
+    ///
+    /// # Errors
+    /// As [`LaneSender::send`], or the queue is full.
+    pub fn try_send(&self, frame: Bytes) -> Result<(), LaneError> {
+        self.queue_for(&frame)?.try_send(frame).map_err(|error| match error {
+            TrySendError::Full(_) => LaneError::Full,
+            TrySendError::Closed(_) => LaneError::Closed,
+        })
+    }
+
+    fn queue_for(&self, frame: &Bytes) -> Result<&mpsc::Sender<Bytes>, LaneError> {
+        if frame.len() > self.frame_max {
+            return Err(LaneError::TooLarge { len: frame.len(), max: self.frame_max });
         }
-        let queue = self.queue.as_ref().ok_or(LaneError::Closed)?;
-        queue.send(frame).await.map_err(|_| LaneError::Closed)
+        self.queue.as_ref().ok_or(LaneError::Closed)
+    }
+
+    /// Finishes this direction, and waits until its queue is written or lost.
+    pub async fn flush(mut self) {
+        self.finish();
+        let _ = self.writer_end.await;
     }
 
     /// Ends when nothing more can be sent: the other side reads no more, or is lost.

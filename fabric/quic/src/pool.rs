@@ -26,6 +26,8 @@ pub const RAFT: &str = "raft";
 pub const BULK: &str = "bulk";
 /// The class for long polls, so that they cannot block other calls.
 pub const WAITS: &str = "waits";
+/// The class for sessions in jobs, so that neither they nor file transfers starve the other.
+pub const SESSIONS: &str = "sessions";
 
 /// The class for connectivity probes.
 pub const PROBE: &str = "probe";

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use fabric_core::identity::Identity;
+use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{CallId, UserId};
 use specs::unit::Millis;
@@ -26,6 +27,16 @@ pub struct Request {
     pub body: Bytes,
     /// Where the request came from; its other end can be called too.
     pub connection: Connection,
+}
+
+impl Request {
+    /// # Errors
+    /// `invalid-argument` if the body is no such message.
+    pub fn decode<M: Message>(&self) -> Result<M, Fault> {
+        M::decode(&self.body).map_err(|error| {
+            Fault::new(FaultCode::InvalidArgument, format!("the request cannot be read: {error}"))
+        })
+    }
 }
 
 /// Answers requests, on connections that were dialed and on those that were accepted.

@@ -25,6 +25,8 @@ pub const REQUESTS_MAX: u32 = 64;
 /// Requests that a controller may have open at another process of its site, or at a peer: it carries
 /// those of many.
 pub const CONTROLLER_REQUESTS_MAX: u32 = 1_024;
+/// Streams of sessions that one store relays at a time.
+pub const SESSION_STREAMS_MAX: u32 = 4_096;
 /// The idle timeout of a connection. It frees resources and is not a failure detector: leases
 /// detect failures.
 pub const IDLE_SPAN: Millis = Millis(10_000);
@@ -106,8 +108,8 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
         .keep_alive_interval(keep_alive.map(|span| Duration::from_millis(span.0)))
         .initial_rtt(INITIAL_RTT)
         // Responses of equal priority are sent in request order, which lets pipelined readers
-        // progress.
-        .send_fairness(false)
+        // progress. The sessions that a store relays take turns.
+        .send_fairness(role == Role::Store)
         .congestion_controller_factory(congestion)
         .allow_spin(false)
         .datagram_receive_buffer_size(is_sparse.then_some(DATAGRAM_BUFFER))
@@ -171,9 +173,13 @@ pub(crate) fn client_config(
     tls: rustls::ClientConfig,
     keep_alive: Millis,
     role: Role,
+    is_for_sessions: bool,
 ) -> Result<ClientConfig, NoInitialCipherSuite> {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
     let mut transport = transport(Some(keep_alive), role);
+    if is_for_sessions {
+        transport.send_fairness(true);
+    }
     if keep_alive == SPARSE_KEEP_ALIVE_SPAN || role == Role::Anonymous {
         transport.mtu_discovery_config(None);
     }

@@ -66,6 +66,10 @@ class LinkedSite(Site):
         self.store = self.start_store("--max=100Gi")
         self.wait_for_store()
 
+    def refuse_inbound(self) -> None:
+        rule = f"add rule inet bench input iifname {self.device} ct state new drop"
+        subprocess.run(self.inside("nft", rule), check=True)
+
     def restart_store(self, size: str = "100Gi") -> None:
         self.store.stop()
         self.store = self.start_store(f"--max={size}")
@@ -97,13 +101,16 @@ class LinkedSites:
         self.host = LinkedSite("giga", "10.77.0.2", programs, directory)
         self.link: list[subprocess.Popen[bytes]] = []
 
-    def start(self) -> None:
+    def start(self, is_one_way: bool = False) -> None:
+        """With `is_one_way`, the host cannot dial the home."""
         program = self.directory / "slow_link"
         subprocess.run(["rustc", "-O", "--edition=2024", "-o", program, LINK_SOURCE], check=True)
         devices = [self.home.create_network(), self.host.create_network()]
         for source, target in [devices, reversed(devices)]:
             command = ["nice", "-n", "-10", str(program), str(DELAY_MS), str(MBIT)]
             self.link.append(subprocess.Popen(command, stdin=source, stdout=target))
+        if is_one_way:
+            self.home.refuse_inbound()
         self.home.start()
         self.host.start("--lend=all=8")
         self.home.join(self.host)

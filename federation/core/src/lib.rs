@@ -107,6 +107,9 @@ pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::health::asks_for_proofs;
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
+pub use rules::sessions::{
+    SessionPlace, authorize_session, check_session_user, locate_session, node_rank_of,
+};
 pub use rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
 };

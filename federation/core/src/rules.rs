@@ -19,6 +19,7 @@ pub(crate) mod registry;
 pub(crate) mod reservation;
 pub(crate) mod residency;
 pub(crate) mod resources;
+pub(crate) mod sessions;
 pub(crate) mod sso;
 pub(crate) mod suggestions;
 pub(crate) mod yielding;

@@ -1,4 +1,5 @@
-//! A store: keeps the files of a site's jobs, and exchanges them with the stores of peers.
+//! A store: keeps the files of a site's jobs, and exchanges them with the stores of peers. It
+//! also relays sessions between users and running jobs.
 //!
 //! ```text
 //!   users, agents, stores ──▶ service ──▶ catalog ──▶ disk
@@ -22,6 +23,7 @@ mod disk;
 mod forwarder;
 mod guest_inputs;
 mod link;
+mod relay;
 mod reporter;
 mod service;
 mod sessions;

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use fabric_files::protocol::connect;
+use fabric_files::protocol::connect_for;
 use fabric_quic::connection::Connection;
-use fabric_quic::identity::Identity;
+use fabric_quic::identity::Role;
 use fabric_quic::pki::Credentials;
-use fabric_quic::pool::Pool;
+use fabric_quic::pool::{BULK, Pool, SESSIONS};
 use federation_client::Client;
 use parking_lot::Mutex;
-use specs::fault::Fault;
+use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::wire::method::Rpc;
 use specs::wire::parts::StoreAddress;
-use specs::wire::store::StoreOrders;
+use specs::wire::store::{StoreCaller, StoreOrders};
 
 pub(crate) struct Link {
     pool: Pool,
@@ -24,7 +24,8 @@ pub(crate) struct Link {
     own_controller: Option<SocketAddr>,
     /// The stores of each peer, and the other stores of this site.
     stores: Mutex<BTreeMap<SiteId, Vec<StoreAddress>>>,
-    /// Open connections with other stores, whichever side has dialed.
+    /// Open connections with other stores, whichever side has dialed, and those of agents for
+    /// sessions.
     connections: Mutex<BTreeMap<u64, Connection>>,
 }
 
@@ -98,7 +99,8 @@ impl Link {
     }
 
     pub(crate) fn handle_connected(&self, connection: &Connection) {
-        if matches!(connection.peer(), Identity::Store { .. }) {
+        let role = connection.peer().role();
+        if role == Role::Store || (role == Role::Agent && connection.class() == SESSIONS) {
             self.connections.lock().insert(connection.id(), connection.clone());
         }
     }
@@ -107,26 +109,36 @@ impl Link {
         self.connections.lock().remove(&connection.id());
     }
 
-    /// The newest open connection with the store, or else a new one.
+    /// The connection for files.
     pub(crate) async fn connect(
         &self,
         site: &SiteId,
         store: &StoreAddress,
     ) -> Result<Connection, Fault> {
-        let open = self
-            .connections
-            .lock()
-            .values()
-            .rfind(|connection| {
-                connection.peer().site() == Some(site)
-                    && connection.peer_key().is_some_and(|key| key.id == store.key)
-                    && !connection.is_closed()
-            })
-            .cloned();
+        self.connect_for(site, store, BULK).await
+    }
+
+    /// The newest open connection of that class with the store, or else a new one.
+    pub(crate) async fn connect_for(
+        &self,
+        site: &SiteId,
+        store: &StoreAddress,
+        class: &'static str,
+    ) -> Result<Connection, Fault> {
+        let open = self.find(|connection| {
+            connection.peer().site() == Some(site)
+                && connection.peer_key().is_some_and(|key| key.id == store.key)
+                && connection.class() == class
+        });
         match open {
             Some(connection) => Ok(connection),
-            None => connect(&self.pool, site, store).await,
+            None => connect_for(&self.pool, site, store, class).await,
         }
+    }
+
+    /// The newest open connection that matches.
+    pub(crate) fn find(&self, matches: impl Fn(&Connection) -> bool) -> Option<Connection> {
+        self.connections.lock().values().rfind(|it| !it.is_closed() && matches(it)).cloned()
     }
 }
 
@@ -134,4 +146,11 @@ pub(crate) fn own_first(own: Option<SocketAddr>, advertised: &[String]) -> Vec<S
     let own = own.map(|address| address.to_string());
     let others = advertised.iter().filter(|address| Some(*address) != own.as_ref());
     own.iter().chain(others).cloned().collect()
+}
+
+pub(crate) fn caller_of(connection: &Connection) -> Result<StoreCaller, Fault> {
+    let key = connection
+        .peer_key()
+        .ok_or_else(|| Fault::new(FaultCode::Forbidden, "the caller has no certificate"))?;
+    Ok(StoreCaller { identity: connection.peer().to_string(), key: key.id })
 }

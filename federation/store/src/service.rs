@@ -14,6 +14,7 @@ use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
 use fabric_quic::env::BoxFuture;
 use fabric_quic::identity::Identity;
+use fabric_quic::lane::Lane;
 use fabric_quic::service::{Request, Service};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
@@ -27,6 +28,8 @@ use specs::wire::store::{
 
 use crate::disk::BLOCKS;
 use crate::forwarder::Forwarder;
+use crate::link::caller_of;
+use crate::relay::Relay;
 use crate::sessions::{ReadSession, Sessions, WriteSession};
 use crate::store::Store;
 
@@ -45,6 +48,7 @@ struct Handler {
     store: Arc<Store>,
     forwarder: Arc<Forwarder>,
     sessions: Arc<Sessions>,
+    relay: Arc<Relay>,
 }
 
 impl StoreService {
@@ -53,8 +57,9 @@ impl StoreService {
         store: Arc<Store>,
         forwarder: Arc<Forwarder>,
         sessions: Arc<Sessions>,
+        relay: Arc<Relay>,
     ) {
-        let _ = self.handler.set(Handler { store, forwarder, sessions });
+        let _ = self.handler.set(Handler { store, forwarder, sessions, relay });
     }
 }
 
@@ -63,6 +68,18 @@ impl Service for StoreService {
         Box::pin(async move {
             let starting = Fault::new(FaultCode::Busy, "the store is starting");
             self.handler.get().ok_or(starting)?.answer(&request).await.map(Bytes::from)
+        })
+    }
+
+    fn accepts_lane(&self, method: Method) -> bool {
+        method == Method::SessionOpen
+    }
+
+    fn lane(&self, request: Request, lane: Lane) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(handler) = self.handler.get() {
+                handler.relay.serve(&request.connection, lane).await;
+            }
         })
     }
 
@@ -88,20 +105,20 @@ impl Handler {
     async fn answer(&self, request: &Request) -> Result<Vec<u8>, Fault> {
         let connection = &request.connection;
         match request.method {
-            Method::FolderOpen => Ok(self.open(connection, decode(request)?).await?.encode()),
+            Method::FolderOpen => Ok(self.open(connection, request.decode()?).await?.encode()),
             Method::BlockGet => {
-                let BlockRequest { session, position } = decode(request)?;
+                let BlockRequest { session, position } = request.decode()?;
                 let session = self.sessions.read(connection, session)?;
                 run_pooled(move || session.read_block(position)).await
             }
-            Method::FolderBegin => Ok(self.begin(connection, decode(request)?).await?.encode()),
+            Method::FolderBegin => Ok(self.begin(connection, request.decode()?).await?.encode()),
             Method::FolderOffer => {
-                let FolderOffer { session, manifest } = decode(request)?;
+                let FolderOffer { session, manifest } = request.decode()?;
                 let offered = self.offer(connection, session, manifest).await;
                 Ok(offered.inspect_err(|_| self.sessions.close(connection, session))?.encode())
             }
             Method::BlockPut => {
-                let put: BlockPut = decode(request)?;
+                let put: BlockPut = request.decode()?;
                 let session = put.session;
                 self.put(connection, put)
                     .await
@@ -109,14 +126,14 @@ impl Handler {
                 Ok(Vec::new())
             }
             Method::FolderCommit => {
-                let FolderCommit { session: id } = decode(request)?;
+                let FolderCommit { session: id } = request.decode()?;
                 let session = self.sessions.write(connection, id, self.store.now())?;
                 self.sessions.close(connection, id);
                 self.commit(session).await?;
                 self.store.report_due.notify_one();
                 Ok(Vec::new())
             }
-            Method::FolderHold => Ok(self.hold(&request.caller, decode(request)?).encode()),
+            Method::FolderHold => Ok(self.hold(&request.caller, request.decode()?).encode()),
             method => Err(Fault::new(
                 FaultCode::Unimplemented,
                 format!("a store does not serve {method}"),
@@ -372,17 +389,4 @@ fn for_caller(fault: Fault) -> Fault {
     } else {
         fault
     }
-}
-
-fn caller_of(connection: &Connection) -> Result<StoreCaller, Fault> {
-    let key = connection
-        .peer_key()
-        .ok_or_else(|| Fault::new(FaultCode::Forbidden, "the caller has no certificate"))?;
-    Ok(StoreCaller { identity: connection.peer().to_string(), key: key.id })
-}
-
-fn decode<M: Message>(request: &Request) -> Result<M, Fault> {
-    M::decode(&request.body).map_err(|error| {
-        Fault::new(FaultCode::InvalidArgument, format!("the request cannot be read: {error}"))
-    })
 }

@@ -19,6 +19,7 @@ use crate::catalog::Catalog;
 use crate::disk::StoreDirectory;
 use crate::forwarder::Forwarder;
 use crate::link::{Link, own_first};
+use crate::relay::Relay;
 use crate::reporter::Reporter;
 use crate::service::StoreService;
 use crate::sessions::Sessions;
@@ -92,7 +93,13 @@ pub async fn serve(
         store: store.clone(),
     };
     store.catalog().count_guest_inputs(&store.site);
-    service.open(store.clone(), reporter.forwarder.clone(), reporter.sessions.clone());
+    let relay = Arc::new(Relay::new(store.clone()));
+    service.open(
+        store.clone(),
+        reporter.forwarder.clone(),
+        reporter.sessions.clone(),
+        relay.clone(),
+    );
     let reporting = async {
         loop {
             let settings = directory.settings()?.ok_or(not_enrolled.clone())?;
@@ -110,6 +117,7 @@ pub async fn serve(
         outcome = Box::pin(reporting) => outcome,
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
         () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
+        () = Box::pin(relay.run()) => Ok(()),
         () = shutdown => Ok(()),
     };
     endpoint.shutdown("the store stops").await;

@@ -128,6 +128,7 @@ fn launch() -> Launch {
         submitter: String::new(),
         ports: 0,
         hosts: Vec::new(),
+        session_wait: Millis::ZERO,
         gang_key: Blob::default(),
         run_as: String::new(),
         pool_uid: 0,

@@ -33,6 +33,7 @@ mod metrics;
 mod node;
 mod output;
 pub mod remote_shell;
+mod session;
 mod start;
 
 /// For a child that is this program again, also when its file was replaced since, as an upgrade

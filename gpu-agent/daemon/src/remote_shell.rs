@@ -17,7 +17,6 @@
 //! encryption.
 
 mod channel;
-mod children;
 mod client;
 mod save_barrier;
 mod scontrol;

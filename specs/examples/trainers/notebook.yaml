@@ -1,4 +1,4 @@
-# JupyterLab at the address and first port that `job show notebook` prints.
+# JupyterLab. `job port-forward notebook 8888:MASTER_PORT` serves it at http://localhost:8888.
 # `job logs notebook` shows the login token.
 apiVersion: spillway/v1
 kind: Job

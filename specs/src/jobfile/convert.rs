@@ -144,6 +144,7 @@ fn launch_options(raw: &RawSpec) -> Result<LaunchOptions, JobFileError> {
         ends_with_first: ends_with == Some("first"),
         shows_all_gpus: has_several_tasks && bind != Some("task"),
         spawns_ranks: tasks.is_none() && runs_on_one_node && has_several_gpus,
+        is_interactive: false,
     })
 }
 

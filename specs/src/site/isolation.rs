@@ -38,6 +38,8 @@ crate::message! {
         /// The range of the ids that are allocated next. An account keeps an id outside of it.
         2 => uids: UidRange,
         3 => guests: GuestPolicy,
+        /// Never below [`crate::version::ClusterVersion::SESSIONS`].
+        4 => refuses_guest_sessions: bool,
     }
 
     /// New values of some settings of an [`IsolationPolicy`].
@@ -46,6 +48,7 @@ crate::message! {
         1 => run_as: Option<RunAs>,
         2 => uids: Option<UidRange>,
         3 => guests: Option<GuestPolicy>,
+        4 => refuses_guest_sessions: Option<bool>,
     }
 
     /// A site's policy, and its effects.
@@ -116,8 +119,18 @@ impl fmt::Display for UidRange {
 
 impl IsolationPolicy {
     /// The policy of a site that was founded before [`crate::version::ClusterVersion::ISOLATION`].
-    pub const UNSET: Self =
-        Self { run_as: RunAs::Agent, uids: UidRange::DEFAULT, guests: GuestPolicy::Any };
+    pub const UNSET: Self = Self {
+        run_as: RunAs::Agent,
+        uids: UidRange::DEFAULT,
+        guests: GuestPolicy::Any,
+        refuses_guest_sessions: false,
+    };
+
+    /// The value of `--guest-sessions`.
+    #[must_use]
+    pub fn guest_sessions(&self) -> &'static str {
+        if self.refuses_guest_sessions { "refuse" } else { "allow" }
+    }
 }
 
 impl Default for IsolationPolicy {
@@ -139,13 +152,21 @@ impl IsolationChange {
             run_as: self.run_as.clone().unwrap_or_else(|| before.run_as.clone()),
             uids: self.uids.unwrap_or(before.uids),
             guests: self.guests.unwrap_or(before.guests),
+            refuses_guest_sessions: self
+                .refuses_guest_sessions
+                .unwrap_or(before.refuses_guest_sessions),
         }
     }
 }
 
 impl From<IsolationPolicy> for IsolationChange {
     fn from(policy: IsolationPolicy) -> Self {
-        Self { run_as: Some(policy.run_as), uids: Some(policy.uids), guests: Some(policy.guests) }
+        Self {
+            run_as: Some(policy.run_as),
+            uids: Some(policy.uids),
+            guests: Some(policy.guests),
+            refuses_guest_sessions: policy.refuses_guest_sessions.then_some(true),
+        }
     }
 }
 

@@ -236,6 +236,8 @@ crate::message! {
         26 => credential: Option<RegistryCredential>,
         /// Present for a job with files.
         27 => files: Option<Box<StartFiles>>,
+        /// How long an interactive job stays without a session. Zero for other jobs.
+        28 => session_wait: Millis,
     }
 
     /// Where the programs of a job can be reached.
@@ -408,10 +410,12 @@ impl NodeReport {
 }
 
 impl Launch {
-    /// False on a node that is only reserved for what the job's first node starts there.
+    /// False on a node that is only reserved for what the job's first node starts there, or for
+    /// sessions.
     #[must_use]
     pub fn has_tasks(&self) -> bool {
-        self.node_rank == 0 || !self.spec.launch.starts_on_first
+        let options = &self.spec.launch;
+        !options.is_interactive && (self.node_rank == 0 || !options.starts_on_first)
     }
 }
 

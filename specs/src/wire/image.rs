@@ -101,6 +101,7 @@ impl ContainerSupport {
             | JobFeature::Files
             | JobFeature::CheckpointLogs
             | JobFeature::BatchScript
+            | JobFeature::Interactive
             | JobFeature::NoGpus => true,
         }
     }

@@ -27,6 +27,8 @@ pub enum Plane {
     Store,
     /// A user or an agent of the site, or a store of any joined site, calls a store.
     Files,
+    /// A store of the site calls an agent.
+    Relay,
     /// A caller without a certificate that holds a one-time token.
     Token,
 }
@@ -263,6 +265,9 @@ methods! {
     190 NodeShow "node.show" (NodeQuery -> NodeDetails) Client Read Reads Leader 4_096 10_000;
     191 HistoryShow "history.show" (HistoryQuery -> HistoryView)
         Client Read Reads Leader 0x1_0000 10_000;
+    192 JobExec "job.exec" (JobTask -> SessionStores) Client ManageJobs Reads Leader 4_096 10_000;
+    193 JobPortForward "job.port-forward" (JobTask -> SessionStores)
+        Client ManageJobs Reads Leader 4_096 10_000;
     198 JobStatus "job.status" (JobStatusQuery -> JobStatuses)
         Client Read Reads Leader 0x10_0000 10_000;
     199 JobCount "job.count" (JobList -> JobCount) Client Read Reads Leader 0x1_0000 10_000;
@@ -326,6 +331,10 @@ methods! {
         Store Internal Changes Leader 16_384 10_000;
     702 StoreRecord "store.record" (StoreRecord -> Empty)
         Store Internal Changes Leader 16_384 10_000;
+    703 StoreSession "store.session" (SessionQuery -> SessionRoute)
+        Store Internal Changes Leader 4_096 10_000;
+    704 StoreSessionCheck "store.session-check" (OpenSessions -> RevokedSessions)
+        Store Internal Reads Leader 0x40_0000 5_000;
     // Callers of a store; the bodies belong to `fabric-files`.
     710 FolderOpen "folder.open" (untyped) Files Internal Reads Direct 4_096 30_000;
     711 BlockGet "block.get" (untyped) Files Internal Reads Direct 4_096 300_000;
@@ -334,6 +343,9 @@ methods! {
     714 BlockPut "block.put" (untyped) Files Internal Changes Direct 0x41_0000 300_000;
     715 FolderCommit "folder.commit" (untyped) Files Internal Changes Direct 4_096 300_000;
     716 FolderHold "folder.hold" (untyped) Files Internal Reads Direct 0x100_0000 10_000;
+    // The lanes of sessions. `wire::session`.
+    720 SessionOpen "session.open" (untyped) Files Internal Changes Direct 0x2_1000 10_000;
+    721 SessionEnter "session.enter" (untyped) Relay Internal Changes Direct 0x2_1000 10_000;
     // Agents. `wire::agent`.
     200 NodeReport "node.report" (NodeReport -> NodeOrders)
         Agent Internal Changes Leader 0x10_0000 5_000;
@@ -348,6 +360,8 @@ methods! {
     205 NodeShortReport "node.short-report" (untyped) Agent Internal Changes Leader 0x10_4000 5_000;
     210 NodeNudge "node.nudge" (Wakeup -> Wakeup) Node Internal Reads Direct 64 2_000;
     211 NodeLogs "node.logs" (NodeLogs -> LogChunk) Node Internal Reads Direct 4_096 35_000;
+    212 NodeDialStore "node.dial-store" (StoreAddress -> StoreDialed)
+        Node Internal Reads Direct 16_384 5_000;
     // Peers. `wire::peer`.
     300 PeerReport "peer.report" (PeerReport -> PeerOrders)
         Peer Internal Changes Leader 0x100_0000 5_000;

@@ -4,9 +4,10 @@
 use crate::gpu::HealthLimits;
 use crate::site::{SiteSetRequest, SiteSettings};
 use crate::wire::method::{Method, Rpc, for_each_method, rpc};
+use crate::wire::parts::StoreAddress;
 use crate::wire::revocation::HeldList;
 use crate::wire::{
-    agent::*, client::*, join::*, listing::*, node::*, output::*, peer::*, store::*,
+    agent::*, client::*, join::*, listing::*, node::*, output::*, peer::*, session::*, store::*,
 };
 
 macro_rules! implement_rpc {

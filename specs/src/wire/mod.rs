@@ -15,4 +15,5 @@ pub mod parts;
 pub mod peer;
 pub mod permission;
 pub mod revocation;
+pub mod session;
 pub mod store;

@@ -230,6 +230,8 @@ crate::message! {
         /// What the host's engines could request. Only a home with `ClusterVersion::ENGINES` uses it.
         120 => engine_capacity: Vec<ClassCapacity>,
         121 => requests: Vec<GuestRequest>,
+        /// None from a host below `ClusterVersion::SESSIONS`.
+        130 => allows_sessions: Option<bool>,
     }
 
     /// GPUs that a host does not lend for a while after a recall.

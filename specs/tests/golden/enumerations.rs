@@ -19,6 +19,7 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
+use specs::wire::session::SessionKind;
 
 type Numbers = Vec<(u32, &'static str)>;
 
@@ -64,6 +65,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         AuditDefectKind,
         CgroupLayout,
         GuestPolicy,
+        SessionKind,
         ResourceLimit,
         PartKind,
         ResultState,

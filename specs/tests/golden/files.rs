@@ -232,7 +232,7 @@ fn store_name() -> StoreId {
     "store-1".parse().unwrap()
 }
 
-fn address() -> StoreAddress {
+pub(crate) fn address() -> StoreAddress {
     StoreAddress {
         name: store_name(),
         address: "s1.berlin:7100".to_owned(),
@@ -300,7 +300,7 @@ fn write_request() -> WriteRequest {
     WriteRequest { folder: Some(folder(4)), part: Some(part()), placement: Some(placement()) }
 }
 
-fn caller() -> StoreCaller {
+pub(crate) fn caller() -> StoreCaller {
     StoreCaller { identity: "spiffe://berlin/agent/n01".to_owned(), key: KEY }
 }
 

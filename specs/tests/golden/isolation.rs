@@ -33,7 +33,12 @@ pub(crate) fn report() -> NodeIsolation {
 }
 
 pub(crate) fn policy() -> IsolationPolicy {
-    IsolationPolicy { run_as: RunAs::User("lab".into()), uids: UIDS, guests: GuestPolicy::Isolated }
+    IsolationPolicy {
+        run_as: RunAs::User("lab".into()),
+        uids: UIDS,
+        guests: GuestPolicy::Isolated,
+        refuses_guest_sessions: true,
+    }
 }
 
 pub(crate) fn change() -> IsolationChange {

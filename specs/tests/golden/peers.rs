@@ -148,6 +148,7 @@ fn peer_report() -> peer::PeerReport {
         addresses: vec!["g1.giga:7000".to_owned()],
         sized: Some(sized_classes()),
         runs_images: true,
+        allows_sessions: Some(true),
         stage: Some(PeeringStage::Paused),
         files: Some(files::peer_files()),
         lending_pauses: vec![signals::lending_pause()],

@@ -38,6 +38,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(client_jobs());
     all.extend(client_nodes_and_sites());
     all.extend(engines::all());
+    all.extend(super::sessions::all());
     all.extend(enrolment::all());
     all.extend(super::nodes::all());
     all.extend(settings::all());
@@ -137,6 +138,7 @@ pub(crate) fn launch_options() -> LaunchOptions {
         ends_with_first: true,
         shows_all_gpus: true,
         spawns_ranks: true,
+        is_interactive: true,
     }
 }
 
@@ -432,6 +434,7 @@ pub(crate) fn launch() -> agent::Launch {
         host: site("giga"),
         ports: 16,
         hosts: vec!["n[01-16].berlin".to_owned()],
+        session_wait: Millis(300_000),
         gang_key: Blob(vec![7, 8, 9]),
         run_as: "pool".to_owned(),
         pool_uid: 2_100_000_007,
@@ -593,6 +596,7 @@ pub(crate) fn job_view() -> client::JobView {
         next: "it is tried again in 4 s".to_owned(),
         endpoint: Some(endpoint()),
         pull: Some(images::PROGRESS),
+        session_obstacle: "refused".into(),
     }
 }
 

@@ -36,6 +36,7 @@ mod s5_escrow;
 mod s6_quota;
 mod s7_residency;
 pub(crate) mod s8_proven;
+pub(crate) mod sessions;
 mod time_limit;
 mod yielding;
 

@@ -9,7 +9,7 @@ use specs::wire::agent::{AttemptReport, NodeOrders};
 use specs::wire::image::{ContainerSupport, ImageStatus};
 
 use super::gpu_health;
-use crate::invariant::{images, isolation, launches, s8_proven};
+use crate::invariant::{images, isolation, launches, s8_proven, sessions};
 use crate::workload::{driver_gangs, resumable_jobs};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
@@ -276,7 +276,8 @@ impl World {
                     self.violate_all(found);
                     self.violate_all(launches::on_launch(self, at, lease, &launch));
                     self.violate_all(images::on_launch(self, &known, &launch));
-                    let found = isolation::on_launch(self, at, &known, &launch);
+                    let mut found = isolation::on_launch(self, at, &known, &launch);
+                    found.extend(sessions::on_launch(self, at, &known));
                     self.violate_all(found);
                     let demands = u64::from(launch.spec.needs.proof.is_some());
                     self.coverage.add(Mark::DemandingStarted, demands);

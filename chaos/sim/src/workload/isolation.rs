@@ -27,6 +27,7 @@ impl World {
             run_as: Some(RunAs::Pool),
             uids: Some(RANGES[0]),
             guests: Some(if is_strict { GuestPolicy::Isolated } else { GuestPolicy::Any }),
+            refuses_guest_sessions: None,
         };
         Some(Command::SetIsolation(SetIsolation { change }))
     }
@@ -56,7 +57,7 @@ impl World {
         let change = IsolationChange {
             run_as: Some(if rng.chance(400) { RunAs::Agent } else { RunAs::Pool }),
             uids: Some(RANGES[rng.index(RANGES.len())]),
-            guests: None,
+            ..IsolationChange::default()
         };
         if self.sites[site].log.latest().site.as_ref().is_some_and(|it| it.isolation.is_some()) {
             self.propose_at_leader(site, Command::SetIsolation(SetIsolation { change }));

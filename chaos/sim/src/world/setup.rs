@@ -331,7 +331,7 @@ fn found_site(world: &mut World, index: usize) {
 
 fn allow_engine(world: &mut World, index: usize) {
     if world.clusters.by_site.contains_key(&index) {
-        raise_to(world, index, ClusterVersion::ENGINES);
+        raise_to(world, index, ClusterVersion::SESSIONS);
     }
 }
 

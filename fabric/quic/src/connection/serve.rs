@@ -24,17 +24,18 @@ use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 
 use crate::connection::stream::{Reader, StreamError, Writer};
-use crate::connection::{Connection, Facts, describe, priority};
+use crate::connection::{Connection, Facts, describe};
 use crate::crypto::unix_time;
 use crate::endpoint::tls::OwnCredentials;
 use crate::endpoint::{ConnectError, REVOKED};
 use crate::env::Env;
 use crate::lane::{End, Lane};
 use crate::pki::certificate;
-use crate::pool::SPARSE;
+use crate::pool::{SESSIONS, SPARSE};
 use crate::service::{Request, Service};
 use crate::settings::{
-    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, SPARSE_RECHECK_SPAN, widen,
+    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, SESSION_STREAMS_MAX,
+    SPARSE_RECHECK_SPAN, widen,
 };
 use crate::trust::{Changes, Trust, TrustStore};
 use crate::verify::{Usage, good_at, verify_chain};
@@ -200,6 +201,10 @@ fn up(
     if is_store || (is_server && !stays_narrow) {
         widen(&quinn);
     }
+    if class == SESSIONS && matches!(peer, Identity::Store { .. }) {
+        // Twice the limit, because closed streams are returned in batches.
+        quinn.set_max_concurrent_bi_streams((2 * SESSION_STREAMS_MAX).into());
+    }
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
     let facts = Facts { id, peer, peer_key, build, class, dialed, exporter };
     Ok(Connection::new(shared.env.clone(), quinn, facts))
@@ -349,7 +354,7 @@ async fn answer(shared: Arc<Shared>, connection: Connection, send: SendStream, r
         widen(connection.quinn());
     }
     let deadline = request.deadline;
-    writer.prioritize(priority(method));
+    writer.prioritize(request.connection.next_priority(method));
     let outcome = tokio::select! {
         outcome = shared.service.call(request) => outcome,
         () = shared.env.sleep(deadline) => {
@@ -428,7 +433,7 @@ async fn read_body(reader: &mut Reader, method: Method) -> Result<Bytes, Rejecte
 
 async fn serve_lane(shared: &Shared, request: Request, mut writer: Writer, reader: Reader) {
     let method = request.method;
-    writer.prioritize(priority(method));
+    writer.prioritize(request.connection.next_priority(method));
     if writer.frames(FrameKind::Answer, [Bytes::new()]).await.is_err() {
         return;
     }

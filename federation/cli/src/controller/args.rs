@@ -90,12 +90,20 @@ pub(crate) struct IsolationArgs {
     /// `isolated`, or `any` with `--trust declared`
     #[arg(long, value_parser = parse_guests, value_name = "ANY|ISOLATED")]
     guests: Option<GuestPolicy>,
+    /// Whether the users of peers may open shells and ports in their jobs here; initially `allow`
+    #[arg(long, value_parser = ["allow", "refuse"], value_name = "POLICY")]
+    guest_sessions: Option<String>,
 }
 
 impl IsolationArgs {
     /// The settings that were set on the command line.
     pub(crate) fn changes(&self) -> IsolationChange {
-        IsolationChange { run_as: self.run_as.clone(), uids: self.uid_range, guests: self.guests }
+        IsolationChange {
+            run_as: self.run_as.clone(),
+            uids: self.uid_range,
+            guests: self.guests,
+            refuses_guest_sessions: self.guest_sessions.as_ref().map(|policy| policy == "refuse"),
+        }
     }
 }
 

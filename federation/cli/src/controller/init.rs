@@ -80,7 +80,12 @@ fn default_isolation(trust: Trust) -> IsolationPolicy {
         Trust::Proven => GuestPolicy::Isolated,
         Trust::Declared => GuestPolicy::Any,
     };
-    IsolationPolicy { run_as: RunAs::Pool, uids: UidRange::DEFAULT, guests }
+    IsolationPolicy {
+        run_as: RunAs::Pool,
+        uids: UidRange::DEFAULT,
+        guests,
+        refuses_guest_sessions: false,
+    }
 }
 
 /// Refuses to overwrite the context of an existing site with the same name.

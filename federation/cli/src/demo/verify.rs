@@ -495,6 +495,7 @@ mod tests {
             next: String::new(),
             endpoint: None,
             pull: None,
+            session_obstacle: String::new(),
         }
     }
 

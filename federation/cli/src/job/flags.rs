@@ -75,7 +75,7 @@ pub(crate) struct JobFlags {
     priority: Option<u64>,
     /// The kind of workload: `training`, `simulation`, `service` or `interactive`
     #[arg(long)]
-    class: Option<String>,
+    pub(crate) class: Option<String>,
     /// Submit an array: `100` or `0-99` for 100 elements, `0-99%4` to run at most 4 at a time; for a Slurm script also `1,5-9:2`
     #[arg(long, short = 'a', value_name = "RANGE")]
     array: Option<String>,

@@ -196,7 +196,7 @@ fn arguments(operands: &[OsString], receiver: &str) -> Outcome<Vec<String>> {
     Ok(arguments)
 }
 
-fn from_words(name: &str, command: &[String], flags: &JobFlags) -> Outcome<JobSpec> {
+pub(super) fn from_words(name: &str, command: &[String], flags: &JobFlags) -> Outcome<JobSpec> {
     let tree = json!({
         "apiVersion": API_VERSION,
         "kind": KIND,

@@ -16,6 +16,7 @@ mod programs;
 mod rerun;
 mod sbatch;
 mod script;
+mod session;
 mod set;
 mod show;
 mod state;
@@ -35,19 +36,24 @@ use args::{JobCancelArgs, JobCheckArgs, JobShowArgs};
 use list::JobListArgs;
 use logs::LogsArgs;
 use rerun::JobRerunArgs;
+use session::{exec, port_forward, ssh_config, ssh_proxy};
 use set::SetArgs;
 use state::JobStateArgs;
 use submit::RunArgs;
 
 pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
     match command {
-        JobCommand::Run(args) => submit::run(app, *args).await,
+        JobCommand::Run(args) => Box::pin(submit::run(app, *args)).await,
         JobCommand::Rerun(args) => Box::pin(rerun::run(app, *args)).await,
         JobCommand::Check(args) => check::run(app, *args).await,
         JobCommand::Ls(args) => list::run(app, args).await,
         JobCommand::Show(args) => show::run(app, args).await,
         JobCommand::State(args) => state::run(app, args).await,
         JobCommand::Logs(args) => logs::run(app, args).await,
+        JobCommand::Exec(args) => Box::pin(exec::run(app, args)).await,
+        JobCommand::PortForward(args) => Box::pin(port_forward::run(app, args)).await,
+        JobCommand::SshConfig(args) => ssh_config::run(app, &args),
+        JobCommand::SshProxy(args) => Box::pin(ssh_proxy::run(app, args)).await,
         JobCommand::Cp(args) => files::copy::run(app, args).await,
         JobCommand::Files(command) => Box::pin(files::run(app, command)).await,
         JobCommand::Cancel(args) => cancel::run(app, args).await,
@@ -61,7 +67,8 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
 const RUN_USAGE: &str = "\
 federation job run [OPTIONS] -- <COMMAND> [ARG]...
        federation job run [OPTIONS] <SCRIPT> [ARG]...
-       federation job run [OPTIONS] <FILE>...";
+       federation job run [OPTIONS] <FILE>...
+       federation job run [OPTIONS] --interactive [<FILE> | -- <COMMAND> [ARG]...]";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
@@ -81,6 +88,15 @@ pub(crate) enum JobCommand {
     State(JobStateArgs),
     /// Print a job's output
     Logs(LogsArgs),
+    /// Run a command or a shell in a running job, and exit with its exit code
+    Exec(exec::ExecArgs),
+    /// Forward local ports to servers in a job, through all its attempts
+    PortForward(port_forward::PortForwardArgs),
+    /// Print an entry for `~/.ssh/config` that makes `ssh JOB.spillway` enter a job
+    SshConfig(ssh_config::SshConfigArgs),
+    /// Serve SSH for a job on stdin and stdout; `ssh` runs this as its `ProxyCommand`
+    #[command(hide = true)]
+    SshProxy(ssh_proxy::SshProxyArgs),
     /// Copy the outputs or the last checkpoint of a job to this machine, also while it runs
     Cp(files::copy::CopyArgs),
     /// List or delete a job's stored files

@@ -12,6 +12,7 @@ use specs::wire::client::JobView;
 
 use super::flags::JobFlags;
 use super::input::{self, Input};
+use super::session::interactive::make_interactive;
 use super::submit::{self, SubmitArgs};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
@@ -45,6 +46,9 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
     } else {
         input::from_tree(editable_file(&without_defaults(original), EnvValues::Shown), &args.job)?
     };
+    if original.launch.is_interactive {
+        make_interactive(&mut spec)?;
+    }
     keep_uploads(original, &mut spec, &args.job);
     if original.container.is_none() && spec.container.is_some() && spec.env.contains_key("PATH") {
         note("note: the job's own `PATH` replaces that of the image");

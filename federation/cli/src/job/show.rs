@@ -181,6 +181,9 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     if let Some(endpoint) = &job.endpoint {
         details.push(("Address", address_text(endpoint)));
     }
+    if !job.session_obstacle.is_empty() {
+        details.push(("Sessions", job.session_obstacle.clone()));
+    }
     if let Some(cause) = cause_text(job.cause_number) {
         details.push(("Cause", cause.to_owned()));
     }

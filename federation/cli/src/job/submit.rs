@@ -19,14 +19,22 @@ use specs::wire::client::{JobSubmit, JobSubmitted};
 
 use super::flags::JobFlags;
 use super::input::{self, Input};
+use super::session::interactive;
 use super::{dependencies, logs, wait, warnings};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Console, Output, note};
 
+/// The default name of an interactive job.
+const INTERACTIVE_NAME: &str = "interactive";
+
 pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     let begun = app.env().clock.now();
+    if args.interactive {
+        let input = read_interactive(&args.files, &args.job)?;
+        return submit(app, begun, &args.submit, vec![input]).await;
+    }
     let inputs = input::read(&args.files, &args.job).into_iter().collect::<Outcome<Vec<_>>>()?;
     if args.job.name.is_some() && inputs.len() > 1 {
         return Err(for_one_job("--name", inputs.len()));
@@ -35,6 +43,29 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
         warnings::print(file, spec);
     }
     submit(app, begun, &args.submit, inputs).await
+}
+
+/// A job file or a script gives the resources, and a shell replaces its command.
+fn read_interactive(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
+    let mut inputs = input::read(operands, flags).into_iter().collect::<Outcome<Vec<_>>>()?;
+    if inputs.len() > 1 {
+        return Err(Failure::usage("--interactive works with one job file"));
+    }
+    let mut input = match inputs.pop() {
+        Some(input) => input,
+        None => Input::new(
+            INTERACTIVE_NAME.into(),
+            input::from_words(INTERACTIVE_NAME, &["sh".into()], flags)?,
+        ),
+    };
+    if !flags.operands_are_command {
+        input.spec.command = vec![interactive::SHELL.into()];
+        if !operands.is_empty() {
+            note(&format!("note: a shell replaces the command of {}", input.file.display()));
+        }
+    }
+    interactive::make_interactive(&mut input.spec)?;
+    Ok(input)
 }
 
 /// Submits jobs, and waits for them if `args` request it. `--timeout` counts from `begun`.
@@ -54,6 +85,9 @@ pub(crate) async fn submit(
     let mut client = app.client()?;
     let specs = inputs.iter_mut().map(|input| &mut input.spec).collect();
     jobs::submit::prepare(&mut client, specs, uploads, app.timeout()).await?;
+    if let Some(input) = inputs.pop_if(|input| input.spec.launch.is_interactive) {
+        return Box::pin(interactive::run(app, client, input.spec)).await;
+    }
     let ids = if inputs.len() == 1 {
         submit_one(&mut client, args, inputs.remove(0), output).await?
     } else {
@@ -225,8 +259,11 @@ pub(crate) struct RunArgs {
     /// Job files (YAML, JSON or TOML), a script that begins with `#!`, or a command after `--`; `-`
     /// reads stdin. A local script or job file is read here, also after `--`. Flags go before a
     /// script or command
-    #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(required_unless_present = "interactive", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) files: Vec<OsString>,
+    /// Wait for GPUs, and open a shell, or run the command after `--`. The job ends with it
+    #[arg(long, short = 'i', conflicts_with_all = ["wait", "follow", "array", "request_id"])]
+    pub(crate) interactive: bool,
     #[command(flatten)]
     pub(crate) submit: SubmitArgs,
     #[command(flatten)]

@@ -8,6 +8,7 @@ use specs::fault::FaultCode;
 use specs::site::{
     IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms, TermsChange,
 };
+use specs::version::ClusterVersion;
 use specs::wire::method::rpc;
 
 use crate::app::App;
@@ -40,6 +41,9 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     let mut client = app.client()?;
     if !isolation.is_empty() {
         check_knows_isolation(&current(&mut client).await?)?;
+    }
+    if isolation.refuses_guest_sessions.is_some() {
+        client.require_version(ClusterVersion::SESSIONS, "sessions").await?;
     }
     if rules.iter().any(|rule| rule.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
@@ -135,7 +139,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
     rows
 }
 
-fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 3] {
+fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 4] {
     let policy = &settings.policy;
     let guests = match settings.closed_nodes {
         0 => policy.guests.to_string(),
@@ -145,6 +149,7 @@ fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 3] {
     let used_up = if settings.is_range_used_up { ", used up" } else { "" };
     [
         ("Guests", guests),
+        ("Guest sessions", policy.guest_sessions().to_owned()),
         ("Run as", policy.run_as.to_string()),
         ("Uid range", format!("{}{used_up}", policy.uids)),
     ]
@@ -176,6 +181,7 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
         "uid_range": isolation.map(|it| it.policy.uids.to_string()),
         "uid_range_used_up": isolation.map(|it| it.is_range_used_up),
         "guests": isolation.map(|it| it.policy.guests.as_str()),
+        "guest_sessions": isolation.map(|it| it.policy.guest_sessions()),
         "nodes_closed_to_guests": isolation.map(|it| it.closed_nodes),
     })
 }

@@ -46,6 +46,7 @@ mod registry_limits;
 mod repairs;
 mod reservation;
 mod scripts;
+mod sessions;
 mod settings_files;
 mod setup;
 mod tenants;

@@ -104,6 +104,9 @@ const WITHOUT_COMMAND: [&str; 10] = [
     "upgrade.rehearse",
 ];
 
+/// These also depend on the job's submitter. `tests/sessions` tries them with each role.
+const OF_SESSIONS: [&str; 2] = ["job.exec", "job.port-forward"];
+
 /// Which of the table's columns allow the method.
 fn allowed(method: &str) -> Vec<bool> {
     let row = MANUAL.lines().find(|line| line.starts_with(&format!("| `{method}` "))).unwrap();
@@ -161,7 +164,7 @@ fn await_node(site: &Site<'_>, name: &str, state: &str) {
 fn every_method_of_the_manual_has_a_command() {
     let listed = COMMANDS.lines().filter_map(|line| line.split_once(" | "));
     let mut listed: Vec<&str> =
-        listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).collect();
+        listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).chain(OF_SESSIONS).collect();
     listed.sort_unstable();
     let rows = MANUAL.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     assert_eq!(listed, rows.collect::<Vec<_>>());

@@ -98,6 +98,13 @@ class Engines(EngineTest):
             users[name].run("job", "cp", f"{job}:result", ".")
             self.assertEqual((users[name].home / "result").read_text(), name)
 
+    def test_sessions_reach_temporary_nodes(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        ada = User(site, "ada")
+        self.assertEqual(ada.run("job", "run", "--interactive", stdin="id -un"), "ada\n")
+        self.wait_until_released(site)
+
     def test_an_engine_without_root_runs_jobs_without_gpus_as_itself(self) -> None:
         site = self.found()
         self.add_engine(site, wrapper=as_user("bob"))

@@ -222,6 +222,11 @@ impl Client {
         &self.site
     }
 
+    /// How long a request is retried.
+    pub fn budget(&self) -> Millis {
+        self.budget
+    }
+
     /// The certificate of the site's authority, DER.
     pub fn ca(&self) -> &[u8] {
         self.credentials.ca()

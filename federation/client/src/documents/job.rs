@@ -124,6 +124,9 @@ document! {
         address: Option<String> = job.endpoint.as_ref().map(|it| it.address.clone()),
         /// The ports on which it may listen.
         ports: Vec<u32> = job.endpoint.iter().flat_map(ports).collect(),
+        /// Why its host admits no `job exec` and `job port-forward`; usually null.
+        session_obstacle: Option<String> =
+            Some(job.session_obstacle.clone()).filter(|text| !text.is_empty()),
         /// `queued`, `starting`, `pulling`, `running` or `stopping`; at the end `finished`,
         /// `cancelled`, `timeout`, `lost` or `refused`.
         state: &'static str = state_word(job),

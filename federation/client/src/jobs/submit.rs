@@ -53,7 +53,9 @@ pub async fn submit_all(
 /// A controller of an earlier release would drop the fields that it does not know.
 async fn check_site_version(client: &mut Client, specs: &[&JobSpec]) -> ClientResult<()> {
     let Some(since) = specs.iter().map(|spec| spec.since()).max() else { return Ok(()) };
-    let (needed, subject) = if since >= ClusterVersion::ENGINES {
+    let (needed, subject) = if since >= ClusterVersion::SESSIONS {
+        (ClusterVersion::SESSIONS, "interactive jobs need")
+    } else if since >= ClusterVersion::ENGINES {
         (ClusterVersion::ENGINES, "Slurm scripts and Kubernetes Jobs need")
     } else if since >= ClusterVersion::STORES {
         (ClusterVersion::STORES, "log patterns need")

@@ -13,7 +13,7 @@ use super::show::select;
 use crate::{Client, ClientResult};
 
 /// The duration of one long poll. The loss of a controller is noticed after this long.
-pub(crate) const WAIT_SPAN: Millis = Millis(5_000);
+pub const WAIT_SPAN: Millis = Millis(5_000);
 /// How long a site may be unreachable before a wait fails.
 const SILENCE_MAX: Millis = Millis(3_600_000);
 
@@ -115,17 +115,13 @@ async fn ended(client: &mut Client, mut view: JobView) -> ClientResult<JobView> 
     Ok(view)
 }
 
-pub(crate) async fn current(client: &mut Client, id: JobId) -> ClientResult<JobView> {
+pub async fn current(client: &mut Client, id: JobId) -> ClientResult<JobView> {
     let request = JobWait { job: id, state: None, wait: Millis::ZERO, epoch: Epoch(0) };
     poll_until_answered(client, rpc::JobWait, &request, Millis::ZERO).await
 }
 
 /// Returns the job once its state or epoch differs from `known`, or after `wait`.
-pub(crate) async fn changed(
-    client: &mut Client,
-    known: &JobView,
-    wait: Millis,
-) -> ClientResult<JobView> {
+pub async fn changed(client: &mut Client, known: &JobView, wait: Millis) -> ClientResult<JobView> {
     let request = JobWait { job: known.id, state: Some(known.state), wait, epoch: known.epoch };
     poll_until_answered(client, rpc::JobWait, &request, wait).await
 }

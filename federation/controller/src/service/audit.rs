@@ -14,7 +14,7 @@ use crate::shared::Shared;
 
 /// The methods that the first release lacks, each with the site version from which all members know
 /// it.
-const NEW_METHODS: [(Method, ClusterVersion); 11] = [
+const NEW_METHODS: &[(Method, ClusterVersion)] = &[
     (Method::ControllerStore, ClusterVersion::STORES),
     (Method::NodeRoutes, ClusterVersion::SIGN_ON),
     (Method::EventList, ClusterVersion::SIGN_ON),
@@ -26,6 +26,13 @@ const NEW_METHODS: [(Method, ClusterVersion); 11] = [
     (Method::SsoSet, ClusterVersion::SIGN_ON),
     (Method::SsoSignIn, ClusterVersion::SIGN_ON),
     (Method::SsoSignOut, ClusterVersion::SIGN_ON),
+    (Method::JobExec, ClusterVersion::SESSIONS),
+    (Method::JobPortForward, ClusterVersion::SESSIONS),
+    (Method::StoreSession, ClusterVersion::SESSIONS),
+    (Method::StoreSessionCheck, ClusterVersion::SESSIONS),
+    (Method::SessionOpen, ClusterVersion::SESSIONS),
+    (Method::SessionEnter, ClusterVersion::SESSIONS),
+    (Method::NodeDialStore, ClusterVersion::SESSIONS),
 ];
 
 pub(crate) async fn commit(shared: &Shared, batch: AuditBatch) -> Result<(), Fault> {

@@ -14,8 +14,8 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, audit, backup, burn_in, controller, enrol, events, files, invitation, job, job_check,
     job_status, lending, listing, login, logs, maintenance, output, overview, peer, peer_probe,
-    quota, registry, renew, reserve, settings, signals, site, sso, store_requests, stores, submit,
-    upgrade, user,
+    quota, registry, renew, reserve, sessions, settings, signals, site, sso, store_requests,
+    stores, submit, upgrade, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -89,6 +89,8 @@ pub(super) async fn dispatch(
         JobWhy(body) => job::why_not(shared, request, body).await,
         JobCheck(body) => job_check::check(shared, request, body).await,
         JobLogs(body) => logs::for_client(shared, request, body).await,
+        JobExec(body) => sessions::stores_for(shared, request, body).await,
+        JobPortForward(body) => sessions::stores_for(shared, request, body).await,
         NodeDrain(body) => site::drain(shared, request, body).await,
         NodeRemove(body) => site::remove_node(shared, request, body).await,
         NodeFence(body) => site::fence(shared, request, body).await,
@@ -118,6 +120,8 @@ pub(super) async fn dispatch(
         StoreReport(body) => store_requests::report(shared, request, body).await,
         StoreAccess(body) => store_requests::access(shared, request, body).await,
         StoreRecord(body) => store_requests::record(shared, request, body).await,
+        StoreSession(body) => sessions::open(shared, request, body).await,
+        StoreSessionCheck(body) => sessions::check(shared, body).await,
         UploadPrepare(body) => files::prepare_upload(shared, request, body).await,
         FilesList(body) => files::list(shared, request, body).await,
         FilesSnapshot(body) => files::request_snapshots(shared, request, body).await,
@@ -162,7 +166,8 @@ pub(super) async fn dispatch(
         | Method::RaftTail | Method::RaftArchive | Method::RaftVerify | Method::OutputKeep
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
-        | Method::FolderCommit | Method::FolderHold | Method::Forward => {
+        | Method::FolderCommit | Method::FolderHold | Method::Forward | Method::SessionOpen
+        | Method::SessionEnter | Method::NodeDialStore => {
             Err(not_for_us(request.method))
         }
     })

@@ -107,7 +107,7 @@ pub(super) fn refusal_of_controller(shared: &Shared, method: Method, fault: Faul
 fn may_repeat(method: Method) -> bool {
     match method.plane() {
         Plane::Client | Plane::Agent | Plane::Peer | Plane::Store => true,
-        Plane::Node | Plane::Files | Plane::Raft | Plane::Token => false,
+        Plane::Node | Plane::Files | Plane::Relay | Plane::Raft | Plane::Token => false,
     }
 }
 

@@ -56,6 +56,7 @@ mod registry;
 mod renew;
 mod request_tokens;
 mod reserve;
+mod sessions;
 mod settings;
 mod signals;
 mod signatures;

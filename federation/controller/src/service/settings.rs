@@ -31,6 +31,9 @@ pub(crate) async fn change(
         .check()
         .map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
     let mut commands = Vec::new();
+    if isolation.refuses_guest_sessions.is_some() {
+        check_version(&state, "--guest-sessions", ClusterVersion::SESSIONS)?;
+    }
     if !isolation.is_empty() {
         let feature = "setting --run-as, --uid-range or --guests";
         check_version(&state, feature, ClusterVersion::ISOLATION)?;

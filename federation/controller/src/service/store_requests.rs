@@ -118,7 +118,7 @@ pub(crate) async fn record(
     Ok(Empty {})
 }
 
-fn store_name(request: &ClientRequest) -> Result<&StoreId, Fault> {
+pub(super) fn store_name(request: &ClientRequest) -> Result<&StoreId, Fault> {
     let Identity::Store { name, .. } = &request.caller else {
         return Err(Fault::new(FaultCode::Forbidden, format!("{} is not a store", request.caller)));
     };
@@ -126,7 +126,11 @@ fn store_name(request: &ClientRequest) -> Result<&StoreId, Fault> {
 }
 
 /// Checks the key of a store's caller. The store has verified its certificate.
-fn identify(shared: &Shared, state: &State, caller: &StoreCaller) -> Result<FolderCaller, Fault> {
+pub(super) fn identify(
+    shared: &Shared,
+    state: &State,
+    caller: &StoreCaller,
+) -> Result<FolderCaller, Fault> {
     let identity = Identity::parse(&caller.identity).map_err(invalid)?;
     let is_own = identity.site() == Some(&shared.site);
     let found = match identity {

@@ -401,7 +401,9 @@ fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
 fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
     let has = state.version;
     let needed = spec.since();
-    let feature = if needed >= ClusterVersion::ENGINES {
+    let feature = if needed >= ClusterVersion::SESSIONS {
+        "an interactive job"
+    } else if needed >= ClusterVersion::ENGINES {
         "a Slurm batch script or a Kubernetes Job"
     } else if needed >= ClusterVersion::STORES {
         "`spec.checkpoint.logs`"

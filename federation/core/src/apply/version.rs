@@ -25,7 +25,7 @@ use crate::state::{State, TokenKind};
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::ENGINES;
+const NEWEST: ClusterVersion = ClusterVersion::SESSIONS;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -41,6 +41,9 @@ impl Command {
             Self::AddUser(it) if it.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::UpdateUser(it) if it.change.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::IssueToken(it) if it.kind == TokenKind::EnrolEngine => ClusterVersion::ENGINES,
+            Self::SetIsolation(it) if it.change.refuses_guest_sessions.is_some() => {
+                ClusterVersion::SESSIONS
+            }
             Self::FoundSite(_)
             | Self::AdmitJobs(_)
             | Self::CancelJob(_)

@@ -174,6 +174,11 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
     let rank = lease.parts.iter().position(|part| part.node == node.id)?;
     let endpoint = endpoint_of(state, lease)?;
     Some(Launch {
+        session_wait: if spec.launch.is_interactive {
+            state.terms().node_lease
+        } else {
+            Millis::ZERO
+        },
         spec,
         array_index: lease.array_index,
         gpus: lease.parts.get(rank)?.gpus.clone(),

@@ -3,6 +3,7 @@
 
 use alloc::vec::Vec;
 
+use specs::fault::Fault;
 use specs::gpu::measure::{DigestMismatch, SlowMetric};
 use specs::gpu::{BurnInResult, SignedProof};
 use specs::id::{GpuIndex, JobId, NodeId, SiteId};
@@ -148,6 +149,13 @@ impl Leader {
     /// The peer's capacity, costs, data sets and forecasts, according to its last report.
     pub(crate) fn host_status(&self, peer: &SiteId) -> Option<&PeerStatus> {
         self.peers.host(peer).map(TrackedHost::status)
+    }
+
+    /// Why the peer that runs the job admits no sessions, according to its last report.
+    #[must_use]
+    pub fn session_obstacle(&self, job: &Job) -> Option<&Fault> {
+        let JobPhase::Loaned(loan) = &job.phase else { return None };
+        self.host_status(&loan.peer)?.session_obstacle.as_ref()
     }
 
     /// The peer's capacity, according to its last report.

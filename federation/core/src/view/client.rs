@@ -302,6 +302,10 @@ pub fn job_view_of(
         pull: is_pulling(state, job).then(|| {
             leader.and_then(|(leader, _)| leader.pull_progress(state, job)).unwrap_or_default()
         }),
+        session_obstacle: leader
+            .and_then(|(leader, _)| leader.session_obstacle(job))
+            .map(|fault| fault.message.clone())
+            .unwrap_or_default(),
         saved_at: leader
             .and_then(|(leader, _)| leader.saved_at(state, job))
             .or_else(|| saved_before(job)),

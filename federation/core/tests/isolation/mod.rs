@@ -38,7 +38,8 @@ fn set_range(site: &mut Site, range: &str) {
 }
 
 fn set_policy(site: &mut Site, run_as: RunAs, guests: GuestPolicy) {
-    let change = IsolationChange { run_as: Some(run_as), uids: None, guests: Some(guests) };
+    let change =
+        IsolationChange { run_as: Some(run_as), guests: Some(guests), ..Default::default() };
     assert_eq!(set(site, change), Reply::Done);
 }
 

@@ -50,7 +50,7 @@ fn nothing_is_stored_below_the_version() {
 fn log_refuses_a_range_with_system_ids() {
     let mut site = new_site("berlin");
     let uids = Some(UidRange { first: 0, last: 5_000 });
-    let change = IsolationChange { run_as: Some(RunAs::Pool), uids, guests: None };
+    let change = IsolationChange { run_as: Some(RunAs::Pool), uids, ..Default::default() };
     assert!(matches!(set(&mut site, change), Reply::Refused(_)));
     assert_eq!(site.state.isolation(), &IsolationPolicy::UNSET);
 }

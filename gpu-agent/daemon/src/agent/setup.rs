@@ -37,12 +37,14 @@ use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
 use crate::link::certificate_renewal::{self, SharedCredentials};
 use crate::link::connect::{Connected, connect};
+use crate::link::service::JobServices;
 use crate::metrics::Metrics;
 use crate::node::facts;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
 use crate::output::logs::{LogIndex, Logs};
 use crate::output::upload::Uploader;
+use crate::session::AgentSessions;
 use crate::start::AgentOptions;
 
 impl Agent {
@@ -85,8 +87,10 @@ impl Agent {
 
         let wake = Arc::new(Notify::new());
         let logs = Logs::new(env, files.clone(), log_index.clone());
+        let sessions = Arc::new(AgentSessions::new(env, config.site.clone(), files.clone()));
+        let services = JobServices { logs, sessions };
         let Connected { endpoint, link, revocations } =
-            connect(env, path, &config, &credentials, options.listen, Some(logs), &wake)?;
+            connect(env, path, &config, &credentials, options.listen, Some(services), &wake)?;
         let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
         metrics.watch_certificate(credentials.clone());
         log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);

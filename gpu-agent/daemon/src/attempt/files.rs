@@ -7,6 +7,7 @@
 //!                   /checkpoint   touched by the job when it has saved a checkpoint
 //!                   /last-checkpoint   that file of an isolated attempt, after its end
 //!                   /supervisor   the socket by which the agent's next process adopts the attempt
+//!                   /sessions     the socket by which the agent opens sessions
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
 //!                   /private      of an isolated attempt: its /tmp, /var/tmp and checkpoint file
@@ -62,6 +63,7 @@ const FREE_BYTES: u64 = 2 << 30;
 const PROBE: &str = "probe";
 const SPARE_PREFIX: &str = "spare-";
 const SUPERVISOR: &str = "supervisor";
+const SESSIONS: &str = "sessions";
 pub(crate) const GANG: &str = "gang";
 pub(crate) const HOSTS: &str = "hosts";
 pub(crate) const MPICH_HOSTS: &str = "hosts.mpich";
@@ -339,6 +341,17 @@ impl Attempts {
 
     pub(crate) fn connect_to_gang(&self, lease: LeaseId) -> io::Result<UnixStream> {
         socket_file::connect(&self.path(lease), GANG)
+    }
+
+    pub(crate) fn listen_for_sessions(&self, lease: LeaseId) -> io::Result<UnixListener> {
+        socket_file::listen(&self.path(lease), SESSIONS)
+    }
+
+    pub(crate) async fn connect_for_session(
+        &self,
+        lease: LeaseId,
+    ) -> io::Result<tokio::net::UnixStream> {
+        socket_file::connect_async(&self.path(lease), SESSIONS).await
     }
 
     /// Attempts that have a supervisor socket and no exit record.

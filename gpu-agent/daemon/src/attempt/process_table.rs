@@ -23,10 +23,12 @@ pub(crate) const SUPERVISOR_MARK: &str = "SPILLWAY_SUPERVISOR";
 const STAT_MAX: usize = 2_048;
 
 /// A live process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
     pub(crate) parent: i32,
+    /// The id of its Unix session.
+    pub(crate) session: i32,
     /// In clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub(crate) started: u64,
     /// Exited, but not reaped by its parent yet.
@@ -248,6 +250,7 @@ fn parse_stat(pid: i32, stat: &[u8]) -> Option<Process> {
     Some(Process {
         pid,
         parent: fields.get(1)?.parse().ok()?,
+        session: fields.get(3)?.parse().ok()?,
         started: fields.get(19)?.parse().ok()?,
         // The first thread may be dead while others run.
         zombie: matches!(*fields.first()?, "Z" | "X") && threads <= 1,
@@ -323,7 +326,7 @@ mod tests {
     use super::*;
 
     fn of(pid: i32, parent: i32) -> Process {
-        Process { pid, parent, started: 0, zombie: false }
+        Process { pid, parent, ..Process::default() }
     }
 
     #[test]
@@ -331,7 +334,7 @@ mod tests {
         let stat = b"42 (a) R 9 (b)) S 7 42 42 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 3 0 99 1 2";
         assert_eq!(
             parse_stat(42, stat),
-            Some(Process { pid: 42, parent: 7, started: 99, zombie: false })
+            Some(Process { pid: 42, parent: 7, session: 42, started: 99, zombie: false })
         );
         assert_eq!(parse_stat(42, b"42 (cut"), None);
         assert_eq!(parse_stat(42, b""), None);

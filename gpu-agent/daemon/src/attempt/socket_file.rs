@@ -23,3 +23,12 @@ pub(super) fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
 fn short_path(directory: &File, name: &str) -> String {
     format!("/proc/self/fd/{}/{name}", directory.as_raw_fd())
 }
+
+/// Fails instead of blocking if the listener's queue is full.
+pub(super) async fn connect_async(
+    directory: &Path,
+    name: &str,
+) -> io::Result<tokio::net::UnixStream> {
+    let directory = File::open(directory)?;
+    tokio::net::UnixStream::connect(short_path(&directory, name)).await
+}

@@ -49,6 +49,7 @@ mod output_drain;
 mod output_limit;
 mod output_pipes;
 mod reaper;
+mod sessions;
 mod signal_order;
 mod slurm_variables;
 mod socket;
@@ -188,13 +189,14 @@ impl Supervisor {
         let mut reaper = Reaper::start(plan, &self.directory, &self.assignment);
         self.watch(&mut attempt, &mut reaper, &mut pipes);
         self.kill_remaining(&mut reaper);
-        self.drain_sessions(&reaper);
+        self.drain_remote_commands(&reaper);
         let has_all_output = pipes.finish();
         let outcome = Outcome {
             lacks_output: !has_all_output || self.disk_watch.was_full(),
             saved_at: saved_at(&attempts, self.assignment.lease).unwrap_or_default(),
             ..self.prefer_violation(attempt.into_outcome())
         };
+        reaper.sessions.close(&outcome);
         self.finish(&attempts, outcome, started_at, reaper.notes());
     }
 
@@ -272,6 +274,10 @@ impl Supervisor {
             }
             self.receive(attempt);
             attempt.handle_timeout(self.env.clock.now());
+            if let Some(outcome) = reaper.sessions.poll(now, attempt.verdict()) {
+                attempt.handle_session_end(now, outcome);
+                reaper.sessions.poll(now, attempt.verdict());
+            }
             if attempt.is_ending() {
                 reaper.start_no_more();
             }
@@ -286,7 +292,8 @@ impl Supervisor {
             }
             let is_reserved = !self.assignment.launch.has_tasks() && !attempt.is_ending();
             let is_over = reaper.is_over() && !is_reserved;
-            let may_end = is_over && !attempt.is_provisional(now);
+            let may_end =
+                is_over && !attempt.is_provisional(now) && !reaper.sessions.has_commands();
             if (is_over && attempt.is_killing())
                 || (may_end && !reaper.awaits_remaining_processes(now))
             {
@@ -300,7 +307,8 @@ impl Supervisor {
             }
             let busy = reaper.is_starting() || attempt.is_killing() || !reaper.has_handles();
             // The exit of a process wakes this loop only if the process is a task.
-            let rest = if is_over || reaper.has_sessions() { TICK_REST } else { TICK };
+            let has_commands = reaper.has_remote_commands() || reaper.sessions.is_busy();
+            let rest = if is_over || has_commands { TICK_REST } else { TICK };
             let rest = monitor_at.map_or(rest, |at| at.since(now));
             self.wait(attempt, reaper, if busy { TICK_BUSY } else { rest });
         }
@@ -396,9 +404,9 @@ impl Supervisor {
     }
 
     /// Lets remote commands send their last output and their exit codes.
-    fn drain_sessions(&self, reaper: &Reaper) {
+    fn drain_remote_commands(&self, reaper: &Reaper) {
         let deadline = self.env.clock.now().after(DRAIN_SPAN);
-        while reaper.has_sessions() && self.env.clock.now() < deadline {
+        while reaper.has_remote_commands() && self.env.clock.now() < deadline {
             pause(&mut [], TICK_BUSY);
         }
     }

@@ -14,10 +14,9 @@ use tokio::sync::Notify;
 
 use super::Link;
 use super::revocations::Revocations;
-use super::service::AgentService;
+use super::service::{AgentService, JobServices};
 use super::spread::Spread;
 use crate::data_dir::config::Config;
-use crate::output::logs::Logs;
 
 /// The file that caches the addresses at which host names were last reached.
 const NAMES_FILE: &str = "addresses";
@@ -29,18 +28,22 @@ pub(crate) struct Connected {
     pub revocations: Revocations,
 }
 
-/// Binds the agent's endpoint, which serves `logs`, and starts to connect to all controllers.
+/// Binds the agent's endpoint, which serves `jobs`, and starts to connect to all controllers.
 pub(crate) fn connect(
     env: &Env,
     data_dir: &Path,
     config: &Config,
     credentials: &Credentials,
     listen: SocketAddr,
-    logs: Option<Logs>,
+    jobs: Option<JobServices>,
     wake: &Arc<Notify>,
 ) -> Result<Connected, Fault> {
-    let (service, callers) = AgentService::new(wake.clone(), logs);
+    let sessions = jobs.as_ref().map(|jobs| jobs.sessions.clone());
+    let (service, callers) = AgentService::new(wake.clone(), jobs);
     let endpoint = bind(env, config, credentials, listen, service)?;
+    if let Some(sessions) = sessions {
+        sessions.set_endpoint(&endpoint);
+    }
     endpoint.keep_names_in(&data_dir.join(NAMES_FILE));
     let revocations = Revocations::load(env, data_dir, credentials.ca(), endpoint.trust().clone());
     let spread = Spread::load(data_dir);

@@ -1,4 +1,4 @@
-//! The requests that controllers may send to an agent.
+//! The requests that controllers and stores may send to an agent.
 
 use std::sync::Arc;
 
@@ -6,19 +6,27 @@ use bytes::Bytes;
 use fabric_quic::connection::Connection;
 use fabric_quic::env::BoxFuture;
 use fabric_quic::identity::Identity;
+use fabric_quic::lane::Lane;
 use fabric_quic::service::{Request, Service};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
-use specs::wire::agent::{NodeLogs, Wakeup};
+use specs::wire::agent::Wakeup;
 use specs::wire::method::Method;
 use tokio::sync::{Notify, mpsc};
 
 use crate::output::logs::Logs;
+use crate::session::AgentSessions;
+
+/// The access to the attempts of a node. An engine has none.
+pub(crate) struct JobServices {
+    pub logs: Logs,
+    pub sessions: Arc<AgentSessions>,
+}
 
 pub(crate) struct AgentService {
     /// Makes the agent send a report at once.
     wake: Arc<Notify>,
-    logs: Option<Logs>,
+    jobs: Option<JobServices>,
     /// Receives the address of each controller that dials this agent.
     callers: mpsc::UnboundedSender<String>,
 }
@@ -27,10 +35,10 @@ impl AgentService {
     /// The receiver yields the addresses of controllers that dial this agent.
     pub(crate) fn new(
         wake: Arc<Notify>,
-        logs: Option<Logs>,
+        jobs: Option<JobServices>,
     ) -> (Self, mpsc::UnboundedReceiver<String>) {
         let (callers, receiver) = mpsc::unbounded_channel();
-        (Self { wake, logs, callers }, receiver)
+        (Self { wake, jobs, callers }, receiver)
     }
 }
 
@@ -44,19 +52,35 @@ impl Service for AgentService {
         }
     }
 
+    fn accepts_lane(&self, method: Method) -> bool {
+        method == Method::SessionEnter
+    }
+
+    fn lane(&self, request: Request, lane: Lane) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(jobs) = &self.jobs {
+                jobs.sessions.serve(&request.connection, lane).await;
+            }
+        })
+    }
+
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
         Box::pin(async move {
             if request.method == Method::NodeNudge {
                 self.wake.notify_one();
                 return Ok(Wakeup {}.encode().into());
             }
-            if let Some(logs) = self.logs.as_ref().filter(|_| request.method == Method::NodeLogs) {
-                let query = NodeLogs::decode(&request.body).map_err(|error| {
-                    let message = format!("the request is malformed: {error}");
-                    Fault::new(FaultCode::InvalidArgument, message)
-                })?;
-                let chunk = logs.read(&query, request.deadline).await?;
-                return Ok(chunk.encode().into());
+            if let Some(JobServices { logs, sessions }) = &self.jobs {
+                if request.method == Method::NodeLogs {
+                    return Ok(logs
+                        .read(&request.decode()?, request.deadline)
+                        .await?
+                        .encode()
+                        .into());
+                }
+                if request.method == Method::NodeDialStore {
+                    return Ok(sessions.dial(&request.decode()?).await?.encode().into());
+                }
             }
             let message = format!("an agent does not serve {}", request.method);
             Err(Fault::new(FaultCode::Unimplemented, message))

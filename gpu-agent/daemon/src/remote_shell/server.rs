@@ -18,11 +18,11 @@ use specs::wire::agent::Launch;
 
 use super::PROGRAM;
 use super::channel::{Channel, GangAccess, Heartbeat, Packet, Side, Variable};
-use super::children::SessionChildren;
 use super::save_barrier::SaveBarrier;
 use super::session::{self, CommandContext};
 use crate::attempt::process_table;
 use crate::attempt::protocol::frame;
+use crate::attempt::session_children::SessionChildren;
 
 /// The most connections that have not authenticated yet. A further one replaces the oldest.
 const UNAUTHENTICATED_MAX: usize = 64;
@@ -61,6 +61,7 @@ impl RemoteShellServer {
             key: launch.gang_key.clone(),
             own_rank: launch.node_rank,
             task_variables: context
+                .task
                 .env
                 .iter()
                 .map(|(name, value)| Variable::new(name, value))

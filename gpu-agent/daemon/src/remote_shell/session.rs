@@ -1,12 +1,10 @@
 //! Runs one command for an authenticated client, and forwards its input, output and exit code.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,9 +20,8 @@ use super::channel::{
     Channel, Chunk, CommandExit, Heartbeat, Packet, PacketReceiver, PacketSender, RemoteCommand,
     Variable,
 };
-use super::children::SessionChildren;
-use crate::attempt::isolation::entry::SandboxEntry;
-use crate::attempt::process_table;
+use crate::attempt::session_children::SessionChildren;
+use crate::attempt::task_context::TaskContext;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most output of each stream that is logged after the client has disconnected.
@@ -32,26 +29,15 @@ const LOGGED_BYTES_MAX: u64 = 1 << 20;
 
 /// The environment, directory and logs of the node's first task, which remote commands share.
 pub(crate) struct CommandContext {
-    pub(crate) env: BTreeMap<OsString, OsString>,
-    pub(crate) workdir: PathBuf,
-    pub(crate) sandbox: Option<Arc<SandboxEntry>>,
+    pub(crate) task: Arc<TaskContext>,
     pub(crate) stdout: File,
     pub(crate) stderr: File,
 }
 
 impl CommandContext {
     fn command(&self, request: &RemoteCommand) -> Command {
-        // The login shell of a service account is `nologin`.
-        let login_shell = self.env.get(OsStr::new("SHELL")).map(Path::new);
-        let shell =
-            login_shell.filter(|it| process_table::is_shell_program(it) && it.is_absolute());
-        let mut command = Command::new(shell.unwrap_or(Path::new("/bin/sh")));
-        command.arg("-c").arg(self.localize(&request.line.0, request));
-        command.env_clear().envs(&self.env).process_group(0);
-        match &self.sandbox {
-            Some(sandbox) => sandbox.confine(&mut command),
-            None => command.current_dir(&self.workdir),
-        };
+        let mut command = self.task.command(self.task.shell());
+        command.arg("-c").arg(self.localize(&request.line.0, request)).process_group(0);
         for Variable { name, value } in &request.variables {
             command.env(OsStr::from_bytes(&name.0), self.localize(&value.0, request));
         }
@@ -64,7 +50,7 @@ impl CommandContext {
     fn localize(&self, text: &[u8], request: &RemoteCommand) -> OsString {
         if let Ok(text) = str::from_utf8(text)
             && let Some(own_path) =
-                self.env.get(OsStr::new(PATH_VARIABLE)).and_then(|it| it.to_str())
+                self.task.env.get(OsStr::new(PATH_VARIABLE)).and_then(|it| it.to_str())
             && !request.client_path.is_empty()
         {
             if request.is_step {

@@ -79,6 +79,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         master_port: 29_500,
         ports: 16,
         hosts: Vec::new(),
+        session_wait: Millis::ZERO,
         gang_key: Default::default(),
         run_as: String::new(),
         pool_uid: 0,

@@ -203,6 +203,8 @@ crate::message! {
         60 => endpoint: Option<JobEndpoint>,
         /// Present while the job's nodes pull its image. Its state is then `starting`.
         61 => pull: Option<PullProgress>,
+        /// Why the job's host admits no sessions; usually empty.
+        62 => session_obstacle: String,
     }
 
     pub struct JobLogs {

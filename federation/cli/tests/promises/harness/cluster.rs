@@ -143,6 +143,15 @@ impl World {
         self.command(&self.agent, args).output().unwrap().into()
     }
 
+    /// Runs a Python suite below `tests` with the built programs. Its sites are in this world.
+    pub(crate) fn run_python(&self, suite: &str) {
+        let mut command = Command::new("python3");
+        command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(suite));
+        command.env("SPILLWAY_PROGRAMS", Path::new(FEDERATION).parent().unwrap());
+        let result = CommandResult::from(command.env("TMPDIR", self.path("")).output().unwrap());
+        assert_eq!(result.code, 0, "{}{}", result.out, result.err);
+    }
+
     pub(crate) fn witness(&self) -> Witness {
         Witness::read(&self.path("witness"))
     }

@@ -482,6 +482,9 @@ impl AuditAttributes {
         self.set("run_as", &policy.run_as);
         self.set("uid_range", policy.uids);
         self.set("guests", policy.guests);
+        if state.version >= ClusterVersion::SESSIONS {
+            self.set("guest_sessions", policy.guest_sessions());
+        }
     }
 
     fn of_health_limits(&mut self, state: &State) {

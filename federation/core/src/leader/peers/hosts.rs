@@ -24,6 +24,7 @@ use crate::leader::nodes::attempt_updates::is_caused_by_job;
 use crate::leader::placement::sites::PeerStatus;
 use crate::leader::placement::sites::cost::signals_of;
 use crate::leader::placement::sites::forecast::CLASSES_MAX;
+use crate::rules::sessions;
 use crate::rules::{data_sets, peer_proofs};
 use crate::state::{JobPhase, Peer, State};
 
@@ -186,6 +187,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         lending_pauses: report.lending_pauses.iter().take(report.capacity.len()).cloned().collect(),
         outlook: report.outlook.iter().take(CLASSES_MAX).cloned().collect(),
         runs_images: report.runs_images,
+        session_obstacle: sessions::obstacle_at(&report.host, report.allows_sessions),
         has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_read_only),
         stage: report.stage,
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),

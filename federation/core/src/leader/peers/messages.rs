@@ -21,6 +21,7 @@ use crate::leader::orders::endpoint_of;
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::rules::{
     cpu_jobs, data_sets, engines, lend, peer_proofs, recall, registry, residency, resources,
+    sessions,
 };
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
@@ -88,6 +89,7 @@ pub(super) fn report(
         files: None,
         engine_capacity: Vec::new(),
         requests: Vec::new(),
+        allows_sessions: sessions::allows_guests(state),
     })
 }
 

@@ -173,6 +173,7 @@ fn remedy(feature: JobFeature) -> &'static str {
         JobFeature::Files
         | JobFeature::PodOptions
         | JobFeature::BatchScript
+        | JobFeature::Interactive
         | JobFeature::CheckpointLogs
         | JobFeature::StartsOnFirst
         | JobFeature::EndsWithFirst

@@ -47,6 +47,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| super::lending::short_notice(state, &sites, spec, peer))
             .or_else(|| images::earlier_release(leader, spec, peer))
             .or_else(|| super::files::no_store_at(leader, spec, peer))
+            .or_else(|| no_sessions(leader, spec, peer))
             .or_else(|| images::unshared_login(state, job, spec, peer))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
@@ -193,4 +194,14 @@ fn cost(timer: &SpillTimer, candidate: &SiteCandidate) -> SiteCost {
         best: timer.scores.candidates.first() == Some(candidate),
         patience: timer.patience,
     }
+}
+
+/// The job is interactive, and its submitter could not reach it at the peer.
+fn no_sessions(leader: &Leader, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
+    let status = leader.host_status(&peer.site).filter(|_| spec.launch.is_interactive)?;
+    if let Some(fault) = &status.session_obstacle {
+        return Some(Reason::new(fault.message.clone(), fault.hint.clone()));
+    }
+    let lacks_store = !status.has_store && !status.capacity.is_empty();
+    lacks_store.then(|| Reason::new("has no store to relay sessions", "a store at that site"))
 }

@@ -1,4 +1,4 @@
-//! Moves a new process into a sandbox, between its fork and its exec.
+//! Moves a new process into a sandbox or a session, between its fork and its exec.
 //!
 //! The standard library offers this only as an unsafe hook. The alternative is a helper program,
 //! which would add an exec to the start of every task.
@@ -15,12 +15,13 @@ use std::sync::Arc;
 
 use nix::libc;
 use nix::sched::{CloneFlags, unshare};
-use rustix::fs::{FileType, Mode, OFlags, fchmod, fchown, fstat, open};
+use rustix::fs::{FileType, Mode, OFlags, fchmod, fchown, fstat, open, openat};
 use rustix::io::{Errno, write};
 use rustix::process::{
     DumpableBehavior, Gid, Resource, Rlimit, Uid, chdir, chroot, fchdir, getrlimit,
-    set_dumpable_behavior, setrlimit,
+    ioctl_tiocsctty, set_dumpable_behavior, setrlimit, setsid,
 };
+use rustix::termios::isatty;
 use rustix::thread::{
     CapabilitySet, CapabilitySets, move_into_link_name_space, remove_capability_from_bounding_set,
     set_capabilities, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
@@ -70,6 +71,14 @@ impl SandboxEntry {
         unsafe { command.pre_exec(move || entry.enter()) }
     }
 
+    /// Opens the sandbox's `/dev/pts/ptmx`. Follows no link, because the caller has more rights.
+    pub(crate) fn open_terminal(&self, flags: OFlags) -> io::Result<OwnedFd> {
+        let folder = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let dev = openat(&self.namespaces.root, "dev", folder, Mode::empty())?;
+        let pts = openat(dev, "pts", folder, Mode::empty())?;
+        Ok(openat(pts, "ptmx", flags | OFlags::NOFOLLOW, Mode::empty())?)
+    }
+
     fn enter(&self) -> io::Result<()> {
         for cgroup in &self.cgroups {
             write(cgroup, b"0")?;
@@ -95,12 +104,13 @@ impl SandboxEntry {
         Ok(chdir(&*self.workdir)?)
     }
 
-    /// Opening `/dev/stderr` opens the pipe again, which requires permission for it.
+    /// Opening `/dev/stderr` opens the pipe or the terminal again, which requires permission for
+    /// it.
     fn hand_over_streams(&self) -> io::Result<()> {
         for number in 0..=2 {
             // SAFETY: the standard streams are open in a child that is about to execute.
             let stream = unsafe { BorrowedFd::borrow_raw(number) };
-            if FileType::from_raw_mode(fstat(stream)?.st_mode) == FileType::Fifo {
+            if FileType::from_raw_mode(fstat(stream)?.st_mode) == FileType::Fifo || isatty(stream) {
                 fchown(stream, Some(self.user.uid), Some(self.user.gid))?;
                 // An entry point may switch to another user of its container.
                 if self.namespaces.user.is_some() {
@@ -139,6 +149,27 @@ impl SandboxEntry {
         set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable })?;
         Ok(set_no_new_privs(true)?)
     }
+}
+
+/// Makes the command lead a Unix session. If its input is a terminal, that controls the session.
+pub(crate) fn lead_session(command: &mut Command) -> &mut Command {
+    // SAFETY: `begin_session` makes only system calls.
+    unsafe { command.pre_exec(begin_session) }
+}
+
+fn begin_session() -> io::Result<()> {
+    setsid()?;
+    // An agent that was started with `nohup` or in the background ignores these.
+    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTSTP] {
+        // SAFETY: the default action runs no code of the process.
+        unsafe { libc::signal(signal, libc::SIG_DFL) };
+    }
+    // SAFETY: the standard streams are open in a child that is about to execute.
+    let stdin = unsafe { BorrowedFd::borrow_raw(0) };
+    if isatty(stdin) {
+        ioctl_tiocsctty(stdin)?;
+    }
+    Ok(())
 }
 
 /// Without `CAP_SYS_RESOURCE`, the agent's hard limit remains.

@@ -150,6 +150,11 @@ impl AttemptState {
         self.provisional_until.is_some_and(|until| now < until)
     }
 
+    /// The sessions of an interactive job have ended.
+    pub(super) fn handle_session_end(&mut self, now: Instant, outcome: Outcome) {
+        self.end(now, outcome, self.grace);
+    }
+
     /// The tasks cannot be started.
     pub(super) fn handle_refusal(&mut self, now: Instant, why: Refusal) {
         self.end(now, why.outcome(), Millis::ZERO);
@@ -229,6 +234,10 @@ impl AttemptState {
     /// True once the outcome is decided.
     pub(super) fn is_ending(&self) -> bool {
         self.verdict.is_some()
+    }
+
+    pub(super) fn verdict(&self) -> Option<&Outcome> {
+        self.verdict.as_ref()
     }
 
     pub(super) fn is_killing(&self) -> bool {

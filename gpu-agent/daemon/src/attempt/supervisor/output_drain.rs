@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use specs::unit::{Instant, Millis};
 
-use crate::attempt::process_table;
+use crate::attempt::process_table::{self, Process};
 
 /// After this, all processes but filters are killed. A filter does not flush and exit while a
 /// daemon holds its pipe open.
@@ -30,19 +30,23 @@ impl OutputDrain {
     }
 
     /// True while output may still be written. To be called repeatedly once all tasks have exited.
-    pub(super) fn poll(&mut self, now: Instant) -> bool {
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        job_processes: impl FnOnce(&[Process]) -> Vec<Process>,
+    ) -> bool {
         let waited = now.since(*self.since.get_or_insert(now));
         if waited >= FILTERS_SPAN || process_table::children().is_empty() {
             return false;
         }
         let all = process_table::processes();
-        let alive = process_table::own_descendants(&all);
+        let alive = job_processes(&all);
         let filters: BTreeSet<i32> =
             alive.iter().map(|process| process.pid).filter(|pid| is_filter(*pid)).collect();
         if waited < WRITERS_SPAN {
             // A process that has just exited may have left a child that the listing lacks.
             return !filters.is_empty()
-                || alive.is_empty()
+                || process_table::own_descendants(&all).is_empty()
                 || alive.iter().any(|process| self.writes_log(process.pid) || !process.is_alive());
         }
         let helpers = process_table::descendants(&filters, &all);

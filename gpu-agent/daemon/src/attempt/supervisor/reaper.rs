@@ -20,6 +20,7 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::attempt_state::AttemptState;
 use super::output_drain::OutputDrain;
+use super::sessions::SessionServer;
 use super::signal_order::{GracePeriod, ProcessTraits, Role, Signals, Termination, above};
 use super::task::{LogNote, Plan, SpawnResult, Task};
 use super::worker_processes;
@@ -63,6 +64,7 @@ pub(super) struct Reaper {
     output_drain: OutputDrain,
     has_tasks: bool,
     remote_shell: Option<RemoteShellServer>,
+    pub(super) sessions: SessionServer,
 }
 
 impl Reaper {
@@ -73,7 +75,7 @@ impl Reaper {
         let (sender, spawns) = channel();
         let flag = is_cancelled.clone();
         let refusals = sender.clone();
-        let Plan { tasks, output_drain, remote_shell, .. } = plan;
+        let Plan { tasks, output_drain, remote_shell, sessions, .. } = plan;
         let unstarted = tasks.len();
         let starter = thread::Builder::new().name("starter".into());
         if let Err(error) = starter.spawn(move || start(tasks, &flag, &sender)) {
@@ -100,6 +102,7 @@ impl Reaper {
             output_drain,
             has_tasks: unstarted > 0,
             remote_shell,
+            sessions,
         }
     }
 
@@ -175,6 +178,7 @@ impl Reaper {
     }
 
     fn report_to_session(&self, pid: Pid, status: WaitStatus) {
+        self.sessions.children().handle_exit(pid.as_raw_pid(), outcome(status).exit_code);
         if let Some(server) = &self.remote_shell {
             server.handle_exit(pid.as_raw_pid(), outcome(status).exit_code);
         }
@@ -187,7 +191,7 @@ impl Reaper {
     }
 
     /// True while the remote shell has a client.
-    pub(super) fn has_sessions(&self) -> bool {
+    pub(super) fn has_remote_commands(&self) -> bool {
         self.remote_shell.as_ref().is_some_and(RemoteShellServer::has_sessions)
     }
 
@@ -208,6 +212,7 @@ impl Reaper {
 
     pub(super) fn start_no_more(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
+        self.sessions.children().close();
         if let Some(server) = &self.remote_shell {
             server.refuse_commands();
         }
@@ -222,7 +227,7 @@ impl Reaper {
             return;
         }
         let all = process_table::processes();
-        let alive = process_table::own_descendants(&all);
+        let alive = self.sessions.job_processes(&all);
         let server = self.remote_shell.as_ref();
         let Signals { pause, terminate } = self.termination.next(
             grace,
@@ -266,7 +271,7 @@ impl Reaper {
             return;
         };
         let all = process_table::processes();
-        let mut alive = process_table::own_descendants(&all);
+        let mut alive = self.sessions.job_processes(&all);
         let Some(script) = script else { return Self::send_caught(signal, &alive, &all) };
         alive.retain(|process| self.tasks.contains_key(&process.pid) == script.signals_script);
         if script.signals_script {
@@ -305,9 +310,9 @@ impl Reaper {
     /// output.
     pub(super) fn awaits_remaining_processes(&mut self, now: Instant) -> bool {
         if !self.termination.has_begun() {
-            return self.output_drain.poll(now);
+            return self.output_drain.poll(now, |all| self.sessions.job_processes(all));
         }
-        !process_table::own_descendants(&process_table::processes()).is_empty()
+        !self.sessions.job_processes(&process_table::processes()).is_empty()
     }
 
     /// True while the filters of a failed task may still write its error message.
@@ -323,7 +328,8 @@ impl Reaper {
     pub(super) fn kill(&self) -> bool {
         self.start_no_more();
         // Checked first: a spawn that completes during the kill may escape it.
-        let is_spawning = self.remote_shell.as_ref().is_some_and(RemoteShellServer::is_spawning);
+        let is_spawning = self.remote_shell.as_ref().is_some_and(RemoteShellServer::is_spawning)
+            || self.sessions.children().is_spawning();
         self.kill_processes() || is_spawning
     }
 
@@ -367,7 +373,12 @@ impl Reaper {
     /// The handles that become readable when a task ends or a client connects.
     pub(super) fn handles(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let listeners = self.remote_shell.iter().flat_map(RemoteShellServer::listeners);
-        self.tasks.values().flatten().map(AsFd::as_fd).chain(listeners)
+        self.tasks
+            .values()
+            .flatten()
+            .map(AsFd::as_fd)
+            .chain(listeners)
+            .chain([self.sessions.handle()])
     }
 
     /// True if every task has a pidfd.

@@ -270,7 +270,7 @@ mod tests {
     const MPI: i32 = 16;
 
     fn of(pid: i32, parent: i32) -> Process {
-        Process { pid, parent, started: 1, zombie: false }
+        Process { pid, parent, started: 1, ..Process::default() }
     }
 
     fn asked(termination: &mut Termination, alive: &[Process], catching: &[i32]) -> Vec<i32> {

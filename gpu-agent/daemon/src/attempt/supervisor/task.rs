@@ -1,12 +1,10 @@
 //! Prepares and starts the tasks of an attempt.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use fabric_quic::env::Env;
@@ -17,7 +15,6 @@ use specs::job::{JobSpec, host_list};
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use crate::attempt::files::Attempts;
-use crate::attempt::isolation::entry::SandboxEntry;
 use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
 use crate::attempt::protocol::Assignment;
@@ -27,14 +24,11 @@ use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
 use crate::attempt::supervisor::output_pipes::OutputPipes;
+use crate::attempt::supervisor::sessions::SessionServer;
+use crate::attempt::task_context::{NOT_EXECUTABLE, NOT_FOUND, TaskContext};
 use crate::data_dir::atomic_file;
 use crate::node::network;
 use crate::remote_shell::{CommandContext, RemoteShellServer};
-
-/// Exit code of a shell whose command is not there.
-const NOT_FOUND: i32 = 127;
-/// Exit code of a shell whose command cannot be executed.
-const NOT_EXECUTABLE: i32 = 126;
 
 /// The files, sockets and environments for starting the tasks, all prepared beforehand.
 pub(super) struct Plan {
@@ -44,6 +38,7 @@ pub(super) struct Plan {
     pub(super) output_copy: Option<OutputCopy>,
     pub(super) pipes: OutputPipes,
     pub(super) remote_shell: Option<RemoteShellServer>,
+    pub(super) sessions: SessionServer,
     pub(super) sandbox: Option<Sandbox>,
 }
 
@@ -51,9 +46,7 @@ pub(super) struct Plan {
 pub(super) struct Task {
     rank: u32,
     command: Vec<String>,
-    env: BTreeMap<OsString, OsString>,
-    workdir: PathBuf,
-    sandbox: Option<Arc<SandboxEntry>>,
+    context: Arc<TaskContext>,
     stdout: File,
     stderr: File,
 }
@@ -119,7 +112,8 @@ pub(super) fn prepare(
     let container = sandbox.as_ref().and_then(Sandbox::container);
     let mut pipes = OutputPipes::default();
     let mut tasks = Vec::new();
-    for rank in 0..spec.tasks_per_node {
+    let contexts = task_contexts(&environment, &workdir);
+    for (rank, context) in (0..).zip(&contexts) {
         let mut stdout = open_log(attempts, assignment.lease, rank, LogStream::Stdout)?;
         let mut stderr = open_log(attempts, assignment.lease, rank, LogStream::Stderr)?;
         if !assignment.launch.has_tasks() {
@@ -135,27 +129,33 @@ pub(super) fn prepare(
         tasks.push(Task {
             rank,
             command: container.map_or(&spec.command, |it| &it.command).clone(),
-            env: environment.of_task(rank),
-            workdir: workdir.clone(),
-            sandbox: sandbox.as_ref().map(Sandbox::entry),
+            context: context.clone(),
             stdout,
             stderr,
         });
     }
     let output_drain = OutputDrain::new(attempts.path(assignment.lease), pipes.names());
     let mut remote_shell = None;
-    if let Some(listener) = listener {
+    if let Some((listener, first)) = listener.zip(contexts.first()) {
         let context = CommandContext {
-            env: environment.of_task(0),
-            workdir: workdir.clone(),
-            sandbox: sandbox.as_ref().map(Sandbox::entry),
+            task: first.clone(),
             stdout: open_log(attempts, assignment.lease, 0, LogStream::Stdout)?,
             stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
         };
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
+    let sessions = SessionServer::listen(attempts, assignment, contexts)?;
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
-    Ok(Plan { tasks, output_drain, output_copy, pipes, remote_shell, sandbox })
+    Ok(Plan { tasks, output_drain, output_copy, pipes, remote_shell, sessions, sandbox })
+}
+
+fn task_contexts(environment: &Environment<'_>, workdir: &Path) -> Vec<Arc<TaskContext>> {
+    let contexts = (0..environment.assignment.launch.spec.tasks_per_node).map(|rank| TaskContext {
+        env: environment.of_task(rank),
+        workdir: workdir.to_owned(),
+        sandbox: environment.sandbox.map(Sandbox::entry),
+    });
+    contexts.map(Arc::new).collect()
 }
 
 pub(super) fn create_directory(
@@ -215,19 +215,16 @@ impl Task {
         let Some((program, arguments)) = self.command.split_first() else {
             return SpawnResult::Refused(Refusal::new(None, "the job names no program"));
         };
-        let mut command = Command::new(program);
-        command.args(arguments).env_clear().envs(&self.env).process_group(0);
+        let mut command = self.context.command(program);
+        command.args(arguments).process_group(0);
         command.stdin(Stdio::null()).stdout(self.stdout).stderr(self.stderr);
-        match &self.sandbox {
-            Some(sandbox) => sandbox.confine(&mut command),
-            None => command.current_dir(&self.workdir),
-        };
         let error = match command.spawn() {
             // The supervisor waits for all its children itself.
             Ok(child) => return SpawnResult::Started(self.rank, Pid::from_child(&child)),
             Err(error) => error,
         };
-        let is_over_limit = self.sandbox.is_some() && error.kind() == io::ErrorKind::OutOfMemory;
+        let is_over_limit =
+            self.context.sandbox.is_some() && error.kind() == io::ErrorKind::OutOfMemory;
         let (code, what) = if error.kind() == io::ErrorKind::NotFound && program == "/bin/sh" {
             (
                 NOT_FOUND,

@@ -27,6 +27,7 @@ use alloc::vec::Vec;
 use core::cell::{OnceCell, RefCell};
 use core::cmp::Reverse;
 
+use specs::fault::Fault;
 use specs::id::{DataName, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts, Weights};
@@ -62,6 +63,8 @@ pub(crate) struct PeerStatus {
     pub lending_pauses: Vec<LendingPause>,
     pub outlook: Vec<ClassForecast>,
     pub runs_images: bool,
+    /// Why the host admits no sessions in its guests.
+    pub session_obstacle: Option<Fault>,
     /// The host has a store that is up.
     pub has_store: bool,
     pub stage: Option<PeeringStage>,
@@ -285,11 +288,13 @@ impl<'a> Sites<'a> {
         key.and_then(|key| self.rates().of.get(&key)).map_or(MicroEuro::ZERO, |(rate, _)| *rate)
     }
 
-    /// True if the peer offers the proofs, the store and the containers that the job needs.
+    /// True if the peer offers the proofs, store, containers and sessions that the job needs.
     fn supports(&self, peer: &Peer, status: &PeerStatus, spec: &JobSpec) -> bool {
         (spec.needs.proof.is_none() || peer_proofs::are_shown(self.state, &peer.site))
             && (spec.files.is_none() || status.has_store)
             && (spec.container.is_none() || status.runs_images)
+            && (!spec.launch.is_interactive
+                || (status.has_store && status.session_obstacle.is_none()))
     }
 
     fn add_candidates(

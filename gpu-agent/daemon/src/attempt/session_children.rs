@@ -1,6 +1,6 @@
-//! The processes that sessions start. Sessions run on their own threads, while the supervisor's
-//! main thread reaps and kills all children. The main thread never waits for a spawn, which may
-//! hang on a disk.
+//! The processes that the remote shell and sessions start. These have their own threads,
+//! while the supervisor's main thread reaps and kills all children. The main thread never waits for
+//! a spawn, which may hang on a disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,8 +11,10 @@ use std::sync::mpsc::Sender;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 
+const SPAWN_TRIES: usize = 3;
+
 #[derive(Default)]
-pub(super) struct SessionChildren(Mutex<ChildTable>);
+pub(crate) struct SessionChildren(Mutex<ChildTable>);
 
 #[derive(Default)]
 struct ChildTable {
@@ -27,7 +29,7 @@ struct ChildTable {
 
 impl SessionChildren {
     /// Starts a process, whose exit code is sent to `exit`.
-    pub(super) fn spawn(&self, command: &mut Command, exit: Sender<i32>) -> io::Result<Child> {
+    pub(crate) fn spawn(&self, command: &mut Command, exit: Sender<i32>) -> io::Result<Child> {
         let mut table = self.0.lock();
         if table.is_closed {
             return Err(io::Error::other("the job is being stopped"));
@@ -35,9 +37,10 @@ impl SessionChildren {
         table.spawning += 1;
         drop(table);
         // The standard library waits for a forked child whose exec has failed, and panics if the
-        // main thread has reaped it first.
-        let spawned = catch_unwind(AssertUnwindSafe(|| command.spawn()))
-            .unwrap_or_else(|_| Err(io::Error::other("its shell cannot be started")));
+        // main thread has reaped it first. Nothing has run then, and another try finds the error.
+        let spawned = (0..SPAWN_TRIES)
+            .find_map(|_| catch_unwind(AssertUnwindSafe(|| command.spawn())).ok())
+            .unwrap_or_else(|| Err(io::Error::other("its shell cannot be started")));
         let mut table = self.0.lock();
         table.spawning -= 1;
         if let Ok(child) = &spawned {
@@ -53,7 +56,7 @@ impl SessionChildren {
         spawned
     }
 
-    pub(super) fn handle_exit(&self, pid: i32, code: i32) {
+    pub(crate) fn handle_exit(&self, pid: i32, code: i32) {
         let mut table = self.0.lock();
         if let Some(session) = table.waiting.remove(&pid) {
             // The session may have ended.
@@ -65,7 +68,7 @@ impl SessionChildren {
 
     /// Signals the process group of a child that is still running. While the attempt is being
     /// stopped, only the supervisor sends signals.
-    pub(super) fn signal(&self, child: Pid, number: i32) {
+    pub(crate) fn signal(&self, child: Pid, number: i32) {
         let table = self.0.lock();
         let is_running = !table.is_closed && table.waiting.contains_key(&child.as_raw_pid());
         if let Some(signal) = Signal::from_named_raw(number).filter(|_| is_running) {
@@ -75,11 +78,11 @@ impl SessionChildren {
     }
 
     /// Refuses further spawns.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.lock().is_closed = true;
     }
 
-    pub(super) fn is_spawning(&self) -> bool {
+    pub(crate) fn is_spawning(&self) -> bool {
         self.0.lock().spawning > 0
     }
 }

@@ -1,0 +1,202 @@
+//! Carries an SSH channel over a stream of a session.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use fabric_quic::lane::session_stream::{CHUNK_BYTES, SessionStream, StreamReceiver, StreamSender};
+use federation_client::Client;
+use federation_client::jobs::session::{NewSession, OpenSession, TaskAccess};
+use russh::server::{ChannelOpenHandle, Handle, Msg};
+use russh::{
+    Channel, ChannelMsg, ChannelOpenFailure, ChannelReadHalf, ChannelWriteHalf, Disconnect,
+};
+use specs::codec::Blob;
+use specs::fault::{Fault, FaultCode};
+use specs::wire::client::{Empty, JobView};
+use specs::wire::session::{
+    JobPort, JobTask, SessionCommand, StreamFrame, TerminalRequest, TerminalSize,
+};
+use tokio::sync::{OnceCell, watch};
+
+use super::ssh_config::HOST_SUFFIX;
+use super::target::explain_end;
+use crate::error::EXIT_NOT_THE_JOB;
+use crate::output::raw_note;
+
+/// The number of the standard error in SSH (RFC 4254, 5.2).
+const STDERR: u32 = 1;
+
+/// The task that an SSH connection leads to. The connection stays with one attempt.
+pub(super) struct SshTarget {
+    client: Client,
+    job: JobView,
+    access: TaskAccess,
+    /// All forwarded connections share one session.
+    ports: OnceCell<OpenSession>,
+    /// Each open command has a receiver.
+    commands: watch::Sender<()>,
+}
+
+impl SshTarget {
+    pub(super) fn new(client: &Client, job: JobView, task: u32) -> Arc<Self> {
+        let access = TaskAccess::new(client, JobTask { job: job.id, task });
+        let commands = watch::Sender::new(());
+        Arc::new(Self { client: client.clone(), job, access, ports: OnceCell::new(), commands })
+    }
+
+    /// Errors of the channel are ignored: they mean that `ssh` has closed it.
+    pub(super) async fn serve_command(&self, channel: Channel<Msg>) {
+        let _counted = self.commands.subscribe();
+        let (mut input, output) = channel.split();
+        let Some(command) = read_command(&mut input).await else { return };
+        let code = match self.run(command, &mut input, &output).await {
+            Ok(code) => code.cast_unsigned(),
+            Err(Fault { message, hint, .. }) => {
+                let separator = if hint.is_empty() { "" } else { "; " };
+                let line = format!("spillway: {message}{separator}{hint}\r\n");
+                let _ = output.extended_data_bytes(STDERR, line).await;
+                EXIT_NOT_THE_JOB.into()
+            }
+        };
+        let _ = output.eof().await;
+        let _ = output.exit_status(code).await;
+        let _ = output.close().await;
+    }
+
+    pub(super) async fn serve_port(
+        &self,
+        channel: Channel<Msg>,
+        reply: ChannelOpenHandle,
+        host: &str,
+        port: u32,
+        connection: Handle,
+    ) {
+        let SessionStream { sender, mut receiver } =
+            match self.connect(host, port, connection).await {
+                Ok(stream) => stream,
+                Err(fault) => {
+                    raw_note(&format!("spillway: {}\r\n", fault.message));
+                    return reply.reject(ChannelOpenFailure::ConnectFailed).await;
+                }
+            };
+        reply.accept().await;
+        let (mut input, output) = channel.split();
+        tokio::select! {
+            _ = forward_output(&mut receiver, &output) => {}
+            () = forward_input(&mut input, &sender) => {
+                // After an orderly close, the agent may still be writing.
+                if receiver.has_eof() {
+                    let _ = receiver.exit_code().await;
+                }
+            }
+        }
+        let _ = output.close().await;
+    }
+
+    async fn run(
+        &self,
+        command: SessionCommand,
+        input: &mut ChannelReadHalf,
+        output: &ChannelWriteHalf<Msg>,
+    ) -> Result<i32, Fault> {
+        let stream = self.access.clone().exec(self.job.epoch, command).await;
+        let SessionStream { sender, mut receiver } = stream.map_err(|error| error.fault)?;
+        let ended = tokio::select! {
+            ended = forward_output(&mut receiver, output) => ended,
+            () = forward_input(input, &sender) => Ok(EXIT_NOT_THE_JOB.into()),
+        };
+        let Err(fault) = ended else { return ended };
+        Err(explain_end(&mut self.client.clone(), &self.job, fault).await)
+    }
+
+    async fn connect(
+        &self,
+        host: &str,
+        port: u32,
+        connection: Handle,
+    ) -> Result<SessionStream, Fault> {
+        let is_local = host.eq_ignore_ascii_case("localhost")
+            || host.ends_with(HOST_SUFFIX)
+            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
+        let number = u16::try_from(port).ok().filter(|_| is_local).ok_or_else(|| {
+            let message =
+                format!("{host:?} is refused: only the job's ports on localhost are forwarded");
+            Fault::new(FaultCode::Forbidden, message)
+        })?;
+        let session = self.ports.get_or_try_init(|| self.open_ports(connection)).await?;
+        session.connect(JobPort { number, is_relative: false }).await
+    }
+
+    /// The SSH connection ends with the session, so that its client can connect again.
+    async fn open_ports(&self, connection: Handle) -> Result<OpenSession, Fault> {
+        let opened = self.access.clone().forward(self.job.epoch).await;
+        let NewSession { session, mut stream } = opened.map_err(|error| error.fault)?;
+        let commands = self.commands.clone();
+        self.client.env().spawn(async move {
+            let reason = stream.receiver.exit_code().await.err().map(|fault| fault.message);
+            commands.closed().await;
+            let _ = connection
+                .disconnect(Disconnect::ByApplication, reason.unwrap_or_default(), String::new())
+                .await;
+        });
+        Ok(session)
+    }
+}
+
+/// Reads the requests that precede a command.
+async fn read_command(input: &mut ChannelReadHalf) -> Option<SessionCommand> {
+    let mut request =
+        SessionCommand { arguments: Vec::new(), shell_line: None, terminal: None, is_main: false };
+    loop {
+        let message = input.wait().await?;
+        if let ChannelMsg::RequestPty { term, col_width, row_height, .. } = message {
+            request.terminal =
+                Some(TerminalRequest { name: term, size: size(col_width, row_height) });
+        } else if let ChannelMsg::Exec { command, .. } = message {
+            return Some(SessionCommand { shell_line: Some(Blob(command)), ..request });
+        } else if let ChannelMsg::RequestShell { .. } = message {
+            return Some(request);
+        }
+    }
+}
+
+/// Returns when `ssh` closes the channel.
+async fn forward_input(input: &mut ChannelReadHalf, sender: &StreamSender) {
+    while let Some(message) = input.wait().await {
+        if let ChannelMsg::Data { data } = message {
+            for chunk in data.chunks(CHUNK_BYTES) {
+                sender.send(&StreamFrame::Data(Blob(chunk.to_vec()))).await;
+            }
+        } else if let ChannelMsg::WindowChange { col_width, row_height, .. } = message {
+            sender.send(&StreamFrame::Resize(size(col_width, row_height))).await;
+        } else if let ChannelMsg::Eof = message {
+            sender.send(&StreamFrame::Eof(Empty {})).await;
+        } else if let ChannelMsg::Close = message {
+            return;
+        }
+    }
+}
+
+/// Returns the exit code.
+async fn forward_output(
+    receiver: &mut StreamReceiver,
+    output: &ChannelWriteHalf<Msg>,
+) -> Result<i32, Fault> {
+    loop {
+        let _ = match receiver.recv().await? {
+            StreamFrame::Data(chunk) => output.data_bytes(chunk.0).await,
+            StreamFrame::Stderr(chunk) => output.extended_data_bytes(STDERR, chunk.0).await,
+            StreamFrame::Eof(_) => output.eof().await,
+            StreamFrame::Exit(code) => return Ok(code),
+            StreamFrame::Opened(_)
+            | StreamFrame::Resize(_)
+            | StreamFrame::Credit(_)
+            | StreamFrame::Failed(_) => Ok(()),
+        };
+    }
+}
+
+fn size(columns: u32, rows: u32) -> TerminalSize {
+    let [columns, rows] = [columns, rows].map(|count| u16::try_from(count).unwrap_or(u16::MAX));
+    TerminalSize { columns, rows }
+}

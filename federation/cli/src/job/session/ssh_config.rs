@@ -1,0 +1,44 @@
+//! `federation job ssh-config`.
+
+use std::{env, path};
+
+use clap::Args;
+use specs::id::JobName;
+
+use crate::app::App;
+use crate::error::{Failure, Outcome};
+use crate::job::describe::quoted;
+use crate::output;
+
+/// The end of the host names that stand for jobs.
+pub(super) const HOST_SUFFIX: &str = ".spillway";
+
+#[derive(Debug, Args)]
+pub(crate) struct SshConfigArgs {
+    /// Only for this job name or id; editors list such entries [default: all jobs]
+    #[arg(value_name = "JOB")]
+    job: Option<JobName>,
+}
+
+/// The entry has absolute paths, because editors start `ssh` with another environment. The host key
+/// proves nothing: the server is a local process, which has authenticated the site.
+pub(crate) fn run(app: &App, args: &SshConfigArgs) -> Outcome<()> {
+    let program = env::current_exe()
+        .map_err(|error| Failure::internal(format!("cannot find this program: {error}")))?;
+    let global = app.global();
+    let mut words = vec![program.display().to_string()];
+    if let Ok(config) = app.config_path() {
+        words.push(format!("--config={}", path::absolute(config)?.display()));
+    }
+    words.extend(global.context.iter().map(|context| format!("--context={context}")));
+    words.extend(global.server.iter().map(|server| format!("--server={server}")));
+    let command = words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ");
+    let lines = [
+        &format!("Host {}{HOST_SUFFIX}", args.job.as_ref().map_or("*", JobName::as_str)),
+        &format!("ProxyCommand {} job ssh-proxy -- '%n'", command.replace('%', "%%")),
+        "StrictHostKeyChecking no",
+        "UserKnownHostsFile /dev/null",
+        "LogLevel ERROR",
+    ];
+    output::line(&lines.join("\n    "), "\n")
+}

@@ -1,0 +1,160 @@
+//! Opens sessions in a running job, through a store of the user's site.
+
+use fabric_files::protocol::connect_for;
+use fabric_quic::connection::Connection;
+use fabric_quic::env::Env;
+use fabric_quic::identity::Identity;
+use fabric_quic::lane::session_stream::{SessionStream, unopened};
+use fabric_quic::pool::{Pool, SESSIONS};
+use futures::future::select_ok;
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode};
+use specs::id::{Epoch, LeaseId, SessionId};
+use specs::job::COMMAND_BYTES_MAX;
+use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::client::Empty;
+use specs::wire::method::{Method, rpc};
+use specs::wire::parts::StoreAddress;
+use specs::wire::session::{
+    JobPort, JobTask, Session, SessionCommand, SessionKind, StreamRequest, StreamTarget,
+};
+
+use crate::{Client, ClientError, ClientResult};
+
+const RETRY_PAUSE: Millis = Millis(500);
+/// The delay between dials of successive stores.
+const STAGGER: Millis = Millis(300);
+
+/// A user's way into one task of a job. Clones share their connections.
+#[derive(Clone)]
+pub struct TaskAccess {
+    client: Client,
+    pool: Pool,
+    task: JobTask,
+}
+
+/// An established session. Its further streams need no controller.
+#[derive(Clone)]
+pub struct OpenSession {
+    env: Env,
+    connection: Connection,
+    session: Session,
+}
+
+/// A new session with its first stream. The session lasts while it has a stream.
+pub struct NewSession {
+    pub session: OpenSession,
+    pub stream: SessionStream,
+}
+
+impl TaskAccess {
+    pub fn new(client: &Client, task: JobTask) -> Self {
+        Self { client: client.clone(), pool: client.pool(), task }
+    }
+
+    /// Fails if no session of that kind would open. The job need not run yet.
+    pub async fn stores(&mut self, kind: SessionKind) -> ClientResult<Vec<StoreAddress>> {
+        let Self { client, task, .. } = self;
+        let answer = match kind {
+            SessionKind::Exec => client.poll(rpc::JobExec, task, Millis::ZERO).await,
+            SessionKind::PortForward => client.poll(rpc::JobPortForward, task, Millis::ZERO).await,
+        };
+        if answer.as_ref().is_err_and(super::lookup::is_unsupported) {
+            client.require_version(ClusterVersion::SESSIONS, "sessions").await?;
+        }
+        Ok(answer?.stores)
+    }
+
+    /// Starts a command, at most once.
+    pub async fn exec(
+        &mut self,
+        epoch: Epoch,
+        command: SessionCommand,
+    ) -> ClientResult<SessionStream> {
+        let words = command.arguments.iter().chain(&command.shell_line);
+        if words.map(|word| word.0.len() + 1).sum::<usize>() > COMMAND_BYTES_MAX {
+            let message = format!("the command is longer than {COMMAND_BYTES_MAX} bytes");
+            return Err(ClientError::usage(message).with_hint("send long input on stdin"));
+        }
+        Ok(self.open(epoch, &StreamTarget::Command(command)).await?.stream)
+    }
+
+    /// Opens a session for ports. Its first stream fails when the attempt or the session ends.
+    pub async fn forward(&mut self, epoch: Epoch) -> ClientResult<NewSession> {
+        self.open(epoch, &StreamTarget::Watch(Empty {})).await
+    }
+
+    /// Retries within the client's timeout, while it is certain that no command has started.
+    async fn open(&mut self, epoch: Epoch, target: &StreamTarget) -> ClientResult<NewSession> {
+        let env = self.client.env().clone();
+        let Identity::User { user, .. } = self.pool.endpoint().identity() else {
+            return Err(ClientError::internal("the certificate names no user"));
+        };
+        let JobTask { job, task } = self.task;
+        let id = SessionId(env.random_u128());
+        let session = Session { id, kind: target.kind(), user, job, epoch, task };
+        let deadline = env.clock.now().after(self.client.budget());
+        let mut tries = 0;
+        loop {
+            let mut stores = Box::pin(self.stores(session.kind)).await?;
+            // One store may lack a route that another has.
+            let first = tries % stores.len().max(1);
+            stores.rotate_left(first);
+            let fault = match Box::pin(self.open_at(&stores, &session, target)).await {
+                Ok(opened) => return Ok(opened),
+                Err(fault) => fault,
+            };
+            let may_retry = fault.code.is_retryable() && fault.code != FaultCode::OutcomeUnknown;
+            if !may_retry || env.clock.now() >= deadline {
+                return Err(fault.into());
+            }
+            tries += 1;
+            env.sleep(RETRY_PAUSE.times(tries.min(4) as u64)).await;
+        }
+    }
+
+    async fn open_at(
+        &self,
+        stores: &[StoreAddress],
+        session: &Session,
+        target: &StreamTarget,
+    ) -> Result<NewSession, Fault> {
+        let env = self.client.env();
+        let site = self.client.site();
+        if stores.is_empty() {
+            return Err(Fault::new(FaultCode::Unreachable, format!("no store of {site} is up")));
+        }
+        let dials = (0..).zip(stores).map(|(nth, store)| {
+            Box::pin(async move {
+                env.sleep(STAGGER.times(nth)).await;
+                connect_for(&self.pool, site, store, SESSIONS).await
+            })
+        });
+        let (connection, _) = select_ok(dials).await.map_err(|fault| {
+            fault.with_hint("sessions pass through a store; see `federation store ls`")
+        })?;
+        let session = OpenSession { env: env.clone(), connection, session: session.clone() };
+        let stream = session.stream(target).await?;
+        Ok(NewSession { session, stream })
+    }
+}
+
+impl OpenSession {
+    /// Connects to a port on which the attempt listens.
+    pub async fn connect(&self, port: JobPort) -> Result<SessionStream, Fault> {
+        self.stream(&StreamTarget::Port(port)).await
+    }
+
+    async fn stream(&self, target: &StreamTarget) -> Result<SessionStream, Fault> {
+        let lane = self.connection.open_lane(Method::SessionOpen).await;
+        let lane = lane.map_err(|error| unopened("this site's store", error))?;
+        let target = Blob(target.encode());
+        let request = StreamRequest { session: self.session.clone(), target, lease: LeaseId(0) };
+        let sent = lane.send(request.encode()).await;
+        sent.map_err(|error| Fault::new(FaultCode::Unreachable, error.to_string()))?;
+        let mut stream = SessionStream::new(&self.env, lane);
+        stream.receiver.recv().await?;
+        Ok(stream)
+    }
+}

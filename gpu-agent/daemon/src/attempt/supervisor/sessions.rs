@@ -1,0 +1,245 @@
+//! The supervisor's side of sessions (decision 0071). A thread opens each stream, because a spawn
+//! may hang. The main thread then follows it without blocking.
+
+mod command;
+mod interactive;
+mod listeners;
+
+use std::collections::BTreeSet;
+use std::io::{self, IoSlice, Read};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
+use parking_lot::Mutex;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::{Epoch, JobId};
+use specs::unit::{Instant, Millis};
+use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::client::Empty;
+use specs::wire::session::{Session, StreamFrame, StreamRequest, StreamTarget};
+
+use crate::attempt::files::Attempts;
+use crate::attempt::process_table::{self, Process};
+use crate::attempt::protocol::{Assignment, Inbox, frame};
+use crate::attempt::refusal::Refusal;
+use crate::attempt::session_children::SessionChildren;
+use crate::attempt::task_context::TaskContext;
+use command::{CommandLauncher, RunningCommand};
+use interactive::{CommandEnd, InteractiveJob};
+
+/// The most connections that are accepted before the supervisor checks its deadline again.
+const ACCEPT_BATCH: usize = 16;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A command that has caused the attempt's end, such as `kill`, has this long to exit by itself.
+const EXIT_SPAN: Millis = Millis(200);
+
+pub(super) struct SessionServer {
+    listener: UnixListener,
+    opener: Arc<StreamOpener>,
+    /// Present on the first node of an interactive job.
+    interactive: Option<InteractiveJob>,
+    /// Set once the attempt is ending.
+    hang_up_at: Option<Instant>,
+    was_used: bool,
+}
+
+struct StreamOpener {
+    job: JobId,
+    epoch: Epoch,
+    first_task: u32,
+    tasks: Vec<Arc<TaskContext>>,
+    master_port: u32,
+    launcher: CommandLauncher,
+    /// Never held during a spawn.
+    streams: Mutex<Vec<OpenStream>>,
+}
+
+struct OpenStream {
+    socket: UnixStream,
+    /// None for the streams of forwarded ports.
+    command: Option<RunningCommand>,
+}
+
+impl SessionServer {
+    pub(super) fn listen(
+        attempts: &Attempts,
+        assignment: &Assignment,
+        tasks: Vec<Arc<TaskContext>>,
+    ) -> Result<Self, Refusal> {
+        let listener = attempts.listen_for_sessions(assignment.lease).map_err(|error| {
+            Refusal::new(Cause::Disk, format!("cannot create the socket for sessions: {error}"))
+        })?;
+        let Assignment { job, epoch, launch, .. } = assignment;
+        let opener = Arc::new(StreamOpener {
+            job: *job,
+            epoch: *epoch,
+            first_task: launch.node_rank.saturating_mul(launch.spec.tasks_per_node),
+            tasks,
+            master_port: launch.master_port,
+            launcher: CommandLauncher::new(*job, *epoch),
+            streams: Mutex::default(),
+        });
+        let is_interactive = launch.spec.launch.is_interactive && launch.node_rank == 0;
+        let interactive = is_interactive.then(|| InteractiveJob::new(launch.session_wait));
+        Ok(Self { listener, opener, interactive, hang_up_at: None, was_used: false })
+    }
+
+    /// Becomes readable when the agent opens a stream.
+    pub(super) fn handle(&self) -> BorrowedFd<'_> {
+        self.listener.as_fd()
+    }
+
+    pub(super) fn children(&self) -> &SessionChildren {
+        &self.opener.launcher.children
+    }
+
+    /// Accepts streams, and closes those that have ended. `verdict` is the outcome of an attempt
+    /// that is ending. Returns the outcome of an interactive job that has to end.
+    pub(super) fn poll(&mut self, now: Instant, verdict: Option<&Outcome>) -> Option<Outcome> {
+        for socket in self.listener.incoming().take(ACCEPT_BATCH).map_while(Result::ok) {
+            self.was_used = true;
+            let opener = self.opener.clone();
+            // Without a thread, the agent sees the socket close.
+            let _ =
+                thread::Builder::new().name("session".into()).spawn(move || opener.serve(socket));
+        }
+        // The supervisor's own signals must not look like a command's exit.
+        let verdict = verdict.filter(|outcome| {
+            let is_own_exit = outcome.is_success() || outcome.cause() == Some(Cause::Exit);
+            let is_spared = is_own_exit && self.interactive.is_none();
+            !is_spared || now >= *self.hang_up_at.get_or_insert(now.after(EXIT_SPAN))
+        });
+        let mut exits = Vec::new();
+        let mut streams = self.opener.streams.lock();
+        streams.retain(|stream| stream.poll(verdict, &mut exits));
+        let open: Vec<_> = streams.iter().flat_map(|it| &it.command).map(|it| it.role).collect();
+        self.interactive.as_mut()?.poll(now, &open, &exits)
+    }
+
+    /// Tells the remaining streams that the attempt has ended.
+    pub(super) fn close(&self, outcome: &Outcome) {
+        for stream in self.opener.streams.lock().drain(..) {
+            send(&stream.socket, &StreamFrame::Failed(ended(outcome)), &[]);
+        }
+    }
+
+    /// True while a command runs or may be starting.
+    pub(super) fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.opener) > 1 || self.has_commands()
+    }
+
+    pub(super) fn has_commands(&self) -> bool {
+        self.opener.streams.lock().iter().any(|stream| stream.command.is_some())
+    }
+
+    /// The live processes of the attempt that belong to its work: those that no session has
+    /// started, or all of an interactive job. Only these get its signals and delay its end.
+    pub(super) fn job_processes(&self, all: &[Process]) -> Vec<Process> {
+        let mut alive = process_table::own_descendants(all);
+        if !self.was_used || self.interactive.is_some() {
+            return alive;
+        }
+        let started = alive.iter().filter(|process| self.opener.launcher.has_started(process));
+        let started: BTreeSet<i32> = started.map(|process| process.pid).collect();
+        let below = process_table::descendants(&started, all);
+        alive.retain(|process| !started.contains(&process.pid) && !below.contains(&process.pid));
+        alive
+    }
+}
+
+impl StreamOpener {
+    fn serve(&self, mut socket: UnixStream) -> io::Result<()> {
+        if getsockopt(&socket, PeerCredentials)?.uid() != rustix::process::geteuid().as_raw() {
+            return Ok(());
+        }
+        socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        let request: StreamRequest = Inbox::default().wait(&mut socket)?;
+        socket.set_nonblocking(true)?;
+        match self.open(&request, &socket) {
+            Ok(command) => self.streams.lock().push(OpenStream { socket, command }),
+            Err(fault) => send(&socket, &StreamFrame::Failed(fault), &[]),
+        }
+        Ok(())
+    }
+
+    /// Sends the stream's descriptors to the agent.
+    fn open(
+        &self,
+        request: &StreamRequest,
+        socket: &UnixStream,
+    ) -> Result<Option<RunningCommand>, Fault> {
+        let task = self.task_of(&request.session)?;
+        let target = StreamTarget::decode(&request.target.0).ok();
+        let target = target.filter(|target| target.kind() == request.session.kind);
+        let target = target.ok_or_else(|| {
+            Fault::new(FaultCode::InvalidArgument, "the session cannot have such a stream")
+        })?;
+        let mut descriptors = Vec::new();
+        let mut running = None;
+        match target {
+            StreamTarget::Watch(_) => {}
+            StreamTarget::Port(port) => {
+                let base = if port.is_relative { self.master_port } else { 0 };
+                descriptors.push(listeners::connect(base + u32::from(port.number))?.into());
+            }
+            StreamTarget::Command(command) => {
+                let started = self.launcher.start(task, &command)?;
+                descriptors = started.descriptors;
+                running = Some(started.command);
+            }
+        }
+        send(socket, &StreamFrame::Opened(Empty {}), &descriptors);
+        Ok(running)
+    }
+
+    fn task_of(&self, session: &Session) -> Result<&Arc<TaskContext>, Fault> {
+        let is_own = session.job == self.job && session.epoch == self.epoch;
+        let rank = session.task.checked_sub(self.first_task).filter(|_| is_own);
+        let task = rank.and_then(|rank| self.tasks.get(rank as usize));
+        task.ok_or_else(|| Fault::new(FaultCode::Conflict, "the task does not run on this node"))
+    }
+}
+
+impl OpenStream {
+    /// Returns false if the stream has ended. With a verdict, its command is hung up.
+    fn poll(&self, verdict: Option<&Outcome>, exits: &mut Vec<CommandEnd>) -> bool {
+        let read = (&self.socket).read(&mut [0]);
+        let is_connected = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let Some(command) = &self.command else { return is_connected };
+        if let Some(code) = command.exit_code().filter(|_| is_connected) {
+            send(&self.socket, &StreamFrame::Exit(code), &[]);
+            exits.push(CommandEnd { role: command.role, code });
+            return false;
+        }
+        if let Some(outcome) = verdict {
+            send(&self.socket, &StreamFrame::Failed(ended(outcome)), &[]);
+        } else if is_connected {
+            return true;
+        }
+        command.hang_up();
+        false
+    }
+}
+
+fn ended(outcome: &Outcome) -> Fault {
+    let verb = if outcome.ending == Ending::Exited { "has ended" } else { "was stopped" };
+    let colon = if outcome.detail.is_empty() { "" } else { ": " };
+    Fault::new(FaultCode::Conflict, format!("the job {verb}{colon}{}", outcome.detail))
+}
+
+/// The two frames of a stream fit into the socket's buffer. An agent that is gone needs none.
+fn send(socket: &UnixStream, message: &StreamFrame, descriptors: &[OwnedFd]) {
+    let descriptors: Vec<BorrowedFd<'_>> = descriptors.iter().map(AsFd::as_fd).collect();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    let _ = sendmsg(socket, &[IoSlice::new(&frame(message))], &mut control, SendFlags::NOSIGNAL);
+}

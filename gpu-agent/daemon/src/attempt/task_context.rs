@@ -1,0 +1,42 @@
+//! The environment, directory and sandbox of a task. Remote commands and sessions share them.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use crate::attempt::isolation::entry::SandboxEntry;
+use crate::attempt::process_table;
+
+pub(crate) const SHELL_DEFAULT: &str = "/bin/sh";
+/// Exit code of a shell whose command is not there.
+pub(crate) const NOT_FOUND: i32 = 127;
+/// Exit code of a shell whose command cannot be executed.
+pub(crate) const NOT_EXECUTABLE: i32 = 126;
+
+pub(crate) struct TaskContext {
+    pub(crate) env: BTreeMap<OsString, OsString>,
+    pub(crate) workdir: PathBuf,
+    pub(crate) sandbox: Option<Arc<SandboxEntry>>,
+}
+
+impl TaskContext {
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().envs(&self.env);
+        match &self.sandbox {
+            Some(sandbox) => sandbox.confine(&mut command),
+            None => command.current_dir(&self.workdir),
+        };
+        command
+    }
+
+    /// `SHELL`, if it is a shell. That of a service account is `nologin`.
+    pub(crate) fn shell(&self) -> &Path {
+        let login_shell = self.env.get(OsStr::new("SHELL")).map(Path::new);
+        let shell =
+            login_shell.filter(|it| process_table::is_shell_program(it) && it.is_absolute());
+        shell.unwrap_or(Path::new(SHELL_DEFAULT))
+    }
+}

@@ -1,0 +1,79 @@
+//! The job features that nodes report.
+
+use alloc::string::String;
+
+use crate::version::ClusterVersion;
+
+/// Beginning of the names of attributes that report job features.
+pub const FEATURE_PREFIX: &str = "spillway/";
+/// The value of an attribute that reports a job feature.
+pub const FEATURE_VALUE: &str = "yes";
+
+crate::enumeration! {
+    /// A field of a job that an agent or a site of an earlier release would ignore, so that the job
+    /// would run wrongly. A job runs only on nodes that report all of its features.
+    pub enum JobFeature {
+        1 => StartsOnFirst = "starts-on-first",
+        2 => EndsWithFirst = "ends-with-first",
+        3 => OutputFiles = "output-files",
+        4 => NoGpus = "no-gpus",
+        5 => Image = "image",
+        6 => ImageGpus = "image-gpus",
+        7 => Files = "files",
+        8 => CheckpointLogs = "checkpoint-logs",
+        9 => BatchScript = "batch-script",
+        10 => PodOptions = "pod-options",
+        11 => NamespaceObjects = "namespace-objects",
+        12 => Interactive = "interactive",
+    }
+}
+
+impl JobFeature {
+    /// The node attribute that reports the feature, with the value [`FEATURE_VALUE`].
+    #[must_use]
+    pub fn attribute(self) -> String {
+        alloc::format!("{FEATURE_PREFIX}{self}")
+    }
+
+    /// The feature that an attribute of that name reports.
+    #[must_use]
+    pub fn of_attribute(name: &str) -> Option<Self> {
+        name.strip_prefix(FEATURE_PREFIX)?.parse().ok()
+    }
+
+    /// The field of a job file that needs it, with its value.
+    #[must_use]
+    pub fn field(self) -> &'static str {
+        match self {
+            Self::StartsOnFirst => "`spec.run.startsOn: first`",
+            Self::EndsWithFirst => "`spec.run.endsWith: first`",
+            Self::OutputFiles => "`spec.run.stdout` or `stderr`",
+            Self::NoGpus => "`spec.resources.gpus.count: 0`",
+            Self::Image => "`spec.run.image`",
+            Self::ImageGpus => "`spec.run.image` with GPUs",
+            Self::Files => "`spec.inputs`, `outputs` or `checkpoint`",
+            Self::CheckpointLogs => "`spec.checkpoint.logs`",
+            Self::BatchScript => "`spec.slurm.script`",
+            Self::PodOptions => "Kubernetes Jobs (`spec.kubernetes`)",
+            Self::NamespaceObjects => "claims, Secrets or ConfigMaps",
+            Self::Interactive => "`--interactive`",
+        }
+    }
+
+    /// The site version from which nodes are recorded with it.
+    #[must_use]
+    pub fn since(self) -> ClusterVersion {
+        match self {
+            Self::StartsOnFirst | Self::EndsWithFirst => ClusterVersion::FEATURES,
+            Self::OutputFiles => ClusterVersion::WORKFLOWS,
+            Self::NoGpus => ClusterVersion::ISOLATION,
+            Self::Image | Self::ImageGpus => ClusterVersion::IMAGES,
+            Self::Files => ClusterVersion::FILES,
+            Self::CheckpointLogs => ClusterVersion::STORES,
+            Self::Interactive => ClusterVersion::SESSIONS,
+            Self::BatchScript | Self::PodOptions | Self::NamespaceObjects => {
+                ClusterVersion::ENGINES
+            }
+        }
+    }
+}
