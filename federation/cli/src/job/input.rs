@@ -63,14 +63,16 @@ pub(crate) fn mark_operands(mut line: Vec<OsString>) -> Vec<OsString> {
         }
         return line;
     }
-    if !path.is_file() {
-        return line;
-    }
-    let text = input_file::read_text(path, FILE_BYTES_MAX);
-    if text.is_ok_and(|text| is_script(&text, &input_file::name(path))) {
+    if is_script_file(path) {
         line.insert(first, "--".into());
     }
     line
+}
+
+pub(crate) fn is_script_file(path: &Path) -> bool {
+    path.is_file()
+        && input_file::read_text(path, FILE_BYTES_MAX)
+            .is_ok_and(|text| is_script(&text, &input_file::name(path)))
 }
 
 /// True if `path` names a program for the nodes to find, and not a file to read here.

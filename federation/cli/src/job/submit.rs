@@ -45,7 +45,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     submit(app, begun, &args.submit, inputs).await
 }
 
-/// A job file or a script gives the resources, and a shell replaces its command.
+/// A job file or an `#SBATCH` script gives the resources, and a shell replaces its command.
 fn read_interactive(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
     let mut inputs = input::read(operands, flags).into_iter().collect::<Outcome<Vec<_>>>()?;
     if inputs.len() > 1 {
@@ -58,7 +58,9 @@ fn read_interactive(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
             input::from_words(INTERACTIVE_NAME, &["sh".into()], flags)?,
         ),
     };
-    if !flags.operands_are_command {
+    let is_script = operands.first().is_some_and(|it| input::is_script_file(it.as_ref()));
+    let is_command = flags.operands_are_command || (is_script && input.spec.script.is_none());
+    if !is_command {
         input.spec.command = vec![interactive::SHELL.into()];
         if !operands.is_empty() {
             note(&format!("note: a shell replaces the command of {}", input.file.display()));

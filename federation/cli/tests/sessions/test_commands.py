@@ -76,6 +76,14 @@ class Commands(SessionTest):
         shells[0].expect("was cancelled")
         self.assertEqual([shell.exit_code() for shell in shells], [125, 125])
 
+    def test_endless_background_output_does_not_hold_a_session(self) -> None:
+        self.assertLess(len(self.exec(self.start_job(), "yes &").stdout), 64 << 20)
+
+    def test_interactive_job_runs_a_local_script(self) -> None:
+        script = self.home.directory / "greet.sh"
+        script.write_text('#!/bin/sh\nread name; echo "$1 $name"\n')
+        self.assertEqual(self.home.run("job", "run", "-i", "--", str(script), "hello", stdin="ada\n"), "hello ada\n")
+
     def test_interactive_job_waits_and_ends_with_its_shell(self) -> None:
         filler = self.start_job("sleep 1000", "--gpus=8", "--no-spill")
         impatient = self.terminal("run", "--interactive", "--no-spill", "--name=impatient")

@@ -21,6 +21,8 @@ use super::supervisor_call::SupervisorCall;
 /// After a command's exit, its background processes may keep its output open. The agent waits this
 /// long for them in total. Time in which output is available does not count.
 const OUTPUT_WAIT: Millis = Millis(2_000);
+/// It reads this much of an output after the exit. A pipe holds at most 1 MiB.
+const LATE_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct CommandStreams {
     stdin: AsyncFd<OwnedFd>,
@@ -84,7 +86,8 @@ impl OutputSender<'_> {
     async fn send(&self, source: Option<&AsyncFd<OwnedFd>>, frame: fn(Blob) -> StreamFrame) {
         let Some(source) = source else { return };
         let mut wait_left = OUTPUT_WAIT;
-        loop {
+        let mut late_bytes = 0;
+        while late_bytes < LATE_BYTES_MAX {
             let mut reading = pin!(read_when_ready(source));
             let chunk = tokio::select! {
                 chunk = &mut reading => chunk,
@@ -97,6 +100,9 @@ impl OutputSender<'_> {
             };
             // A terminal ends with an error.
             let Some(chunk) = chunk.ok().filter(|chunk| !chunk.is_empty()) else { return };
+            if self.has_exited.initialized() {
+                late_bytes += chunk.len();
+            }
             self.sender.send(&frame(Blob(chunk))).await;
             // The source may always be ready, and the agent has to renew leases.
             tokio::task::yield_now().await;

@@ -155,7 +155,13 @@ fn among(spec: &JobSpec, attributes: usize) -> String {
 pub(super) fn has_no_attribute(spec: &JobSpec, attribute: &str) -> Reason {
     let name = attribute.split('=').next().unwrap_or_default();
     if let Some(feature) = JobFeature::of_attribute(name) {
-        return Reason::new(format!("no node supports {}", feature.field()), remedy(feature));
+        // A refused submission shows no remedy for a single site.
+        let upgrade =
+            if feature == JobFeature::Interactive { " before its agent is upgraded" } else { "" };
+        return Reason::new(
+            format!("no node supports {}{upgrade}", feature.field()),
+            remedy(feature),
+        );
     }
     let before = spec.needs.attributes.keys().position(|key| key == name).unwrap_or(0);
     let constraint = format!("no node{} has the attribute {attribute}", among(spec, before));
