@@ -59,5 +59,6 @@ pub mod signals;
 pub mod site;
 pub mod text;
 pub mod unit;
+pub mod usage;
 pub mod version;
 pub mod wire;

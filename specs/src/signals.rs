@@ -141,6 +141,14 @@ crate::message! {
     }
 }
 
+/// The price of a GPU-hour of the class: its own, that of its model, or that of all classes.
+#[must_use]
+pub fn price_of<'a>(prices: &'a [Price], class: &GpuClass) -> Option<&'a Price> {
+    let own = prices.iter().find(|price| price.class.as_ref() == Some(class));
+    own.or_else(|| prices.iter().rfind(|it| it.class.as_ref().is_some_and(|it| it.covers(class))))
+        .or_else(|| prices.iter().find(|price| price.class.is_none()))
+}
+
 impl CostFigure {
     /// True if placement ignores the figure. `stale_after` is the limit of the site that places, or
     /// zero.

@@ -71,6 +71,16 @@ quantities! {
 }
 
 impl Timestamp {
+    #[must_use]
+    pub fn after(self, span: Millis) -> Self {
+        Self(self.0.saturating_add(span.0))
+    }
+
+    #[must_use]
+    pub fn before(self, span: Millis) -> Self {
+        Self(self.0.saturating_sub(span.0))
+    }
+
     /// The time that has passed since `earlier`; zero if that is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Millis {

@@ -64,6 +64,8 @@ impl ClusterVersion {
     pub const ENGINES: Self = Self(21);
     /// Sessions in running jobs, and interactive jobs: `specs/decisions/0071-sessions.md`.
     pub const SESSIONS: Self = Self(22);
+    /// Usage records and budgets: `specs/decisions/0072-usage-records.md`.
+    pub const USAGE: Self = Self(23);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -30,6 +30,7 @@ mod reservations;
 mod sessions;
 mod settings;
 mod signals;
+mod usage;
 mod values;
 mod workflows;
 
@@ -53,6 +54,11 @@ const SOURCES: &[&str] = &[
     "site",
     "site/isolation",
     "site/lending",
+    "usage/batch",
+    "usage/budget",
+    "usage/calendar",
+    "usage/reading",
+    "usage/record",
     "wire/agent",
     "wire/cause",
     "wire/client",
@@ -75,6 +81,7 @@ const SOURCES: &[&str] = &[
     "wire/client/sso",
     "wire/client/stale",
     "wire/client/upgrade",
+    "wire/client/usage",
     "wire/client/user",
     "wire/engine",
     "wire/image",
@@ -108,8 +115,12 @@ pub(crate) fn sample<M: Message>(value: &M) -> Sample {
     }
 }
 
-/// The name of the `.hex` file for a source path. All client messages share one file.
+/// The name of the `.hex` file for a source path. All client messages share one file, as do those
+/// of usage.
 fn module_of(source: &str) -> &str {
+    if source.contains("usage/") {
+        return "usage";
+    }
     if source.contains("wire/client") { "client" } else { source.rsplit('/').next().unwrap() }
 }
 

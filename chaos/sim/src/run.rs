@@ -15,8 +15,8 @@ use crate::world::{Duty, Event, Violation, World, setup};
 
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
-/// One in this many seeds also runs with engines.
-const ENGINES_EVERY: u64 = 10;
+/// One in this many seeds also runs with engines, and another with usage records.
+const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Run {
 }
 
 /// Runs one seed: the main world, and then the world of access control. Some seeds then run the main
-/// world again, with engines.
+/// world again, with engines or with usage records.
 #[must_use]
 pub fn run(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
@@ -56,10 +56,23 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() {
         run.append(run_access(seed, with_trace));
     }
-    if run.violation.is_none() && seed.is_multiple_of(ENGINES_EVERY) {
+    if run.violation.is_none() && seed.is_multiple_of(VARIANT_EVERY) {
         run.append(run_engines(seed, with_trace));
     }
+    if run.violation.is_none() && seed % VARIANT_EVERY == 1 {
+        run.append(run_usage(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with usage records, across the end of a month.
+#[must_use]
+pub fn run_usage(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    setup::populate(&mut world);
+    world.enable_usage(seed);
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with engines.

@@ -18,6 +18,7 @@ mod recalls;
 pub(crate) mod reservations;
 pub(crate) mod resumable_jobs;
 pub(crate) mod time_limits;
+mod usage;
 mod workflows;
 
 use std::sync::Arc;

@@ -414,6 +414,7 @@ fn priority(method: Method) -> i32 {
         Method::OutputKeep,
         Method::OutputRead,
         Method::AuditFetch,
+        Method::UsageFetch,
     ];
     if large.contains(&method) {
         return 0;

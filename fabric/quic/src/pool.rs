@@ -40,7 +40,13 @@ pub const SPARSE: &str = "sparse";
 pub fn class_of(method: Method) -> &'static str {
     let waits =
         [Method::FilesList, Method::JobWait, Method::JobLogs, Method::NodeLogs, Method::PeerLogs];
-    let is_large = [Method::PeerOutput, Method::OutputKeep, Method::OutputRead, Method::AuditFetch];
+    let is_large = [
+        Method::PeerOutput,
+        Method::OutputKeep,
+        Method::OutputRead,
+        Method::AuditFetch,
+        Method::UsageFetch,
+    ];
     match () {
         () if waits.contains(&method) => WAITS,
         () if is_large.contains(&method) => BULK,

@@ -3,6 +3,7 @@
 //! connections that are up.
 
 pub mod revocation;
+pub mod site_key;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -32,6 +32,7 @@ use crate::site::SiteCommand;
 use crate::site::lending::{ListCommand, LoanCommand};
 use crate::site::peering::{InviteArgs, JoinArgs};
 use crate::store::StoreCommand;
+use crate::usage::UsageCommand;
 use crate::web::WebArgs;
 
 /// Run GPU jobs at your site and, when it is full, at the sites that lend GPUs to it.
@@ -138,6 +139,9 @@ pub(crate) enum Command {
     /// Limit the GPUs that organisations, projects and users can use
     #[command(subcommand)]
     Quota(QuotaCommand),
+    /// Report what accounts and peers have used, and settle with peers
+    #[command(subcommand)]
+    Usage(UsageCommand),
     /// Reserve nodes for an account
     #[command(subcommand)]
     Reservation(ReservationCommand),

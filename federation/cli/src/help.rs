@@ -22,7 +22,7 @@ const GROUPS: &[CommandGroup] = &[
     },
     CommandGroup {
         heading: "Manage users",
-        commands: &["user", "sso", "quota", "reservation", "audit"],
+        commands: &["user", "sso", "quota", "usage", "reservation", "audit"],
     },
     CommandGroup {
         heading: "Maintain a site",

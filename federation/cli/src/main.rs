@@ -17,6 +17,7 @@ mod app;
 mod args;
 mod context;
 mod controller;
+mod decimal;
 mod demo;
 mod error;
 mod gpu;
@@ -34,6 +35,7 @@ mod reservation;
 mod simulate;
 mod site;
 mod store;
+mod usage;
 mod web;
 
 use std::io::{self, IsTerminal};
@@ -213,6 +215,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Grant(command) => lending::grants(app, command).await,
         Command::Loan(command) => lending::loans(app, command).await,
         Command::Registry(command) => access::registry::run(app, command).await,
+        Command::Usage(command) => Box::pin(usage::run(app, command)).await,
         Command::Quota(command) => quota::run(app, command).await,
         Command::Reservation(command) => reservation::run(app, command).await,
         Command::Job(command) => Box::pin(job::run(app, command)).await,

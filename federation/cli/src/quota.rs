@@ -1,5 +1,6 @@
 //! `federation quota …`.
 
+mod budget;
 mod purge;
 
 use clap::{Args, Subcommand};
@@ -22,6 +23,7 @@ use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::options::{FormatArgs, parse_bytes, parse_gpus};
 use crate::output::{Output, note};
+use budget::BudgetFlags;
 use purge::PurgeOptions;
 
 pub(crate) async fn run(app: &App, command: QuotaCommand) -> Outcome<()> {
@@ -82,6 +84,7 @@ async fn show(app: &App, account: &AccountId, output: Output) -> Outcome<()> {
             ("Weight", weight(view).to_string()),
             ("In use", counts(&view.used, view.used_cpu_milli)),
             ("Recent use", counts(&view.lately, view.lately_cpu_milli)),
+            ("Budget", view.budget.as_ref().map(budget::describe).unwrap_or_default()),
             ("Storage used", size_text(view.stored_bytes)),
             ("Priority", format!("up to {max}; {default} if a job names none")),
             ("Unix user id", pool_uid(view).map(|uid| uid.to_string()).unwrap_or_default()),
@@ -107,16 +110,20 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         weight,
         priority_max,
         priority_default,
+        budget,
     } = args;
+    let budget = budget.change();
     let has_priority = priority_max.is_some() || priority_default.is_some();
     let has_limit = max.is_some() || guaranteed.is_some() || no_limit;
     let cpus = (cpus.is_some() || no_cpu_limit).then_some(CpuLimit { max: cpus });
     let storage =
         (storage.is_some() || no_storage_limit).then_some(StorageLimit { max_bytes: storage });
-    if !has_limit && weight.is_none() && !has_priority && cpus.is_none() && storage.is_none() {
+    let has_other_limit = cpus.is_some() || storage.is_some() || budget.is_some();
+    if !has_limit && weight.is_none() && !has_priority && !has_other_limit {
         let failure = Failure::new(FaultCode::InvalidArgument, "no setting was given");
         let hint = "give --max, --guaranteed, --no-limit, --cpus, --no-cpu-limit, --storage, \
-             --no-storage-limit, --weight, --priority-max or --priority-default";
+             --no-storage-limit, --budget-hours, --budget-eur, --no-budget, --weight, \
+             --priority-max or --priority-default";
         return Err(failure.with_hint(hint));
     }
     let mut client = app.client()?;
@@ -125,6 +132,9 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     }
     if storage.is_some() {
         client.require_version(ClusterVersion::FILES, "quotas of storage").await?;
+    }
+    if budget.is_some() {
+        client.require_version(ClusterVersion::USAGE, "budgets").await?;
     }
     let class = match class {
         Some(name) => Some(limit_class(&mut client, &account, name).await?),
@@ -139,6 +149,7 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
         priority_default,
         cpus,
         storage,
+        budget,
     };
     let changed = client.call(rpc::QuotaSet, &request).await?;
     client.close().await;
@@ -190,7 +201,9 @@ pub(crate) enum QuotaCommand {
     #[command(visible_alias = "remove")]
     Rm {
         account: AccountId,
-        /// Delete the account and its subaccounts, with their results, checkpoints, uploads, users, registry logins, data sets, recorded usage and Unix user ids
+        /// Delete the account and its subaccounts, with their results, checkpoints, uploads, users,
+        /// registry logins, data sets, budgets, fair-share usage and Unix user ids; usage records
+        /// stay
         #[arg(long)]
         purge: bool,
         /// Delete stored files without asking
@@ -240,4 +253,6 @@ pub(crate) struct QuotaSetArgs {
     /// Priority of new jobs that set none [default: that of the parent account, or 50]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "N")]
     pub(crate) priority_default: Option<u32>,
+    #[command(flatten)]
+    pub(crate) budget: BudgetFlags,
 }

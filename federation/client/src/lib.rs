@@ -21,6 +21,7 @@ pub mod jobs;
 pub mod login;
 mod observer;
 pub mod pages;
+pub mod statement;
 
 pub use connection::lane::SubmitLane;
 pub use connection::{BUDGET, Client, GatewayCaller, Stale, Target};

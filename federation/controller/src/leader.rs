@@ -25,6 +25,7 @@ use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::peer_reports::ReportSender;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::shared::{LeaderTerm, Shared};
+use crate::usage::signatures;
 
 /// A reader of events that is further behind has to list again.
 const CHANGES_MAX: usize = 100_000;
@@ -61,7 +62,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let now = leadership.borrow_and_update().clone();
         if now.own {
-            standby = lead(&shared, now.term, standby).await;
+            standby = Box::pin(lead(&shared, now.term, standby)).await;
         }
         loop {
             match shared.env.timeout(STANDBY_INTERVAL, leadership.changed()).await {
@@ -318,7 +319,8 @@ async fn report_once(
         return Err(shared.not_leader());
     }
     let report = shared.run_long(|| {
-        let report = shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer))?;
+        let mut report = shared.with_leader(|leader, now| leader.ask_peer(now, &state, peer))?;
+        report.iter_mut().try_for_each(|report| signatures::sign_report(shared, report))?;
         Ok::<_, Fault>(report.as_ref().map(Message::encode))
     });
     let Some(mut report) = report? else {
@@ -358,6 +360,7 @@ async fn report_once(
     }
     passwords::seal_from_home(shared, &mut orders);
     let state = shared.group.state();
+    signatures::check_orders(shared, &state, &mut orders);
     let at = shared.env.clock.wall();
     let commands = shared.run_long(|| {
         shared.with_leader(|leader, now| leader.handle_peer_orders(now, at, &state, &orders))

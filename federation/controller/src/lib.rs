@@ -27,6 +27,7 @@ mod data_dir;
 mod error;
 mod founding;
 mod history;
+mod journals;
 mod leader;
 mod leader_lock;
 mod metrics;
@@ -37,6 +38,7 @@ mod serve;
 mod service;
 mod shared;
 mod timings;
+mod usage;
 
 pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
 pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};

@@ -49,6 +49,7 @@ use crate::reachability::{advertised_address, agent_redial, removal_check};
 use crate::service::{ControllerService, output};
 use crate::shared::{LocalInfo, Shared};
 use crate::timings::Timings;
+use crate::usage::reader::UsageReader;
 
 /// The file in the data directory that holds the address of `/metrics`.
 pub const METRICS_FILE: &str = "metrics.addr";
@@ -193,7 +194,8 @@ pub async fn serve(
     systemd::stopping();
     agent_redial::save_addresses(&shared);
     shared.group.shutdown().await;
-    shared.group.audit_log().sync();
+    // After a failure, the next start replays the entries from the site's log.
+    let _ = shared.group.journals().sync();
     endpoint.shutdown("the controller stops").await;
     Ok(())
 }
@@ -222,7 +224,8 @@ fn start_membership(shared: &Arc<Shared>, data_dir: &DataDir, old_address: Optio
     env.spawn(self_report::send_audit(shared.clone()));
     env.spawn(removals::close_revoked(shared.clone()));
     env.spawn(removals::store_list(shared.clone()));
-    audit::maintain::start(shared);
+    crate::journals::start(shared);
+    shared.env.spawn(audit::copy_task::run(shared.clone()));
     agent_redial::start(shared, old_address);
     if let Some(spec) = &data_dir.founding {
         env.spawn(founding::found(shared.clone(), spec.clone(), data_dir.config.advertise.clone()));
@@ -332,6 +335,7 @@ fn assemble(
         pending_audit: PendingAudit::default(),
         audit_settings: Mutex::new(data_dir.config.audit.clone()),
         audit_copy_error: Mutex::default(),
+        usage_reader: UsageReader::default(),
     })
 }
 

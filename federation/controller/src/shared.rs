@@ -37,6 +37,7 @@ use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::wakeup_queue::WakeupQueue;
 use crate::request::ClientRequest;
 use crate::timings::Timings;
+use crate::usage::reader::UsageReader;
 
 /// How long a newly elected leader may take to confirm its leadership.
 const ACTIVATION_TIMEOUT: Millis = Millis(2_000);
@@ -95,6 +96,7 @@ pub(crate) struct Shared {
     pub(crate) audit_settings: Mutex<AuditSettings>,
     /// Why the audit log cannot be copied; empty if it can.
     pub(crate) audit_copy_error: Mutex<String>,
+    pub(crate) usage_reader: UsageReader,
 }
 
 /// Facts about this controller that do not come from the log.

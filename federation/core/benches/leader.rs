@@ -157,6 +157,7 @@ impl Site {
                 incarnation: Incarnation(1),
                 attempts,
                 at: AT,
+                readings: Vec::new(),
             }));
         }
     }

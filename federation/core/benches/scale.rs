@@ -152,7 +152,7 @@ fn report(n: u64, nodes: u64, phase: AttemptPhase) -> Command {
     let node = node_id(n % nodes);
     let incarnation = Incarnation(1);
     let attempts = vec![report];
-    Command::RecordParts(RecordParts { node, incarnation, attempts, at: AT })
+    Command::RecordParts(RecordParts { node, incarnation, attempts, at: AT, readings: Vec::new() })
 }
 
 /// This thread's processor time, which excludes other load on the machine.

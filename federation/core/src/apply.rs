@@ -23,6 +23,7 @@ pub(crate) mod invariant;
 mod isolation;
 pub(crate) mod job;
 pub(crate) mod lease;
+mod metering;
 #[cfg(feature = "next")]
 mod next_release;
 pub(crate) mod node;
@@ -56,29 +57,29 @@ use specs::id::Revision;
 
 use crate::command::{Command, Reply};
 use crate::state::State;
-use access::audit::AuditRecord;
-use effect::{Effect, Effects};
+use effect::{Effect, Effects, JournalRecords};
 
 /// Applies one command. The same state and command produce the same result on every member.
 pub fn apply(state: &mut State, command: &Command) -> (Reply, Vec<Effect>) {
-    apply_with_audit(state, command, &mut Vec::new())
+    apply_with_journals(state, command, &mut JournalRecords::default())
 }
 
-/// As [`apply()`], and appends the resulting entries of the audit log to `audit`.
-pub fn apply_with_audit(
+/// As [`apply()`], and appends the resulting entries of the journals to `records`.
+pub fn apply_with_journals(
     state: &mut State,
     command: &Command,
-    audit: &mut Vec<AuditRecord>,
+    records: &mut JournalRecords,
 ) -> (Reply, Vec<Effect>) {
     next_revision(state);
     let mut effects = Effects::default();
     let reply = if let Command::Audited(it) = command {
-        access::audit::apply_audited(state, &mut effects, it, audit)
+        access::audit::apply_audited(state, &mut effects, it, &mut records.audit)
     } else if let Command::RecordRefusals(it) = command {
-        access::audit::record_refusals(state, it, audit)
+        access::audit::record_refusals(state, it, &mut records.audit)
     } else {
         dispatch(state, &mut effects, command)
     };
+    records.usage.append(&mut effects.usage);
     (reply, effects.into_sorted())
 }
 
@@ -149,6 +150,12 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::EnrolTemporaryNode(it) => engine::enrol(state, fx, it),
         Command::CloseRequest(it) => engine::close(state, fx, it),
         Command::DeleteRequest(it) => engine::delete(state, fx, it),
+        Command::ReviewMeters(it) => metering::lifecycle::review(state, fx, it),
+        Command::RecordTariff(it) => metering::tariffs::record(state, it),
+        Command::AnswerBatch(it) => metering::batches::answer(state, fx, it),
+        Command::SettleBatch(it) => metering::batches::settle(state, fx, it),
+        Command::SetBudget(it) => metering::budgets::set(state, fx, it),
+        Command::SetSpentBudgets(it) => metering::budgets::set_spent(state, fx, it),
         Command::FenceNode(it) => node::fence(state, fx, it),
         Command::ReclaimJobs(it) => node::reclaim_jobs(state, fx, it),
         Command::EndOldTerms(it) => terms::end_old(state, it),

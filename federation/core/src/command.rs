@@ -8,6 +8,7 @@ mod image;
 mod isolation;
 mod lending;
 mod sso;
+mod usage;
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -26,6 +27,7 @@ use specs::quota::Limit;
 use specs::signals::{DataSet, Link, Weights};
 use specs::site::{LendRules, SiteSpec, TermsChange, Trust};
 use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::usage::MeterReading;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Inventory, NodeTrouble};
 use specs::wire::client::{Period, SetCostsRequest};
@@ -41,6 +43,7 @@ pub use image::*;
 pub use isolation::*;
 pub use lending::*;
 pub use sso::*;
+pub use usage::*;
 
 specs::message! {
     /// Founds the site. Only the first one counts.
@@ -259,6 +262,8 @@ specs::message! {
         2 => incarnation: Incarnation,
         3 => attempts: Vec<AttemptReport>,
         4 => at: Timestamp,
+        /// Applied first. Empty below [`ClusterVersion::USAGE`].
+        5 => readings: Vec<MeterReading>,
     }
 
     /// GPUs of one node for one attempt.
@@ -841,6 +846,12 @@ specs::choice! {
         202 => EnrolTemporaryNode(EnrolTemporaryNode),
         203 => CloseRequest(CloseRequest),
         204 => DeleteRequest(DeleteRequest),
+        210 => ReviewMeters(ReviewMeters),
+        211 => RecordTariff(RecordTariff),
+        212 => AnswerBatch(AnswerBatch),
+        213 => SettleBatch(SettleBatch),
+        214 => SetBudget(SetBudget),
+        215 => SetSpentBudgets(SetSpentBudgets),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

@@ -24,6 +24,7 @@ pub(crate) mod engines;
 pub(crate) mod files;
 mod heartbeat;
 mod indexes;
+mod metering;
 pub(crate) mod nodes;
 mod old_terms;
 pub(crate) mod orders;
@@ -48,10 +49,13 @@ use specs::wire::peer::{PeerOrders, PeerReport, ProofKey, ShownProof};
 use crate::apply::restore;
 use crate::command::{Command, EndRecovery};
 use crate::rules::lend;
+use crate::rules::metering::batches::outbox_for;
 use crate::state::State;
 use archive::{Archivist, Retention};
 use clock::LeaderClock;
 use indexes::Indexes;
+use metering::provisional::ProvisionalUsage;
+use metering::review::UsageReview;
 use nodes::{Nodes, maintenance};
 use old_terms::OldTermsTimer;
 use peers::Peers;
@@ -88,6 +92,7 @@ pub struct Leader {
     archivist: Archivist,
     old_terms: OldTermsTimer,
     rollback: RollbackWatch,
+    usage: UsageReview,
 }
 
 impl Leader {
@@ -108,6 +113,7 @@ impl Leader {
             archivist: Archivist::default(),
             old_terms: OldTermsTimer::default(),
             rollback: RollbackWatch::default(),
+            usage: UsageReview::default(),
         }
     }
 
@@ -364,6 +370,7 @@ impl Leader {
             return (commands, alarms);
         }
         let Self { nodes, peers, indexes, scheduler, files, .. } = self;
+        self.usage.poll(&ProvisionalUsage { clock, state, nodes, peers }, &mut commands);
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
         if is_check_due {
             peers.poll_grants(clock, state, &mut commands);
@@ -373,6 +380,7 @@ impl Leader {
                 |home| {
                     nodes.awaiting_output(state, home) > 0
                         || files.pending_for(state, home).next().is_some()
+                        || outbox_for(state, home).next().is_some()
                 },
                 &mut commands,
             );

@@ -30,7 +30,6 @@ mod rules;
 mod state;
 mod view;
 
-pub use apply::access::audit::AuditRecord;
 pub use apply::access::machines::older_node_keys;
 pub use apply::access::revocations::{ListStatus, list_status, list_update};
 pub use apply::access::users::{active_jobs, no_user, unknown_accounts};
@@ -38,14 +37,14 @@ pub use apply::address::own_addresses;
 pub use apply::archive::{ArchivedJob, leaving};
 pub use apply::breaker::limits;
 pub use apply::burn_in::permitted;
-pub use apply::effect::Effect;
+pub use apply::effect::{Effect, JournalRecord, JournalRecords};
 pub use apply::invariant::{Violation, check};
 pub use apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
 pub use apply::remove_node::{in_use, waits_there};
 pub use apply::restore::{RestorePlan, RestoreSummary, reign, restore};
 pub use apply::site::check_role;
 pub use apply::version::{KNOWN, raised_by};
-pub use apply::{apply, apply_with_audit};
+pub use apply::{apply, apply_with_journals};
 #[cfg(feature = "next")]
 pub use command::Note;
 pub use command::{
@@ -70,6 +69,9 @@ pub use command::{
     AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordImage, RecordIsolation,
     RecoverFromRollback, RemoveAccount, RenameNode, RequestReboots, SetCpuQuota, SetIsolation,
     SetRegistryLogin,
+};
+pub use command::{
+    AnswerBatch, RecordTariff, ReviewMeters, SetBudget, SetSpentBudgets, SettleBatch,
 };
 pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
 pub use command::{
@@ -105,6 +107,7 @@ pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
 pub use rules::files::space::{SpaceShortage, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::health::asks_for_proofs;
+pub use rules::metering::batches::current_batch;
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::sessions::{
@@ -155,6 +158,7 @@ pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
 pub use view::stores::{sole_files, sole_files_except, store_views};
+pub use view::usage::{UsageSelection, budget_remark};
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{
     account_remark, check_data, cluster_remark, cpu_remark, keep_old_limits, quota_remarks,

@@ -11,6 +11,7 @@ pub(crate) mod fits;
 pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod lend;
+pub(crate) mod metering;
 pub(crate) mod peer_proofs;
 pub(crate) mod proofs;
 pub(crate) mod quota;

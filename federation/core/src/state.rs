@@ -14,6 +14,7 @@ mod lease;
 pub(crate) mod lease_spec;
 mod lending;
 pub(crate) mod maintenance;
+pub(crate) mod metering;
 mod node;
 mod peer;
 mod registry;
@@ -42,6 +43,7 @@ use specs::quota::Quota;
 use specs::signals::{DataSet, Link, SiteCosts, Weights};
 use specs::site::{IsolationPolicy, SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::usage::{Budget, TaggedRecord};
 use specs::version::ClusterVersion;
 use specs::wire::client::SsoSettings;
 use specs::wire::revocation::{HeldList, RevocationEntry};
@@ -53,6 +55,9 @@ use dependencies::{Awaited, AwaitedKey, BlockedJobs, DependentKey};
 use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
 use lease_spec::LeaseSpec;
 use maintenance::Reboot;
+use metering::{
+    LoanKey, Meter, MonthlySpending, OutboxKey, Settlement, Tariff, UnbilledLoan, UsageHead,
+};
 use table::{Index, Table};
 use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
@@ -185,6 +190,20 @@ specs::message! {
         162 => last_node_request: NodeRequestId,
         /// The last `SLURM_JOB_ID` that a batch script has received.
         163 => last_script_number: u64,
+        /// Absent below [`ClusterVersion::USAGE`], like the next eight fields.
+        170 => usage: OrDefault<UsageHead>,
+        /// Invariant: each key is a lease.
+        171 => meters: Table<LeaseId, Meter>,
+        172 => unbilled: Table<LoanKey, UnbilledLoan>,
+        /// The records of guests that their homes have not answered.
+        173 => outbox: Table<OutboxKey, TaggedRecord>,
+        174 => settlements: Table<SiteId, Settlement>,
+        /// The tariffs of this site and its peers. A site without an entry has the defaults.
+        175 => tariffs: Table<SiteId, Tariff>,
+        176 => spending: Table<AccountId, MonthlySpending>,
+        177 => budgets: Table<AccountId, Budget>,
+        /// The accounts whose budgets are spent, and the revision that recorded it.
+        178 => spent_budgets: Index<AccountId, Revision>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -240,6 +259,7 @@ impl core::ops::Deref for State {
 }
 
 impl Default for State {
+    #[expect(clippy::too_many_lines, reason = "a line for each field")]
     fn default() -> Self {
         Self::index(AgreedState {
             revision: Revision(0),
@@ -302,6 +322,15 @@ impl Default for State {
             node_requests: Table::default(),
             last_node_request: NodeRequestId(0),
             last_script_number: 0,
+            usage: OrDefault::default(),
+            meters: Table::default(),
+            unbilled: Table::default(),
+            outbox: Table::default(),
+            settlements: Table::default(),
+            tariffs: Table::default(),
+            spending: Table::default(),
+            budgets: Table::default(),
+            spent_budgets: Index::default(),
             #[cfg(feature = "next")]
             notes: 0,
         })

@@ -19,6 +19,7 @@ pub(crate) mod registry;
 pub(crate) mod reservation;
 pub(crate) mod site_overview;
 pub(crate) mod stores;
+pub(crate) mod usage;
 pub(crate) mod user;
 pub(crate) mod warnings;
 pub(crate) mod why;

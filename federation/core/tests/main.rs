@@ -12,3 +12,4 @@ mod sign_on;
 mod site;
 mod site_selection;
 mod snapshot_chunks;
+mod usage;

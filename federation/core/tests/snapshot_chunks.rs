@@ -97,7 +97,13 @@ fn commands(state: &State, step: &Step) -> Vec<Command> {
             let node = node_id(node);
             let incarnation = Incarnation(1);
             let attempts = vec![report];
-            vec![Command::RecordParts(RecordParts { node, incarnation, attempts, at: AT })]
+            vec![Command::RecordParts(RecordParts {
+                node,
+                incarnation,
+                attempts,
+                at: AT,
+                readings: Vec::new(),
+            })]
         }
         Step::Cancel { job } => {
             vec![Command::CancelJob(CancelJob { job: JobId(u128::from(job) * 10), at: AT })]

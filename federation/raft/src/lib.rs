@@ -24,9 +24,9 @@
 
 mod abstain;
 mod archive;
-pub mod audit;
 mod config;
 mod divergence;
+pub mod journal;
 mod log;
 mod members;
 mod node;

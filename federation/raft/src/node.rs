@@ -21,8 +21,8 @@ use specs::version::ClusterVersion;
 use specs::wire::method::Method;
 use tokio::sync::watch;
 
-use crate::audit::store::AuditStore;
 use crate::config::COMMAND_MAX_BYTES;
+use crate::journal::store::Journals;
 use crate::members::{self, Member};
 use crate::propose::{ProposeError, Proposer, Urgency};
 use crate::state_machine::Raft;
@@ -222,9 +222,9 @@ impl RaftNode {
         self.inner.view.borrow().version
     }
 
-    /// This member's copy of the audit log.
-    pub fn audit_log(&self) -> &Arc<AuditStore> {
-        &self.inner.own.audit_log
+    /// This member's copies of the audit log and of the usage journal.
+    pub fn journals(&self) -> &Journals {
+        &self.inner.own.journals
     }
 
     /// A watch of the current leader.

@@ -59,7 +59,7 @@ impl Probe {
     pub fn open(env: &Env, dir: &Path) -> Result<Self, StartError> {
         let Storage { snapshots, archive, threads, .. } = Storage::real(dir)?;
         let archive = Archive::open(archive, threads.clone(), FILE_BYTES);
-        let audit_log = crate::audit::store::AuditStore::open(dir, threads.clone());
+        let journals = crate::journal::store::Journals::open(dir, threads.clone());
         let pace = TransferLimit::by(env.clock.clone());
         let (snapshots, newest) = Snapshots::open(snapshots, threads, pace)?;
         let last = newest.as_ref().and_then(|(meta, _)| meta.last_log_id);
@@ -69,7 +69,7 @@ impl Probe {
             env: env.clone(),
             windows: crate::divergence::verify::Windows::default(),
             archive,
-            audit_log,
+            journals,
             view: view_sender,
             applied: applied_sender,
             is_live: Arc::new(AtomicBool::new(false)),

@@ -22,11 +22,11 @@ use crate::abstain::{TailRecovery, VoteGuard};
 use crate::archive::Archive;
 use crate::archive::fetch::watch_archive;
 use crate::archive::store::FILE_BYTES;
-use crate::audit::store::AuditStore;
 use crate::config::{CutLog, RaftConfig};
 use crate::divergence::leader::watch_divergence;
 use crate::divergence::member::Audit;
 use crate::divergence::verify::Windows;
+use crate::journal::store::Journals;
 use crate::log::disk_watchdog::{Limits, watch_disk};
 use crate::log::marker;
 use crate::log::store::{LogStore, OpenStoreError, ReplayError};
@@ -223,7 +223,7 @@ impl RaftNode {
         let settings = Arc::new(config.openraft()?);
         let threads = storage.threads.clone();
         let opened = open(env, &config, &site, storage, &on_fatal)?;
-        let audit_log = AuditStore::open(&config.dir, threads);
+        let journals = Journals::open(&config.dir, threads);
         let OpenedStorage { gate, is_cut, log, disk, snapshots, archive, newest } = opened;
         let abstention = Arc::new(VoteGuard::new(is_cut));
         let (view_sender, view) = watch::channel(State::default());
@@ -234,7 +234,7 @@ impl RaftNode {
             env: env.clone(),
             windows: windows.clone(),
             archive: archive.clone(),
-            audit_log: audit_log.clone(),
+            journals: journals.clone(),
             view: view_sender,
             applied: applied_sender,
             is_live: is_live.clone(),
@@ -260,7 +260,7 @@ impl RaftNode {
         });
         let leadership =
             watch_leadership(links.clone(), &raft, is_stopping.clone(), on_fatal.clone());
-        let own = MemberParts { snapshots, log, abstention, audit, gate, archive, audit_log };
+        let own = MemberParts { snapshots, log, abstention, audit, gate, archive, journals };
         let inner = NodeInner {
             id,
             env: env.clone(),

@@ -5,7 +5,7 @@
 //!   answered.
 //! * A command that cannot be read stops the member. It is never skipped: the states would differ.
 //! * Jobs that are removed from the state are durable in the archive before a snapshot without them
-//!   is saved. So are audit entries, unless their disk is full.
+//!   is saved. So are usage records, and audit entries unless their disk is full.
 //! * A snapshot is built from an immutable copy of the state, on another thread. The cost of the
 //!   copy is constant. Dropping it is not, so that also happens on another thread.
 
@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_quic::env::Env;
-use federation_core::{Command, Effect, Reply, State, apply_with_audit, is_large_site, leaving};
+use federation_core::{
+    Command, Effect, JournalRecords, Reply, State, apply_with_journals, is_large_site, leaving,
+};
 use futures::{Stream, StreamExt};
 use openraft::storage::{
     ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot,
@@ -24,9 +26,9 @@ use specs::id::Revision;
 use tokio::sync::{mpsc, watch};
 
 use crate::archive::Archive;
-use crate::audit::store::AuditStore;
 use crate::config::SnapshotRule;
 use crate::divergence::verify::Windows;
+use crate::journal::store::Journals;
 use crate::snapshot::{Image, Latest, LogGrowth, SnapshotContent, Snapshots, is_full};
 use crate::types::{
     Answer, CommittedLeaderId, Entry, EntryPayload, LogId, OnFatal, Payload, PayloadError,
@@ -58,7 +60,7 @@ pub(crate) struct Outputs {
     pub(crate) on_fatal: OnFatal,
     pub(crate) windows: Windows,
     pub(crate) archive: Arc<Archive>,
-    pub(crate) audit_log: Arc<AuditStore>,
+    pub(crate) journals: Journals,
 }
 
 /// The state machine of one member.
@@ -81,7 +83,7 @@ pub(crate) struct SnapshotTask {
     state: State,
     snapshots: Arc<Snapshots>,
     archive: Arc<Archive>,
-    audit_log: Arc<AuditStore>,
+    journals: Journals,
     windows: Windows,
 }
 
@@ -167,20 +169,19 @@ impl StateMachine {
     fn apply_payload(&mut self, payload: &Payload) -> Result<Vec<(Reply, Revision)>, PayloadError> {
         let mut effects = BTreeSet::new();
         let mut answers = Vec::new();
-        let mut audit = Vec::new();
+        let mut records = JournalRecords::default();
         for command in payload.commands()? {
             let command = command?;
             self.gate.admit(&self.state, &command)?;
             if let Command::ArchiveJobs(it) = &command {
                 self.outputs.archive.add(leaving(&self.state, it));
             }
-            let (reply, follows) = apply_with_audit(&mut self.state, &command, &mut audit);
+            let (reply, follows) = apply_with_journals(&mut self.state, &command, &mut records);
             effects.extend(follows);
             answers.push((reply, self.state.revision));
         }
-        if !audit.is_empty() {
-            self.outputs.audit_log.add(&mut audit);
-        }
+        self.outputs.journals.audit.add(&mut records.audit);
+        self.outputs.journals.usage.add(&mut records.usage);
         self.send_effects(effects.into_iter().collect());
         Ok(answers)
     }
@@ -208,9 +209,9 @@ impl StateMachine {
         let snapshots = self.snapshots.clone();
         let archive = self.outputs.archive.clone();
         let windows = self.outputs.windows.clone();
-        let audit_log = self.outputs.audit_log.clone();
+        let journals = self.outputs.journals.clone();
         let state = self.state.clone();
-        SnapshotTask { meta: self.meta(), state, snapshots, archive, audit_log, windows }
+        SnapshotTask { meta: self.meta(), state, snapshots, archive, journals, windows }
     }
 }
 
@@ -254,9 +255,9 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> io::Result<()> {
         let snapshots = self.snapshots.clone();
         let archive = self.outputs.archive.clone();
-        let audit_log = self.outputs.audit_log.clone();
+        let journals = self.outputs.journals.clone();
         let installing = self.snapshots.off_thread(move || {
-            audit_log.sync();
+            journals.sync()?;
             archive.settle()?;
             snapshots.install_image(image)
         });
@@ -287,9 +288,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotTask {
         let meta = self.meta.clone();
         let state = std::mem::take(&mut self.state);
         let archive = self.archive.clone();
-        let audit_log = self.audit_log.clone();
+        let journals = self.journals.clone();
         let saving = self.snapshots.off_thread(move || {
-            audit_log.sync();
+            journals.sync()?;
             archive.settle()?;
             writer.save(&meta, &state)
         });

@@ -28,8 +28,10 @@ mod probe_schedule;
 mod reboot;
 mod report_filter;
 mod runner;
+mod usage_meter;
 pub mod xid;
 
 pub use probe_schedule::{ProbeSchedule, ProbeTarget};
 pub use reboot::{REBOOT_TIMEOUT, RebootAttempt, Rebooter};
 pub use runner::{Action, AdoptedAttempt, KnownAttempt, Runner};
+pub use usage_meter::{GpuSample, MeteredGpus, UsageMeter};

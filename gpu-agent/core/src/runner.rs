@@ -22,6 +22,7 @@ use specs::wire::parts::PendingFiles;
 
 use crate::reboot::Rebooter;
 use crate::report_filter::ReportFilter;
+use crate::usage_meter::{MeteredGpus, UsageMeter};
 
 /// Most reports that are remembered while their answers are pending.
 const ASKED_MAX: usize = 64;
@@ -182,6 +183,7 @@ pub struct Runner {
     /// When the last applied orders expire.
     covered_until: Instant,
     rebooter: Rebooter,
+    meter: UsageMeter,
     actions: VecDeque<Action>,
 }
 
@@ -237,6 +239,7 @@ impl Runner {
             sends_history: false,
             covered_until: Instant::ZERO,
             rebooter: Rebooter::default(),
+            meter: UsageMeter::default(),
             actions: VecDeque::new(),
         }
     }
@@ -281,6 +284,11 @@ impl Runner {
     /// The reboot state. By default the runner has no reboot command.
     pub fn rebooter(&mut self) -> &mut Rebooter {
         &mut self.rebooter
+    }
+
+    /// The usage in the reports. The shell passes it starts, ends and samples.
+    pub fn meter(&mut self) -> &mut UsageMeter {
+        &mut self.meter
     }
 
     /// Keeps jobs away from a machine that is going down, also if its reboot was cancelled.
@@ -416,6 +424,7 @@ impl Runner {
             images: self.images.values().cloned().collect(),
             engine: None,
             has_left: false,
+            readings: self.meter.readings(now),
         }
     }
 
@@ -596,6 +605,8 @@ impl Runner {
             return;
         }
         self.attempts.insert(order.lease, attempt);
+        let gpus = MeteredGpus { indexes: &launch.gpus, milli: launch.spec.needs.gpu_milli };
+        self.meter.add(now, order.lease, gpus);
         let known = KnownAttempt { home: order.home, job: order.job, epoch: order.epoch };
         self.actions.push_back(Action::Start { lease: order.lease, known, launch, deadline });
     }
@@ -612,6 +623,7 @@ impl Runner {
             } else if asked.ended.contains(&lease) {
                 self.attempts.remove(&lease);
                 self.images.remove(&lease);
+                self.meter.remove(lease);
                 self.actions.push_back(Action::Forget { lease });
             }
         }

@@ -32,7 +32,7 @@ use crate::attempt::probe::ProbeUse;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::engines::temporary::{Backlog, TemporaryNode};
-use crate::gpu::health::GpuHealthTask;
+use crate::gpu::health::{GpuHealthTask, HealthUpdate};
 use crate::gpu::inventory;
 use crate::link::REPORT_DEADLINE;
 use crate::link::spread::Spread;
@@ -115,7 +115,7 @@ impl Agent {
             let sleep = self.env.sleep(self.poll_timeout(now).since(now));
             tokio::select! {
                 Some(progress) = self.running.next_progress() => self.handle_progress(progress),
-                update = self.gpu_health.next_update() => self.gpu_health.handle_update(update),
+                update = self.gpu_health.next_update() => self.handle_gpu_update(update),
                 Some(result) = self.reporter.next_result() => {
                     if let Err(fault) = self.handle_report_result(result) {
                         tracing::error!(%fault, "this agent must end");
@@ -150,6 +150,13 @@ impl Agent {
                 () = sleep => {}
             }
         }
+    }
+
+    fn handle_gpu_update(&mut self, update: HealthUpdate) {
+        if let HealthUpdate::Read(gpu, Some(gauges)) = &update {
+            self.runner.meter().handle_sample(self.env.clock.now(), *gpu, gauges.sample());
+        }
+        self.gpu_health.handle_update(update);
     }
 
     fn is_pod(&self) -> bool {
@@ -463,15 +470,23 @@ impl Agent {
                 }
                 self.runner.handle_image(status);
             }
-            AttemptProgress::Started { lease, at } => {
+            AttemptProgress::Started { lease, notice } if notice.memory_peak_mib.is_some() => {
+                self.runner.meter().handle_memory(lease, notice.memory_peak_mib);
+            }
+            AttemptProgress::Started { lease, notice } => {
+                if let Some(since) = notice.since {
+                    self.runner.meter().handle_start(lease, since);
+                }
                 tracing::info!(%lease, "started");
-                self.runner.handle_started(lease, at);
+                self.runner.handle_started(lease, notice.at);
                 self.self_test.handle_start();
                 self.reporter.report_by(self.env.clock.now().after(START_SPAN));
             }
             AttemptProgress::Ended { lease, exit } => {
                 let used = self.running.remove(lease);
                 self.store.handle_exit(lease, &exit);
+                self.runner.meter().handle_end(self.env.clock.now(), lease, exit.ran);
+                self.runner.meter().handle_memory(lease, exit.memory_peak_mib);
                 let has_started = exit.started_at > Timestamp(0);
                 let ran =
                     if has_started { exit.ended_at.0.saturating_sub(exit.started_at.0) } else { 0 };

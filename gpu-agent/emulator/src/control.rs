@@ -41,6 +41,10 @@ pub struct Gpu {
     pub mig: bool,
     /// Errors of its memory are corrected and counted.
     pub ecc: bool,
+    /// A constant power, which its energy counter follows.
+    pub watts: Option<u16>,
+    /// A constant utilization, in percent.
+    pub utilization: Option<u32>,
     #[serde(rename = "fault")]
     pub faults: Vec<Fault>,
 }
@@ -57,6 +61,8 @@ impl Default for Gpu {
             nvlinks: 0,
             mig: false,
             ecc: true,
+            watts: None,
+            utilization: None,
             faults: Vec::new(),
         }
     }
@@ -112,6 +118,9 @@ impl Control {
         for (index, gpu) in self.gpus.iter().enumerate() {
             if !(64..=MEMORY_KIB_MAX).contains(&gpu.memory_kib) {
                 return Err(format!("GPU {index}: memory_kib is not 64 to {MEMORY_KIB_MAX}"));
+            }
+            if gpu.utilization > Some(100) {
+                return Err(format!("GPU {index}: utilization is not 0 to 100"));
             }
             if !(1..=512).contains(&gpu.sms) {
                 return Err(format!("GPU {index}: sms is not 1 to 512"));

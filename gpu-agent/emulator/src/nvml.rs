@@ -333,6 +333,14 @@ macro_rules! number {
 
 const LANES: c_uint = 16;
 const GENERATION: c_uint = 5;
+const IDLE_WATTS: u16 = 80;
+
+/// All processes that load the library share this clock.
+fn uptime_millis() -> Option<u64> {
+    let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
+    let hundredths: u64 = uptime.split(' ').next()?.replace('.', "").parse().ok()?;
+    Some(hundredths * 10)
+}
 
 number!(nvmlDeviceGetMaxPcieLinkWidth, c_uint, |_, _| LANES);
 number!(nvmlDeviceGetCurrPcieLinkWidth, c_uint, |gpu, _| {
@@ -353,13 +361,14 @@ number!(nvmlDeviceGetPcieReplayCounter, c_uint, |gpu, index| {
     small(counter(gpu, index, Counter::PcieReplay))
 });
 number!(nvmlDeviceGetPowerManagementLimit, c_uint, |_, _| 600_000);
-number!(nvmlDeviceGetPowerUsage, c_uint, |_, index| {
+number!(nvmlDeviceGetPowerUsage, c_uint, |gpu, index| {
+    let usual = if events::has(index, events::WORKED) { 400 } else { IDLE_WATTS };
     // Milliwatts.
-    if events::has(index, events::WORKED) { 400_000 } else { 80_000 }
+    c_uint::from(gpu.watts.unwrap_or(usual)) * 1_000
 });
-number!(nvmlDeviceGetTotalEnergyConsumption, c_ulonglong, |_, index| {
+number!(nvmlDeviceGetTotalEnergyConsumption, c_ulonglong, |gpu, _| {
     // Millijoules.
-    if events::has(index, events::WORKED) { 1_234_567 } else { 0 }
+    c_ulonglong::from(gpu.watts.unwrap_or(IDLE_WATTS)) * uptime_millis().unwrap_or(0)
 });
 number!(nvmlDeviceGetCurrentClocksThrottleReasons, c_ulonglong, reasons);
 number!(nvmlDeviceGetCurrentClocksEventReasons, c_ulonglong, reasons);

@@ -19,6 +19,7 @@ use crate::id::{
 use crate::isolation::NodeIsolation;
 use crate::job::{ATTRIBUTES_MAX, JobSpec, check_attribute};
 use crate::unit::{Millis, Timestamp};
+use crate::usage::MeterReading;
 use crate::version::ClusterVersion;
 use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
 use crate::wire::node::{NodeFinding, RebootOrder, RebootReport};
@@ -196,6 +197,8 @@ crate::message! {
         33 => engine: Option<Box<EngineReport>>,
         /// The last report of a temporary node: its agent has nothing more to deliver, and exits.
         34 => has_left: bool,
+        /// For the attempts that have started. Empty from an agent of an earlier release.
+        35 => readings: Vec<MeterReading>,
     }
 
     /// How long an attempt may go on.
@@ -405,6 +408,7 @@ impl NodeReport {
             pending_files: Vec::new(),
             engine: None,
             has_left: false,
+            readings: Vec::new(),
         }
     }
 }

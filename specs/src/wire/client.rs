@@ -20,6 +20,7 @@ mod site;
 mod sso;
 mod stale;
 mod upgrade;
+mod usage;
 mod user;
 
 pub use self::audit::*;
@@ -41,6 +42,7 @@ pub use self::site::*;
 pub use self::sso::*;
 pub use self::stale::*;
 pub use self::upgrade::*;
+pub use self::usage::*;
 pub use self::user::*;
 pub use crate::wire::node::NodeState;
 

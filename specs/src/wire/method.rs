@@ -311,6 +311,9 @@ methods! {
     662 SitePause "site.pause" (PeeringRequest -> Empty) Client Operate Changes Leader 4_096 10_000;
     663 SiteLeave "site.leave" (PeeringRequest -> Empty)
         Client Administer Changes Leader 4_096 10_000;
+    665 UsageReport "usage.report" (UsageQuery -> UsagePage) Client Read Reads Leader 4_096 15_000;
+    666 UsageStatement "usage.statement" (StatementQuery -> StatementPage)
+        Client ReadAll Reads Leader 4_096 15_000;
     670 StoreEnrol "store.enrol" (StoreEnrol -> StoreEnrolled)
         Client Administer Changes Leader 16_384 10_000;
     671 StoreList "store.list" (Empty -> StoreViews) Client Read Reads Leader 4_096 10_000;
@@ -388,6 +391,7 @@ methods! {
     414 OutputRead "output.read" (PeerLogs -> LogChunk) Raft Internal Reads Direct 4_096 5_000;
     415 AuditFetch "audit.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000;
     416 MemberCheck "member.check" (untyped) Raft Internal Reads Direct 4_096 2_000;
+    417 UsageFetch "usage.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000;
     // Holders of a token. `wire::join`.
     500 JoinRedeem "join.redeem" (JoinRequest -> JoinAccept)
         Token Internal Changes Leader 0x1_0000 15_000;

@@ -19,6 +19,7 @@ use crate::job::packed::PackedSpec;
 use crate::signals::{ClassForecast, SiteCosts};
 use crate::site::{Notice, PeeringStage};
 use crate::unit::{GpuCount, Millis, Timestamp};
+use crate::usage::{BatchReceipt, HostUsage, LoanBilling};
 use crate::wire::agent::{DesiredState, JobEndpoint, LogStream, NodeFacts, Outcome};
 use crate::wire::image::{PullProgress, RegistryCredential, ResolvedImage};
 
@@ -232,6 +233,8 @@ crate::message! {
         121 => requests: Vec<GuestRequest>,
         /// None from a host below `ClusterVersion::SESSIONS`.
         130 => allows_sessions: Option<bool>,
+        /// None from a host below `ClusterVersion::USAGE`.
+        140 => usage: Option<HostUsage>,
     }
 
     /// GPUs that a host does not lend for a while after a recall.
@@ -259,6 +262,8 @@ crate::message! {
         110 => notice: Option<Notice>,
         /// Present for a job with files.
         120 => files: Option<Box<StartFiles>>,
+        /// Present if both sites had `ClusterVersion::USAGE` when the attempt was placed.
+        130 => billing: Option<LoanBilling>,
     }
 
     /// The order for one loan.
@@ -308,6 +313,8 @@ crate::message! {
         /// Where the home's controllers are reached, as in [`PeerReport::addresses`].
         50 => addresses: Vec<String>,
         60 => snapshots: Vec<SnapshotOrder>,
+        /// The answer to the report's batch of usage records.
+        70 => receipt: Option<BatchReceipt>,
     }
 
     /// Prompts a host to report immediately.

@@ -27,6 +27,8 @@ pub(crate) fn status() -> client::AccessStatus {
         audit_missing: 3,
         accepts_unknown_keys: true,
         removed_controllers: vec![ControllerId(2)],
+        usage_error: "full".into(),
+        usage_missing: 2,
     }
 }
 

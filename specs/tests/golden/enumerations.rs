@@ -9,10 +9,11 @@ use specs::job::pod::PodSource;
 use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
 use specs::site::PeeringStage;
 use specs::site::{GuestPolicy, Trust};
+use specs::usage::RecordStatus;
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
     AuditDefectKind, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind, NodeState,
-    ResultState, UserRole,
+    ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::AllocationPhase;
 use specs::wire::method::Method;
@@ -66,6 +67,8 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         CgroupLayout,
         GuestPolicy,
         SessionKind,
+        RecordStatus,
+        UsageView,
         ResourceLimit,
         PartKind,
         ResultState,

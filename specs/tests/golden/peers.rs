@@ -97,6 +97,7 @@ fn loan_body() -> peer::LoanBody {
         credential: Some(images::credential()),
         notice: Some(lending::NOTICE),
         files: Some(Box::new(files::start_files())),
+        billing: Some(super::usage::BILLING),
     }
 }
 
@@ -155,6 +156,7 @@ fn peer_report() -> peer::PeerReport {
         private_data: vec![7],
         engine_capacity: vec![capacity()],
         requests: vec![super::engines::guest_request()],
+        usage: Some(super::usage::of_host()),
     }
 }
 
@@ -185,6 +187,7 @@ pub(crate) fn all() -> Vec<Sample> {
             show: vec![proof_key()],
             addresses: vec!["c1.berlin:7000".to_owned()],
             snapshots: vec![files::snapshot_order()],
+            receipt: Some(super::usage::receipt()),
         }),
         sample(&peer::PeerProbe { load: Blob(vec![1, 2]), answer_bytes: 4_096, dial: true }),
         sample(&peer::PeerProbed {

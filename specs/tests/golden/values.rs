@@ -39,6 +39,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(client_nodes_and_sites());
     all.extend(engines::all());
     all.extend(super::sessions::all());
+    all.extend(super::usage::all());
     all.extend(enrolment::all());
     all.extend(super::nodes::all());
     all.extend(settings::all());
@@ -202,6 +203,7 @@ pub(crate) fn quota_view() -> client::QuotaView {
         lately_cpu_milli: 3_500,
         stored_bytes: 5_000_000_000,
         storage_max_bytes: files::STORAGE.max_bytes,
+        budget: Some(super::usage::BUDGET),
     }
 }
 
@@ -526,6 +528,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             pending_files: vec![files::pending()],
             engine: Some(Box::new(engines::report())),
             has_left: true,
+            readings: vec![super::usage::READING],
         }),
         sample(&validity()),
         sample(&launch()),
@@ -835,6 +838,8 @@ pub(crate) fn site_view() -> client::SiteView {
         peering: Some(lending::peering()),
         cpu_nodes: Some(capacity()),
         lending_pauses: vec![signals::lending_pause()],
+        disputes: vec![super::usage::dispute()],
+        key_fingerprint: "sha256:01".into(),
     }
 }
 
@@ -905,6 +910,7 @@ fn set_quota_request() -> client::SetQuotaRequest {
         priority_default: Some(40),
         cpus: Some(client::CpuLimit { max: Some(64) }),
         storage: Some(files::STORAGE),
+        budget: Some(super::usage::CHANGE),
     }
 }
 

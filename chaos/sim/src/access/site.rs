@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    AddPeer, Alarm, Command, FoundSite, PeerRecord, RemoveNode, Reply, SetVersion, State,
-    apply_with_audit,
+    AddPeer, Alarm, Command, FoundSite, JournalRecords, PeerRecord, RemoveNode, Reply, SetVersion,
+    State, apply_with_journals,
 };
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -93,8 +93,8 @@ impl AccessWorld {
 
     fn commit(&mut self, site: usize, command: &Command, origin: &Origin) {
         let before = self.sites[site].state.clone();
-        let mut records = Vec::new();
-        let (reply, _) = apply_with_audit(&mut self.sites[site].state, command, &mut records);
+        let mut records = JournalRecords::default();
+        let (reply, _) = apply_with_journals(&mut self.sites[site].state, command, &mut records);
         let after = self.sites[site].state.clone();
         self.hash = (self.hash ^ after.revision.0 ^ self.now.0).wrapping_mul(0x0100_0000_01b3);
         self.note(|| format!("{} {} {command:?}: {reply:?}", site_name(site), after.revision));
@@ -104,13 +104,13 @@ impl AccessWorld {
             return;
         }
         let mut found = authorized::on_commit(self, &commit);
-        found.extend(audit_chain::on_commit(&self.audit, &records, &commit));
+        found.extend(audit_chain::on_commit(&self.audit, &records.audit, &commit));
         found.extend(merges::on_commit(self, &commit));
         found.extend(rollback::on_commit(self, &commit));
         found.extend(sign_on::on_commit(self, &commit));
         self.count_commit(&commit);
         self.count_sign_in(&commit);
-        self.audit.extend(records);
+        self.audit.extend(records.audit);
         self.update_model(&commit);
         if before.access.list_number != after.access.list_number
             || matches!(origin, Origin::Holder(_))

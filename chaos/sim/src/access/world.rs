@@ -13,7 +13,7 @@ pub(crate) mod transit;
 
 use std::collections::BTreeMap;
 
-use federation_core::{AuditRecord, KeyCheck, check_node_key};
+use federation_core::{JournalRecord, KeyCheck, check_node_key};
 use specs::id::{JobId, KeyId};
 use specs::random::Rng;
 use specs::unit::{Instant, Millis, Timestamp};
@@ -65,7 +65,7 @@ pub(crate) struct AccessWorld {
     /// The losses that the peer has received with its list.
     pub(crate) peer_losses: KnownLosses,
     /// The main site's audit log.
-    pub(crate) audit: Vec<AuditRecord>,
+    pub(crate) audit: Vec<JournalRecord>,
     pub(crate) backups: Vec<Backup>,
     pub(crate) rollback: RollbackTruth,
     pub(crate) coverage: Coverage,

@@ -125,6 +125,8 @@ impl World {
         }
         let found = s2_nothing_lost::at_the_end(self);
         self.violate_all(found);
+        let found = super::usage::at_the_end(self);
+        self.violate_all(found);
         self.done = true;
     }
 }
@@ -133,6 +135,7 @@ impl World {
 fn left_over(world: &World) -> Vec<String> {
     let mut left = world.lost_addresses();
     left.extend(world.files_left_over());
+    left.extend(super::usage::left_over(world));
     left.extend(engines::left_over(world));
     for site in &world.sites {
         let state = site.log.latest();

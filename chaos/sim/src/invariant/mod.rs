@@ -38,6 +38,7 @@ mod s7_residency;
 pub(crate) mod s8_proven;
 pub(crate) mod sessions;
 mod time_limit;
+mod usage;
 mod yielding;
 
 /// Violations: the name of each property, and the details.

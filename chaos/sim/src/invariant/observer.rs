@@ -158,6 +158,7 @@ impl World {
         self.answer_enrolment(site, &entry.command, &entry.reply);
         self.on_guest_admitted(site, &before, &after);
         self.check_reboots(site, &entry.command, &before, &after);
+        super::usage::note_ends(self, site, &entry.command, &before);
         s3_finished_kept::note_losses(self, site, &entry.command);
         let mut found = s1_one_copy::on_commit(self, site, &after);
         found.extend(monotonic_counters::on_commit(&before, &after));
@@ -309,6 +310,12 @@ impl World {
             Command::CloseRequest(_) => (Mark::RequestsClosed, 1),
             Command::DeleteRequest(_) => (Mark::RequestsDeleted, 1),
             Command::FoundSite(_)
+            | Command::ReviewMeters(_)
+            | Command::RecordTariff(_)
+            | Command::AnswerBatch(_)
+            | Command::SettleBatch(_)
+            | Command::SetBudget(_)
+            | Command::SetSpentBudgets(_)
             | Command::RecordEngine(_)
             | Command::MarkNode(_)
             | Command::RecordFeatures(_)

@@ -5,6 +5,7 @@ use core::fmt;
 use specs::random::Rng;
 use specs::site::CLOCK_DRIFT_PERMILLE_MAX;
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::usage::TimeSpan;
 
 /// Clock rates are in parts per million.
 const PPM: u64 = 1_000_000;
@@ -70,6 +71,12 @@ impl Clock {
     /// The earliest time at which the clock shows at least `at`.
     pub(crate) fn when(&self, at: Instant) -> Time {
         Time((at.0.saturating_sub(self.offset) * PPM).div_ceil(self.rate))
+    }
+
+    /// Sets the wall clock to that long before the end of a month, at the start of the run.
+    pub(crate) fn set_before_month_end(&mut self, span: Millis) {
+        self.wall_skew =
+            TimeSpan::month_of(Timestamp(EPOCH_MILLIS)).end.before(span).0 - EPOCH_MILLIS;
     }
 
     pub(crate) fn wall(&self, now: Time) -> Timestamp {

@@ -14,8 +14,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use federation_core::{Command, Effect, Job, Reply, State, apply, leaving};
+use federation_core::{
+    Command, Effect, Job, JournalRecords, Reply, State, apply_with_journals, leaving,
+};
+use specs::codec::Message;
 use specs::id::JobId;
+use specs::usage::{TaggedRecord, UsageEntry};
 
 use super::clock::Time;
 
@@ -50,6 +54,8 @@ pub(crate) struct Log {
     last_ticket: u64,
     /// Jobs that were archived out of the state.
     pub(crate) archive: BTreeMap<JobId, Job>,
+    /// The usage journal.
+    pub(crate) usage: Vec<TaggedRecord>,
 }
 
 impl Log {
@@ -62,6 +68,7 @@ impl Log {
             leader: None,
             last_ticket: 0,
             archive: BTreeMap::new(),
+            usage: Vec::new(),
         }
     }
 
@@ -123,7 +130,12 @@ impl Log {
         if let Command::ArchiveJobs(it) = &*command {
             self.archive.extend(leaving(&state, it).into_iter().map(|it| (it.job.id, it.job)));
         }
-        let (reply, effects) = apply(&mut state, &command);
+        let mut records = JournalRecords::default();
+        let (reply, effects) = apply_with_journals(&mut state, &command, &mut records);
+        for record in records.usage {
+            self.usage
+                .extend(UsageEntry::decode(&record.bytes).expect("it was just encoded").records);
+        }
         self.entries.push(Entry { command, ticket, reply, effects });
         self.states.push(state);
     }

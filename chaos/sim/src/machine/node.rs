@@ -116,6 +116,7 @@ impl World {
         let isolation = self.isolation_of(at);
         // Like Slurm, the simulated clusters run no images.
         let has_images = self.knobs.has_images && self.node(at).role == NodeRole::Permanent;
+        self.update_meter(at);
         let pending_files = self.pending_files(at);
         let node = self.node_mut(at);
         node.lacks_features = has_old_agents && driver_gangs::is_downgraded(generation);

@@ -138,6 +138,7 @@ impl World {
         let Some(process) = self.node_mut(at).processes.get_mut(&lease) else { return };
         process.started_at = wall;
         process.spawned_at = now;
+        self.measure_start(at, lease);
         self.turn_to_end(at, lease);
         self.begin_executing(at, lease, true);
         self.watch_deadline(at);
@@ -290,6 +291,7 @@ impl World {
         if process.is_alive() {
             self.stop_executing(at, lease, &process);
         }
+        self.measure_end(at, lease);
         self.close_outbox(at, lease, &outcome);
         self.process_ended(at, &process.known, &outcome);
         let report = AttemptReport {

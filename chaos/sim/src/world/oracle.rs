@@ -7,7 +7,7 @@ use gpu_agent_core::KnownAttempt;
 use specs::id::{
     AccountId, Epoch, GpuIndex, HeartbeatSeq, JobId, LeaseId, NodeId, Revision, SiteId,
 };
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
 
 use super::NodeRef;
@@ -55,6 +55,8 @@ impl Truth {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Oracle {
+    /// What the supervisors have measured. None in a run without usage records.
+    pub(crate) run_times: Option<BTreeMap<(NodeRef, LeaseId), RunTime>>,
     /// The distinct user ids that launches have carried.
     pub(crate) uids: Vec<UidUse>,
     pub(crate) executing: BTreeMap<JobId, Vec<Executing>>,
@@ -117,4 +119,15 @@ pub(crate) struct UidUse {
     pub(crate) home: SiteId,
     pub(crate) account: AccountId,
     pub(crate) uid: u32,
+}
+
+/// The time of an attempt on one node, by that node's clock.
+#[derive(Debug, Clone)]
+pub(crate) struct RunTime {
+    pub(crate) known: KnownAttempt,
+    pub(crate) gpu_milli: u64,
+    pub(crate) since: Instant,
+    pub(crate) ran: Option<Millis>,
+    /// The site has recorded its end before giving it up.
+    pub(crate) is_reported: bool,
 }

@@ -234,7 +234,7 @@ fn draw_lend_rule(world: &mut World, to: Option<SiteId>) -> LendRule {
     }
 }
 
-fn raise_to(world: &mut World, site: usize, version: ClusterVersion) {
+pub(crate) fn raise_to(world: &mut World, site: usize, version: ClusterVersion) {
     while world.sites[site].log.latest().version < version {
         let version = world.sites[site].log.latest().version.next();
         world.append_directly(site, Command::SetVersion(SetVersion { version }));

@@ -19,6 +19,17 @@ pub(crate) fn site(findings: &mut Findings, status: &AccessStatus) {
 }
 
 pub(crate) fn controller(findings: &mut Findings, status: &AccessStatus) {
+    if !status.usage_error.is_empty() {
+        let advice = "free space there; until then the site's log keeps the records, and grows";
+        findings.bad("usage records", status.usage_error.clone(), advice);
+    } else if status.usage_missing > 0 {
+        let advice = "it is fetching them from the other controllers; check again later";
+        findings.warn(
+            "usage records",
+            format!("it lacks {} entries", status.usage_missing),
+            advice,
+        );
+    }
     if !status.audit_error.is_empty() {
         let advice =
             "free space there, or correct `[audit]` in controller.toml; the site continues";

@@ -9,6 +9,7 @@ use crate::args::Command;
 use crate::context;
 use crate::output::note;
 use crate::store::StoreCommand;
+use crate::usage::UsageCommand;
 
 /// How long a renewal may delay a command, before and after the certificate expires.
 const EARLY_SPAN: Millis = Millis(2_000);
@@ -28,6 +29,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Replay(_)
         | Command::Context(_)
         | Command::Login(_)
+        | Command::Usage(UsageCommand::Verify { .. })
         | Command::Completion { .. }
         | Command::Manual { .. }
         | Command::Version(_) => false,
@@ -46,6 +48,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Grant(_)
         | Command::Loan(_)
         | Command::Quota(_)
+        | Command::Usage(_)
         | Command::Registry(_)
         | Command::Reservation(_)
         | Command::User(_)

@@ -25,6 +25,8 @@ use crate::output::note;
 use crate::site::{is_unreachable, recovery};
 use crate::{access, node};
 
+/// A dispute is reported until its month has been settled.
+const DISPUTE_SPAN: Millis = Millis(45 * specs::usage::DAY.0);
 /// A controller that lags by more entries than this is slow or was down.
 const LAG_GOOD: u64 = 1_000;
 /// A larger clock skew confuses people. Nothing else depends on it.
@@ -128,6 +130,12 @@ async fn exchanges(app: &App) -> Vec<Finding> {
             let check = if view.own { RECOVERY } else { "peer recovery" };
             findings.warn(check, format!("{} {recovery}", view.site), advice);
         }
+    }
+    let disputes = sites.iter().flat_map(|view| &view.disputes);
+    for dispute in disputes.filter(|it| app.env().clock.wall().since(it.at) < DISPUTE_SPAN) {
+        let advice =
+            "the record counts in no sum; check the clocks, and settle it with the peer's owner";
+        findings.warn("usage dispute", dispute.text.clone(), advice);
     }
     for view in sites.iter().filter(|view| is_unreachable(view)) {
         let open = view.link_errors.iter().filter(|it| !it.is_over).map(|it| it.why.clone());

@@ -60,6 +60,9 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
         JobCommand::Set(args) => set::run(app, args).await,
         JobCommand::Wait { job, format } => wait::run(app, &job, app.output(format)).await,
         JobCommand::Why { job, format } => why::run(app, &job, app.output(format)).await,
+        JobCommand::Usage { job, format } => {
+            crate::usage::job::run(app, job, app.output(format)).await
+        }
         JobCommand::Schema => output::line(jobfile::SCHEMA, ""),
     }
 }
@@ -102,6 +105,13 @@ pub(crate) enum JobCommand {
     /// List or delete a job's stored files
     #[command(subcommand)]
     Files(files::FilesCommand),
+    /// Show a job's GPU-hours, energy, cost and efficiency
+    Usage {
+        /// A job's name or id; an array's name selects all its elements
+        job: String,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
     /// Cancel jobs
     Cancel(JobCancelArgs),
     /// Change the time limit of a queued or running job

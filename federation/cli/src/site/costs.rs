@@ -9,10 +9,10 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{SetCostsRequest, SetPriceRequest, SiteView};
 use specs::wire::method::rpc;
 
-use super::decimal::{parse_euros, parse_thousandths};
 use super::requests::{all, change};
 use super::weights::own_weights;
 use crate::app::App;
+use crate::decimal::{parse_euros, parse_thousandths};
 use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses};
 use crate::options::{FormatArgs, parse_span};

@@ -3,7 +3,6 @@
 pub(crate) mod capacity;
 mod costs;
 mod data;
-mod decimal;
 mod lend_rules;
 pub(crate) mod lending;
 mod link;
@@ -100,6 +99,7 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
             ("Last seen", if view.own { String::new() } else { heard(view.heard) }),
             ("Country", country.unwrap_or_default()),
             ("Controllers", joined(&view.addresses)),
+            ("Key fingerprint", view.key_fingerprint.clone()),
             ("Outbound link", link_error(view, false, now)),
             ("Inbound link", link_error(view, true, now)),
             ("Loans given", view.loans_out.to_string()),

@@ -7,10 +7,10 @@ use specs::unit::{MicroEuro, Millis};
 use specs::wire::client::{SetWeightsRequest, SiteView};
 use specs::wire::method::rpc;
 
-use super::decimal::{parse_euros, parse_millionths, parse_thousandths};
 use super::lend_rules::parse_span_or_zero;
 use super::requests::{all, change};
 use crate::app::App;
+use crate::decimal::{parse_euros, parse_millionths, parse_thousandths};
 use crate::error::{Failure, Outcome};
 use crate::options::{FormatArgs, parse_span};
 use crate::output;

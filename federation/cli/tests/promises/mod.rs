@@ -50,6 +50,7 @@ mod sessions;
 mod settings_files;
 mod setup;
 mod tenants;
+mod usage;
 mod verified_proofs;
 mod waits;
 mod web;

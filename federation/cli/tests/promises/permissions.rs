@@ -42,6 +42,8 @@ site.invite | invite
 site.join | join {} | @giga invite
 site.list | site ls
 site.probe | site probe giga
+usage.report | usage report
+usage.statement | usage statement --peer giga --month 2026-12
 site.set | site set --spill-after 1s
 site.show | site lend ls
 signals.set | site costs set --price b200=2

@@ -18,10 +18,11 @@ const READS: &str = "job ls --all, job ls --archived, job ls --all --stale, job 
     site show giga, site data ls, site data ls --stale, site costs ls, site link ls, site lend ls, site set, \
     site weights show, site leave giga --dry-run, grant ls, loan ls, quota ls, quota ls --guests, \
     reservation ls, registry ls, store ls, user ls, user whoami, audit ls, node token ls, controller ls, \
+    usage report, usage report --by job, usage report --by user, usage report --by peer, \
     upgrade status, doctor, job check --account visio plain.sh";
 /// The commands that name a job.
 const LOOKUPS: &str = "job show {}, job show {} --env, job state {}, job logs {}, job why {}, job wait {}, \
-    job files ls {}, job cp {} copy, job rerun {}, job cancel {}, job files rm {}, job run --after {} plain.sh";
+    job usage {}, job files ls {}, job cp {} copy, job rerun {}, job cancel {}, job files rm {}, job run --after {} plain.sh";
 
 fn write(world: &World, name: &str, text: &str) {
     fs::create_dir_all(world.path(name).parent().unwrap()).unwrap();

@@ -46,6 +46,7 @@ pub mod site;
 pub mod sso;
 pub mod store;
 pub mod token;
+pub mod usage;
 pub mod user;
 pub mod weights;
 pub mod why;

@@ -7,6 +7,7 @@ use specs::quota::{Limit, Quota};
 use specs::unit::Timestamp;
 use specs::wire::client::{ClassCount, GuestUidView, QuotaView};
 
+use super::usage::BudgetDocument;
 use super::{Item, Listed, each, to_json};
 
 fn class_text(class: Option<&GpuClass>) -> String {
@@ -112,6 +113,8 @@ document! {
         /// The stored files of the account and its subaccounts.
         stored_bytes: u64 = view.stored_bytes,
         storage_max_bytes: Option<u64> = view.storage_max_bytes,
+        /// Null if the account has no budget of its own.
+        budget: Option<BudgetDocument> = view.budget.as_ref().map(Into::into),
     }
 }
 

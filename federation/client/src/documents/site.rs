@@ -47,6 +47,8 @@ document! {
         heard_ms: Option<u64> = view.heard.map(|span| span.0),
         /// The addresses of its controllers.
         addresses: Vec<String> = view.addresses.clone(),
+        /// The fingerprint of the key that signs its usage records.
+        key_fingerprint: String = view.key_fingerprint.clone(),
         /// The number of loans given to it.
         loans_out: u32 = view.loans_out,
         /// The number of guests taken from it.

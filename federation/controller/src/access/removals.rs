@@ -128,7 +128,7 @@ pub(crate) async fn store_list(shared: Arc<Shared>) {
         let mut held = HeldList::default();
         held.accept(&signed);
         let path = dir.join(LIST_FILE);
-        let written = shared.group.audit_log().off_thread(move |_| {
+        let written = shared.group.journals().audit.off_thread(move |_| {
             write_durably(&path, &held.encode()).map_err(|it| std::io::Error::other(it.to_string()))
         });
         match written.await {

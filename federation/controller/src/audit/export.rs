@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use federation_client::documents::audit::audit_json;
-use federation_raft::audit::segment::{self, Frames};
+use federation_raft::journal::segment::{self, Frames};
 use specs::wire::client::AuditEntry;
 
 /// Facility `log audit` (13) and severity `info` (6), and the program's tag.
@@ -83,7 +83,7 @@ impl Export {
         let mut bytes = Vec::new();
         file.seek(SeekFrom::Start(self.offset))?;
         file.read_to_end(&mut bytes)?;
-        let mut frames = Frames::of(&bytes);
+        let mut frames = Frames::<AuditEntry>::of(&bytes);
         let entries = frames.by_ref().map(|frame| frame.entry);
         let entries: Vec<AuditEntry> = entries.filter(|it| it.number > self.copied).collect();
         match self.destination.clone() {

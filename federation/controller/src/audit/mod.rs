@@ -1,7 +1,7 @@
 //! This controller's copy of the audit log. `federation-core` produces the entries.
 //!
 //! ```text
-//!   apply ─▶ AuditStore (memory) ─▶ DIR/audit/<number of the first entry>.log ─▶ file, syslog
+//!   apply ─▶ Journal (memory) ─▶ DIR/audit/<number of the first entry>.log ─▶ file, syslog
 //!                 ▲                          │
 //!   other controllers: entries that ─────────┴─▶ `audit ls`, `audit verify`
 //!   arrived only as a snapshot
@@ -11,8 +11,8 @@
 //! * No failure here stops the controller or delays a request. `doctor` reports it.
 //! * Only entries that were never stored here are fetched. Damage is reported, and not repaired.
 
+pub(crate) mod copy_task;
 pub(crate) mod export;
-pub(crate) mod maintain;
 pub(crate) mod query;
 #[cfg(test)]
 mod tests;

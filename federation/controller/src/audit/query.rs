@@ -1,9 +1,9 @@
-//! Reads entries: for `audit ls`, and for a controller that lacks them.
+//! Reads entries for `audit ls`.
 
 use std::io;
 
-use federation_raft::audit::segment::{self, Frames};
-use federation_raft::audit::store::{AuditStore, EntryRange};
+use federation_raft::journal::segment::{self, Frames};
+use federation_raft::journal::store::Journal;
 use specs::wire::client::{AuditEntries, AuditEntry, AuditList};
 
 /// Most files that are searched for one page.
@@ -12,7 +12,7 @@ const FILES_MAX: usize = 8;
 const PAGE_BYTES: usize = 2 << 20;
 
 /// One page of the matching entries up to the entry `newest`, the newest first.
-pub(crate) fn list(store: &AuditStore, query: &AuditList, newest: u64) -> io::Result<AuditEntries> {
+pub(crate) fn list(store: &Journal, query: &AuditList, newest: u64) -> io::Result<AuditEntries> {
     let mut page = AuditEntries { entries: Vec::new(), next: 0, missing: 0 };
     let mut before = if query.before == 0 { newest + 1 } else { query.before.min(newest + 1) };
     let mut bytes = 0;
@@ -23,7 +23,7 @@ pub(crate) fn list(store: &AuditStore, query: &AuditList, newest: u64) -> io::Re
             return Ok(AuditEntries { next: before, ..page });
         }
         let file = segment::read(store.dir(), first)?;
-        let frames: Vec<_> = Frames::of(&file).collect();
+        let frames: Vec<_> = Frames::<AuditEntry>::of(&file).collect();
         let is_last = frames.iter().any(|frame| frame.entry.at < query.since);
         for frame in frames.into_iter().rev() {
             let number = frame.entry.number;
@@ -56,22 +56,4 @@ fn matches(query: &AuditList, entry: &AuditEntry) -> bool {
     entry.at >= query.since
         && (query.user.is_empty() || actors.any(|actor| actor.name == query.user))
         && (query.verb.is_empty() || entry.verb == query.verb || noun == Some(&query.verb))
-}
-
-/// The frames of the first file that has entries in `range`, limited to that range and to a page.
-pub(crate) fn frames(store: &AuditStore, range: EntryRange) -> io::Result<Vec<u8>> {
-    let mut found = Vec::new();
-    for first in segment::list_from(store.dir(), range.first)? {
-        if first > range.last || !found.is_empty() {
-            break;
-        }
-        let file = segment::read(store.dir(), first)?;
-        for frame in Frames::of(&file).filter(|frame| frame.entry.number >= range.first) {
-            if frame.entry.number > range.last || found.len() >= PAGE_BYTES {
-                break;
-            }
-            found.extend(frame.bytes);
-        }
-    }
-    Ok(found)
 }

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use federation_core::AuditRecord;
-use federation_raft::audit::segment::{self, Frames};
-use federation_raft::audit::store::{AuditStore, EntryRange};
+use federation_core::JournalRecord;
+use federation_raft::journal::segment::{self, Frames};
+use federation_raft::journal::store::{EntryRange, Journal, JournalKind};
 use specs::codec::{Blob, Message};
 use specs::id::Revision;
 use specs::unit::Timestamp;
@@ -22,8 +22,8 @@ use super::{query, verify};
 const ENTRIES: u64 = 9;
 
 /// A chain of entries in which the entry `n` has the time `n`. Odd entries are Ada's.
-fn chain() -> Vec<AuditRecord> {
-    let mut records: Vec<AuditRecord> = Vec::new();
+fn chain() -> Vec<JournalRecord> {
+    let mut records: Vec<JournalRecord> = Vec::new();
     for number in 1..=ENTRIES {
         let name = if number % 2 == 1 { "ada" } else { "bob" };
         let previous = Blob(records.last().map(|it| it.hash.to_vec()).unwrap_or_default());
@@ -43,12 +43,12 @@ fn chain() -> Vec<AuditRecord> {
     records
 }
 
-fn record(entry: &AuditEntry) -> AuditRecord {
+fn record(entry: &AuditEntry) -> JournalRecord {
     let bytes = entry.encode();
-    AuditRecord { number: entry.number, hash: *blake3::hash(&bytes).as_bytes(), bytes }
+    JournalRecord { number: entry.number, hash: *blake3::hash(&bytes).as_bytes(), bytes }
 }
 
-fn frames(records: &[AuditRecord]) -> Vec<u8> {
+fn frames(records: &[JournalRecord]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for record in records {
         segment::put_frame(&record.bytes, &record.hash, &mut bytes);
@@ -56,22 +56,26 @@ fn frames(records: &[AuditRecord]) -> Vec<u8> {
     bytes
 }
 
-fn open(dir: &Path) -> Arc<AuditStore> {
-    AuditStore::open(dir, Arc::new(|_, _| Err(std::io::Error::other("no threads in this test"))))
+fn open(dir: &Path) -> Arc<Journal> {
+    Journal::open(
+        dir,
+        JournalKind::Audit,
+        Arc::new(|_, _| Err(std::io::Error::other("no threads in this test"))),
+    )
 }
 
-fn store_with(dir: &Path, records: &[AuditRecord]) -> Arc<AuditStore> {
+fn store_with(dir: &Path, records: &[JournalRecord]) -> Arc<Journal> {
     let store = open(dir);
     store.add(&mut records.to_vec());
     store.sync();
     store
 }
 
-fn first_file(store: &AuditStore) -> PathBuf {
+fn first_file(store: &Journal) -> PathBuf {
     segment::path(store.dir(), 1)
 }
 
-fn defects(store: &AuditStore) -> Vec<AuditDefect> {
+fn defects(store: &Journal) -> Vec<AuditDefect> {
     let hash = Blob(chain().last().unwrap().hash.to_vec());
     let done = verify::verify(store, None, &AuditPosition { number: ENTRIES, hash }).unwrap();
     assert!(done.is_complete);
@@ -82,7 +86,7 @@ fn defect(first: u64, last: u64, kind: AuditDefectKind) -> Vec<AuditDefect> {
     vec![AuditDefect { first, last, kind }]
 }
 
-fn listed(store: &AuditStore, query: &AuditList) -> Vec<u64> {
+fn listed(store: &Journal, query: &AuditList) -> Vec<u64> {
     query::list(store, query, ENTRIES).unwrap().entries.iter().map(|it| it.number).collect()
 }
 
@@ -98,7 +102,7 @@ fn a_change_of_any_byte_names_its_entry() {
     assert_eq!(defects(&store), []);
     let intact = frames(&records);
     let mut offset = 0;
-    for frame in Frames::of(&intact) {
+    for frame in Frames::<AuditEntry>::of(&intact) {
         let number = frame.entry.number;
         for at in offset..offset + frame.bytes.len() {
             let mut bytes = intact.clone();
@@ -165,7 +169,7 @@ fn entries_that_a_snapshot_skipped_are_fetched_from_another_controller() {
     let gap = EntryRange { first: 3, last: 6 };
     assert_eq!(store.status().index.wanted, [gap]);
     assert_eq!(query::list(&store, &everything(), ENTRIES).unwrap().missing, 4);
-    assert_eq!(store.fill(&query::frames(&source, gap).unwrap()).unwrap(), 4);
+    assert_eq!(store.fill(&crate::journals::frames(&source, gap).unwrap()).unwrap(), 4);
     assert_eq!(store.status().index.wanted, []);
     assert_eq!(defects(&store), []);
 }

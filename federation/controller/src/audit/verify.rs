@@ -2,10 +2,10 @@
 
 use std::io;
 
-use federation_raft::audit::segment::{self, EntryFrame, Frames};
-use federation_raft::audit::store::AuditStore;
+use federation_raft::journal::segment::{self, EntryFrame, Frames};
+use federation_raft::journal::store::Journal;
 use specs::codec::Blob;
-use specs::wire::client::{AuditDefect, AuditDefectKind, AuditPosition};
+use specs::wire::client::{AuditDefect, AuditDefectKind, AuditEntry, AuditPosition};
 
 /// Most files that one request verifies.
 const FILES_MAX: usize = 16;
@@ -24,7 +24,7 @@ pub(crate) struct Verification {
 
 /// Verifies entries after `after`, or from the oldest retained one, towards `head`.
 pub(crate) fn verify(
-    store: &AuditStore,
+    store: &Journal,
     after: Option<AuditPosition>,
     head: &AuditPosition,
 ) -> io::Result<Verification> {
@@ -43,7 +43,7 @@ pub(crate) fn verify(
             return Ok(progress);
         }
         let file = segment::read(store.dir(), first)?;
-        let mut frames = Frames::of(&file);
+        let mut frames = Frames::<AuditEntry>::of(&file);
         for frame in frames.by_ref().filter(|frame| frame.entry.number > start) {
             if frame.entry.number > head.number {
                 // It was appended after the head was read, so absent entries are not the last ones.
@@ -60,7 +60,7 @@ pub(crate) fn verify(
 }
 
 impl Verification {
-    fn step(&mut self, frame: &EntryFrame<'_>) {
+    fn step(&mut self, frame: &EntryFrame<'_, AuditEntry>) {
         let number = frame.entry.number;
         let last = self.reached.number;
         self.is_before_damage |= frame.follows_damage;

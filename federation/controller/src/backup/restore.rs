@@ -12,7 +12,7 @@ use federation_core::{
     Command, MergeRevocations, RestorePlan, SetVersion, State, apply, built_in_store, restore,
     sole_files_except,
 };
-use federation_raft::audit::store::AuditStore;
+use federation_raft::journal::store::{Journal, JournalKind};
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::job::files::FolderId;
@@ -176,8 +176,10 @@ impl PendingRestore {
         let id = done.controller;
         self.authority.save(&dir.join("authority")).map_err(|error| pki(&error))?;
         let admin = save_first_credentials(env, &self.authority, id, dir)?;
-        if state.access.audit_entries > 0 {
-            AuditStore::create_after(dir, state.access.audit_entries)
+        for kind in
+            [JournalKind::Audit, JournalKind::Usage].into_iter().filter(|it| it.newest(&state) > 0)
+        {
+            Journal::create_after(dir, kind, kind.newest(&state))
                 .map_err(|error| ControllerError::file("write", dir, error))?;
         }
         federation_raft::found_with(env, dir, id, &address, &state)

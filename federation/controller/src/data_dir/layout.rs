@@ -8,6 +8,7 @@
 //! DIR/authority/          the site's signing key, mode 0600, and its revocation list
 //! DIR/authority-sources   the controllers to fetch that key from, until it is fetched
 //! DIR/audit/              this controller's copy of the audit log
+//! DIR/usage/              this controller's copy of the usage records
 //! DIR/admin/              credentials of the first user (founding controller only)
 //! DIR/founding.pb         the site's settings until they are in the log
 //! DIR/agents              the last source addresses of agents

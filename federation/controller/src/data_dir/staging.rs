@@ -24,7 +24,7 @@ use crate::error::ControllerError;
 /// Exists while the directory is incomplete.
 pub(crate) const MARKER: &str = "unfinished-setup";
 /// All entries that a setup writes besides the marker.
-const PARTS: [&str; 11] = [
+const PARTS: [&str; 12] = [
     "authority",
     "authority-sources",
     "authority-sources.tmp",
@@ -34,6 +34,7 @@ const PARTS: [&str; 11] = [
     "snapshots",
     ARCHIVE,
     "audit",
+    "usage",
     "founding.pb",
     "founding.tmp",
 ];

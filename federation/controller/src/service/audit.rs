@@ -7,8 +7,8 @@ use specs::wire::client::{AuditEntries, AuditList, AuditPosition, AuditVerified,
 use specs::wire::method::Method;
 
 use crate::access::pending_audit::AuditBatch;
-use crate::audit::maintain::unreadable;
 use crate::audit::{query, verify};
+use crate::journals::unreadable;
 use crate::service::quota::check_version;
 use crate::shared::Shared;
 
@@ -33,6 +33,9 @@ const NEW_METHODS: &[(Method, ClusterVersion)] = &[
     (Method::SessionOpen, ClusterVersion::SESSIONS),
     (Method::SessionEnter, ClusterVersion::SESSIONS),
     (Method::NodeDialStore, ClusterVersion::SESSIONS),
+    (Method::UsageReport, ClusterVersion::USAGE),
+    (Method::UsageStatement, ClusterVersion::USAGE),
+    (Method::UsageFetch, ClusterVersion::USAGE),
 ];
 
 pub(crate) async fn commit(shared: &Shared, batch: AuditBatch) -> Result<(), Fault> {
@@ -67,7 +70,7 @@ pub(crate) async fn list(shared: &Shared, args: AuditList) -> Result<AuditEntrie
         }
     }
     let newest = shared.group.state().access.audit_entries;
-    let page = shared.group.audit_log().off_thread(move |store| {
+    let page = shared.group.journals().audit.off_thread(move |store| {
         store.flush(newest);
         query::list(store, &args, newest)
     });
@@ -83,7 +86,7 @@ pub(crate) async fn verify(
     check_version(&state, "the audit log", ClusterVersion::USERS)?;
     let hash = state.access.audit_hash.map(ChainHash::to_blob).unwrap_or_default();
     let head = AuditPosition { number: state.access.audit_entries, hash };
-    let store = shared.group.audit_log();
+    let store = &shared.group.journals().audit;
     let progress = store.off_thread(move |store| {
         store.flush(head.number);
         verify::verify(store, after, &head)

@@ -183,9 +183,12 @@ pub(crate) async fn send_authority(
 }
 
 fn access_status(shared: &Shared, state: &State) -> AccessStatus {
-    let store = shared.group.audit_log().status();
+    let store = shared.group.journals().audit.status();
     let copy_error = shared.audit_copy_error.lock().clone();
+    let usage = shared.group.journals().usage.status();
     AccessStatus {
+        usage_missing: usage.index.missing(),
+        usage_error: usage.error,
         audit_missing: store.index.missing(),
         audit_error: if store.error.is_empty() { copy_error } else { store.error },
         accepts_unknown_keys: state

@@ -15,10 +15,11 @@ use super::{
     agent, audit, backup, burn_in, controller, enrol, events, files, invitation, job, job_check,
     job_status, lending, listing, login, logs, maintenance, output, overview, peer, peer_probe,
     quota, registry, renew, reserve, sessions, settings, signals, site, sso, store_requests,
-    stores, submit, upgrade, user,
+    stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
+use crate::journals::answer_fetch;
 use crate::reachability::controller_calls;
 use crate::request::{ClientRequest, Encoded, IntoBody, decode};
 use crate::shared::Shared;
@@ -110,6 +111,8 @@ pub(super) async fn dispatch(
         JoinRedeem(body) => invitation::redeem(shared, request, body).await,
         SiteShow(Empty {}) => settings::show(shared).await,
         SiteSet(body) => settings::change(shared, request, body).await,
+        UsageReport(body) => Box::pin(usage::report(shared, request, body)).await,
+        UsageStatement(body) => Box::pin(usage::statement(shared, body)).await,
         QuotaSet(body) => quota::set(shared, request, body).await,
         QuotaRemove(body) => quota::remove(shared, request, body).await,
         AccountRemove(body) => quota::purge(shared, request, body).await,
@@ -167,7 +170,7 @@ pub(super) async fn dispatch(
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
         | Method::FolderCommit | Method::FolderHold | Method::Forward | Method::SessionOpen
-        | Method::SessionEnter | Method::NodeDialStore => {
+        | Method::SessionEnter | Method::NodeDialStore | Method::UsageFetch => {
             Err(not_for_us(request.method))
         }
     })
@@ -210,7 +213,8 @@ pub(super) async fn answer_member(shared: &Arc<Shared>, request: Request) -> Res
     } else {
         Method::PassOn => controller_calls::answer(shared, &request.body, request.deadline).await,
         Method::Reach => controller_calls::answer_reach(shared).await,
-        Method::AuditFetch => crate::audit::maintain::answer_fetch(shared, &request.body).await,
+        Method::AuditFetch => answer_fetch(&shared.group.journals().audit, &request.body).await,
+        Method::UsageFetch => answer_fetch(&shared.group.journals().usage, &request.body).await,
         Method::MemberCheck => members::answer_query(shared, &request.body),
         method => shared.group.handle_call(method, request.body).await,
     })

@@ -66,6 +66,7 @@ mod store_requests;
 mod stores;
 mod submit;
 mod upgrade;
+mod usage;
 mod user;
 
 /// The service of a controller's endpoint; it answers once the controller is up.

@@ -21,6 +21,7 @@ use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::request::{ClientRequest, decode};
 use crate::service::signatures;
 use crate::shared::Shared;
+use crate::usage;
 
 /// The calling site, according to its certificate.
 pub(crate) fn calling_site(request: &ClientRequest) -> Result<&SiteId, Fault> {
@@ -83,7 +84,7 @@ pub(crate) fn update_alarm(
 }
 
 async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
-    let report: PeerReport = shared.run_long(|| decode(&request.body))?;
+    let mut report: PeerReport = shared.run_long(|| decode(&request.body))?;
     let site = calling_site(request)?;
     if *site != report.host {
         let message = format!("{site} may not speak for {}", report.host);
@@ -95,10 +96,11 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let known = shared.group.state();
     let proofs = shared.with_leader(|leader, _| leader.proofs_to_check(&known, &report))?;
     let checked = signatures::check_all(shared, site, proofs).await;
+    usage::signatures::check_report(shared, &known, &mut report);
     drop(known);
     let mut state = shared.confirm().await?;
     let at = shared.env.clock.wall();
-    let (commands, refused) = shared.run_long(|| {
+    let (mut commands, refused) = shared.run_long(|| {
         shared.with_leader(|leader, now| {
             let mut commands = leader.handle_peer_report(now, at, &state, &report)?;
             let (proofs, refused) = leader.handle_proofs(now, at, &report, checked);
@@ -107,6 +109,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
         })
     })??;
     warn(site, &refused);
+    usage::signatures::countersign(shared, &mut commands)?;
     if !commands.is_empty() {
         shared.propose_all(&commands).await?;
         state = shared.confirm().await?;

@@ -6,11 +6,12 @@ use federation_core::{
     Command, Redaction, RemoveAccount, RemoveQuota, SetCpuQuota, SetPriorities, SetQuota, State,
     guest_uid_views, no_quota, quota_remarks, quota_views,
 };
-use federation_core::{SetStorageLimit, rehearse_purge};
+use federation_core::{SetBudget, SetStorageLimit, rehearse_purge};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, Revision};
 use specs::quota::Limit;
 use specs::unit::GpuCount;
+use specs::usage::BudgetChange;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
     AccountContents, Empty, PurgeRequest, QuotaChanged, QuotaListRequest, QuotaViews,
@@ -29,7 +30,12 @@ pub(crate) fn list(
 ) -> Result<QuotaViews, Fault> {
     let quotas = quota_views(state, shared.env.clock.wall());
     let principal = request.principal()?;
-    let quotas = Redaction::new(state, principal).quotas(quotas);
+    let mut quotas = Redaction::new(state, principal).quotas(quotas);
+    for view in quotas.iter_mut().filter(|view| view.budget.is_some()) {
+        // Only the leader knows what running attempts have used.
+        view.budget =
+            shared.with_view(|leader| leader?.0.budget(state, &view.account)).or(view.budget);
+    }
     let lists_guests = with_guests && principal.sees_all_accounts;
     let guests = if lists_guests { guest_uid_views(state) } else { Vec::new() };
     Ok(QuotaViews { revision: state.revision, quotas, guests })
@@ -48,6 +54,7 @@ pub(crate) async fn set(
         priority_default: default,
         cpus,
         storage,
+        budget,
     } = args;
     let state = shared.confirm().await?;
     check_version(&state, "quota", ClusterVersion::QUEUEING)?;
@@ -62,15 +69,26 @@ pub(crate) async fn set(
     if storage.is_some() {
         check_version(&state, "a storage limit", ClusterVersion::FILES)?;
     }
+    if let Some(change) = budget {
+        check_version(&state, "a budget", ClusterVersion::USAGE)?;
+        check_budget_change(&state, &account, change)?;
+    }
     let mut remarks = Vec::new();
     if let Some(limit) = &limit {
         check_removed(&state, &account, limit)?;
         remarks = shared.with_leader(|leader, _| quota_remarks(&state, leader, &account, limit))?;
     }
-    if limit.is_some() || weight > 0 || (!has_priority && cpus.is_none()) {
+    if limit.is_some()
+        || weight > 0
+        || (!has_priority && cpus.is_none() && (budget.is_none() || storage.is_some()))
+    {
         let account = account.clone();
         audited::propose(shared, request, Command::SetQuota(SetQuota { account, limit, weight }))
             .await?;
+    }
+    if let Some(change) = budget {
+        let command = SetBudget { account: account.clone(), change, at: shared.env.clock.wall() };
+        audited::propose(shared, request, Command::SetBudget(command)).await?;
     }
     if let Some(storage) = storage {
         let command = SetStorageLimit { account: account.clone(), max_bytes: storage.max_bytes };
@@ -89,6 +107,22 @@ pub(crate) async fn set(
         .await?;
     }
     Ok(QuotaChanged { remarks, knows_priorities: true })
+}
+
+/// A change without an amount needs an existing budget, or for a removal an existing account.
+fn check_budget_change(
+    state: &State,
+    account: &AccountId,
+    change: BudgetChange,
+) -> Result<(), Fault> {
+    if change.gpu_micros.or(change.nano_euros).is_some() || state.budgets.contains(account) {
+        return Ok(());
+    }
+    if change.is_monthly.is_some() {
+        let fault = Fault::new(FaultCode::InvalidArgument, format!("{account} has no budget"));
+        return Err(fault.with_hint("add --budget-hours or --budget-eur"));
+    }
+    if state.quotas.contains(account) { Ok(()) } else { Err(no_quota(state, account, None)) }
 }
 
 /// Refuses a default priority above the account's effective maximum.

@@ -3,6 +3,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use fabric_quic::trust::site_key::SiteKey;
+use federation_client::statement::fingerprint;
 use federation_core::{
     Command, CordonGpu, DrainNode, DrainNote, FenceNode, GrantPlace, LoanPlace, Node, Principal,
     Redaction, Reply, RevokeNode, State, gpu_views_of, grant_views, in_use, loan_views, node_view,
@@ -28,6 +30,7 @@ use crate::service::pages::{PageBudget, fill, place};
 use crate::service::peer_probe::link_errors;
 use crate::service::quota::check_version;
 use crate::shared::Shared;
+use crate::usage::signatures::authority_of;
 
 /// The reason of a drain is truncated to this many bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
@@ -293,6 +296,9 @@ pub(super) fn visible_sites(
     let mut sites = shared.with_view(|leader| site_views(state, capacity, leader));
     for view in &mut sites {
         redaction.site(view);
+        let key = authority_of(shared, state, &view.site).and_then(SiteKey::of_authority);
+        view.key_fingerprint =
+            key.map(|key| fingerprint(&shared.env.crypto, &key)).unwrap_or_default();
         if view.own {
             view.recovers_until = recovery::own_end(shared, state);
             continue;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
-    State, account_remark, check_cpu_quota, check_data, cluster_remark, cpu_remark, never,
-    with_priority,
+    State, account_of, account_remark, budget_remark, check_cpu_quota, check_data, cluster_remark,
+    cpu_remark, never, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -47,6 +47,20 @@ fn stamp(shared: &Shared, at: Timestamp) -> JobId {
     JobId(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
 }
 
+fn budget_warning(
+    shared: &Shared,
+    principal: &Principal,
+    state: &State,
+    args: &JobSubmit,
+) -> Option<String> {
+    if state.budgets.is_empty() {
+        return None;
+    }
+    let account = principal.account_for(state, args.spec.account.as_ref()).ok()?;
+    let account = account.unwrap_or_else(|| account_of(principal.user.as_str()));
+    shared.with_leader(|leader, _| budget_remark(state, leader, &account)).ok()
+}
+
 /// Validates, stamps and commits a submission. It is acknowledged once it is durable on a majority.
 pub(crate) async fn submit(
     shared: &Arc<Shared>,
@@ -60,7 +74,8 @@ pub(crate) async fn submit(
     if remark.is_empty() && args.spec.is_cpu_only() && args.spec.check().is_ok() {
         remark = shared.with_leader(|leader, _| cpu_remark(&state, leader, &args.spec))?;
     }
-    let remarks = [remark, cluster_remark(&state, &args.spec)];
+    let of_budget = budget_warning(shared, request.principal()?, &state, &args).unwrap_or_default();
+    let remarks = [remark, cluster_remark(&state, &args.spec), of_budget];
     let remark = remarks.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ");
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     Ok(JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? })

@@ -16,8 +16,9 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
     store.list files.list event.list job.overview site.overview node.show history.show \
-    sso.sign-out";
-const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status";
+    sso.sign-out usage.report";
+const READ_ALL: &str =
+    "token.list user.list audit.list audit.verify revocation.status usage.statement";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
     upload.prepare files.snapshot files.remove job.exec job.port-forward";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \

@@ -77,6 +77,7 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetCosts) -> Re
     signals.revision = state.revision;
     let is_empty = signals == SiteCosts { revision: state.revision, ..SiteCosts::default() };
     state.agreed.signals = (!is_empty).then(|| Arc::new(signals));
+    super::metering::tariffs::record_own(state, command.at);
     sync_peers(state, fx);
     Reply::Done
 }

@@ -22,20 +22,39 @@ pub enum Effect {
     SyncMembers,
 }
 
+/// An encoded entry of the audit log or of the usage journal, ready to be stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JournalRecord {
+    pub number: u64,
+    pub bytes: Vec<u8>,
+    pub hash: [u8; 32],
+}
+
+/// The entries that commands have produced.
+#[derive(Debug, Default)]
+pub struct JournalRecords {
+    pub audit: Vec<JournalRecord>,
+    pub usage: Vec<JournalRecord>,
+}
+
 /// The effects of one command, collected while it is applied.
 #[derive(Debug, Default)]
-pub(crate) struct Effects(Vec<Effect>);
+pub(crate) struct Effects {
+    keys: Vec<Effect>,
+    /// The new entries of the usage journal.
+    pub(crate) usage: Vec<JournalRecord>,
+}
 
 impl Effects {
     pub(crate) fn insert(&mut self, effect: Effect) {
-        self.0.push(effect);
+        self.keys.push(effect);
     }
 
     /// Sorted, without duplicates.
     pub(crate) fn into_sorted(mut self) -> Vec<Effect> {
-        self.0.sort_unstable();
-        self.0.dedup();
-        self.0
+        self.keys.sort_unstable();
+        self.keys.dedup();
+        self.keys
     }
 }
 

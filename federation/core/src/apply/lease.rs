@@ -12,8 +12,8 @@ use specs::wire::peer::GuestPhase;
 
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
-use super::job;
 use super::{engine_hooks, eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
+use super::{job, metering};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
@@ -116,6 +116,7 @@ pub(crate) fn start_here(
     quota::charge(state, &job);
     state.agreed.jobs.insert(job.id, job);
     open(state, fx, lease, &plan.parts);
+    metering::leases::open(state, id, None, at);
     true
 }
 
@@ -350,6 +351,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
 
 fn conclude(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
     let Some(lease) = state.agreed.leases.take(&id) else { return };
+    metering::leases::close(state, fx, &lease);
     let end = attempt_end(state, &lease);
     let is_own = state.is_own(&lease.home);
     if !end.outcome.is_own() {

@@ -73,6 +73,7 @@ fn remove_records(state: &mut State, fx: &mut Effects, account: &AccountId) -> b
     for name in data_sets {
         costs::remove_data(state, fx, &RemoveDataSet { name });
     }
+    super::metering::budgets::handle_purge(state, account);
     had_records |= state.agreed.quotas.remove(account);
     had_records |= uid_pool::retire(state, account);
     had_records |= registry::remove_all(state, account);

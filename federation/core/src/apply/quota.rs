@@ -148,6 +148,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveQuota)
         return Reply::NoOp("the account has no quota");
     }
     state.agreed.storage_limits.remove(&command.account);
+    state.agreed.budgets.remove(&command.account);
     fx.insert(Effect::Plan);
     Reply::Done
 }

@@ -27,6 +27,7 @@
 //! | such loans of `wait` jobs | leaves them open until their home cancels them |
 //! | reboots that were completed | cancels all reboots |
 //! | requests to engines | closes all, and numbers new ones in the new era |
+//! | entries of the usage journal | numbers new ones in the new era, so the old files can be kept |
 //! | tokens that were used | drops all one-time tokens |
 //! | removed users, nodes and keys | admits no old user during the hold, and merges their lists |
 
@@ -36,6 +37,7 @@ use alloc::vec::Vec;
 use specs::id::{ControllerId, Epoch, GrantId, JobId, LeaseId, RequestId, Revision};
 use specs::job::OnPartition;
 use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Outcome};
 use specs::wire::client::JobState;
 
@@ -101,7 +103,11 @@ impl RestoreRules {
 /// Turns the state of a backup into the initial state of a new group.
 #[must_use]
 pub fn restore(state: &State, plan: &RestorePlan) -> (State, RestoreSummary) {
-    restore_with(state, plan, RestoreRules::ALL)
+    let (mut state, summary) = restore_with(state, plan, RestoreRules::ALL);
+    if state.version >= ClusterVersion::USAGE {
+        state.agreed.usage.0.entries = summary.revision.0;
+    }
+    (state, summary)
 }
 
 pub(crate) fn restore_with(
@@ -163,6 +169,8 @@ pub(super) fn restore_after(
     agreed.recovering = rules.placement_is_held.then_some(done.revision);
     let mut state = State::index(state.agreed);
     super::access::machines::handle_restore(&mut state);
+    let hold_end = plan.at.after(hold(&state));
+    super::metering::lifecycle::handle_restore(&mut state, hold_end);
     super::uid_pool::skip_lost(&mut state);
     super::engine_hooks::handle_restore(&mut state, floor);
     super::script_number::skip_lost(&mut state);

@@ -39,6 +39,7 @@ pub(crate) fn recover(state: &mut State, fx: &mut Effects, command: &RecoverFrom
     let address = controller.address.clone();
     let request = controller.request.clone();
     let plan = RestorePlan { at: command.at, address, request };
+    super::metering::lifecycle::handle_rollback(state, fx);
     let (mut next, _) = restore::restore_after(state, &plan, RestoreRules::ALL, command.known);
     next.agreed.controllers = state.controllers.clone();
     let head = &mut next.agreed.access.0;

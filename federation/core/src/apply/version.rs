@@ -15,7 +15,7 @@ use specs::gpu::SIZED_SINCE;
 use specs::id::Revision;
 use specs::version::{ClusterVersion, Versions};
 
-use super::{access, quota, sized_classes, uid_pool};
+use super::{access, metering, quota, sized_classes, uid_pool};
 use crate::command::{Command, Reply, SetVersion};
 use crate::state::{State, TokenKind};
 
@@ -25,7 +25,7 @@ use crate::state::{State, TokenKind};
 pub const KNOWN: Versions = Versions { oldest: ClusterVersion::FIRST, newest: NEWEST };
 
 #[cfg(not(feature = "next"))]
-const NEWEST: ClusterVersion = ClusterVersion::SESSIONS;
+const NEWEST: ClusterVersion = ClusterVersion::USAGE;
 #[cfg(feature = "next")]
 const NEWEST: ClusterVersion = crate::apply::next_release::SINCE;
 
@@ -145,6 +145,12 @@ impl Command {
             | Self::EnrolTemporaryNode(_)
             | Self::CloseRequest(_)
             | Self::DeleteRequest(_) => ClusterVersion::ENGINES,
+            Self::ReviewMeters(_)
+            | Self::RecordTariff(_)
+            | Self::AnswerBatch(_)
+            | Self::SettleBatch(_)
+            | Self::SetBudget(_)
+            | Self::SetSpentBudgets(_) => ClusterVersion::USAGE,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)
@@ -203,6 +209,9 @@ pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
     }
     if command.version == ClusterVersion::ISOLATION {
         uid_pool::begin(state);
+    }
+    if command.version == ClusterVersion::USAGE {
+        metering::lifecycle::handle_upgrade(state);
     }
     Reply::Done
 }

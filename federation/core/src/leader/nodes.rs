@@ -32,6 +32,7 @@ use specs::wire::image::PullProgress;
 use super::alarm::Alarm;
 use super::clock::LeaderClock;
 use super::heartbeat::NodeLiveness;
+use super::metering::readings::LatestReadings;
 use super::outliers::watch::OutlierWatch;
 use crate::apply::{breaker, remove_node};
 use crate::command::{
@@ -67,6 +68,7 @@ pub(crate) struct Nodes {
     spared_gpus: BTreeMap<NodeId, usize>,
     outliers: OutlierWatch,
     checkpoints: CheckpointTimes,
+    readings: LatestReadings,
     failed_gangs: FailedGangs,
     drain_deadlines: DrainDeadlines,
     /// Replaces the long report interval that follows from the site's size.
@@ -225,12 +227,14 @@ impl Nodes {
         commands.extend(trouble.map(Command::MarkNode));
         // Precedes the attempts too: one report may have the image and the end of a short job.
         commands.extend(images::updates(state, report).into_iter().map(Command::RecordImage));
-        if !attempts.is_empty() {
+        let readings = self.readings.handle_report(clock, state, report, &attempts);
+        if !attempts.is_empty() || !readings.is_empty() {
             commands.push(Command::RecordParts(RecordParts {
                 node: report.node.clone(),
                 incarnation: report.incarnation,
                 attempts,
                 at,
+                readings,
             }));
         }
         if report.incarnation > node.incarnation {
@@ -360,6 +364,7 @@ impl Nodes {
         commands.extend(self.suspicions(clock, state, &silent));
         let mut reclaims = Vec::new();
         for (node, suspicion) in self.liveness.suspected() {
+            commands.extend(self.readings.flush(state, node, at));
             let suspected_for = self.tracked.entry(node).heartbeat.suspected_for(now, suspicion);
             reclaims.extend(reclaim::due(state, node, suspicion, suspected_for, at));
             let is_expired = suspected_for >= terms.release_node_after();
@@ -389,6 +394,7 @@ impl Nodes {
         self.burn_ins.forget(node);
         self.spared_gpus.remove(node);
         self.checkpoints.forget(node);
+        self.readings.forget(node);
         self.outliers.forget(node);
     }
 
@@ -470,6 +476,10 @@ impl Nodes {
 
     pub(crate) fn outliers(&self) -> &OutlierWatch {
         &self.outliers
+    }
+
+    pub(crate) fn readings(&self) -> &LatestReadings {
+        &self.readings
     }
 
     pub(crate) fn checkpoints(&self) -> &CheckpointTimes {

@@ -22,15 +22,16 @@ use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
 use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::usage::{BilledAttempt, GuestUsage};
 use specs::wire::agent::{LeaseValidity, ValidityKind};
 use specs::wire::peer::{
     ClassCapacity, Demand, GuestPhase, PeerOrders, PeerReport, ProofKey, ShownProof,
 };
 
 use super::clock::LeaderClock;
+use super::metering::exchange::UsageExchange;
 use super::nodes::Nodes;
 use super::placement::sites::Sites;
-use super::rollback::OUTDATED_REPORT;
 use crate::apply::peering::host::in_use;
 use crate::apply::peering::reclaim;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
@@ -40,6 +41,10 @@ use departure::DepartureTimers;
 use homes::{HandledOrders, TrackedHome};
 use hosts::TrackedHost;
 use withdraw_loans::UnsentLoans;
+
+/// The message with which a home refuses a report that is older than one in its log. All releases
+/// send this text, and hosts recognise it.
+pub(super) const OUTDATED_REPORT: &str = "a later report was taken in";
 
 /// All that the leader knows of peers besides the replicated state.
 #[derive(Debug, Clone)]
@@ -59,6 +64,7 @@ struct TrackedPeer {
     host: TrackedHost,
     home: TrackedHome,
     departure: DepartureTimers,
+    usage: UsageExchange,
 }
 
 impl Peers {
@@ -108,7 +114,7 @@ impl Peers {
     ) {
         due_recalls::poll(state, clock.at, commands);
         self.tracked.retain(|site, _| state.peers.contains(site));
-        for (site, TrackedPeer { host, home, departure }) in &mut self.tracked {
+        for (site, TrackedPeer { host, home, departure, .. }) in &mut self.tracked {
             let has_unsent = state.peering(site).stage >= PeeringStage::Leaving && has_unsent(site);
             commands.extend(departure.poll(
                 clock,
@@ -156,7 +162,16 @@ impl Peers {
             return Err(Fault::new(FaultCode::Conflict, OUTDATED_REPORT));
         }
         let report = sized_classes::unfold(state.version, report);
-        Ok(self.entry(&report.host).host.handle_report(clock, state, peer, &report))
+        let tracked = self.entry(&report.host);
+        // The prices precede the grants on which loans are drawn.
+        let mut commands = tracked.usage.handle_report(clock.at, state, &report);
+        commands.extend(tracked.host.handle_report(clock, state, peer, &report));
+        Ok(commands)
+    }
+
+    /// What the host has last reported for a running loan.
+    pub(crate) fn guest_usage(&self, attempt: &BilledAttempt) -> Option<&GuestUsage> {
+        self.tracked.get(&attempt.host)?.usage.running(attempt)
     }
 
     /// Returns the command that records the valid proofs, and the proofs that were refused.
@@ -292,6 +307,7 @@ impl Peers {
     ) -> PeerReport {
         self.next_question = HeartbeatSeq(report.question.0 + 1);
         report.stage = self.entry(home).departure.stage(clock.now, state, home);
+        report.usage = self.entry(home).usage.report(clock, state, nodes.readings(), home);
         let tracked = &mut self.entry(home).home;
         for key in tracked.take_requested_proofs() {
             let Some(proof) = nodes.proof(&key.node, key.index) else { continue };

@@ -6,15 +6,17 @@ use alloc::vec::Vec;
 use specs::fault::Fault;
 use specs::gpu::measure::{DigestMismatch, SlowMetric};
 use specs::gpu::{BurnInResult, SignedProof};
-use specs::id::{GpuIndex, JobId, NodeId, SiteId};
+use specs::id::{AccountId, GpuIndex, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::usage::{BilledAttempt, Budget, TaggedRecord, UsageTags};
 use specs::wire::agent::Checkpoint;
 use specs::wire::image::{ContainerSupport, PullProgress};
 use specs::wire::node::NodeFinding;
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 
+use super::metering::provisional::ProvisionalUsage;
 use super::peers::hosts::TrackedHost;
 use super::placement::capacity::Capacity;
 use super::placement::dry_run::DryRun;
@@ -26,6 +28,7 @@ use super::{ComparedCounts, Leader};
 use crate::apply::invariant::Violation;
 use crate::apply::restore;
 use crate::command::Assignment;
+use crate::rules::metering::budgets::with_final_records;
 use crate::state::{Job, JobPhase, State};
 
 /// Nodes and their GPUs.
@@ -149,6 +152,31 @@ impl Leader {
     /// The peer's capacity, costs, data sets and forecasts, according to its last report.
     pub(crate) fn host_status(&self, peer: &SiteId) -> Option<&PeerStatus> {
         self.peers.host(peer).map(TrackedHost::status)
+    }
+
+    /// The records that the usage journal lacks in that state, of the selected attempts.
+    #[must_use]
+    pub fn provisional_records(
+        &self,
+        now: Instant,
+        state: &State,
+        selects: impl Fn(&BilledAttempt, &UsageTags) -> bool,
+    ) -> Vec<TaggedRecord> {
+        let usage = ProvisionalUsage {
+            clock: self.clock(now),
+            state,
+            nodes: &self.nodes,
+            peers: &self.peers,
+        };
+        let mut records = Vec::new();
+        usage.visit(selects, |record| records.push(record));
+        records
+    }
+
+    /// The account's own budget, with all that counts against it.
+    #[must_use]
+    pub fn budget(&self, state: &State, account: &AccountId) -> Option<Budget> {
+        self.usage.budget(state, account).or_else(|| with_final_records(state, account, self.at))
     }
 
     /// Why the peer that runs the job admits no sessions, according to its last report.

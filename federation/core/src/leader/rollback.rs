@@ -31,15 +31,12 @@ use specs::wire::method::Method;
 use specs::wire::peer::PeerReport;
 
 use super::indexes::Indexes;
+use super::peers::OUTDATED_REPORT;
 use super::{Alarm, Leader};
 use crate::apply::restore::{self, era};
 use crate::apply::rollback::{is_plausible, is_recoverable};
 use crate::command::{Audited, Command, RecoverFromRollback};
 use crate::state::State;
-
-/// The message with which a home refuses a report that is older than one in its log. All releases
-/// send this text, and hosts recognise it.
-pub(super) const OUTDATED_REPORT: &str = "a later report was taken in";
 
 /// An agent or a peer that may know numbers which this site has issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

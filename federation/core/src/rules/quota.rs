@@ -17,6 +17,7 @@ use specs::quota::{Limit, Priorities, Quota};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
+use super::metering::budgets::spent_budget;
 use super::suggestions::meant_account;
 use crate::state::charge::{
     ArrayLimit, Charge, GpuUse, UseKey, account_of, is_own, keys, to_milli,
@@ -40,6 +41,8 @@ pub(crate) enum QuotaExceeded {
     Array { max: u32 },
     /// The account was removed, and has no parent account.
     Closed { account: AccountId },
+    /// The budget of the account named is spent.
+    Budget { account: AccountId },
 }
 
 impl fmt::Display for QuotaExceeded {
@@ -58,6 +61,7 @@ impl fmt::Display for QuotaExceeded {
                 write!(f, "{account} may hold {max} CPUs in jobs without GPUs and holds {used}")
             }
             Self::Array { max } => write!(f, "{max} jobs of its array run, and no more may"),
+            Self::Budget { account } => write!(f, "{account} has spent its budget"),
             Self::Closed { account } => {
                 write!(f, "the account {account} was removed, so none of its jobs start")
             }
@@ -74,6 +78,9 @@ pub(crate) fn check(state: &State, charge: &Charge) -> Result<(), QuotaExceeded>
 }
 
 fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<(), QuotaExceeded> {
+    if let Some(account) = spent_budget(state, &charge.account) {
+        return Err(QuotaExceeded::Budget { account });
+    }
     if let Some(ArrayLimit { admission, max }) = charge.array {
         let running = state.running.get(&admission).copied().unwrap_or_default();
         let more = taken.arrays.get(&admission).copied().unwrap_or_default();

@@ -209,6 +209,14 @@ tables! {
     140 => purges: Plain,
     160 => engines: Plain,
     161 => node_requests: Plain,
+    171 => meters: Plain,
+    172 => unbilled: Plain,
+    173 => outbox: Plain,
+    174 => settlements: Plain,
+    175 => tariffs: Plain,
+    176 => spending: Plain,
+    177 => budgets: Plain,
+    178 => spent_budgets: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -517,6 +517,8 @@ pub fn site_views(
             recovers_until: None,
             peering: None,
             cpu_nodes: without_gpus(state),
+            key_fingerprint: String::new(),
+            disputes: Vec::new(),
             lending_pauses: leader
                 .map(|(it, _)| rules::lend::pauses(state, it.wall()))
                 .unwrap_or_default(),
@@ -552,6 +554,12 @@ fn peer_view(state: &State, peer: &Peer, leader: Option<(&Leader, Instant)>) -> 
         recovers_until: None,
         peering: super::lending::peering_view(state, leader.map(|it| it.0), &peer.site),
         cpu_nodes: None,
+        key_fingerprint: String::new(),
+        disputes: state
+            .settlements
+            .get(&peer.site)
+            .map(|it| it.disputes.clone())
+            .unwrap_or_default(),
         lending_pauses: reported
             .filter(|_| peer.suspicion.is_none())
             .map(|it| it.lending_pauses.clone())

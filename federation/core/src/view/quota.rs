@@ -9,6 +9,7 @@ use specs::id::{AccountId, GpuClass};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{ClassCount, QuotaView};
 
+use crate::rules::metering::budgets::with_final_records;
 use crate::rules::suggestions::meant_account;
 use crate::state::State;
 use crate::state::charge::UseKey;
@@ -60,6 +61,9 @@ pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
         let some = recent.lately(at).filter(|(_, gpus)| *gpus > GpuCount::ZERO);
         entry.lately.extend(some.map(|(class, gpus)| ClassCount { class: class.clone(), gpus }));
     }
+    for account in state.budgets.keys() {
+        view_of(&mut views, state, account).budget = with_final_records(state, account, at);
+    }
     views.into_values().collect()
 }
 
@@ -79,5 +83,6 @@ fn view_of<'a>(
         lately_cpu_milli: 0,
         stored_bytes: state.stored_bytes.get(account).copied().unwrap_or_default(),
         storage_max_bytes: state.storage_limits.get(account).copied(),
+        budget: None,
     })
 }

@@ -92,6 +92,7 @@ impl<'a> Redaction<'a> {
     }
 
     pub fn site(self, view: &mut SiteView) {
+        view.disputes.retain(|_| self.principal.sees_all_accounts);
         view.data.retain(|data| self.principal.sees_data_set(self.state, &data.name));
         if let Some(peering) = &mut view.peering {
             self.remove_hidden(&mut peering.jobs_with_pending_files);

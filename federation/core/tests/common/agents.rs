@@ -105,6 +105,7 @@ impl Site {
                 incarnation: Incarnation(1),
                 attempts: vec![report.clone()],
                 at: self.wall(),
+                readings: Vec::new(),
             }));
         }
     }

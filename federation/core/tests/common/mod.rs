@@ -7,16 +7,18 @@ mod agents;
 use std::sync::Arc;
 
 use federation_core::{
-    AddPeer, AdmitJobs, Command, FoundSite, JobPhase, Leader, PackedSpec, PeerRecord, Reply,
-    SetQuota, SetTrust, SetVersion, State, apply, check, job_state,
+    AddPeer, AdmitJobs, Command, FoundSite, JobPhase, JournalRecords, Leader, PackedSpec,
+    PeerRecord, Reply, SetQuota, SetTrust, SetVersion, State, apply_with_journals, check,
+    job_state,
 };
-use specs::codec::Blob;
+use specs::codec::{Blob, Message};
 use specs::gpu::GpuReport;
 use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::quota::Limit;
 use specs::site::{LendRule, SiteSpec, Terms, Trust};
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
+use specs::usage::{TaggedRecord, UsageEntry};
 use specs::version::ClusterVersion;
 use specs::wire::client::JobState;
 use specs::wire::peer::PeerReport;
@@ -31,6 +33,8 @@ pub(crate) const AT: Timestamp = Timestamp(1_000);
 pub(crate) struct Site {
     pub(crate) state: State,
     pub(crate) leader: Leader,
+    /// The usage journal.
+    pub(crate) usage: Vec<TaggedRecord>,
     /// The leader's clock in milliseconds. Also the wall clock, unless that is fixed.
     pub(crate) now: u64,
     /// The GPU health in each of [`Site::next_report`]'s reports.
@@ -108,6 +112,7 @@ impl SiteBuilder<'_> {
         let mut site = Site {
             state: State::default(),
             leader: Leader::new(Instant(0), 1),
+            usage: Vec::new(),
             now: if self.options.fixed_wall_clock { 0 } else { AT.0 },
             health: Vec::new(),
             supports_permits: true,
@@ -154,7 +159,11 @@ impl Site {
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> Reply {
-        let (reply, _) = apply(&mut self.state, &command);
+        let mut records = JournalRecords::default();
+        let (reply, _) = apply_with_journals(&mut self.state, &command, &mut records);
+        self.usage.extend(
+            records.usage.iter().flat_map(|it| UsageEntry::decode(&it.bytes).unwrap().records),
+        );
         assert_eq!(check(&self.state), [], "after {command:?}");
         if self.options.checks_capacity {
             assert_eq!(self.leader.check_capacity(&self.state), [], "after {command:?}");

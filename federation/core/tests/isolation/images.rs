@@ -192,6 +192,7 @@ fn unreachable_registry_costs_no_retry_and_a_refusing_one_ends_the_job() {
                 incarnation: Incarnation(1),
                 attempts: vec![attempt],
                 at: site.wall(),
+                readings: Vec::new(),
             }));
             site.poll();
             assert_eq!(site.holding([1]), [], "it pauses");
@@ -214,6 +215,7 @@ fn end_attempt(site: &mut Site, outcome: Outcome) {
         incarnation: Incarnation(1),
         attempts: vec![attempt],
         at: site.wall(),
+        readings: Vec::new(),
     }));
     site.poll();
     site.now += 600_000;

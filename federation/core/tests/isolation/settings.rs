@@ -1,7 +1,7 @@
 //! The site's settings, and what launches carry of them.
 
 use federation_core::{AddUser, NewToken};
-use federation_core::{AuditRecord, Audited, RecordIsolation, apply_with_audit};
+use federation_core::{Audited, JournalRecords, RecordIsolation, apply_with_journals};
 use specs::codec::{Blob, Message};
 use specs::id::{Incarnation, KeyId};
 use specs::site::{IsolationPolicy, UidRange};
@@ -83,9 +83,9 @@ fn audit_entry_names_the_changed_settings() {
         commands: vec![Command::SetIsolation(SetIsolation { change })],
         objects: Vec::new(),
     };
-    let mut records: Vec<AuditRecord> = Vec::new();
-    apply_with_audit(&mut site.state, &Command::Audited(envelope), &mut records);
-    let entry = AuditEntry::decode(&records[0].bytes).unwrap();
+    let mut records = JournalRecords::default();
+    apply_with_journals(&mut site.state, &Command::Audited(envelope), &mut records);
+    let entry = AuditEntry::decode(&records.audit[0].bytes).unwrap();
     let [value] = &entry.objects[0].values[..] else { panic!("{entry:?}") };
     assert_eq!(value.name, "run_as");
     assert_eq!((value.before.as_deref(), value.after.as_deref()), (Some("agent"), Some("pool")));

@@ -64,7 +64,13 @@ fn end_part(site: &mut Site, id: u128, rank: usize, outcome: Outcome) {
         started_at: at,
         ended_at: at,
     };
-    let record = RecordParts { node, incarnation: Incarnation(1), attempts: vec![report], at };
+    let record = RecordParts {
+        node,
+        incarnation: Incarnation(1),
+        attempts: vec![report],
+        at,
+        readings: Vec::new(),
+    };
     site.apply(Command::RecordParts(record));
 }
 

@@ -102,6 +102,7 @@ fn a_time_limit_ends_a_gang_regardless_of_exit_codes() {
             incarnation: Incarnation(1),
             attempts: vec![report],
             at,
+            readings: Vec::new(),
         };
         site.apply(Command::RecordParts(record));
     }
@@ -267,6 +268,7 @@ fn a_job_waits_for_its_home_if_a_host_lacks_its_directory() {
         incarnation: Incarnation(1),
         attempts: vec![report],
         at,
+        readings: Vec::new(),
     };
     giga.apply(Command::RecordParts(record));
     for _ in 0..400 {

@@ -160,6 +160,7 @@ fn record(site: &mut Site, lease: LeaseId, outcome: Option<Outcome>) {
             incarnation,
             attempts,
             at,
+            readings: Vec::new(),
         }));
     }
 }

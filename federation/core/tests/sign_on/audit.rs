@@ -1,6 +1,8 @@
 //! The envelopes of single sign-on: their check in `apply`, and their audit entries.
 
-use federation_core::{Audited, Command, EndSession, SetSso, SignIn, apply_with_audit};
+use federation_core::{
+    Audited, Command, EndSession, JournalRecords, SetSso, SignIn, apply_with_journals,
+};
 use specs::codec::Message;
 use specs::id::KeyId;
 use specs::wire::client::{Actor, AuditEntry, UserRole};
@@ -24,10 +26,10 @@ fn through(gateway: Option<KeyId>, command: &SignIn) -> Audited {
 }
 
 fn audit(lab: &mut Lab, envelope: Audited) -> AuditEntry {
-    let mut records = Vec::new();
-    apply_with_audit(&mut lab.site.state, &Command::Audited(envelope), &mut records);
-    assert_eq!(records.len(), 1);
-    AuditEntry::decode(&records[0].bytes).unwrap()
+    let mut records = JournalRecords::default();
+    apply_with_journals(&mut lab.site.state, &Command::Audited(envelope), &mut records);
+    assert_eq!(records.audit.len(), 1);
+    AuditEntry::decode(&records.audit[0].bytes).unwrap()
 }
 
 /// The changed attributes, as in `user/ada role: - > viewer`.

@@ -1,9 +1,9 @@
 //! The envelopes of users' requests: the check in `apply`, and the bytes that it agrees on.
 
 use federation_core::{
-    AddUser, AddUserToken, AuditRecord, Audited, CountedRefusal, MergeRevocations, NewToken,
-    RecordRefusals, RedeemLogin, RefusedRequest, RemoveUser, RevokeNode, RevokeUserKey, UpdateUser,
-    apply_with_audit,
+    AddUser, AddUserToken, Audited, CountedRefusal, JournalRecord, JournalRecords,
+    MergeRevocations, NewToken, RecordRefusals, RedeemLogin, RefusedRequest, RemoveUser,
+    RevokeNode, RevokeUserKey, UpdateUser, apply_with_journals,
 };
 use specs::codec::Message;
 use specs::id::{CallId, KeyId};
@@ -74,15 +74,15 @@ fn site() -> Site {
     site
 }
 
-fn audit(site: &mut Site, commands: &[Command]) -> Vec<AuditRecord> {
-    let mut records = Vec::new();
+fn audit(site: &mut Site, commands: &[Command]) -> Vec<JournalRecord> {
+    let mut records = JournalRecords::default();
     for command in commands {
-        apply_with_audit(&mut site.state, command, &mut records);
+        apply_with_journals(&mut site.state, command, &mut records);
     }
-    records
+    records.audit
 }
 
-fn outcomes(records: &[AuditRecord]) -> Vec<String> {
+fn outcomes(records: &[JournalRecord]) -> Vec<String> {
     records.iter().map(|record| AuditEntry::decode(&record.bytes).unwrap().outcome).collect()
 }
 

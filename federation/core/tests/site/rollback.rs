@@ -1,8 +1,8 @@
 //! A single controller that starts from an old snapshot of its disk.
 
 use federation_core::{
-    Alarm, KeyHolder, RecordKey, RecoverFromRollback, RestorePlan, apply_with_audit, authenticate,
-    reign, restore,
+    Alarm, JournalRecords, KeyHolder, RecordKey, RecoverFromRollback, RestorePlan,
+    apply_with_journals, authenticate, reign, restore,
 };
 use specs::codec::Message;
 use specs::id::KeyId;
@@ -105,9 +105,9 @@ fn nothing_is_planned_or_ordered_between_the_evidence_and_the_recovery() {
     assert!(site.leader.ask_peer(site.instant(), &old, &"giga".parse().unwrap()).is_none());
     let proposals = site.proposals();
     let [envelope] = &proposals[..] else { panic!("{proposals:?}") };
-    let mut audit = Vec::new();
-    apply_with_audit(&mut site.state, envelope, &mut audit);
-    assert_eq!(AuditEntry::decode(&audit[0].bytes).unwrap().actor.name, "node/n2");
+    let mut records = JournalRecords::default();
+    apply_with_journals(&mut site.state, envelope, &mut records);
+    assert_eq!(AuditEntry::decode(&records.audit[0].bytes).unwrap().actor.name, "node/n2");
 
     // A request may have read its state before the recovery began.
     site.poll();

@@ -92,7 +92,7 @@ pub(crate) fn machine(disk: Arc<dyn Disk>) -> Machine {
     let outputs = Outputs {
         env: fabric_quic::env::Env::system(),
         archive,
-        audit_log: crate::audit::store::AuditStore::open("/nonexistent".as_ref(), threads()),
+        journals: crate::journal::store::Journals::open("/nonexistent".as_ref(), threads()),
         view: view_sender,
         applied: applied_sender,
         is_live: Arc::new(AtomicBool::new(true)),

@@ -53,7 +53,7 @@ pub(crate) struct MemberParts {
     pub(crate) audit: Arc<Audit>,
     pub(crate) gate: Gate,
     pub(crate) archive: Arc<Archive>,
-    pub(crate) audit_log: Arc<crate::audit::store::AuditStore>,
+    pub(crate) journals: crate::journal::store::Journals,
 }
 
 /// The state of an incoming snapshot.

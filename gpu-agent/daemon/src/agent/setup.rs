@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
-use gpu_agent_core::ProbeTarget;
 use gpu_agent_core::Runner;
+use gpu_agent_core::{MeteredGpus, ProbeTarget};
 use specs::fault::Fault;
 use specs::gpu::BurnInTier;
 use specs::id::{HeartbeatSeq, Incarnation};
@@ -104,7 +104,7 @@ impl Agent {
             GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics);
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
-        let runner = resume(env, runner, &takeover.adopted);
+        let runner = resume(env, runner, &files, &takeover.adopted);
         adopt(takeover.adopted, &log_index, &mut running);
 
         let uploads = Uploader::start(env, &files, node.name(), &link);
@@ -175,8 +175,29 @@ fn new_isolator(
     })
 }
 
-/// Adds the adopted attempts to a new runner.
-fn resume(env: &Env, runner: Runner, adopted: &[AdoptedSupervisor]) -> Runner {
+/// Adds the adopted attempts to a new runner, and the usage that supervisors have measured.
+fn resume(
+    env: &Env,
+    mut runner: Runner,
+    files: &Attempts,
+    adopted: &[AdoptedSupervisor],
+) -> Runner {
+    let now = env.clock.now();
+    for lease in runner.ended().collect::<Vec<_>>() {
+        let Some(exit) = files.exit(lease) else { continue };
+        runner.meter().handle_end(now, lease, exit.ran);
+        runner.meter().handle_memory(lease, exit.memory_peak_mib);
+    }
+    for AdoptedSupervisor { lease, attendance, .. } in adopted {
+        runner.meter().add(
+            now,
+            *lease,
+            MeteredGpus { indexes: &attendance.gpus, milli: attendance.gpu_milli },
+        );
+        if let Some(since) = attendance.since {
+            runner.meter().handle_start(*lease, since);
+        }
+    }
     if adopted.is_empty() {
         return runner;
     }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use specs::gpu::GpuInfo;
 use specs::id::LeaseId;
-use specs::unit::{Instant, Millis, Timestamp};
+use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::image::ImageStatus;
 use tokio::net::UnixStream;
@@ -30,7 +30,7 @@ use crate::attempt::mount_wait::{BootWindow, WorkdirWait};
 use crate::attempt::namespace;
 use crate::attempt::process_table::{self, DIRECTORY_MARK, Marks, Process, SUPERVISOR_MARK};
 use crate::attempt::protocol::{
-    Assignment, ExitRecord, Inbox, SupervisorOrders, SupervisorRequest, frame,
+    Assignment, ExitRecord, Inbox, Started, SupervisorOrders, SupervisorRequest, frame,
 };
 use crate::gpu::cuda_order::CudaOrder;
 
@@ -117,7 +117,7 @@ impl Launcher for SelfLauncher {
 #[derive(Debug)]
 pub(crate) enum AttemptProgress {
     Image(ImageStatus),
-    Started { lease: LeaseId, at: Timestamp },
+    Started { lease: LeaseId, notice: Started },
     Ended { lease: LeaseId, exit: ExitRecord },
 }
 

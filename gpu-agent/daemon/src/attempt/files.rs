@@ -405,7 +405,7 @@ impl Attempts {
             let exit = self.exit(lease).unwrap_or_else(|| {
                 let outcome = Outcome::of(Ending::Lost, "its agent ended");
                 let started_at = record.created_at;
-                let exit = ExitRecord { outcome, started_at, ended_at: at, is_silent: false };
+                let exit = ExitRecord { started_at, ..ExitRecord::unstarted(outcome, at) };
                 if let Err(error) = self.write_exit(lease, &exit) {
                     tracing::warn!(%lease, %error, "cannot keep how an attempt ended");
                 }
@@ -559,7 +559,7 @@ mod tests {
             let lease = LeaseId(lease);
             let outcome = Outcome::exited(0, 0);
             fs::create_dir_all(attempts.path(lease)).unwrap();
-            let exit = ExitRecord { outcome, started_at: now, ended_at, is_silent: false };
+            let exit = ExitRecord { started_at: now, ..ExitRecord::unstarted(outcome, ended_at) };
             attempts.write_exit(lease, &exit).unwrap();
             File::create(attempts.path(lease).join(FORGOTTEN)).unwrap();
             lease

@@ -147,6 +147,8 @@ specs::message! {
         4 => gpu_milli: u32,
         5 => grace: Millis,
         6 => time_limit: Millis,
+        /// As in [`Started`].
+        7 => since: Option<Instant>,
     }
 
     /// Why and how to end.
@@ -157,9 +159,12 @@ specs::message! {
         2 => grace: Millis,
     }
 
-    /// All tasks were started.
+    /// All tasks were started. Repeated when their memory reaches a new peak.
     pub struct Started {
         1 => at: Timestamp,
+        /// When the first task was started. None from a supervisor of an earlier release.
+        2 => since: Option<Instant>,
+        3 => memory_peak_mib: Option<u64>,
     }
 
     /// How an attempt ended on this node. Also the content of its file.
@@ -170,6 +175,9 @@ specs::message! {
         3 => ended_at: Timestamp,
         /// No task wrote anything.
         4 => is_silent: bool,
+        /// How long its tasks ran. None unless a supervisor has measured it.
+        5 => ran: Option<Millis>,
+        6 => memory_peak_mib: Option<u64>,
     }
 }
 
@@ -195,7 +203,14 @@ impl ExitRecord {
     /// The end of an attempt that never started, as far as is known.
     #[must_use]
     pub fn unstarted(outcome: Outcome, ended_at: Timestamp) -> Self {
-        Self { outcome, started_at: Timestamp(0), ended_at, is_silent: false }
+        Self {
+            outcome,
+            started_at: Timestamp(0),
+            ended_at,
+            is_silent: false,
+            ran: None,
+            memory_peak_mib: None,
+        }
     }
 }
 

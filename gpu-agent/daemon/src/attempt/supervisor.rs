@@ -54,6 +54,7 @@ mod signal_order;
 mod slurm_variables;
 mod socket;
 mod task;
+mod task_usage;
 mod worker_processes;
 mod wrapper_processes;
 
@@ -65,6 +66,7 @@ use output_limit::OutputLimit;
 use output_pipes::OutputPipes;
 use reaper::Reaper;
 use socket::SupervisorSocket;
+use task_usage::TaskUsage;
 
 /// The longest sleep between checks. Timers stop while a machine is suspended, but the deadline
 /// does not.
@@ -121,6 +123,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             image_status: None,
             disk_watch: disk_watch.clone(),
             started_at: Timestamp(0),
+            usage: TaskUsage::default(),
             is_terminated: is_terminated.clone(),
         };
         supervisor.run(&mut users);
@@ -166,6 +169,7 @@ struct Supervisor {
     disk_watch: DiskFullWatch,
     /// Zero until all tasks were started.
     started_at: Timestamp,
+    usage: TaskUsage,
     /// This process has received SIGTERM.
     is_terminated: Arc<AtomicBool>,
 }
@@ -185,9 +189,11 @@ impl Supervisor {
         };
         let mut pipes = std::mem::take(&mut plan.pipes);
         let started_at = self.env.clock.wall();
+        self.usage = TaskUsage::start(self.env.clock.now());
         self.disk_watch.watch();
         let mut reaper = Reaper::start(plan, &self.directory, &self.assignment);
         self.watch(&mut attempt, &mut reaper, &mut pipes);
+        self.usage.finish(self.env.clock.now(), self.sandbox.as_ref());
         self.kill_remaining(&mut reaper);
         self.drain_remote_commands(&reaper);
         let has_all_output = pipes.finish();
@@ -265,7 +271,9 @@ impl Supervisor {
                 has_reported_start = true;
                 attempt.handle_started(now);
                 self.started_at = self.env.clock.wall();
-                self.connection.send(&Notice::Started(Started { at: self.started_at }));
+                self.report_start();
+            } else if has_reported_start {
+                self.sample_memory();
             }
             if monitor_at.is_none()
                 && let Some(outcome) = self.sandbox.as_ref().and_then(Sandbox::violation)
@@ -314,6 +322,24 @@ impl Supervisor {
         }
     }
 
+    fn report_start(&mut self) {
+        let TaskUsage { since, memory_peak_mib, .. } = self.usage;
+        self.connection.send(&Notice::Started(Started {
+            at: self.started_at,
+            since,
+            memory_peak_mib,
+        }));
+    }
+
+    /// A stalled agent gets no new peak, so that the socket has room for the attempt's end.
+    fn sample_memory(&mut self) {
+        if self.usage.poll(self.env.clock.now(), self.sandbox.as_ref())
+            && self.connection.is_writable()
+        {
+            self.report_start();
+        }
+    }
+
     /// Starts the threads that store an isolated attempt's output and measure its disk space.
     fn start_threads(&mut self, pipes: &mut OutputPipes) -> io::Result<()> {
         let Some(sandbox) = &mut self.sandbox else { return Ok(()) };
@@ -357,6 +383,7 @@ impl Supervisor {
             gpu_milli: launch.spec.needs.gpu_milli,
             grace: launch.spec.grace,
             time_limit: launch.spec.time_limit,
+            since: self.usage.since,
         }));
         if let Some(status) = self.image_status.clone() {
             self.connection.send(&Notice::Image(status));
@@ -475,8 +502,14 @@ impl Supervisor {
             outcome.lacks_output = true;
         }
         let is_silent = attempts.is_silent(lease, self.assignment.launch.spec.tasks_per_node);
-        let mut exit =
-            ExitRecord { outcome, started_at, ended_at: self.env.clock.wall(), is_silent };
+        let mut exit = ExitRecord {
+            outcome,
+            started_at,
+            ended_at: self.env.clock.wall(),
+            is_silent,
+            ran: self.usage.ran,
+            memory_peak_mib: self.usage.memory_peak_mib,
+        };
         if attempts.path(lease).is_dir()
             && let Err(error) = write_exit(attempts, &self.assignment, &exit)
         {

@@ -195,6 +195,7 @@ impl HollowAgent {
                 self.fleet.attempt_log.record_start(now, &self.disk.name, lease, &known, &launch);
                 self.attempts.start(now, lease, known, &launch);
                 self.fleet.counters.count_start();
+                self.runner.meter().handle_start(lease, now);
                 self.runner.handle_started(lease, self.powered.env.clock.wall());
                 self.reporter.report_soon();
             }
@@ -215,6 +216,7 @@ impl HollowAgent {
             self.fleet.counters.count_end(outcome.ending);
             let now = self.powered.env.clock.now();
             self.fleet.attempt_log.record_end(now, &self.disk.name, lease, outcome.ending);
+            self.runner.meter().handle_end(now, lease, None);
         }
         self.runner.handle_ended(lease, outcome, self.powered.env.clock.wall());
         self.reporter.report_soon();

@@ -23,8 +23,9 @@ pub unsafe extern "C" fn nvmlDeviceGetUtilizationRates(
     device: *mut c_void,
     out: *mut Utilization,
 ) -> c_uint {
-    with_gpu(device, |_, index| {
-        let gpu = if events::has(index, events::WORKED) { 100 } else { 0 };
+    with_gpu(device, |gpu, index| {
+        let gpu =
+            gpu.utilization.unwrap_or(if events::has(index, events::WORKED) { 100 } else { 0 });
         // SAFETY: the library's contract.
         unsafe { put(out, Utilization { gpu, memory: gpu / 2 }) }
     })

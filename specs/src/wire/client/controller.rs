@@ -97,6 +97,9 @@ crate::message! {
         3 => accepts_unknown_keys: bool,
         /// Removed controllers. Each may still hold the site's signing key.
         4 => removed_controllers: Vec<ControllerId>,
+        /// Like the first two fields, for the usage journal.
+        5 => usage_error: String,
+        6 => usage_missing: u64,
     }
 
     /// The site's signing key, for a new controller.

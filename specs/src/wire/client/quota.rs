@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use crate::id::{AccountId, DataName, GpuClass, Revision, SiteId, UserId};
 use crate::quota::{Limit, Quota};
 use crate::unit::GpuCount;
+use crate::usage::{Budget, BudgetChange};
 
 crate::message! {
     /// Sets the limit of one class for an account, and creates the account if necessary.
@@ -23,6 +24,8 @@ crate::message! {
         120 => cpus: Option<CpuLimit>,
         /// Likewise.
         130 => storage: Option<super::files::StorageLimit>,
+        /// Likewise.
+        140 => budget: Option<BudgetChange>,
     }
 
     /// The limit for the CPUs of an account's jobs without GPUs.
@@ -96,6 +99,7 @@ crate::message! {
         /// The stored files of the account and its subaccounts, and their limit.
         130 => stored_bytes: u64,
         131 => storage_max_bytes: Option<u64>,
+        140 => budget: Option<Budget>,
     }
 
     /// The Unix user id that a peer's account has at this site.

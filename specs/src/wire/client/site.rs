@@ -8,6 +8,7 @@ use crate::codec::Blob;
 use crate::id::{ControllerId, Country, Epoch, GpuClass, GrantId, JobId, NodeId, Revision, SiteId};
 use crate::signals::{ClassForecast, Link, SiteCosts, Weights};
 use crate::unit::{GpuCount, Millis, Timestamp};
+use crate::usage::UsageDispute;
 use crate::wire::peer::{ClassCapacity, DialResult, LendingPause};
 
 crate::message! {
@@ -47,6 +48,10 @@ crate::message! {
         60 => cpu_nodes: Option<ClassCapacity>,
         /// The GPUs that the site does not lend at present because it has recalled guests.
         61 => lending_pauses: Vec<LendingPause>,
+        /// Identifies the key that signs its usage records. Empty from earlier releases.
+        70 => key_fingerprint: String,
+        /// The latest disputes with a peer, in both directions.
+        71 => disputes: Vec<UsageDispute>,
     }
 
     /// Why one direction of the link to a peer did not work.

@@ -1,6 +1,6 @@
 //! What a restore or a rollback returns to.
 
-use federation_core::{AuditRecord, State};
+use federation_core::{JournalRecord, State};
 use specs::id::KeyId;
 
 use super::model::AccessModel;
@@ -10,7 +10,7 @@ use super::model::AccessModel;
 pub(crate) struct Backup {
     pub(crate) state: State,
     pub(crate) term: u64,
-    pub(crate) audit: Vec<AuditRecord>,
+    pub(crate) audit: Vec<JournalRecord>,
     pub(crate) model: AccessModel,
     pub(crate) admin_key: KeyId,
 }

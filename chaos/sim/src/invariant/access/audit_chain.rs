@@ -2,7 +2,7 @@
 //! gaps, each entry names the hash of the one before, and the state holds the newest hash. Source:
 //! the invariants of `apply/access/audit.rs`.
 
-use federation_core::{AuditRecord, ChainHash, Command};
+use federation_core::{ChainHash, Command, JournalRecord};
 use specs::codec::Message;
 use specs::wire::client::{AuditEntry, OUTCOME_DONE};
 
@@ -13,14 +13,18 @@ const PROPERTY: &str = "the audit chain is complete";
 
 /// `stored` is the log before the commit, and `added` are the commit's entries.
 pub(crate) fn on_commit(
-    stored: &[AuditRecord],
-    added: &[AuditRecord],
+    stored: &[JournalRecord],
+    added: &[JournalRecord],
     commit: &Commit<'_>,
 ) -> BrokenProperties {
     Vec::from_iter(check(stored, added, commit).err().map(|detail| (PROPERTY, detail)))
 }
 
-fn check(stored: &[AuditRecord], added: &[AuditRecord], commit: &Commit<'_>) -> Result<(), String> {
+fn check(
+    stored: &[JournalRecord],
+    added: &[JournalRecord],
+    commit: &Commit<'_>,
+) -> Result<(), String> {
     let is_envelope = matches!(commit.command, Command::Audited(_));
     let expected = if let Command::RecordRefusals(it) = commit.command {
         it.refusals.len()

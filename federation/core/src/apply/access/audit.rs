@@ -18,21 +18,12 @@ use specs::wire::client::{Actor, AuditEntry, AuditObject, OUTCOME_DONE, OUTCOME_
 use specs::wire::method::Method;
 
 use super::audit_values::Capture;
-use crate::apply::effect::Effects;
+use crate::apply::effect::{Effects, JournalRecord};
 use crate::apply::{dispatch, next_revision};
 use crate::command::{Audited, Command, Committed, RecordRefusals, Reply};
 use crate::rules::access::Principal;
 use crate::state::State;
 use crate::state::access::ChainHash;
-
-/// An entry of the audit log, ready to be stored.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AuditRecord {
-    pub number: u64,
-    /// An encoded [`AuditEntry`].
-    pub bytes: Vec<u8>,
-    pub hash: [u8; 32],
-}
 
 /// The content of an entry, without its place in the chain.
 struct Event<'a> {
@@ -49,7 +40,7 @@ pub(crate) fn apply_audited(
     state: &mut State,
     fx: &mut Effects,
     request: &Audited,
-    audit: &mut Vec<AuditRecord>,
+    audit: &mut Vec<JournalRecord>,
 ) -> Reply {
     if state.version < ClusterVersion::USERS {
         return Reply::NoOp("the site's version has no users");
@@ -129,7 +120,7 @@ fn outcome(replies: &[Committed]) -> &'static str {
 pub(crate) fn record_refusals(
     state: &mut State,
     command: &RecordRefusals,
-    audit: &mut Vec<AuditRecord>,
+    audit: &mut Vec<JournalRecord>,
 ) -> Reply {
     if state.version < ClusterVersion::USERS {
         return Reply::NoOp("the site's version has no audit log");
@@ -155,7 +146,7 @@ fn named(name: String) -> AuditObject {
     AuditObject { name, values: Vec::new(), refusal: String::new() }
 }
 
-fn append(state: &mut State, event: Event<'_>) -> AuditRecord {
+fn append(state: &mut State, event: Event<'_>) -> JournalRecord {
     let revision = state.revision;
     let head = &mut state.agreed.access.0;
     head.audit_entries += 1;
@@ -174,5 +165,5 @@ fn append(state: &mut State, event: Event<'_>) -> AuditRecord {
     let bytes = entry.encode();
     let hash = *blake3::hash(&bytes).as_bytes();
     head.audit_hash = Some(ChainHash::from_bytes(hash));
-    AuditRecord { number: entry.number, bytes, hash }
+    JournalRecord { number: entry.number, bytes, hash }
 }

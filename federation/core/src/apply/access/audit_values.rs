@@ -170,6 +170,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::RevokeController(it) => Subject::Controller(it.id),
         Command::SetQuota(it) => Subject::Account(&it.account),
         Command::RemoveQuota(it) => Subject::Account(&it.account),
+        Command::SetBudget(it) => Subject::Account(&it.account),
         Command::SetCpuQuota(it) => Subject::Account(&it.account),
         Command::SetPriorities(it) => Subject::Account(&it.account),
         Command::RemoveAccount(it) => return account_and_contents(state, &it.account),
@@ -364,6 +365,11 @@ impl AuditAttributes {
         let uid = state.identities.get(id).map(|identity| identity.uid);
         self.set_some("pool_uid", uid.filter(|uid| *uid != 0));
         self.set_some("storage_max_bytes", state.storage_limits.get(id));
+        if let Some(budget) = state.budgets.get(id) {
+            self.set_some("budget_gpu_micros", budget.gpu_micros);
+            self.set_some("budget_nano_euros", budget.nano_euros);
+            self.set_some("budget_since_ms", budget.since);
+        }
         let quota = state.quotas.get(id)?;
         self.set("weight", quota.weight);
         self.set_some("priority_max", quota.priority_max);

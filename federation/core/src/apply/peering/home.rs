@@ -15,7 +15,7 @@ use super::proofs;
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job;
-use crate::apply::{self, retry, service, uid_pool, yielding};
+use crate::apply::{self, metering, retry, service, uid_pool, yielding};
 use crate::command::{
     ClearPeerSuspicion, LoanPlan, ReclaimLoans, RecordPeer, Reply, ReturnGrant, SuspectPeer,
     WithdrawLoans,
@@ -23,6 +23,7 @@ use crate::command::{
 use crate::rules::{self, fits, resources};
 use crate::state::charge::Charge;
 use crate::state::index::{DrawKey, NamedKey};
+use crate::state::metering::LoanKey;
 use crate::state::{BorrowedGrant, BorrowedGrantKey, Job, JobPhase, Loan, State, cpu_memory};
 
 /// The site version that introduces the withdrawal of unsent loans.
@@ -66,7 +67,9 @@ pub(crate) fn assign_there(
     apply::quota::charge(state, &job);
     // The loan carries the generation of the account's identity.
     uid_pool::for_job(state, &job.account());
-    state.agreed.jobs.insert(job.id, job);
+    let id = job.id;
+    state.agreed.jobs.insert(id, job);
+    metering::loans::open(state, id, at);
     fx.insert(Effect::SyncPeer(plan.peer.clone()));
     true
 }
@@ -108,6 +111,8 @@ pub(super) fn end_loan(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at
         let spec = job.spec();
         state.peer_loans.remove(&(peer.clone(), end.job));
         undraw(state, &peer, &slots, &spec.needs);
+        let key = LoanKey { host: peer.clone(), job: end.job, epoch: end.epoch };
+        metering::loans::handle_end(state, fx, &key, end, at);
         fx.insert(Effect::SyncPeer(peer));
     }
     job::end_attempt(state, fx, end, at);
@@ -125,6 +130,8 @@ pub(crate) fn record_peer(state: &mut State, fx: &mut Effects, command: &RecordP
     peer.shows |= command.shows;
     record_grants(state, fx, &command.peer, &command.grants);
     for guest in &command.guests {
+        let key = LoanKey { host: command.peer.clone(), job: guest.job, epoch: guest.epoch };
+        metering::loans::handle_start(state, &key, guest.started_at, command.at);
         record_guest(state, fx, &command.peer, guest, command.at);
     }
     Reply::Done

@@ -17,7 +17,7 @@ use specs::wire::peer::{GuestPhase, LoanBody, LoanOrder, LoanSlot};
 
 use super::reclaim::recalled;
 use crate::apply::effect::{Effect, Effects};
-use crate::apply::{job, lease, restore, time_limit, uid_pool};
+use crate::apply::{job, lease, metering, restore, time_limit, uid_pool};
 use crate::command::{
     ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply,
 };
@@ -391,6 +391,11 @@ fn changed_terms(state: &State, home: &SiteId, body: &LoanBody, slot: &LoanSlot)
     if rules::recall::is_closed(state, home, &slot.node) {
         return Some(alloc::format!("node {} takes no further guest of {home}", slot.node));
     }
+    if let Some(billing) = body.billing
+        && billing.price < rules::metering::tariffs::price(state, state.own()?, &slot.class)
+    {
+        return Some("the price has risen".into());
+    }
     let notice =
         Notice { span: rules::lend::terms(state, home, granted_class(state, slot)).notice };
     notice.is_shorter_than(body.notice?).then(|| "the notice has become shorter".into())
@@ -510,6 +515,7 @@ fn admit(
                 files: body.files.clone(),
             };
             lease::open(state, fx, lease, &parts);
+            metering::leases::open(state, id, Some(body), at);
         }
         (Admission::Known | Admission::Later | Admission::Admit(_), _) => return,
     }

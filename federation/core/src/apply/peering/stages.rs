@@ -24,6 +24,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use super::{home, host, recall, reclaim};
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
+use crate::apply::metering;
 use crate::apply::{job, lease};
 use crate::command::{RemovePeer, Reply, SetPeering, SetYieldingHomes, WithdrawJobs};
 use crate::rules::recall::SINCE;
@@ -150,6 +151,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemovePeer) 
         return Reply::NoOp("jobs may still run under the peering");
     };
     abandon_loans(state, fx, peer, command.at);
+    metering::lifecycle::handle_departure(state, fx, peer, command.at);
     let granted = state.grants.values().filter(|grant| grant.home == *peer);
     for id in granted.map(|grant| grant.id).collect::<Vec<_>>() {
         host::remove_grant(state, fx, id);
@@ -222,8 +224,9 @@ pub(crate) fn handle_join(state: &mut State, peer: &mut Peer) {
     }
 }
 
-/// Removes the ended guests of a former peer, and the user ids of its accounts.
+/// Removes the ended guests of a former peer, its last batches and the user ids of its accounts.
 fn remove_guests(state: &mut State, home: &SiteId) {
+    state.agreed.settlements.remove(home);
     let guests: Vec<GuestKey> = state.guests_of(home).map(|it| it.key.clone()).collect();
     for key in guests {
         state.agreed.guests.remove(&key);

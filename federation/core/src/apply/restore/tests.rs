@@ -330,6 +330,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
             credential: None,
             notice: None,
             files: None,
+            billing: None,
         });
         let order = LoanOrder {
             job: JobId(9),

@@ -1,7 +1,7 @@
 //! Ends a peering. Each side tells its stage in its reports.
 //!
 //! 1. A side that hears `leaving` begins to leave too. Both drain.
-//! 2. A side without loans, guests and pending output or files reports `drained`.
+//! 2. A side without loans, guests and pending output, files or usage records reports `drained`.
 //! 3. A side that is drained and hears `drained` records `agreed`.
 //! 4. A side that has agreed and hears `agreed` removes the peer, after its own reports have had
 //!    time to say the same. It also does so after [`AGREED_MAX`], because the peer may be gone.

@@ -11,6 +11,7 @@ use specs::wire::peer::{Demand, GuestPhase, PROOFS_SHOWN_MAX, PeerOrders, PeerRe
 use super::apply_orders::{self, SentReport};
 use crate::apply::address;
 use crate::command::Command;
+use crate::leader::metering::exchange::settlement;
 use crate::state::{Lease, Peer, State};
 
 /// Most reports to one home that are remembered while their answers are pending.
@@ -70,6 +71,7 @@ impl TrackedHome {
         self.answered_at = Some(now);
         let moved = address::news(state, peer, orders.revision, &orders.addresses);
         let mut commands = Vec::from_iter(moved);
+        commands.extend(settlement(at, state, orders));
         if orders.hold || orders.revision < peer.obeyed {
             return Some(HandledOrders { commands, demand_changed: false });
         }

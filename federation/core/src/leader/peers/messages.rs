@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use specs::id::{Epoch, HeartbeatSeq, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
+use specs::usage::LoanBilling;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{DesiredState, NodeFacts};
 use specs::wire::parts::SnapshotOrder;
@@ -17,6 +18,7 @@ use specs::wire::peer::{
 };
 
 use crate::apply::address::own_addresses;
+use crate::leader::metering::exchange::receipt_for;
 use crate::leader::orders::endpoint_of;
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::rules::{
@@ -24,6 +26,7 @@ use crate::rules::{
     sessions,
 };
 use crate::state::index::count_gpus;
+use crate::state::metering::LoanKey;
 use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
 
 /// The approximate size of one slot of a loan in an answer.
@@ -90,6 +93,7 @@ pub(super) fn report(
         engine_capacity: Vec::new(),
         requests: Vec::new(),
         allows_sessions: sessions::allows_guests(state),
+        usage: None,
     })
 }
 
@@ -150,6 +154,7 @@ pub(super) fn orders(
         hold: peer.suspicion.is_some(),
         show: Vec::new(),
         snapshots: Vec::new(),
+        receipt: receipt_for(state, report),
         addresses: own_addresses(state),
     };
     if orders.hold {
@@ -212,6 +217,8 @@ pub(super) fn add_specs(
         }
         bytes_left = bytes_left.saturating_sub(bytes);
         let identity = state.identities.get(&job.account());
+        let key = LoanKey { host: report.host.clone(), job: job.id, epoch: job.epoch };
+        let unbilled = state.unbilled.get(&key).filter(|it| it.is_signed);
         order.body = Some(LoanBody {
             slots: loan.slots.clone(),
             spec: spec.clone(),
@@ -221,6 +228,7 @@ pub(super) fn add_specs(
             credential,
             notice: loan.notice,
             files: loan.files.clone(),
+            billing: unbilled.map(|it| LoanBilling { price: it.attempt.price }),
         });
         last_spec = Some((stored, spec));
         last_job = Some(order.job);

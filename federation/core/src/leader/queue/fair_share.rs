@@ -275,6 +275,7 @@ impl<'a> FairShareQueue<'a> {
             | QuotaExceeded::Cpus { .. }
             | QuotaExceeded::Array { .. }
             | QuotaExceeded::Closed { .. } => false,
+            QuotaExceeded::Budget { .. } => true,
         };
         if is_full {
             self.budget.barred = self.budget.barred.saturating_sub(1);

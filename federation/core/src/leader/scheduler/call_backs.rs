@@ -28,6 +28,7 @@ use crate::leader::placement::sites::weights;
 use crate::leader::placement::spill::work_patience;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
+use crate::rules::metering::budgets::spent_budget;
 use crate::rules::quota::{PlannedUse, never};
 use crate::rules::yielding::{SINCE, attained, may_call_back, may_defer};
 use crate::state::table::Index;
@@ -103,7 +104,9 @@ impl CallBackPlanner {
         }
         self.searched_at = Some(now);
         self.follow(state);
-        let candidates = self.review_loans(now, at, state);
+        let mut candidates = self.review_loans(now, at, state);
+        // These jobs could not start again.
+        candidates.retain(|it| spent_budget(state, &it.job.account()).is_none());
         if candidates.is_empty() {
             return None;
         }

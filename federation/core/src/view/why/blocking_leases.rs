@@ -196,6 +196,7 @@ pub(super) fn without(state: &State, leases: &BTreeSet<LeaseId>, at: Timestamp) 
                 incarnation: part.incarnation,
                 attempts: [report].into(),
                 at,
+                readings: Vec::new(),
             };
             node::record_parts(&mut after, effects, &record);
         }

@@ -18,7 +18,7 @@ pub(super) fn for_site(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
         | QuotaExceeded::Closed { .. } => {
             Reason { constraint: format!("quota: {}", reason.constraint), ..reason }
         }
-        QuotaExceeded::Array { .. } => reason,
+        QuotaExceeded::Array { .. } | QuotaExceeded::Budget { .. } => reason,
     }
 }
 
@@ -37,6 +37,12 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
         }
         QuotaExceeded::Array { .. } => {
             return Reason::new(limit.to_string(), "the end of one of them");
+        }
+        QuotaExceeded::Budget { account } => {
+            let budget = state.budgets.get(account).copied().unwrap_or_default();
+            let renewal = if budget.since.is_none() { ", or the next month" } else { "" };
+            let change = format!("a larger budget from `federation quota set {account}`{renewal}");
+            return Reason::new(format!("{limit} of {}", budget.limits_text()), change);
         }
         QuotaExceeded::Closed { account } => {
             let change =

@@ -22,6 +22,7 @@ fn end_on(site: &mut Site, node: &str, outcome: Outcome) {
         incarnation: Incarnation(1),
         attempts: vec![ended(1, outcome)],
         at: site.wall(),
+        readings: Vec::new(),
     }));
 }
 

@@ -44,8 +44,8 @@ impl AgentSocket {
             while let Some(notice) = self.inbox.pop().map_err(|error| lost(&error))? {
                 match notice {
                     Notice::Image(status) => report(AttemptProgress::Image(status)).await,
-                    Notice::Started(it) => {
-                        report(AttemptProgress::Started { lease, at: it.at }).await
+                    Notice::Started(notice) => {
+                        report(AttemptProgress::Started { lease, notice }).await
                     }
                     Notice::Ended(exit) => return Ok(exit),
                     // Already handled during adoption.

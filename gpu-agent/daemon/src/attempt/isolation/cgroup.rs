@@ -109,6 +109,13 @@ impl AttemptCgroups {
         self.process_violation().or_else(|| self.memory_violation())
     }
 
+    /// Linux reports it on version 2 since 5.19.
+    pub(super) fn memory_peak_mib(&self) -> Option<u64> {
+        let cgroup = self.with(MEMORY)?;
+        let name = if cgroup.parent.is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" };
+        cgroup.read(name).trim().parse().ok().map(|bytes: u64| bytes.div_ceil(1 << 20))
+    }
+
     fn process_violation(&self) -> Option<Outcome> {
         self.with(PIDS)?.counter("pids.events", "max").filter(|refused| *refused > 0)?;
         let limit = self.limits.processes;
@@ -124,9 +131,7 @@ impl AttemptCgroups {
         let events = if is_v2 { "memory.events" } else { "memory.oom_control" };
         cgroup.counter(events, "oom_kill").filter(|kills| *kills > 0)?;
         let limit = self.limits.memory_mib;
-        let peak = cgroup.read(if is_v2 { "memory.peak" } else { "memory.max_usage_in_bytes" });
-        // Linux reports the peak on version 2 since 5.19.
-        let used = peak.trim().parse().map_or(limit, |bytes: u64| bytes.div_ceil(1 << 20));
+        let used = self.memory_peak_mib().unwrap_or(limit);
         let detail = if used < limit - limit / 100 {
             format!("its node ran out of memory; it used {used} MiB of its limit of {limit} MiB")
         } else {

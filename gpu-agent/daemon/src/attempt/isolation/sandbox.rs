@@ -169,6 +169,10 @@ impl Sandbox {
     pub(crate) fn final_violation(&self) -> Option<Outcome> {
         self.cgroups.violation().or_else(|| self.disk.final_violation())
     }
+
+    pub(crate) fn memory_peak_mib(&self) -> Option<u64> {
+        self.cgroups.memory_peak_mib()
+    }
 }
 
 impl SandboxView {

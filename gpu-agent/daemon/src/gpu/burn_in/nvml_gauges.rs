@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use gpu_agent_core::GpuSample;
 use nvml_wrapper::enum_wrappers::device::{
     Clock, EccCounter, MemoryError, PerformancePolicy, TemperatureSensor,
 };
@@ -63,6 +64,25 @@ pub(crate) struct Gauges {
 }
 
 impl Gauges {
+    /// The figures for usage records.
+    pub(crate) fn sample(&self) -> GpuSample {
+        GpuSample {
+            millijoules: self.whole("TOTAL_ENERGY_CONSUMPTION", 1.0),
+            milliwatts: self.whole("POWER_USAGE", 1e3),
+            utilization_percent: self.whole("GPU_UTIL", 1.0),
+            memory_mib: self.whole("FB_USED", 1.0),
+        }
+    }
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "NVML has counted it"
+    )]
+    fn whole(&self, name: &str, factor: f64) -> Option<u64> {
+        Some((self.values.get(&format!("DCGM_FI_DEV_{name}"))? * factor).round() as u64)
+    }
+
     fn set(&mut self, name: &str, value: Option<f64>) {
         if let Some(value) = value {
             self.values.insert(format!("DCGM_FI_DEV_{name}"), value);

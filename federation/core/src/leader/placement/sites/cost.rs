@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use specs::id::GpuClass;
 use specs::signals::{
-    CARBON_MAX, CostFigure, PRICE_MAX, PUE_MAX, PUE_MIN, SiteCosts, WATER_MAX, Weights,
+    CARBON_MAX, CostFigure, PRICE_MAX, PUE_MAX, PUE_MIN, SiteCosts, WATER_MAX, Weights, price_of,
 };
 use specs::unit::{MicroEuro, Millis, Timestamp};
 
@@ -57,12 +57,7 @@ impl AgedSignals<'_> {
     /// `stale_after` applies only to measurements: prices and PUE are long-lived settings.
     pub(crate) fn rates(self, class: &GpuClass, weights: &Weights) -> SiteRates {
         let Some(signals) = self.signals else { return SiteRates::default() };
-        let of_class = signals.prices.iter().find(|price| price.class.as_ref() == Some(class));
-        let of_class = of_class.or_else(|| {
-            let mut prices = signals.prices.iter();
-            prices.rfind(|price| price.class.as_ref().is_some_and(|name| name.covers(class)))
-        });
-        let price = of_class.or_else(|| signals.prices.iter().find(|price| price.class.is_none()));
+        let price = price_of(&signals.prices, class);
         let mut stale = Vec::new();
         let figures = [
             ("price", price.map(|price| price.signal), Millis::ZERO, PRICE_MAX.0),

@@ -19,15 +19,15 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|c| c.is_ascii_digit())
 }
 
-pub(super) fn parse_thousandths(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_thousandths(text: &str) -> Result<u64, String> {
     parse_decimal(text, 3)
 }
 
-pub(super) fn parse_millionths(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_millionths(text: &str) -> Result<u64, String> {
     parse_decimal(text, 6)
 }
 
-pub(super) fn parse_euros(text: &str) -> Result<MicroEuro, String> {
+pub(crate) fn parse_euros(text: &str) -> Result<MicroEuro, String> {
     parse_millionths(text).map(MicroEuro)
 }
 

@@ -1,4 +1,5 @@
-//! Buffers audit entries, appends them to files, and records which ones it has never received.
+//! Buffers a journal's entries, appends them to files, and records which ones it has never
+//! received.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -7,21 +8,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fabric_quic::atomic_file::{self, DEFAULT_MODE, Flush};
-use federation_core::AuditRecord;
+use federation_core::{JournalRecord, State};
 use parking_lot::Mutex;
 use specs::codec::Message;
 use specs::unit::Timestamp;
 use tokio::sync::oneshot;
 
-use super::segment::{self, Frames};
+use super::segment::{self, EntryHead, Frames};
 use crate::snapshot::Threads;
 
-/// The directory of the audit log within a data directory.
-pub const AUDIT_DIR: &str = "audit";
 const INDEX_FILE: &str = "index";
 /// A file is continued until it has this size.
 const SEGMENT_BYTES: u64 = 8 << 20;
-/// While the disk is full, the oldest entries beyond this size are dropped from memory.
+/// While the disk is full, the oldest audit entries beyond this size are dropped from memory.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
 
 specs::message! {
@@ -44,8 +43,22 @@ specs::message! {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JournalKind {
+    Audit,
+    Usage,
+}
+
+/// The journals of one member.
+#[derive(Clone)]
+pub struct Journals {
+    pub audit: Arc<Journal>,
+    pub usage: Arc<Journal>,
+}
+
 /// Shared by the state machine, which adds entries, and the tasks that write and read them.
-pub struct AuditStore {
+pub struct Journal {
+    kind: JournalKind,
     dir: PathBuf,
     threads: Threads,
     buffer: Mutex<Buffer>,
@@ -56,7 +69,7 @@ pub struct AuditStore {
 
 #[derive(Default)]
 struct Buffer {
-    records: VecDeque<AuditRecord>,
+    records: VecDeque<JournalRecord>,
     bytes: usize,
 }
 
@@ -76,6 +89,40 @@ pub struct StoreStatus {
     pub index: StoreIndex,
     /// Why the last write failed; empty if it did not.
     pub error: String,
+}
+
+impl JournalKind {
+    /// Its directory within a data directory.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Audit => "audit",
+            Self::Usage => "usage",
+        }
+    }
+
+    /// The number of its newest entry in that state.
+    pub fn newest(self, state: &State) -> u64 {
+        match self {
+            Self::Audit => state.access.audit_entries,
+            Self::Usage => state.usage.entries,
+        }
+    }
+}
+
+impl Journals {
+    pub(crate) fn open(data_dir: &Path, threads: Threads) -> Self {
+        Self {
+            audit: Journal::open(data_dir, JournalKind::Audit, threads.clone()),
+            usage: Journal::open(data_dir, JournalKind::Usage, threads),
+        }
+    }
+
+    /// Makes both durable. A failure of the audit log only shows in its status. After one of the
+    /// usage journal, the site's log has to keep the entries.
+    pub fn sync(&self) -> io::Result<()> {
+        self.audit.sync();
+        self.usage.try_sync()
+    }
 }
 
 impl StoreIndex {
@@ -102,29 +149,34 @@ impl StoreIndex {
     }
 }
 
-impl AuditStore {
+impl Journal {
     /// Opens the store of a data directory. Nothing is created until there is an entry.
-    pub fn open(data_dir: &Path, threads: Threads) -> Arc<Self> {
-        let dir = data_dir.join(AUDIT_DIR);
+    pub fn open(data_dir: &Path, kind: JournalKind, threads: Threads) -> Arc<Self> {
+        let dir = data_dir.join(kind.name());
         let bytes = fs::read(dir.join(INDEX_FILE)).unwrap_or_default();
         let index = StoreIndex::decode(&bytes).unwrap_or_default();
         let mut files = SegmentFiles { saved: index.clone(), index, ..SegmentFiles::default() };
         let recovered = files.recover(&dir);
         let store = Self {
+            kind,
             dir,
             threads,
             buffer: Mutex::default(),
             files: files.into(),
             status: Mutex::default(),
         };
-        store.publish(&store.files.lock(), recovered.err());
+        store.publish(&store.files.lock(), recovered.as_ref().err());
         Arc::new(store)
     }
 
     /// Creates the store of a restored site, whose log continues after the entry `last`.
-    pub fn create_after(data_dir: &Path, last: u64) -> io::Result<()> {
+    pub fn create_after(data_dir: &Path, kind: JournalKind, last: u64) -> io::Result<()> {
         let index = StoreIndex { dropped: last, stored: last, wanted: Vec::new() };
-        save_index(&data_dir.join(AUDIT_DIR), &index)
+        save_index(&data_dir.join(kind.name()), &index)
+    }
+
+    pub fn kind(&self) -> JournalKind {
+        self.kind
     }
 
     pub fn dir(&self) -> &Path {
@@ -136,11 +188,12 @@ impl AuditStore {
     }
 
     /// Takes entries without any IO.
-    pub fn add(&self, records: &mut Vec<AuditRecord>) {
+    pub fn add(&self, records: &mut Vec<JournalRecord>) {
         let mut buffer = self.buffer.lock();
         buffer.bytes += records.iter().map(|record| record.bytes.len()).sum::<usize>();
         buffer.records.extend(records.drain(..));
         while buffer.bytes > BUFFER_BYTES_MAX
+            && self.kind == JournalKind::Audit
             && let Some(oldest) = buffer.records.pop_front()
         {
             buffer.bytes -= oldest.bytes.len();
@@ -150,6 +203,11 @@ impl AuditStore {
     /// Writes the buffered entries. `applied` is the number of an entry that the state has reached:
     /// earlier entries that never arrived here are wanted from then on.
     pub fn flush(&self, applied: u64) {
+        // The status has the error.
+        let _ = self.try_flush(applied);
+    }
+
+    fn try_flush(&self, applied: u64) -> io::Result<()> {
         let mut files = self.files.lock();
         let mut taken = std::mem::take(&mut *self.buffer.lock());
         let written = files.append(&self.dir, &mut taken.records);
@@ -162,20 +220,25 @@ impl AuditStore {
             files.index.skip_to(applied);
             files.current = None;
         }
-        self.publish(&files, written.err());
+        self.publish(&files, written.as_ref().err());
+        written
     }
 
     /// Writes the buffered entries and makes them durable, so that the site's log need not keep
     /// them.
     pub fn sync(&self) {
-        self.flush(0);
-        let mut files = self.files.lock();
-        if let Err(error) = files.sync(&self.dir) {
-            self.publish(&files, Some(error));
-        }
+        // The status has the error.
+        let _ = self.try_sync();
     }
 
-    /// True if [`AuditStore::flush`] has work to do.
+    fn try_sync(&self) -> io::Result<()> {
+        let written = self.try_flush(0);
+        let mut files = self.files.lock();
+        files.sync(&self.dir).inspect_err(|error| self.publish(&files, Some(error)))?;
+        written
+    }
+
+    /// True if [`Journal::flush`] has work to do.
     pub fn is_behind(&self, applied: u64) -> bool {
         !self.buffer.lock().records.is_empty() || self.status.lock().index.stored < applied
     }
@@ -183,7 +246,7 @@ impl AuditStore {
     /// Stores the leading frames of `bytes` that are wanted and consecutive. Returns their number.
     pub fn fill(&self, bytes: &[u8]) -> io::Result<u64> {
         let mut files = self.files.lock();
-        let mut frames = Frames::of(bytes);
+        let mut frames = Frames::<EntryHead>::of(bytes);
         let Some(mut last) = frames.next().filter(|it| !it.follows_damage) else { return Ok(0) };
         let first = last.entry.number;
         let wanted = files.index.wanted.iter().find(|it| (it.first..=it.last).contains(&first));
@@ -200,7 +263,7 @@ impl AuditStore {
         replace(&self.dir, &segment::path(&self.dir, first), &bytes[..length])?;
         files.index.unwant(EntryRange { first, last: last.entry.number });
         let synced = files.sync(&self.dir);
-        self.publish(&files, synced.err());
+        self.publish(&files, synced.as_ref().err());
         Ok(last.entry.number - first + 1)
     }
 
@@ -223,7 +286,7 @@ impl AuditStore {
         let firsts = segment::list(&self.dir)?;
         for (nth, first) in firsts.iter().enumerate() {
             let bytes = segment::read(&self.dir, *first)?;
-            let times = Frames::of(&bytes).map(|frame| frame.entry.at);
+            let times = Frames::<EntryHead>::of(&bytes).map(|frame| frame.entry.at);
             let old: Vec<bool> = times.map(|at| at < before).collect();
             if files.current == Some(*first) && old.contains(&true) {
                 files.current = None;
@@ -238,12 +301,12 @@ impl AuditStore {
         Ok(())
     }
 
-    fn publish(&self, files: &SegmentFiles, error: Option<io::Error>) {
+    fn publish(&self, files: &SegmentFiles, error: Option<&io::Error>) {
         let error = error.map(|it| format!("cannot write {}: {it}", self.dir.display()));
         let error = error.unwrap_or_default();
         let mut status = self.status.lock();
         if !error.is_empty() && status.error.is_empty() {
-            tracing::warn!(error, "the audit log is kept in memory until it can be written");
+            tracing::warn!(error, "new entries are kept in memory until they can be written");
         }
         *status = StoreStatus { index: files.index.clone(), error };
     }
@@ -259,8 +322,8 @@ impl AuditStore {
             // The receiver is gone if the request was cancelled.
             let _ = done.send(work(&store));
         });
-        (self.threads)("audit", task)?;
-        outcome.await.map_err(|_| io::Error::other("the work on the audit log has panicked"))?
+        (self.threads)(self.kind.name(), task)?;
+        outcome.await.map_err(|_| io::Error::other("the work on the journal has panicked"))?
     }
 }
 
@@ -270,7 +333,7 @@ impl SegmentFiles {
     fn recover(&mut self, dir: &Path) -> io::Result<()> {
         for first in segment::list_from(dir, self.index.stored)? {
             let bytes = segment::read(dir, first)?;
-            let mut frames = Frames::of(&bytes);
+            let mut frames = Frames::<EntryHead>::of(&bytes);
             let mut last = first.saturating_sub(1);
             for frame in frames.by_ref() {
                 last = frame.entry.number;
@@ -289,7 +352,7 @@ impl SegmentFiles {
 
     /// Writes records and removes them from the queue. A replay of the site's log repeats records
     /// that are stored already.
-    fn append(&mut self, dir: &Path, records: &mut VecDeque<AuditRecord>) -> io::Result<()> {
+    fn append(&mut self, dir: &Path, records: &mut VecDeque<JournalRecord>) -> io::Result<()> {
         records.retain(|record| record.number > self.index.stored);
         while let Some(first) = records.front().map(|record| record.number) {
             if first > self.index.stored + 1 {

@@ -1,17 +1,18 @@
-//! The files of the audit log. Each holds consecutive entries, and is named after the first.
+//! The files of a journal. Each holds consecutive entries, and is named after the first.
 //!
 //! ```text
-//!   frame    length: u32, big-endian │ encoded AuditEntry │ BLAKE3 of the entry: 32 bytes
+//!   frame    length: u32, big-endian │ encoded entry │ BLAKE3 of the entry: 32 bytes
 //! ```
 //!
 //! A frame is recognised by its hash, so a reader finds the frames after a damaged one.
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-use specs::codec::Message;
-use specs::wire::client::AuditEntry;
+use specs::codec::{Blob, Message};
+use specs::unit::Timestamp;
 
 const LENGTH_BYTES: usize = 4;
 const HASH_BYTES: usize = 32;
@@ -19,9 +20,20 @@ const HASH_BYTES: usize = 32;
 const FIRST_BYTE: u8 = 0x08;
 const ENDING: &str = ".log";
 
+specs::message! {
+    /// The fields with which the entries of every journal begin.
+    pub struct EntryHead {
+        1 => number: u64,
+        /// The hash of the previous entry.
+        2 => previous: Blob,
+        /// Zero in a journal without a retention period.
+        3 => at: Timestamp,
+    }
+}
+
 /// An intact entry of a file.
-pub struct EntryFrame<'a> {
-    pub entry: AuditEntry,
+pub struct EntryFrame<'a, E> {
+    pub entry: E,
     pub hash: &'a [u8],
     /// The whole frame.
     pub bytes: &'a [u8],
@@ -30,15 +42,16 @@ pub struct EntryFrame<'a> {
 }
 
 /// Iterates over the intact frames in the bytes of a file.
-pub struct Frames<'a> {
+pub struct Frames<'a, E> {
     bytes: &'a [u8],
     /// The end of the last intact frame.
     end: usize,
+    entry: PhantomData<E>,
 }
 
-impl<'a> Frames<'a> {
+impl<'a, E: Message> Frames<'a, E> {
     pub fn of(bytes: &'a [u8]) -> Self {
-        Self { bytes, end: 0 }
+        Self { bytes, end: 0, entry: PhantomData }
     }
 
     /// The offset after the last frame that was returned.
@@ -53,10 +66,10 @@ impl<'a> Frames<'a> {
     }
 }
 
-impl<'a> Iterator for Frames<'a> {
-    type Item = EntryFrame<'a>;
+impl<'a, E: Message> Iterator for Frames<'a, E> {
+    type Item = EntryFrame<'a, E>;
 
-    fn next(&mut self) -> Option<EntryFrame<'a>> {
+    fn next(&mut self) -> Option<EntryFrame<'a, E>> {
         let mut offsets = self.end..self.bytes.len();
         let (start, frame) = offsets.find_map(|at| Some((at, parse(&self.bytes[at..])?)))?;
         let follows_damage = start > self.end;
@@ -72,12 +85,12 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((body, rest.get(..HASH_BYTES)?))
 }
 
-fn parse(bytes: &[u8]) -> Option<EntryFrame<'_>> {
+fn parse<E: Message>(bytes: &[u8]) -> Option<EntryFrame<'_, E>> {
     let (body, hash) = split(bytes)?;
     if body.first() != Some(&FIRST_BYTE) || blake3::hash(body).as_bytes() != hash {
         return None;
     }
-    let entry = AuditEntry::decode(body).ok()?;
+    let entry = E::decode(body).ok()?;
     let bytes = &bytes[..LENGTH_BYTES + body.len() + HASH_BYTES];
     Some(EntryFrame { entry, hash, bytes, follows_damage: false })
 }

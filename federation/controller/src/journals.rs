@@ -1,27 +1,30 @@
-//! The background tasks of the audit log: they write, fetch, delete and copy entries.
+//! The background tasks of the audit log and the usage journal: they write, fetch and delete
+//! entries.
 
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use federation_raft::audit::store::EntryRange;
+use federation_raft::journal::segment::{self, EntryHead, Frames};
+use federation_raft::journal::store::{EntryRange, Journal, JournalKind};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::method::Method;
 
-use super::export::Export;
-use super::query;
 use crate::reachability::controller_calls::{call_controller, other_controllers};
 use crate::request::decode;
 use crate::shared::Shared;
 
-const FLUSH_INTERVAL: Millis = Millis(250);
+pub(crate) const FLUSH_INTERVAL: Millis = Millis(250);
 /// Until entries are synced, a restart replays them from the site's log.
 const SYNC_INTERVAL: Millis = Millis(10_000);
 const FETCH_INTERVAL: Millis = Millis(1_000);
 /// The pause after a round in which no controller had any wanted entry.
 const FETCH_RETRY_DELAY: Millis = Millis(10_000);
 const FETCH_TIMEOUT: Millis = Millis(10_000);
+/// The size of a fetched page, unless its first entry is larger.
+const FETCH_BYTES: usize = 2 << 20;
 const RETENTION_INTERVAL: Millis = Millis(600_000);
 
 specs::message! {
@@ -35,24 +38,26 @@ specs::message! {
 }
 
 pub(crate) fn start(shared: &Arc<Shared>) {
-    shared.env.spawn(write(shared.clone()));
-    shared.env.spawn(fetch(shared.clone()));
-    shared.env.spawn(copy(shared.clone()));
+    let journals = shared.group.journals();
+    for journal in [&journals.audit, &journals.usage] {
+        shared.env.spawn(write(shared.clone(), journal.clone()));
+        shared.env.spawn(fetch(shared.clone(), journal.clone()));
+    }
 }
 
-async fn write(shared: Arc<Shared>) {
-    let store = shared.group.audit_log();
+async fn write(shared: Arc<Shared>, store: Arc<Journal>) {
     let mut synced_at = shared.env.clock.now();
     let mut retention_due = synced_at;
     let mut is_dirty = false;
     loop {
         shared.env.sleep(FLUSH_INTERVAL).await;
         let now = shared.env.clock.now();
-        let applied = shared.group.state().access.audit_entries;
+        let applied = shared.group.inspect(|state| store.kind().newest(state));
         let is_behind = store.is_behind(applied);
         is_dirty |= is_behind;
         let syncs = is_dirty && now.since(synced_at) >= SYNC_INTERVAL;
-        let keep = shared.audit_settings.lock().keep.filter(|_| now >= retention_due);
+        let is_retention_due = store.kind() == JournalKind::Audit && now >= retention_due;
+        let keep = shared.audit_settings.lock().keep.filter(|_| is_retention_due);
         let before = keep.map(|keep| shared.env.clock.wall().minus(Timestamp(keep.0)));
         if !is_behind && !syncs && before.is_none() {
             continue;
@@ -65,7 +70,7 @@ async fn write(shared: Arc<Shared>) {
             before.map_or(Ok(()), |before| store.drop_older(before))
         });
         if let Err(error) = written.await {
-            tracing::warn!(%error, "cannot maintain the audit log");
+            tracing::warn!(%error, journal = store.kind().name(), "cannot maintain a journal");
         }
         if syncs {
             synced_at = now;
@@ -78,12 +83,12 @@ async fn write(shared: Arc<Shared>) {
 }
 
 /// Fetches the entries that this controller has skipped.
-async fn fetch(shared: Arc<Shared>) {
+async fn fetch(shared: Arc<Shared>, store: Arc<Journal>) {
     loop {
-        let wanted = shared.group.audit_log().status().index.wanted;
+        let wanted = store.status().index.wanted;
         let mut has_progressed = false;
         for range in &wanted {
-            has_progressed |= fetch_range(&shared, *range).await;
+            has_progressed |= fetch_range(&shared, &store, *range).await;
         }
         if !has_progressed {
             shared
@@ -95,13 +100,15 @@ async fn fetch(shared: Arc<Shared>) {
 }
 
 /// Returns true if fewer entries are wanted afterwards.
-async fn fetch_range(shared: &Shared, range: EntryRange) -> bool {
-    let store = shared.group.audit_log();
+async fn fetch_range(shared: &Shared, store: &Arc<Journal>, range: EntryRange) -> bool {
+    let method = match store.kind() {
+        JournalKind::Audit => Method::AuditFetch,
+        JournalKind::Usage => Method::UsageFetch,
+    };
     let missing = store.status().index.missing();
     let mut dropped_everywhere = None;
     for other in other_controllers(shared) {
-        let call =
-            call_controller(shared, &other, Method::AuditFetch, range.encode(), FETCH_TIMEOUT);
+        let call = call_controller(shared, &other, method, range.encode(), FETCH_TIMEOUT);
         let answer = call.await.ok().and_then(|answer| FetchedEntries::decode(&answer).ok());
         let FetchedEntries { frames, dropped } =
             answer.unwrap_or(FetchedEntries { frames: Blob::default(), dropped: 0 });
@@ -127,52 +134,36 @@ async fn fetch_range(shared: &Shared, range: EntryRange) -> bool {
 }
 
 /// Answers another controller's request for entries.
-pub(crate) async fn answer_fetch(shared: &Shared, body: &[u8]) -> Result<Bytes, Fault> {
+pub(crate) async fn answer_fetch(store: &Arc<Journal>, body: &[u8]) -> Result<Bytes, Fault> {
     let range: EntryRange = decode(body)?;
-    let store = shared.group.audit_log();
     let frames = store.off_thread(move |store| {
         store.flush(0);
-        query::frames(store, range)
+        frames(store, range)
     });
     let frames = Blob(frames.await.map_err(|error| unreadable(&error))?);
     Ok(FetchedEntries { frames, dropped: store.status().index.dropped }.encode().into())
 }
 
-pub(crate) fn unreadable(error: &std::io::Error) -> Fault {
-    Fault::new(FaultCode::Internal, format!("cannot read the audit log: {error}"))
+pub(crate) fn unreadable(error: &io::Error) -> Fault {
+    Fault::new(FaultCode::Internal, format!("cannot read this controller's journal: {error}"))
 }
 
-/// Copies new entries to the configured destinations.
-async fn copy(shared: Arc<Shared>) {
-    let store = shared.group.audit_log();
-    let mut exports: Vec<Export> = Vec::new();
-    loop {
-        shared.env.sleep(FLUSH_INTERVAL).await;
-        let destinations = shared.audit_settings.lock().destinations.clone();
-        if !exports.iter().map(|export| &export.destination).eq(&destinations) {
-            exports = destinations.into_iter().map(|it| Export::resume(store.dir(), it)).collect();
-            shared.audit_copy_error.lock().clear();
+/// The frames of the first file that has entries in `range`, limited to that range and to a page.
+pub(crate) fn frames(store: &Journal, range: EntryRange) -> io::Result<Vec<u8>> {
+    let mut found = Vec::new();
+    for first in segment::list_from(store.dir(), range.first)? {
+        if first > range.last || !found.is_empty() {
+            break;
         }
-        let stored = store.status().index.stored;
-        if exports.iter().all(|export| export.copied >= stored) {
-            continue;
+        let file = segment::read(store.dir(), first)?;
+        for frame in
+            Frames::<EntryHead>::of(&file).filter(|frame| frame.entry.number >= range.first)
+        {
+            if frame.entry.number > range.last || found.len() >= FETCH_BYTES {
+                break;
+            }
+            found.extend(frame.bytes);
         }
-        let copied = store.off_thread(move |store| {
-            let errors: Vec<String> =
-                exports.iter_mut().filter_map(|export| copy_error(export, store.dir())).collect();
-            Ok((exports, errors.join("; ")))
-        });
-        let error;
-        (exports, error) = copied.await.unwrap_or_default();
-        let mut reported = shared.audit_copy_error.lock();
-        if !error.is_empty() && reported.is_empty() {
-            tracing::warn!(error, "the audit log is copied as soon as that works again");
-        }
-        *reported = error;
     }
-}
-
-fn copy_error(export: &mut Export, dir: &std::path::Path) -> Option<String> {
-    let error = export.catch_up(dir).err()?;
-    Some(format!("cannot copy to {}: {error}", export.destination.path().display()))
+    Ok(found)
 }

@@ -1,0 +1,87 @@
+"""Measures usage reports over many attempts, and what recording costs short jobs.
+
+Usage: python3 usage.py BIN_DIR [--arrays N] [--against OTHER_BIN_DIR]
+"""
+
+import argparse
+import statistics
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
+from spillway_harness import Daemon, Site, free_address, job_file
+
+ARRAY = 10_000
+SHORT_JOBS = 3_000
+ROUNDS = 5
+NODES = ["n1", "n2", "n3", "n4"]
+
+
+def found(site: Site) -> None:
+    site.found("c1", f"--listen={free_address()}", "--no-store", "--run-as=agent")
+
+
+def run_array(site: Site, count: int) -> None:
+    site.submit(job_file("short", {"run": {"command": "exit 0"}}), f"--array={count}")
+    site.wait_until("all jobs have ended", lambda: not site.run("job", "ls", "--limit=1", "-o", "name"))
+
+
+def term(site: Site) -> int:
+    return max(int(controller["term"]) for controller in site.items("controller", "ls"))
+
+
+def measure_reports(site: Site, arrays: int) -> None:
+    found(site)
+    for name in ["c2", "c3"]:
+        site.add_controller(name, f"--listen={free_address()}")
+    token = site.directory / "token"
+    token.write_text(site.run("node", "enroll", "h[01-64]"))
+    hollow = ["hollow", "--nodes=h[01-64]", "--gpus=8", f"--token-file={token}"]
+    Daemon(site, "hollow", [*site.program("gpu-agent"), *hollow])
+    site.wait_until("the nodes are ready", lambda: list(site.node_states().values()).count("ready") == 64)
+    for _ in range(arrays):
+        run_array(site, ARRAY)
+    before = term(site)
+    month = time.strftime("--month=%Y-%m", time.gmtime())
+    for command in ["report", "report --by=job", "report --by=job -o json", f"export {month}"]:
+        began = time.monotonic()
+        lines = site.run("usage", *command.split()).count("\n")
+        print(f"usage {command}: seconds={time.monotonic() - began:.1f} {lines=}", flush=True)
+    stored = sum(file.stat().st_size for file in (site.directory / "c1/usage").iterdir())
+    print(f"bytes_per_record={stored / arrays / ARRAY:.0f} elections={term(site) - before}")
+
+
+def short_job_rate(programs: Path) -> float:
+    with closing(Site(programs=programs.resolve(), pause_seconds=0.1)) as site:
+        found(site)
+        for name in NODES:
+            site.add_node(name)
+        began = time.monotonic()
+        run_array(site, SHORT_JOBS)
+        return SHORT_JOBS / (time.monotonic() - began)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
+    parser.add_argument("--arrays", type=int, default=20, help="of 10,000 jobs each; 0 skips the reports")
+    parser.add_argument("--against", type=Path, help="a build whose rate of short jobs is compared")
+    options = parser.parse_args()
+    if options.arrays:
+        with closing(Site(programs=options.programs.resolve())) as site:
+            measure_reports(site, options.arrays)
+    if not options.against:
+        return
+    ratios = []
+    for _ in range(ROUNDS):
+        other = short_job_rate(options.against)
+        own = short_job_rate(options.programs)
+        ratios.append(own / other)
+        print(f"jobs_per_second={own:.0f} other={other:.0f}", flush=True)
+    print(f"median_ratio={statistics.median(ratios):.2f}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,58 @@
+//! `federation job usage`.
+
+use federation_client::documents::to_json;
+use federation_client::documents::usage::{UsageDocument, figure_text};
+use specs::usage::{Efficiency, TimeSpan, UsageTotals};
+use specs::wire::client::{UsageQuery, UsageView};
+
+use super::query::{self, UsageRows};
+use crate::app::App;
+use crate::error::Outcome;
+use crate::options::Format;
+use crate::output::{self, Output};
+
+pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
+    let query = UsageQuery {
+        job: Some(job.clone()),
+        ..query::unfiltered(TimeSpan::ALWAYS, UsageView::ByJob)
+    };
+    let UsageRows { rows, missing } = query::rows(app, query).await?;
+    let totals = rows.iter().map(|row| row.totals).fold(UsageTotals::default(), UsageTotals::plus);
+    let efficiency =
+        rows.iter().map(|row| row.efficiency).fold(Efficiency::default(), Efficiency::plus);
+    let name = if let [only] = rows.as_slice() { only.name.clone() } else { job };
+    let usage = UsageDocument::from(&totals);
+    match output.format() {
+        Format::Name => output.list(&rows, None)?,
+        Format::Json => {
+            let mut json = to_json(usage);
+            json["name"] = name.into();
+            json["idle_gpus"] = efficiency.idle_gpus.into();
+            json["gpu_memory_peak_mib"] = efficiency.gpu_memory_peak_mib.into();
+            json["memory_peak_mib"] = efficiency.memory_peak_mib.into();
+            output.document("JobUsage", json)?;
+        }
+        Format::Table => output::pairs(&[
+            ("Job", name),
+            ("GPU-hours", figure_text(Some(usage.gpu_hours))),
+            ("Energy", with_unit(Some(usage.energy_kwh), "kWh")),
+            ("Of it estimated", with_unit(Some(usage.estimated_kwh), "kWh")),
+            ("Carbon", with_unit(usage.co2_kg, "kg")),
+            ("Water", with_unit(usage.water_litres, "l")),
+            ("Cost", with_unit(usage.cost_eur, "EUR")),
+            ("GPU utilization", measured(usage.gpu_utilization.map(f64::round), " %")),
+            ("Idle GPUs", measured(efficiency.idle_gpus, "")),
+            ("GPU memory peak", measured(efficiency.gpu_memory_peak_mib, " MiB")),
+            ("Memory peak", measured(efficiency.memory_peak_mib, " MiB")),
+        ])?,
+    }
+    query::check_complete(missing)
+}
+
+fn with_unit(value: Option<f64>, unit: &str) -> String {
+    value.map_or_else(|| "unknown".into(), |_| format!("{} {unit}", figure_text(value)))
+}
+
+fn measured(value: Option<impl ToString>, unit: &str) -> String {
+    value.map_or_else(|| "not measured".into(), |value| value.to_string() + unit)
+}

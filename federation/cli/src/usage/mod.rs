@@ -1,0 +1,43 @@
+//! `federation usage …` and `federation job usage`.
+
+mod csv_output;
+mod export;
+pub(crate) mod job;
+mod period;
+mod query;
+mod report;
+mod statement;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use crate::app::App;
+use crate::error::Outcome;
+use crate::options::FormatArgs;
+
+pub(crate) async fn run(app: &App, command: UsageCommand) -> Outcome<()> {
+    match command {
+        UsageCommand::Report(args) => report::run(app, args).await,
+        UsageCommand::Export(args) => export::run(app, args).await,
+        UsageCommand::Statement(args) => statement::print(app, args).await,
+        UsageCommand::Verify { file, format } => statement::check(app, &file, app.output(format)),
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UsageCommand {
+    /// Sum up GPU-hours, energy, carbon, water and cost
+    Report(report::UsageReportArgs),
+    /// Print a month's records as CSV in the format FOCUS 1.2
+    Export(export::UsageExportArgs),
+    /// Print a month's records that this site and a peer have both signed
+    Statement(statement::StatementArgs),
+    /// Check the signatures of a statement, and print its totals; needs no site
+    Verify {
+        /// The statement; `-` reads stdin
+        file: PathBuf,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
+}

@@ -1,0 +1,93 @@
+//! Reads all pages of a usage query.
+
+use std::collections::BTreeMap;
+
+use federation_client::Client;
+use specs::fault::FaultCode;
+use specs::usage::TimeSpan;
+use specs::version::ClusterVersion;
+use specs::wire::client::{UsagePage, UsageQuery, UsageRow, UsageView};
+use specs::wire::method::rpc;
+
+use crate::app::App;
+use crate::error::{Failure, Outcome};
+
+pub(super) struct UsageRows {
+    /// Ordered by name.
+    pub(super) rows: Vec<UsageRow>,
+    /// For [`check_complete`].
+    pub(super) missing: u64,
+}
+
+pub(super) fn unfiltered(period: TimeSpan, view: UsageView) -> UsageQuery {
+    UsageQuery {
+        period,
+        view,
+        label: String::new(),
+        account: None,
+        user: None,
+        job: None,
+        cursor: None,
+    }
+}
+
+pub(super) async fn connect(app: &App) -> Outcome<Client> {
+    let mut client = app.client()?;
+    client.require_version(ClusterVersion::USAGE, "usage records").await?;
+    Ok(client)
+}
+
+/// Returns the number of entries that the leader lacks.
+pub(super) async fn each_page(
+    app: &App,
+    mut query: UsageQuery,
+    mut visit: impl FnMut(UsagePage) -> Outcome<()>,
+) -> Outcome<u64> {
+    let mut client = connect(app).await?;
+    let mut missing = 0;
+    loop {
+        let page = client.call(rpc::UsageReport, &query).await?;
+        query.cursor = page.cursor;
+        missing += page.missing;
+        visit(page)?;
+        if query.cursor.is_none() {
+            client.close().await;
+            return Ok(missing);
+        }
+    }
+}
+
+pub(super) async fn rows(app: &App, query: UsageQuery) -> Outcome<UsageRows> {
+    let mut rows = BTreeMap::new();
+    let mut unknown = None;
+    let missing = each_page(app, query, |page| {
+        unknown = unknown.take().or(page.unknown);
+        for row in page.rows {
+            rows.entry((row.name.clone(), row.is_lent))
+                .and_modify(|sum: &mut UsageRow| sum.add(&row))
+                .or_insert(row);
+        }
+        Ok(())
+    });
+    let missing = missing.await?;
+    if let Some(unknown) = unknown.filter(|_| rows.is_empty()) {
+        return Err(Failure::new(FaultCode::NotFound, format!("there is no {unknown}")).with_hint(
+            "`federation usage report --by account` and `--by user` list the names with usage",
+        ));
+    }
+    Ok(UsageRows { rows: rows.into_values().collect(), missing })
+}
+
+/// Fails after the output was printed, so that no script takes it for complete.
+pub(super) fn check_complete(missing: u64) -> Outcome<()> {
+    if missing == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "the output may be incomplete: the leader lacks {missing} of the journal's entries"
+    );
+    Err(Failure::internal(message).with_hint(
+        "a new controller fetches them by itself; after damage, stop the controller, move its \
+         folder `usage` aside and start it, so that it fetches them from the others",
+    ))
+}

@@ -1,0 +1,140 @@
+//! `federation usage report`.
+
+use clap::{Args, ValueEnum};
+use federation_client::documents::Listed;
+use federation_client::documents::usage::PeerUsage;
+use serde_json::Value;
+use specs::id::AccountId;
+use specs::unit::Timestamp;
+use specs::usage::TimeSpan;
+use specs::wire::client::{UsageQuery, UsageView};
+
+use super::csv_output::{self, text_cell};
+use super::period::{parse_day, parse_month};
+use super::query::{self, UsageRows};
+use crate::app::App;
+use crate::error::{Failure, Outcome};
+use crate::options::{Format, FormatArgs};
+
+const COLUMNS: &[&str] = &[
+    "name",
+    "gpu_hours",
+    "energy_kwh",
+    "estimated_kwh",
+    "co2_kg",
+    "water_litres",
+    "cost_eur",
+    "gpu_utilization",
+];
+const PEER_COLUMNS: &[&str] = &["direction", "unsigned", "disputed"];
+
+#[derive(Debug, Args)]
+pub(crate) struct UsageReportArgs {
+    /// The rows: `account`, `user`, `job`, `peer` or `label:NAME`; only `peer` includes guests
+    #[arg(long, value_parser = parse_grouping, default_value = "account", value_name = "GROUP")]
+    by: UsageGrouping,
+    /// A month in UTC, such as `2026-12` [default: this month]
+    #[arg(long, value_parser = parse_month, value_name = "YYYY-MM", conflicts_with_all = ["from", "to"])]
+    month: Option<TimeSpan>,
+    /// The first day, in UTC
+    #[arg(long, value_parser = parse_day, value_name = "YYYY-MM-DD")]
+    from: Option<TimeSpan>,
+    /// The last day, which is included [default: today]
+    #[arg(long, value_parser = parse_day, value_name = "YYYY-MM-DD", requires = "from")]
+    to: Option<TimeSpan>,
+    /// Only the jobs of this account and its subaccounts
+    #[arg(long)]
+    account: Option<AccountId>,
+    /// Only the jobs of this user
+    #[arg(long)]
+    user: Option<String>,
+    /// Output format
+    #[arg(
+        short = 'o',
+        long = "output",
+        value_enum,
+        default_value = "table",
+        value_name = "FORMAT"
+    )]
+    format: UsageFormat,
+    /// Omit the header row
+    #[arg(long)]
+    no_headers: bool,
+}
+
+#[derive(Debug, Clone)]
+struct UsageGrouping {
+    view: UsageView,
+    label: String,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum UsageFormat {
+    /// A table for reading; its layout may change
+    Table,
+    /// JSON for scripts; its keys are stable
+    Json,
+    /// The same keys as columns
+    Csv,
+}
+
+pub(super) async fn run(app: &App, args: UsageReportArgs) -> Outcome<()> {
+    let query = UsageQuery {
+        label: args.by.label.clone(),
+        account: args.account.clone(),
+        user: args.user.clone(),
+        ..query::unfiltered(period(&args, app.env().clock.wall())?, args.by.view)
+    };
+    let UsageRows { rows, missing } = query::rows(app, query).await?;
+    if args.by.view == UsageView::ByPeer {
+        let rows: Vec<_> = rows.into_iter().map(PeerUsage).collect();
+        print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS].concat())?;
+    } else {
+        print(app, &args, &rows, COLUMNS)?;
+    }
+    query::check_complete(missing)
+}
+
+fn period(args: &UsageReportArgs, now: Timestamp) -> Outcome<TimeSpan> {
+    let Some(from) = args.from else { return Ok(args.month.unwrap_or(TimeSpan::month_of(now))) };
+    let end = args.to.unwrap_or(TimeSpan::ALWAYS).end;
+    if end <= from.start {
+        return Err(Failure::usage("--to is before --from").with_hint(
+            "write the earlier day first, each as YYYY-MM-DD: `--from 2026-12-01 --to 2026-12-31`",
+        ));
+    }
+    Ok(TimeSpan { end, ..from })
+}
+
+fn print(app: &App, args: &UsageReportArgs, rows: &[impl Listed], columns: &[&str]) -> Outcome<()> {
+    let format = match args.format {
+        UsageFormat::Table => Format::Table,
+        UsageFormat::Json => Format::Json,
+        UsageFormat::Csv => {
+            csv_output::print((!args.no_headers).then_some(columns))?;
+            let rows = rows.iter().map(Listed::json);
+            return csv_output::print(
+                rows.map(|row| columns.iter().map(move |key| cell(&row[key]))),
+            );
+        }
+    };
+    app.output(FormatArgs { format, no_headers: args.no_headers }).list(rows, None)
+}
+
+fn cell(value: &Value) -> String {
+    let number = value.as_f64().map(|number| number.to_string());
+    number.or_else(|| value.as_str().map(text_cell)).unwrap_or_default()
+}
+
+fn parse_grouping(text: &str) -> Result<UsageGrouping, &'static str> {
+    let label = text.strip_prefix("label:").unwrap_or_default().to_owned();
+    let view = match text {
+        "account" => UsageView::ByAccount,
+        "user" => UsageView::ByUser,
+        "job" => UsageView::ByJob,
+        "peer" => UsageView::ByPeer,
+        _ if !label.is_empty() => UsageView::ByLabel,
+        _ => return Err("write `account`, `user`, `job`, `peer` or `label:NAME`"),
+    };
+    Ok(UsageGrouping { view, label })
+}

@@ -1,0 +1,18 @@
+//! Usage records, budgets and statements. The tests are in `tests/usage`.
+
+use crate::promises::harness::cluster::World;
+
+#[test]
+fn reports_budgets_and_exports_follow_the_jobs() {
+    World::new().run_python("usage/test_reports.py");
+}
+
+#[test]
+fn both_sites_count_each_attempt_once_through_faults() {
+    World::new().run_python("usage/test_faults.py");
+}
+
+#[test]
+fn energy_and_time_come_from_counters_and_monotonic_clocks() {
+    World::new().run_python("usage/test_measurement.py");
+}

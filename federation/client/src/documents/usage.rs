@@ -1,0 +1,141 @@
+//! Sums of usage records, and budgets. Their figures have six decimals.
+
+use serde_json::Value;
+use specs::unit::Timestamp;
+use specs::usage::{Budget, MICROS_PER_HOUR, UsageTotals};
+use specs::wire::client::UsageRow;
+
+use super::{Item, Listed, to_json};
+
+const BILLION: u64 = 1_000_000_000;
+
+/// A row of a report by peer.
+pub struct PeerUsage(pub UsageRow);
+
+pub fn six_decimals(value: f64) -> f64 {
+    (value * 1e6).round() / 1e6
+}
+
+#[expect(clippy::cast_precision_loss, reason = "JSON numbers have 53 bits")]
+fn ratio(value: u64, unit: u64) -> f64 {
+    value as f64 / unit as f64
+}
+
+fn in_units(value: u64, unit: u64) -> f64 {
+    six_decimals(ratio(value, unit))
+}
+
+document! {
+    /// The sums of usage records.
+    pub struct UsageDocument(totals: &UsageTotals) {
+        gpu_hours: f64 = in_units(totals.gpu_micros, MICROS_PER_HOUR),
+        energy_kwh: f64 = in_units(totals.millijoules, MICROS_PER_HOUR),
+        /// The part of the energy for which no counter was read.
+        estimated_kwh: f64 = in_units(totals.estimated_millijoules, MICROS_PER_HOUR),
+        co2_kg: Option<f64> = totals.co2_micrograms.map(|it| in_units(it, BILLION)),
+        water_litres: Option<f64> = totals.water_nanolitres.map(|it| in_units(it, BILLION)),
+        cost_eur: Option<f64> = totals.nano_euros.map(|it| in_units(it, BILLION)),
+        /// In percent.
+        gpu_utilization: Option<f64> = (totals.sampled_micros > 0)
+            .then(|| six_decimals(100.0 * ratio(totals.busy_micros, totals.sampled_micros).min(1.0))),
+    }
+}
+
+document! {
+    /// The budget of an account and its subaccounts, at all sites.
+    pub struct BudgetDocument(budget: &Budget) {
+        /// GPU-hours; null for no limit.
+        hours: Option<f64> = budget.gpu_micros.map(|it| in_units(it, MICROS_PER_HOUR)),
+        used_hours: f64 = in_units(budget.used.gpu_micros, MICROS_PER_HOUR),
+        /// Null for no limit.
+        eur: Option<f64> = budget.nano_euros.map(|it| in_units(it, BILLION)),
+        used_eur: f64 = in_units(budget.used.nano_euros, BILLION),
+        /// `month` or `once`.
+        period: &'static str = if budget.since.is_none() { "month" } else { "once" },
+        /// The start of a budget that does not renew, in milliseconds since 1970.
+        since_ms: Option<u64> = budget.since.map(|at| at.0),
+    }
+}
+
+/// A figure for a table: two decimals, or all six below one.
+pub fn figure_text(value: Option<f64>) -> String {
+    match value {
+        None => "-".into(),
+        Some(value) if value < 1.0 => six_decimals(value).to_string(),
+        Some(value) => format!("{value:.2}"),
+    }
+}
+
+impl Listed for UsageRow {
+    const KIND: &'static str = "Usage";
+    const HEADERS: &'static [&'static str] =
+        &["NAME", "GPU-HOURS", "KWH", "ESTIMATED KWH", "CO2 KG", "WATER L", "EUR", "UTILIZATION"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let it = UsageDocument::from(&self.totals);
+        let figures = [
+            Some(it.gpu_hours),
+            Some(it.energy_kwh),
+            Some(it.estimated_kwh),
+            it.co2_kg,
+            it.water_litres,
+            it.cost_eur,
+        ];
+        let mut row = vec![Item::maybe(Some(&self.name).filter(|name| !name.is_empty()))];
+        row.extend(figures.map(|figure| Item::of(figure_text(figure))));
+        row.push(Item::maybe(it.gpu_utilization.map(|percent| format!("{percent:.0} %"))));
+        row
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn json(&self) -> Value {
+        let mut json = to_json(UsageDocument::from(&self.totals));
+        json["name"] = self.name().into();
+        json
+    }
+}
+
+impl PeerUsage {
+    fn direction(&self) -> &'static str {
+        if self.0.is_lent { "lent" } else { "borrowed" }
+    }
+}
+
+impl Listed for PeerUsage {
+    const KIND: &'static str = "Usage";
+    const HEADERS: &'static [&'static str] = &[
+        "PEER",
+        "DIRECTION",
+        "GPU-HOURS",
+        "KWH",
+        "ESTIMATED KWH",
+        "CO2 KG",
+        "WATER L",
+        "EUR",
+        "UTILIZATION",
+        "UNSIGNED",
+        "DISPUTED",
+    ];
+
+    fn row(&self, now: Timestamp) -> Vec<Item> {
+        let mut row = self.0.row(now);
+        row.insert(1, Item::of(self.direction()));
+        row.extend([self.0.unsigned, self.0.disputed].map(Item::of));
+        row
+    }
+
+    fn name(&self) -> String {
+        self.0.name()
+    }
+
+    fn json(&self) -> Value {
+        let mut json = self.0.json();
+        json["direction"] = self.direction().into();
+        json["unsigned"] = self.0.unsigned.into();
+        json["disputed"] = self.0.disputed.into();
+        json
+    }
+}

@@ -1,0 +1,13 @@
+//! Statements: the usage records that two sites have signed, as lines of JSON.
+//! `specs/manual/reference/usage-records.md` has the format.
+//!
+//! # Invariants
+//! * Every release writes the same bytes for a record, because the signatures cover them.
+
+mod signed_text;
+mod verify;
+mod write;
+
+pub use signed_text::{SignedBatch, fingerprint, month_text};
+pub use verify::{StatementTotals, VerifiedStatement, verify};
+pub use write::{WrittenStatement, write};

@@ -1,0 +1,141 @@
+//! Verifies a statement with the keys in its first line.
+
+use std::collections::BTreeSet;
+
+use fabric_quic::crypto::Crypto;
+use fabric_quic::trust::site_key::SiteKey;
+use serde::{Deserialize, Serialize};
+
+use super::signed_text::{FORMAT, FrameLine, KeyText, SignedBatch, digest};
+
+const RECORD_START: &str = r#"{"kind":"record","#;
+
+#[derive(Debug)]
+pub struct VerifiedStatement {
+    pub month: String,
+    pub keys: [SiteKey; 2],
+    /// What each of these sites has lent to the other.
+    pub lent: [StatementTotals; 2],
+    /// The digest of all lines but the last.
+    pub sha256: String,
+}
+
+/// The figures of a record, or their sums.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct StatementTotals {
+    #[serde(default)]
+    pub records: u64,
+    pub gpu_hours: f64,
+    pub energy_kwh: f64,
+    pub estimated_kwh: f64,
+    pub co2_kg: Option<f64>,
+    pub water_litres: Option<f64>,
+    pub cost_eur: Option<f64>,
+}
+
+struct StatementReader<'a> {
+    crypto: &'a Crypto,
+    statement: VerifiedStatement,
+    /// The numbers of the batches so far, for each host.
+    batches: [BTreeSet<u64>; 2],
+    /// The records since the last signatures.
+    unsigned: Vec<&'a str>,
+}
+
+/// # Errors
+/// The first defect, with its line.
+pub fn verify(crypto: &Crypto, text: &str) -> Result<VerifiedStatement, String> {
+    let lines: Vec<&str> = text.trim_end().lines().collect();
+    let statement =
+        read_header(lines.first().unwrap_or(&"")).map_err(|why| format!("line 1: {why}"))?;
+    let last = lines.len() - 1;
+    let Ok(FrameLine::End { records, sha256 }) = serde_json::from_str(lines[last]) else {
+        return Err(format!("line {}: the statement's last line is missing", last + 1));
+    };
+    let mut reader =
+        StatementReader { crypto, statement, batches: Default::default(), unsigned: Vec::new() };
+    for (number, line) in (2..).zip(&lines[1..last]) {
+        reader.read(line).map_err(|why| format!("line {number}: {why}"))?;
+    }
+    let StatementReader { statement, unsigned, .. } = reader;
+    if !unsigned.is_empty() {
+        return Err(format!("line {last}: the record has no signatures"));
+    }
+    let found: u64 = statement.lent.iter().map(|totals| totals.records).sum();
+    if found != records || digest(crypto, &(lines[..last].join("\n") + "\n")) != sha256 {
+        return Err(format!("line {}: lines before it were removed or changed", last + 1));
+    }
+    Ok(VerifiedStatement { sha256, ..statement })
+}
+
+fn read_header(line: &str) -> Result<VerifiedStatement, &'static str> {
+    let Ok(FrameLine::Statement { format: FORMAT, month, keys }) = serde_json::from_str(line)
+    else {
+        return Err("it is not the first line of a statement that this release can read");
+    };
+    let keys = keys.map(|KeyText { site, key }| {
+        Some(SiteKey { site: site.parse().ok()?, der: hex::decode(key).ok()? })
+    });
+    let [Some(one), Some(other)] = keys else { return Err("a key is malformed") };
+    Ok(VerifiedStatement {
+        month,
+        keys: [one, other],
+        lent: Default::default(),
+        sha256: String::new(),
+    })
+}
+
+impl<'a> StatementReader<'a> {
+    fn read(&mut self, line: &'a str) -> Result<(), &'static str> {
+        if line.starts_with(RECORD_START) {
+            self.unsigned.push(line);
+            return Ok(());
+        }
+        let Ok(FrameLine::Signatures(batch)) = serde_json::from_str(line) else {
+            return Err("it was changed or inserted");
+        };
+        self.read_batch(&batch)
+    }
+
+    fn read_batch(&mut self, batch: &SignedBatch) -> Result<(), &'static str> {
+        let VerifiedStatement { month, keys, lent, .. } = &mut self.statement;
+        if batch.month != *month || !batch.is_signed_by_both(self.crypto, keys) {
+            return Err("the signatures are not those of both sites for this month");
+        }
+        // The signed text joins the digests, so one element could hide several.
+        let is_well_formed = batch.digests.iter().all(|digest| !digest.contains(','));
+        let signed =
+            (0..).zip(&batch.digests).filter(|(position, _)| !batch.disputed.contains(position));
+        let found = self.unsigned.iter().map(|line| digest(self.crypto, line));
+        if !is_well_formed || !found.eq(signed.map(|(_, digest)| digest.as_str())) {
+            return Err("a record before these signatures was changed, added or removed");
+        }
+        let host = usize::from(batch.host == keys[1].site.as_str());
+        if batch.previous != 0 && !self.batches[host].contains(&batch.previous) {
+            return Err("an earlier batch of records is missing");
+        }
+        if !self.batches[host].insert(batch.batch) {
+            return Err("the batch is repeated");
+        }
+        for line in self.unsigned.drain(..) {
+            lent[host].add(&serde_json::from_str(line).map_err(|_| "a record is malformed")?);
+        }
+        Ok(())
+    }
+}
+
+impl StatementTotals {
+    fn add(&mut self, record: &Self) {
+        self.records += 1;
+        self.gpu_hours += record.gpu_hours;
+        self.energy_kwh += record.energy_kwh;
+        self.estimated_kwh += record.estimated_kwh;
+        for (sum, value) in [
+            (&mut self.co2_kg, record.co2_kg),
+            (&mut self.water_litres, record.water_litres),
+            (&mut self.cost_eur, record.cost_eur),
+        ] {
+            *sum = value.map(|value| sum.unwrap_or(0.0) + value).or(*sum);
+        }
+    }
+}

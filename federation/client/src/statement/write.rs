@@ -1,0 +1,54 @@
+//! Writes a statement in an order on which both sites agree.
+
+use fabric_quic::crypto::Crypto;
+use fabric_quic::trust::site_key::SiteKey;
+use specs::usage::{RecordStatus, TimeSpan, UsageEntry};
+
+use super::signed_text::{
+    FORMAT, FrameLine, KeyText, SignedBatch, digest, month_text, record_line,
+};
+
+pub struct WrittenStatement {
+    pub text: String,
+    /// The batches that other keys have signed: those of an earlier site of the peer's name.
+    pub foreign_batches: usize,
+}
+
+pub fn write(
+    crypto: &Crypto,
+    mut keys: [SiteKey; 2],
+    month: TimeSpan,
+    mut batches: Vec<UsageEntry>,
+) -> WrittenStatement {
+    keys.sort_by(|one, other| one.site.cmp(&other.site));
+    batches.sort_by_cached_key(|entry| {
+        let host = entry.records.first().map(|it| it.record.attempt.host.clone());
+        (host, entry.receipt.as_ref().map(|receipt| receipt.number))
+    });
+    let texts = keys
+        .each_ref()
+        .map(|key| KeyText { site: key.site.to_string(), key: hex::encode(&key.der) });
+    let mut text =
+        line_of(&FrameLine::Statement { format: FORMAT, month: month_text(month), keys: texts });
+    let mut records = 0;
+    let mut foreign_batches = 0;
+    for entry in batches {
+        let all = entry.records.iter().map(|it| &it.record);
+        let signed = entry.receipt.and_then(|receipt| SignedBatch::new(crypto, &receipt, all));
+        let Some(signed) = signed.filter(|it| it.is_signed_by_both(crypto, &keys)) else {
+            foreign_batches += 1;
+            continue;
+        };
+        for tagged in entry.records.iter().filter(|it| it.status == RecordStatus::Countersigned) {
+            text += &(record_line(&tagged.record) + "\n");
+            records += 1;
+        }
+        text += &line_of(&FrameLine::Signatures(signed));
+    }
+    text += &line_of(&FrameLine::End { records, sha256: digest(crypto, &text) });
+    WrittenStatement { text, foreign_batches }
+}
+
+fn line_of(line: &FrameLine) -> String {
+    serde_json::to_string(line).expect("a line has only strings and integers") + "\n"
+}

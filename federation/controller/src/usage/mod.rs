@@ -1,0 +1,4 @@
+//! Reads this controller's copy of the usage journal, and signs batches of records.
+
+pub(crate) mod reader;
+pub(crate) mod signatures;

@@ -1,0 +1,123 @@
+//! Reads the usage journal, one file for each page.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::{fs, io};
+
+use federation_raft::journal::segment::{self, Frames};
+use federation_raft::journal::store::Journal;
+use specs::unit::Millis;
+use specs::usage::{TimeSpan, UsageEntry};
+use specs::wire::client::UsageCursor;
+use tokio::sync::Mutex;
+
+/// A page ends when its entries have this size.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Reads one page at a time, so that reports take at most one processor.
+#[derive(Default)]
+pub(crate) struct UsageReader {
+    /// Summaries of the intact files that were read, by their first entry.
+    summaries: Arc<Mutex<BTreeMap<u64, FileSummary>>>,
+}
+
+#[derive(Clone, Copy)]
+struct FileSummary {
+    bytes: u64,
+    last: u64,
+    /// Covers the starts of all its records.
+    period: TimeSpan,
+}
+
+pub(crate) struct JournalPage {
+    /// The entries with a record in the period.
+    pub(crate) entries: Vec<UsageEntry>,
+    pub(crate) missing: u64,
+    cursor: UsageCursor,
+    /// Entries up to this number precede a restore, and need not be here.
+    dropped: u64,
+}
+
+impl UsageReader {
+    /// Reads a page, and passes it to `finish` on the same thread.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        journal: &Arc<Journal>,
+        cursor: UsageCursor,
+        period: TimeSpan,
+        finish: impl FnOnce(JournalPage) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let mut summaries = self.summaries.clone().lock_owned().await;
+        journal
+            .off_thread(move |journal| {
+                read_page(journal, &mut summaries, cursor, period).map(finish)
+            })
+            .await
+    }
+}
+
+fn read_page(
+    journal: &Journal,
+    summaries: &mut BTreeMap<u64, FileSummary>,
+    cursor: UsageCursor,
+    period: TimeSpan,
+) -> io::Result<JournalPage> {
+    journal.flush(0);
+    let dropped = journal.status().index.dropped;
+    let mut page = JournalPage { entries: Vec::new(), missing: 0, cursor, dropped };
+    let firsts = segment::list_from(journal.dir(), cursor.next)?;
+    for first in firsts.into_iter().take_while(|first| *first <= cursor.last) {
+        let bytes = fs::metadata(segment::path(journal.dir(), first))?.len();
+        if let Some(summary) = summaries.get(&first).filter(|it| it.bytes == bytes)
+            && summary.period.intersection(period).length() == Millis::ZERO
+        {
+            page.pass(first, summary.last);
+            continue;
+        }
+        let next = page.cursor.next;
+        let summary = page.add_file(&segment::read(journal.dir(), first)?, first, period);
+        summaries.extend(summary.map(|summary| (first, summary)));
+        if page.cursor.next > next {
+            return Ok(page);
+        }
+    }
+    page.pass(cursor.last + 1, cursor.last);
+    Ok(page)
+}
+
+impl JournalPage {
+    /// None after the last page.
+    pub(crate) fn next_cursor(&self) -> Option<UsageCursor> {
+        (self.cursor.next <= self.cursor.last).then_some(self.cursor)
+    }
+
+    /// Returns the file's summary, if it is intact and was read to its end.
+    fn add_file(&mut self, file: &[u8], first: u64, period: TimeSpan) -> Option<FileSummary> {
+        let mut covered = None;
+        let mut count = 0;
+        let mut last = 0;
+        let mut page_bytes = 0;
+        for frame in Frames::<UsageEntry>::of(file) {
+            last = frame.entry.number;
+            if last > self.cursor.last || page_bytes >= PAGE_BYTES {
+                return None;
+            }
+            count += 1;
+            let mut starts = frame.entry.records.iter().map(|it| it.record.period.start);
+            covered = starts.clone().map(TimeSpan::day_of).chain(covered).reduce(TimeSpan::hull);
+            if last >= self.cursor.next && starts.any(|start| period.contains(start)) {
+                page_bytes += frame.bytes.len();
+                self.entries.push(frame.entry);
+            }
+            self.pass(last, last);
+        }
+        let period = covered.filter(|_| first + count == last + 1)?;
+        Some(FileSummary { bytes: file.len() as u64, last, period })
+    }
+
+    /// Advances beyond entries that exist. Those that it skips before them are missing.
+    fn pass(&mut self, first: u64, last: u64) {
+        self.missing += first.saturating_sub(self.cursor.next.max(self.dropped + 1));
+        self.cursor.next = self.cursor.next.max(last + 1);
+    }
+}

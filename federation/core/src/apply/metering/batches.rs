@@ -1,0 +1,127 @@
+//! Exchanges batches of records. A host has one unanswered batch for each home.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use specs::id::SiteId;
+use specs::unit::Timestamp;
+use specs::usage::{
+    BATCH_RECORDS_MAX, BatchReceipt, BilledAttempt, RecordStatus, TaggedRecord, UsageDispute,
+};
+
+use super::journal;
+use crate::apply::effect::Effects;
+use crate::command::{AnswerBatch, Reply, SettleBatch};
+use crate::rules::metering::batches::{is_new, outbox_for};
+use crate::state::State;
+use crate::state::metering::{LoanKey, OutboxKey};
+
+/// The disputes with one peer that the state keeps. The journal has all.
+const DISPUTES_MAX: usize = 16;
+/// The months whose batches a later one can continue.
+const MONTHS_MAX: usize = 24;
+
+/// At the host: queues the record of a guest.
+pub(super) fn enqueue(state: &mut State, record: TaggedRecord) {
+    let home = record.record.attempt.home.clone();
+    // The revision jumps with a restore.
+    let number = state.revision.0.max(state.usage.last_queued + 1);
+    state.agreed.usage.0.last_queued = number;
+    let is_first = outbox_for(state, &home).next().is_none();
+    state.agreed.outbox.insert(OutboxKey { home: home.clone(), number }, record);
+    if is_first {
+        begin_batch(state, &home);
+    }
+}
+
+fn begin_batch(state: &mut State, home: &SiteId) {
+    let month = outbox_for(state, home).next().map(|(_, it)| it.record.month()).unwrap_or_default();
+    let oldest = outbox_for(state, home).take(BATCH_RECORDS_MAX);
+    let count = oldest.take_while(|(_, it)| month.contains(it.record.period.start)).count();
+    let mut settlement = state.agreed.settlements.take(home).unwrap_or_default();
+    settlement.batch_records = u32::try_from(count).unwrap_or(0);
+    state.agreed.settlements.insert(home.clone(), settlement);
+}
+
+/// At the host.
+pub(crate) fn settle(state: &mut State, fx: &mut Effects, command: &SettleBatch) -> Reply {
+    let SettleBatch { home, receipt, at } = command;
+    let count = state.settlements.get(home).map_or(0, |it| it.batch_records as usize);
+    let keys: Vec<_> = outbox_for(state, home).take(count).map(|(key, _)| key.clone()).collect();
+    if keys.first().is_none_or(|key| key.number != receipt.number) {
+        return Reply::NoOp("the batch is not the current one");
+    }
+    let records: Vec<_> = keys.iter().filter_map(|key| state.agreed.outbox.take(key)).collect();
+    if let Some(settlement) = state.agreed.settlements.get_mut(home) {
+        let months = &mut settlement.last_batches;
+        months.extend(records.first().map(|it| (it.record.month().start, receipt.number)));
+        if months.len() > MONTHS_MAX {
+            months.pop_first();
+        }
+    }
+    store(state, fx, home, records, receipt, *at);
+    begin_batch(state, home);
+    Reply::Done
+}
+
+/// At the home.
+pub(crate) fn answer(state: &mut State, fx: &mut Effects, command: &AnswerBatch) -> Reply {
+    let AnswerBatch { host, batch, at } = command;
+    let disputes = &batch.receipt.disputes;
+    let has_loans = (0..).zip(&batch.records).all(|(position, record)| {
+        disputes.contains_key(&position) || state.unbilled.contains(&LoanKey::of(&record.attempt))
+    });
+    if !is_new(state, host, batch) || !has_loans || !state.peers.contains(host) {
+        return Reply::NoOp("the batch is answered, or its loans were closed");
+    }
+    let mut records = Vec::new();
+    for (position, record) in (0..).zip(&batch.records) {
+        let key = LoanKey::of(&record.attempt);
+        let mut tags = None;
+        if let Some(loan) = state.agreed.unbilled.get_mut(&key).filter(|loan| loan.is_signed) {
+            loan.note_record(record, !disputes.contains_key(&position));
+            tags = Some(loan.tags.clone());
+            if record.is_last {
+                state.agreed.unbilled.remove(&key);
+            }
+        }
+        records.push(TaggedRecord {
+            record: record.clone(),
+            tags,
+            status: RecordStatus::Provisional,
+        });
+    }
+    let mut settlement = state.agreed.settlements.take(host).unwrap_or_default();
+    settlement.receipt = Some(batch.receipt.clone());
+    state.agreed.settlements.insert(host.clone(), settlement);
+    store(state, fx, host, records, &batch.receipt, *at);
+    Reply::Done
+}
+
+/// Appends an answered batch to the journal.
+fn store(
+    state: &mut State,
+    fx: &mut Effects,
+    peer: &SiteId,
+    mut records: Vec<TaggedRecord>,
+    receipt: &BatchReceipt,
+    at: Timestamp,
+) {
+    let mut disputes = Vec::new();
+    for (position, tagged) in (0..).zip(&mut records) {
+        let Some(reason) = receipt.disputes.get(&position) else {
+            tagged.status = RecordStatus::Countersigned;
+            continue;
+        };
+        tagged.status = RecordStatus::Disputed;
+        let BilledAttempt { home, host, job, epoch, .. } = &tagged.record.attempt;
+        let text =
+            format!("{home} disputes a record of {host} for {job}, attempt {epoch}: {reason:.256}");
+        disputes.push(UsageDispute { at, text });
+    }
+    if let Some(settlement) = state.agreed.settlements.get_mut(peer) {
+        settlement.disputes.extend(disputes);
+        settlement.disputes.drain(..settlement.disputes.len().saturating_sub(DISPUTES_MAX));
+    }
+    journal::append(state, fx, records, Some(receipt.clone()));
+}

@@ -1,0 +1,130 @@
+//! At the host: meters each lease with GPUs, and makes a record of each complete day.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use specs::id::{LeaseId, Revision};
+use specs::unit::{Millis, Timestamp};
+use specs::usage::{BilledAttempt, Consumption, RecordStatus, TaggedRecord, TimeSpan, UsageRecord};
+use specs::version::ClusterVersion;
+use specs::wire::peer::LoanBody;
+
+use super::{batches, journal};
+use crate::apply::effect::Effects;
+use crate::command::RecordParts;
+use crate::rules::metering::{attempts, tariffs};
+use crate::state::metering::{Meter, MeteredDay, MeteredPart};
+use crate::state::{Lease, State};
+
+/// The submitter of a guest that was admitted before the upgrade.
+const UNKNOWN_USER: &str = "unknown";
+
+/// Begins to meter a lease. A new guest comes with its `loan`.
+pub(crate) fn open(state: &mut State, id: LeaseId, loan: Option<&LoanBody>, at: Timestamp) {
+    if let Some(meter) = new_meter(state, id, loan, at) {
+        state.agreed.meters.insert(id, meter);
+    }
+}
+
+pub(super) fn new_meter(
+    state: &State,
+    id: LeaseId,
+    loan: Option<&LoanBody>,
+    at: Timestamp,
+) -> Option<Meter> {
+    let lease = state.leases.get(&id).filter(|_| state.version >= ClusterVersion::USAGE)?;
+    let host = state.own()?;
+    let billing = loan.and_then(|loan| loan.billing);
+    let class = match loan.filter(|_| billing.is_some()) {
+        Some(loan) => &loan.slots.first()?.class,
+        None => {
+            let part = lease.parts.first()?;
+            let mut gpus = state.nodes.get(&part.node)?.gpus.iter();
+            &gpus.find(|gpu| part.gpus.contains(&gpu.info.index))?.info.class
+        }
+    };
+    let tags = match state.jobs.get(&lease.job).filter(|_| lease.home == *host) {
+        Some(job) => attempts::tags(&lease.spec, &job.submitter, job.order),
+        None => {
+            attempts::tags(&lease.spec, loan.map_or(UNKNOWN_USER, |it| &it.submitter), Revision(0))
+        }
+    };
+    let attempt = BilledAttempt {
+        home: lease.home.clone(),
+        host: host.clone(),
+        job: lease.job,
+        epoch: lease.epoch,
+        class: class.clone(),
+        gpu_milli: attempts::gpu_milli(&lease.spec),
+        price: billing.map_or_else(|| tariffs::price(state, host, class), |it| it.price),
+    };
+    Some(Meter {
+        attempt,
+        tags,
+        opened_at: at,
+        is_inherited: false,
+        is_signed: billing.is_some(),
+        parts: vec![MeteredPart::default(); lease.parts.len()],
+        days: Vec::new(),
+    })
+}
+
+/// Counts a node's readings. Those of a part that has ended or was given up change nothing.
+pub(crate) fn count(state: &mut State, fx: &mut Effects, command: &RecordParts) {
+    for reading in &command.readings {
+        let Some(lease) = state.agreed.leases.get(&reading.lease) else { continue };
+        let rank =
+            lease.parts.iter().position(|it| it.node == command.node && it.outcome.is_none());
+        let Some(rank) = rank else { continue };
+        let Some(meter) = state.agreed.meters.get_mut(&reading.lease) else { continue };
+        meter.count(rank, reading, command.at);
+        let complete = complete_days(meter, lease);
+        if complete == 0 {
+            continue;
+        }
+        let days = meter.days.drain(..complete).collect();
+        let closed = Meter { days, ..meter.clone() };
+        emit(state, fx, &closed, false);
+    }
+}
+
+/// The number of leading days to which no node can add. The newest day is never among them, so an
+/// attempt's end always has a record.
+fn complete_days(meter: &Meter, lease: &Lease) -> usize {
+    let Some((_, earlier @ [_, ..])) = meter.days.split_last() else { return 0 };
+    let running = meter.parts.iter().zip(&lease.parts).filter(|(_, part)| part.outcome.is_none());
+    let counted_until = running.map(|(part, _)| part.counted_until()).min().flatten();
+    earlier.partition_point(|day| Some(TimeSpan::day_of(day.period.start).end) <= counted_until)
+}
+
+/// Makes the remaining records of a lease that has ended. One that never started has none.
+pub(crate) fn close(state: &mut State, fx: &mut Effects, lease: &Lease) {
+    let Some(mut meter) = state.agreed.meters.take(&lease.id) else { return };
+    if lease.started_at().is_none() {
+        return;
+    }
+    if meter.days.is_empty() {
+        let period = TimeSpan::starting(meter.opened_at, Millis(1));
+        meter.days.push(MeteredDay { period, consumption: Consumption::default() });
+    }
+    emit(state, fx, &meter, true);
+}
+
+pub(super) fn emit(state: &mut State, fx: &mut Effects, meter: &Meter, has_ended: bool) {
+    for (count, day) in (1..).zip(&meter.days) {
+        let record = UsageRecord {
+            is_last: has_ended && count == meter.days.len(),
+            ..tariffs::record_of(state, &meter.attempt, *day, meter.efficiency())
+        };
+        let record = TaggedRecord {
+            record,
+            tags: Some(meter.tags.clone()),
+            status: RecordStatus::Provisional,
+        };
+        if meter.is_signed {
+            batches::enqueue(state, record);
+        } else {
+            journal::append_unsigned(state, fx, record);
+        }
+    }
+}

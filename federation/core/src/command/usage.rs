@@ -1,0 +1,50 @@
+//! The commands for usage records and budgets. All since `ClusterVersion::USAGE`.
+
+use alloc::vec::Vec;
+
+use specs::id::{AccountId, SiteId};
+use specs::signals::SiteCosts;
+use specs::unit::Timestamp;
+use specs::usage::{BatchReceipt, BudgetChange, UsageBatch};
+
+specs::message! {
+    /// Begins to meter the attempts from before the upgrade, and closes the loans whose records are
+    /// overdue.
+    pub struct ReviewMeters {
+        1 => at: Timestamp,
+    }
+
+    /// At the home: a host has changed what it charges.
+    pub struct RecordTariff {
+        1 => host: SiteId,
+        2 => costs: SiteCosts,
+        /// None if the host sends no records.
+        3 => gpu_watts: Option<u32>,
+        4 => at: Timestamp,
+    }
+
+    /// At the home: stores a batch with its disputes. The shell adds the home's signature.
+    pub struct AnswerBatch {
+        1 => host: SiteId,
+        2 => batch: UsageBatch,
+        3 => at: Timestamp,
+    }
+
+    /// At the host: stores the current batch with the home's answer.
+    pub struct SettleBatch {
+        1 => home: SiteId,
+        2 => receipt: BatchReceipt,
+        3 => at: Timestamp,
+    }
+
+    pub struct SetBudget {
+        1 => account: AccountId,
+        2 => change: BudgetChange,
+        3 => at: Timestamp,
+    }
+
+    /// Replaces the accounts whose jobs may not start.
+    pub struct SetSpentBudgets {
+        1 => accounts: Vec<AccountId>,
+    }
+}

@@ -1,0 +1,6 @@
+//! What the leader knows of usage besides the replicated state.
+
+pub(super) mod exchange;
+pub(super) mod provisional;
+pub(super) mod readings;
+pub(super) mod review;

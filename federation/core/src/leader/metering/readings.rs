@@ -1,0 +1,166 @@
+//! The latest readings of nodes. They arrive every second, and few of them enter the log.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use specs::id::{LeaseId, NodeId};
+use specs::unit::{Instant, Millis, Timestamp};
+use specs::usage::{MeterReading, TimeSpan};
+use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, NodeReport};
+
+use crate::command::{Command, RecordParts};
+use crate::leader::clock::LeaderClock;
+use crate::state::State;
+use crate::state::metering::{Meter, MeteredPart};
+
+/// Readings are committed this often. A leader that fails together with a node loses the rest.
+const COMMIT_INTERVAL: Millis = Millis(60_000);
+/// A site with more meters than this commits proportionally less often.
+const METERS_PER_INTERVAL: usize = 10_000;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LatestReadings(BTreeMap<NodeId, NodeReadings>);
+
+#[derive(Debug, Clone)]
+struct NodeReadings {
+    heard_at: Instant,
+    readings: Vec<MeterReading>,
+}
+
+impl LatestReadings {
+    /// Returns the readings to commit together with `updates`, the starts and ends of the report.
+    pub(crate) fn handle_report(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        report: &NodeReport,
+        updates: &[AttemptReport],
+    ) -> Vec<MeterReading> {
+        let earlier = self.0.remove(&report.node).map(|it| it.readings).unwrap_or_default();
+        let is_restart =
+            state.nodes.get(&report.node).is_some_and(|it| it.incarnation < report.incarnation);
+        let mut readings = Vec::new();
+        let mut due = Vec::new();
+        let mut is_due = is_restart;
+        for lease in state.leases_of(&report.node) {
+            let Some(meter) = state.meters.get(&lease.id) else { continue };
+            let rank = lease.parts.iter().position(|part| part.node == report.node);
+            let Some(part) = rank.and_then(|rank| meter.parts.get(rank)) else { continue };
+            let known = earlier.iter().find(|it| it.lease == lease.id).copied();
+            let reported = reading_of(report, lease.id, meter, clock.at);
+            let has_update = updates.iter().any(|it| it.lease == lease.id);
+            // A delayed report is behind. But the end may precede the last running reading.
+            let newer =
+                reported.filter(|new| has_update || known.is_none_or(|it| it.ran <= new.ran));
+            let Some(latest) = newer.or(known) else { continue };
+            // A restarted agent has begun its counters anew.
+            due.extend(known.filter(|it| it.counted_from != latest.counted_from));
+            if has_update {
+                due.push(latest);
+            } else {
+                is_due |= needs_commit(state, part, &latest);
+            }
+            readings.push(latest);
+        }
+        // All readings of the node share one command.
+        if is_due {
+            due.extend(&readings);
+        }
+        if !readings.is_empty() {
+            self.0.insert(report.node.clone(), NodeReadings { heard_at: clock.now, readings });
+        }
+        due
+    }
+
+    /// Commits what a node had reported when it fell silent, before its attempts are given up.
+    pub(crate) fn flush(&mut self, state: &State, node: &NodeId, at: Timestamp) -> Option<Command> {
+        let mut readings = self.0.get(node)?.readings.clone();
+        readings.retain(|reading| {
+            committed(state, node, reading.lease).is_some_and(|ran| ran < reading.ran)
+        });
+        if readings.is_empty() {
+            self.forget(node);
+            return None;
+        }
+        let incarnation = state.nodes.get(node)?.incarnation;
+        Some(Command::RecordParts(RecordParts {
+            node: node.clone(),
+            incarnation,
+            attempts: Vec::new(),
+            at,
+            readings,
+        }))
+    }
+
+    pub(crate) fn forget(&mut self, node: &NodeId) {
+        self.0.remove(node);
+    }
+
+    /// The meter as it probably is now. A suspected node counts until it was last heard.
+    pub(crate) fn current(
+        &self,
+        clock: LeaderClock,
+        state: &State,
+        id: LeaseId,
+        meter: &Meter,
+    ) -> Meter {
+        let mut meter = meter.clone();
+        let parts = state.leases.get(&id).into_iter().flat_map(|lease| &lease.parts);
+        for (rank, part) in parts.enumerate().filter(|(_, part)| part.outcome.is_none()) {
+            let counted_until = meter.parts.get(rank).and_then(MeteredPart::counted_until);
+            let mut unheard = clock.at.since(counted_until.unwrap_or(clock.at));
+            if let Some(node) = self.0.get(&part.node)
+                && let Some(reading) = node.readings.iter().find(|it| it.lease == id)
+            {
+                meter.count(rank, reading, clock.at);
+                unheard = clock.now.since(node.heard_at);
+            }
+            if state.nodes.get(&part.node).is_some_and(|node| node.suspicion.is_none()) {
+                meter.extrapolate(rank, unheard.min(commit_interval(state).times(2)));
+            }
+        }
+        meter
+    }
+}
+
+/// The committed run time of the node's part of a lease, unless that part has ended.
+fn committed(state: &State, node: &NodeId, lease: LeaseId) -> Option<Millis> {
+    let mut parts = state.leases.get(&lease)?.parts.iter();
+    let rank = parts.position(|part| part.node == *node && part.outcome.is_none())?;
+    Some(state.meters.get(&lease)?.parts.get(rank)?.reading.ran)
+}
+
+fn commit_interval(state: &State) -> Millis {
+    COMMIT_INTERVAL.times(state.meters.len().div_ceil(METERS_PER_INTERVAL) as u64)
+}
+
+/// True for a part's first reading, its first of a day, and periodically.
+fn needs_commit(state: &State, part: &MeteredPart, reading: &MeterReading) -> bool {
+    let Some(until) = part.counted_until() else { return true };
+    let added = reading.ran.minus(part.reading.ran);
+    added >= commit_interval(state) || until.after(added) > TimeSpan::day_of(until).end
+}
+
+/// An agent or a supervisor of an earlier release has only timestamps.
+fn reading_of(
+    report: &NodeReport,
+    lease: LeaseId,
+    meter: &Meter,
+    at: Timestamp,
+) -> Option<MeterReading> {
+    if let Some(reading) = report.readings.iter().find(|it| it.lease == lease) {
+        return Some(*reading);
+    }
+    let attempt = report.attempts.iter().find(|it| it.lease == lease)?;
+    // The end of a lost attempt is the time at which its agent came back.
+    let is_lost = attempt.outcome.as_ref().is_some_and(|it| it.ending == Ending::Lost);
+    if is_lost || attempt.started_at == Timestamp(0) {
+        return None;
+    }
+    let ended_at = if attempt.phase == AttemptPhase::Ended { attempt.ended_at } else { at };
+    let mut ran = ended_at.since(attempt.started_at);
+    if !meter.is_inherited {
+        ran = ran.min(at.since(meter.opened_at));
+    }
+    Some(MeterReading { lease, ran, ..MeterReading::default() })
+}

@@ -1,0 +1,95 @@
+//! Distributes an attempt's consumption over UTC days.
+
+use specs::site::surely_over;
+use specs::unit::{Millis, Timestamp};
+use specs::usage::{Consumption, DAY, Efficiency, MeterReading, TimeSpan};
+
+use crate::state::metering::{Meter, MeteredDay, UnbilledLoan};
+
+impl Meter {
+    /// Counts what a reading adds to the earlier ones of its node. `at` is the time of its arrival.
+    pub(crate) fn count(&mut self, rank: usize, reading: &MeterReading, at: Timestamp) {
+        let gpu_milli = self.gpu_milli_per_node();
+        let Some(part) = self.parts.get_mut(rank) else { return };
+        let earliest = if self.is_inherited { Timestamp(0) } else { self.opened_at };
+        let started_at = at.before(reading.ran.plus(reading.age)).max(earliest);
+        let started_at = *part.started_at.get_or_insert(started_at);
+        // A faulty agent must not fill the calendar. The day allows for a step of a leader's clock.
+        let ran = reading.ran.min(surely_over(at.since(started_at)).plus(DAY));
+        let before = part.reading;
+        if ran <= before.ran {
+            part.reading.efficiency = reading.efficiency.followed_by(before.efficiency);
+            return;
+        }
+        let is_continued = reading.counted_from == before.counted_from;
+        let counted = if is_continued { before.consumption } else { Consumption::default() };
+        let added = Consumption {
+            gpu_micros: ran.minus(before.ran).0.saturating_mul(gpu_milli),
+            ..reading.consumption.combine(counted, u64::saturating_sub)
+        };
+        part.reading = MeterReading {
+            ran,
+            consumption: reading.consumption.combine(counted, u64::max),
+            efficiency: before.efficiency.followed_by(reading.efficiency),
+            ..*reading
+        };
+        self.add(
+            TimeSpan { start: started_at.after(before.ran), end: started_at.after(ran) },
+            added,
+        );
+    }
+
+    /// Assumes that a node has continued for `span` at its mean power. For provisional records.
+    pub(crate) fn extrapolate(&mut self, rank: usize, span: Millis) {
+        let Some(part) = self.parts.get(rank) else { return };
+        let Some(start) = part.counted_until() else { return };
+        let MeterReading { ran, counted_from, consumption, .. } = part.reading;
+        let added = Consumption {
+            gpu_micros: span.0.saturating_mul(self.gpu_milli_per_node()),
+            ..consumption.scaled(span.0, ran.minus(counted_from).0)
+        };
+        self.add(TimeSpan::starting(start, span), added);
+    }
+
+    pub(crate) fn efficiency(&self) -> Efficiency {
+        self.parts
+            .iter()
+            .map(|part| part.reading.efficiency)
+            .fold(Efficiency::default(), Efficiency::plus)
+    }
+
+    fn gpu_milli_per_node(&self) -> u64 {
+        self.attempt.gpu_milli / self.parts.len().max(1) as u64
+    }
+
+    fn add(&mut self, whole: TimeSpan, added: Consumption) {
+        for period in (TimeSpan { start: whole.start.max(self.opened_at), ..whole }).days() {
+            let consumption = added.scaled(period.length().0, whole.length().0);
+            let day = TimeSpan::day_of(period.start);
+            let index = self.days.partition_point(|it| it.period.start < day.start);
+            if let Some(known) = self.days.get_mut(index).filter(|it| day.contains(it.period.start))
+            {
+                known.period = known.period.hull(period);
+                known.consumption = known.consumption.plus(consumption);
+            } else {
+                self.days.reserve_exact(1);
+                self.days.insert(index, MeteredDay { period, consumption });
+            }
+        }
+    }
+}
+
+impl UnbilledLoan {
+    /// The home's estimate of the days without a record, at the power and utilization of `sample`.
+    pub(crate) fn estimate(
+        &self,
+        at: Timestamp,
+        sample: Consumption,
+    ) -> impl Iterator<Item = MeteredDay> {
+        let unbilled = TimeSpan { start: self.billed_until, end: self.ended_at.unwrap_or(at) };
+        self.ran.intersection(unbilled).days().map(move |period| MeteredDay {
+            period,
+            consumption: sample.over(period.length().0.saturating_mul(self.attempt.gpu_milli)),
+        })
+    }
+}

@@ -1,0 +1,7 @@
+//! How readings become records, what they cost, and which of them a home signs.
+
+pub(crate) mod attempts;
+pub(crate) mod batches;
+pub(crate) mod budgets;
+pub(crate) mod meter;
+pub(crate) mod tariffs;

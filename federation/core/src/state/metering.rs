@@ -1,0 +1,140 @@
+//! The usage that has no final record yet. All of it is absent below `ClusterVersion::USAGE`.
+
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::id::{Epoch, JobId, Revision, SiteId};
+use specs::signals::Price;
+use specs::unit::Timestamp;
+use specs::usage::{
+    BatchReceipt, BilledAttempt, Consumption, EnergyRates, MeterReading, Spending, TimeSpan,
+    UsageDispute, UsageTags,
+};
+
+use super::access::ChainHash;
+
+specs::message! {
+    #[derive(Copy, Default)]
+    pub struct UsageHead {
+        /// The number and the hash of the newest entry of the usage journal.
+        1 => entries: u64,
+        2 => hash: Option<ChainHash>,
+        /// The number of the newest record that has entered the outbox.
+        3 => last_queued: u64,
+        /// Attempts from before the upgrade run without a meter.
+        4 => has_unmetered: bool,
+    }
+
+    /// The usage of a lease with GPUs.
+    pub struct Meter {
+        1 => attempt: BilledAttempt,
+        2 => tags: Arc<UsageTags>,
+        /// No earlier time counts.
+        3 => opened_at: Timestamp,
+        /// The attempt was placed before the upgrade.
+        4 => is_inherited: bool,
+        /// Its home expects signed records.
+        5 => is_signed: bool,
+        /// In the order of the lease's parts.
+        6 => parts: Vec<MeteredPart>,
+        /// The days without a record, ascending.
+        7 => days: Vec<MeteredDay>,
+    }
+
+    #[derive(Copy, Default)]
+    pub struct MeteredPart {
+        /// By the leader's clock at the first reading. Run time is laid on the calendar from here,
+        /// so no later step of a clock changes it.
+        1 => started_at: Option<Timestamp>,
+        /// The totals that are counted.
+        2 => reading: MeterReading,
+    }
+
+    #[derive(Copy)]
+    pub struct MeteredDay {
+        1 => period: TimeSpan,
+        2 => consumption: Consumption,
+    }
+
+    #[derive(PartialOrd, Ord)]
+    pub struct LoanKey {
+        1 => host: SiteId,
+        2 => job: JobId,
+        3 => epoch: Epoch,
+    }
+
+    /// A loan whose last record the home lacks. It may outlive its job. Its times are by the clocks
+    /// of the home's leaders.
+    pub struct UnbilledLoan {
+        1 => attempt: BilledAttempt,
+        2 => tags: Arc<UsageTags>,
+        3 => is_signed: bool,
+        4 => placed_in: Revision,
+        5 => placed_at: Timestamp,
+        /// When the home learned of its end, or gave it up.
+        6 => ended_at: Option<Timestamp>,
+        /// When it ran, as far as the home knows. The end is open while it runs.
+        7 => ran: TimeSpan,
+        /// The end of the last day with a record.
+        8 => billed_until: Timestamp,
+        9 => billed_gpu_micros: u64,
+    }
+
+    #[derive(PartialOrd, Ord)]
+    pub struct OutboxKey {
+        1 => home: SiteId,
+        2 => number: u64,
+    }
+
+    /// The exchange of batches with one peer.
+    #[derive(Default)]
+    pub struct Settlement {
+        /// As a host: how many of the oldest records in the outbox are the current batch.
+        /// Invariant: it changes only with the home's answer, unless it is zero.
+        1 => batch_records: u32,
+        /// As a host: the last answered batch of each recent month, by the month's start.
+        2 => last_batches: BTreeMap<Timestamp, u64>,
+        /// As a home: the answer to the last batch.
+        3 => receipt: Option<BatchReceipt>,
+        4 => disputes: Vec<UsageDispute>,
+    }
+
+    /// What a site charges.
+    pub struct Tariff {
+        /// Without their dates.
+        1 => prices: Vec<Price>,
+        /// None for a host that sends no records.
+        2 => gpu_watts: Option<u32>,
+        /// Ascending. The first also applies to all earlier times.
+        3 => history: Vec<TariffStep>,
+    }
+
+    #[derive(Copy)]
+    pub struct TariffStep {
+        1 => since: Timestamp,
+        2 => rates: EnergyRates,
+        /// In millionths.
+        3 => pue: u64,
+    }
+
+    /// The final records of an account and its subaccounts.
+    #[derive(Default)]
+    pub struct MonthlySpending {
+        /// By the month's start.
+        1 => months: BTreeMap<Timestamp, Spending>,
+    }
+}
+
+impl MeteredPart {
+    /// The time up to which it is counted.
+    pub(crate) fn counted_until(&self) -> Option<Timestamp> {
+        Some(self.started_at?.after(self.reading.ran))
+    }
+}
+
+impl LoanKey {
+    pub(crate) fn of(attempt: &BilledAttempt) -> Self {
+        Self { host: attempt.host.clone(), job: attempt.job, epoch: attempt.epoch }
+    }
+}

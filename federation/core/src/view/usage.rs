@@ -1,0 +1,160 @@
+//! Selects and groups the usage records that a user may see.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use specs::id::{AccountId, JobId, UserId};
+use specs::usage::{BilledAttempt, RecordStatus, TaggedRecord, UsageTags};
+use specs::wire::client::{UsageQuery, UsageRow, UsageView};
+
+use crate::leader::Leader;
+use crate::rules::access::Principal;
+use crate::rules::metering::budgets::is_purged_since;
+use crate::state::State;
+
+/// A submission gets a warning from this share of a budget.
+const WARNING_PERCENT: u64 = 90;
+
+/// A query of one user.
+pub struct UsageSelection {
+    pub state: State,
+    pub principal: Principal,
+    pub query: UsageQuery,
+    /// The jobs that the query names; none for all.
+    pub jobs: Option<BTreeSet<JobId>>,
+}
+
+impl UsageSelection {
+    #[must_use]
+    pub fn selects(&self, tagged: &TaggedRecord) -> bool {
+        let TaggedRecord { record, tags, status } = tagged;
+        self.query.period.contains(record.period.start)
+            && (*status != RecordStatus::Disputed || self.query.view == UsageView::ByPeer)
+            && self.selects_attempt(&record.attempt, tags.as_deref())
+    }
+
+    #[must_use]
+    pub fn selects_attempt(&self, attempt: &BilledAttempt, tags: Option<&UsageTags>) -> bool {
+        let Self { state, principal, query, jobs } = self;
+        let is_guest = !state.is_own(&attempt.home);
+        if query.view != UsageView::ByPeer && is_guest != (query.view == UsageView::LentRecords) {
+            return false;
+        }
+        if query.view == UsageView::ByPeer && attempt.home == attempt.host {
+            return false;
+        }
+        // The account and the user of a guest are names at another site.
+        let Some(tags) = tags.filter(|_| !is_guest) else {
+            let is_filtered = query.account.is_some() || query.user.is_some() || jobs.is_some();
+            return principal.sees_all_accounts && !is_filtered;
+        };
+        principal.sees_account(&tags.account)
+            && (principal.sees_all_accounts || !is_purged_since(state, &tags.account, tags))
+            && query.account.as_ref().is_none_or(|account| tags.account.is_within(account))
+            && query.user.as_ref().is_none_or(|user| tags.user == *user)
+            && jobs.as_ref().is_none_or(|jobs| jobs.contains(&attempt.job))
+    }
+
+    /// The sums of selected records.
+    #[must_use]
+    pub fn rows(&self, records: &[TaggedRecord]) -> Vec<UsageRow> {
+        let mut rows = BTreeMap::new();
+        for row in records.iter().map(|record| self.row_of(record)) {
+            rows.entry((row.name.clone(), row.is_lent))
+                .and_modify(|sum: &mut UsageRow| sum.add(&row))
+                .or_insert(row);
+        }
+        rows.into_values().collect()
+    }
+
+    /// The account or the user of the query, if it does not exist or is hidden.
+    #[must_use]
+    pub fn unknown(&self) -> Option<String> {
+        if let Some(account) = self.query.account.as_ref().filter(|it| !self.knows_account(it)) {
+            return Some(format!("account {account}"));
+        }
+        self.query
+            .user
+            .as_ref()
+            .filter(|it| !self.knows_user(it))
+            .map(|user| format!("user {user}"))
+    }
+
+    fn knows_account(&self, account: &AccountId) -> bool {
+        let Self { state, principal, .. } = self;
+        let mut known =
+            state.quotas.keys().chain(state.identities.keys()).chain(state.spending.keys());
+        known.any(|it| it.is_within(account) && principal.sees_account(it))
+            || (principal.has_own_account && principal.user.as_str() == account.as_str())
+    }
+
+    fn knows_user(&self, name: &str) -> bool {
+        let Self { state, principal, .. } = self;
+        let user = name.parse().ok().and_then(|name: UserId| state.users.get(&name));
+        user.is_some_and(|user| {
+            principal.sees_all_accounts
+                || user.rights.accounts.iter().any(|it| principal.sees_account(it))
+        })
+    }
+
+    fn row_of(&self, tagged: &TaggedRecord) -> UsageRow {
+        let TaggedRecord { record, status, .. } = tagged;
+        let is_lent = !self.state.is_own(&record.attempt.home);
+        let row = UsageRow {
+            name: self.group_of(tagged).unwrap_or_default(),
+            is_lent,
+            ..UsageRow::default()
+        };
+        if *status == RecordStatus::Disputed {
+            return UsageRow { disputed: 1, ..row };
+        }
+        UsageRow {
+            totals: record.totals(),
+            unsigned: u64::from(*status != RecordStatus::Countersigned),
+            efficiency: record.efficiency,
+            until: record.period.end,
+            ..row
+        }
+    }
+
+    fn group_of(&self, tagged: &TaggedRecord) -> Option<String> {
+        let BilledAttempt { home, host, job, .. } = &tagged.record.attempt;
+        let tags = tagged.tags.as_deref();
+        match self.query.view {
+            UsageView::ByAccount => tags.map(|tags| self.account_name(tags)),
+            UsageView::ByUser => Some(tags?.user.clone()),
+            UsageView::ByLabel => tags?.labels.get(&self.query.label).cloned(),
+            UsageView::ByPeer => {
+                Some(if self.state.is_own(home) { host } else { home }.to_string())
+            }
+            UsageView::ByJob | UsageView::OwnRecords | UsageView::LentRecords => {
+                Some(job.to_string())
+            }
+        }
+    }
+
+    /// Keeps a purged account apart from a later one of the same name.
+    fn account_name(&self, tags: &UsageTags) -> String {
+        let account = &tags.account;
+        let is_replaced = is_purged_since(&self.state, account, tags)
+            && account.line().any(|it| self.state.identities.contains(&it));
+        if is_replaced { format!("{account} (purged)") } else { account.to_string() }
+    }
+}
+
+/// A warning if a budget of the account or of an ancestor is nearly spent; otherwise empty.
+#[must_use]
+pub fn budget_remark(state: &State, leader: &Leader, account: &AccountId) -> String {
+    let budgets = account.line().filter_map(|it| Some((leader.budget(state, &it)?, it)));
+    let Some((budget, owner)) = budgets.max_by_key(|(budget, _)| budget.used_percent()) else {
+        return String::new();
+    };
+    let limits = budget.limits_text();
+    match budget.used_percent() {
+        ..WARNING_PERCENT => String::new(),
+        100.. => format!("{owner} has spent its budget of {limits}, so the job stays queued"),
+        percent => format!("{owner} has used {percent} % of its budget of {limits}"),
+    }
+}

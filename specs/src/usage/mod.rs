@@ -1,0 +1,15 @@
+//! What attempts consume: the readings of agents, the records of sites, and the budgets of
+//! accounts. All figures are whole numbers, so that every controller and both sites compute the
+//! same ones. See `specs/decisions/0072-usage-records.md`.
+
+mod batch;
+mod budget;
+mod calendar;
+mod reading;
+mod record;
+
+pub use batch::*;
+pub use budget::*;
+pub use calendar::*;
+pub use reading::*;
+pub use record::*;

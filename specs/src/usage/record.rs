@@ -1,0 +1,150 @@
+//! Usage records, and their sums.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::sync::Arc;
+
+use super::calendar::TimeSpan;
+use super::reading::{Efficiency, scale};
+use crate::id::{AccountId, Epoch, GpuClass, JobId, Revision, SiteId};
+use crate::unit::MicroEuro;
+
+/// Microseconds in an hour, and millijoules in a kilowatt-hour.
+pub const MICROS_PER_HOUR: u64 = 3_600_000_000;
+
+crate::message! {
+    /// An attempt, with the terms on which it was placed.
+    pub struct BilledAttempt {
+        1 => home: SiteId,
+        2 => host: SiteId,
+        3 => job: JobId,
+        4 => epoch: Epoch,
+        5 => class: GpuClass,
+        /// Thousandths of a GPU, on all its nodes.
+        6 => gpu_milli: u64,
+        /// The price of a GPU-hour.
+        7 => price: Option<MicroEuro>,
+    }
+
+    /// A host's figures for a kilowatt-hour, each in millionths of its unit.
+    #[derive(Copy, Default)]
+    pub struct EnergyRates {
+        /// Euros.
+        1 => price: Option<u64>,
+        /// Kilograms.
+        2 => carbon: Option<u64>,
+        /// Litres.
+        3 => water: Option<u64>,
+    }
+
+    /// What an attempt has used within one UTC day.
+    pub struct UsageRecord {
+        1 => attempt: BilledAttempt,
+        2 => period: TimeSpan,
+        3 => gpu_micros: u64,
+        /// With PUE.
+        4 => millijoules: u64,
+        /// The part of `millijoules` for which no counter was read.
+        5 => estimated_millijoules: u64,
+        /// The time-weighted means over the period.
+        6 => rates: EnergyRates,
+        /// As in [`Consumption`](super::Consumption), like the next field.
+        7 => sampled_micros: u64,
+        8 => busy_micros: u64,
+        9 => efficiency: Efficiency,
+        /// The attempt has no later record.
+        10 => is_last: bool,
+    }
+
+    /// The attributes of a job by which reports group and hide its records.
+    pub struct UsageTags {
+        1 => account: AccountId,
+        2 => user: String,
+        3 => name: String,
+        4 => labels: BTreeMap<String, String>,
+        /// The revision of the job's admission; zero for a guest.
+        5 => admitted_in: Revision,
+    }
+
+    /// A record as one site keeps it.
+    pub struct TaggedRecord {
+        1 => record: UsageRecord,
+        /// None for a disputed record of an unknown attempt.
+        2 => tags: Option<Arc<UsageTags>>,
+        3 => status: RecordStatus,
+    }
+
+    /// The sum of records. A figure is absent if no record has it.
+    #[derive(Copy, Default)]
+    pub struct UsageTotals {
+        1 => gpu_micros: u64,
+        2 => millijoules: u64,
+        3 => estimated_millijoules: u64,
+        4 => sampled_micros: u64,
+        5 => busy_micros: u64,
+        6 => nano_euros: Option<u64>,
+        7 => co2_micrograms: Option<u64>,
+        8 => water_nanolitres: Option<u64>,
+    }
+}
+
+crate::enumeration! {
+    pub enum RecordStatus {
+        /// Its attempt still runs on that day, or the other site has yet to send or answer it.
+        1 => Provisional = "provisional",
+        /// Final without signatures, as for every attempt that ran at its home.
+        2 => Unsigned = "unsigned",
+        3 => Countersigned = "countersigned",
+        /// It counts in no sum.
+        4 => Disputed = "disputed",
+    }
+}
+
+impl UsageRecord {
+    #[must_use]
+    pub fn totals(&self) -> UsageTotals {
+        let for_gpus = billionths(self.gpu_micros, self.attempt.price.map(|price| price.0));
+        UsageTotals {
+            gpu_micros: self.gpu_micros,
+            millijoules: self.millijoules,
+            estimated_millijoules: self.estimated_millijoules,
+            sampled_micros: self.sampled_micros,
+            busy_micros: self.busy_micros,
+            nano_euros: sum(for_gpus, billionths(self.millijoules, self.rates.price)),
+            co2_micrograms: billionths(self.millijoules, self.rates.carbon),
+            water_nanolitres: billionths(self.millijoules, self.rates.water),
+        }
+    }
+
+    #[must_use]
+    pub fn month(&self) -> TimeSpan {
+        TimeSpan::month_of(self.period.start)
+    }
+}
+
+impl UsageTotals {
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            gpu_micros: self.gpu_micros.saturating_add(other.gpu_micros),
+            millijoules: self.millijoules.saturating_add(other.millijoules),
+            estimated_millijoules: self
+                .estimated_millijoules
+                .saturating_add(other.estimated_millijoules),
+            sampled_micros: self.sampled_micros.saturating_add(other.sampled_micros),
+            busy_micros: self.busy_micros.saturating_add(other.busy_micros),
+            nano_euros: sum(self.nano_euros, other.nano_euros),
+            co2_micrograms: sum(self.co2_micrograms, other.co2_micrograms),
+            water_nanolitres: sum(self.water_nanolitres, other.water_nanolitres),
+        }
+    }
+}
+
+/// Applies a rate in millionths per GPU-hour or kilowatt-hour to microseconds or millijoules.
+fn billionths(quantity: u64, rate: Option<u64>) -> Option<u64> {
+    Some(scale(quantity, rate?, MICROS_PER_HOUR / 1_000))
+}
+
+fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    one.into_iter().chain(other).reduce(u64::saturating_add)
+}

@@ -1,0 +1,103 @@
+//! Requests and views for usage reports, exports and statements.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::codec::Blob;
+use crate::id::{AccountId, SiteId};
+use crate::unit::Timestamp;
+use crate::usage::{Efficiency, TaggedRecord, TimeSpan, UsageEntry, UsageTotals};
+
+crate::message! {
+    /// The entries of the usage journal that remain to be read. The first page fixes `last` and has
+    /// the provisional records, so a record that becomes final meanwhile counts once.
+    #[derive(Copy)]
+    pub struct UsageCursor {
+        1 => next: u64,
+        2 => last: u64,
+    }
+
+    pub struct UsageQuery {
+        1 => period: TimeSpan,
+        2 => view: UsageView,
+        /// For [`UsageView::ByLabel`].
+        3 => label: String,
+        /// Includes its subaccounts.
+        4 => account: Option<AccountId>,
+        5 => user: Option<String>,
+        /// A job or an array, as for `job show`.
+        6 => job: Option<String>,
+        7 => cursor: Option<UsageCursor>,
+    }
+
+    /// The sum of a group's records. Several pages may have a row for one group.
+    #[derive(Default)]
+    pub struct UsageRow {
+        1 => name: String,
+        /// The records are those of guests.
+        2 => is_lent: bool,
+        3 => totals: UsageTotals,
+        4 => unsigned: u64,
+        5 => disputed: u64,
+        6 => efficiency: Efficiency,
+        /// The end of its latest record.
+        7 => until: Timestamp,
+    }
+
+    #[derive(Default)]
+    pub struct UsagePage {
+        1 => rows: Vec<UsageRow>,
+        2 => records: Vec<TaggedRecord>,
+        /// None after the last page.
+        3 => cursor: Option<UsageCursor>,
+        /// Entries of the journal that this controller lacks, of any period.
+        4 => missing: u64,
+        /// Provisional records that did not fit into the page.
+        5 => omitted: u64,
+        /// The account or user of the query that does not exist now. It may still have records.
+        6 => unknown: Option<String>,
+    }
+
+    pub struct StatementQuery {
+        1 => peer: SiteId,
+        2 => month: TimeSpan,
+        3 => cursor: Option<UsageCursor>,
+    }
+
+    pub struct StatementPage {
+        /// The certificates of both sites' authorities, DER.
+        1 => authorities: Vec<Blob>,
+        2 => batches: Vec<UsageEntry>,
+        /// As in [`UsagePage`], like the next field.
+        3 => cursor: Option<UsageCursor>,
+        4 => missing: u64,
+    }
+}
+
+crate::enumeration! {
+    /// The groups of a report, or the records of an export.
+    pub enum UsageView {
+        1 => ByAccount = "account",
+        2 => ByUser = "user",
+        3 => ByJob = "job",
+        4 => ByPeer = "peer",
+        5 => ByLabel = "label",
+        6 => OwnRecords = "own-records",
+        7 => LentRecords = "lent-records",
+    }
+}
+
+impl UsageRow {
+    /// Adds another row of the same group.
+    pub fn add(&mut self, other: &Self) {
+        self.totals = self.totals.plus(other.totals);
+        self.unsigned += other.unsigned;
+        self.disputed += other.disputed;
+        self.efficiency = if other.until >= self.until {
+            self.efficiency.followed_by(other.efficiency)
+        } else {
+            other.efficiency.followed_by(self.efficiency)
+        };
+        self.until = self.until.max(other.until);
+    }
+}

@@ -1,0 +1,170 @@
+//! Usage records and budgets.
+
+use specs::codec::Blob;
+use specs::id::{Epoch, JobId, LeaseId, Revision};
+use specs::unit::{MicroEuro, Millis, Timestamp};
+use specs::usage::*;
+use specs::wire::client::{
+    StatementPage, StatementQuery, UsageCursor, UsagePage, UsageQuery, UsageRow, UsageView,
+};
+
+use super::{Sample, sample};
+
+const PERIOD: TimeSpan = TimeSpan { start: Timestamp(1), end: Timestamp(2) };
+const CONSUMPTION: Consumption = Consumption {
+    gpu_micros: 5,
+    metered_micros: 4,
+    millijoules: 3,
+    sampled_micros: 2,
+    busy_micros: 1,
+};
+const EFFICIENCY: Efficiency =
+    Efficiency { idle_gpus: Some(1), gpu_memory_peak_mib: Some(2), memory_peak_mib: Some(3) };
+const GUEST: GuestUsage =
+    GuestUsage { job: JobId(7), epoch: Epoch(2), consumption: CONSUMPTION, efficiency: EFFICIENCY };
+const CURSOR: UsageCursor = UsageCursor { next: 1, last: 2 };
+pub(crate) const READING: MeterReading = MeterReading {
+    lease: LeaseId(1),
+    ran: Millis(4),
+    age: Millis(3),
+    counted_from: Millis(2),
+    consumption: CONSUMPTION,
+    efficiency: EFFICIENCY,
+};
+pub(crate) const BILLING: LoanBilling = LoanBilling { price: Some(MicroEuro(2)) };
+pub(crate) const CHANGE: BudgetChange =
+    BudgetChange { gpu_micros: Some(1), nano_euros: Some(2), is_monthly: Some(true) };
+pub(crate) const BUDGET: Budget = Budget {
+    gpu_micros: Some(1),
+    nano_euros: Some(2),
+    since: Some(Timestamp(3)),
+    used: Spending { gpu_micros: 4, nano_euros: 5 },
+};
+
+pub(crate) fn dispute() -> UsageDispute {
+    UsageDispute { at: Timestamp(1), text: "price".into() }
+}
+
+pub(crate) fn receipt() -> BatchReceipt {
+    BatchReceipt {
+        number: 2,
+        previous: 1,
+        host_signature: Blob(vec![3]),
+        disputes: [(1, "price".into())].into(),
+        home_signature: Blob(vec![4]),
+    }
+}
+
+pub(crate) fn of_host() -> HostUsage {
+    let batch = UsageBatch { receipt: receipt(), records: vec![record()] };
+    HostUsage { gpu_watts: 700, batch: Some(batch), running: vec![GUEST] }
+}
+
+fn record() -> UsageRecord {
+    UsageRecord {
+        attempt: BilledAttempt {
+            home: "berlin".parse().unwrap(),
+            host: "giga".parse().unwrap(),
+            job: JobId(7),
+            epoch: Epoch(2),
+            class: "b200".parse().unwrap(),
+            gpu_milli: 500,
+            price: BILLING.price,
+        },
+        period: PERIOD,
+        gpu_micros: 9_000_000,
+        millijoules: 8_000_000,
+        estimated_millijoules: 7,
+        rates: EnergyRates { price: Some(1), carbon: Some(2), water: Some(3) },
+        sampled_micros: 6,
+        busy_micros: 5,
+        efficiency: EFFICIENCY,
+        is_last: true,
+    }
+}
+
+pub(crate) fn all() -> Vec<Sample> {
+    let tags = UsageTags {
+        account: "acme".parse().unwrap(),
+        user: "ada".into(),
+        name: "train".into(),
+        labels: [("team".into(), "vision".into())].into(),
+        admitted_in: Revision(3),
+    };
+    let tagged = TaggedRecord {
+        record: record(),
+        tags: Some(tags.clone().into()),
+        status: RecordStatus::Countersigned,
+    };
+    let entry = UsageEntry {
+        number: 1,
+        previous: Blob(vec![2]),
+        records: vec![tagged.clone()],
+        receipt: Some(receipt()),
+    };
+    let mut all = vec![
+        sample(&PERIOD),
+        sample(&CONSUMPTION),
+        sample(&EFFICIENCY),
+        sample(&GUEST),
+        sample(&READING),
+        sample(&BILLING),
+        sample(&CHANGE),
+        sample(&BUDGET),
+        sample(&BUDGET.used),
+        sample(&dispute()),
+        sample(&receipt()),
+        sample(&of_host()),
+        sample(&of_host().batch.unwrap()),
+        sample(&record()),
+        sample(&record().attempt),
+        sample(&record().rates),
+        sample(&record().totals()),
+        sample(&tags),
+        sample(&tagged),
+        sample(&entry),
+    ];
+    all.extend(queries(entry));
+    all
+}
+
+fn queries(entry: UsageEntry) -> Vec<Sample> {
+    let cursor = Some(CURSOR);
+    let row = UsageRow {
+        name: "giga".into(),
+        is_lent: true,
+        totals: record().totals(),
+        unsigned: 1,
+        disputed: 2,
+        efficiency: EFFICIENCY,
+        until: Timestamp(3),
+    };
+    vec![
+        sample(&CURSOR),
+        sample(&row),
+        sample(&UsageQuery {
+            period: PERIOD,
+            view: UsageView::ByLabel,
+            label: "team".into(),
+            account: "acme".parse().ok(),
+            user: Some("ada".into()),
+            job: Some("train".into()),
+            cursor,
+        }),
+        sample(&UsagePage {
+            rows: vec![row],
+            records: entry.records.clone(),
+            cursor,
+            missing: 1,
+            omitted: 2,
+            unknown: Some("user ada".into()),
+        }),
+        sample(&StatementQuery { peer: "giga".parse().unwrap(), month: PERIOD, cursor }),
+        sample(&StatementPage {
+            authorities: vec![Blob(vec![1])],
+            batches: vec![entry],
+            cursor,
+            missing: 1,
+        }),
+    ]
+}
