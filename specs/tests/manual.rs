@@ -209,7 +209,8 @@ fn right(method: Method, role: UserRole, sees_all_accounts: bool) -> &'static st
     if !method.permission().is_granted(role, sees_all_accounts) {
         return "-";
     }
-    let nouns = ["event.", "files.", "job.", "loan.", "quota.", "reservation.", "upload."];
+    let nouns =
+        ["event.", "files.", "job.", "loan.", "quota.", "reservation.", "upload.", "usage."];
     let is_scoped = nouns.iter().any(|noun| method.as_str().starts_with(noun));
     if is_scoped && !sees_all_accounts { "own" } else { "yes" }
 }

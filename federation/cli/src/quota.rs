@@ -61,7 +61,7 @@ async fn remove(app: &App, account: AccountId) -> Outcome<()> {
     note(&format!(
         "the quota of {account} is removed; those of its parent accounts still apply. Without \
          any, its waiting jobs start only once it is set up again. It keeps its users, its files, \
-         its recorded usage and its Unix user id until `federation quota rm {account} --purge`"
+         its fair share and its Unix user id until `federation quota rm {account} --purge`"
     ));
     Ok(())
 }

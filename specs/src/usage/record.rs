@@ -64,6 +64,8 @@ crate::message! {
         4 => labels: BTreeMap<String, String>,
         /// The revision of the job's admission; zero for a guest.
         5 => admitted_in: Revision,
+        /// The account was purged, and its name is in use again. Only responses set it.
+        6 => is_purged: bool,
     }
 
     /// A record as one site keeps it.
@@ -97,6 +99,15 @@ crate::enumeration! {
         3 => Countersigned = "countersigned",
         /// It counts in no sum.
         4 => Disputed = "disputed",
+    }
+}
+
+impl UsageTags {
+    /// The account as reports show it.
+    #[must_use]
+    pub fn account_name(&self) -> String {
+        let remark = if self.is_purged { " (purged)" } else { "" };
+        alloc::format!("{}{remark}", self.account)
     }
 }
 

@@ -333,8 +333,8 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
 
 fn note_next_steps(done: &RestoredSite, dir: &Path, old_addresses: &[String]) {
     note(
-        "the old controllers must never run again: save their `archive`, remove their \
-         directories, then run",
+        "the old controllers must never run again: save their `archive`, `audit` and `usage`, \
+         remove their directories, then run",
     );
     note(&format!("  {}", how_to_run(dir)));
     note("no job starts until all earlier leases and loans have expired; then add controllers");

@@ -133,8 +133,7 @@ async fn exchanges(app: &App) -> Vec<Finding> {
     }
     let disputes = sites.iter().flat_map(|view| &view.disputes);
     for dispute in disputes.filter(|it| app.env().clock.wall().since(it.at) < DISPUTE_SPAN) {
-        let advice =
-            "the record counts in no sum; check the clocks, and settle it with the peer's owner";
+        let advice = "the record counts in no sum; settle it with the peer's owner. A wrong clock or a restore can be the cause";
         findings.warn("usage dispute", dispute.text.clone(), advice);
     }
     for view in sites.iter().filter(|view| is_unreachable(view)) {

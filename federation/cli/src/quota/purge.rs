@@ -64,7 +64,7 @@ async fn list(client: &mut Client, account: &AccountId) -> Outcome<AccountConten
 
 fn note_contents(account: &AccountId, contents: &AccountContents) {
     note(&format!("the purge of {account} and its subaccounts deletes:"));
-    note("  the limits, the recorded usage and the Unix user ids");
+    note("  the limits, the fair share and the Unix user ids, but no usage records");
     note_names("  users, with their keys and tokens", &contents.removed_users);
     note_names("  registry logins", &contents.registries);
     note_names(

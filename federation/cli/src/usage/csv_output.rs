@@ -23,7 +23,12 @@ pub(super) fn print<Row: IntoIterator<Item: AsRef<[u8]>>>(
 
 /// Adds an apostrophe to text that would become a formula, a number or a date. Text that begins
 /// with one gets another, so a reader can always remove the first.
+/// The same applies after each semicolon, where a German spreadsheet begins a new cell.
 pub(super) fn text_cell(text: &str) -> String {
+    text.split(';').map(escape).collect::<Vec<_>>().join(";")
+}
+
+fn escape(text: &str) -> String {
     let lower = text.trim().to_lowercase();
     let is_formula = text.starts_with(['\'', '\t', '\r', '\n'])
         || lower.starts_with(['=', '+', '-', '@', '#', '＝', '＋', '－', '＠']);
@@ -56,6 +61,7 @@ mod tests {
         for text in converted.split('|') {
             assert_eq!(text_cell(text), format!("'{text}"));
         }
+        assert_eq!(text_cell("a;=1+1;b"), "a;'=1+1;b");
         for text in ["", "acme/7", "a100", "e5", "7b-model", "may", "job_01e5"] {
             assert_eq!(text_cell(text), text);
         }

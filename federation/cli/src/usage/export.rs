@@ -50,11 +50,15 @@ const COLUMNS: [(&str, CellOf); 28] = [
     ("PublisherName", host),
     ("ServiceCategory", |_| "Compute".into()),
     ("ServiceName", |_| "Spillway GPU jobs".into()),
-    ("SubAccountId", |it| text_cell(it.tags.as_ref().map_or("", |tags| tags.account.as_str()))),
+    ("SubAccountId", |it| {
+        it.tags.as_ref().map(|tags| text_cell(&tags.account_name())).unwrap_or_default()
+    }),
     ("ResourceId", |it| it.record.attempt.job.to_string()),
     ("ResourceName", |it| text_cell(it.tags.as_ref().map_or("", |tags| &tags.name))),
     ("Tags", |it| {
-        it.tags.as_ref().map(|tags| to_json(&tags.labels).to_string()).unwrap_or_default()
+        let labels = it.tags.as_ref().map(|tags| to_json(&tags.labels).to_string());
+        // A German spreadsheet begins a new cell at a semicolon.
+        labels.unwrap_or_default().replace(';', r"\u003b")
     }),
     ("x_EnergyKwh", |it| hours(it.record.millijoules)),
     ("x_Co2Kg", |it| billionths(it.record.totals().co2_micrograms)),

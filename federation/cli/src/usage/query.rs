@@ -87,7 +87,7 @@ pub(super) fn check_complete(missing: u64) -> Outcome<()> {
         "the output may be incomplete: the leader lacks {missing} of the journal's entries"
     );
     Err(Failure::internal(message).with_hint(
-        "a new controller fetches them by itself; after damage, stop the controller, move its \
-         folder `usage` aside and start it, so that it fetches them from the others",
+        "a new controller fetches them by itself; after a restore, copy the old `usage/*.log`; \
+         after damage, stop the controller, move its folder `usage` aside and start it",
     ))
 }

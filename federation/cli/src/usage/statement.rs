@@ -85,7 +85,10 @@ pub(super) fn check(app: &App, file: &Path, output: Output) -> Outcome<()> {
     }
     details.push(("Digest", verified.sha256));
     output::pairs(&details)?;
-    note("the signatures are valid; compare the fingerprints with `federation site show`");
+    note(
+        "the signatures are valid; compare the fingerprints with `federation site show SITE`, \
+         and the digest with that of the other owner",
+    );
     Ok(())
 }
 

@@ -85,6 +85,29 @@ class Faults(UsageTest):
         site.wait_until("the records are back", lambda: file.exists() and site.call("usage", "report").returncode == 0)
         self.assertEqual(report(site, "--by=job"), expected)
 
+    def test_records_from_before_a_restore_reach_new_controllers(self) -> None:
+        site = self.found("berlin")
+        site.add_node("n1", *NODE_FLAGS)
+        submit(site, "true", "--array=3", "--wait")
+        expected = report(site, "--by=job")
+        backup = str(site.directory / "backup")
+        site.run("backup", backup)
+        address = site.items("controller", "ls")[0]["address"]
+        old = site.controllers.pop()
+        old.stop(signal.SIGTERM)
+        new = site.directory / "restored"
+        site.run("restore", backup, f"--authority={old.directory}", f"--listen={address}", f"--dir={new}", "--no-store")
+        site.serve("restored")
+        self.assertEqual(site.call("usage", "report").returncode, 1)
+        self.assertEqual(report(site, "--month=2099-01"), {})
+
+        for file in (old.directory / "usage").glob("*.log"):
+            shutil.copy(file, new / "usage")
+        site.add_controller("c2", *addresses())
+        site.run("controller", "transfer", "1001")
+        site.wait_until("the new leader has the records", lambda: site.call("usage", "report").returncode == 0)
+        self.assertEqual(report(site, "--by=job"), expected)
+
 
 if __name__ == "__main__":
     unittest.main()

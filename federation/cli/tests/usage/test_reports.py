@@ -54,6 +54,7 @@ class Reports(UsageTest):
         site.run("user", "set", "bob", "--account=0012")
         self.assertEqual(report(site, "--context=bob"), {})
         self.assertIn("0012 (purged)", report(site))
+        self.assertIn("0012 (purged)", site.run("usage", "export", THIS_MONTH))
 
     def test_changed_statement_does_not_verify(self) -> None:
         home = self.found("berlin")

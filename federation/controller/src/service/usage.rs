@@ -30,7 +30,9 @@ pub(crate) async fn report(
     }
     let cursor = cursor_in(&selection.state, selection.query.cursor);
     let journal = &shared.group.journals().usage;
-    let page = shared.usage_reader.read(journal, cursor, selection.query.period, move |page| {
+    let period = selection.query.period;
+    let required = selection.state.usage.required_entries(period);
+    let page = shared.usage_reader.read(journal, cursor, period, required, move |page| {
         let cursor = page.next_cursor();
         let records = page.entries.into_iter().flat_map(|entry| entry.records).collect();
         UsagePage { cursor, missing: page.missing, ..page_of(&selection, records) }
@@ -82,6 +84,9 @@ fn first_page(shared: &Shared, selection: &UsageSelection) -> Result<UsagePage, 
 
 fn page_of(selection: &UsageSelection, mut records: Vec<TaggedRecord>) -> UsagePage {
     records.retain(|record| selection.selects(record));
+    for tags in records.iter_mut().filter_map(|record| record.tags.as_mut()) {
+        selection.mark_purged(tags);
+    }
     if matches!(selection.query.view, UsageView::OwnRecords | UsageView::LentRecords) {
         return UsagePage { records, ..UsagePage::default() };
     }
@@ -107,19 +112,19 @@ pub(crate) async fn statement(
         })?;
     let authorities = vec![Blob(shared.authority.certificate().to_vec()), Blob(of_peer.to_vec())];
     let journal = &shared.group.journals().usage;
-    let page =
-        shared.usage_reader.read(journal, cursor_in(&state, cursor), month, move |mut page| {
-            page.entries.retain(|entry| {
-                let attempt = entry.records.first().map(|it| &it.record.attempt);
-                entry.receipt.is_some()
-                    && attempt.is_some_and(|it| it.home == peer || it.host == peer)
-            });
-            StatementPage {
-                authorities,
-                cursor: page.next_cursor(),
-                missing: page.missing,
-                batches: page.entries,
-            }
+    let cursor = cursor_in(&state, cursor);
+    let required = state.usage.required_entries(month);
+    let page = shared.usage_reader.read(journal, cursor, month, required, move |mut page| {
+        page.entries.retain(|entry| {
+            let attempt = entry.records.first().map(|it| &it.record.attempt);
+            entry.receipt.is_some() && attempt.is_some_and(|it| it.home == peer || it.host == peer)
         });
+        StatementPage {
+            authorities,
+            cursor: page.next_cursor(),
+            missing: page.missing,
+            batches: page.entries,
+        }
+    });
     page.await.map_err(|error| unreadable(&error))
 }

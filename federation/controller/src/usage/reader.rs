@@ -1,6 +1,7 @@
 //! Reads the usage journal, one file for each page.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -34,8 +35,8 @@ pub(crate) struct JournalPage {
     pub(crate) entries: Vec<UsageEntry>,
     pub(crate) missing: u64,
     cursor: UsageCursor,
-    /// Entries up to this number precede a restore, and need not be here.
-    dropped: u64,
+    /// Only these entries count as missing.
+    required: Vec<Range<u64>>,
 }
 
 impl UsageReader {
@@ -45,12 +46,13 @@ impl UsageReader {
         journal: &Arc<Journal>,
         cursor: UsageCursor,
         period: TimeSpan,
+        required: Vec<Range<u64>>,
         finish: impl FnOnce(JournalPage) -> T + Send + 'static,
     ) -> io::Result<T> {
         let mut summaries = self.summaries.clone().lock_owned().await;
         journal
             .off_thread(move |journal| {
-                read_page(journal, &mut summaries, cursor, period).map(finish)
+                read_page(journal, &mut summaries, cursor, period, required).map(finish)
             })
             .await
     }
@@ -61,10 +63,10 @@ fn read_page(
     summaries: &mut BTreeMap<u64, FileSummary>,
     cursor: UsageCursor,
     period: TimeSpan,
+    required: Vec<Range<u64>>,
 ) -> io::Result<JournalPage> {
     journal.flush(0);
-    let dropped = journal.status().index.dropped;
-    let mut page = JournalPage { entries: Vec::new(), missing: 0, cursor, dropped };
+    let mut page = JournalPage { entries: Vec::new(), missing: 0, cursor, required };
     let firsts = segment::list_from(journal.dir(), cursor.next)?;
     for first in firsts.into_iter().take_while(|first| *first <= cursor.last) {
         let bytes = fs::metadata(segment::path(journal.dir(), first))?.len();
@@ -117,7 +119,9 @@ impl JournalPage {
 
     /// Advances beyond entries that exist. Those that it skips before them are missing.
     fn pass(&mut self, first: u64, last: u64) {
-        self.missing += first.saturating_sub(self.cursor.next.max(self.dropped + 1));
+        for range in &self.required {
+            self.missing += first.min(range.end).saturating_sub(self.cursor.next.max(range.start));
+        }
         self.cursor.next = self.cursor.next.max(last + 1);
     }
 }

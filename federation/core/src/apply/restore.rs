@@ -43,6 +43,7 @@ use specs::wire::client::JobState;
 
 use super::effect::{Effect, Effects};
 use crate::command::{EndRecovery, Reply};
+use crate::state::metering::JournalRestore;
 use crate::state::table::Table;
 use crate::state::{Controller, Ended, JobPhase, LAPSED_MAX, Queued, State};
 
@@ -105,7 +106,14 @@ impl RestoreRules {
 pub fn restore(state: &State, plan: &RestorePlan) -> (State, RestoreSummary) {
     let (mut state, summary) = restore_with(state, plan, RestoreRules::ALL);
     if state.version >= ClusterVersion::USAGE {
-        state.agreed.usage.0.entries = summary.revision.0;
+        let head = &mut state.agreed.usage.0;
+        let last_skipped = summary.revision.0;
+        head.restores.push(JournalRestore {
+            at: plan.at,
+            last_in_backup: head.entries,
+            last_skipped,
+        });
+        head.entries = last_skipped;
     }
     (state, summary)
 }

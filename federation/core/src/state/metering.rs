@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::signals::Price;
@@ -15,7 +16,7 @@ use specs::usage::{
 use super::access::ChainHash;
 
 specs::message! {
-    #[derive(Copy, Default)]
+    #[derive(Default)]
     pub struct UsageHead {
         /// The number and the hash of the newest entry of the usage journal.
         1 => entries: u64,
@@ -24,6 +25,18 @@ specs::message! {
         3 => last_queued: u64,
         /// Attempts from before the upgrade run without a meter.
         4 => has_unmetered: bool,
+        /// The oldest first.
+        5 => restores: Vec<JournalRestore>,
+    }
+
+    /// A jump in the numbers of the usage journal. The site may have used some of the skipped numbers
+    /// between the backup and the restore.
+    #[derive(Copy)]
+    pub struct JournalRestore {
+        1 => at: Timestamp,
+        /// The newest entry at the time of the backup.
+        2 => last_in_backup: u64,
+        3 => last_skipped: u64,
     }
 
     /// The usage of a lease with GPUs.
@@ -136,5 +149,22 @@ impl MeteredPart {
 impl LoanKey {
     pub(crate) fn of(attempt: &BilledAttempt) -> Self {
         Self { host: attempt.host.clone(), job: attempt.job, epoch: attempt.epoch }
+    }
+}
+
+impl UsageHead {
+    /// The numbers of the entries that certainly exist, and that may have records of the period.
+    #[must_use]
+    pub fn required_entries(&self, period: TimeSpan) -> Vec<Range<u64>> {
+        let mut required = Vec::new();
+        let mut first = 1;
+        for restore in &self.restores {
+            if period.start < restore.at {
+                required.push(first..restore.last_in_backup + 1);
+            }
+            first = restore.last_skipped + 1;
+        }
+        required.push(first..self.entries + 1);
+        required
     }
 }

@@ -24,7 +24,7 @@ pub fn no_quota(state: &State, account: &AccountId, class: Option<&GpuClass>) ->
     let is_known = state.quotas.contains(account);
     if !is_known && class.is_none() && state.recent.contains(account) {
         let hint = alloc::format!(
-            "it is listed for its recorded usage; `federation quota rm {account} --purge` removes that"
+            "it is listed for its recent usage; `federation quota rm {account} --purge` removes that"
         );
         return Fault::new(FaultCode::NotFound, message).with_hint(hint);
     }

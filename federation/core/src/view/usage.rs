@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{AccountId, JobId, UserId};
@@ -123,7 +124,7 @@ impl UsageSelection {
         let BilledAttempt { home, host, job, .. } = &tagged.record.attempt;
         let tags = tagged.tags.as_deref();
         match self.query.view {
-            UsageView::ByAccount => tags.map(|tags| self.account_name(tags)),
+            UsageView::ByAccount => tags.map(|tags| tags.account_name()),
             UsageView::ByUser => Some(tags?.user.clone()),
             UsageView::ByLabel => tags?.labels.get(&self.query.label).cloned(),
             UsageView::ByPeer => {
@@ -136,11 +137,12 @@ impl UsageSelection {
     }
 
     /// Keeps a purged account apart from a later one of the same name.
-    fn account_name(&self, tags: &UsageTags) -> String {
-        let account = &tags.account;
-        let is_replaced = is_purged_since(&self.state, account, tags)
-            && account.line().any(|it| self.state.identities.contains(&it));
-        if is_replaced { format!("{account} (purged)") } else { account.to_string() }
+    pub fn mark_purged(&self, tags: &mut Arc<UsageTags>) {
+        if is_purged_since(&self.state, &tags.account, tags)
+            && tags.account.line().any(|it| self.state.identities.contains(&it))
+        {
+            Arc::make_mut(tags).is_purged = true;
+        }
     }
 }
 
