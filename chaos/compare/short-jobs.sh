@@ -76,5 +76,9 @@ JOB
     ((ended == thousands * 1000)) || echo "only $ended of them were submitted and finished" >&2
 }
 
-measure_slurm
+if hash slurmctld slurmdbd mariadbd 2>/dev/null; then
+    measure_slurm
+else
+    echo "Slurm     skipped: install the packages that slurm.sh names"
+fi
 measure_spillway

@@ -322,6 +322,34 @@ impl HealthProof {
     }
 }
 
+impl BurnInResult {
+    /// The result without its measurements, their comparison group and its digests.
+    #[must_use]
+    pub fn without_details(&self) -> Self {
+        Self {
+            why: self.why.clone(),
+            numbers: NamedNumbers::default(),
+            make: None,
+            digests: None,
+            ..*self
+        }
+    }
+
+    /// True if both are results of one burn-in, with or without details.
+    #[must_use]
+    pub fn is_same_run(&self, other: &Self) -> bool {
+        self.number == other.number && self.ended_at == other.ended_at && self.end == other.end
+    }
+}
+
+impl GpuReport {
+    /// The newest result in this report, of any incarnation.
+    #[must_use]
+    pub fn latest_result(&self) -> Option<&BurnInResult> {
+        self.last.as_deref().or_else(|| self.earlier.as_ref()?.results.last())
+    }
+}
+
 impl GpuHealth {
     /// Cuts the reason to its limit.
     #[must_use]

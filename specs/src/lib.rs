@@ -46,6 +46,7 @@ extern crate alloc;
 
 pub mod address;
 pub mod codec;
+pub mod collection_sizes;
 pub mod fault;
 pub mod gpu;
 pub mod id;

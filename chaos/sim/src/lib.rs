@@ -17,8 +17,8 @@
 //! is an id and a size. Stores never fill up, and are never removed.
 //!
 //! Each seed then runs a smaller world with users, revocation lists and restores: `access`. Every
-//! tenth seed then runs the first world again with engines and their clusters, and another
-//! tenth with usage records.
+//! tenth seed then runs the first world again with engines and their clusters, another tenth
+//! with usage records, and a third with overloaded leaders.
 //!
 //! # Invariants
 //! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
@@ -38,6 +38,6 @@ mod workload;
 mod world;
 
 pub use access::run_access;
-pub use run::{Run, run, run_engines, run_scenario, run_usage};
+pub use run::{Run, run, run_engines, run_overload, run_scenario, run_usage};
 pub use world::Violation;
 pub use world::coverage::{Coverage, Mark};

@@ -10,6 +10,7 @@ pub(crate) mod log;
 mod member;
 mod node;
 mod outbox;
+mod overload;
 mod proofs;
 mod short_reports;
 mod store;

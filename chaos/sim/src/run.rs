@@ -15,7 +15,7 @@ use crate::world::{Duty, Event, Violation, World, setup};
 
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
-/// One in this many seeds also runs with engines, and another with usage records.
+/// One in this many seeds also runs each variant: engines, usage records, overloaded leaders.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -46,7 +46,7 @@ impl Run {
 }
 
 /// Runs one seed: the main world, and then the world of access control. Some seeds then run the main
-/// world again, with engines or with usage records.
+/// world again, as one of its variants.
 #[must_use]
 pub fn run(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
@@ -62,7 +62,20 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && seed % VARIANT_EVERY == 1 {
         run.append(run_usage(seed, with_trace));
     }
+    if run.violation.is_none() && seed % VARIANT_EVERY == 2 {
+        run.append(run_overload(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with leaders that are overloaded from time to time.
+#[must_use]
+pub fn run_overload(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    setup::populate(&mut world);
+    world.has_overloads = true;
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with usage records, across the end of a month.

@@ -286,6 +286,8 @@ pub(crate) struct World {
     pub(crate) violation: Option<Violation>,
     pub(crate) faults: u64,
     pub(crate) healing: bool,
+    /// Leaders are overloaded from time to time.
+    pub(crate) has_overloads: bool,
     pub(crate) done: bool,
     /// Draws the behaviour of processes and machines. Each purpose has its own generator.
     pub(crate) rng: Rng,
@@ -349,6 +351,7 @@ impl World {
             violation: None,
             faults: 0,
             healing: false,
+            has_overloads: false,
             done: false,
             rng: Rng::of(seed, "machines"),
             rng_log: Rng::of(seed, "log"),

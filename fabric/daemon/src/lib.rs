@@ -9,6 +9,7 @@
 //! * The command line takes precedence over the file.
 
 pub mod beside;
+pub mod collection_gauge;
 pub mod flag_file;
 pub mod log;
 pub mod metrics_port;

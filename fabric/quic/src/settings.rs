@@ -22,6 +22,10 @@ pub const HANDSHAKE_SPAN: Millis = Millis(3_000);
 /// Requests that one side of a connection may have open at the other; a slot costs memory even
 /// when it is not used.
 pub const REQUESTS_MAX: u32 = 64;
+/// The same for an agent at a crowded controller. It has one report in flight, and one request each
+/// for output, its certificate and the revocation list. A slot that was used keeps 500 bytes. With
+/// fewer, the packets that return slots would add noticeably to those of the reports.
+const CROWDED_REQUESTS_MAX: u32 = 16;
 /// Requests that a controller may have open at another process of its site, or at a peer: it carries
 /// those of many.
 pub const CONTROLLER_REQUESTS_MAX: u32 = 1_024;
@@ -79,8 +83,9 @@ const INITIAL_WINDOW: u64 = 32 * 1_200;
 const INCOMING_MAX: usize = 4_096;
 const INCOMING_BUFFER: u64 = 64 << 10;
 const INCOMING_BUFFER_TOTAL: u64 = 32 << 20;
-/// 50 resets a second would not reach the connections of a restarted controller in time.
-const RESET_INTERVAL: Duration = Duration::from_micros(100);
+/// A restarted controller resets each connection at its first packet. Heartbeats arrive in bursts,
+/// and any interval would allow one reset for each burst. A reset is smaller than its cause.
+const RESET_INTERVAL: Duration = Duration::ZERO;
 
 /// Only the dialer sends keep-alives.
 fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
@@ -122,6 +127,7 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
 /// would retain a buffer for ten packets.
 pub(crate) fn crowded_server_config(usual: &ServerConfig, role: Role) -> ServerConfig {
     let mut transport = transport(None, role);
+    transport.max_concurrent_bidi_streams(CROWDED_REQUESTS_MAX.into());
     transport.mtu_discovery_config(None).enable_segmentation_offload(false);
     let mut config = usual.clone();
     config.transport_config(Arc::new(transport));

@@ -20,7 +20,9 @@ NODES = ["n1", "n2", "n3", "n4"]
 
 
 def found(site: Site) -> None:
-    site.found("c1", f"--listen={free_address()}", "--no-store", "--run-as=agent")
+    # Earlier releases have no built-in store.
+    flags = ["--no-store"] if "--no-store" in site.run("init", "--help") else []
+    site.found("c1", f"--listen={free_address()}", "--run-as=agent", *flags)
 
 
 def run_array(site: Site, count: int) -> None:
@@ -70,7 +72,7 @@ def main() -> None:
     parser.add_argument("--against", type=Path, help="a build whose rate of short jobs is compared")
     options = parser.parse_args()
     if options.arrays:
-        with closing(Site(programs=options.programs.resolve())) as site:
+        with closing(Site(programs=options.programs.resolve(), pause_seconds=2)) as site:
             measure_reports(site, options.arrays)
     if not options.against:
         return

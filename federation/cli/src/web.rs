@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::{future, io};
 
 use clap::Args;
-use fabric_daemon::{beside, systemd};
+use fabric_daemon::{beside, collection_gauge, systemd};
 use fabric_quic::pki::Credentials;
 use federation_client::Observer;
 use federation_web::{OidcOptions, TlsFiles, WebOptions, WebServer};
@@ -49,6 +49,9 @@ pub(crate) struct WebArgs {
     /// The largest unpacked size of an uploaded archive
     #[arg(long, default_value = "10Gi", value_parser = parse_bytes, value_name = "SIZE")]
     max_upload: u64,
+    /// Serve Prometheus metrics about this process at this address
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
     /// Stop when stdin is closed, so that the server ends with the program that started it
     #[arg(long)]
     exit_with_stdin: bool,
@@ -85,6 +88,11 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
     let (sender, mut renewals) = mpsc::unbounded_channel();
     let client = app.consistent_client()?.observed_by(Arc::new(RenewalObserver(sender)));
     let server = WebServer::bind(client, options).await?;
+    if let Some(address) = args.metrics {
+        let collections = server.collections();
+        collection_gauge::serve(app.env(), address, move |it| it.measure("web", &collections))
+            .await?;
+    }
     let stopped = shutdown_signal(app, || server.reload())?;
     print_ready(app, args.format, &server)?;
     systemd::ready(app.env(), &format!("serving {}", server.url()));

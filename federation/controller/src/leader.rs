@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 
-use fabric_daemon::beside;
 use federation_core::{
     Alarm, ChangeLog, Command, Effect, JobProgress, Leader, RemoveController, Standby, State,
 };
@@ -13,7 +12,7 @@ use federation_raft::{Applied, MembersWithout};
 use specs::codec::Message;
 use specs::fault::Fault;
 use specs::id::SiteId;
-use specs::unit::{Instant, Millis, Timestamp};
+use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
@@ -35,8 +34,6 @@ const TICK: Millis = Millis(250);
 /// of changes then results in one plan, and a single change is planned at once.
 const PLAN_GAP_MIN: Millis = Millis(2);
 const PLAN_GAP_MAX: Millis = Millis(20);
-/// The pause doubles with each plan in a row that proposes nothing, at most this often.
-const PLAN_GAP_DOUBLINGS_MAX: u32 = 5;
 /// Reports need the leader's lock too, and a large site has many.
 const LARGE_SITE_PLAN_GAP_MAX: Millis = Millis(200);
 /// A host reports to a home at least this often.
@@ -127,20 +124,12 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
 async fn plan_loop(shared: &Arc<Shared>) {
     let mut alarmed: Vec<(Discriminant<Alarm>, Instant)> = Vec::new();
     let mut progress = shared.run_long(|| JobProgress::new(&shared.group.state()));
-    let mut empty_plans: u32 = 0;
     loop {
         shared.progress.beat();
         let begun = shared.env.clock.now();
         let state = shared.group.state();
-        let at = shared.env.clock.wall();
-        shared.run_long(|| {
-            for event in progress.follow(&state, at) {
-                shared.timings.count(&event);
-            }
-            // This is also done without readers, so that the log holds no old version of the state.
-            let _ = shared.with_changes(&state, |_| ());
-        });
-        let Ok((commands, alarms)) = poll_commands(shared, at, &state).await else { return };
+        let polled = shared.run_long(|| poll_commands(shared, &state, &mut progress));
+        let Ok((commands, alarms)) = polled else { return };
         let planned_at = shared.env.clock.now();
         for alarm in alarms {
             let now = shared.env.clock.now();
@@ -167,8 +156,8 @@ async fn plan_loop(shared: &Arc<Shared>) {
                 wake_peer(shared, peer.clone());
             }
         }
-        empty_plans = if commands.is_empty() { empty_plans.saturating_add(1) } else { 0 };
-        let gap = plan_gap(planned_at.since(begun), empty_plans, shared.is_large_site());
+        let gap_max = if shared.is_large_site() { LARGE_SITE_PLAN_GAP_MAX } else { PLAN_GAP_MAX };
+        let gap = planned_at.since(begun).clamp(PLAN_GAP_MIN, gap_max);
         // The commit counts as a pause, except at a large site, whose reports need more time.
         let now = shared.env.clock.now();
         let pause = if shared.is_large_site() { gap } else { planned_at.after(gap).since(now) };
@@ -181,36 +170,25 @@ async fn plan_loop(shared: &Arc<Shared>) {
     }
 }
 
-/// The pause after a plan. At a full site, each submission causes a plan that visits a thousand
-/// waiting jobs and places none. Without a longer pause, such plans take half of the main thread.
-fn plan_gap(spent: Millis, empty_plans: u32, is_large_site: bool) -> Millis {
-    let gap_max = if is_large_site { LARGE_SITE_PLAN_GAP_MAX } else { PLAN_GAP_MAX };
-    let backoff = spent.times(1 << empty_plans.min(PLAN_GAP_DOUBLINGS_MAX)).min(PLAN_GAP_MAX);
-    spent.max(backoff).clamp(PLAN_GAP_MIN, gap_max)
-}
-
-/// A large site is polled on a thread of its own, because one poll may outlast a Raft heartbeat.
-async fn poll_commands(
-    shared: &Arc<Shared>,
-    at: Timestamp,
+/// Follows the changes up to that state, and polls the leader.
+fn poll_commands(
+    shared: &Shared,
     state: &State,
+    progress: &mut JobProgress,
 ) -> Result<(Vec<Command>, Vec<Alarm>), Fault> {
-    if shared.is_large_site() {
-        let shared = shared.clone();
-        let state = state.clone();
-        let polling = beside::run("plan", move || {
-            shared.with_leader(|leader, now| {
-                if shared.agent_load.is_overloaded(now) {
-                    leader.handle_overload(now);
-                }
-                leader.poll_commands(now, at, &state)
-            })
-        });
-        if let Ok(polled) = polling.await {
-            return polled;
-        }
+    let at = shared.env.clock.wall();
+    for event in progress.follow(state, at) {
+        shared.timings.count(&event);
     }
-    shared.with_leader(|leader, now| leader.poll_commands(now, at, state))
+    // This is also done without readers, so that the log holds no old version of the state.
+    shared.with_changes(state, |_| ())?;
+    let is_large_site = shared.is_large_site();
+    shared.with_leader(|leader, now| {
+        if is_large_site && shared.agent_load.is_overloaded(now) {
+            leader.handle_overload(now);
+        }
+        leader.poll_commands(now, at, state)
+    })
 }
 
 fn log_alarm(alarm: &Alarm) {
@@ -457,18 +435,4 @@ pub(crate) fn trust_peers(shared: &Shared) {
     }
     removals::trust_peer_lists(shared, &state);
     shared.revoked.notify_one();
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_grows_only_while_costly_plans_propose_nothing() {
-        assert_eq!(plan_gap(Millis(3), 0, false), Millis(3));
-        assert_eq!(plan_gap(Millis(3), 2, false), Millis(12));
-        assert_eq!(plan_gap(Millis(1), u32::MAX, false), PLAN_GAP_MAX);
-        assert_eq!(plan_gap(Millis::ZERO, u32::MAX, false), PLAN_GAP_MIN);
-        assert_eq!(plan_gap(Millis(50), 3, true), Millis(50));
-    }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fabric_daemon::collection_gauge::CollectionGauge;
 use federation_core::{State, evictable_bytes, job_state, store_views};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{
@@ -84,6 +85,7 @@ pub(crate) fn gather(shared: &Shared) -> prometheus::Result<String> {
     reboots(shared, &state, &gauges)?;
     refusals(shared, &state, &gauges)?;
     recoveries(shared, &state, &gauges)?;
+    collections(shared, &state, &CollectionGauge::register(&gauges.0)?);
     gauges.many(
         "spillway_build_info",
         "Constant 1, with the version and the site as labels.",
@@ -95,6 +97,14 @@ pub(crate) fn gather(shared: &Shared) -> prometheus::Result<String> {
     TextEncoder::new().encode(&gauges.0.gather(), &mut text)?;
     TextEncoder::new().encode(&shared.timings.gather(), &mut text)?;
     Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+fn collections(shared: &Shared, state: &State, gauge: &CollectionGauge) {
+    gauge.measure("state", state);
+    gauge.measure("controller", shared);
+    shared.leading.with(|term| gauge.measure("term", term));
+    let raft = shared.group.metrics();
+    gauge.set("raft.log", raft.last_log.saturating_sub(raft.purged));
 }
 
 fn raft(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {

@@ -45,7 +45,7 @@ use crate::reachability::agent_load::AgentLoad;
 use crate::reachability::connections::Connections;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::wakeup_queue::WakeupQueue;
-use crate::reachability::{advertised_address, agent_redial, removal_check};
+use crate::reachability::{advertised_address, agent_redial, departures, removal_check};
 use crate::service::{ControllerService, output};
 use crate::shared::{LocalInfo, Shared};
 use crate::timings::Timings;
@@ -224,6 +224,7 @@ fn start_membership(shared: &Arc<Shared>, data_dir: &DataDir, old_address: Optio
     env.spawn(self_report::send_audit(shared.clone()));
     env.spawn(removals::close_revoked(shared.clone()));
     env.spawn(removals::store_list(shared.clone()));
+    env.spawn(departures::run(shared.clone()));
     crate::journals::start(shared);
     shared.env.spawn(audit::copy_task::run(shared.clone()));
     agent_redial::start(shared, old_address);
@@ -335,6 +336,7 @@ fn assemble(
         pending_audit: PendingAudit::default(),
         audit_settings: Mutex::new(data_dir.config.audit.clone()),
         audit_copy_error: Mutex::default(),
+        burn_in_details: Mutex::default(),
         usage_reader: UsageReader::default(),
     })
 }

@@ -23,6 +23,7 @@ use crate::access::list_holders::ListHolders;
 use crate::access::pending_audit::PendingAudit;
 use crate::backup::file::Backups;
 use crate::certificate_renewal::CertificateExpiry;
+use crate::data_dir::burn_in_details::BurnInDetails;
 use crate::data_dir::config_file::AuditSettings;
 use crate::data_dir::file_system::FreeSpaceHistory;
 use crate::data_dir::layout::Settings;
@@ -50,6 +51,8 @@ pub(crate) struct LeaderTerm {
     pub(crate) leader: Leader,
     pub(crate) changes: ChangeLog,
 }
+
+specs::collections!(LeaderTerm: leader, changes);
 
 /// One controller's parts.
 pub(crate) struct Shared {
@@ -86,6 +89,7 @@ pub(crate) struct Shared {
     pub(crate) backups: Backups,
     pub(crate) timings: Timings,
     pub(crate) outputs: TaskOutputs,
+    pub(crate) burn_in_details: Mutex<BurnInDetails>,
     pub(crate) history: Recorder,
     /// True until the commands that found the site are applied.
     pub(crate) is_founding: AtomicBool,
@@ -97,6 +101,11 @@ pub(crate) struct Shared {
     /// Why the audit log cannot be copied; empty if it can.
     pub(crate) audit_copy_error: Mutex<String>,
     pub(crate) usage_reader: UsageReader,
+}
+
+specs::collections! {
+    Shared: connected, wakeups, peers.lock(), alarms, burn_in_details.lock(), list_holders,
+    pending_audit
 }
 
 /// Facts about this controller that do not come from the log.

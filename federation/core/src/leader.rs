@@ -95,6 +95,8 @@ pub struct Leader {
     usage: UsageReview,
 }
 
+specs::collections!(Leader: nodes, peers, indexes, files, scheduler, rollback, usage);
+
 impl Leader {
     /// Begins a reign. `reign` must be larger than that of any earlier leader of this site, so that
     /// answers to an earlier leader's questions are not mistaken for answers to this one's.

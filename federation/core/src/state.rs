@@ -210,6 +210,15 @@ specs::message! {
     }
 }
 
+specs::collections! {
+    AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
+    lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
+    blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
+    identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
+    folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
+    unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets
+}
+
 /// Agreed state with the indexes derived from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
@@ -249,6 +258,11 @@ pub struct State {
     pub(crate) stored_bytes: Index<AccountId, u64>,
     /// The total number of GPUs of all nodes.
     pub(crate) gpus: u32,
+}
+
+specs::collections! {
+    State: agreed, queue, ended, node_leases, node_lapsed, peer_loans, drawn, named, beside, used,
+    running, permits, reserved, dependents, holder_keys, revoked_keys, stored_bytes
 }
 
 impl core::ops::Deref for State {

@@ -21,12 +21,14 @@ pub const ELECTION_MAX: Millis = Millis(500);
 /// restart applies them again at a few microseconds each.
 pub const SNAPSHOT_ENTRIES: u64 = 1_000_000;
 /// The size of the log in bytes at which a snapshot is due, or half the size of the state if that
-/// is more. A lower limit would save little disk space, because only whole segments are deleted.
-/// Snapshots write at most twice as many bytes as the log.
-pub const SNAPSHOT_BYTES: u64 = 512 << 20;
+/// is more. The log is in memory too. Snapshots write at most twice as many bytes as the log.
+pub const SNAPSHOT_BYTES: u64 = 32 << 20;
 /// The entries that are retained after a snapshot: a member that lags by less catches up without
-/// one. They are in memory, a few hundred bytes each.
+/// one.
 pub const KEPT_ENTRIES: u64 = 50_000;
+/// Fewer are retained while the commands in the log exceed this size. An entry of a large site has
+/// the commands of many nodes.
+pub(crate) const KEPT_BYTES: usize = 32 << 20;
 /// A leader transfers leadership when a write to the log takes this long. That is ten times the
 /// worst case of a spinning disk or a busy cloud volume, and as long as a failover may take.
 pub(crate) const DISK_YIELDS: Millis = Millis(2_000);

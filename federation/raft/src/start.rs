@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use fabric_quic::env::Env;
 use fabric_quic::pool::Pool;
-use federation_core::State;
+use federation_core::{State, is_large_site};
 use federation_wal::{Config as WalConfig, Disk, Environment, OpenError, RealDisk, has_torn_tail};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ConfigError, RaftMetrics};
@@ -51,6 +51,7 @@ const REPLACE: &str = "do not delete anything here and start it again: add a con
 
 /// The interval at which writes to a full disk are retried.
 const FULL_DISK_RETRY_INTERVAL: Millis = Millis(1_000);
+const HEAD_START: Millis = Millis(3_000);
 
 /// The durable storage of a member.
 #[derive(Clone)]
@@ -250,6 +251,11 @@ impl RaftNode {
             .map_err(|error| StartError::Rebuild(error.to_string()))?;
         is_live.store(true, Ordering::Relaxed);
         raft.runtime_config().elect(!is_cut);
+        if is_large_site(&view.borrow())
+            && log.vote().is_some_and(|it| it.leader_id.voted_for != id.0)
+        {
+            postpone_campaign(env, raft.clone(), abstention.clone());
+        }
         raft.run();
         let is_stopping = Arc::new(AtomicBool::new(false));
         let audit = Arc::new(Audit {
@@ -316,6 +322,17 @@ fn open(
     let snapshots = Arc::new(snapshots);
     let archive = Archive::open(files, threads, FILE_BYTES);
     Ok(OpenedStorage { gate, is_cut, log, disk, snapshots, archive, newest })
+}
+
+/// Gives the last leader a head start after all members have restarted. Agents dial it first, so
+/// any other leader would double their handshakes.
+fn postpone_campaign(env: &Env, raft: Raft, guard: Arc<VoteGuard>) {
+    raft.runtime_config().elect(false);
+    let timer = env.clone();
+    env.spawn(async move {
+        timer.sleep(HEAD_START).await;
+        raft.runtime_config().elect(guard.may_campaign());
+    });
 }
 
 /// Starts the task that enables voting once the log is complete again.

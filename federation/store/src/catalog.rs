@@ -78,6 +78,8 @@ pub(crate) struct Catalog {
     trash: Vec<PathBuf>,
 }
 
+specs::collections!(Catalog: folders, blocks, orphans, pins, guest_inputs, trash);
+
 impl Catalog {
     /// Reads the directory. A folder with a damaged record or a missing block is dropped.
     pub(crate) fn load(

@@ -32,12 +32,16 @@ pub(crate) struct Forwarder {
     state: Mutex<Outbox>,
 }
 
+specs::collections!(Forwarder: state.lock());
+
 #[derive(Default)]
 struct Outbox {
     last_number: u64,
     queues: BTreeMap<Sender, Queue>,
     permits: BTreeMap<SiteId, Arc<Semaphore>>,
 }
+
+specs::collections!(Outbox: queues, permits);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Sender {
@@ -140,11 +144,13 @@ impl Forwarder {
                     // The job's next attempt may start from this checkpoint here.
                     self.discard(&queued, sent.is_ok() && queued.part.kind == PartKind::Checkpoint);
                     if self.finish_first(&sender) {
-                        return;
+                        break;
                     }
                 }
             }
         }
+        drop(permits);
+        self.state.lock().permits.retain(|_, permits| Arc::strong_count(permits) > 1);
     }
 
     async fn send(&self, part: &Part) -> Result<(), Fault> {

@@ -17,6 +17,8 @@ pub(crate) struct GuestInputs {
     bytes: u64,
 }
 
+specs::collections!(GuestInputs: folders, blocks);
+
 struct CountedBlock {
     bytes: u64,
     references: u32,

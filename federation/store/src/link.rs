@@ -29,6 +29,8 @@ pub(crate) struct Link {
     connections: Mutex<BTreeMap<u64, Connection>>,
 }
 
+specs::collections!(Link: stores.lock(), connections.lock());
+
 impl Link {
     pub(crate) fn new(client: Client, own_controller: Option<SocketAddr>) -> Self {
         Self {

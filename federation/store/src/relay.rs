@@ -31,6 +31,8 @@ pub(crate) struct Relay {
     table: RelayTable,
 }
 
+specs::collections!(Relay: table);
+
 impl Relay {
     pub(crate) fn new(store: Arc<Store>) -> Self {
         Self { store, table: RelayTable::default() }

@@ -32,6 +32,7 @@ const UNUSED_KEPT: Millis = Millis(24 * 3_600_000);
 /// Most records in flight after a restore.
 const RECORDS_IN_FLIGHT: usize = 32;
 
+#[derive(Clone)]
 pub(crate) struct Reporter {
     pub(crate) store: Arc<Store>,
     pub(crate) forwarder: Arc<Forwarder>,

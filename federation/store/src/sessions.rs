@@ -51,11 +51,15 @@ pub(crate) struct Sessions {
     state: Mutex<SessionTable>,
 }
 
+specs::collections!(Sessions: state.lock());
+
 #[derive(Default)]
 struct SessionTable {
     last: u64,
     by_connection: BTreeMap<u64, BTreeMap<u64, OpenSession>>,
 }
+
+specs::collections!(SessionTable: by_connection);
 
 impl ReadSession {
     /// Blocks on the disk.

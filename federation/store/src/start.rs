@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use fabric_daemon::collection_gauge;
 use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
@@ -38,6 +39,7 @@ const ENROLMENT_PAUSE: Millis = Millis(2_000);
 pub struct StoreOptions {
     pub limits: SpaceLimits,
     pub listen: Option<SocketAddr>,
+    pub metrics: Option<SocketAddr>,
     /// The `host:port` at which others reach the store.
     pub advertise: Option<String>,
     /// Nodes that mount the directory at the same path may read it in place.
@@ -94,12 +96,9 @@ pub async fn serve(
     };
     store.catalog().count_guest_inputs(&store.site);
     let relay = Arc::new(Relay::new(store.clone()));
-    service.open(
-        store.clone(),
-        reporter.forwarder.clone(),
-        reporter.sessions.clone(),
-        relay.clone(),
-    );
+    serve_metrics(options, reporter.clone(), relay.clone()).await?;
+    let Reporter { forwarder, sessions, .. } = reporter.clone();
+    service.open(store.clone(), forwarder, sessions, relay.clone());
     let reporting = async {
         loop {
             let settings = directory.settings()?.ok_or(not_enrolled.clone())?;
@@ -122,6 +121,23 @@ pub async fn serve(
     };
     endpoint.shutdown("the store stops").await;
     outcome
+}
+
+async fn serve_metrics(
+    options: &StoreOptions,
+    reporter: Reporter,
+    relay: Arc<Relay>,
+) -> Result<(), Fault> {
+    let Some(address) = options.metrics else { return Ok(()) };
+    let env = reporter.store.env.clone();
+    let serving = collection_gauge::serve(&env, address, move |gauge| {
+        gauge.measure("store", &reporter.store);
+        gauge.measure("store.forwarder", &reporter.forwarder);
+        gauge.measure("store.transfers", &reporter.transfers);
+        gauge.measure("store.sessions", &reporter.sessions);
+        gauge.measure("store.relay", &relay);
+    });
+    serving.await
 }
 
 fn bind(

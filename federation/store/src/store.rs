@@ -39,6 +39,8 @@ pub(crate) struct Store {
     pub(crate) report_due: Notify,
 }
 
+specs::collections!(Store: catalog.lock(), link);
+
 /// A folder of this store, as the source of a transfer.
 pub(crate) struct StoredSource {
     pub(crate) store: Arc<Store>,

@@ -35,10 +35,14 @@ pub(crate) struct Transfers {
     sites: Mutex<BTreeMap<SiteId, SiteTransfers>>,
 }
 
+specs::collections!(Transfers: sites.lock(); each sites.lock());
+
 struct SiteTransfers {
     permits: Arc<Semaphore>,
     running: BTreeMap<FolderId, RunningTransfer>,
 }
+
+specs::collections!(SiteTransfers: running);
 
 struct RunningTransfer {
     transfer: Arc<Transfer>,
@@ -74,6 +78,7 @@ impl Transfers {
         for (site, transfers) in sites.iter_mut() {
             transfers.running.retain(|id, _| wanted.contains(&(site, id)));
         }
+        sites.retain(|_, transfers| !transfers.running.is_empty());
         for order in orders {
             let site = sites.entry(order.to.clone()).or_insert_with(|| SiteTransfers {
                 permits: Arc::new(Semaphore::new(CONCURRENT_MAX)),

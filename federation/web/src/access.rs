@@ -35,6 +35,8 @@ pub(crate) struct SiteAccess {
     open_requests: Mutex<BTreeMap<[u8; 32], Vec<Weak<GatewayCaller>>>>,
 }
 
+specs::collections!(SiteAccess: logins.lock(), open_requests.lock());
+
 /// Stores check the certificate of a connection, so a caller of a shared server needs its own.
 struct StoreLogin {
     since: Instant,

@@ -39,6 +39,8 @@ pub(crate) struct ServerState {
     pub(crate) upload_bytes_max: u64,
 }
 
+specs::collections!(ServerState: access);
+
 impl ServerState {
     /// The session of the request's bearer token, or else of its cookie.
     pub(crate) fn session(&self, parts: &Parts) -> ApiResult<Session> {

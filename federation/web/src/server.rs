@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::Uri;
 use federation_client::{Client, ClientError, ClientResult};
 use parking_lot::Mutex;
+use specs::collection_sizes::Collections;
 use specs::fault::FaultCode;
 use specs::unit::Millis;
 use specs::wire::client::{Empty, UserRole};
@@ -106,6 +107,12 @@ impl WebServer {
     pub fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", self.address)
+    }
+
+    /// The collections that grow with the callers.
+    #[must_use]
+    pub fn collections(&self) -> impl Collections + Send + Sync + use<> {
+        self.sign_in.clone()
     }
 
     /// The bearer token of a personal server.

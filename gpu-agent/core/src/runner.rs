@@ -187,6 +187,8 @@ pub struct Runner {
     actions: VecDeque<Action>,
 }
 
+specs::collections!(Runner: attempts, images, pending_files, awaiting_output, meter);
+
 impl Runner {
     /// Starts a new incarnation. `ended` are the attempts of earlier ones: results that were never
     /// reported, and orphans that the shell has already killed.

@@ -38,6 +38,8 @@ pub struct UsageMeter {
     attempts: BTreeMap<LeaseId, MeteredAttempt>,
 }
 
+specs::collections!(UsageMeter: attempts);
+
 #[derive(Debug, Clone, Copy)]
 struct LastSample {
     at: Instant,

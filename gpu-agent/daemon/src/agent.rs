@@ -78,6 +78,8 @@ pub(crate) struct Agent {
     temporary: Option<TemporaryNode>,
 }
 
+specs::collections!(Agent: runner, store, running);
+
 impl Agent {
     /// Runs until the agent is stopped or cannot continue. Its attempts have ended by then, unless
     /// it is being restarted.
@@ -243,6 +245,7 @@ impl Agent {
     }
 
     fn update_metrics(&self) {
+        self.metrics.measure_collections(self.env.clock.now(), self);
         let count = i64::try_from(self.runner.running().count()).unwrap_or(i64::MAX);
         self.metrics.attempts_running.set(count);
         let is_unsound = self.self_test.trouble(self.env.clock.now()).is_some()

@@ -78,7 +78,7 @@ pub(crate) struct Link {
     endpoint: Endpoint,
     expect: Expect,
     state: Arc<Mutex<State>>,
-    /// Notified when a connection is established.
+    /// Notified when a report should follow, because a connection was established or all are lost.
     connected: Arc<Notify>,
 }
 
@@ -199,10 +199,13 @@ impl Link {
     }
 
     /// At a large site, the pause after a failed report.
-    pub(crate) fn retry_delay(&self) -> Option<Millis> {
+    pub(crate) fn retry_delay(&self, fault: &Fault) -> Option<Millis> {
         let random = self.endpoint.env().random_u64();
         self.with(|state| {
-            state.spread.is_large_site().then(|| state.spread.retry_delay(state.failures, random))
+            state
+                .spread
+                .is_large_site()
+                .then(|| state.spread.retry_delay(fault, state.failures, random))
         })
     }
 
@@ -290,7 +293,7 @@ impl Link {
                             self.settle(&search, now, Some((ask, span)));
                             return Ok(answer);
                         }
-                        Err(error) if is_alive && is_overload(&error) => {
+                        Err(error) if (is_alive && is_overload(&error)) || self.with(|state| state.waits_for(&error)) => {
                             return Err(self.give_up(error.into_fault()));
                         }
                         Err(error) => last = self.handle_error(&mut search, now, ask, error)?,
@@ -470,6 +473,7 @@ impl Link {
                     });
                     tracing::info!(address, reason, "lost a controller");
                     self.probe_connections();
+                    env.spawn(self.clone().report_if_cut_off());
                     if env.clock.now().since(since) >= GOOD_SPAN {
                         attempt = 0;
                     }
@@ -487,6 +491,18 @@ impl Link {
     fn probe_connections(&self) {
         for connection in self.with(|state| state.open_connections()) {
             connection.send_heartbeat();
+        }
+    }
+
+    /// At a large site only a report dials at once, and the next one may be far off.
+    async fn report_if_cut_off(self) {
+        let env = self.endpoint.env();
+        if !self.with(|state| state.is_newly_cut_off()) {
+            return;
+        }
+        env.sleep(self.with(|state| state.spread.reconnect_delay(env.random_u64()))).await;
+        if self.with(|state| state.is_newly_cut_off()) {
+            self.connected.notify_one();
         }
     }
 
@@ -531,11 +547,30 @@ impl State {
             && (self.postpones_dials || self.failures > 0 || self.answer_span > BUSY_ANSWER_SPAN)
     }
 
+    /// True at a large site if no connection is open, and no report dials or waits for its retry.
+    fn is_newly_cut_off(&self) -> bool {
+        self.spread.is_large_site()
+            && self.failures == 0
+            && self.controllers.iter().all(|it| it.connection.is_none() && it.waiting.is_empty())
+    }
+
     /// After repeated failures the others are asked too: the controller may be deposed and stuck.
+    fn is_patient(&self) -> bool {
+        self.spread.is_large_site() && self.failures % ASK_OTHERS_EVERY != ASK_OTHERS_EVERY - 1
+    }
+
+    /// True if the only connected controller is starting, overloaded or without a leader. Asking it
+    /// again at once would prolong that.
+    fn waits_for(&self, error: &CallError) -> bool {
+        let CallError::Fault(fault) = error else { return false };
+        matches!(fault.code, FaultCode::Busy | FaultCode::NotLeader)
+            && leader_of(fault).is_none()
+            && self.is_patient()
+            && self.open_connections().len() == 1
+    }
+
     fn watch(&self, index: usize) -> Option<WatchedConnection> {
-        let is_trusted = self.failures % ASK_OTHERS_EVERY != ASK_OTHERS_EVERY - 1;
-        let connection =
-            self.connection(index).filter(|_| self.spread.is_large_site() && is_trusted)?;
+        let connection = self.connection(index).filter(|_| self.is_patient())?;
         Some(WatchedConnection { frames_before: connection.frames_received(), connection })
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use fabric_daemon::collection_gauge::CollectionGauge;
 use fabric_daemon::metrics_port;
 use fabric_quic::env::Env;
 use gpu_agent_core::health::Evidence;
@@ -16,6 +17,7 @@ use prometheus::{
     Gauge, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     TextEncoder,
 };
+use specs::collection_sizes::Collections;
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::BurnInTier;
 use specs::id::{Incarnation, NodeId};
@@ -49,18 +51,15 @@ pub(crate) struct Metrics {
     certificate_until: IntGauge,
     credentials: Arc<OnceLock<SharedCredentials>>,
     events: IntCounterVec,
+    collections: CollectionGauge,
+    /// The second of the clock in which they were last measured.
+    measured_in: Arc<AtomicU64>,
     pub(crate) exporter: Exporter,
 }
 
 impl Metrics {
     pub(crate) fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
-        let build = IntGaugeVec::new(
-            Opts::new("spillway_agent_build_info", "Always 1; the label names the build."),
-            &["version"],
-        )?;
-        build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        registry.register(Box::new(build))?;
         let metrics = Self {
             incarnation: IntGauge::new("spillway_agent_boot", "Which life of the agent this is.")?,
             attempts_running: IntGauge::new(
@@ -116,6 +115,8 @@ impl Metrics {
                 ),
                 &["source"],
             )?,
+            collections: CollectionGauge::register(&registry)?,
+            measured_in: Arc::default(),
             exporter: Exporter::default(),
             registry,
         };
@@ -124,6 +125,12 @@ impl Metrics {
     }
 
     fn register(&self) -> Result<(), prometheus::Error> {
+        let build = IntGaugeVec::new(
+            Opts::new("spillway_agent_build_info", "Always 1; the label names the build."),
+            &["version"],
+        )?;
+        build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
+        self.registry.register(Box::new(build))?;
         self.registry.register(Box::new(self.incarnation.clone()))?;
         self.registry.register(Box::new(self.attempts_running.clone()))?;
         self.registry.register(Box::new(self.attempts_ended.clone()))?;
@@ -170,6 +177,14 @@ impl Metrics {
             self.burn_in_seconds.with_label_values(&[tier.as_str()]).observe(seconds);
         }
         self.burn_ins.with_label_values(&[tier.as_str(), outcome]).inc();
+    }
+
+    /// Measures them once a second.
+    pub(crate) fn measure_collections(&self, now: Instant, agent: &impl Collections) {
+        let second = now.0 / 1_000;
+        if self.measured_in.swap(second, Ordering::Relaxed) != second {
+            self.collections.measure("agent", agent);
+        }
     }
 
     /// Counts a driver event from one source.

@@ -69,7 +69,7 @@ impl World {
     }
 
     pub(crate) fn controller_receives(&mut self, at: CtlRef, packet: &Packet) {
-        if !self.controller(at).is_up {
+        if !self.controller(at).is_up || self.drops_for_overload(at, packet.from) {
             return;
         }
         if packet.bytes.is_empty() {

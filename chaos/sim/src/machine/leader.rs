@@ -36,6 +36,7 @@ impl World {
         let now = self.clock(machine);
         let wall = self.wall(machine);
         let is_patient = self.knobs.patient;
+        let is_overloaded = self.is_overloaded();
         let check_every = self.knobs.check_every as u64;
         let state = self.state_at(at);
         let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
@@ -46,6 +47,9 @@ impl World {
         let claims = preemption::claims(&leadership.leader);
         let mut claimants = leadership.leader.recalling();
         claimants.extend(claims.iter().map(|(job, _)| *job));
+        if is_overloaded {
+            leadership.leader.handle_overload(now);
+        }
         let (commands, alarms) = leadership.leader.poll_commands(now, wall, &state);
         // A wrong index entry stays wrong, so one check per revision is enough.
         let is_new = leadership.checked != state.revision;
@@ -64,6 +68,7 @@ impl World {
         );
         let (beside, delays) =
             backfill::check(&leadership.leader, &claimants, &commands, &state, wall);
+        self.check_suspicions(at, now, &state, &commands);
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);

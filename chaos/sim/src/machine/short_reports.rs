@@ -45,7 +45,7 @@ impl World {
         self.mark(Mark::Heartbeats);
     }
 
-    fn node_id_of(&self, at: CtlRef, machine: MachineId) -> Option<NodeId> {
+    pub(super) fn node_id_of(&self, at: CtlRef, machine: MachineId) -> Option<NodeId> {
         let mut nodes = self.sites[at.site].nodes.iter();
         nodes.find(|node| node.machine == machine).map(|node| node.id.clone())
     }

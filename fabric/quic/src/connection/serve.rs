@@ -34,7 +34,7 @@ use crate::pki::certificate;
 use crate::pool::{SESSIONS, SPARSE};
 use crate::service::{Request, Service};
 use crate::settings::{
-    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, SESSION_STREAMS_MAX,
+    ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, REQUESTS_MAX, SESSION_STREAMS_MAX,
     SPARSE_RECHECK_SPAN, widen,
 };
 use crate::trust::{Changes, Trust, TrustStore};
@@ -200,6 +200,9 @@ fn up(
     let is_server = matches!(peer, Identity::Controller { .. } | Identity::Store { .. });
     if is_store || (is_server && !stays_narrow) {
         widen(&quinn);
+    } else if matches!(peer, Identity::User { .. }) {
+        // At a crowded controller, every connection begins with the limit for agents.
+        quinn.set_max_concurrent_bi_streams(REQUESTS_MAX.into());
     }
     if class == SESSIONS && matches!(peer, Identity::Store { .. }) {
         // Twice the limit, because closed streams are returned in batches.

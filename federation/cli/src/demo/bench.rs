@@ -19,7 +19,7 @@ use super::cluster::{self, Site, SitePlan, Workspace, find_programs};
 use super::gpus::Gpus;
 use super::scale::usage::resident_kib;
 use super::sites::{self, client_of};
-use super::{BenchArgs, create_dir};
+use super::{BenchArgs, create_dir, short_jobs};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::Format;
@@ -30,6 +30,7 @@ const HOME: SitePlan =
     SitePlan { gpu_kind: Gpus::Declared, gpus_per_node: 8, subnet: None, ..crate::demo::HOME };
 const HOST: SitePlan =
     SitePlan { name: crate::demo::HOST.name, nodes: 4, lend: Some("all=32"), ..HOME };
+const KILLS: u32 = 20;
 /// How long one job may take to run.
 const JOB_SPAN: Millis = Millis(60_000);
 /// How long a site may take to commit again after its leader was killed.
@@ -111,6 +112,8 @@ pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
     let figures = figures(app, &workspace, &mut sites, &args).await;
     cluster::stop(&mut sites);
     let figures = figures?;
+    note("measuring the rate of short jobs at two new sites");
+    let rates = short_jobs::measure(&workspace, args.short_jobs).await?;
     fs::remove_dir_all(&dir).map_err(|error| Failure::file("remove", &dir, &error))?;
     match output.format() {
         Format::Json => {
@@ -123,6 +126,7 @@ pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
                     "submit_to_running_local": figures.local.json(),
                     "submit_to_running_first_spilled_ms": figures.first_spilled,
                     "submit_to_running_spilled": figures.spilled.json(),
+                    "short_jobs": rates,
                     "failover": figures.failover.json(),
                     "jobs_watched": figures.watched,
                     "jobs_touched": figures.touched,
@@ -135,6 +139,7 @@ pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
             line(&figures.local.row("submit to running, at home"), "\n")?;
             line(&format!("submit to running, first spill: ms={}", figures.first_spilled), "\n")?;
             line(&figures.spilled.row("submit to running, spilled"), "\n")?;
+            line(&rates.to_string(), "\n")?;
             line(&figures.failover.row("leader killed to next commit"), "\n")?;
             let Figures { touched, watched, .. } = figures;
             line(&format!("touched by the kills: jobs={touched} of={watched}"), "\n")?;
@@ -176,7 +181,7 @@ async fn figures(
     home.close().await;
     note("killing leaders");
     let mut failover = Vec::new();
-    for _ in 0..args.kills {
+    for _ in 0..args.kills.unwrap_or(KILLS) {
         let site = sites.first_mut().expect("two sites were raised");
         failover.push(kill_leader(app, workspace, site).await?);
     }

@@ -54,6 +54,8 @@ pub(crate) struct SitePlan {
     pub(super) node_lease: Option<&'static str>,
     /// With a subnet the site has a router and a store. With `None` it has neither.
     pub(super) subnet: Option<Subnet>,
+    /// The round trip that its router adds for other sites.
+    pub(super) link_delay: Millis,
 }
 
 impl SitePlan {
@@ -240,7 +242,8 @@ impl Workspace {
         let flag_file = flag_file.to_string_lossy();
         let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         let args = ["demo-router", "--subnet", &subnet, "--link-down-file", &flag_file];
-        let launch = self.operator.federation(&args).args(&ports);
+        let delay = format!("--delay-ms={}", plan.link_delay.0);
+        let launch = self.operator.federation(&args).args(&[delay]).args(&ports);
         self.start(&format!("{}-router", plan.name), launch).map(Some)
     }
 

@@ -15,6 +15,7 @@ mod jobs;
 mod pages;
 pub(crate) mod router;
 mod scale;
+mod short_jobs;
 mod sites;
 mod story;
 mod verdict;
@@ -28,6 +29,7 @@ use std::pin::pin;
 
 use clap::Args;
 use specs::fault::FaultCode;
+use specs::unit::Millis;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::App;
@@ -51,6 +53,7 @@ const HOME: SitePlan = SitePlan {
     lend: None,
     node_lease: None,
     subnet: Some(Subnet(1)),
+    link_delay: Millis::ZERO,
 };
 const HOST: SitePlan = SitePlan {
     name: "gigafactory",
@@ -63,6 +66,7 @@ const HOST: SitePlan = SitePlan {
     lend: Some("all=5"),
     node_lease: None,
     subnet: Some(Subnet(2)),
+    link_delay: Millis::ZERO,
 };
 
 pub(crate) async fn run(app: &App, args: DemoArgs) -> Outcome<()> {
@@ -121,7 +125,7 @@ pub(crate) async fn run(app: &App, args: DemoArgs) -> Outcome<()> {
 
 pub(crate) async fn measure(app: &App, args: BenchArgs) -> Outcome<()> {
     match args.scale.nodes {
-        Some(nodes) => scale::measure(app, nodes, &args.scale, args.format).await,
+        Some(nodes) => scale::measure(app, nodes, &args.scale, args.kills, args.format).await,
         None => bench::measure(app, args).await,
     }
 }
@@ -212,9 +216,14 @@ pub(crate) struct BenchArgs {
     /// Number of jobs per site whose start latency is measured
     #[arg(long, default_value_t = 50, conflicts_with = "nodes")]
     pub(crate) jobs: u32,
-    /// Number of times that the leader is killed
-    #[arg(long = "failovers", alias = "kills", default_value_t = 20, conflicts_with = "nodes")]
-    pub(crate) kills: u32,
+    /// Number of short jobs whose rate is measured at home, and at a peer with a round trip of 50
+    /// ms
+    #[arg(long, default_value_t = 2_000, conflicts_with = "nodes", value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    short_jobs: u32,
+    /// Number of times that the leader is killed [default: 20; with --nodes 2, or 10 with --long]
+    #[arg(long = "failovers", alias = "kills")]
+    pub(crate) kills: Option<u32>,
     #[command(flatten)]
     scale: scale::ScaleArgs,
     #[command(flatten)]

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use clap::Args;
 use fabric_quic::env::Env;
-use futures::StreamExt;
 use futures::future::try_join_all;
-use futures::stream::FuturesUnordered;
+use futures::stream::{FuturesOrdered, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
 use specs::unit::Millis;
 use tokio::net::UdpSocket;
 
@@ -50,6 +50,9 @@ pub(crate) struct RouterArgs {
     /// Traffic of other sites is dropped while this file exists
     #[arg(long)]
     link_down_file: PathBuf,
+    /// The milliseconds by which datagrams from other sites are delayed
+    #[arg(long, default_value_t = 0)]
+    delay_ms: u64,
     /// The ports of the site's servers
     ports: Vec<u16>,
 }
@@ -60,6 +63,12 @@ struct Route<'a> {
     public: UdpSocket,
     server: SocketAddr,
     link_down_file: &'a Path,
+    delay: Millis,
+}
+
+struct DelayedDatagram {
+    flow: Arc<UdpSocket>,
+    bytes: Vec<u8>,
 }
 
 pub(crate) async fn run(app: &App, args: RouterArgs) -> Outcome<()> {
@@ -75,6 +84,7 @@ async fn serve(env: &Env, args: &RouterArgs, port: u16) -> io::Result<()> {
         public: bind((subnet.public(), port).into()).await?,
         server: (subnet.private(), port).into(),
         link_down_file: &args.link_down_file,
+        delay: Millis(args.delay_ms),
     };
     route.forward_requests().await
 }
@@ -84,10 +94,15 @@ impl Route<'_> {
     async fn forward_requests(&self) -> io::Result<()> {
         let mut flows: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
         let mut responders = FuturesUnordered::new();
+        let mut delayed = FuturesOrdered::new();
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let (length, client) = tokio::select! {
                 received = self.public.recv_from(&mut buffer) => received?,
+                Some(DelayedDatagram { flow, bytes }) = delayed.next() => {
+                    let _ = flow.send_to(&bytes, self.server).await;
+                    continue;
+                }
                 Some(idle) = responders.next() => {
                     flows.remove(&idle);
                     continue;
@@ -104,6 +119,12 @@ impl Route<'_> {
                     &*flows.entry(client).or_insert(flow)
                 }
             };
+            if self.delay > Millis::ZERO && self.is_other_site(client) {
+                let datagram =
+                    DelayedDatagram { flow: flow.clone(), bytes: buffer[..length].to_vec() };
+                delayed.push_back(self.env.sleep(self.delay).map(|()| datagram));
+                continue;
+            }
             // QUIC retransmits what is lost.
             let _ = flow.send_to(&buffer[..length], self.server).await;
         }
@@ -121,10 +142,14 @@ impl Route<'_> {
         client
     }
 
-    /// Users send from 127.0.0.1, and the processes of a site from its private address.
     fn is_blocked(&self, client: SocketAddr) -> bool {
+        self.is_other_site(client) && self.link_down_file.exists()
+    }
+
+    /// Users send from 127.0.0.1, and the processes of a site from its private address.
+    fn is_other_site(&self, client: SocketAddr) -> bool {
         let local = [self.server.ip(), IpAddr::from(Ipv4Addr::LOCALHOST)];
-        !local.contains(&client.ip()) && self.link_down_file.exists()
+        !local.contains(&client.ip())
     }
 }
 

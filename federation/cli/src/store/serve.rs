@@ -60,6 +60,9 @@ pub(crate) struct StoreServeArgs {
     /// DIR is on a shared file system: nodes that mount it at the same path read it directly
     #[arg(long)]
     shared: bool,
+    /// Serve Prometheus metrics about this process at this address
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
     /// Log to this file instead of stderr; SIGHUP reopens it
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,
@@ -114,6 +117,7 @@ pub(super) async fn run(app: &App, args: StoreServeArgs) -> Outcome<()> {
             guest_percent: args.guest_percent,
         },
         listen: args.listen,
+        metrics: args.metrics,
         advertise: args.advertise,
         is_shared: args.shared,
         own_controller: args.controller,

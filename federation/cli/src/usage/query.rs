@@ -33,8 +33,15 @@ pub(super) fn unfiltered(period: TimeSpan, view: UsageView) -> UsageQuery {
 
 pub(super) async fn connect(app: &App) -> Outcome<Client> {
     let mut client = app.client()?;
-    client.require_version(ClusterVersion::USAGE, "usage records").await?;
-    Ok(client)
+    match client
+        .require_version(ClusterVersion::USAGE, "usage records")
+        .await
+        .map_err(Failure::from)
+    {
+        // The refusal of the request itself names the right that the user lacks.
+        Err(failure) if failure.code() != Some(FaultCode::Forbidden) => Err(failure),
+        Ok(()) | Err(_) => Ok(client),
+    }
 }
 
 /// Returns the number of entries that the leader lacks.

@@ -135,3 +135,8 @@ fn no_controller_outlives_a_killed_benchmark() {
     bench.kill();
     await_that("their end", PATIENCE, || with_environment(&[&marker]).is_empty());
 }
+
+#[test]
+fn collections_shrink_when_jobs_nodes_users_and_peers_leave() {
+    World::new().run_python("memory/test_collections.py");
+}

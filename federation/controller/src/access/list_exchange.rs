@@ -43,7 +43,7 @@ pub(crate) fn append_to_orders(
     let held = reported.digest;
     let holds_lists = reported.holds_lists;
     let holders = &shared.list_holders;
-    holders.note(state, holder, reported);
+    holders.note(holder, reported);
     if !holds_lists {
         return;
     }

@@ -28,17 +28,18 @@ pub(crate) struct ListHolders {
     signed: Mutex<BTreeMap<[Option<u128>; 2], SignedUpdate>>,
 }
 
+specs::collections!(ListHolders: reported.lock());
+
 impl ListHolders {
-    pub(crate) fn note(&self, state: &State, holder: ListHolder, trailer: ReportTrailer) {
-        let mut reported = self.reported.lock();
-        // Temporary nodes never return.
-        if reported.len() > 2 * (state.nodes.len() + state.peers.len()) {
-            reported.retain(|holder, _| match holder {
-                ListHolder::Node(node) => state.nodes.contains(node),
-                ListHolder::Peer(peer) => state.peers.contains(peer),
-            });
-        }
-        reported.insert(holder, trailer);
+    pub(crate) fn note(&self, holder: ListHolder, trailer: ReportTrailer) {
+        self.reported.lock().insert(holder, trailer);
+    }
+
+    pub(crate) fn forget_departed(&self, state: &State) {
+        self.reported.lock().retain(|holder, _| match holder {
+            ListHolder::Node(node) => state.nodes.contains(node),
+            ListHolder::Peer(peer) => state.peers.contains(peer),
+        });
     }
 
     /// The trailer of the holder's last report to this controller.

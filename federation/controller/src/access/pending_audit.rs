@@ -43,12 +43,16 @@ pub(crate) struct PendingAudit {
     pub(crate) wakeup: Notify,
 }
 
+specs::collections!(PendingAudit: inner.lock());
+
 #[derive(Default)]
 struct PendingEntries {
     refusals: BTreeMap<RefusedRequest, Tally>,
     kinds_per_actor: BTreeMap<Actor, usize>,
     reads: Vec<Audited>,
 }
+
+specs::collections!(PendingEntries: refusals, kinds_per_actor, reads);
 
 /// The unsent refusals of one kind.
 struct Tally {

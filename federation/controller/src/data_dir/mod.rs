@@ -1,6 +1,7 @@
 //! The data directory of a controller: its layout, its creation, its checks, and the files that are
 //! stored next to the log.
 
+pub(crate) mod burn_in_details;
 pub(crate) mod config_file;
 pub(crate) mod doctor;
 pub(crate) mod file_system;

@@ -16,6 +16,8 @@ pub(crate) struct AgentChannels {
     by_node: Mutex<BTreeMap<NodeId, Arc<AgentChannel>>>,
 }
 
+specs::collections!(AgentChannels: by_node.lock());
+
 /// One connection of one agent.
 pub(crate) struct AgentChannel {
     pub(crate) node: NodeId,

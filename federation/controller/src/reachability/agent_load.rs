@@ -1,8 +1,9 @@
 //! Detects that the threads for agents are overloaded. The silence of a node then says little about
-//! the node.
+//! the node. Refused agents are told to return at the rate at which reports are accepted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use specs::unit::{Instant, Millis};
 
 /// A report is refused if its task has waited this long for a turn. Its agent would give up before
@@ -10,17 +11,53 @@ use specs::unit::{Instant, Millis};
 const TURN_WAIT_MAX: Millis = Millis(400);
 /// The leader counts as overloaded for this long after a turn that took too long.
 const OVERLOAD_SPAN: Millis = Millis(5_000);
+/// Refused agents return at least at this rate per second.
+const RETRY_RATE_MIN: u64 = 250;
+/// No agent waits longer than the longest report interval.
+const RETRY_DELAY_MAX: Millis = Millis(20_000);
+
+#[derive(Default)]
+struct RetrySchedule {
+    /// The second of the clock that `accepted` counts.
+    second: u64,
+    accepted: u64,
+    /// The reports that were accepted in the second before.
+    rate: u64,
+    /// The last turn that was given out, in microseconds of the clock.
+    last_turn: u64,
+}
 
 #[derive(Default)]
 pub(crate) struct AgentLoad {
+    retries: Mutex<RetrySchedule>,
     overloaded_until: AtomicU64,
     /// When the packets of quiet agents are to be polled next. Zero before the first poll.
     poll_due: AtomicU64,
 }
 
 impl AgentLoad {
+    /// Accepts a report whose task has waited that long.
+    ///
+    /// # Errors
+    /// The pause after which the agent is to report again.
+    pub(crate) fn admit(&self, now: Instant, waited: Millis) -> Result<(), Millis> {
+        let mut retries = self.retries.lock();
+        if retries.second != now.0 / 1_000 {
+            retries.second = now.0 / 1_000;
+            retries.rate = std::mem::take(&mut retries.accepted);
+        }
+        if !self.record_turn(now, waited) {
+            retries.accepted += 1;
+            return Ok(());
+        }
+        let turn = retries.last_turn + 1_000_000 / retries.rate.max(RETRY_RATE_MIN);
+        let earliest = now.after(waited).0 * 1_000;
+        retries.last_turn = turn.max(earliest).min(now.after(RETRY_DELAY_MAX).0 * 1_000);
+        Err(Instant(retries.last_turn / 1_000).since(now))
+    }
+
     /// Records how long a task has waited for its turn. Returns true if that is too long.
-    pub(crate) fn record_turn(&self, now: Instant, waited: Millis) -> bool {
+    fn record_turn(&self, now: Instant, waited: Millis) -> bool {
         if waited < TURN_WAIT_MAX {
             return false;
         }
@@ -60,6 +97,17 @@ mod tests {
         assert!(load.record_turn(Instant(2_000), Millis(400)));
         assert!(load.is_overloaded(Instant(6_999)));
         assert!(!load.is_overloaded(Instant(7_000)));
+    }
+
+    #[test]
+    fn refused_agents_return_at_the_accepted_rate() {
+        let load = AgentLoad::default();
+        for millis in 0..500 {
+            load.admit(Instant(millis), Millis::ZERO).unwrap();
+        }
+        let pauses: Vec<u64> =
+            (0..12_500).map(|_| load.admit(Instant(1_000), TURN_WAIT_MAX).unwrap_err().0).collect();
+        assert_eq!([pauses[0], pauses[500], pauses[12_499]], [400, 1_400, 20_000]);
     }
 
     #[test]

@@ -35,6 +35,10 @@ pub(crate) struct ConnectionRegister<K, C = Connection> {
     all: Mutex<BTreeMap<K, Vec<C>>>,
 }
 
+specs::collections!(ConnectionRegister<SiteId>: all.lock());
+
+specs::collections!(ConnectionRegister<NodeId>: all.lock());
+
 impl<K, C> Default for ConnectionRegister<K, C> {
     fn default() -> Self {
         Self { all: Mutex::default() }
@@ -91,6 +95,8 @@ pub(crate) struct Connections {
     /// Every connection whose other end showed a certificate, by its id.
     authenticated: Mutex<BTreeMap<u64, Connection>>,
 }
+
+specs::collections!(Connections: agents, channels, peers, authenticated.lock());
 
 impl Connections {
     pub(crate) fn authenticated(&self) -> Vec<Connection> {

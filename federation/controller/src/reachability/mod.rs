@@ -8,6 +8,7 @@ pub(crate) mod agent_redial;
 pub(crate) mod agent_tasks;
 pub(crate) mod connections;
 pub(crate) mod controller_calls;
+pub(crate) mod departures;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_link_faults;
 pub(crate) mod peer_reports;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use federation_core::State;
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, SiteId};
@@ -41,6 +42,8 @@ pub(crate) struct ProtocolAlarms {
     /// The last reports of nodes that the site does not have.
     unknown_nodes: Mutex<BTreeMap<NodeId, Instant>>,
 }
+
+specs::collections!(ProtocolAlarms: open.lock(), unknown_nodes.lock());
 
 /// True if the same request would be refused again. A conflict only means that the state has
 /// changed in the meantime.
@@ -99,6 +102,14 @@ impl ProtocolAlarms {
     /// Clears the alarm after a successful exchange.
     pub(crate) fn end(&self, other: &Counterpart) {
         self.open.lock().remove(other);
+    }
+
+    pub(crate) fn forget_departed(&self, now: Instant, state: &State) {
+        self.unknown_nodes.lock().retain(|_, last| now.since(*last) < UNKNOWN_FOR);
+        self.open.lock().retain(|other, _| match other {
+            Counterpart::Home(peer) | Counterpart::Host(peer) => state.peers.contains(peer),
+            Counterpart::Node(node) => state.nodes.contains(node),
+        });
     }
 
     /// Clears all alarms: each term of leadership starts without any.

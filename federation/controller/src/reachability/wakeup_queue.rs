@@ -15,11 +15,15 @@ pub(crate) struct WakeupQueue {
     added: Notify,
 }
 
+specs::collections!(WakeupQueue: queued.lock());
+
 #[derive(Default)]
 struct QueuedNodes {
     order: VecDeque<NodeId>,
     revisions: BTreeMap<NodeId, Revision>,
 }
+
+specs::collections!(QueuedNodes: order, revisions);
 
 pub(crate) struct QueuedWakeup {
     pub(crate) node: NodeId,

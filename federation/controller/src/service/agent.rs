@@ -5,10 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fabric_quic::identity::Identity;
 use federation_core::{
-    Command, KeyCheck, KeyHolder, RecordKey, RetireNodeKeys, State, check_node_key, older_node_keys,
+    Command, KeyCheck, KeyHolder, Leader, RecordKey, RetireNodeKeys, State, check_node_key,
+    older_node_keys,
 };
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
+use specs::gpu::GpuReport;
 use specs::id::{NodeId, Revision};
 use specs::unit::Millis;
 use specs::wire::agent::{NodeOrders, NodeReport};
@@ -51,9 +53,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let mut state = shared.confirm_for_agent().await?;
     // The key may have been revoked while leadership was confirmed.
     check_key(&state, request, &report.node)?;
-    let at = shared.env.clock.wall();
-    let commands =
-        shared.with_leader(|leader, now| leader.handle_node_report(now, at, &state, &report))??;
+    let commands = handle_report(shared, &state, &report)?;
     if !commands.is_empty() {
         shared.propose_for_agent(&commands).await?;
         // The commit has confirmed the leadership again, and is applied.
@@ -87,6 +87,36 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     let holder = ListHolder::Node(report.node);
     list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);
     Ok(orders.into())
+}
+
+/// Passes the report to the leader, and stores the details of the burn-ins that it newly accepts.
+fn handle_report(
+    shared: &Shared,
+    state: &State,
+    report: &NodeReport,
+) -> Result<Vec<Command>, Fault> {
+    let at = shared.env.clock.wall();
+    let node = &report.node;
+    let mut gpus: Vec<&GpuReport> = report.health.iter().collect();
+    let commands = shared.with_leader(|leader, now| {
+        gpus.retain(|gpu| !has_result(leader, node, gpu));
+        let commands = leader.handle_node_report(now, at, state, report);
+        gpus.retain(|gpu| has_result(leader, node, gpu));
+        commands
+    })??;
+    for gpu in gpus {
+        let Some(result) = gpu.latest_result() else { continue };
+        let mut details = shared.burn_in_details.lock();
+        if let Err(error) = details.store(&shared.local.dir, node, gpu.health.index, result) {
+            tracing::debug!(%error, %node, "the details of a burn-in are not stored");
+        }
+    }
+    Ok(commands)
+}
+
+fn has_result(leader: &Leader, node: &NodeId, gpu: &GpuReport) -> bool {
+    let Some(reported) = gpu.latest_result() else { return false };
+    leader.last_burn_in(node, gpu.health.index).is_some_and(|known| known.is_same_run(reported))
 }
 
 fn check_key(state: &State, request: &ClientRequest, node: &NodeId) -> Result<(), Fault> {

@@ -180,10 +180,10 @@ async fn shed_if_overloaded(shared: &Shared) -> Result<(), Fault> {
     let begun = shared.env.clock.now();
     tokio::task::yield_now().await;
     let now = shared.env.clock.now();
-    if !shared.agent_load.record_turn(now, now.since(begun)) {
-        return Ok(());
-    }
-    Err(Fault::new(FaultCode::Busy, "the leader is overloaded"))
+    shared.agent_load.admit(now, now.since(begun)).map_err(|pause| {
+        Fault::new(FaultCode::Busy, "the leader is overloaded")
+            .with_hint(format!("retry-after-ms={}", pause.0))
+    })
 }
 
 /// Refuses a caller that has a controller's certificate of this site and is not a member.

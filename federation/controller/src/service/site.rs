@@ -11,7 +11,6 @@ use federation_core::{
     site_capacity, site_views, waits_there,
 };
 use specs::fault::{Fault, FaultCode};
-use specs::gpu::NamedNumbers;
 use specs::id::NodeId;
 use specs::site::PeeringStage;
 use specs::unit::{Millis, Timestamp};
@@ -235,10 +234,12 @@ pub(crate) fn gpus(
     });
     let redaction = Redaction::new(state, request.principal()?);
     let gpus = gpus.map(|(place, mut gpu)| {
-        if let Some(last) = gpu.last.as_mut().filter(|_| args.omits_numbers) {
-            last.numbers = NamedNumbers::default();
-            last.digests = None;
-        }
+        gpu.last = gpu.last.map(|last| {
+            if args.omits_numbers {
+                return last.without_details();
+            }
+            shared.burn_in_details.lock().complete(&gpu.node, gpu.index, &last).unwrap_or(last)
+        });
         (place, redaction.gpu(gpu))
     });
     let page = Page { is_paged: args.is_paged, after: args.after.clone() };

@@ -38,6 +38,8 @@ pub(crate) struct Engines {
     failures: BTreeMap<RequestedAttempt, RequestFailure>,
 }
 
+specs::collections!(Engines: requests, failures);
+
 #[derive(Debug, Clone, Default)]
 struct TrackedRequest {
     /// According to the engine's last report.

@@ -123,6 +123,8 @@ pub(crate) struct NodeLiveness {
     suspected: BTreeMap<NodeId, Revision>,
 }
 
+specs::collections!(NodeLiveness: due, by_time, suspected);
+
 impl NodeLiveness {
     /// Applies the changes since the last call. Returns the nodes that left the site. Silence
     /// counts from `reign` at the earliest.

@@ -51,6 +51,8 @@ pub(crate) struct Indexes {
     lease_ends: LeaseEnds,
 }
 
+specs::collections!(Indexes: groups, capacity, summary, lease_ends);
+
 impl Indexes {
     pub(crate) fn adopt(&mut self, standby: Standby) {
         self.groups = standby.groups;
@@ -81,6 +83,10 @@ impl Indexes {
     /// True if a part of the queue is not indexed yet.
     pub(crate) fn is_behind(&self) -> bool {
         self.groups.is_behind()
+    }
+
+    pub(crate) fn groups(&self) -> &JobGroups {
+        &self.groups
     }
 
     /// The capacity as of its last update.

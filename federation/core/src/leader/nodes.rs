@@ -79,6 +79,11 @@ pub(crate) struct Nodes {
     overloaded_at: Option<Instant>,
 }
 
+specs::collections! {
+    Nodes: tracked, liveness, burn_ins, spared_gpus, outliers, checkpoints, readings, failed_gangs,
+    drain_deadlines
+}
+
 impl Nodes {
     /// Forgets all nodes.
     pub(crate) fn restarted(&self) -> Self {
@@ -258,11 +263,11 @@ impl Nodes {
         commands.extend(health::gpu_update(state, report, at).map(Command::RecordHealth));
         commands.extend(maintenance::reboot_step(state, report, at));
 
-        tracked.update(report);
         // A tenant controls the agent of a temporary node, and must not influence the comparison.
         if node.is_permanent() {
             self.outliers.handle_report(now, report);
         }
+        tracked.update(report, self.outliers.is_pending(&report.node));
         self.checkpoints.handle_report(state, report);
         commands.extend(self.next_burn_in(now, state, report).map(Command::PermitBurnIns));
         match breaker::spared(node) {
@@ -406,7 +411,7 @@ impl Nodes {
         commands: &mut Vec<Command>,
         alarms: &mut Vec<Alarm>,
     ) {
-        self.outliers.compare(state, &self.tracked);
+        self.outliers.compare(state, &mut self.tracked);
         if self.has_all_results(clock, state) {
             self.outliers.poll_cordons(clock.now, state, commands, alarms);
         }

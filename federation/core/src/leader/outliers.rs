@@ -119,6 +119,8 @@ pub(crate) struct Comparison {
     fresh: BTreeSet<NodeId>,
 }
 
+specs::collections!(Comparison: groups, nodes, findings, fresh);
+
 impl GpuRuns {
     /// The latest value of each metric.
     fn latest(&self) -> impl Iterator<Item = (NameIndex, u64, &Arc<ComparisonGroup>)> {
@@ -241,6 +243,7 @@ impl Comparison {
         let numbers = named.filter_map(|(name, value)| Some((self.index_of(name)?, value)));
         let mut numbers: Vec<(NameIndex, u64)> = numbers.collect();
         numbers.sort_unstable();
+        numbers.shrink_to_fit();
         let known = self.groups.get_key_value(make).map(|(make, _)| make.clone());
         let make = known.unwrap_or_else(|| Arc::new(make.clone()));
         let number = result.number;

@@ -58,6 +58,8 @@ pub(crate) struct Peers {
     idle_since: BTreeMap<BorrowedGrantKey, Instant>,
 }
 
+specs::collections!(Peers: tracked, unsent_loans, idle_since; each tracked);
+
 /// One peer in its two roles.
 #[derive(Debug, Clone, Default)]
 struct TrackedPeer {
@@ -66,6 +68,8 @@ struct TrackedPeer {
     departure: DepartureTimers,
     usage: UsageExchange,
 }
+
+specs::collections!(TrackedPeer: host, home, usage);
 
 impl Peers {
     /// `reign` numbers the leader. It makes question numbers unique across leaders.
@@ -113,6 +117,7 @@ impl Peers {
         commands: &mut Vec<Command>,
     ) {
         due_recalls::poll(state, clock.at, commands);
+        self.unsent_loans.forget_former_hosts(state);
         self.tracked.retain(|site, _| state.peers.contains(site));
         for (site, TrackedPeer { host, home, departure, .. }) in &mut self.tracked {
             let has_unsent = state.peering(site).stage >= PeeringStage::Leaving && has_unsent(site);

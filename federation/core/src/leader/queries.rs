@@ -89,6 +89,7 @@ impl Leader {
     }
 
     /// The result of the GPU's last permitted burn-in, as its node has reported it to this leader.
+    /// It may lack its details.
     #[must_use]
     pub fn last_burn_in(&self, node: &NodeId, gpu: GpuIndex) -> Option<&BurnInResult> {
         self.nodes.get(node)?.burn_ins.get(&gpu).map(AsRef::as_ref)

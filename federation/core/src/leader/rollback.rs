@@ -80,6 +80,8 @@ pub(super) struct RollbackWatch {
     ignored: Option<Evidence>,
 }
 
+specs::collections!(RollbackWatch: unheard, reported);
+
 impl Leader {
     /// Enables the detection of a rollback. `state` is the state at the start of the reign.
     #[must_use]
@@ -186,6 +188,7 @@ impl RollbackWatch {
 
     /// The command that begins the recovery, if one is due. Its audit entry names the witness.
     pub(super) fn poll(&mut self, state: &State, alarms: &mut Vec<Alarm>) -> Option<Command> {
+        self.reported.retain(|home, _| state.peers.contains(home));
         if let Some(Evidence { witness, known, .. }) = self.ignored.take() {
             alarms.push(Alarm::RevisionAhead { sender: witness.to_string(), known });
         }

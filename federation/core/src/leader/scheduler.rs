@@ -70,6 +70,11 @@ pub(crate) struct Scheduler {
     pub(super) engines: Engines,
 }
 
+specs::collections! {
+    Scheduler: pending_jobs, unplaced, preemption, call_backs, own_job_reclaimer, home_reclaimer,
+    home_shares, engines
+}
+
 impl Scheduler {
     pub(crate) fn set_patience(&mut self, patience: Millis) {
         self.backfill.patience = patience;
@@ -108,7 +113,8 @@ impl Scheduler {
         commands: &mut Vec<Command>,
     ) {
         let LeaderClock { now, at, .. } = clock;
-        if self.last_plan.as_ref().is_some_and(|last| last.is_current(now, state)) {
+        if self.last_plan.as_mut().is_some_and(|last| last.is_current(now, state, indexes.groups()))
+        {
             return;
         }
         if !indexes.follow(state, at) {
@@ -131,7 +137,7 @@ impl Scheduler {
         let sites = peers.sites(clock, state);
         let plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites);
         let mut capacity = for_plan.into_capacity();
-        self.last_plan = Some(LastPlan::new(now, state, plan.is_partial));
+        self.last_plan = Some(LastPlan::new(now, state, &plan));
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
 

@@ -11,6 +11,7 @@ use core::fmt;
 use core::ops::RangeBounds;
 
 use specs::codec::{DecodeError, Field, Reader, Value, Wire};
+use specs::collection_sizes::{CollectionSizes, Collections};
 
 use btree::Tree;
 
@@ -102,6 +103,18 @@ pub(crate) struct Changes<K, T> {
     pub keys: Vec<K>,
     /// The earlier version.
     pub before: T,
+}
+
+impl<K: Ord + Clone, V: Clone> Collections for Table<K, V> {
+    fn count_entries(&self, sizes: &mut CollectionSizes) {
+        sizes.add(self.len());
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Collections for Index<K, V> {
+    fn count_entries(&self, sizes: &mut CollectionSizes) {
+        sizes.add(self.len());
+    }
 }
 
 /// Methods that both kinds have.

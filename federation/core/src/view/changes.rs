@@ -38,6 +38,8 @@ pub struct ChangeLog {
     capacity: usize,
 }
 
+specs::collections!(ChangeLog: batches);
+
 /// What has changed after the previous batch, up to `revision`. Never empty.
 #[derive(Debug)]
 struct ChangeBatch {

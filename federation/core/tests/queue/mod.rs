@@ -22,6 +22,7 @@ mod peer_proofs;
 mod preemption;
 mod proof_demands;
 mod quota;
+mod replanning;
 mod reservations;
 mod retries;
 mod shared_gpus;

@@ -249,7 +249,7 @@ fn earlier_results_survive_restarts_of_agents_and_leaders() {
     assert_eq!(held.len(), 1);
     assert!(held[0].why.as_deref().unwrap().ends_with("in 3 burn-ins in a row"), "{held:?}");
     let last = site.leader.last_burn_in(&held[0].node, GpuIndex(0)).unwrap();
-    assert_eq!((last.number, &last.numbers), (Revision(3), &low(3).numbers));
+    assert_eq!(*last, low(3).without_details());
     let orders = orders(&site, "n0");
     assert!(!orders.send_history, "once told it is not asked for again");
     assert_eq!(behind(&site), (12, 0, 1));

@@ -13,6 +13,7 @@
 //! * A record has the same number on every member.
 
 pub(crate) mod fetch;
+mod index;
 mod retention;
 pub(crate) mod serve;
 pub(crate) mod store;
@@ -272,8 +273,8 @@ impl Archive {
             let mut found: Vec<ArchivedRecord> =
                 in_memory.map(|(nth, job)| record(*nth, job)).collect();
             drop(pending);
-            for (_, number) in store.find(from, to, most) {
-                found.extend(store.read(number)?);
+            for number in store.find(from, to, most)? {
+                found.extend(store.read(number)?.filter(|it| (from..=to).contains(&it.job)));
             }
             found.truncate(most);
             Ok(found)
@@ -294,7 +295,7 @@ impl Archive {
             let mut found: Vec<Job> =
                 in_memory.filter(|job| accept(job)).take(most).cloned().collect();
             drop(pending);
-            for number in store.candidates_named(name) {
+            for number in store.candidates_named(name)?.into_iter().rev() {
                 if found.len() == most {
                     break;
                 }

@@ -9,14 +9,11 @@
 //! * A duplicate is ignored. A different record for a stored number replaces it and all later ones:
 //!   they were archived after the backup from which the site was restored.
 //! * A file from before the last start is only read, and truncated after its last complete frame.
-//! * In memory a job costs 32 bytes: its place and a hash of its name by its number, its number by
-//!   its id.
 //! * Jobs that were dropped to stay within the size limit ([`super::retention`]) are neither held
 //!   nor missing.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::Range;
 use std::sync::Arc;
 
 use federation_core::Job;
@@ -24,6 +21,7 @@ use federation_wal::{Disk, DiskFile};
 use specs::codec::Message;
 use specs::id::JobId;
 
+use super::index::{self, ArchiveIndex, IndexEntry, Place};
 use super::retention::{self, Files};
 
 const MARK: u32 = u32::from_le_bytes(*b"arch");
@@ -33,8 +31,6 @@ const SUFFIX: &str = ".archive";
 pub(crate) const FILE_BYTES: u64 = 8 << 20;
 /// The longest record that is read back, bytes; no command is longer.
 const RECORD_MAX_BYTES: usize = 64 << 20;
-/// Ids outside the sorted list before they are merged into it.
-const FRESH_MIN: usize = 4_096;
 
 /// One archived job, as the disk and other members have it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,22 +39,6 @@ pub(crate) struct ArchivedRecord {
     pub(crate) job: JobId,
     /// The encoded job.
     pub(crate) bytes: Vec<u8>,
-}
-
-/// The location of a record. The default means that it is not stored.
-#[derive(Debug, Clone, Copy, Default)]
-struct Place {
-    /// The number of the file, from 1.
-    file: u32,
-    offset: u32,
-    name_hash: u32,
-}
-
-/// Numbers by id.
-#[derive(Default)]
-struct Ids {
-    sorted: Vec<([u8; 16], u32)>,
-    fresh: BTreeMap<[u8; 16], u32>,
 }
 
 struct Head {
@@ -76,10 +56,7 @@ pub(crate) struct Store {
     last_file: u64,
     /// Every number up to it was dropped.
     pub(super) dropped: u64,
-    /// By number, from the first one that was not dropped.
-    places: Vec<Place>,
-    held: u64,
-    ids: Ids,
+    index: ArchiveIndex,
     head: Option<Head>,
     /// The file that was read last.
     pub(super) reader: Option<(u32, Box<dyn DiskFile>)>,
@@ -87,63 +64,32 @@ pub(crate) struct Store {
     first_missing: u64,
 }
 
-impl Ids {
-    fn insert(&mut self, job: JobId, number: u32) {
-        self.fresh.insert(job.0.to_be_bytes(), number);
-        if self.fresh.len() > FRESH_MIN + self.sorted.len() / 8 {
-            self.merge();
-        }
-    }
-
-    fn merge(&mut self) {
-        self.sorted.extend(std::mem::take(&mut self.fresh));
-        self.sorted.sort_unstable();
-        self.sorted.shrink_to_fit();
-    }
-
-    fn retain(&mut self, numbers: impl RangeBounds<u64>) {
-        self.merge();
-        self.sorted.retain(|(_, number)| numbers.contains(&u64::from(*number)));
-        self.sorted.shrink_to_fit();
-    }
-
-    /// Numbers of the ids from `from` to `to`, not more than `most`.
-    fn range(&self, from: JobId, to: JobId, most: usize) -> Vec<(JobId, u64)> {
-        let from = from.0.to_be_bytes();
-        let to = to.0.to_be_bytes();
-        let begin = self.sorted.partition_point(|(id, _)| *id < from);
-        let old = self.sorted[begin..].iter().take_while(|(id, _)| *id <= to).take(most);
-        let fresh = self.fresh.range(from..=to).take(most).map(|(id, number)| (*id, *number));
-        let found = old.copied().chain(fresh);
-        found.map(|(id, n)| (JobId(u128::from_be_bytes(id)), u64::from(n))).take(most).collect()
-    }
-}
-
 impl Store {
     /// Indexes the existing files. Damaged frames are logged and skipped.
     pub(crate) fn open(disk: Arc<dyn Disk>, file_bytes: u64) -> io::Result<Self> {
         let mut store = Self {
+            index: ArchiveIndex::new(disk.clone()),
             disk,
             file_bytes,
             files: Files::default(),
             last_file: 0,
             dropped: 0,
-            places: Vec::new(),
-            held: 0,
-            ids: Ids::default(),
             head: None,
             reader: None,
             first_missing: 1,
         };
         let mut names = store.disk.list()?;
         store.dropped = retention::dropped_upto(&names);
+        for name in names.iter().filter(|name| name.ends_with(index::SUFFIX)) {
+            // That part of the index then stays in memory.
+            let _ = store.disk.remove(name);
+        }
         names.retain(|name| name.ends_with(SUFFIX));
         names.sort_unstable();
         for name in names {
             store.index_file(name)?;
         }
         store.disk.sync_directory()?;
-        store.ids.merge();
         Ok(store)
     }
 
@@ -175,62 +121,37 @@ impl Store {
 
     /// Forgets `number` and all later ones, if it is stored with other bytes.
     pub(super) fn truncate_on_conflict(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
-        let differs = self.read(number)?.is_some_and(|stored| stored.bytes != bytes);
-        let Some(nth) = self.nth(number).filter(|_| differs) else { return Ok(()) };
-        let count = self.places.drain(nth..).filter(|place| place.file != 0).count();
+        if self.read(number)?.is_none_or(|stored| stored.bytes == bytes) {
+            return Ok(());
+        }
+        let count = self.forget(number..u64::MAX);
         tracing::info!(count, "jobs that were archived after the restored backup are left out");
-        self.held = self.held.saturating_sub(count as u64);
-        self.first_missing = self.first_missing.min(number);
-        self.ids.retain(..number);
         self.files.forget_from(number);
         Ok(())
     }
 
     /// Indexes a record at `offset` in the newest file.
     fn place(&mut self, number: u64, job: JobId, offset: u64, record: &[u8]) {
-        let (Ok(short), Ok(offset)) = (u32::try_from(number), u32::try_from(offset)) else {
-            return;
-        };
-        let Some(nth) = self.nth(number) else { return };
-        let file = self.files.note(number);
-        if self.places.len() <= nth {
-            self.places.resize(nth + 1, Place::default());
-        }
-        let place = &mut self.places[nth];
-        if place.file == 0 {
-            *place = Place { file, offset, name_hash: name_hash_of(record) };
-            self.held += 1;
-            self.ids.insert(job, short);
+        let Ok(offset) = u32::try_from(offset) else { return };
+        if number > self.dropped {
+            let place = Place { file: self.files.note(number), offset };
+            self.index.insert(number, IndexEntry { job, name_hash: name_hash_of(record), place });
         }
     }
 
     pub(crate) fn holds(&self, number: u64) -> bool {
-        self.place_of(number).is_some()
-    }
-
-    /// The index of a number in `places`; `None` if it was dropped.
-    fn nth(&self, number: u64) -> Option<usize> {
-        usize::try_from(number.checked_sub(self.dropped.saturating_add(1))?).ok()
-    }
-
-    fn place_of(&self, number: u64) -> Option<Place> {
-        self.places.get(self.nth(number)?).copied().filter(|place| place.file != 0)
+        self.index.contains(number)
     }
 
     /// How many numbers are held.
     pub(crate) fn held(&self) -> u64 {
-        self.held
+        self.index.len()
     }
 
     /// Marks all numbers up to `upto` as dropped: neither held nor missing.
     pub(super) fn forget_upto(&mut self, upto: u64) {
-        let most = self.places.len();
-        let count = self.nth(upto).map_or(0, |nth| nth.saturating_add(1).min(most));
-        let held = self.places.drain(..count).filter(|place| place.file != 0).count();
-        self.places.shrink_to_fit();
-        self.held = self.held.saturating_sub(held as u64);
+        self.index.remove(0..upto.saturating_add(1));
         self.dropped = self.dropped.max(upto);
-        self.ids.retain(self.dropped.saturating_add(1)..);
     }
 
     /// The first missing range above `after` and up to `upto`, of at most `most` numbers.
@@ -297,7 +218,7 @@ impl Store {
 
     /// Reads a record; none if it is not held, or is damaged.
     pub(crate) fn read(&mut self, number: u64) -> io::Result<Option<ArchivedRecord>> {
-        let Some(place) = self.place_of(number) else { return Ok(None) };
+        let Some(place) = self.index.place(number)? else { return Ok(None) };
         let Some(name) = self.files.name(place.file) else { return Ok(None) };
         if self.reader.as_ref().is_none_or(|(file, _)| *file != place.file) {
             self.reader = Some((place.file, self.disk.open_for_reading(name)?));
@@ -321,37 +242,27 @@ impl Store {
         };
         if sound.is_none() {
             tracing::error!(number, file = name, "a record of the archive is damaged");
-            self.forget(number);
+            self.forget(number..number + 1);
         }
         Ok(sound)
     }
 
-    /// Marks a damaged record as missing, so that it is fetched from another member.
-    fn forget(&mut self, number: u64) {
-        let nth = self.nth(number);
-        if let Some(place) = nth.and_then(|nth| self.places.get_mut(nth)) {
-            *place = Place::default();
-            self.held = self.held.saturating_sub(1);
-            self.first_missing = self.first_missing.min(number);
-        }
+    /// Marks records as missing, so that they are fetched from another member. Returns their count.
+    fn forget(&mut self, numbers: Range<u64>) -> u64 {
+        let before = self.held();
+        self.first_missing = self.first_missing.min(numbers.start);
+        self.index.remove(numbers);
+        before - self.held()
     }
 
     /// The numbers of at most `most` jobs whose ids are in `from..=to`.
-    pub(crate) fn find(&self, from: JobId, to: JobId, most: usize) -> Vec<(JobId, u64)> {
-        self.ids.range(from, to, most)
+    pub(crate) fn find(&self, from: JobId, to: JobId, most: usize) -> io::Result<Vec<u64>> {
+        self.index.find(&(from..=to), most)
     }
 
-    /// The numbers of the jobs that may have this name, the newest first. Names can share a hash.
-    pub(crate) fn candidates_named(&self, name: &str) -> Vec<u64> {
-        let hash = crc32c::crc32c(name.as_bytes());
-        let mut numbers = Vec::new();
-        for (number, place) in (self.dropped + 1..).zip(&self.places) {
-            if place.file != 0 && place.name_hash == hash {
-                numbers.push(number);
-            }
-        }
-        numbers.reverse();
-        numbers
+    /// The numbers of the jobs that may have this name, ascending. Names can share a hash.
+    pub(crate) fn candidates_named(&self, name: &str) -> io::Result<Vec<u64>> {
+        self.index.find_named(crc32c::crc32c(name.as_bytes()))
     }
 }
 

@@ -56,9 +56,9 @@ fn records_are_read_back_by_number_and_by_id() {
     for number in 1..=200 {
         assert_eq!(store.read(number).unwrap(), Some(record(number)));
         let job = record(number).job;
-        assert_eq!(store.find(job, job, 9), [(job, number)]);
+        assert_eq!(store.find(job, job, 9).unwrap(), [number]);
     }
-    assert_eq!(store.find(JobId(0), JobId(u128::MAX), 1_000).len(), 200);
+    assert_eq!(store.find(JobId(0), JobId(u128::MAX), 1_000).unwrap().len(), 200);
 }
 
 #[test]
@@ -180,8 +180,8 @@ fn a_restored_site_archives_jobs_under_numbers_that_a_copied_archive_has_used() 
         copy.settle().unwrap();
         assert_eq!(copy.find(JobId(55), JobId(55), 9).unwrap().len(), 1);
     }
-    let found = open(&disk).find(JobId(10), JobId(60), 99);
-    assert_eq!(found, [(JobId(10), 10), (JobId(11), 11), (JobId(12), 13), (JobId(55), 12)]);
+    let found = open(&disk).find(JobId(10), JobId(60), 99).unwrap();
+    assert_eq!(found, [10, 11, 12, 13]);
 }
 
 /// The power fails at any disk operation. Jobs that the last snapshot lacks are in the archive, and

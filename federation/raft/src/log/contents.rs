@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use federation_wal::Seq;
+use openraft::EntryPayload;
 use specs::codec::DecodeError;
 
 use crate::log::record::{CheckpointRecord, LogRecord};
@@ -106,10 +107,25 @@ impl LogMemory {
     }
 
     /// The available entries with indexes in `from..to`.
-    pub(crate) fn entries(&self, from: u64, to: u64) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn entries(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = &Entry> {
         let from = self.position(from);
         let to = self.position(to);
         self.entries.range(from..to.max(from))
+    }
+
+    /// The newest entry from that index on whose commands, with those of all later entries, exceed
+    /// `bytes`.
+    pub(crate) fn last_beyond(&self, from: u64, bytes: usize) -> Option<u64> {
+        let mut total = 0;
+        for entry in self.entries(from, u64::MAX).rev() {
+            if let EntryPayload::Normal(payload) = &entry.payload {
+                total += payload.len();
+            }
+            if total > bytes {
+                return Some(entry.log_id.index);
+            }
+        }
+        None
     }
 
     /// The position of a log index in `entries`, clamped to its bounds.

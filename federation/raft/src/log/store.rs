@@ -159,6 +159,11 @@ impl LogStore {
         self.shared.memory.lock().last().copied()
     }
 
+    /// See [`LogMemory::last_beyond`].
+    pub(crate) fn last_beyond(&self, from: u64, bytes: usize) -> Option<u64> {
+        self.shared.memory.lock().last_beyond(from, bytes)
+    }
+
     /// Waits until all current contents of the log are durable.
     pub(crate) async fn barrier(&self) -> io::Result<()> {
         let upto = put_id(self.shared.memory.lock().committed());

@@ -13,6 +13,7 @@ use fabric_quic::env::Env;
 use openraft::async_runtime::watch::WatchReceiver;
 use specs::unit::Millis;
 
+use crate::config::KEPT_BYTES;
 use crate::node::{NodeInner, RaftNode};
 
 /// The interval at which the progress of followers is checked.
@@ -29,8 +30,9 @@ pub(crate) async fn watch_snapshots(env: Env, group: Weak<NodeInner>, kept_entri
         let snapshots = inner.own.snapshots.clone();
         let now = matched(&inner);
         let last = inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let excess = inner.own.log.last_beyond(last.saturating_sub(kept_entries), KEPT_BYTES);
         let is_needed = now.iter().any(|(id, at)| {
-            let is_far = at.unwrap_or(0).saturating_add(kept_entries / 2) < last;
+            let is_far = at.unwrap_or(0).saturating_add(kept_entries / 2) < last || *at < excess;
             let moves = before.get(id).is_some_and(|before| before < at);
             is_far && (moves || snapshots.is_sending())
         });
@@ -39,11 +41,25 @@ pub(crate) async fn watch_snapshots(env: Env, group: Weak<NodeInner>, kept_entri
         if snapshots.trigger.is_pending() && inner.raft.trigger().snapshot().await.is_err() {
             return;
         }
+        if let Some(excess) = excess.filter(|_| !is_needed) {
+            purge(&inner, excess).await;
+        }
         drop(inner);
         tokio::select! {
             () = env.sleep(CHECK_INTERVAL) => {}
             () = snapshots.trigger.wake.notified() => {}
         }
+    }
+}
+
+/// Purges the entries up to that index, as far as a snapshot has them.
+async fn purge(inner: &NodeInner, upto: u64) {
+    let metrics = inner.raft.metrics();
+    let snapshot = metrics.borrow_watched().snapshot.map(|id| id.index);
+    let purged = metrics.borrow_watched().purged.map(|id| id.index);
+    if let Some(upto) = snapshot.min(Some(upto)).filter(|upto| Some(*upto) > purged) {
+        // It fails only if the group has stopped.
+        let _ = inner.raft.trigger().purge_log(upto).await;
     }
 }
 

@@ -1,5 +1,7 @@
 //! Members that are far behind get a snapshot.
 
+use federation_core::Command;
+
 use crate::cluster::{Cluster, has_token, token};
 
 const MANY: u64 = 600;
@@ -22,6 +24,22 @@ fn a_snapshot_stands_in_for_a_log_that_is_wholly_gone() {
         snapshots_often(config);
         config.kept_entries = 0;
     }));
+}
+
+#[test]
+fn large_entries_are_purged_although_they_are_few() {
+    let cluster = Cluster::founded(1, |_| ());
+    let Command::IssueToken(mut large) = token(1) else { unreachable!() };
+    large.key.0.resize(512 << 10, 7);
+    for _ in 0..80 {
+        cluster.propose(&Command::IssueToken(large.clone()));
+    }
+    assert_eq!(cluster.group(1).metrics().purged, 0, "no snapshot has them");
+    cluster.group(1).ask_for_snapshot();
+    let metrics = cluster.until("a purged log", |cluster| {
+        Some(cluster.group(1).metrics()).filter(|metrics| metrics.purged > 0)
+    });
+    assert_eq!(metrics.last_log - metrics.purged, 63);
 }
 
 fn catch_up(mut cluster: Cluster) {

@@ -21,6 +21,8 @@ const USER_STREAMS_MAX: u32 = 512;
 #[derive(Default)]
 pub(super) struct RelayTable(Mutex<BTreeMap<SessionKey, TableEntry>>);
 
+specs::collections!(RelayTable: 0.lock());
+
 /// A session is valid only on the connection on which it was authorized.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SessionKey {

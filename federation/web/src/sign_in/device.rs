@@ -30,6 +30,8 @@ const PUBLIC_KEY_BYTES_MAX: usize = 128;
 #[derive(Default)]
 pub(super) struct PendingLogins(BTreeMap<String, PendingLogin>);
 
+specs::collections!(PendingLogins: 0);
+
 struct PendingLogin {
     public_key: Blob,
     address: String,

@@ -37,6 +37,8 @@ pub(crate) struct SignInState {
     pending_logins: Mutex<PendingLogins>,
 }
 
+specs::collections!(SignInState: server, pending_logins.lock());
+
 struct SignInRequest {
     state: Arc<SignInState>,
     parts: Parts,

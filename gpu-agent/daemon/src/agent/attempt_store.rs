@@ -30,6 +30,8 @@ pub(super) struct AttemptStore {
     pub(super) job_files: JobFiles,
 }
 
+specs::collections!(AttemptStore: checkpoints, log_index, open_logs, unreported, job_files);
+
 impl AttemptStore {
     /// `unreported` are the attempts that ended under earlier processes and are not reported yet.
     pub(super) fn new(

@@ -177,7 +177,7 @@ impl Reporter {
             return;
         }
         self.interval = self.interval.min(INTERVAL);
-        if let Some(delay) = self.link.retry_delay() {
+        if let Some(delay) = self.link.retry_delay(fault) {
             self.due_at = now.after(delay);
             return;
         }

@@ -38,6 +38,8 @@ pub(super) struct RunningAttempts {
     progress: mpsc::Receiver<AttemptProgress>,
 }
 
+specs::collections!(RunningAttempts: attempts, engine);
+
 struct RunningAttempt {
     orders: watch::Sender<SupervisorOrders>,
     grace: Millis,

@@ -32,6 +32,8 @@ pub(crate) struct Checkpoints {
     scan_at: Instant,
 }
 
+specs::collections!(Checkpoints: latest.lock());
+
 impl Checkpoints {
     /// Starts a scan of these attempts, unless the last one is recent or still running.
     pub(crate) fn scan(

@@ -173,6 +173,8 @@ pub(crate) struct Engine {
     progress: mpsc::Sender<AttemptProgress>,
 }
 
+specs::collections!(Engine: children.lock());
+
 /// Children of this process that are not orphans of a supervisor.
 #[derive(Debug, Default)]
 struct Children {
@@ -180,6 +182,8 @@ struct Children {
     preexisting: BTreeSet<i32>,
     supervisors: BTreeSet<i32>,
 }
+
+specs::collections!(Children: supervisors);
 
 /// A supervisor whose attempt has ended and has no processes left.
 #[derive(Debug)]

@@ -56,6 +56,8 @@ pub(crate) struct JobFiles {
     last_end: Instant,
 }
 
+specs::collections!(JobFiles: attempts);
+
 /// What the tasks of all attempts share.
 #[derive(Clone)]
 struct FileContext {

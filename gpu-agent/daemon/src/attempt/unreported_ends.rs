@@ -19,6 +19,8 @@ pub(crate) struct UnreportedEnds {
     due: BTreeMap<LeaseId, Instant>,
 }
 
+specs::collections!(UnreportedEnds: due);
+
 impl UnreportedEnds {
     /// Ends that earlier processes left.
     pub(crate) fn of(now: Instant, leases: impl Iterator<Item = LeaseId>) -> Self {

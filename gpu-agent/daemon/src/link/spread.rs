@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use fabric_quic::backoff::Backoff;
+use specs::fault::{Fault, FaultCode};
 use specs::unit::{Millis, Timestamp};
 
 use crate::data_dir::atomic_file;
@@ -17,6 +18,8 @@ const SPREAD_MAX: Millis = Millis(60_000);
 const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
 /// The longest pause after the first failed report at a large site.
 const RETRY_FIRST: Millis = Millis(4_000);
+/// The text before the milliseconds in the hint of an overloaded leader.
+const RETRY_HINT: &str = "retry-after-ms=";
 /// Heartbeats are sent at multiples of this on the wall clock. With 12,500 nodes, about 80 then
 /// arrive together, which fits into the default buffer of a socket.
 const HEARTBEAT_GRID: Millis = Millis(20);
@@ -57,9 +60,20 @@ impl Spread {
         least.plus(Backoff { base: least.times(2), cap: least.times(4) }.delay(failures, random))
     }
 
-    /// At a large site, the pause after this many failed reports in a row.
-    pub(crate) fn retry_delay(self, failures: u32, random: u64) -> Millis {
-        Backoff { base: RETRY_FIRST, cap: self.0 }.delay(failures.saturating_sub(1), random)
+    /// At a large site, the pause between the loss of the last connection and the next report.
+    pub(crate) fn reconnect_delay(self, random: u64) -> Millis {
+        Millis(random % (self.0.0 / 4 + 1))
+    }
+
+    /// At a large site, the pause after this many failed reports in a row. An overloaded leader
+    /// names the pause in its fault.
+    pub(crate) fn retry_delay(self, fault: &Fault, failures: u32, random: u64) -> Millis {
+        if let Some(ordered) = fault.hint.strip_prefix(RETRY_HINT).and_then(|it| it.parse().ok()) {
+            return Millis(ordered).min(self.0);
+        }
+        let is_overload = matches!(fault.code, FaultCode::Timeout | FaultCode::OutcomeUnknown);
+        let cap = if is_overload { self.0 } else { Millis(self.0.0 / 2) };
+        Backoff { base: RETRY_FIRST, cap }.delay(failures.saturating_sub(1), random)
     }
 }
 
@@ -76,13 +90,22 @@ mod tests {
     #[test]
     fn delays_grow_with_the_failures_and_follow_the_spread() {
         let spread = Spread::new(Millis(10_000));
+        let fault = Fault::new(FaultCode::Timeout, "");
         let longest = [1, 2, 9].map(|failures| {
-            (0..=20_000).map(|random| spread.retry_delay(failures, random).0).max().unwrap()
+            (0..=20_000).map(|random| spread.retry_delay(&fault, failures, random).0).max().unwrap()
         });
         assert_eq!(longest, [4_000, 8_000, 10_000]);
         assert_eq!(spread.dial_delay(0, 0), Millis(10_000));
         assert_eq!(spread.dial_delay(0, 20_000), Millis(30_000));
         assert_eq!(Spread::default().dial_delay(0, 250), Millis(250));
+    }
+
+    #[test]
+    fn leader_sets_the_pause_up_to_the_spread() {
+        for (hint, pause) in [("retry-after-ms=700", 700), ("retry-after-ms=99999", 10_000)] {
+            let fault = Fault::new(FaultCode::Busy, "").with_hint(hint);
+            assert_eq!(Spread::new(Millis(10_000)).retry_delay(&fault, 9, 1), Millis(pause));
+        }
     }
 
     #[test]

@@ -41,11 +41,15 @@ struct Key {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogIndex(Arc<Mutex<IndexedAttempts>>);
 
+specs::collections!(LogIndex: 0.lock());
+
 #[derive(Debug, Default)]
 struct IndexedAttempts {
     all: BTreeMap<Key, Entry>,
     running: BTreeSet<LeaseId>,
 }
+
+specs::collections!(IndexedAttempts: all, running);
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {

@@ -48,8 +48,21 @@ fn start_controller(site: &HollowSite, index: usize) -> Outcome<Process> {
     site.workspace.controller(site.plan, index + 1)
 }
 
-/// Kills the leader, and starts it again once a command is committed.
+/// Runs one job on the only free GPU. Returns the time from its submission to its start.
+async fn start_job(site: &HollowSite) -> Outcome<Millis> {
+    let before = site.status().await?.attempts_started;
+    let begun = site.now();
+    submit(site, 1, "exit 0").await?;
+    site.wait_until("a start", async || Ok(site.status().await?.attempts_started > before)).await?;
+    Ok(site.now().since(begun))
+}
+
+/// Kills the leader. Once a command is committed, starts it again and submits a job.
 pub(super) async fn failover(site: &mut HollowSite, kills: u64) -> Outcome<BenchRow> {
+    let job = site.run(&["job", "ls", "--limit=1", "-o", "name"]).await?;
+    site.run(&["job", "cancel", job.trim()]).await?;
+    site.wait_for_running(site.gpus() - 1).await?;
+    let mut start_max = Millis::ZERO;
     let before = site.status().await?;
     let mut commit_max = Millis::ZERO;
     let mut orders_max = Millis::ZERO;
@@ -64,6 +77,7 @@ pub(super) async fn failover(site: &mut HollowSite, kills: u64) -> Outcome<Bench
         commit(site).await?;
         commit_max = commit_max.max(site.now().since(begun));
         site.controllers[index] = start_controller(site, index)?;
+        start_max = start_max.max(start_job(site).await?);
         wait_for_orders(site, begun).await?;
         orders_max = orders_max.max(site.now().since(begun));
         site.wait_until("the restart", async || site.scrape(index).await.map(|_| true)).await?;
@@ -73,8 +87,9 @@ pub(super) async fn failover(site: &mut HollowSite, kills: u64) -> Outcome<Bench
         .with("kills", kills)
         .with("next_commit_max_ms", commit_max.0)
         .with("all_orders_max_ms", orders_max.0)
+        .with("job_start_max_ms", start_max.0)
         .with("suspicions", suspicions)
-        .with(DISTURBED, site.status().await?.ended() - before.ended()))
+        .with(DISTURBED, (site.status().await?.ended() - before.ended()).saturating_sub(kills)))
 }
 
 /// Kills all controllers, and starts them again.

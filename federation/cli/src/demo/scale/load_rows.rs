@@ -53,7 +53,10 @@ pub(super) async fn submit(site: &HollowSite, jobs: u64, command: &str) -> Outco
     Ok(())
 }
 
-async fn cancel_all(site: &HollowSite) -> Outcome<()> {
+pub(super) async fn cancel_all(site: &HollowSite) -> Outcome<()> {
+    if site.status().await?.attempts_running == 0 {
+        return Ok(());
+    }
     site.run(&["job", "cancel", "--label", "bench=scale", "--timeout", "5m"]).await?;
     site.wait_for_running(0).await
 }
@@ -100,6 +103,7 @@ pub(super) async fn steady(
     let sent = [&after, &before].map(|it| it.sent_bytes.get(&leader.address).copied().unwrap_or(0));
     Ok(BenchRow::new(name)
         .with("leader_cpu_percent", percents.remove(leader.index))
+        .with("leader_mib", resident_kib(&site.controllers[leader.index])? >> 10)
         .with("follower_cpu_percent", percents.into_iter().max().unwrap_or_default())
         .with("hollow_cpu_percent", hollow.iter().sum())
         .with("into_leader_kb_per_s", (sent[0] - sent[1]) / elapsed)

@@ -2,6 +2,7 @@
 //! this machine's processors.
 
 mod failure_rows;
+mod growth_row;
 mod load_rows;
 mod row;
 mod site;
@@ -51,6 +52,9 @@ pub(super) struct ScaleArgs {
     /// instead of two
     #[arg(long, requires = "nodes")]
     long: bool,
+    /// Also run this many jobs that end at once, and measure how memory grows over the second half
+    #[arg(long, value_name = "JOBS", requires = "nodes", value_parser = clap::value_parser!(u64).range(1..))]
+    growth: Option<u64>,
     /// Skip these measurements
     #[arg(long, value_name = "ROWS", requires = "nodes", value_delimiter = ',')]
     skip: Vec<OptionalRow>,
@@ -80,6 +84,7 @@ pub(super) async fn measure(
     app: &App,
     nodes: u32,
     args: &ScaleArgs,
+    kills: Option<u32>,
     format: FormatArgs,
 ) -> Outcome<()> {
     check_resources(nodes, args)?;
@@ -91,7 +96,7 @@ pub(super) async fn measure(
     let mut run =
         ScaleRun { workspace: &workspace, args, is_printing, sites: Vec::new(), rows: Vec::new() };
     let outcome = tokio::select! {
-        outcome = Box::pin(run.all_rows(nodes)) => outcome,
+        outcome = Box::pin(run.all_rows(nodes, kills)) => outcome,
         () = stop_signal() => Err(Failure::Exit(EXIT_INTERRUPTED)),
     };
     run.stop_sites();
@@ -126,7 +131,7 @@ fn check_resources(nodes: u32, args: &ScaleArgs) -> Outcome<()> {
 }
 
 impl ScaleRun<'_> {
-    async fn all_rows(&mut self, nodes: u32) -> Outcome<()> {
+    async fn all_rows(&mut self, nodes: u32, kills: Option<u32>) -> Outcome<()> {
         let is_long = self.args.long;
         let load_span = Millis(if is_long { 600_000 } else { 20_000 });
         let row = self.start_site(MAIN, nodes).await?;
@@ -147,7 +152,7 @@ impl ScaleRun<'_> {
             self.add(load_rows::listings(&self.sites[0]).await?)?;
         }
         if self.includes(OptionalRow::Failover) {
-            let kills = if is_long { 10 } else { 2 };
+            let kills = kills.unwrap_or(if is_long { 10 } else { 2 }).into();
             let row = failure_rows::failover(&mut self.sites[0], kills).await?;
             self.add(row)?;
         }
@@ -158,6 +163,9 @@ impl ScaleRun<'_> {
         if self.includes(OptionalRow::Memory) {
             let span = Millis(if is_long { 3_600_000 } else { 20_000 });
             self.add(load_rows::memory(&self.sites[0], span).await?)?;
+        }
+        if let Some(jobs) = self.args.growth {
+            self.add(growth_row::measure(&self.sites[0], jobs).await?)?;
         }
         if self.includes(OptionalRow::Silence) {
             self.stop_sites();

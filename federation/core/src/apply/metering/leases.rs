@@ -49,6 +49,9 @@ pub(super) fn new_meter(
             attempts::tags(&lease.spec, loan.map_or(UNKNOWN_USER, |it| &it.submitter), Revision(0))
         }
     };
+    // The elements of an array share their tags.
+    let previous = state.meters.last().map(|(_, meter)| &meter.tags);
+    let tags = previous.filter(|previous| **previous == tags).cloned().unwrap_or(tags);
     let attempt = BilledAttempt {
         home: lease.home.clone(),
         host: host.clone(),

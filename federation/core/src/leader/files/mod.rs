@@ -13,3 +13,5 @@ pub(crate) struct Files {
     pub stores: TrackedStores,
     pub in_transit: FilesInTransit,
 }
+
+specs::collections!(Files: stores, in_transit);

@@ -34,6 +34,8 @@ pub(crate) struct FilesInTransit {
     waits: BTreeMap<JobId, WaitTimer>,
 }
 
+specs::collections!(FilesInTransit: nodes, peer_stores, snapshots, sightings, waits);
+
 #[derive(Debug, Clone)]
 struct Sighting {
     at: Instant,
@@ -95,6 +97,7 @@ impl FilesInTransit {
     pub(crate) fn poll(&mut self, clock: LeaderClock, state: &State) -> Option<EndFileWaits> {
         let now = clock.now;
         let loan_term = state.terms().loan_term;
+        self.snapshots.retain(|home, _| state.peers.contains(home));
         self.nodes.retain(|node, _| state.nodes.contains(node));
         self.peer_stores.retain(|peer, _| state.peers.contains(peer));
         self.sightings.retain(|_, sighting| now.since(sighting.at) < loan_term);

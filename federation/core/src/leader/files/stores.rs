@@ -29,6 +29,8 @@ pub(crate) struct TrackedStores {
     seen: Option<Table<FolderId, StoredFolder>>,
 }
 
+specs::collections!(TrackedStores: tracked; each tracked);
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrackedStore {
     pub heard_at: Instant,
@@ -41,6 +43,8 @@ pub(crate) struct TrackedStore {
     /// leader misses.
     removed: BTreeSet<FolderId>,
 }
+
+specs::collections!(TrackedStore: removed);
 
 impl TrackedStores {
     /// Returns the commands to commit before the report is answered.

@@ -32,6 +32,8 @@ pub(crate) struct UsageExchange {
     first_revision: Option<Revision>,
 }
 
+specs::collections!(UsageExchange: running);
+
 impl UsageExchange {
     /// As a host.
     pub(crate) fn report(

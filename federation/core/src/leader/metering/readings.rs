@@ -21,6 +21,8 @@ const METERS_PER_INTERVAL: usize = 10_000;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LatestReadings(BTreeMap<NodeId, NodeReadings>);
 
+specs::collections!(LatestReadings: 0);
+
 #[derive(Debug, Clone)]
 struct NodeReadings {
     heard_at: Instant,

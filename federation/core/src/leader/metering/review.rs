@@ -26,6 +26,8 @@ pub(crate) struct UsageReview {
     overdue_checked_at: Option<Instant>,
 }
 
+specs::collections!(UsageReview: budgets);
+
 impl UsageReview {
     /// Precedes the plan, so that a new budget applies to it.
     pub(crate) fn poll(&mut self, usage: &ProvisionalUsage<'_>, commands: &mut Vec<Command>) {

@@ -43,6 +43,8 @@ pub(super) struct PendingBurnIns {
     recent: BTreeMap<NodeId, Instant>,
 }
 
+specs::collections!(PendingBurnIns: needs, returning, unfetched, recent);
+
 /// The burn-ins that a node's GPUs need.
 #[derive(Debug, Clone, Default)]
 struct BurnInNeeds {

@@ -14,6 +14,8 @@ use crate::state::{Lease, State};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CheckpointTimes(BTreeMap<NodeId, BTreeMap<LeaseId, Timestamp>>);
 
+specs::collections!(CheckpointTimes: 0);
+
 impl CheckpointTimes {
     /// Replaces the node's times. Leases that are not on the node are ignored, which bounds the
     /// memory.

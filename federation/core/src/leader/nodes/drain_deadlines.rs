@@ -20,6 +20,8 @@ pub(super) struct DrainDeadlines {
     drains: BTreeMap<NodeId, Timestamp>,
 }
 
+specs::collections!(DrainDeadlines: drains);
+
 impl DrainDeadlines {
     fn follow(&mut self, state: &State) {
         let changes = state.nodes.changes(&mut self.seen);

@@ -19,6 +19,8 @@ use crate::state::{Lease, NodeAllocation, State, StopReason};
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailedGangs(BTreeMap<LeaseId, Instant>);
 
+specs::collections!(FailedGangs: 0);
+
 impl FailedGangs {
     /// Sets the cause of the errors in a node's updates, and removes those whose cause is not known
     /// yet. The agent repeats them.

@@ -23,12 +23,14 @@ use crate::leader::heartbeat::HeartbeatTracker;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrackedNodes(BTreeMap<NodeId, TrackedNode>);
 
+specs::collections!(TrackedNodes: 0);
+
 impl TrackedNodes {
     pub(crate) fn get(&self, node: &NodeId) -> Option<&TrackedNode> {
         self.0.get(node)
     }
 
-    pub(super) fn get_mut(&mut self, node: &NodeId) -> Option<&mut TrackedNode> {
+    pub(crate) fn get_mut(&mut self, node: &NodeId) -> Option<&mut TrackedNode> {
         self.0.get_mut(node)
     }
 
@@ -72,7 +74,8 @@ pub(crate) struct TrackedNode {
     pub heartbeat: HeartbeatTracker,
     pub quiet: QuietPeriod,
     pub proofs: BTreeMap<GpuIndex, SignedProof>,
-    /// The last burn-in of each GPU.
+    /// The last burn-in of each GPU. It has its details only until the comparison has imported
+    /// them.
     pub burn_ins: BTreeMap<GpuIndex, Arc<BurnInResult>>,
     pub supports_permits: bool,
     pub supports_limits: bool,
@@ -110,11 +113,11 @@ impl TrackedNode {
     }
 
     /// Stores the contents of the node's latest report.
-    pub(super) fn update(&mut self, report: &NodeReport) {
+    pub(super) fn update(&mut self, report: &NodeReport, keeps_details: bool) {
         let gpus = &report.health;
         self.abilities = Some(AgentAbilities::of(report));
         self.burn_ins.retain(|index, _| gpus.iter().any(|gpu| gpu.health.index == *index));
-        gpus.iter().for_each(|gpu| self.store_burn_in(gpu));
+        gpus.iter().for_each(|gpu| self.store_burn_in(gpu, keeps_details));
         self.awaiting_output.clone_from(&report.awaiting_output);
         if self.containers != report.containers {
             self.containers.clone_from(&report.containers);
@@ -135,6 +138,12 @@ impl TrackedNode {
         }
     }
 
+    pub(crate) fn drop_burn_in_details(&mut self) {
+        for result in self.burn_ins.values_mut() {
+            *result = Arc::new(result.without_details());
+        }
+    }
+
     fn share_certificates(&mut self) {
         let mut proofs = self.proofs.values_mut();
         let Some(first) = proofs.next() else { return };
@@ -145,14 +154,20 @@ impl TrackedNode {
 
     /// An agent reports the burn-ins of its earlier incarnations only on request, and omits those
     /// that the leader has. So a stored result remains until the report has another.
-    fn store_burn_in(&mut self, gpu: &GpuReport) {
-        let earlier = gpu.earlier.as_ref().and_then(|earlier| earlier.results.last());
-        let Some(reported) = gpu.last.as_deref().or(earlier) else { return };
-        if self.burn_ins.get(&gpu.health.index).is_some_and(|stored| **stored == *reported) {
+    fn store_burn_in(&mut self, gpu: &GpuReport, keeps_details: bool) {
+        let Some(reported) = gpu.latest_result() else { return };
+        let stored = self.burn_ins.get(&gpu.health.index);
+        if !keeps_details {
+            if !stored.is_some_and(|stored| stored.is_same_run(reported)) {
+                self.burn_ins.insert(gpu.health.index, Arc::new(reported.without_details()));
+            }
+            return;
+        }
+        if stored.is_some_and(|stored| **stored == *reported) {
             return;
         }
         let mut result = reported.clone();
-        if let Some(other) = self.burn_ins.values().next() {
+        if let Some(other) = self.burn_ins.values().find(|it| !it.numbers.is_empty()) {
             result.numbers.share_names(&other.numbers);
             if let Some((digests, others)) = result.digests.as_mut().zip(other.digests.as_ref()) {
                 digests.by_kernel.share_names(&others.by_kernel);

@@ -63,6 +63,10 @@ pub(crate) struct OutlierWatch {
     cordoned: BTreeMap<(NodeId, GpuIndex), ProposedCordon>,
 }
 
+specs::collections! {
+    OutlierWatch: comparison, pending, histories, history_requested, history_received, cordoned
+}
+
 #[derive(Debug, Clone, Copy)]
 struct ProposedCordon {
     /// The GPU's latest burn-in at that time.
@@ -108,13 +112,18 @@ impl OutlierWatch {
         }
     }
 
+    /// True if the node has results that are not imported yet.
+    pub(crate) fn is_pending(&self, node: &NodeId) -> bool {
+        self.pending.contains(node)
+    }
+
     /// True if the node should report its earlier burn-ins.
     pub(crate) fn requests_history(&self, node: &NodeId) -> bool {
         self.history_requested.contains_key(node)
     }
 
     /// Continues the comparison.
-    pub(crate) fn compare(&mut self, state: &State, nodes: &TrackedNodes) {
+    pub(crate) fn compare(&mut self, state: &State, nodes: &mut TrackedNodes) {
         self.import_pending(state, nodes);
         self.comparison.advance(REEVALUATED_MAX, |node, index, uuid| {
             let mut gpus = state.nodes.get(node).into_iter().flat_map(|node| &node.gpus);
@@ -156,12 +165,12 @@ impl OutlierWatch {
     }
 
     /// Imports the results of a few pending nodes into the comparison.
-    fn import_pending(&mut self, state: &State, nodes: &TrackedNodes) {
+    fn import_pending(&mut self, state: &State, nodes: &mut TrackedNodes) {
         for _ in 0..IMPORTED_MAX {
             let Some(id) = self.pending.pop_first() else { return };
             let history = self.histories.remove(&id).unwrap_or_default();
             let Some(node) = state.nodes.get(&id) else { continue };
-            let Some(tracked) = nodes.get(&id) else { continue };
+            let Some(tracked) = nodes.get_mut(&id) else { continue };
             // This incarnation's GPUs are not registered yet. Its history is requested again.
             if tracked.incarnation != node.incarnation {
                 self.history_received.remove(&id);
@@ -175,6 +184,7 @@ impl OutlierWatch {
                 GpuResults { index, uuid: &gpu.info.uuid, results }
             });
             self.comparison.import(&id, &gpus.collect::<Vec<_>>());
+            tracked.drop_burn_in_details();
         }
     }
 

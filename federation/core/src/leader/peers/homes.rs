@@ -32,6 +32,8 @@ pub(super) struct TrackedHome {
     requested_proofs: Vec<ProofKey>,
 }
 
+specs::collections!(TrackedHome: pending, confirmed);
+
 /// The home's last confirmation of a loan.
 #[derive(Debug, Clone, Copy)]
 struct LoanConfirmation {

@@ -40,6 +40,8 @@ pub(crate) struct TrackedHost {
     last_spec_sent: Option<JobId>,
 }
 
+specs::collections!(TrackedHost: proof_requests);
+
 impl TrackedHost {
     /// Records a report. Returns the commands to commit before it is answered.
     pub(super) fn handle_report(

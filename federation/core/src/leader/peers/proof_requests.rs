@@ -29,6 +29,8 @@ pub(crate) struct ProofRequests {
     complete: Option<Table<BorrowedGrantKey, BorrowedGrant>>,
 }
 
+specs::collections!(ProofRequests: requested);
+
 /// How often a proof was requested, and when it may be requested again.
 #[derive(Debug, Clone, Copy)]
 struct ProofRetry {

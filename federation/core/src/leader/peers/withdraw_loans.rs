@@ -26,6 +26,8 @@ pub(super) struct UnsentLoans {
     answered: BTreeMap<SiteId, Revision>,
 }
 
+specs::collections!(UnsentLoans: drawn, answered);
+
 impl UnsentLoans {
     /// Records the loans of a plan. A plan from an older state than the host's last answer may
     /// repeat a loan of that answer, so its loans to that host are skipped.
@@ -45,6 +47,11 @@ impl UnsentLoans {
         let answered = self.answered.entry(host.clone()).or_default();
         *answered = state.revision.max(*answered);
         self.drawn.retain(|&(job, epoch), site| site != host || is_uncommitted(state, job, epoch));
+    }
+
+    pub(super) fn forget_former_hosts(&mut self, state: &State) {
+        self.drawn.retain(|_, host| state.peers.contains(host));
+        self.answered.retain(|host, _| state.peers.contains(host));
     }
 
     /// The loans to withdraw from a suspected host.

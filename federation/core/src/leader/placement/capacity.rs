@@ -66,6 +66,8 @@ pub(crate) struct Capacity {
     is_for_cpu_jobs: bool,
 }
 
+specs::collections!(Capacity: entries, barring_guests);
+
 /// The index entries of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct NodeEntries {

@@ -31,6 +31,8 @@ pub(crate) struct Summary {
     classes: BTreeMap<GpuClass, Sums>,
 }
 
+specs::collections!(Summary: left);
+
 /// Counts of the fit GPUs of one class.
 #[derive(Debug, Clone, Copy, Default)]
 struct GpuSums {

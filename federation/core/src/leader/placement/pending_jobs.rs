@@ -83,6 +83,8 @@ pub(crate) struct PendingJobs {
     pub cursor: Option<QueueKey>,
 }
 
+specs::collections!(PendingJobs: jobs);
+
 impl PendingJobs {
     /// Returns the job's up-to-date entry and marks it as visited by the current plan.
     pub(crate) fn visit(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {

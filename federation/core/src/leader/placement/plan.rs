@@ -24,7 +24,7 @@ use super::pending_jobs::{PendingJobs, Request};
 use super::sites::Sites;
 use crate::command::{Assignment, AssignmentPlace, LeasePlan};
 use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
-use crate::leader::queue::job_groups::JobGroups;
+use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
@@ -49,6 +49,8 @@ pub(crate) struct Plan {
     pub waiting_cpu_jobs: Vec<JobId>,
     /// The jobs of both kinds in queue order. Empty at a site without engines.
     pub waiting_for_engines: Vec<JobId>,
+    /// The groups of the waiting jobs that avoid no node.
+    pub waiting_groups: BTreeSet<GroupId>,
     /// Waiting jobs that may spill to a peer, and for how long they have been allowed to.
     pub may_spill: Vec<(JobId, Millis)>,
     /// Waiting jobs that are about to be granted GPUs at a peer. They need no preemption.
@@ -138,7 +140,9 @@ pub(crate) fn plan(
                 } else {
                     plan.wait(job, spill.as_ref(), inputs.at);
                 }
-                if !job.avoided().is_empty() {
+                if job.avoided().is_empty() {
+                    plan.waiting_groups.extend(groups.group_of(job.id));
+                } else {
                     pending_jobs.set_excluded(job.id, excluded);
                 }
             }

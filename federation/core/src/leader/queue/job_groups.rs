@@ -50,6 +50,8 @@ pub(crate) struct JobGroups {
     cpu_groups: BTreeSet<GroupId>,
 }
 
+specs::collections!(JobGroups: new, group_of, members);
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct GroupMembers {
     common: Arc<[u8]>,
@@ -197,6 +199,15 @@ impl JobGroups {
             self.members.remove(&group);
             self.cpu_groups.remove(&group);
         }
+    }
+
+    pub(crate) fn group_of(&self, job: JobId) -> Option<GroupId> {
+        self.group_of.get(&job).copied()
+    }
+
+    /// The existing group that a queued job has or will join.
+    pub(crate) fn group_for(&self, state: &State, key: &QueueKey) -> Option<GroupId> {
+        self.by_common.get(common(key, state.jobs.get(&key.job)?).as_slice()).copied()
     }
 
     /// How many groups there are.

@@ -27,6 +27,8 @@ pub(crate) struct LeaseEnds {
     by_end: BTreeMap<(u64, LeaseId), (GpuClass, GpuCount)>,
 }
 
+specs::collections!(LeaseEnds: ends, by_end);
+
 impl LeaseEnds {
     pub(crate) fn follow(&mut self, state: &State, at: Timestamp) {
         let changes = state.leases.changes(&mut self.seen);

@@ -48,6 +48,8 @@ pub(crate) struct PreemptionPlanner {
     preemptible: PreemptibleJobs,
 }
 
+specs::collections!(PreemptionPlanner: claims, preemptible);
+
 /// Counts this site's own preemptible jobs that run here, by priority. Derived from the leases, in
 /// time linear in the changes.
 #[derive(Debug, Clone, Default)]
@@ -59,6 +61,8 @@ struct PreemptibleJobs {
     /// The leases of those with `spec.resume`.
     resumable: BTreeMap<LeaseId, Group>,
 }
+
+specs::collections!(PreemptibleJobs: resumable);
 
 impl PreemptibleJobs {
     fn follow(&mut self, state: &State) {

@@ -53,6 +53,8 @@ pub(super) struct CallBackPlanner {
     searched_at: Option<Instant>,
 }
 
+specs::collections!(CallBackPlanner: movable, returning);
+
 #[derive(Debug, Clone)]
 struct MovableJob {
     packed: PackedSpec,

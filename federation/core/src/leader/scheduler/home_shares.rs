@@ -36,6 +36,8 @@ pub(crate) struct HomeShares {
     without_others: Capacity,
 }
 
+specs::collections!(HomeShares: shares, entitled);
+
 impl HomeShares {
     /// The homes that may receive grants, the one furthest below its share first.
     pub(crate) fn in_order<'a>(&self, state: &'a State) -> Vec<&'a SiteId> {

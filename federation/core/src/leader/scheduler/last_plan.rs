@@ -1,5 +1,6 @@
 //! Detects whether a new plan could differ from the last one.
 
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 
 use specs::id::{AccountId, NodeId, ReservationName, Revision, SiteId};
@@ -7,13 +8,15 @@ use specs::quota::Quota;
 use specs::site::SiteSpec;
 use specs::unit::{GpuCount, Instant, Millis};
 
+use crate::leader::placement::plan::Plan;
+use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::state::charge::{GpuUse, UseKey};
 use crate::state::index::{DrawKey, QueueKey};
 use crate::state::table::{Index, Table};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, Peering, State};
 
 /// A plan is repeated after this long even if its inputs are unchanged, because waiting jobs become
-/// eligible for peers with time.
+/// eligible for peers with time. That plan also asks peers for the jobs that caused none.
 const REPLAN_INTERVAL: Millis = Millis(200);
 
 /// The tables that the last plan was made from. They are held only to be compared.
@@ -23,6 +26,8 @@ pub(crate) struct LastPlan {
     /// The plan did not reach the end of the queue. A new job waits behind the unvisited ones, so
     /// a change of the queue alone needs no new plan.
     is_partial: bool,
+    /// The groups with a job that did not fit.
+    waiting: BTreeSet<GroupId>,
     site: Option<Arc<SiteSpec>>,
     queue: Index<QueueKey, Millis>,
     nodes: Table<NodeId, Node>,
@@ -37,10 +42,11 @@ pub(crate) struct LastPlan {
 }
 
 impl LastPlan {
-    pub(crate) fn new(now: Instant, state: &State, is_partial: bool) -> Self {
+    pub(crate) fn new(now: Instant, state: &State, plan: &Plan) -> Self {
         Self {
             made_at: now,
-            is_partial,
+            is_partial: plan.is_partial,
+            waiting: plan.waiting_groups.clone(),
             site: state.site.clone(),
             queue: state.queue.clone(),
             nodes: state.nodes.clone(),
@@ -55,11 +61,29 @@ impl LastPlan {
         }
     }
 
-    /// True if a new plan would have the same result.
-    pub(crate) fn is_current(&self, now: Instant, state: &State) -> bool {
+    /// True if a new plan would place no other jobs.
+    pub(crate) fn is_current(&mut self, now: Instant, state: &State, groups: &JobGroups) -> bool {
+        self.has_same_capacity(now, state)
+            && (self.is_partial || self.absorb_arrivals(state, groups))
+    }
+
+    /// True if the queue has only gained jobs that equal ones that did not fit.
+    fn absorb_arrivals(&mut self, state: &State, groups: &JobGroups) -> bool {
+        let mut are_equal = true;
+        state.queue.diff(&self.queue, |key, queued| {
+            are_equal = are_equal
+                && queued.is_some()
+                && groups.group_for(state, key).is_some_and(|it| self.waiting.contains(&it));
+        });
+        if are_equal {
+            self.queue = state.queue.clone();
+        }
+        are_equal
+    }
+
+    fn has_same_capacity(&self, now: Instant, state: &State) -> bool {
         now.since(self.made_at) < REPLAN_INTERVAL
             && self.site == state.site
-            && (self.is_partial || self.queue.is_same(&state.queue))
             && self.nodes.is_same(&state.nodes)
             && self.peers.is_same(&state.peers)
             && self.peerings.is_same(&state.peerings)

@@ -47,6 +47,8 @@ pub(crate) struct UnplacedJobs {
     history: WaitHistory,
 }
 
+specs::collections!(UnplacedJobs: jobs);
+
 #[derive(Debug, Clone, Copy)]
 struct UnplacedJob {
     id: JobId,

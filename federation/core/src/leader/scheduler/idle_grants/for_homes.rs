@@ -38,6 +38,8 @@ pub(crate) struct HomeReclaimer {
     backoff: BTreeMap<SiteId, ReclaimBackoff>,
 }
 
+specs::collections!(HomeReclaimer: idle_since, backoff);
+
 /// How often GPUs were reclaimed from a home, and when that last happened.
 #[derive(Debug, Clone, Copy)]
 struct ReclaimBackoff {

@@ -44,6 +44,8 @@ pub(crate) struct OwnJobReclaimer {
     chosen_at: Option<Instant>,
 }
 
+specs::collections!(OwnJobReclaimer: chosen);
+
 /// The nodes that are being cleared of guests for one job.
 #[derive(Debug, Clone)]
 struct ReclaimedNodes {

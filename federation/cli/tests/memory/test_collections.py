@@ -1,0 +1,115 @@
+"""Every daemon's collections return to their level after jobs, nodes, users and peers have gone.
+
+`cargo test` runs this suite. By hand: SPILLWAY_PROGRAMS=target/debug python3 test_collections.py
+"""
+
+import os
+import re
+import signal
+import sys
+import time
+import unittest
+import urllib.request
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
+from spillway_harness import Daemon, Site, free_address
+
+PATIENCE_S = 120
+NODE_FLAGS = ["--listen=127.0.0.1:0", "--address=127.0.0.1"]
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+# These outlast the test. `manual/reference/metrics.md` has the limit of each.
+RETAINED = {
+    "agent.store.log_index.all",
+    "raft.log",
+    "state.agreed.former_peers",
+    "state.agreed.guest_uids",
+    "state.agreed.included_lists",
+    "state.agreed.purges",
+    "state.agreed.revocations",
+    "state.agreed.settlements",
+    "state.agreed.tokens",
+    "state.revoked_keys",
+    "store.sessions.state.by_connection",
+    "term.changes.batches",
+    "term.leader.indexes.summary.left",
+}
+
+
+def sizes(address: str) -> dict[str, int]:
+    with HTTP.open(f"http://{address}/metrics") as response:
+        found = re.findall(r'spillway_collection_entries\{collection="(.*)"\} (\d+)', response.read().decode())
+    return {name: int(entries) for name, entries in found}
+
+
+class Collections(unittest.TestCase):
+    def found(self, name: str, metrics: str) -> Site:
+        site = Site(
+            name=name,
+            programs=Path(os.environ["SPILLWAY_PROGRAMS"]).resolve(),
+            patience_seconds=PATIENCE_S,
+            flags=[f"--timeout={PATIENCE_S}s"],
+            controller_settings="[ended_jobs]\nkeep = 0\nmin_age_seconds = 2\n",
+        )
+        self.addCleanup(site.close)
+        flags = ["--no-store", "--run-as=agent", "--lend=all=8"]
+        site.found("c1", f"--listen={free_address()}", f"--metrics={metrics}", *flags)
+        return site
+
+    def setUp(self) -> None:
+        self.metrics = {name: free_address() for name in ["controller", "agent", "store", "web"]}
+        self.site = site = self.found("berlin", self.metrics["controller"])
+        site.add_node("n1", *NODE_FLAGS, f"--metrics={self.metrics['agent']}")
+        site.start_store("--max=1Gi", f"--listen={free_address()}", f"--metrics={self.metrics['store']}")
+        site.wait_for_store()
+        self.add_user("web", "--role=gateway")
+        self.web = free_address()
+        flags = [f"--config={site.config}", "--context=web", f"--listen={self.web}", f"--metrics={self.metrics['web']}"]
+        web = Daemon(site, "web", [*site.program("federation"), "web", *flags])
+        site.wait_until("the web server is up", lambda: "URL" in web.log.read_text())
+
+    def add_user(self, name: str, *flags: str) -> None:
+        token = self.site.run("user", "add", name, *flags)
+        self.site.run("login", "-", f"--name={name}", stdin=token)
+        self.site.run("context", "use", "berlin")
+
+    def all_sizes(self) -> dict[str, int]:
+        return {name: entries for address in self.metrics.values() for name, entries in sizes(address).items()}
+
+    def test_collections_return_to_their_level(self) -> None:
+        site = self.site
+        before = self.all_sizes()
+        self.add_user("ada", "--role=submitter", "--account=ada")
+        site.add_node("n2", *NODE_FLAGS, "--metrics=127.0.0.1:0")
+        peer = self.found("giga", free_address())
+        peer.add_node("n1", *NODE_FLAGS, "--metrics=127.0.0.1:0")
+        peer.start_store("--max=1Gi", f"--listen={free_address()}")
+        peer.wait_for_store()
+        site.join(peer)
+        peer.run("job", "run", "--site=berlin", "--array=12", "--wait", "--", "true")
+        upload = f"--upload={Path(__file__).parent}"
+        for host in ["berlin", "giga"]:
+            site.run("--context=ada", "job", "run", f"--site={host}", upload, "--array=20", "--wait", "--", "true")
+        token = site.run("user", "token", "ada", "--reusable").strip()
+        headers = {"Authorization": f"Bearer {token}"}
+        HTTP.open(urllib.request.Request(f"http://{self.web}/api/v1/jobs", headers=headers)).close()
+        self.assertLessEqual({"state", "term", "controller", "store"}, {it.split(".")[0] for it in self.grown(before)})
+
+        site.run("site", "leave", "giga")
+        site.wait_until("the peer has left", lambda: len(site.items("site", "ls")) == 1)
+        site.nodes[1].stop(signal.SIGTERM)
+        site.run("node", "rm", "n2")
+        site.run("user", "rm", "ada")
+        site.run("quota", "rm", "ada", "--purge", "--yes")
+        deadline = time.monotonic() + PATIENCE_S
+        while (grown := self.grown(before)) and time.monotonic() < deadline:
+            time.sleep(1)
+        self.assertFalse(grown)
+
+    def grown(self, before: dict[str, int]) -> dict[str, int]:
+        now = self.all_sizes()
+        return {name: entries for name, entries in now.items() if entries > before.get(name, 0) and name not in RETAINED}
+
+
+if __name__ == "__main__":
+    unittest.main()
