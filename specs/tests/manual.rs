@@ -26,6 +26,7 @@ fn words(text: &str, start: &str, mark: char) -> BTreeSet<String> {
 #[test]
 fn every_metric_is_described() {
     let sources = [
+        "fabric/daemon/src/collection_gauge.rs",
         "federation/controller/src/metrics.rs",
         "federation/controller/src/timings.rs",
         "gpu-agent/daemon/src/metrics.rs",

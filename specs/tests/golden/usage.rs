@@ -85,7 +85,7 @@ fn record() -> UsageRecord {
 
 pub(crate) fn all() -> Vec<Sample> {
     let tags = UsageTags {
-        is_purged: false,
+        is_purged: true,
         account: "acme".parse().unwrap(),
         user: "ada".into(),
         name: "train".into(),

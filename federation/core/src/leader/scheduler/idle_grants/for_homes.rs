@@ -57,6 +57,10 @@ impl HomeReclaimer {
         needed_here: &BTreeSet<GpuClass>,
     ) -> Option<ReclaimGpus> {
         let LeaderClock { now, at, .. } = clock;
+        self.backoff.retain(|home, _| state.peers.contains(home));
+        if state.grants.is_empty() {
+            self.idle_since.clear();
+        }
         if unmet.is_empty()
             || state.version < SINCE
             || !is_due(now, self.scanned_at, SCAN_INTERVAL, state)
