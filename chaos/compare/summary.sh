@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures the summary of specs/benchmarks.md with one release build. It takes about an hour on two
-# cores, and needs 10 GiB of memory. A part that lacks root, its peer or its data is skipped.
+# Measures the summary of specs/benchmarks.md with one release build. It needs
+# 10 GiB of memory. A part that lacks root, its peer or its data is skipped.
 #
 #   summary.sh [PART…]      all parts if none is named
 #
