@@ -3,6 +3,11 @@
 use alloc::string::String;
 use core::fmt;
 
+use crate::unit::Millis;
+
+/// The text before the milliseconds in the hint of an overloaded receiver.
+const RETRY_HINT: &str = "retry-after-ms=";
+
 crate::enumeration! {
     /// The stable code of a fault. The text is what users see in `code=…`; the exit code of a
     /// command follows from it ([`FaultCode::exit_code`]).
@@ -96,6 +101,17 @@ impl Fault {
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
+    }
+
+    /// Replaces the hint by the pause after which the caller is to try again.
+    #[must_use]
+    pub fn with_retry_after(self, pause: Millis) -> Self {
+        self.with_hint(alloc::format!("{RETRY_HINT}{}", pause.0))
+    }
+
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Millis> {
+        self.hint.strip_prefix(RETRY_HINT)?.parse().ok().map(Millis)
     }
 }
 

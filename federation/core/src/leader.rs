@@ -209,6 +209,7 @@ impl Leader {
         orders.send_history = self.nodes.outliers().requests_history(&report.node);
         orders.files = self.file_orders(state, report);
         orders.known_results = self.nodes.known_results(state, report);
+        orders.defers_results = self.nodes.defers_results(state, report);
         orders.postpones_dials = orders.spread > Millis::ZERO && self.nodes.is_busy(now);
         Some(orders)
     }

@@ -1,5 +1,6 @@
 //! What an agent of a large site leaves out of its reports on GPUs, or reports later.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::gpu::{BurnInEnd, GpuReport, GpuState};
@@ -7,24 +8,25 @@ use specs::id::{GpuIndex, Revision};
 use specs::unit::Millis;
 use specs::wire::agent::NodeOrders;
 
-/// Follows from the last orders. The default leaves out nothing.
+/// Follows from the orders. The default leaves out nothing.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReportFilter {
     is_large_site: bool,
-    known_results: Vec<Revision>,
+    known_results: BTreeSet<Revision>,
     permitted: Vec<GpuIndex>,
 }
 
 impl ReportFilter {
-    pub(crate) fn of(orders: &NodeOrders) -> Self {
-        Self {
-            is_large_site: orders.spread > Millis::ZERO,
-            known_results: orders.known_results.clone(),
-            permitted: orders.permits.iter().map(|permit| permit.index).collect(),
+    pub(crate) fn follow(&mut self, orders: &NodeOrders) {
+        self.is_large_site = orders.spread > Millis::ZERO;
+        self.permitted = orders.permits.iter().map(|permit| permit.index).collect();
+        if !orders.defers_results {
+            self.known_results.clear();
         }
+        self.known_results.extend(&orders.known_results);
     }
 
-    /// Removes the result of a passed burn-in that the leader has. Results are two thirds of a report.
+    /// Removes the result of a passed burn-in that a leader has had. Results are two thirds of a report.
     pub(crate) fn apply(&self, gpu: &GpuReport) -> GpuReport {
         let mut gpu = gpu.clone();
         // The leader reads the result to end a permit, to order due burn-ins, and to complete a history.
@@ -105,7 +107,7 @@ mod tests {
     fn filter(known: u64, permitted: u16) -> ReportFilter {
         ReportFilter {
             is_large_site: true,
-            known_results: vec![Revision(known)],
+            known_results: [Revision(known)].into(),
             permitted: vec![GpuIndex(permitted)],
         }
     }

@@ -497,7 +497,7 @@ impl Runner {
         let Some(asked) = self.asked.remove(&orders.question) else { return };
         self.obeyed = orders.revision;
         self.is_asked_for_proofs = orders.prove;
-        self.health_filter = ReportFilter::of(&orders);
+        self.health_filter.follow(&orders);
         self.withheld = orders.withheld.iter().copied().collect();
         self.released = orders.released.iter().copied().collect();
         let covered_until = asked.at.after(orders.lease_term);

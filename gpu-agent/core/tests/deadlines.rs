@@ -1,10 +1,13 @@
-//! The deadlines and warnings of an attempt while the site's terms change.
+//! The deadlines and warnings of an attempt while the site's terms change, and the results that
+//! reports omit.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use gpu_agent_core::{AdoptedAttempt, Runner};
 use specs::codec::{Blob, OrDefault};
-use specs::gpu::InventorySource;
-use specs::id::{Epoch, HeartbeatSeq, Incarnation, JobId, LeaseId, Revision};
+use specs::gpu::{
+    BurnInEnd, BurnInResult, BurnInTier, GpuHealth, GpuReport, GpuState, InventorySource,
+};
+use specs::id::{Epoch, GpuIndex, HeartbeatSeq, Incarnation, JobId, LeaseId, Revision};
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::{
@@ -73,6 +76,7 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
         permits: Vec::new(),
         send_history: false,
         known_results: Vec::new(),
+        defers_results: false,
         postpones_dials: false,
         reboot: None,
         controllers: Vec::new(),
@@ -80,6 +84,46 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
         spread: Millis::ZERO,
         files: None,
     }
+}
+
+#[test]
+fn result_stays_on_the_node_until_a_new_leader_requests_it() {
+    let last = BurnInResult {
+        number: Revision(4),
+        tier: BurnInTier::T2,
+        end: BurnInEnd::Passed,
+        why: String::new(),
+        ended_at: Timestamp(0),
+        took: Millis(1),
+        numbers: [].into(),
+        make: None,
+        capped: false,
+        digests: None,
+    };
+    let mut agent = agent();
+    agent.set_health(vec![GpuReport {
+        health: GpuHealth::new(GpuIndex(0), GpuState::Healthy, ""),
+        proof: None,
+        due: None,
+        last: Some(last.into()),
+        passed: None,
+        earlier: None,
+    }]);
+    assert!(reports_result(&mut agent, |orders| orders.defers_results = true));
+    assert!(!reports_result(&mut agent, |orders| orders.known_results = vec![Revision(4)]));
+    assert!(!reports_result(&mut agent, |orders| orders.defers_results = true));
+    // A leader of an earlier release defers nothing.
+    assert!(reports_result(&mut agent, |_| ()));
+}
+
+/// True if the report after the changed orders has the result of the first GPU.
+fn reports_result(agent: &mut Runner, change: impl FnOnce(&mut NodeOrders)) -> bool {
+    let now = Instant(SECOND);
+    let validity = LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
+    let mut orders = NodeOrders { prove: true, ..orders_for(agent.ask(now), 300, &validity) };
+    change(&mut orders);
+    agent.handle_orders(now, Timestamp(now.0), orders);
+    agent.ask(now).health[0].last.is_some()
 }
 
 #[test]

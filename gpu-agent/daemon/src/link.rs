@@ -121,6 +121,7 @@ struct Controller {
 /// At a large site, the connection to the only controller that has been asked. If it acknowledges
 /// packets, it is slow rather than gone, and asking the others would add to its load.
 struct WatchedConnection {
+    index: usize,
     connection: Connection,
     frames_before: u64,
 }
@@ -294,7 +295,7 @@ impl Link {
                             return Ok(answer);
                         }
                         Err(error) if (is_alive && is_overload(&error)) || self.with(|state| state.waits_for(&error)) => {
-                            return Err(self.give_up(error.into_fault()));
+                            return Err(self.give_up(ask.server, error.into_fault()));
                         }
                         Err(error) => last = self.handle_error(&mut search, now, ask, error)?,
                     }
@@ -302,16 +303,21 @@ impl Link {
                 () = env.sleep(wake_at.since(now)) => {}
             }
         }
-        if watched.is_some_and(|it| it.has_packets()) {
-            return Err(self.give_up(Fault::new(FaultCode::Timeout, "the leader is overloaded")));
+        if let Some(watched) = watched.filter(WatchedConnection::has_packets) {
+            let fault = Fault::new(FaultCode::Timeout, "the leader is overloaded");
+            return Err(self.give_up(watched.index, fault));
         }
         self.settle(&search, env.clock.now(), None);
         Err(last)
     }
 
-    /// Ends a report that an overloaded controller has received. Its connection stays.
-    fn give_up(&self, fault: Fault) -> Fault {
-        self.with(|state| state.failures = state.failures.saturating_add(1));
+    /// Ends a report that an overloaded controller has received. Its connection stays, and carries
+    /// the heartbeats and the next report.
+    fn give_up(&self, index: usize, fault: Fault) -> Fault {
+        self.with(|state| {
+            state.current = index;
+            state.failures = state.failures.saturating_add(1);
+        });
         fault
     }
 
@@ -346,7 +352,7 @@ impl Link {
         until: Instant,
     ) -> Result<Bytes, CallError> {
         if self.with(|state| state.controllers[index].takes_short_reports) {
-            match self.call_short(connection, report, until).await {
+            match self.call_short(index, connection, report, until).await {
                 Err(CallError::Fault(fault)) if fault.code == FaultCode::Unimplemented => {
                     self.with(|state| state.controllers[index].takes_short_reports = false);
                 }
@@ -359,6 +365,7 @@ impl Link {
 
     async fn call_short(
         &self,
+        index: usize,
         connection: &Connection,
         report: &DigestedMessage,
         until: Instant,
@@ -370,6 +377,8 @@ impl Link {
             let request = exchange.request(report);
             let span = Some(self.time_until(until));
             let response = connection.call(Method::NodeShortReport, request, span).await?;
+            // Only a leader responds. It expects heartbeats, even if its orders never arrive.
+            self.with(|state| state.current = index);
             orders = exchange.handle_response(report, &response);
             if !matches!(orders, Err(DeltaError::UnknownBase)) {
                 break;
@@ -559,10 +568,13 @@ impl State {
         self.spread.is_large_site() && self.failures % ASK_OTHERS_EVERY != ASK_OTHERS_EVERY - 1
     }
 
-    /// True if the only connected controller is starting, overloaded or without a leader. Asking it
-    /// again at once would prolong that.
+    /// True if the leader has named a time to return, or the only connected controller is starting,
+    /// overloaded or without a leader. Asking it again at once would prolong that.
     fn waits_for(&self, error: &CallError) -> bool {
         let CallError::Fault(fault) = error else { return false };
+        if fault.retry_after().is_some() && self.is_patient() {
+            return true;
+        }
         matches!(fault.code, FaultCode::Busy | FaultCode::NotLeader)
             && leader_of(fault).is_none()
             && self.is_patient()
@@ -571,7 +583,7 @@ impl State {
 
     fn watch(&self, index: usize) -> Option<WatchedConnection> {
         let connection = self.connection(index).filter(|_| self.is_patient())?;
-        Some(WatchedConnection { frames_before: connection.frames_received(), connection })
+        Some(WatchedConnection { index, frames_before: connection.frames_received(), connection })
     }
 
     fn may_relay(&self) -> bool {

@@ -317,6 +317,9 @@ crate::message! {
         /// The site has no more use for this temporary node. Its agent exits once it has delivered
         /// all output and files.
         68 => is_released: bool,
+        /// The leader will request the node's results with its history. Until then, reports may
+        /// also omit those that earlier orders have listed as known.
+        69 => defers_results: bool,
     }
 
     /// A controller that does not answer an agent.

@@ -483,6 +483,7 @@ fn node_orders() -> agent::NodeOrders {
         permits: vec![burn_in_permit()],
         send_history: true,
         known_results: vec![Revision(77)],
+        defers_results: true,
         postpones_dials: true,
         controllers: vec!["c1.berlin:7000".to_owned()],
         report_after: Millis(2_000),

@@ -89,6 +89,7 @@ impl OldSettings {
             max_mib: self.number("store_max_mib"),
             reserve_mib: self.number("store_reserve_mib"),
             guest_percent: self.number("store_guest_percent"),
+            metrics: self.parse("store_metrics").filter(|_| stays),
         }
     }
 

@@ -144,6 +144,7 @@ impl<'a> StoreSupervisor<'a> {
         command.arg(format!("--max={}Mi", max_mib.max(1)));
         command.arg(format!("--listen={listen}")).arg(format!("--advertise={advertise}"));
         command.args(settings.guest_percent.map(|percent| format!("--guest-percent={percent}")));
+        command.args(settings.metrics.map(|address| format!("--metrics={address}")));
         command.arg(format!("--parent={}", std::process::id()));
         command.arg(format!("--controller={}", self.controller));
         command.arg(format!("--reserve-mib={reserve_mib}"));

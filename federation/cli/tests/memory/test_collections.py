@@ -43,24 +43,23 @@ def sizes(address: str) -> dict[str, int]:
 
 
 class Collections(unittest.TestCase):
-    def found(self, name: str, metrics: str) -> Site:
+    def found(self, name: str, metrics: str, store_metrics: str) -> Site:
         site = Site(
             name=name,
             programs=Path(os.environ["SPILLWAY_PROGRAMS"]).resolve(),
             patience_seconds=PATIENCE_S,
             flags=[f"--timeout={PATIENCE_S}s"],
-            controller_settings="[ended_jobs]\nkeep = 0\nmin_age_seconds = 2\n",
+            controller_settings=f'store_metrics = "{store_metrics}"\n[ended_jobs]\nkeep = 0\nmin_age_seconds = 2\n',
         )
         self.addCleanup(site.close)
-        flags = ["--no-store", "--run-as=agent", "--lend=all=8"]
+        flags = [f"--store-listen={free_address()}", "--run-as=agent", "--lend=all=8"]
         site.found("c1", f"--listen={free_address()}", f"--metrics={metrics}", *flags)
         return site
 
     def setUp(self) -> None:
         self.metrics = {name: free_address() for name in ["controller", "agent", "store", "web"]}
-        self.site = site = self.found("berlin", self.metrics["controller"])
+        self.site = site = self.found("berlin", self.metrics["controller"], self.metrics["store"])
         site.add_node("n1", *NODE_FLAGS, f"--metrics={self.metrics['agent']}")
-        site.start_store("--max=1Gi", f"--listen={free_address()}", f"--metrics={self.metrics['store']}")
         site.wait_for_store()
         self.add_user("web", "--role=gateway")
         self.web = free_address()
@@ -81,9 +80,8 @@ class Collections(unittest.TestCase):
         before = self.all_sizes()
         self.add_user("ada", "--role=submitter", "--account=ada")
         site.add_node("n2", *NODE_FLAGS, "--metrics=127.0.0.1:0")
-        peer = self.found("giga", free_address())
+        peer = self.found("giga", free_address(), free_address())
         peer.add_node("n1", *NODE_FLAGS, "--metrics=127.0.0.1:0")
-        peer.start_store("--max=1Gi", f"--listen={free_address()}")
         peer.wait_for_store()
         site.join(peer)
         peer.run("job", "run", "--site=berlin", "--array=12", "--wait", "--", "true")

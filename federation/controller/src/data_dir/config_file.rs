@@ -80,6 +80,7 @@ struct RawConfig {
     store_max_mib: Option<u64>,
     store_reserve_mib: Option<u64>,
     store_guest_percent: Option<u8>,
+    store_metrics: Option<String>,
 }
 
 /// The retention of the audit log, and its copies.
@@ -203,6 +204,7 @@ pub(crate) fn config_text(
         store_max_mib: store.and_then(|store| store.max_mib),
         store_reserve_mib: store.and_then(|store| store.reserve_mib),
         store_guest_percent: store.and_then(|store| store.guest_percent),
+        store_metrics: store.and_then(|store| store.metrics).map(|address| address.to_string()),
     };
     toml::to_string(&raw)
         .map_err(|error| ControllerError::file("compose", Path::new(CONFIG_FILE), error))
@@ -284,12 +286,14 @@ impl RawConfig {
 
     fn store(&self, controller: SocketAddr) -> Result<Option<BuiltInStoreConfig>, JobFileError> {
         let Some(listen) = &self.store_listen else { return Ok(None) };
+        let metrics = self.store_metrics.as_ref().map(|text| socket_address("store_metrics", text));
         let store = BuiltInStoreConfig {
             listen: listen.parse().map_err(|why: String| invalid("store_listen", why))?,
             advertise: self.store_advertise.clone(),
             max_mib: self.store_max_mib,
             reserve_mib: self.store_reserve_mib,
             guest_percent: self.store_guest_percent,
+            metrics: metrics.transpose()?,
         };
         store.check(controller)?;
         Ok(Some(store))

@@ -19,6 +19,7 @@ pub struct BuiltInStoreConfig {
     pub max_mib: Option<u64>,
     pub reserve_mib: Option<u64>,
     pub guest_percent: Option<u8>,
+    pub metrics: Option<SocketAddr>,
 }
 
 /// `IP:PORT`, or `:PORT` for the controller's IP address.
@@ -32,7 +33,14 @@ impl BuiltInStoreConfig {
     /// The settings with the default limits.
     #[must_use]
     pub fn new(listen: StoreListen, advertise: Option<String>) -> Self {
-        Self { listen, advertise, max_mib: None, reserve_mib: None, guest_percent: None }
+        Self {
+            listen,
+            advertise,
+            max_mib: None,
+            reserve_mib: None,
+            guest_percent: None,
+            metrics: None,
+        }
     }
 
     pub(super) fn check(&self, controller: SocketAddr) -> Result<(), JobFileError> {

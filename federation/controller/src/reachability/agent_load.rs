@@ -1,9 +1,11 @@
 //! Detects that the threads for agents are overloaded. The silence of a node then says little about
 //! the node. Refused agents are told to return at the rate at which reports are accepted.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use specs::id::NodeId;
 use specs::unit::{Instant, Millis};
 
 /// A report is refused if its task has waited this long for a turn. Its agent would give up before
@@ -15,6 +17,8 @@ const OVERLOAD_SPAN: Millis = Millis(5_000);
 const RETRY_RATE_MIN: u64 = 250;
 /// No agent waits longer than the longest report interval.
 const RETRY_DELAY_MAX: Millis = Millis(20_000);
+/// The nodes that were woken last are not refused, so that jobs start during an overload.
+const WOKEN_NODES_MAX: usize = 128;
 
 #[derive(Default)]
 struct RetrySchedule {
@@ -30,23 +34,31 @@ struct RetrySchedule {
 #[derive(Default)]
 pub(crate) struct AgentLoad {
     retries: Mutex<RetrySchedule>,
+    woken: Mutex<VecDeque<NodeId>>,
     overloaded_until: AtomicU64,
     /// When the packets of quiet agents are to be polled next. Zero before the first poll.
     poll_due: AtomicU64,
 }
 
 impl AgentLoad {
+    /// Records that the node is told to fetch new orders.
+    pub(crate) fn record_wakeup(&self, node: NodeId) {
+        let mut woken = self.woken.lock();
+        woken.push_front(node);
+        woken.truncate(WOKEN_NODES_MAX);
+    }
+
     /// Accepts a report whose task has waited that long.
     ///
     /// # Errors
     /// The pause after which the agent is to report again.
-    pub(crate) fn admit(&self, now: Instant, waited: Millis) -> Result<(), Millis> {
+    pub(crate) fn admit(&self, now: Instant, node: &NodeId, waited: Millis) -> Result<(), Millis> {
         let mut retries = self.retries.lock();
         if retries.second != now.0 / 1_000 {
             retries.second = now.0 / 1_000;
             retries.rate = std::mem::take(&mut retries.accepted);
         }
-        if !self.record_turn(now, waited) {
+        if !self.record_turn(now, waited) || self.woken.lock().contains(node) {
             retries.accepted += 1;
             return Ok(());
         }
@@ -89,6 +101,19 @@ impl AgentLoad {
 mod tests {
     use super::*;
 
+    fn node(number: usize) -> NodeId {
+        format!("n{number}").parse().unwrap()
+    }
+
+    #[test]
+    fn overloaded_leader_accepts_the_nodes_that_it_woke_last() {
+        let load = AgentLoad::default();
+        (0..=WOKEN_NODES_MAX).for_each(|number| load.record_wakeup(node(number)));
+        assert_eq!(load.admit(Instant(1_000), &node(1), TURN_WAIT_MAX), Ok(()));
+        assert!(load.is_overloaded(Instant(1_000)));
+        assert_eq!(load.admit(Instant(1_000), &node(0), TURN_WAIT_MAX), Err(TURN_WAIT_MAX));
+    }
+
     #[test]
     fn overload_lasts_for_a_while_after_a_slow_turn() {
         let load = AgentLoad::default();
@@ -103,10 +128,11 @@ mod tests {
     fn refused_agents_return_at_the_accepted_rate() {
         let load = AgentLoad::default();
         for millis in 0..500 {
-            load.admit(Instant(millis), Millis::ZERO).unwrap();
+            load.admit(Instant(millis), &node(0), Millis::ZERO).unwrap();
         }
-        let pauses: Vec<u64> =
-            (0..12_500).map(|_| load.admit(Instant(1_000), TURN_WAIT_MAX).unwrap_err().0).collect();
+        let pauses: Vec<u64> = (0..12_500)
+            .map(|_| load.admit(Instant(1_000), &node(0), TURN_WAIT_MAX).unwrap_err().0)
+            .collect();
         assert_eq!([pauses[0], pauses[500], pauses[12_499]], [400, 1_400, 20_000]);
     }
 

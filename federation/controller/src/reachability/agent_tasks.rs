@@ -66,6 +66,7 @@ async fn wake(shared: &Shared, wakeup: QueuedWakeup) {
     {
         return;
     }
+    shared.agent_load.record_wakeup(node.clone());
     // An overloaded leader may refuse the report that it asks for.
     if !shared.agent_load.is_overloaded(shared.env.clock.now()) {
         let _ = shared.with_leader(|leader, now| leader.handle_node_wakeup(now, &node));

@@ -13,6 +13,7 @@ use fabric_quic::service::{Request, Service};
 use fabric_quic::short_report::ShortResponse;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
+use specs::id::NodeId;
 use specs::site::{SiteSetRequest, TermsChange};
 use specs::wire::client::GatewayCall;
 use specs::wire::method::{Method, Plane};
@@ -152,7 +153,7 @@ async fn answer_short_report(shared: &Arc<Shared>, request: Request) -> Result<B
     if !shared.group.leadership().borrow().own {
         return Err(shared.not_leader());
     }
-    shed_if_overloaded(shared).await?;
+    shed_if_overloaded(shared, node).await?;
     let channel = shared.connected.channels.get_or_new(node, &request.connection);
     let _answering = channel.answering.read().await;
     let mut exchange = channel.exchange.lock().clone();
@@ -173,16 +174,15 @@ async fn answer_short_report(shared: &Arc<Shared>, request: Request) -> Result<B
 }
 
 /// Refuses a report of a large site while tasks wait long for their thread.
-async fn shed_if_overloaded(shared: &Shared) -> Result<(), Fault> {
+async fn shed_if_overloaded(shared: &Shared, node: &NodeId) -> Result<(), Fault> {
     if !shared.is_large_site() {
         return Ok(());
     }
     let begun = shared.env.clock.now();
     tokio::task::yield_now().await;
     let now = shared.env.clock.now();
-    shared.agent_load.admit(now, now.since(begun)).map_err(|pause| {
-        Fault::new(FaultCode::Busy, "the leader is overloaded")
-            .with_hint(format!("retry-after-ms={}", pause.0))
+    shared.agent_load.admit(now, node, now.since(begun)).map_err(|pause| {
+        Fault::new(FaultCode::Busy, "the leader is overloaded").with_retry_after(pause)
     })
 }
 

@@ -55,7 +55,7 @@ const SUSPICIONS_MAX: usize = 512;
 /// No GPU is cordoned earlier in a reign, because many of the first GPUs to report may have the
 /// same defect. After this long all running agents have reported.
 const CORDON_DELAY: Millis = Millis(30_000);
-/// Nodes that keep arriving at a large site delay cordons for at most this long.
+/// Missing histories at a large site delay cordons for at most this long.
 const CORDON_DELAY_MAX: Millis = Millis(300_000);
 
 /// All that the leader knows of nodes besides the replicated state.
@@ -418,12 +418,13 @@ impl Nodes {
     }
 
     /// True once the running agents have had the time to report their burn-ins. At a large site, a
-    /// node's first report to this leader may omit them, and its second has them.
+    /// node may omit them until this leader requests its history.
     fn has_all_results(&self, clock: LeaderClock, state: &State) -> bool {
         let interval = self.longest_interval(state);
-        let awaits_second_report = self.arrival_at.is_some_and(|at| clock.now.since(at) < interval)
-            && clock.reign_age() < CORDON_DELAY_MAX;
-        clock.reign_age() >= CORDON_DELAY.plus(interval) && !awaits_second_report
+        let awaits_history =
+            self.outliers.lacked_history_at().is_some_and(|at| clock.now.since(at) < interval)
+                && clock.reign_age() < CORDON_DELAY_MAX;
+        clock.reign_age() >= CORDON_DELAY.plus(interval) && !awaits_history
     }
 
     /// The nodes from which jobs must be evicted now.
@@ -456,6 +457,14 @@ impl Nodes {
             return Vec::new();
         }
         node.burn_ins.values().map(|result| result.number).collect()
+    }
+
+    /// True while the node's results may stay on the node. All nodes of a large site would otherwise
+    /// send them to a new leader at once, minutes before the comparison can import them.
+    pub(crate) fn defers_results(&self, state: &State, report: &NodeReport) -> bool {
+        self.is_large_site(state)
+            && self.outliers.lacks_history(report)
+            && state.nodes.get(&report.node).is_some_and(Node::is_permanent)
     }
 
     /// The GPU's proof, according to its node's last report.

@@ -65,6 +65,7 @@ pub(crate) fn node_orders(
         permits: burn_in_permits::permits_of(node),
         send_history: false,
         known_results: Vec::new(),
+        defers_results: false,
         postpones_dials: false,
         controllers: own_addresses(state),
         report_after: if report_after < DEFAULT_REPORT_INTERVAL {

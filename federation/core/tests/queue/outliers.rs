@@ -372,7 +372,17 @@ fn large_site_lists_the_results_that_its_leader_has() {
 }
 
 #[test]
-fn new_leader_of_a_large_site_waits_for_second_reports_before_it_cordons() {
+fn large_site_defers_results_until_it_has_the_history() {
+    let mut site = fleet(1, 0);
+    assert!(!orders(&site, "n0").defers_results);
+    site.leader = Leader::new(Instant(site.now), 1).with_report_interval(Millis(20_000));
+    assert!(orders(&site, "n0").defers_results);
+    report_earlier(&mut site, 0, Vec::new());
+    assert!(!orders(&site, "n0").defers_results);
+}
+
+#[test]
+fn new_leader_of_a_large_site_waits_for_histories_before_it_cordons() {
     let mut site = fleet(12, 1);
     site.leader = Leader::new(Instant(site.now), 1).with_report_interval(Millis(25_000));
     site.now += 3 * HOLD_AFTER;

@@ -129,7 +129,7 @@ impl Reporter {
         match result.outcome.and_then(|bytes| decode_orders(&bytes)) {
             Ok(orders) => {
                 metrics.reports.with_label_values(&["answered"]).inc();
-                self.handle_orders(result.sent_at, &orders);
+                self.handle_orders(&orders);
                 Ok(Some(orders))
             }
             Err(fault) => {
@@ -148,19 +148,24 @@ impl Reporter {
         self.last_fault == Some(FaultCode::NotFound)
     }
 
-    fn handle_orders(&mut self, sent_at: Instant, orders: &NodeOrders) {
+    /// True if another report was requested after the last one was sent.
+    fn has_news(&self) -> bool {
+        self.due_at < self.sent_at.after(self.interval)
+    }
+
+    fn handle_orders(&mut self, orders: &NodeOrders) {
         if self.last_fault.take().is_some() {
             tracing::info!("a controller gives orders again");
         }
         self.unknown_backoff = Millis::ZERO;
         self.link.postpone_dials(orders.postpones_dials);
-        let has_news = self.due_at < sent_at.after(self.interval);
+        let has_news = self.has_news();
         self.interval = match orders.report_after {
             Millis::ZERO => INTERVAL,
             span => span.max(INTERVAL_MIN),
         };
         if !has_news {
-            self.due_at = sent_at.after(self.interval);
+            self.due_at = self.sent_at.after(self.interval);
         }
     }
 
@@ -176,9 +181,11 @@ impl Reporter {
             self.due_at = self.sent_at.after(self.unknown_backoff);
             return;
         }
+        let has_news = self.has_news();
         self.interval = self.interval.min(INTERVAL);
         if let Some(delay) = self.link.retry_delay(fault) {
-            self.due_at = now.after(delay);
+            // The leader does not repeat a wakeup that arrived during the failed report.
+            self.due_at = now.after(if has_news { delay.min(INTERVAL) } else { delay });
             return;
         }
         self.report_by(self.sent_at.after(INTERVAL));

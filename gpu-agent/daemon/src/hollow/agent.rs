@@ -55,6 +55,8 @@ pub(super) struct HollowAgent {
     gpus: HollowGpus,
     attempts: HollowAttempts,
     wake: Arc<Notify>,
+    /// A controller has requested the next report.
+    is_woken: bool,
 }
 
 impl HollowAgent {
@@ -97,7 +99,18 @@ impl HollowAgent {
         runner.set_containers(ContainerSupport { obstacle, ..ContainerSupport::default() });
         let attempts = HollowAttempts::new(env, service, link.clone());
         let reporter = Reporter::new(link, revocations, now);
-        Ok(Self { powered, fleet, status, disk, runner, reporter, gpus, attempts, wake })
+        Ok(Self {
+            powered,
+            fleet,
+            status,
+            disk,
+            runner,
+            reporter,
+            gpus,
+            attempts,
+            wake,
+            is_woken: false,
+        })
     }
 
     /// Runs until the machine loses its power, and returns the action that cut it.
@@ -109,16 +122,17 @@ impl HollowAgent {
         actions: &mut mpsc::Receiver<HollowAction>,
     ) -> Result<HollowAction, Fault> {
         loop {
-            if self.reporter.is_due(self.powered.env.clock.now()) {
-                self.fleet.wait_for_turn().await;
-            }
+            self.wait_for_turn().await;
             let now = self.powered.env.clock.now();
             self.handle_timeout(now);
             let due = [self.runner.poll_timeout(), self.attempts.next_end(), self.gpus.next_end()];
             let due = due.into_iter().flatten().fold(self.reporter.poll_timeout(now), Instant::min);
             tokio::select! {
                 Some(result) = self.reporter.next_result() => self.handle_result(result)?,
-                () = self.wake.notified() => self.reporter.report_soon(),
+                () = self.wake.notified() => {
+                    self.is_woken = self.reporter.link().any().is_some();
+                    self.reporter.report_soon();
+                }
                 action = actions.recv() => match action.unwrap_or(HollowAction::Kill) {
                     action @ (HollowAction::Kill | HollowAction::Restart) => return Ok(action),
                     HollowAction::Disconnect => self.powered.set_connected(false),
@@ -131,6 +145,26 @@ impl HollowAgent {
                 },
                 () = self.powered.env.sleep(due.since(now)) => {}
             }
+        }
+    }
+
+    /// Delays a due report while the process is busy. A requested report does not wait, because the
+    /// leader paces its wakeups and suspects a node that does not answer one.
+    async fn wait_for_turn(&mut self) {
+        let now = self.powered.env.clock.now();
+        if !self.reporter.is_due(now) || std::mem::take(&mut self.is_woken) {
+            return;
+        }
+        let woken = async {
+            self.wake.notified().await;
+            // A link that has lost its connections notifies too.
+            while self.reporter.link().any().is_none() {
+                self.wake.notified().await;
+            }
+        };
+        tokio::select! {
+            () = self.fleet.wait_for_turn() => {}
+            () = woken => {}
         }
     }
 

@@ -18,8 +18,6 @@ const SPREAD_MAX: Millis = Millis(60_000);
 const RECONNECT: Backoff = Backoff { base: Millis(250), cap: Millis(5_000) };
 /// The longest pause after the first failed report at a large site.
 const RETRY_FIRST: Millis = Millis(4_000);
-/// The text before the milliseconds in the hint of an overloaded leader.
-const RETRY_HINT: &str = "retry-after-ms=";
 /// Heartbeats are sent at multiples of this on the wall clock. With 12,500 nodes, about 80 then
 /// arrive together, which fits into the default buffer of a socket.
 const HEARTBEAT_GRID: Millis = Millis(20);
@@ -62,14 +60,14 @@ impl Spread {
 
     /// At a large site, the pause between the loss of the last connection and the next report.
     pub(crate) fn reconnect_delay(self, random: u64) -> Millis {
-        Millis(random % (self.0.0 / 4 + 1))
+        Millis(random % (self.0.0 / 2 + 1))
     }
 
     /// At a large site, the pause after this many failed reports in a row. An overloaded leader
     /// names the pause in its fault.
     pub(crate) fn retry_delay(self, fault: &Fault, failures: u32, random: u64) -> Millis {
-        if let Some(ordered) = fault.hint.strip_prefix(RETRY_HINT).and_then(|it| it.parse().ok()) {
-            return Millis(ordered).min(self.0);
+        if let Some(ordered) = fault.retry_after() {
+            return ordered.min(self.0);
         }
         let is_overload = matches!(fault.code, FaultCode::Timeout | FaultCode::OutcomeUnknown);
         let cap = if is_overload { self.0 } else { Millis(self.0.0 / 2) };

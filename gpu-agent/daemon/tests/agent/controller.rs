@@ -49,6 +49,8 @@ pub(crate) struct ControllerState {
     pub(crate) orders: BTreeMap<LeaseId, LeaseOrder>,
     pub(crate) last: Option<NodeReport>,
     pub(crate) reports: u64,
+    /// Also counts reports that get no orders.
+    pub(crate) requests: u64,
     pub(crate) connection: Option<Connection>,
     pub(crate) expired: bool,
     /// True if GPUs are to prove themselves.
@@ -230,6 +232,7 @@ impl ControllerState {
             orders: BTreeMap::new(),
             last: None,
             reports: 0,
+            requests: 0,
             connection: None,
             expired: false,
             prove: false,
@@ -269,6 +272,7 @@ impl ControllerState {
             permits: self.permits.clone().unwrap_or_default(),
             send_history: false,
             known_results: Vec::new(),
+            defers_results: false,
             postpones_dials: false,
             reboot: None,
             controllers: Vec::new(),
@@ -317,6 +321,7 @@ impl Serve {
         let behaviour = {
             let mut state = self.0.state();
             state.connection = Some(request.connection.clone());
+            state.requests += 1;
             state.request_bytes = request.body.len();
             state.behaviour.clone()
         };

@@ -45,9 +45,13 @@ fn enrol_at_large_site(directory: &Path, leader: &Controller) {
     eventually("the stored spread", || directory.join("spread").exists().then_some(()));
 }
 
-fn redirect(from: &Controller, to: &Controller) {
+fn name_leader(from: &Controller, to: &Controller) {
     let fault = Fault::new(FaultCode::NotLeader, "").with_hint(format!("leader={}", to.address()));
     from.state().behaviour = Behaviour::Refuses(fault);
+}
+
+fn redirect(from: &Controller, to: &Controller) {
+    name_leader(from, to);
     to.state().behaviour = Behaviour::Leads;
 }
 
@@ -94,4 +98,36 @@ async fn agent_whose_only_connection_is_silent_dials_the_others_with_the_same_re
     let answered = follower.wait("a report", |report| Some(report.question.0));
     let last_received = leader.wait("a report", |report| Some(report.question.0));
     assert!(answered <= last_received + 2, "report {answered} after {last_received}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_agent_waits_and_sends_its_heartbeats_to_the_new_leader() {
+    let leader = Controller::start();
+    let follower = leader.other_member(2);
+    leader.advertise_addresses(vec![leader.address(), follower.address()]);
+    leader.state().spread = Millis(60_000);
+    redirect(&follower, &leader);
+    let (_guard, directory) = directory();
+    enrol_at_large_site(&directory, &leader);
+    let _agent = Agent::start(&directory, None);
+    leader.wait("the second incarnation", |report| (report.incarnation.0 == 2).then_some(()));
+
+    let overload = Fault::new(FaultCode::Busy, "").with_retry_after(Millis(60_000));
+    follower.state().behaviour = Behaviour::Refuses(overload);
+    follower.state().connection = None;
+    name_leader(&leader, &follower);
+    let connection = eventually("a refused report", || follower.state().connection.clone());
+    let at_old_leader = leader.state().requests;
+    let refused = follower.state().requests;
+    for _ in 0..4 {
+        let before = connection.frames_received();
+        eventually("a heartbeat", || (connection.frames_received() > before).then_some(()));
+    }
+    // News of a starting agent may cause one more report.
+    assert!(follower.state().requests <= refused + 1);
+
+    follower.state().behaviour = Behaviour::Leads;
+    follower.nudge().await;
+    follower.wait("the report after the wakeup", |_| Some(()));
+    assert_eq!(leader.state().requests, at_old_leader);
 }

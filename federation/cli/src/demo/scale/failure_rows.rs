@@ -67,8 +67,8 @@ pub(super) async fn failover(site: &mut HollowSite, kills: u64) -> Outcome<Bench
     let mut commit_max = Millis::ZERO;
     let mut orders_max = Millis::ZERO;
     let mut suspicions = 0;
+    site.wait_for_connections().await?;
     for _ in 0..kills {
-        site.wait_for_connections().await?;
         let index = site.leader().await?.index;
         let of_leader = site.scrape(index).await?.get(SUSPICIONS);
         let of_others = site.total(SUSPICIONS).await? - of_leader;
@@ -81,6 +81,7 @@ pub(super) async fn failover(site: &mut HollowSite, kills: u64) -> Outcome<Bench
         wait_for_orders(site, begun).await?;
         orders_max = orders_max.max(site.now().since(begun));
         site.wait_until("the restart", async || site.scrape(index).await.map(|_| true)).await?;
+        site.wait_for_connections().await?;
         suspicions += site.total(SUSPICIONS).await? - of_others;
     }
     Ok(BenchRow::new("failover")

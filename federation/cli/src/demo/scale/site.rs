@@ -28,6 +28,8 @@ pub(super) const GPUS_PER_NODE: u32 = 8;
 /// The file descriptors that `gpu-agent hollow` needs besides one for each node.
 const SPARE_DESCRIPTORS: u64 = 512;
 const NODES_PER_PROCESS_MIN: u64 = 256;
+/// Puts the gigabytes of the hollow nodes into huge pages, which glibc does only in its first arena.
+const HUGE_PAGES: &str = "glibc.malloc.hugetlb=1:glibc.malloc.arena_max=1";
 /// An agent postpones its further connections at random, so the last ones come much later.
 const CONNECTED_PERCENT: u64 = 97;
 /// How long the site may take for any one step.
@@ -136,7 +138,7 @@ impl HollowSite {
             let args = ["hollow", "--nodes", &pattern, "--token-file", "-", "--control", &socket];
             let operator = &self.workspace.operator;
             let launch = operator.launch(&operator.programs.agent, &args).input(&token);
-            let process = self.workspace.start(&name, launch)?;
+            let process = self.workspace.start(&name, launch.env("GLIBC_TUNABLES", HUGE_PAGES))?;
             self.raise_priority(&process);
             self.hollow.push(HollowProcess { process, control, numbers });
         }

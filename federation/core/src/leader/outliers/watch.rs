@@ -58,6 +58,8 @@ pub(crate) struct OutlierWatch {
     history_requested: BTreeMap<NodeId, Instant>,
     /// The incarnations that have reported their history.
     history_received: BTreeMap<NodeId, Incarnation>,
+    /// When a node last reported whose history is missing.
+    lacked_history_at: Option<Instant>,
     decided_at: Option<Instant>,
     /// The GPUs that this leader cordoned recently.
     cordoned: BTreeMap<(NodeId, GpuIndex), ProposedCordon>,
@@ -92,7 +94,7 @@ impl OutlierWatch {
         if results.any(|(index, last)| self.comparison.lacks(node, index, last)) {
             self.pending.insert(node.clone());
         }
-        if gpus.is_empty() || self.history_received.get(node) == Some(&report.incarnation) {
+        if gpus.is_empty() || !self.lacks_history(report) {
             return;
         }
         if gpus.iter().all(|gpu| gpu.earlier.is_some()) {
@@ -106,10 +108,19 @@ impl OutlierWatch {
             self.pending.insert(node.clone());
             return;
         }
+        self.lacked_history_at = Some(now);
         self.history_requested.retain(|_, at| now.since(*at) < HISTORY_TIMEOUT);
         if self.history_requested.len() + self.histories.len() < HISTORY_REQUESTS_MAX {
             self.history_requested.entry(node.clone()).or_insert(now);
         }
+    }
+
+    pub(crate) fn lacks_history(&self, report: &NodeReport) -> bool {
+        self.history_received.get(&report.node) != Some(&report.incarnation)
+    }
+
+    pub(crate) fn lacked_history_at(&self) -> Option<Instant> {
+        self.lacked_history_at
     }
 
     /// True if the node has results that are not imported yet.
