@@ -26,8 +26,8 @@ spilling() {
 
 measure() {
     case $1 in
-    two-sites) "$bin/federation" bench ;;
-    large-site) "$bin/federation" bench --nodes 12500 --skip memory,silence ;;
+    two-sites) "$bin/federation" bench --failovers 20 ;;
+    large-site) "$bin/federation" bench --nodes 12500 --failovers 10 --skip memory,silence ;;
     growth) "$bin/federation" bench --nodes 1250 --growth 2000000 --skip idle,busy,listings,failover,restart,memory,silence ;;
     submissions) FEDERATION=$bin/federation cargo bench -q -p federation-controller --bench against_etcd ;;
     short-jobs) as_root chaos/compare/short-jobs.sh "$bin" ;;
@@ -44,7 +44,7 @@ for part; do
         exit 2
     fi
 done
-[[ -n ${SPILLWAY_PROGRAMS:-} ]] || cargo build --release --workspace
+[[ -n ${SPILLWAY_PROGRAMS:-} ]] || cargo build --release -p federation-cli -p gpu-agent-daemon -p gpu-agent-emulator
 status=0
 for part; do
     printf '\n== %s\n' "$part"
