@@ -182,11 +182,15 @@ impl HollowAgent {
         self.disk
     }
 
-    fn handle_timeout(&mut self, now: Instant) {
+    fn execute_actions(&mut self, now: Instant) {
         self.runner.handle_timeout(now);
         while let Some(action) = self.runner.poll_action() {
             self.act(now, action);
         }
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.execute_actions(now);
         while let Some((lease, outcome)) = self.attempts.poll_end(now) {
             self.end(lease, outcome);
         }
@@ -219,6 +223,8 @@ impl HollowAgent {
         }
         let clock = &self.powered.env.clock;
         self.runner.handle_orders(clock.now(), clock.wall(), orders);
+        // Attempts start at once, even if the next report has to wait for its turn.
+        self.execute_actions(clock.now());
         Ok(())
     }
 
