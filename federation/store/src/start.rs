@@ -137,7 +137,10 @@ async fn serve_metrics(
         gauge.measure("store.sessions", &reporter.sessions);
         gauge.measure("store.relay", &relay);
     });
-    serving.await
+    serving.await.map_err(|fault| match options.own_controller {
+        Some(_) => fault.with_hint("change `store_metrics` in controller.toml"),
+        None => fault,
+    })
 }
 
 fn bind(

@@ -1,7 +1,7 @@
 //! Mistakes in `controller.toml`, `agent.toml`, the file of `init` and a user's `config.toml`.
 
 use std::fs;
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
 use crate::promises::harness::cluster::{
@@ -241,6 +241,25 @@ fn serve_check_validates_a_running_controller() {
     assert_eq!(fs::read(&reached_at).unwrap(), before);
     assert!(!Path::new(&log).exists());
     assert_eq!(site.leader(), Some(0));
+}
+
+#[test]
+fn check_refuses_a_taken_metrics_port_of_the_store() {
+    let world = World::new();
+    let dir = world.text("c1");
+    let metrics = free_address();
+    let store = format!("--store-listen={}", free_address());
+    let listen = format!("--listen={}", free_address());
+    let init = ["init", "--site=berlin", &listen, &store, "--metrics", &metrics, "--dir", &dir];
+    world.run(&init).success();
+    let file = format!("{dir}/controller.toml");
+    let good = fs::read_to_string(&file).unwrap();
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    for taken in [metrics, other.local_addr().unwrap().to_string()] {
+        fs::write(&file, edited(&good, &format!("store_metrics = '{taken}'"))).unwrap();
+        let result = world.run(&["serve", "--dir", &dir, "--check"]);
+        assert!(result.code != 0 && result.err.contains("`store_metrics`"), "{result:?}");
+    }
 }
 
 #[test]

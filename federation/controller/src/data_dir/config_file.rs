@@ -276,6 +276,9 @@ impl RawConfig {
         let settings = self.settings()?;
         let audit = self.audit.convert()?;
         let store = self.store(listen)?;
+        if metrics.port() != 0 && store.as_ref().is_some_and(|it| it.metrics == Some(metrics)) {
+            return Err(invalid("store_metrics", "the controller serves its own metrics there"));
+        }
         let advertise = self.advertise.unwrap_or_else(|| listen.to_string());
         if !each_address(&advertise).any(|one| address::check(one).is_ok()) {
             check_advertise(&advertise)?;

@@ -50,6 +50,10 @@ pub fn check_startup(env: &Env, dir: &Path) -> Result<String, ControllerError> {
         let listen = store.listen_address(config.listen);
         let bound = env.sockets.bind(probe_address(listen, is_running.then_some(listen)));
         bound.map_err(|error| cannot_bind(dir, "store_listen", listen, &error))?;
+        if let Some(address) = store.metrics {
+            let bound = TcpListener::bind(probe_address(address, is_running.then_some(address)));
+            bound.map_err(|error| cannot_bind(dir, "store_metrics", address, &error))?;
+        }
     }
     Ok(format!("controller {name} at {}", advertised_address::preview(dir, config)))
 }
