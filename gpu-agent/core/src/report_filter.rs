@@ -26,7 +26,8 @@ impl ReportFilter {
         self.known_results.extend(&orders.known_results);
     }
 
-    /// Removes the result of a passed burn-in that a leader has had. Results are two thirds of a report.
+    /// Removes the result of a passed burn-in that orders have listed as known. Results are two
+    /// thirds of a report.
     pub(crate) fn apply(&self, gpu: &GpuReport) -> GpuReport {
         let mut gpu = gpu.clone();
         // The leader reads the result to end a permit, to order due burn-ins, and to complete a history.

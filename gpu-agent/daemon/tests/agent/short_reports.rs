@@ -55,13 +55,19 @@ fn redirect(from: &Controller, to: &Controller) {
     to.state().behaviour = Behaviour::Leads;
 }
 
+/// Makes the leader's site a large one with two controllers.
+fn add_follower(leader: &Controller, spread: Millis) -> Controller {
+    let follower = leader.other_member(2);
+    leader.advertise_addresses(vec![leader.address(), follower.address()]);
+    leader.state().spread = spread;
+    redirect(&follower, leader);
+    follower
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn agent_of_a_large_site_dials_the_controller_that_it_needs() {
     let leader = Controller::start();
-    let follower = leader.other_member(2);
-    leader.advertise_addresses(vec![leader.address(), follower.address()]);
-    leader.state().spread = Millis(10_000);
-    redirect(&follower, &leader);
+    let follower = add_follower(&leader, Millis(10_000));
     let (_guard, directory) = directory();
     enrol_at_large_site(&directory, &leader);
 
@@ -83,10 +89,7 @@ async fn agent_of_a_large_site_dials_the_controller_that_it_needs() {
 async fn agent_whose_only_connection_is_silent_dials_the_others_with_the_same_report() {
     let machine = PoweredEnv::new(&Env::system(), &Arc::default());
     let leader = Controller::start_in(&machine.env);
-    let follower = leader.other_member(2);
-    leader.advertise_addresses(vec![leader.address(), follower.address()]);
-    leader.state().spread = Millis(60_000);
-    redirect(&follower, &leader);
+    let follower = add_follower(&leader, Millis(60_000));
     let (_guard, directory) = directory();
     enrol_at_large_site(&directory, &leader);
     let _agent = Agent::start(&directory, None);
@@ -103,10 +106,7 @@ async fn agent_whose_only_connection_is_silent_dials_the_others_with_the_same_re
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_agent_waits_and_sends_its_heartbeats_to_the_new_leader() {
     let leader = Controller::start();
-    let follower = leader.other_member(2);
-    leader.advertise_addresses(vec![leader.address(), follower.address()]);
-    leader.state().spread = Millis(60_000);
-    redirect(&follower, &leader);
+    let follower = add_follower(&leader, Millis(60_000));
     let (_guard, directory) = directory();
     enrol_at_large_site(&directory, &leader);
     let _agent = Agent::start(&directory, None);
