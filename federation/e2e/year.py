@@ -23,8 +23,7 @@ import urllib.request
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "federation/harness/python"))
-from spillway_harness import Daemon, HarnessError, Site, job_file
+from spillway_e2e.harness import Daemon, HarnessError, Site, job_file
 
 DAYS = 365
 NODES = 6

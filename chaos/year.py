@@ -1,0 +1,1 @@
+../federation/e2e/year.py

@@ -1,0 +1,1 @@
+"""End-to-end suites and benchmarks that run the real programs. See ../README.md."""
