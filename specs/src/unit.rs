@@ -65,8 +65,8 @@ quantities! {
     /// An instant on one machine's monotonic clock that counts suspended time, in milliseconds
     /// from an arbitrary start. Never compared between machines, never sent.
     Instant(u64);
-    /// Wall-clock milliseconds since 1970. Used for display, token expiry and the urgency of jobs,
-    /// never for safety.
+    /// Wall-clock milliseconds since 1970. Used for dates, as in reservations, usage records and
+    /// tokens. Never used for the expiry of a lease.
     Timestamp(u64);
 }
 

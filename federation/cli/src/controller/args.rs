@@ -67,7 +67,7 @@ pub(crate) struct TermsArgs {
     #[arg(long, value_parser = parse_span, value_name = "SPAN")]
     pub(crate) grant_term: Option<Millis>,
     /// Reschedule the jobs of unreachable nodes only while at least this percentage of all nodes is
-    /// reachable; initially 50
+    /// reachable, if the site has four or more nodes; initially 50
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100), value_name = "PERCENT")]
     pub(crate) heard_percent_min: Option<u32>,
     /// How long a job waits at this site before it may run at a peer; initially 0s
