@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the summary of specs/benchmarks.md with one release build. It needs
+# Measures the main figures of specs/benchmarks.md with one release build. It needs
 # 10 GiB of memory. A part that lacks root, its peer or its data is skipped.
 #
 #   summary.sh [PART…]      all parts if none is named
