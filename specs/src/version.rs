@@ -5,6 +5,10 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::codec::{DecodeError, Reader, Value, Wire};
+use crate::fault::{Fault, FaultCode};
+
+/// The hint of a request that fails because the site's version is too old.
+pub const UPGRADE_HINT: &str = "upgrade the controllers, then run `federation upgrade finalize`";
 
 /// The version of a site's log and state. Each version includes the previous one. A site's version
 /// only increases, by one, once all its controllers support the next.
@@ -70,6 +74,29 @@ impl ClusterVersion {
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
+    }
+
+    /// Checks that a site of this version has a feature. `feature` is a singular noun phrase.
+    ///
+    /// # Errors
+    /// `conflict` if this version is below `needed`.
+    pub fn require(self, needed: Self, feature: &str) -> Result<(), Fault> {
+        self.require_as(FaultCode::Conflict, needed, feature)
+    }
+
+    /// As [`Self::require`], for the requests that were released with another code. The code
+    /// decides the exit code and the HTTP status, so it cannot change.
+    ///
+    /// # Errors
+    /// `code` if this version is below `needed`.
+    pub fn require_as(self, code: FaultCode, needed: Self, feature: &str) -> Result<(), Fault> {
+        if self >= needed {
+            return Ok(());
+        }
+        let message = alloc::format!(
+            "{feature} needs site version {needed}, but the site is at version {self}"
+        );
+        Err(Fault::new(code, message).with_hint(UPGRADE_HINT))
     }
 }
 

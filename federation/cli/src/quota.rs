@@ -128,13 +128,13 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     }
     let mut client = app.client()?;
     if cpus.is_some() {
-        client.require_version(ClusterVersion::ISOLATION, "quotas of CPUs").await?;
+        client.require_version(ClusterVersion::ISOLATION, "a quota of CPUs").await?;
     }
     if storage.is_some() {
-        client.require_version(ClusterVersion::FILES, "quotas of storage").await?;
+        client.require_version(ClusterVersion::FILES, "a storage limit").await?;
     }
     if budget.is_some() {
-        client.require_version(ClusterVersion::USAGE, "budgets").await?;
+        client.require_version(ClusterVersion::USAGE, "a budget").await?;
     }
     let class = match class {
         Some(name) => Some(limit_class(&mut client, &account, name).await?),

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, KeyId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
+use specs::version::UPGRADE_HINT;
 use specs::wire::method::Method;
 use tokio::sync::{Notify, watch};
 
@@ -285,8 +286,7 @@ impl Shared {
                     .with_hint("make room on the leader's disk; nothing acknowledged is lost")
             }
             error @ ProposeError::TooNew { .. } => {
-                Fault::new(FaultCode::Conflict, error.to_string())
-                    .with_hint("once all controllers support it: `federation upgrade finalize`")
+                Fault::new(FaultCode::Conflict, error.to_string()).with_hint(UPGRADE_HINT)
             }
             ProposeError::Unknown(why) => Fault::new(
                 FaultCode::OutcomeUnknown,

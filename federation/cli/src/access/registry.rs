@@ -17,7 +17,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::FormatArgs;
 use crate::output::note;
 
-const FEATURE: &str = "registry logins";
+const FEATURE: &str = "a registry login";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RegistryCommand {

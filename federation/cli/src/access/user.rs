@@ -10,7 +10,7 @@ use specs::fault::FaultCode;
 use specs::id::{AccountId, UserId};
 use specs::text::error_chain;
 use specs::unit::{Millis, Timestamp};
-use specs::version::ClusterVersion;
+use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::client::{
     AccountList, Empty, OpenIdIdentity, TokenRegistered, TokenRequest, UserAdd, UserList,
     UserRemove, UserRemoved, UserSet, UserToken,
@@ -47,7 +47,7 @@ pub(super) fn with_upgrade_hint(failure: Failure) -> Failure {
     if failure.code() != Some(FaultCode::Unimplemented) {
         return failure;
     }
-    failure.with_hint("upgrade the site's controllers, then run `federation upgrade finalize`")
+    failure.with_hint(UPGRADE_HINT)
 }
 
 async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
@@ -71,7 +71,7 @@ async fn add(app: &App, args: UserAddArgs) -> Outcome<()> {
     };
     let mut client = app.client()?;
     if request.unix_name.is_some() {
-        client.require_version(ClusterVersion::TENANTS, "Unix names").await?;
+        client.require_version(ClusterVersion::TENANTS, "a Unix name").await?;
     }
     let registered = client.call(rpc::UserAdd, &request).await?;
     if let Some(unix_name) = &request.unix_name {
@@ -202,7 +202,7 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
         );
     }
     if sets_name {
-        client.require_version(ClusterVersion::TENANTS, "Unix names").await?;
+        client.require_version(ClusterVersion::TENANTS, "a Unix name").await?;
     }
     let changed = client.call(rpc::UserSet, &request).await?;
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;

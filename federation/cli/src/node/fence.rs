@@ -14,8 +14,7 @@ use specs::fault::FaultCode;
 use specs::id::NodeId;
 use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
-use specs::wire::client::{NodeFence, NodeState, NodeView, UpgradeStatus};
-use specs::wire::listing::VersionList;
+use specs::wire::client::{NodeFence, NodeState, NodeView};
 use specs::wire::method::rpc;
 use tokio::process::Command;
 
@@ -64,7 +63,8 @@ pub(crate) async fn run(app: &App, args: FenceArgs) -> Outcome<()> {
             .with_hint("remove --stale: fencing needs current data"));
     }
     if args.with.is_some() {
-        check_version(&mut client).await?;
+        // Check before any power-off: a site without fencing would not restart jobs sooner.
+        client.require_version(ClusterVersion::ENDINGS, "fencing").await?;
     }
     if let (Some(command), Some(patience)) = (&args.with, args.watch) {
         return watch(&mut client, command, patience).await;
@@ -74,20 +74,6 @@ pub(crate) async fn run(app: &App, args: FenceArgs) -> Outcome<()> {
     }
     client.close().await;
     Ok(())
-}
-
-/// Runs before any power-off: a site that does not support fencing would not restart jobs sooner.
-async fn check_version(client: &mut Client) -> Outcome<()> {
-    let UpgradeStatus { version, .. } =
-        client.poll(rpc::UpgradeStatus, &VersionList { site_only: false }, Millis::ZERO).await?;
-    if version >= ClusterVersion::ENDINGS {
-        return Ok(());
-    }
-    let needs = ClusterVersion::ENDINGS;
-    let message =
-        format!("fencing needs site version {needs}, but the site is at version {version}");
-    Err(Failure::new(FaultCode::Conflict, message)
-        .with_hint("once all controllers run this release: `federation upgrade finalize`"))
 }
 
 async fn fence(client: &mut Client, node: &NodeId, command: Option<&str>) -> Outcome<()> {

@@ -52,7 +52,7 @@ async fn set(app: &App, args: CostsSetArgs) -> Outcome<()> {
     }
     let mut client = app.client()?;
     if expires_after.is_some() {
-        client.require_version(ClusterVersion::TENANTS, "figures that expire").await?;
+        client.require_version(ClusterVersion::TENANTS, "a figure that expires").await?;
     }
     if prices.iter().any(|price| price.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;

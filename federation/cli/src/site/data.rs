@@ -42,7 +42,7 @@ async fn add(app: &App, args: DataAddArgs) -> Outcome<()> {
     let DataAddArgs { name, size, countries, sites, absent, account, public } = args;
     let mut client = app.client()?;
     if account.is_some() {
-        client.require_version(ClusterVersion::TENANTS, "owners of data sets").await?;
+        client.require_version(ClusterVersion::TENANTS, "an owner of a data set").await?;
     }
     let set = DataSet { bytes: size.unwrap_or(0), held: !absent, countries, sites, account };
     let request = SetDataSetRequest { name: name.clone(), set, is_public: public };

@@ -100,7 +100,7 @@ async fn read_rules(client: &mut Client) -> Outcome<Vec<LendRuleRow>> {
 
 async fn change(app: &App, args: LendRuleArgs, values: LendRuleRequest) -> Outcome<()> {
     let mut client = app.client()?;
-    client.require_version(ClusterVersion::RECALLS, "lend rules with a notice").await?;
+    client.require_version(ClusterVersion::RECALLS, "a lend rule with a notice").await?;
     let mut class = args.class.filter(|class| class.as_str() != "all");
     if let Some(name) = &mut class {
         *name = SiteClasses::read(&mut client, ClassScope::OwnSite).await?.resolve(name);

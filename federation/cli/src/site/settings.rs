@@ -8,7 +8,7 @@ use specs::fault::FaultCode;
 use specs::site::{
     IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms, TermsChange,
 };
-use specs::version::ClusterVersion;
+use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::method::rpc;
 
 use crate::app::App;
@@ -43,7 +43,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         check_knows_isolation(&current(&mut client).await?)?;
     }
     if isolation.refuses_guest_sessions.is_some() {
-        client.require_version(ClusterVersion::SESSIONS, "sessions").await?;
+        client.require_version(ClusterVersion::SESSIONS, "--guest-sessions").await?;
     }
     if rules.iter().any(|rule| rule.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
@@ -108,8 +108,7 @@ fn check_knows_isolation(settings: &SiteSettings) -> Outcome<()> {
     }
     let message = "the site's controllers are of an older release, which knows no --run-as, \
                    --uid-range or --guests";
-    let hint = "upgrade the controllers, then run `federation upgrade finalize`";
-    Err(Failure::new(FaultCode::VersionMismatch, message).with_hint(hint))
+    Err(Failure::new(FaultCode::VersionMismatch, message).with_hint(UPGRADE_HINT))
 }
 
 fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {

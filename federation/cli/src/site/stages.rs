@@ -110,7 +110,7 @@ async fn list_jobs(app: &App, peer: &SiteId, format: FormatArgs) -> Outcome<()> 
 
 async fn set(app: &App, request: &PeeringRequest) -> Outcome<()> {
     let mut client = app.client()?;
-    client.require_version(ClusterVersion::RECALLS, "pausing, draining and leaving peers").await?;
+    client.require_version(ClusterVersion::RECALLS, "pausing, draining or leaving a peer").await?;
     if request.stage >= PeeringStage::Leaving {
         client.call(rpc::SiteLeave, request).await?;
     } else {

@@ -22,7 +22,7 @@ use crate::node::wait::wait_for;
 use crate::options::FormatArgs;
 use crate::output::note;
 
-const FEATURE: &str = "stores";
+const FEATURE: &str = "a store";
 const POLL_INTERVAL: Millis = Millis(500);
 /// How long a removal waits for a store that is down, unless `--timeout` is given.
 const DOWN_PATIENCE: Millis = Millis(60_000);

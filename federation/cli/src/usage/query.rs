@@ -34,7 +34,7 @@ pub(super) fn unfiltered(period: TimeSpan, view: UsageView) -> UsageQuery {
 pub(super) async fn connect(app: &App) -> Outcome<Client> {
     let mut client = app.client()?;
     match client
-        .require_version(ClusterVersion::USAGE, "usage records")
+        .require_version(ClusterVersion::USAGE, "recording usage")
         .await
         .map_err(Failure::from)
     {

@@ -314,30 +314,16 @@ impl Client {
     }
 
     /// Refuses a feature that controllers of an earlier release would ignore or misreport.
+    /// `feature` is a singular noun phrase.
     pub async fn require_version(
         &mut self,
         needed: ClusterVersion,
         feature: &str,
     ) -> ClientResult<()> {
-        self.require_version_for(needed, &format!("{feature} need")).await
-    }
-
-    /// `subject` ends with its verb.
-    pub(crate) async fn require_version_for(
-        &mut self,
-        needed: ClusterVersion,
-        subject: &str,
-    ) -> ClientResult<()> {
         let request = VersionList { site_only: true };
         let UpgradeStatus { version, .. } =
             self.poll(rpc::UpgradeStatus, &request, Millis::ZERO).await?;
-        if version >= needed {
-            return Ok(());
-        }
-        let message =
-            format!("{subject} site version {needed}, but the site is at version {version}");
-        let hint = "upgrade the controllers, then run `federation upgrade finalize`";
-        Err(ClientError::new(FaultCode::Conflict, message).with_hint(hint))
+        Ok(version.require(needed, feature)?)
     }
 
     /// Sets how long each request is retried.

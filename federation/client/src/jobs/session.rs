@@ -61,7 +61,7 @@ impl TaskAccess {
             SessionKind::PortForward => client.poll(rpc::JobPortForward, task, Millis::ZERO).await,
         };
         if answer.as_ref().is_err_and(super::lookup::is_unsupported) {
-            client.require_version(ClusterVersion::SESSIONS, "sessions").await?;
+            client.require_version(ClusterVersion::SESSIONS, "a session").await?;
         }
         Ok(answer?.stores)
     }

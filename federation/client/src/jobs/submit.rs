@@ -54,25 +54,25 @@ pub async fn submit_all(
 async fn check_site_version(client: &mut Client, specs: &[&JobSpec]) -> ClientResult<()> {
     let Some(since) = specs.iter().map(|spec| spec.since()).max() else { return Ok(()) };
     let (needed, subject) = if since >= ClusterVersion::SESSIONS {
-        (ClusterVersion::SESSIONS, "interactive jobs need")
+        (ClusterVersion::SESSIONS, "an interactive job")
     } else if since >= ClusterVersion::ENGINES {
-        (ClusterVersion::ENGINES, "Slurm scripts and Kubernetes Jobs need")
+        (ClusterVersion::ENGINES, "a Slurm script or a Kubernetes Job")
     } else if since >= ClusterVersion::STORES {
-        (ClusterVersion::STORES, "log patterns need")
+        (ClusterVersion::STORES, "a log pattern")
     } else if specs.iter().any(|spec| spec.files.is_some()) {
-        (ClusterVersion::FILES, "jobs with files need")
+        (ClusterVersion::FILES, "a job with files")
     } else if specs.iter().any(|spec| spec.container.is_some()) {
-        (ClusterVersion::IMAGES, "jobs with an image need")
+        (ClusterVersion::IMAGES, "a job with an image")
     } else if specs.iter().any(|spec| spec.is_cpu_only()) {
-        (ClusterVersion::ISOLATION, "jobs without GPUs need")
+        (ClusterVersion::ISOLATION, "a job without GPUs")
     } else if specs.iter().any(|spec| spec.disk_mib > 0) {
-        (ClusterVersion::ISOLATION, "`spec.resources.disk` needs")
+        (ClusterVersion::ISOLATION, "`spec.resources.disk`")
     } else if since >= ClusterVersion::WORKFLOWS {
-        (ClusterVersion::WORKFLOWS, "dependencies, reservations and output files need")
+        (ClusterVersion::WORKFLOWS, "a dependency, a reservation or an output file")
     } else {
         return Ok(());
     };
-    client.require_version_for(needed, subject).await
+    client.require_version(needed, subject).await
 }
 
 /// Asks the site where the job could run. Submits nothing.
@@ -92,7 +92,7 @@ pub async fn check(client: &mut Client, spec: &JobSpec) -> ClientResult<JobCheck
     if spec.is_cpu_only()
         && let Some(refusal) = &mut checked.refusal
         && let Err(failure) =
-            client.require_version(ClusterVersion::ISOLATION, "jobs without GPUs").await
+            client.require_version(ClusterVersion::ISOLATION, "a job without GPUs").await
         && failure.code() == FaultCode::Conflict
     {
         refusal.code = FaultCode::Conflict;

@@ -9,7 +9,6 @@ use specs::wire::method::Method;
 use crate::access::pending_audit::AuditBatch;
 use crate::audit::{query, verify};
 use crate::journals::unreadable;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 /// The methods that the first release lacks, each with the site version from which all members know
@@ -61,7 +60,7 @@ fn replace_new_method(request: &mut RefusedRequest, version: ClusterVersion) {
 }
 
 pub(crate) async fn list(shared: &Shared, args: AuditList) -> Result<AuditEntries, Fault> {
-    check_version(&shared.confirm().await?, "the audit log", ClusterVersion::USERS)?;
+    shared.confirm().await?.version.require(ClusterVersion::USERS, "the audit log")?;
     if args.before == 0 {
         // The listing includes this controller's refusals so far.
         let batch = shared.pending_audit.take(true);
@@ -83,7 +82,7 @@ pub(crate) async fn verify(
     AuditVerify { after }: AuditVerify,
 ) -> Result<AuditVerified, Fault> {
     let state = shared.group.state();
-    check_version(&state, "the audit log", ClusterVersion::USERS)?;
+    state.version.require(ClusterVersion::USERS, "the audit log")?;
     let hash = state.access.audit_hash.map(ChainHash::to_blob).unwrap_or_default();
     let head = AuditPosition { number: state.access.audit_entries, hash };
     let store = &shared.group.journals().audit;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use federation_core::{Command, RequestBurnIns, SetHealthLimits, State};
+use federation_core::{Command, RequestBurnIns, SetHealthLimits};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::{BoundUnit, BurnInTier, GpuState, HealthLimits, InventorySource, QUARANTINES_MAX};
 use specs::version::ClusterVersion;
@@ -22,7 +22,7 @@ pub(crate) async fn start(
         return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint("use t1 to t4"));
     }
     let state = shared.confirm().await?;
-    check_version(&state)?;
+    state.version.require(ClusterVersion::BURN_INS, "a burn-in on request")?;
     let Some(known) = state.nodes.get(&node) else {
         let message = format!("there is no node {node}");
         return Err(Fault::new(FaultCode::NotFound, message).with_hint("see `federation node ls`"));
@@ -75,21 +75,12 @@ pub(crate) async fn set_limits(
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     let state = shared.confirm().await?;
-    check_version(&state)?;
-    if limits.withholds_outliers && state.version < ClusterVersion::ENDINGS {
-        let has = state.version;
-        let needs = ClusterVersion::ENDINGS;
-        let message = format!(
-            "withholding outliers is not available at site version {has}; it needs version {needs}"
-        );
-        let hint = "upgrade all controllers, then `federation upgrade finalize`";
-        return Err(Fault::new(FaultCode::VersionMismatch, message).with_hint(hint));
+    state.version.require(ClusterVersion::BURN_INS, "setting health limits")?;
+    if limits.withholds_outliers {
+        let feature = "withholding outliers";
+        state.version.require_as(FaultCode::VersionMismatch, ClusterVersion::ENDINGS, feature)?;
     }
     drop(state);
     audited::propose(shared, request, Command::SetHealthLimits(SetHealthLimits { limits })).await?;
     Ok(Empty {})
-}
-
-fn check_version(state: &State) -> Result<(), Fault> {
-    super::quota::check_version(state, "this", ClusterVersion::BURN_INS)
 }

@@ -29,7 +29,6 @@ use crate::data_dir::layout::admin_name;
 use crate::reachability::controller_calls::{OtherController, ReachedControllers, call_controller};
 use crate::request::{ClientRequest, decode};
 use crate::service::login::record_issued_key;
-use crate::service::quota::check_version;
 use crate::service::upgrade;
 use crate::shared::Shared;
 
@@ -116,10 +115,9 @@ pub(crate) async fn add(
     }
     let state = shared.confirm().await?;
     upgrade::check_build(&state, &args)?;
-    if each_address(&args.address).count() > 1 && state.version < ClusterVersion::ENDINGS {
-        let message = format!("controllers of version {} have one address each", state.version);
-        return Err(Fault::new(FaultCode::VersionMismatch, message)
-            .with_hint("raise it with `federation upgrade finalize`"));
+    if each_address(&args.address).count() > 1 {
+        let feature = "a controller with several addresses";
+        state.version.require_as(FaultCode::VersionMismatch, ClusterVersion::ENDINGS, feature)?;
     }
     let vacated = vacate_address(shared, request, &state, &args).await?;
     let replaces = args.replaces.filter(|old| Some(*old) != vacated);
@@ -177,7 +175,7 @@ pub(crate) async fn send_authority(
     shared: &Shared,
     request: &ClientRequest,
 ) -> Result<AuthorityKey, Fault> {
-    check_version(&shared.confirm().await?, "fetching the signing key", ClusterVersion::USERS)?;
+    shared.confirm().await?.version.require(ClusterVersion::USERS, "fetching the signing key")?;
     audited::record(shared, request, vec!["signing-key".into()]).await?;
     Ok(AuthorityKey { key: Blob(shared.authority.private_key().to_vec()) })
 }
@@ -291,11 +289,8 @@ pub(crate) async fn move_to(
     if (id, &address) != (shared.id, &shared.local.address) {
         check_has_moved(shared, id, &known.address)?;
     }
-    if state.version < ClusterVersion::ENDINGS {
-        let message = format!("the site's version {} keeps addresses as they are", state.version);
-        return Err(Fault::new(FaultCode::VersionMismatch, message)
-            .with_hint("raise it with `federation upgrade finalize`"));
-    }
+    let feature = "changing a controller's address";
+    state.version.require_as(FaultCode::VersionMismatch, ClusterVersion::ENDINGS, feature)?;
     audited::propose(shared, request, Command::MoveController(MoveController { id, address }))
         .await?;
     shared.members.notify_one();

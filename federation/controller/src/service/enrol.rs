@@ -24,7 +24,6 @@ use crate::access::audited;
 use crate::request::ClientRequest;
 use crate::service::invitation::{addresses, digest, issue, key_of, token_id};
 use crate::service::login::record_issued_key;
-use crate::service::quota::check_version;
 use crate::service::request_tokens;
 use crate::shared::Shared;
 
@@ -43,7 +42,7 @@ pub(crate) async fn one(
 ) -> Result<TokenIssued, Fault> {
     let state = shared.confirm().await?;
     if is_engine {
-        check_version(&state, "an engine", ClusterVersion::ENGINES)?;
+        state.version.require(ClusterVersion::ENGINES, "an engine")?;
         if node.as_str().len() > ENGINE_NAME_LEN_MAX {
             let message =
                 format!("the name of an engine has at most {ENGINE_NAME_LEN_MAX} characters");
@@ -80,7 +79,7 @@ pub(crate) async fn many(
         let message = format!("one token enrols {NODES_MAX} nodes at most, and not {nodes_max}");
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
-    check_version(&shared.confirm().await?, "a token for many nodes", ClusterVersion::ENDINGS)?;
+    shared.confirm().await?.version.require(ClusterVersion::ENDINGS, "a token for many nodes")?;
     let names = names.to_string();
     issue(shared, request, TokenKind::Enrol, Some(names.clone()), ttl, |token, key, expires_at| {
         Command::IssueNodesToken(IssueNodesToken { token, key, names, nodes_max, expires_at })
@@ -113,7 +112,7 @@ pub(crate) async fn remove(
     TokenRemove { token }: TokenRemove,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "removing a token", ClusterVersion::ENDINGS)?;
+    state.version.require(ClusterVersion::ENDINGS, "removing a token")?;
     let known = state.tokens.get(&token);
     let is_open = known.is_some_and(|it| it.kind != AgreedKind::Invite && it.used_by.0.is_empty());
     if !is_open {

@@ -17,7 +17,6 @@ use specs::wire::client::{
 };
 
 use super::lookup::{self, FoundJob};
-use super::quota::check_version;
 use super::stores::check_store_started;
 use crate::access::audited;
 use crate::access::authenticate::check_unchanged;
@@ -111,7 +110,7 @@ pub(crate) async fn prepare_upload(
     UploadPrepare { spec }: UploadPrepare,
 ) -> Result<UploadTarget, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "a job with files", ClusterVersion::FILES)?;
+    state.version.require(ClusterVersion::FILES, "a job with files")?;
     let spec = super::submit::in_scope(shared, request, &state, spec)?;
     super::submit::check_data_sets(shared, request, &state, &spec)?;
     check_store_started(shared, &state)?;
@@ -180,7 +179,7 @@ pub(crate) async fn request_snapshots(
     JobSelector { text }: JobSelector,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "the files of jobs", ClusterVersion::FILES)?;
+    state.version.require(ClusterVersion::FILES, "managing the files of jobs")?;
     let found = lookup::find(shared, request, &state, &text).await?;
     let running = found.iter().filter(|it| !it.job.has_ended() && !it.job.is_queued());
     let jobs: Vec<_> = running.map(|it| it.job.id).collect();
@@ -197,7 +196,7 @@ pub(crate) async fn remove(
     JobSelector { text }: JobSelector,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "the files of jobs", ClusterVersion::FILES)?;
+    state.version.require(ClusterVersion::FILES, "managing the files of jobs")?;
     let found = lookup::find(shared, request, &state, &text).await?;
     let files = found.first().and_then(|first| first.job.spec.files()).unwrap_or_default();
     let uploads = files.uploaded().map(|folder| folder.id.clone()).collect();

@@ -92,15 +92,7 @@ pub(crate) async fn set(
         return Err(Fault::new(FaultCode::InvalidArgument, "a time limit is at most a year"));
     }
     let state = shared.confirm().await?;
-    if state.version < ClusterVersion::ENDINGS {
-        let message = format!(
-            "the site has version {}, and changing a time limit needs version {}",
-            state.version,
-            ClusterVersion::ENDINGS
-        );
-        return Err(Fault::new(FaultCode::Conflict, message)
-            .with_hint("once all controllers are upgraded: `federation upgrade finalize`"));
-    }
+    state.version.require(ClusterVersion::ENDINGS, "changing a time limit")?;
     let found = lookup::find(shared, request, &state, &args.text).await?;
     let jobs: Vec<JobId> =
         found.iter().filter(|it| !it.job.has_ended()).map(|it| it.job.id).collect();

@@ -13,7 +13,6 @@ use specs::wire::method::Method;
 
 use crate::access::audited;
 use crate::request::ClientRequest;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 pub(crate) async fn set_rule(
@@ -76,6 +75,6 @@ pub(crate) async fn set_stage(
 
 async fn confirm(shared: &Shared, feature: &str) -> Result<State, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, feature, ClusterVersion::RECALLS)?;
+    state.version.require(ClusterVersion::RECALLS, feature)?;
     Ok(state)
 }

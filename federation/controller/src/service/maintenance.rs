@@ -16,7 +16,6 @@ use crate::access::audited;
 use crate::request::ClientRequest;
 use crate::service::enrol::INCARNATION_GAP;
 use crate::service::invitation::token_id;
-use crate::service::quota::check_version;
 use crate::service::site::{REASON_BYTES_MAX, check_deadline, no_node};
 use crate::shared::Shared;
 
@@ -29,7 +28,7 @@ pub(crate) async fn reboot(
     mut args: NodeReboot,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "rebooting a node", ClusterVersion::WORKFLOWS)?;
+    state.version.require(ClusterVersion::WORKFLOWS, "rebooting a node")?;
     args.deadline.map_or(Ok(()), check_deadline)?;
     args.why.truncate(args.why.floor_char_boundary(REASON_BYTES_MAX));
     shared.with_leader(|leader, _| check_agents(leader, &args.nodes))??;
@@ -59,7 +58,7 @@ pub(crate) async fn rename(
     args: NodeRename,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "renaming a node", ClusterVersion::WORKFLOWS)?;
+    state.version.require(ClusterVersion::WORKFLOWS, "renaming a node")?;
     if is_renamed(&state, &args) {
         return Ok(Empty {});
     }

@@ -57,20 +57,20 @@ pub(crate) async fn set(
         budget,
     } = args;
     let state = shared.confirm().await?;
-    check_version(&state, "quota", ClusterVersion::QUEUEING)?;
+    state.version.require(ClusterVersion::QUEUEING, "quota")?;
     let has_priority = max.is_some() || default.is_some();
     if has_priority {
-        check_version(&state, "a priority of an account", ClusterVersion::ENDINGS)?;
+        state.version.require(ClusterVersion::ENDINGS, "a priority of an account")?;
         check_priorities(&state, &account, max, default)?;
     }
     if cpus.is_some() {
-        check_version(&state, "a quota of CPUs", ClusterVersion::ISOLATION)?;
+        state.version.require(ClusterVersion::ISOLATION, "a quota of CPUs")?;
     }
     if storage.is_some() {
-        check_version(&state, "a storage limit", ClusterVersion::FILES)?;
+        state.version.require(ClusterVersion::FILES, "a storage limit")?;
     }
     if let Some(change) = budget {
-        check_version(&state, "a budget", ClusterVersion::USAGE)?;
+        state.version.require(ClusterVersion::USAGE, "a budget")?;
         check_budget_change(&state, &account, change)?;
     }
     let mut remarks = Vec::new();
@@ -165,7 +165,7 @@ pub(crate) async fn remove(
     RemoveQuotaRequest { account }: RemoveQuotaRequest,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "quota", ClusterVersion::QUEUEING)?;
+    state.version.require(ClusterVersion::QUEUEING, "quota")?;
     if !state.quotas.contains(&account) {
         return Err(no_quota(&state, &account, None));
     }
@@ -180,7 +180,7 @@ pub(crate) async fn purge(
     PurgeRequest { account, mut listed_in, list }: PurgeRequest,
 ) -> Result<AccountContents, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "purging an account", ClusterVersion::WORKFLOWS)?;
+    state.version.require(ClusterVersion::WORKFLOWS, "purging an account")?;
     if let Some(account) = list {
         return shared.run_long(|| rehearse_purge(&state, &account));
     }
@@ -195,19 +195,4 @@ pub(crate) async fn purge(
     let command = Command::RemoveAccount(RemoveAccount { account, listed_in });
     audited::propose(shared, request, command).await?;
     Ok(AccountContents::default())
-}
-
-/// Refuses a feature that needs a later version of the site.
-pub(crate) fn check_version(
-    state: &State,
-    feature: &str,
-    needs: ClusterVersion,
-) -> Result<(), Fault> {
-    let has = state.version;
-    if has >= needs {
-        return Ok(());
-    }
-    let message = format!("{feature} needs site version {needs}, but the site is at version {has}");
-    let hint = "once all controllers run this release: `federation upgrade finalize`";
-    Err(Fault::new(FaultCode::Conflict, message).with_hint(hint))
 }

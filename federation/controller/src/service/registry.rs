@@ -15,7 +15,6 @@ use specs::wire::image::{PASSWORD_BYTES_MAX, Password, USERNAME_BYTES_MAX};
 
 use crate::access::{audited, passwords};
 use crate::request::ClientRequest;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 /// NVIDIA's registry has one user name for all API keys.
@@ -76,7 +75,7 @@ fn login_key(
     registry: &str,
     account: Option<&AccountId>,
 ) -> Result<RegistryLoginKey, Fault> {
-    check_version(state, "a registry login", ClusterVersion::IMAGES)?;
+    state.version.require(ClusterVersion::IMAGES, "a registry login")?;
     let registry = registry_host(registry).map_err(invalid)?;
     let account = request.principal()?.account_for(state, account)?;
     let account = account.unwrap_or_else(|| account_of(&request.user()));

@@ -16,7 +16,6 @@ use specs::wire::client::{
 
 use crate::access::audited;
 use crate::request::ClientRequest;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 pub(crate) fn list(
@@ -36,7 +35,7 @@ pub(crate) async fn make(
     args: CreateReservationRequest,
 ) -> Result<ReservationViews, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "a reservation", ClusterVersion::DEMANDS)?;
+    state.version.require(ClusterVersion::DEMANDS, "a reservation")?;
     let at = shared.env.clock.wall();
     let mut command = CreateReservation {
         name: args.name.clone(),
@@ -53,7 +52,9 @@ pub(crate) async fn make(
         later: args.later,
     };
     if command.evicts || !command.later.is_empty() {
-        check_version(&state, "a reservation that repeats or stops jobs", ClusterVersion::ENDINGS)?;
+        state
+            .version
+            .require(ClusterVersion::ENDINGS, "a reservation that repeats or stops jobs")?;
     }
     let ask = match (args.nodes.as_slice(), args.gpus) {
         ([], GpuCount::ZERO) => {
@@ -81,7 +82,7 @@ pub(crate) async fn end(
     DeleteReservationRequest { name }: DeleteReservationRequest,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "a reservation", ClusterVersion::DEMANDS)?;
+    state.version.require(ClusterVersion::DEMANDS, "a reservation")?;
     let Some(known) = state.reservations.get(&name) else { return Err(no_reservation(&name)) };
     let number = known.number;
     let deleted_at = shared.env.clock.wall();

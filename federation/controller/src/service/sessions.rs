@@ -15,7 +15,6 @@ use specs::wire::session::{
 };
 
 use super::lookup;
-use super::quota::check_version;
 use super::store_requests::{identify, store_name};
 use super::stores::invalid;
 use crate::access::audited;
@@ -99,8 +98,8 @@ pub(crate) async fn check(shared: &Shared, open: OpenSessions) -> Result<Revoked
 
 async fn confirm_version(shared: &Shared) -> Result<State, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, &format!("a session at {}", shared.site), ClusterVersion::SESSIONS)
-        .map_err(|fault| Fault { code: FaultCode::VersionMismatch, ..fault })?;
+    let feature = format!("a session at {}", shared.site);
+    state.version.require_as(FaultCode::VersionMismatch, ClusterVersion::SESSIONS, &feature)?;
     Ok(state)
 }
 

@@ -9,7 +9,6 @@ use specs::version::ClusterVersion;
 
 use crate::access::audited;
 use crate::request::ClientRequest;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 pub(crate) async fn show(shared: &Shared) -> Result<SiteSettings, Fault> {
@@ -25,18 +24,18 @@ pub(crate) async fn change(
     // Terms are set with the rule's own method, which checks them.
     lend.iter_mut().flat_map(|lend| &mut lend.rules).for_each(|rule| rule.terms = None);
     let state = shared.confirm().await?;
-    check_version(&state, "changing a site's terms", ClusterVersion::ENDINGS)?;
+    state.version.require(ClusterVersion::ENDINGS, "changing a site's terms")?;
     terms
         .onto(&state.terms())
         .check()
         .map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
     let mut commands = Vec::new();
     if isolation.refuses_guest_sessions.is_some() {
-        check_version(&state, "--guest-sessions", ClusterVersion::SESSIONS)?;
+        state.version.require(ClusterVersion::SESSIONS, "--guest-sessions")?;
     }
     if !isolation.is_empty() {
         let feature = "setting --run-as, --uid-range or --guests";
-        check_version(&state, feature, ClusterVersion::ISOLATION)?;
+        state.version.require(ClusterVersion::ISOLATION, feature)?;
         let uids = isolation.onto(state.isolation()).uids;
         uids.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
         commands.push(Command::SetIsolation(SetIsolation { change: isolation.0 }));

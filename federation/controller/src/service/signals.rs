@@ -14,7 +14,6 @@ use specs::wire::client::{
 
 use crate::access::audited;
 use crate::request::ClientRequest;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 pub(crate) async fn set(
@@ -80,8 +79,11 @@ pub(crate) async fn set_link(
 }
 
 async fn check(shared: &Shared) -> Result<(), Fault> {
-    let what = "what sites cost and hold";
-    check_version(&shared.confirm().await?, what, ClusterVersion::SITES)
+    shared
+        .confirm()
+        .await?
+        .version
+        .require(ClusterVersion::SITES, "changing costs, links or data sets")
 }
 
 async fn propose(

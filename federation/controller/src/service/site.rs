@@ -27,7 +27,6 @@ use crate::backup::recovery;
 use crate::request::ClientRequest;
 use crate::service::pages::{PageBudget, fill, place};
 use crate::service::peer_probe::link_errors;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 use crate::usage::signatures::authority_of;
 
@@ -89,7 +88,7 @@ pub(crate) async fn drain(
     let at = shared.env.clock.wall();
     let supports_notes = state.version >= ClusterVersion::ENDINGS;
     if deadline.is_some() {
-        check_version(&state, "a drain with a deadline", ClusterVersion::ENDINGS)?;
+        state.version.require(ClusterVersion::ENDINGS, "a drain with a deadline")?;
     }
     if deadline.is_some_and(|span| span != NO_DEADLINE) && state.engines.contains(&node) {
         let fault =
@@ -139,7 +138,7 @@ pub(crate) async fn fence(
     NodeFence { node, incarnation }: NodeFence,
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "fencing a node", ClusterVersion::ENDINGS)?;
+    state.version.require(ClusterVersion::ENDINGS, "fencing a node")?;
     let known = state.nodes.get(&node).ok_or_else(|| no_node(&node))?;
     let Some(suspicion) = known.suspicion.filter(|_| known.incarnation == incarnation) else {
         let message = format!("{node} is still reporting, so its machine is not off");
@@ -163,7 +162,7 @@ pub(crate) async fn remove_node(
     NodeRemove { node, force }: NodeRemove,
 ) -> Result<NodeRemoved, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "removing a node", ClusterVersion::ENDINGS)?;
+    state.version.require(ClusterVersion::ENDINGS, "removing a node")?;
     if !state.nodes.contains(&node) {
         return Err(no_node(&node));
     }
@@ -260,11 +259,8 @@ pub(crate) async fn withhold(
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     let state = shared.confirm().await?;
-    if state.version < ClusterVersion::HEALTH {
-        let message = format!("site version {} does not support GPU health states", state.version);
-        return Err(Fault::new(FaultCode::VersionMismatch, message)
-            .with_hint("raise it with `federation upgrade finalize`"));
-    }
+    let feature = "changing a GPU's health state";
+    state.version.require_as(FaultCode::VersionMismatch, ClusterVersion::HEALTH, feature)?;
     let known = state
         .nodes
         .get(&node)

@@ -17,7 +17,6 @@ use specs::wire::client::{
 };
 use specs::wire::method::Method;
 
-use super::quota::check_version;
 use super::user::{new_token, registered};
 use crate::access::audited;
 use crate::access::authenticate::{reported_address, token_facts};
@@ -43,7 +42,7 @@ pub(crate) async fn set(
     mut change: SsoChange,
 ) -> Result<SsoChanged, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "single sign-on", ClusterVersion::SIGN_ON)?;
+    state.version.require(ClusterVersion::SIGN_ON, "single sign-on")?;
     let mut remarks = Vec::new();
     if let Some(provider) = &mut change.provider {
         check_provider(provider)?;

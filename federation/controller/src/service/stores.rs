@@ -18,7 +18,6 @@ use specs::wire::client::{
     StoreViews,
 };
 
-use super::quota::check_version;
 use crate::access::audited;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
@@ -29,7 +28,7 @@ pub(crate) async fn enrol(
     enrol: StoreEnrol,
 ) -> Result<StoreEnrolled, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "a store", ClusterVersion::FILES)?;
+    state.version.require(ClusterVersion::FILES, "a store")?;
     admit(shared, request, &state, enrol, None).await
 }
 
@@ -44,7 +43,7 @@ pub(crate) async fn enrol_built_in(
     };
     specs::address::check(&address).map_err(invalid)?;
     let state = shared.confirm().await?;
-    check_version(&state, "a built-in store", ClusterVersion::STORES)?;
+    state.version.require(ClusterVersion::STORES, "a built-in store")?;
     let name = enrol.name.clone();
     let owner = StoreOwner { controller: id, directory };
     let enrolled = admit(shared, request, &state, enrol, Some(owner)).await?;

@@ -10,7 +10,6 @@ use specs::wire::client::{
 };
 
 use super::lookup;
-use super::quota::check_version;
 use crate::journals::unreadable;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
@@ -46,7 +45,7 @@ async fn select(
     mut query: UsageQuery,
 ) -> Result<UsageSelection, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "recording usage", ClusterVersion::USAGE)?;
+    state.version.require(ClusterVersion::USAGE, "recording usage")?;
     let principal = request.principal()?.clone();
     if query.view == UsageView::LentRecords && !principal.sees_all_accounts {
         let message = format!("{} may not see the usage of guests", principal.user);
@@ -104,7 +103,7 @@ pub(crate) async fn statement(
 ) -> Result<StatementPage, Fault> {
     let StatementQuery { peer, month, cursor } = query;
     let state = shared.confirm().await?;
-    check_version(&state, "recording usage", ClusterVersion::USAGE)?;
+    state.version.require(ClusterVersion::USAGE, "recording usage")?;
     let of_peer =
         authority_of(shared, &state, &peer).filter(|_| peer != shared.site).ok_or_else(|| {
             Fault::new(FaultCode::NotFound, format!("there is no peer {peer}"))

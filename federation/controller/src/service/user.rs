@@ -21,7 +21,6 @@ use crate::access::audited;
 use crate::request::ClientRequest;
 use crate::service::invitation::addresses;
 use crate::service::pages::PageBudget;
-use crate::service::quota::check_version;
 use crate::shared::Shared;
 
 const DAY_MILLIS: u64 = 86_400_000;
@@ -33,7 +32,7 @@ const PUBLIC_KEY_BYTES_MAX: usize = 128;
 /// The confirmed state of a site that has users.
 async fn confirm(shared: &Shared) -> Result<State, Fault> {
     let state = shared.confirm().await?;
-    check_version(&state, "managing users", ClusterVersion::USERS)?;
+    state.version.require(ClusterVersion::USERS, "managing users")?;
     Ok(state)
 }
 
@@ -146,7 +145,7 @@ fn view(state: &State, name: &UserId) -> Result<UserView, Fault> {
 }
 
 pub(crate) fn list(state: &State, UserList { user, after }: UserList) -> Result<UserViews, Fault> {
-    check_version(state, "managing users", ClusterVersion::USERS)?;
+    state.version.require(ClusterVersion::USERS, "managing users")?;
     let mut views = UserViews { revision: state.revision, users: Vec::new(), has_more: false };
     if let Some(name) = user {
         views.users.push(view(state, &name)?);

@@ -22,7 +22,7 @@ use specs::wire::parts::{NodeFolder, StoreAddress};
 
 use crate::{Client, ClientResult};
 
-pub const FEATURE: &str = "the files of jobs";
+pub const FEATURE: &str = "managing the files of jobs";
 
 /// The files of all jobs that a text names.
 pub async fn read(client: &mut Client, text: &str) -> ClientResult<JobFilesViews> {
