@@ -11,32 +11,6 @@ use crate::audit::{query, verify};
 use crate::journals::unreadable;
 use crate::shared::Shared;
 
-/// The methods that the first release lacks, each with the site version from which all members know
-/// it.
-const NEW_METHODS: &[(Method, ClusterVersion)] = &[
-    (Method::ControllerStore, ClusterVersion::STORES),
-    (Method::NodeRoutes, ClusterVersion::SIGN_ON),
-    (Method::EventList, ClusterVersion::SIGN_ON),
-    (Method::JobOverview, ClusterVersion::SIGN_ON),
-    (Method::SiteOverview, ClusterVersion::SIGN_ON),
-    (Method::NodeShow, ClusterVersion::SIGN_ON),
-    (Method::HistoryShow, ClusterVersion::SIGN_ON),
-    (Method::SsoShow, ClusterVersion::SIGN_ON),
-    (Method::SsoSet, ClusterVersion::SIGN_ON),
-    (Method::SsoSignIn, ClusterVersion::SIGN_ON),
-    (Method::SsoSignOut, ClusterVersion::SIGN_ON),
-    (Method::JobExec, ClusterVersion::SESSIONS),
-    (Method::JobPortForward, ClusterVersion::SESSIONS),
-    (Method::StoreSession, ClusterVersion::SESSIONS),
-    (Method::StoreSessionCheck, ClusterVersion::SESSIONS),
-    (Method::SessionOpen, ClusterVersion::SESSIONS),
-    (Method::SessionEnter, ClusterVersion::SESSIONS),
-    (Method::NodeDialStore, ClusterVersion::SESSIONS),
-    (Method::UsageReport, ClusterVersion::USAGE),
-    (Method::UsageStatement, ClusterVersion::USAGE),
-    (Method::UsageFetch, ClusterVersion::USAGE),
-];
-
 pub(crate) async fn commit(shared: &Shared, batch: AuditBatch) -> Result<(), Fault> {
     // An envelope with commands would let a follower act for a user without the leader's checks.
     let reads = batch.reads.into_iter().filter(|read| read.commands.is_empty());
@@ -53,7 +27,7 @@ pub(crate) async fn commit(shared: &Shared, batch: AuditBatch) -> Result<(), Fau
 /// A member stops at a log entry with a method that it does not know. Until the site's version
 /// excludes such members, a refusal names a new method only as its object.
 fn replace_new_method(request: &mut RefusedRequest, version: ClusterVersion) {
-    if NEW_METHODS.iter().any(|(method, since)| *method == request.method && version < *since) {
+    if version < request.method.since() {
         request.object = format!("method/{}", request.method);
         request.method = Method::UserWhoami;
     }
@@ -124,6 +98,6 @@ mod tests {
             request.method == *method
         });
         let kept = is_kept.filter(|is_kept| *is_kept).count();
-        assert_eq!(kept, RELEASED_METHODS, "add a new method to NEW_METHODS");
+        assert_eq!(kept, RELEASED_METHODS, "a new method needs a new site version in its row");
     }
 }
