@@ -16,6 +16,7 @@ pub mod output_files;
 pub mod packed;
 pub mod pod;
 pub(crate) mod variables;
+pub mod versioned;
 
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
@@ -35,7 +36,6 @@ pub use crate::job::feature::{FEATURE_PREFIX, FEATURE_VALUE, JobFeature};
 use crate::job::output_files::{OutputFiles, check_pattern};
 use crate::signals::DATA_BYTES_MAX;
 use crate::unit::{GpuCount, Millis, Timestamp};
-use crate::version::ClusterVersion;
 use crate::wire::cause::Cause;
 
 /// The lower limit of `restart_after`. Shorter gaps between reports are normal.
@@ -163,7 +163,7 @@ crate::message! {
         /// The emptiest nodes rather than the fullest.
         6 => spread: bool,
         7 => together: Option<Colocation>,
-        /// The requirement for the proof of each GPU. Absent below [`ClusterVersion::DEMANDS`].
+        /// The requirement for the proof of each GPU.
         20 => proof: Option<ProofNeed>,
     }
 
@@ -182,7 +182,7 @@ crate::message! {
         2 => by: Timestamp,
     }
 
-    /// How the tasks of a job are started, and what ends it. Absent below [`ClusterVersion::FEATURES`]. With every field
+    /// How the tasks of a job are started, and what ends it. With every field
     /// false, a job runs as on an agent that does not know these options.
     #[derive(Default, Copy)]
     pub struct LaunchOptions {
@@ -195,7 +195,7 @@ crate::message! {
         /// The job's only task starts a process for each GPU itself, so it gets no `LOCAL_RANK`.
         4 => spawns_ranks: bool,
         /// No task is started. The submitter runs the command in a session, and the job ends with
-        /// it. Never below [`ClusterVersion::SESSIONS`].
+        /// it.
         5 => is_interactive: bool,
     }
 
@@ -217,7 +217,7 @@ crate::message! {
         2 => min_run: Millis,
     }
 
-    /// A job as its tenant requested it.
+    /// A job as its tenant requested it. [`versioned`] has the site version of each field.
     pub struct JobSpec {
         /// Follows from the name. Use [`JobSpec::name`] and [`JobSpec::set_name`].
         1 => legacy_name: LegacyJobName,
@@ -227,7 +227,7 @@ crate::message! {
         /// Nodes of the gang, all or nothing.
         4 => nodes: u32,
         5 => tasks_per_node: u32,
-        /// GPUs on each node. Never zero below [`ClusterVersion::ISOLATION`].
+        /// GPUs on each node.
         6 => gpus_per_node: GpuCount,
         /// The accepted classes, in order of preference; empty for any. All nodes of a gang have
         /// one class.
@@ -255,43 +255,37 @@ crate::message! {
         31 => preemptible: Option<bool>,
         /// Most jobs of the array that hold GPUs at a time; zero for no limit.
         33 => array_running_max: u32,
-        /// Data sets that it reads. Absent below [`ClusterVersion::SITES`], as is the next.
+        /// Data sets that it reads.
         40 => data: Vec<DataNeed>,
         /// Affects only the urgency: a job that misses its deadline continues.
         41 => deadline: Option<JobDeadline>,
         /// The causes after which the job is retried, as a bit set of their numbers; zero for the
-        /// default causes. Absent below [`ClusterVersion::ENDINGS`].
+        /// default causes.
         50 => retry_on: u32,
         /// The job file has no priority, so the account's default applies. Set only in submissions:
         /// admission resolves it.
         51 => is_priority_default: bool,
-        /// Absent below [`ClusterVersion::ENDINGS`].
         52 => signal: Option<LimitSignal>,
         /// The job restarts elsewhere after its node was unresponsive for this long, if that is
-        /// shorter than the site's node lease. Absent below [`ClusterVersion::ENDINGS`].
+        /// shorter than the site's node lease.
         53 => restart_after: Option<Millis>,
         60 => launch: OrDefault<LaunchOptions>,
-        /// The name, if it differs from `legacy_name`. Absent below [`ClusterVersion::WORKFLOWS`], as are the next three.
+        /// The name, if it differs from `legacy_name`.
         61 => full_name: Option<JobName>,
         /// Only the home reads these.
         62 => after: OrDefault<Dependencies>,
         63 => output_files: OrDefault<OutputFiles>,
         /// The job runs only on the nodes of this reservation of its home, and starts only during it.
         64 => reservation: Option<ReservationName>,
-        /// Only the home reads this. Absent below [`ClusterVersion::USERS`].
+        /// Only the home reads this.
         80 => resume: Option<ResumePolicy>,
-        /// The limit for the work folder and `/tmp` on each node; zero if unspecified. Absent below
-        /// [`ClusterVersion::ISOLATION`].
+        /// The limit for the work folder and `/tmp` on each node; zero if unspecified.
         81 => disk_mib: u32,
-        /// Absent below [`ClusterVersion::IMAGES`].
         82 => container: Option<Box<ContainerSpec>>,
-        /// Absent below [`ClusterVersion::FILES`].
         83 => files: Option<Box<files::FileSpec>>,
-        /// Only the home reads this. Absent below [`ClusterVersion::ENGINES`].
+        /// Only the home reads this.
         84 => cluster: Option<Box<ClusterOptions>>,
-        /// Absent below [`ClusterVersion::ENGINES`].
         85 => script: Option<Box<batch_script::BatchScript>>,
-        /// Absent below [`ClusterVersion::ENGINES`].
         86 => pod: Option<Box<pod::PodOptions>>,
     }
 }
@@ -532,29 +526,6 @@ impl JobSpec {
         self.gpus_per_node == GpuCount::ZERO
     }
 
-    /// The features that each node of the job has to support.
-    pub fn features(&self) -> impl Iterator<Item = JobFeature> {
-        let starts = self.launch.starts_on_first.then_some(JobFeature::StartsOnFirst);
-        let ends = self.launch.ends_with_first.then_some(JobFeature::EndsWithFirst);
-        let files = (!self.output_files.is_empty()).then_some(JobFeature::OutputFiles);
-        let no_gpus = self.is_cpu_only().then_some(JobFeature::NoGpus);
-        let image = self.container.as_ref().map(|_| JobFeature::Image);
-        let image_gpus = image.filter(|_| !self.is_cpu_only()).map(|_| JobFeature::ImageGpus);
-        let transfers = self.files.as_ref().map(|_| JobFeature::Files);
-        let logs = self.has_log_patterns().then_some(JobFeature::CheckpointLogs);
-        let script = self.script.as_ref().map(|_| JobFeature::BatchScript);
-        let pod = self.pod.as_ref().map(|_| JobFeature::PodOptions);
-        let objects = self.first_object().map(|_| JobFeature::NamespaceObjects);
-        [starts, ends, files, no_gpus, image, image_gpus, transfers, logs, script, pod, objects]
-            .into_iter()
-            .flatten()
-            .chain(self.launch.is_interactive.then_some(JobFeature::Interactive))
-    }
-
-    fn has_log_patterns(&self) -> bool {
-        self.files.as_ref().is_some_and(|files| !files.log_patterns().is_empty())
-    }
-
     /// Adds the node attributes that the job's features require.
     pub fn require_features(&mut self) {
         let attributes = self.features().map(|it| (it.attribute(), FEATURE_VALUE.to_owned()));
@@ -599,112 +570,6 @@ impl JobSpec {
             // These end a job, not an attempt.
             Cause::Dependency | Cause::Reservation => false,
         }
-    }
-
-    /// The lowest site version that stores all fields set in this spec.
-    #[must_use]
-    pub fn since(&self) -> ClusterVersion {
-        if self.launch.is_interactive {
-            return ClusterVersion::SESSIONS;
-        }
-        if self.cluster.is_some() || self.script.is_some() || self.pod.is_some() {
-            return ClusterVersion::ENGINES;
-        }
-        if self.has_log_patterns() {
-            return ClusterVersion::STORES;
-        }
-        if self.files.is_some() {
-            return ClusterVersion::FILES;
-        }
-        if self.container.is_some() {
-            return ClusterVersion::IMAGES;
-        }
-        if self.disk_mib > 0 || self.is_cpu_only() {
-            return ClusterVersion::ISOLATION;
-        }
-        if self.resume.is_some() {
-            return ClusterVersion::USERS;
-        }
-        if !self.after.all.is_empty() || self.reservation.is_some() {
-            return ClusterVersion::WORKFLOWS;
-        }
-        if let Some(version) = self.features().map(JobFeature::since).max() {
-            return version;
-        }
-        if self.retry_on != 0 || self.signal.is_some() || self.restart_after.is_some() {
-            return ClusterVersion::ENDINGS;
-        }
-        if self.needs.proof.is_some() {
-            return ClusterVersion::DEMANDS;
-        }
-        if !self.data.is_empty() || self.deadline.is_some() {
-            return ClusterVersion::SITES;
-        }
-        let is_plain =
-            self.account.is_none() && self.preemptible.is_none() && self.array_running_max == 0;
-        if *self.needs != NodeRequirements::default() {
-            // Requirements for nodes came between two versions.
-            ClusterVersion::HEALTH
-        } else if is_plain {
-            ClusterVersion::FIRST
-        } else {
-            ClusterVersion::QUEUEING
-        }
-    }
-
-    /// Clears the fields that a site of that version does not store, so that all its controllers
-    /// hold the same spec.
-    pub fn cut_to(&mut self, version: ClusterVersion) {
-        if version < ClusterVersion::HEALTH {
-            self.needs = OrDefault::default();
-        }
-        if version < ClusterVersion::QUEUEING {
-            self.account = None;
-            self.preemptible = None;
-            self.array_running_max = 0;
-        }
-        if version < ClusterVersion::SITES {
-            self.data.clear();
-            self.deadline = None;
-        }
-        if version < ClusterVersion::DEMANDS {
-            self.needs.0.proof = None;
-        }
-        if version < ClusterVersion::ENDINGS {
-            self.retry_on = 0;
-            self.signal = None;
-            self.restart_after = None;
-        }
-        if version < ClusterVersion::FEATURES {
-            self.launch = OrDefault::default();
-        }
-        if version < ClusterVersion::WORKFLOWS {
-            self.full_name = None;
-            self.after = OrDefault::default();
-            self.output_files = OrDefault::default();
-            self.reservation = None;
-        }
-        if version < ClusterVersion::USERS {
-            self.resume = None;
-        }
-        if version < ClusterVersion::ISOLATION {
-            self.disk_mib = 0;
-        }
-        if version < ClusterVersion::IMAGES {
-            self.container = None;
-        }
-        if version < ClusterVersion::FILES {
-            self.files = None;
-        }
-        if version < ClusterVersion::STORES {
-            self.files.iter_mut().flat_map(|it| &mut it.checkpoint).for_each(|it| it.logs.clear());
-        }
-        if version < ClusterVersion::ENGINES {
-            self.cluster = None;
-            self.script = None;
-            self.pod = None;
-        }
-        self.launch.0.is_interactive &= version >= ClusterVersion::SESSIONS;
     }
 
     /// When it should have ended, if it was admitted then.

@@ -18,6 +18,7 @@ mod enumerations;
 mod files;
 mod images;
 mod isolation;
+mod job_versions;
 mod joins;
 mod lending;
 mod listing;

@@ -2,8 +2,6 @@
 
 use alloc::string::String;
 
-use crate::version::ClusterVersion;
-
 /// Beginning of the names of attributes that report job features.
 pub const FEATURE_PREFIX: &str = "spillway/";
 /// The value of an attribute that reports a job feature.
@@ -39,41 +37,5 @@ impl JobFeature {
     #[must_use]
     pub fn of_attribute(name: &str) -> Option<Self> {
         name.strip_prefix(FEATURE_PREFIX)?.parse().ok()
-    }
-
-    /// The field of a job file that needs it, with its value.
-    #[must_use]
-    pub fn field(self) -> &'static str {
-        match self {
-            Self::StartsOnFirst => "`spec.run.startsOn: first`",
-            Self::EndsWithFirst => "`spec.run.endsWith: first`",
-            Self::OutputFiles => "`spec.run.stdout` or `stderr`",
-            Self::NoGpus => "`spec.resources.gpus.count: 0`",
-            Self::Image => "`spec.run.image`",
-            Self::ImageGpus => "`spec.run.image` with GPUs",
-            Self::Files => "`spec.inputs`, `outputs` or `checkpoint`",
-            Self::CheckpointLogs => "`spec.checkpoint.logs`",
-            Self::BatchScript => "`spec.slurm.script`",
-            Self::PodOptions => "Kubernetes Jobs (`spec.kubernetes`)",
-            Self::NamespaceObjects => "claims, Secrets or ConfigMaps",
-            Self::Interactive => "`--interactive`",
-        }
-    }
-
-    /// The site version from which nodes are recorded with it.
-    #[must_use]
-    pub fn since(self) -> ClusterVersion {
-        match self {
-            Self::StartsOnFirst | Self::EndsWithFirst => ClusterVersion::FEATURES,
-            Self::OutputFiles => ClusterVersion::WORKFLOWS,
-            Self::NoGpus => ClusterVersion::ISOLATION,
-            Self::Image | Self::ImageGpus => ClusterVersion::IMAGES,
-            Self::Files => ClusterVersion::FILES,
-            Self::CheckpointLogs => ClusterVersion::STORES,
-            Self::Interactive => ClusterVersion::SESSIONS,
-            Self::BatchScript | Self::PodOptions | Self::NamespaceObjects => {
-                ClusterVersion::ENGINES
-            }
-        }
     }
 }

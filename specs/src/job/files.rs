@@ -82,8 +82,7 @@ crate::message! {
         2 => keep: u32,
         /// Each node has a part of a checkpoint. Otherwise one node has all of it.
         3 => is_sharded: bool,
-        /// Patterns of further [logs](super::checkpoint_logs). Empty below
-        /// [`ClusterVersion::STORES`](crate::version::ClusterVersion::STORES).
+        /// Patterns of further [logs](super::checkpoint_logs).
         4 => logs: Vec<String>,
     }
 

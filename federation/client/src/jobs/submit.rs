@@ -14,6 +14,9 @@ use specs::wire::method::rpc;
 use super::files::upload::PendingUploads;
 use crate::{Client, ClientError, ClientResult};
 
+/// Every controller checks the fields of earlier versions itself, which saves the client a call.
+const CHECKED_SINCE: ClusterVersion = ClusterVersion::WORKFLOWS;
+
 /// Checks that the site's version supports the jobs, and uploads their folders. `patience` limits
 /// the wait for a store that makes no progress.
 pub async fn prepare(
@@ -52,27 +55,11 @@ pub async fn submit_all(
 
 /// A controller of an earlier release would drop the fields that it does not know.
 async fn check_site_version(client: &mut Client, specs: &[&JobSpec]) -> ClientResult<()> {
-    let Some(since) = specs.iter().map(|spec| spec.since()).max() else { return Ok(()) };
-    let (needed, subject) = if since >= ClusterVersion::SESSIONS {
-        (ClusterVersion::SESSIONS, "an interactive job")
-    } else if since >= ClusterVersion::ENGINES {
-        (ClusterVersion::ENGINES, "a Slurm script or a Kubernetes Job")
-    } else if since >= ClusterVersion::STORES {
-        (ClusterVersion::STORES, "a log pattern")
-    } else if specs.iter().any(|spec| spec.files.is_some()) {
-        (ClusterVersion::FILES, "a job with files")
-    } else if specs.iter().any(|spec| spec.container.is_some()) {
-        (ClusterVersion::IMAGES, "a job with an image")
-    } else if specs.iter().any(|spec| spec.is_cpu_only()) {
-        (ClusterVersion::ISOLATION, "a job without GPUs")
-    } else if specs.iter().any(|spec| spec.disk_mib > 0) {
-        (ClusterVersion::ISOLATION, "`spec.resources.disk`")
-    } else if since >= ClusterVersion::WORKFLOWS {
-        (ClusterVersion::WORKFLOWS, "a dependency, a reservation or an output file")
-    } else {
-        return Ok(());
-    };
-    client.require_version(needed, subject).await
+    let fields = specs.iter().filter_map(|spec| spec.newest_field());
+    let newest =
+        fields.filter(|field| field.since >= CHECKED_SINCE).max_by_key(|field| field.since);
+    let Some(field) = newest else { return Ok(()) };
+    client.require_version(field.since, field.name).await
 }
 
 /// Asks the site where the job could run. Submits nothing.
@@ -91,8 +78,7 @@ pub async fn check(client: &mut Client, spec: &JobSpec) -> ClientResult<JobCheck
     // A controller of an earlier release reports only that zero GPUs are out of range.
     if spec.is_cpu_only()
         && let Some(refusal) = &mut checked.refusal
-        && let Err(failure) =
-            client.require_version(ClusterVersion::ISOLATION, "a job without GPUs").await
+        && let Err(failure) = check_site_version(client, &[spec]).await
         && failure.code() == FaultCode::Conflict
     {
         refusal.code = FaultCode::Conflict;

@@ -13,11 +13,12 @@ use federation_core::{
 use federation_raft::Committed;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use specs::codec::{DecodeError, Message, OrDefault};
+use specs::codec::{DecodeError, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, RequestId, Revision};
+use specs::job::JobSpec;
 use specs::job::dependency::Condition;
-use specs::job::{JobSpec, NodeRequirements};
+use specs::job::versioned::{FieldKind, VERSIONED_FIELDS};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobSubmit, JobSubmitted, SubmitAnswer, SubmitFrame};
@@ -386,8 +387,8 @@ pub(crate) fn check(
     spec.check().map_err(|error| {
         Fault::new(FaultCode::InvalidArgument, format!("the job is not valid: {error}"))
     })?;
-    if spec.since() > state.version {
-        return Err(version_too_old(state, spec));
+    if let Some(field) = spec.newest_field() {
+        state.version.require(field.since, field.name)?;
     }
     if state.requests.contains(request) {
         return Ok(());
@@ -402,53 +403,12 @@ pub(crate) fn check(
 
 /// Removes the optional fields that the site's version cannot store.
 fn with_known_options(state: &State, mut spec: Arc<JobSpec>) -> Arc<JobSpec> {
-    if state.version < ClusterVersion::WORKFLOWS && spec.full_name.is_some() {
-        Arc::make_mut(&mut spec).full_name = None;
-    }
-    let is_supported = state.version >= ClusterVersion::FEATURES;
-    if !is_supported && spec.launch != OrDefault::default() && spec.features().next().is_none() {
-        Arc::make_mut(&mut spec).launch = OrDefault::default();
+    for field in VERSIONED_FIELDS {
+        if field.kind == FieldKind::Optional && field.since > state.version {
+            (field.reset)(Arc::make_mut(&mut spec));
+        }
     }
     spec
-}
-
-/// The fault for a job that needs a later version of the site.
-fn version_too_old(state: &State, spec: &JobSpec) -> Fault {
-    let has = state.version;
-    let needed = spec.since();
-    let feature = if needed >= ClusterVersion::SESSIONS {
-        "an interactive job"
-    } else if needed >= ClusterVersion::ENGINES {
-        "a Slurm batch script or a Kubernetes Job"
-    } else if needed >= ClusterVersion::STORES {
-        "`spec.checkpoint.logs`"
-    } else if spec.files.is_some() {
-        "`spec.inputs`, `outputs` or `checkpoint`"
-    } else if spec.container.is_some() {
-        "`spec.run.image`"
-    } else if spec.disk_mib > 0 {
-        "`spec.resources.disk`"
-    } else if spec.is_cpu_only() {
-        "a job without GPUs"
-    } else if spec.resume.is_some() {
-        "`spec.resume`"
-    } else if needed >= ClusterVersion::WORKFLOWS {
-        "`spec.after`, `spec.reservation`, `spec.run.stdout` or `spec.run.stderr`"
-    } else if needed >= ClusterVersion::FEATURES {
-        "`spec.run.startsOn` or `spec.run.endsWith`"
-    } else if needed >= ClusterVersion::DEMANDS {
-        "`spec.health`"
-    } else if needed >= ClusterVersion::SITES {
-        "a deadline or `data`"
-    } else if spec.needs.0 == NodeRequirements::default() {
-        "an account, `preemptible` or `array.maxRunning`"
-    } else {
-        "what the job asks of its nodes"
-    };
-    let message =
-        format!("{feature} needs site version {needed}, but the site is at version {has}");
-    let hint = "once all controllers run this release: `federation upgrade finalize`";
-    Fault::new(FaultCode::Conflict, message).with_hint(hint)
 }
 
 /// Refuses a job that no known site could ever run, with the reasons.

@@ -1,0 +1,298 @@
+//! The site version of each job field. Every check of a job against a version reads
+//! [`VERSIONED_FIELDS`].
+
+use core::cmp::Reverse;
+
+use crate::codec::OrDefault;
+use crate::job::{JobFeature, JobSpec};
+use crate::version::ClusterVersion;
+
+/// A job field, or a value of one, that the first site version does not store.
+#[derive(Debug)]
+pub struct VersionedField {
+    /// The name in messages, as in "… needs site version 12" and "no node supports …".
+    pub name: &'static str,
+    /// The first site version that stores the field.
+    pub since: ClusterVersion,
+    pub kind: FieldKind,
+    pub is_set: fn(&JobSpec) -> bool,
+    /// Removes the field. It does nothing if the row describes a value of another field.
+    pub reset: fn(&mut JobSpec),
+}
+
+/// How much a job depends on a field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FieldKind {
+    /// A home of an earlier version admits the job without the field.
+    Optional,
+    /// A home of an earlier version refuses the job.
+    Required,
+    /// As `Required`, and the job runs only on nodes that report the feature.
+    Feature(JobFeature),
+}
+
+/// All versioned fields, the oldest first.
+pub const VERSIONED_FIELDS: &[VersionedField] = &[
+    VersionedField {
+        name: "`spec.account`",
+        since: ClusterVersion::QUEUEING,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.account.is_some(),
+        reset: |spec| spec.account = None,
+    },
+    VersionedField {
+        name: "`spec.preemptible`",
+        since: ClusterVersion::QUEUEING,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.preemptible.is_some(),
+        reset: |spec| spec.preemptible = None,
+    },
+    VersionedField {
+        name: "`spec.array.maxRunning`",
+        since: ClusterVersion::QUEUEING,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.array_running_max != 0,
+        reset: |spec| spec.array_running_max = 0,
+    },
+    VersionedField {
+        name: "a node requirement other than whole GPUs",
+        since: ClusterVersion::HEALTH,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.needs != OrDefault::default(),
+        reset: |spec| spec.needs = OrDefault::default(),
+    },
+    VersionedField {
+        name: "`spec.data`",
+        since: ClusterVersion::SITES,
+        kind: FieldKind::Required,
+        is_set: |spec| !spec.data.is_empty(),
+        reset: |spec| spec.data.clear(),
+    },
+    VersionedField {
+        name: "a deadline",
+        since: ClusterVersion::SITES,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.deadline.is_some(),
+        reset: |spec| spec.deadline = None,
+    },
+    VersionedField {
+        name: "`spec.health`",
+        since: ClusterVersion::DEMANDS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.needs.0.proof.is_some(),
+        reset: |spec| spec.needs.0.proof = None,
+    },
+    VersionedField {
+        name: "`spec.retry.on`",
+        since: ClusterVersion::ENDINGS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.retry_on != 0,
+        reset: |spec| spec.retry_on = 0,
+    },
+    VersionedField {
+        name: "`spec.time.signal`",
+        since: ClusterVersion::ENDINGS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.signal.is_some(),
+        reset: |spec| spec.signal = None,
+    },
+    VersionedField {
+        name: "`spec.time.restartAfter`",
+        since: ClusterVersion::ENDINGS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.restart_after.is_some(),
+        reset: |spec| spec.restart_after = None,
+    },
+    VersionedField {
+        name: "`spec.run.startsOn: first`",
+        since: ClusterVersion::FEATURES,
+        kind: FieldKind::Feature(JobFeature::StartsOnFirst),
+        is_set: |spec| spec.launch.starts_on_first,
+        reset: |spec| spec.launch.0.starts_on_first = false,
+    },
+    VersionedField {
+        name: "`spec.run.endsWith: first`",
+        since: ClusterVersion::FEATURES,
+        kind: FieldKind::Feature(JobFeature::EndsWithFirst),
+        is_set: |spec| spec.launch.ends_with_first,
+        reset: |spec| spec.launch.0.ends_with_first = false,
+    },
+    VersionedField {
+        name: "showing all GPUs to each task",
+        since: ClusterVersion::FEATURES,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.launch.shows_all_gpus,
+        reset: |spec| spec.launch.0.shows_all_gpus = false,
+    },
+    VersionedField {
+        name: "a task that starts its own ranks",
+        since: ClusterVersion::FEATURES,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.launch.spawns_ranks,
+        reset: |spec| spec.launch.0.spawns_ranks = false,
+    },
+    VersionedField {
+        name: "the full job name",
+        since: ClusterVersion::WORKFLOWS,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.full_name.is_some(),
+        reset: |spec| spec.full_name = None,
+    },
+    VersionedField {
+        name: "`spec.after`",
+        since: ClusterVersion::WORKFLOWS,
+        kind: FieldKind::Required,
+        is_set: |spec| !spec.after.all.is_empty(),
+        reset: |spec| spec.after = OrDefault::default(),
+    },
+    VersionedField {
+        name: "`spec.run.stdout` or `stderr`",
+        since: ClusterVersion::WORKFLOWS,
+        kind: FieldKind::Feature(JobFeature::OutputFiles),
+        is_set: |spec| !spec.output_files.is_empty(),
+        reset: |spec| spec.output_files = OrDefault::default(),
+    },
+    VersionedField {
+        name: "`spec.reservation`",
+        since: ClusterVersion::WORKFLOWS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.reservation.is_some(),
+        reset: |spec| spec.reservation = None,
+    },
+    VersionedField {
+        name: "`spec.resume`",
+        since: ClusterVersion::USERS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.resume.is_some(),
+        reset: |spec| spec.resume = None,
+    },
+    VersionedField {
+        name: "`spec.resources.gpus.count: 0`",
+        since: ClusterVersion::ISOLATION,
+        kind: FieldKind::Feature(JobFeature::NoGpus),
+        is_set: |spec| spec.is_cpu_only(),
+        reset: |_| {},
+    },
+    VersionedField {
+        name: "`spec.resources.disk`",
+        since: ClusterVersion::ISOLATION,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.disk_mib != 0,
+        reset: |spec| spec.disk_mib = 0,
+    },
+    VersionedField {
+        name: "`spec.run.image`",
+        since: ClusterVersion::IMAGES,
+        kind: FieldKind::Feature(JobFeature::Image),
+        is_set: |spec| spec.container.is_some(),
+        reset: |spec| spec.container = None,
+    },
+    VersionedField {
+        name: "`spec.run.image` with GPUs",
+        since: ClusterVersion::IMAGES,
+        kind: FieldKind::Feature(JobFeature::ImageGpus),
+        is_set: |spec| spec.container.is_some() && !spec.is_cpu_only(),
+        reset: |_| {},
+    },
+    VersionedField {
+        name: "`spec.inputs`, `outputs` or `checkpoint`",
+        since: ClusterVersion::FILES,
+        kind: FieldKind::Feature(JobFeature::Files),
+        is_set: |spec| spec.files.is_some(),
+        reset: |spec| spec.files = None,
+    },
+    VersionedField {
+        name: "`spec.checkpoint.logs`",
+        since: ClusterVersion::STORES,
+        kind: FieldKind::Feature(JobFeature::CheckpointLogs),
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.log_patterns().is_empty()),
+        reset: |spec| {
+            spec.files.iter_mut().flat_map(|it| &mut it.checkpoint).for_each(|it| it.logs.clear());
+        },
+    },
+    VersionedField {
+        name: "`spec.slurm`",
+        since: ClusterVersion::ENGINES,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.cluster.is_some(),
+        reset: |spec| spec.cluster = None,
+    },
+    VersionedField {
+        name: "`spec.slurm.script`",
+        since: ClusterVersion::ENGINES,
+        kind: FieldKind::Feature(JobFeature::BatchScript),
+        is_set: |spec| spec.script.is_some(),
+        reset: |spec| spec.script = None,
+    },
+    VersionedField {
+        name: "a Kubernetes Job (`spec.kubernetes`)",
+        since: ClusterVersion::ENGINES,
+        kind: FieldKind::Feature(JobFeature::PodOptions),
+        is_set: |spec| spec.pod.is_some(),
+        reset: |spec| spec.pod = None,
+    },
+    VersionedField {
+        name: "claims, Secrets or ConfigMaps",
+        since: ClusterVersion::ENGINES,
+        kind: FieldKind::Feature(JobFeature::NamespaceObjects),
+        is_set: |spec| spec.first_object().is_some(),
+        reset: |_| {},
+    },
+    VersionedField {
+        name: "`--interactive`",
+        since: ClusterVersion::SESSIONS,
+        kind: FieldKind::Feature(JobFeature::Interactive),
+        is_set: |spec| spec.launch.is_interactive,
+        reset: |spec| spec.launch.0.is_interactive = false,
+    },
+];
+
+impl JobSpec {
+    /// The newest field that the job cannot run without. Of several, the first in the table.
+    #[must_use]
+    pub fn newest_field(&self) -> Option<&'static VersionedField> {
+        let required = VERSIONED_FIELDS.iter().filter(|field| field.kind != FieldKind::Optional);
+        required.filter(|field| (field.is_set)(self)).min_by_key(|field| Reverse(field.since))
+    }
+
+    /// The lowest site version that admits this spec.
+    #[must_use]
+    pub fn since(&self) -> ClusterVersion {
+        self.newest_field().map_or(ClusterVersion::FIRST, |field| field.since)
+    }
+
+    /// The features that each node of the job has to support.
+    pub fn features(&self) -> impl Iterator<Item = JobFeature> {
+        VERSIONED_FIELDS.iter().filter_map(|field| match field.kind {
+            FieldKind::Feature(feature) => (field.is_set)(self).then_some(feature),
+            FieldKind::Optional | FieldKind::Required => None,
+        })
+    }
+
+    /// Clears the fields that a site of that version does not store, so that all its controllers
+    /// hold the same spec.
+    pub fn cut_to(&mut self, version: ClusterVersion) {
+        for field in VERSIONED_FIELDS.iter().filter(|field| field.since > version) {
+            (field.reset)(self);
+        }
+    }
+}
+
+impl JobFeature {
+    /// The field of a job file that needs the feature, with its value.
+    #[must_use]
+    pub fn field(self) -> &'static str {
+        self.row().name
+    }
+
+    /// The site version from which nodes are recorded with the feature.
+    #[must_use]
+    pub fn since(self) -> ClusterVersion {
+        self.row().since
+    }
+
+    fn row(self) -> &'static VersionedField {
+        let row = VERSIONED_FIELDS.iter().find(|field| field.kind == FieldKind::Feature(self));
+        row.expect("a test checks that each feature has a row")
+    }
+}
