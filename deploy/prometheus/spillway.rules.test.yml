@@ -382,23 +382,26 @@ tests:
       - {series: 'spillway_store_used_bytes{job="c", site="berlin", instance="b1", store="full"}', values: "950x20"}
       - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="full"}', values: "50x20"}
       - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="full"}', values: "0x20"}
+      - {series: 'spillway_store_full{job="c", site="berlin", instance="b1", store="full"}', values: "1x20"}
       - {series: 'spillway_store_up{job="c", site="berlin", instance="b1", store="cache"}', values: "1x20"}
       - {series: 'spillway_store_writable{job="c", site="berlin", instance="b1", store="cache"}', values: "1x20"}
       - {series: 'spillway_store_used_bytes{job="c", site="berlin", instance="b1", store="cache"}', values: "950x20"}
       - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="cache"}', values: "50x20"}
       - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="cache"}', values: "500x20"}
+      - {series: 'spillway_store_full{job="c", site="berlin", instance="b1", store="cache"}', values: "0x20"}
       - {series: 'spillway_store_up{job="c", site="berlin", instance="b1", store="standby"}', values: "1x10 0x10"}
       - {series: 'spillway_store_writable{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
       - {series: 'spillway_store_used_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "950x20"}
       - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "50x20"}
       - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
+      - {series: 'spillway_store_full{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
     alert_rule_test:
       - alertname: SpillwayStoreFull
         eval_time: 9m
         exp_alerts:
           - exp_labels: {severity: warning, site: berlin, store: full}
             exp_annotations:
-              summary: "The store full of berlin has 5% of its space left for new files"
+              summary: "The store full of berlin is full: it may refuse new files"
               manual: specs/manual/operate/alerts.md#spillwaystorefull
       - alertname: SpillwayStoreSilent
         eval_time: 12m

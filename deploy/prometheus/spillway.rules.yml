@@ -254,18 +254,11 @@ groups:
           manual: specs/manual/operate/alerts.md#spillwaystoresilent
 
       - alert: SpillwayStoreFull
-        # A store fills up with files that it may evict, so its use alone says nothing.
-        expr: |
-          max by (site, store) (
-            (spillway_store_available_bytes + spillway_store_evictable_bytes)
-            / clamp_min(spillway_store_available_bytes + spillway_store_used_bytes, 1)
-            and spillway_store_writable == 1
-            and spillway_store_up == 1
-          ) < 0.1
+        expr: max by (site, store) (spillway_store_full) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The store {{ $labels.store }} of {{ $labels.site }} has {{ $value | humanizePercentage }} of its space left for new files"
+          summary: "The store {{ $labels.store }} of {{ $labels.site }} is full: it may refuse new files"
           manual: specs/manual/operate/alerts.md#spillwaystorefull
 
   - name: spillway-jobs

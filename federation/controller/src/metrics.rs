@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fabric_daemon::collection_gauge::CollectionGauge;
-use federation_core::{State, evictable_bytes, job_state, store_views};
+use federation_core::{State, evictable_bytes, job_state, mark_full_stores, store_views};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{
     Encoder, GaugeVec, IntCounter, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -290,7 +290,7 @@ struct StoreGauge {
     value: fn(&StoreView) -> Option<u64>,
 }
 
-const STORE_GAUGES: [StoreGauge; 8] = [
+const STORE_GAUGES: [StoreGauge; 9] = [
     StoreGauge {
         name: "spillway_store_up",
         help: "1 while the store reports",
@@ -300,6 +300,11 @@ const STORE_GAUGES: [StoreGauge; 8] = [
         name: "spillway_store_writable",
         help: "1 unless the store is on standby or is being removed",
         value: |it| Some((!it.store.is_read_only).into()),
+    },
+    StoreGauge {
+        name: "spillway_store_full",
+        help: "1 while the store takes new files, but little of it is free or evictable",
+        value: |it| Some(it.is_full.into()),
     },
     StoreGauge {
         name: "spillway_store_max_bytes",
@@ -335,14 +340,16 @@ const STORE_GAUGES: [StoreGauge; 8] = [
 
 /// Stores report to the leader, so they need no port for metrics.
 fn stores(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
-    let Ok(views) = shared.with_leader(|leader, now| store_views(state, leader, now)) else {
+    let Ok(mut views) = shared.with_leader(|leader, now| store_views(state, leader, now)) else {
         return Ok(());
     };
+    let at = shared.env.clock.wall();
+    mark_full_stores(state, &mut views, at);
     for StoreGauge { name, help, value } in STORE_GAUGES {
         let values = views.iter().filter_map(|it| Some(([it.store.name.to_string()], value(it)?)));
         gauges.many(name, &format!("{help}; on the leader only."), ["store"], values)?;
     }
-    let evictable = evictable_bytes(state, shared.env.clock.wall());
+    let evictable = evictable_bytes(state, at);
     let values = evictable.into_iter().map(|(name, bytes)| ([name.to_string()], bytes));
     let help = "The files of this site that it may evict for new ones; on the leader only.";
     gauges.many("spillway_store_evictable_bytes", help, ["store"], values)

@@ -157,7 +157,7 @@ pub use view::redaction::Redaction;
 pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
-pub use view::stores::{sole_files, sole_files_except, store_views};
+pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::{UsageSelection, budget_remark};
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{

@@ -315,6 +315,7 @@ fn store_view() -> StoreView {
         owner: Some(owner()),
         is_standby: true,
         space: Some(SPACE),
+        is_full: true,
     }
 }
 

@@ -141,6 +141,11 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
         let advice = "jobs wait for its files: start it, or see its log";
         findings.warn("store", format!("{} is down", view.store), advice);
     }
+    for view in stores.iter().filter(|view| view.is_full) {
+        let advice = "it may refuse uploads: add a store, give it more space, or run \
+                      `federation job files rm`";
+        findings.warn("store", format!("{} is full", view.store), advice);
+    }
     if findings.found.is_empty() && !stores.is_empty() {
         findings.ok("stores", "all report");
     }

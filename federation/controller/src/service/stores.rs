@@ -6,7 +6,7 @@ use fabric_quic::identity::Identity;
 use fabric_quic::pki::key_facts;
 use federation_core::{
     Command, EnrolStore, RemoveStore, State, StoreRemoval, UpdateStore, built_in_store,
-    own_addresses, sole_files, sole_folders, store_views,
+    mark_full_stores, own_addresses, sole_files, sole_folders, store_views,
 };
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -91,7 +91,8 @@ pub(super) fn check_store_started(shared: &Shared, state: &State) -> Result<(), 
 pub(crate) async fn list(shared: &Shared) -> Result<StoreViews, Fault> {
     let state = shared.confirm().await?;
     check_store_started(shared, &state)?;
-    let stores = shared.with_leader(|leader, now| store_views(&state, leader, now))?;
+    let mut stores = shared.with_leader(|leader, now| store_views(&state, leader, now))?;
+    mark_full_stores(&state, &mut stores, shared.env.clock.wall());
     Ok(StoreViews { revision: state.revision, stores })
 }
 

@@ -7,19 +7,23 @@ use alloc::vec::Vec;
 
 use specs::id::{AccountId, JobId, StoreId};
 use specs::job::files::{FolderId, size_text};
-use specs::unit::Instant;
+use specs::unit::{Instant, Timestamp};
 use specs::wire::client::{SoleFiles, StoreView};
 use specs::wire::parts::{NodeFolder, StoreAddress};
 
 use crate::leader::Leader;
 use crate::rules::files::inputs::start_files;
 use crate::rules::files::parts::id_of;
+use crate::rules::files::space::evictable_bytes;
 use crate::rules::files::stores::{is_orphaned, is_standby, sole_folders};
 use crate::state::{Job, State, StoredFolder};
 
 /// Most entries in a list of files.
 const ENTRIES_MAX: usize = 1_000;
+/// A store is full if less than this share of it is free or evictable.
+const FULL_BELOW_PERCENT: u64 = 10;
 
+/// The stores as they have reported to the leader. [`mark_full_stores`] sets `is_full`.
 #[must_use]
 pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreView> {
     let stores = &leader.files().stores;
@@ -35,9 +39,34 @@ pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreVie
             owner: store.owner.clone(),
             is_standby: !store.is_draining && is_standby(state, store),
             space: tracked.and_then(|it| it.space),
+            is_full: false,
         })
     });
     views.collect()
+}
+
+/// Decides which stores are full, for the web page, `doctor` and the metrics. It may read every
+/// folder of the site, so it is a separate step that needs no lock on the leader.
+pub fn mark_full_stores(state: &State, views: &mut [StoreView], at: Timestamp) {
+    if !views.iter().any(|view| is_full(view, 0)) {
+        return;
+    }
+    let evictable = evictable_bytes(state, at);
+    for view in views {
+        view.is_full = is_full(view, evictable.get(&view.store.name).copied().unwrap_or_default());
+    }
+}
+
+/// Every busy store fills up with files that it may evict, so those count as free.
+fn is_full(view: &StoreView, evictable: u64) -> bool {
+    if !view.is_up || view.store.is_read_only {
+        return false;
+    }
+    let below_limit = view.max_bytes.saturating_sub(view.used_bytes);
+    let available = view.space.map_or(below_limit, |space| space.available_bytes);
+    let size = view.used_bytes.saturating_add(available).max(1);
+    let free = available.saturating_add(evictable);
+    free.saturating_mul(100) < size.saturating_mul(FULL_BELOW_PERCENT)
 }
 
 /// The files of one job, or the uploads of one account.

@@ -12,9 +12,6 @@ use crate::widgets::prose::{Prose, prose};
 use crate::widgets::state::{Badge, badge, gpu_badge, node_badge};
 use crate::widgets::text::{counted, duration};
 
-/// A store with less than this share of its limit available is full, in percent.
-const FULL_STORE_PERCENT: u64 = 5;
-
 #[derive(Template, Default)]
 #[template(path = "widgets/attention.html")]
 pub(super) struct AttentionList {
@@ -113,12 +110,9 @@ impl AttentionList {
                 "see `federation store ls`",
             );
         }
-        let by_limit = view.max_bytes.saturating_sub(view.used_bytes);
-        let available = view.space.as_ref().map_or(by_limit, |space| space.available_bytes);
-        let size = view.used_bytes.saturating_add(available);
-        if !view.is_standby && available <= size / 100 * FULL_STORE_PERCENT {
+        if view.is_full {
             let reason =
-                format!("{} used, {} available", size_text(view.used_bytes), size_text(available));
+                format!("{} used, little is free or evictable", size_text(view.used_bytes));
             self.add(badge("faulty", "full"), name, String::new(), &reason);
         }
     }

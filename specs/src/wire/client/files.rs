@@ -106,6 +106,9 @@ crate::message! {
         8 => is_standby: bool,
         /// None until the store has reported to this leader, and for a store of an earlier release.
         9 => space: Option<StoreSpace>,
+        /// The store takes new files, but little of it is free or evictable. False from a leader of
+        /// an earlier release.
+        10 => is_full: bool,
     }
 
     pub struct StoreViews {

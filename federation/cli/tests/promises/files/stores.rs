@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::{await_output, await_store, fetch, folder_with, job_file, start_store, submit};
+use super::{
+    await_output, await_store, fetch, folder_with, job_file, start_store, submit, write_random,
+};
 use crate::promises::harness::cluster::{
     Controller, FEDERATION, PATIENCE, SHORT_TERMS, SitePlan, World,
 };
@@ -54,6 +56,18 @@ fn full_store_evicts_the_least_recently_used_upload() {
     }
     assert!(site.run(&["job", "rerun", "b"]).refused(3, "not-found").err.contains("is gone"));
     site.run_with_retries(&["job", "rerun", "a", "--wait"]);
+}
+
+#[test]
+fn doctor_reports_a_full_store_only_while_its_files_are_protected() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let _store = start_store(&site, "store", "20Mi");
+    write_random(&world.path("src").join("data"), 19);
+    submit(&site, "train", "sleep 1000", "inputs: [{from: src}]");
+    await_output(&site, &["doctor"], "is full");
+    site.run_with_retries(&["job", "cancel", "train"]);
+    await_output(&site, &["doctor"], "all report");
 }
 
 #[test]

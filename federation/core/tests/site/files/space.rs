@@ -2,7 +2,7 @@
 
 use federation_core::{
     Command, DeleteJobFiles, EvictFolders, Reply, SetStorageLimit, SpaceShortage, WriteOrigin,
-    select_evictions,
+    mark_full_stores, select_evictions, store_views,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
@@ -10,12 +10,16 @@ use specs::job::files::{Folder, FolderId};
 use specs::unit::Millis;
 use specs::wire::client::ResultState;
 use specs::wire::parts::PartKind;
+use specs::wire::store::{StoreReport, StoreSpace};
 
-use super::lab::{code, part, reading, refusal, site, starting_in, trainer, upload, write_of};
+use super::lab::{
+    code, part, reading, refusal, site, starting_in, store_report, trainer, upload, write_of,
+};
 use crate::common::Site;
 
 const HOUR: Millis = Millis(3_600_000);
 const DAY: Millis = Millis(24 * HOUR.0);
+const MIB: u64 = 1 << 20;
 
 /// The folders that `s1` evicts if it lacks that many bytes for the folder.
 fn evictions(site: &Site, bytes: u64, folder: Option<&Folder>) -> Result<Vec<FolderId>, Fault> {
@@ -37,6 +41,48 @@ fn upload_of(account: &str, digest: u8, bytes: u64) -> Folder {
     let mut folder = upload(digest, bytes);
     folder.id.account = account.parse().unwrap();
     folder
+}
+
+/// True if `s1` is full after it has reported these figures, with a limit of 20 MiB.
+fn is_full(site: &mut Site, used_bytes: u64, available: Option<u64>) -> bool {
+    let space = available.map(|available_bytes| StoreSpace {
+        available_bytes,
+        guest_bytes: 0,
+        guest_bytes_max: 0,
+    });
+    let report = StoreReport { max_bytes: 20 * MIB, used_bytes, space, ..store_report() };
+    site.report_store("s1", &report);
+    let mut views = store_views(&site.state, &site.leader, site.instant());
+    mark_full_stores(&site.state, &mut views, site.wall());
+    views[0].is_full
+}
+
+#[test]
+fn a_store_is_not_full_of_files_that_it_may_evict() {
+    let mut site = site("berlin");
+    let folder = upload(1, 192 * MIB / 10);
+    let available = 20 * MIB - folder.bytes;
+    let lacking = folder.bytes - available;
+    site.upload(&folder);
+    site.submit(1, starting_in(&folder));
+    site.poll();
+    site.advance(HOUR);
+    assert!(is_full(&mut site, folder.bytes, Some(available)));
+    assert_eq!(code(evictions(&site, lacking, None)), FaultCode::DiskFull);
+    site.finish(1);
+    assert!(!is_full(&mut site, folder.bytes, Some(available)));
+    assert_eq!(evictions(&site, lacking, None), Ok(vec![folder.id]));
+}
+
+#[test]
+fn a_store_is_full_below_a_tenth_of_its_limit_or_its_disk() {
+    let mut site = site("berlin");
+    assert!(!is_full(&mut site, 18 * MIB, Some(2 * MIB)));
+    assert!(is_full(&mut site, 18 * MIB + 1, Some(2 * MIB - 1)));
+    assert!(is_full(&mut site, 0, Some(0)), "other data fills the disk");
+    // A store of an earlier release does not report its disk.
+    assert!(!is_full(&mut site, 18 * MIB, None));
+    assert!(is_full(&mut site, 19 * MIB, None));
 }
 
 #[test]
