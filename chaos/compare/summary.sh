@@ -31,7 +31,7 @@ measure() {
     growth) "$bin/federation" bench --nodes 1250 --growth 2000000 --skip idle,busy,listings,failover,restart,memory,silence ;;
     submissions) FEDERATION=$bin/federation cargo bench -q -p federation-controller --bench against_etcd ;;
     short-jobs) as_root chaos/compare/short-jobs.sh "$bin" ;;
-    transfer) as_root python3 federation/cli/benches/file_transfer.py "$bin" ;;
+    transfer) as_root federation/e2e/run "$bin" bench-file-transfer ;;
     spilling) spilling ;;
     gpu-faults) "$bin/plant-faults" --count 1050 --seed 11 ;;
     esac

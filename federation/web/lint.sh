@@ -5,11 +5,11 @@ set -euo pipefail
 cd "$(dirname "$0")"
 tools="$(mktemp -d)"
 trap 'rm -rf "$tools"' EXIT
-# `dependencies` are those of the browser tests.
-node -p 'JSON.stringify({ devDependencies: require("./package.json").devDependencies })' >"$tools/package.json"
+cp package.json "$tools"
 npm install --prefix "$tools" --ignore-scripts --no-audit --no-fund --loglevel=error >/dev/null
 export PATH="$tools/node_modules/.bin:$PATH"
 status=0
 tsc --project tsconfig.json || status=1
 biome lint --error-on-warnings --max-diagnostics=none || status=1
+(cd ../e2e/spillway_e2e/browser && biome lint --error-on-warnings --max-diagnostics=none ./*.js) || status=1
 exit "$status"

@@ -1,4 +1,4 @@
-//! One direction of a network link, for `benches/file_transfer.py` on kernels without `netem`.
+//! One direction of a network link, for `bench-file-transfer` on kernels without `netem`.
 //!
 //! `slow_link DELAY_MS MBIT` reads packets from standard input and writes them to standard output.
 //! Both are TUN devices. The link queues one round trip of packets, and drops the rest.

@@ -1,7 +1,6 @@
 """Starts, founds, enrols, awaits and stops real `federation` and `gpu-agent` programs.
 
-Needs Python 3.10 and no package. A script appends this folder to `sys.path`. The module also drives
-the last release, so it passes only flags that the last release knows.
+Needs Python 3.10 and no package. The module also drives earlier releases, so it passes only flags that they know.
 """
 
 import json
@@ -20,6 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+REPOSITORY = Path(__file__).resolve().parents[3]
 STOP_SECONDS = 300
 # Below the ports that Linux gives to clients and those of jobs, so that a port stays free while its daemon restarts.
 UNUSED_PORTS = random.SystemRandom().sample(range(10_000, 20_000), 10_000)
@@ -37,6 +37,11 @@ def free_address() -> str:
             tcp.bind(address)
             udp.bind(address)
             return f"{address[0]}:{address[1]}"
+
+
+def built_programs() -> Path:
+    """The runner's BIN_DIR, which it adds to PATH."""
+    return Path(str(shutil.which("federation"))).parent
 
 
 def job_file(name: str, spec: Mapping[str, Any]) -> str:

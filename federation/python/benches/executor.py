@@ -1,8 +1,8 @@
 """Measures `Executor.map` against `job run --array --upload --wait` and `job cp`, on two local sites.
 
-    PATH=BIN_DIR:$PATH python benches/executor.py [CALLS [ROUNDS]]
+    federation/e2e/run BIN_DIR bench-executor [CALLS [ROUNDS]]
 
-Needs the installed package. In both variants, each job starts Python and writes one small result. The executor's time
+In both variants, each job starts Python and writes one small result. The executor's time
 includes the start of its personal server. Exits with 1 if the median ratio misses the target.
 """
 
@@ -13,9 +13,8 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parents[1] / folder) for folder in ("tests", "../harness/python")]
 from sites import running_site
-from spillway_harness import Site
+from spillway_e2e.harness import Site
 
 import spillway
 

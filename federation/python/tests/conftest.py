@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from proxy import Proxy
 from sites import SharedServer, add_submitter, running_site
-from spillway_harness import Site
+from spillway_e2e.harness import Site
 
 import spillway
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from spillway_harness import Daemon, Site
+from spillway_e2e.harness import Daemon, Site
 
 PATIENCE_SECONDS = 120
 

@@ -13,7 +13,7 @@ import pytest
 from calls import shell_job, shell_wait
 from proxy import Proxy
 from sites import SharedServer
-from spillway_harness import Site, job_file
+from spillway_e2e.harness import Site, job_file
 
 import spillway
 

@@ -15,7 +15,7 @@ import pytest
 from calls import wait_for
 from proxy import Proxy
 from sites import SharedServer, add_submitter, running_site
-from spillway_harness import Site
+from spillway_e2e.harness import Site
 
 import spillway
 

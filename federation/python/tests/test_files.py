@@ -10,7 +10,7 @@ import pytest
 from calls import shell_job
 from proxy import Proxy
 from sites import SharedServer
-from spillway_harness import Site
+from spillway_e2e.harness import Site
 
 import spillway
 from spillway._download import extract

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from sites import SharedServer
-from spillway_harness import Site
+from spillway_e2e.harness import Site
 
 PAGE = (Path(__file__).resolve().parents[3] / "specs/manual/use/python.md").read_text()
 EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)

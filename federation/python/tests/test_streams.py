@@ -9,7 +9,7 @@ import pytest
 from calls import shell_job, shell_wait
 from proxy import Proxy
 from sites import leader_killed, term
-from spillway_harness import Site
+from spillway_e2e.harness import Site
 
 import spillway
 

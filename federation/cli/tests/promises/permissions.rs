@@ -106,7 +106,7 @@ const WITHOUT_COMMAND: [&str; 10] = [
     "upgrade.rehearse",
 ];
 
-/// These also depend on the job's submitter. `tests/sessions` tries them with each role.
+/// These also depend on the job's submitter. The suite `sessions` tries them with each role.
 const OF_SESSIONS: [&str; 2] = ["job.exec", "job.port-forward"];
 
 /// Which of the table's columns allow the method.

@@ -1,5 +1,5 @@
 //! Shells and ports in running jobs. Most tests need terminals and sockets, and are in
-//! `tests/sessions`.
+//! `federation/e2e`.
 
 use crate::promises::harness::cluster::{PATIENCE, SitePlan, World};
 use crate::promises::harness::registry::{HOST, PASSWORD, Registry};
@@ -8,17 +8,17 @@ use crate::promises::images::{site_without_nodes, submit};
 
 #[test]
 fn commands_and_terminals_work_at_home_and_at_a_peer() {
-    World::new().run_python("sessions/test_commands.py");
+    World::new().run_python("sessions", "test_commands");
 }
 
 #[test]
 fn forwarded_ports_reach_only_their_job_and_follow_it() {
-    World::new().run_python("sessions/test_ports.py");
+    World::new().run_python("sessions", "test_ports");
 }
 
 #[test]
 fn sessions_are_authorized_audited_and_closed() {
-    World::new().run_python("sessions/test_access.py");
+    World::new().run_python("sessions", "test_access");
 }
 
 #[test]

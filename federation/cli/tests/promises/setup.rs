@@ -138,5 +138,5 @@ fn no_controller_outlives_a_killed_benchmark() {
 
 #[test]
 fn collections_shrink_when_jobs_nodes_users_and_peers_leave() {
-    World::new().run_python("memory/test_collections.py");
+    World::new().run_python("memory", "test_collections");
 }

@@ -2,7 +2,7 @@
 
 Both times run from the call of the command until the container's first program writes to a pipe.
 Usage, as root, with podman, runc, skopeo, docker-registry and busybox-static:
-python3 container_start.py BIN_DIR [--rounds N]
+run BIN_DIR bench-container-start [--rounds N]
 """
 
 import argparse
@@ -15,11 +15,10 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import Site, job_file
-from start_latency import Bench
+from spillway_e2e.harness import built_programs, REPOSITORY, Site, job_file
+from spillway_e2e.benchmarks.start_latency import Bench
 
-BUILD = Path(__file__).resolve().parents[3] / "gpu-agent/daemon/tests/images/build.sh"
+BUILD = REPOSITORY / "gpu-agent/daemon/tests/images/build.sh"
 REGISTRY_PORT = 17602
 REGISTRY = f"127.0.0.1:{REGISTRY_PORT}"
 TAG = f"{REGISTRY}/busybox:1"
@@ -102,10 +101,9 @@ def compare(site: Site, shared: Path, rounds: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--rounds", type=int, default=30)
     options = parser.parse_args()
-    with closing(Bench(options.programs.resolve())) as site:
+    with closing(Bench(built_programs())) as site:
         site.directory.chmod(0o755)
         shared = site.directory / "shared"
         shared.mkdir()

@@ -1,7 +1,7 @@
 """Measures the transfer of a job's files over a link with 50 ms round trip and 500 Mbit/s.
 
 Usage, as root, with rustc, nft and free space for six checkpoints:
-python3 file_transfer.py BIN_DIR [--gib N] [--rows upload,checkpoint,faults,space]
+run BIN_DIR bench-file-transfer [--gib N] [--rows upload,checkpoint,faults,space]
 """
 
 import argparse
@@ -15,9 +15,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from linked_sites import MBIT, LinkedSites
-from spillway_harness import job_file
+from spillway_e2e.benchmarks.linked_sites import MBIT, LinkedSites
+from spillway_e2e.harness import built_programs, job_file
 
 FILES = 50_000
 FILE_BYTES = 4_000
@@ -190,14 +189,13 @@ def measure_space(sites: LinkedSites) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--gib", type=int, default=4, help="the size of the checkpoint")
     parser.add_argument("--rows", default="upload,checkpoint,faults,space", help="`faults` includes `checkpoint`")
     options = parser.parse_args()
     rows = options.rows.split(",")
     with (
         tempfile.TemporaryDirectory(prefix="spillway-") as directory,
-        closing(LinkedSites(options.programs.resolve(), Path(directory))) as sites,
+        closing(LinkedSites(built_programs(), Path(directory))) as sites,
     ):
         sites.start()
         submit(sites, "true", "--site=giga", "--wait")

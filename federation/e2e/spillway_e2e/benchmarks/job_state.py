@@ -1,19 +1,14 @@
-#!/usr/bin/env python3
 """Compares `job state` of 1,000 ids with `job show` of one, for queued and for archived jobs.
 
-    state_benchmark.py BIN_DIR
-
-Needs only Python. Exits with 1 if `job state` takes more than three times as long.
+Exits with 1 if `job state` takes more than three times as long.
 """
 
-import os
+import argparse
 import statistics
 import sys
 import time
 
-sys.dont_write_bytecode = True
-
-from local_site import federation, list_jobs, running_site, wait_until
+from spillway_e2e.workflows.lab import federation, list_jobs, running_site, wait_until
 
 JOBS = 1000
 ROUNDS = 31
@@ -40,7 +35,7 @@ def compare(kind: str, ids: list[str]) -> float:
 
 
 def main() -> int:
-    os.environ["PATH"] = f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}"
+    argparse.ArgumentParser(description=__doc__).parse_args()
     with running_site("[ended_jobs]\nkeep = 1\nmin_age_seconds = 1\n"):
         federation("node", "drain", "n1")
         federation("node", "drain", "n2")

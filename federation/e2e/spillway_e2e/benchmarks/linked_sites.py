@@ -8,8 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import Site
+from spillway_e2e.harness import REPOSITORY, Site
 
 DELAY_MS = 25
 MBIT = 500
@@ -24,7 +23,7 @@ table inet bench {{
     }}
 }}
 """
-LINK_SOURCE = Path(__file__).resolve().parents[1] / "examples/slow_link.rs"
+LINK_SOURCE = REPOSITORY / "federation/cli/examples/slow_link.rs"
 TUNSETIFF = 0x400454CA
 IFF_TUN_NO_PI = 0x1001
 PATIENCE_S = 900

@@ -1,5 +1,4 @@
-#!/usr/bin/env python3
-"""Measures the page on a large site of hollow nodes. Needs Chromium, and `playwright` of requirements.txt.
+"""Measures the page on a large site of hollow nodes.
 
 map   One GPU sickens. Prints the bytes that each screen transfers to an empty cache, and whether the
       GPU is named without scrolling. Saves screenshots.
@@ -22,11 +21,10 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page, Response, ViewportSize
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import Daemon, HarnessError, Site, job_file
+from spillway_e2e.harness import built_programs, Daemon, HarnessError, Site, job_file
 
-from sites import ENDLESS, WebServer, run_job, running_site
-from visitor import DESKTOP, PHONE, Visitor, chromium
+from spillway_e2e.browser.sites import ENDLESS, WebServer, run_job, running_site
+from spillway_e2e.browser.visitor import DESKTOP, PHONE, Visitor, chromium
 
 GPUS_PER_NODE = 8
 # One process has a file descriptor for each of its nodes.
@@ -76,7 +74,7 @@ def wait_for_metric(site: Site, series: str, least: int) -> None:
 
 @contextmanager
 def hollow_site(options: argparse.Namespace) -> Iterator[Site]:
-    with running_site("berlin", controllers=options.controllers, programs=options.programs.resolve()) as site:
+    with running_site("berlin", controllers=options.controllers, programs=built_programs()) as site:
         site.flags = ["--timeout=5m"]
         token = site.directory / "hollow.token"
         token.write_text(site.run("node", "enroll", node_pattern(1, options.nodes), "--ttl=1h"))
@@ -234,7 +232,6 @@ def measure_load(site: Site, browser: Browser, options: argparse.Namespace) -> N
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR", help="has `federation` and `gpu-agent`")
     commands = parser.add_subparsers(required=True, dest="command")
     for_map = commands.add_parser("map", formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     for_map.set_defaults(measure=measure_map, nodes=12_500, jobs=10_000)

@@ -3,7 +3,7 @@
 Only the home can dial. The row `servers` needs `jupyter` and `tensorboard` in PATH.
 
 Usage, as root, with rustc, nft and curl:
-python3 sessions.py BIN_DIR [--gib N] [--rows commands,clients,echo,forward,servers]
+run BIN_DIR bench-sessions [--gib N] [--rows commands,clients,echo,forward,servers]
 """
 
 import argparse
@@ -18,10 +18,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/sessions"))
-from file_transfer import MIB, CheckpointMove, submit
-from linked_sites import LinkedSites
-from session_lab import Terminal, command_line, count_processes
+from spillway_e2e.harness import built_programs
+from spillway_e2e.benchmarks.file_transfer import MIB, CheckpointMove, submit
+from spillway_e2e.benchmarks.linked_sites import LinkedSites
+from spillway_e2e.sessions.lab import Terminal, command_line, count_processes
 
 COMMANDS = 200
 CLIENTS = 50
@@ -165,14 +165,13 @@ def measure_servers(sites: LinkedSites) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--gib", type=int, default=4, help="the size of the checkpoint")
     parser.add_argument("--rows", default="commands,clients,echo,forward,servers")
     options = parser.parse_args()
     rows = options.rows.split(",")
     with (
         tempfile.TemporaryDirectory(prefix="spillway-") as directory,
-        closing(LinkedSites(options.programs.resolve(), Path(directory))) as sites,
+        closing(LinkedSites(built_programs(), Path(directory))) as sites,
     ):
         sites.start(is_one_way=True)
         if "commands" in rows:

@@ -5,7 +5,7 @@ import sys
 import time
 from dataclasses import dataclass
 
-from lab import Job, Lab, federation, wait_until
+from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
 
 CAUSES = ["cancel", "drain", "preemption", "time-limit"]
 TRAINER = """

@@ -1,6 +1,6 @@
 """Compares the time from submission to start under `run_as = pool` and `agent`, on one node.
 
-Usage, as root: python3 start_latency.py BIN_DIR [OPTIONS]
+Usage, as root: run BIN_DIR bench-start-latency [OPTIONS]
 
 By default all 20 submitters run at once and do not wait. The controller and the agent each have a
 session of their own, as services do. A kernel with autogroups shares the CPUs between sessions.
@@ -22,8 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import HarnessError, Site, job_file
+from spillway_e2e.harness import built_programs, HarnessError, Site, job_file
 
 SUBMITTERS = 20
 DIFFERENCE_MAX_MS = 10
@@ -107,7 +106,6 @@ def submitters() -> list[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--jobs", type=int, default=1000, help="jobs for each mode and round")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--gpus", type=int, default=8, help="GPUs of the node")
@@ -119,7 +117,7 @@ def main() -> int:
     load = Load(options.jobs, options.wait, options.parallel, options.pause)
     ratios = []
     differences = []
-    with closing(Bench(options.programs.resolve(), has_sessions=not options.one_session)) as site:
+    with closing(Bench(built_programs(), has_sessions=not options.one_session)) as site:
         site.start(gpus=options.gpus)
         for _ in range(options.rounds):
             agent = site.measure("agent", load)

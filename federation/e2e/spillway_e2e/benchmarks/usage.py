@@ -1,6 +1,6 @@
 """Measures usage reports over many attempts, and what recording costs short jobs.
 
-Usage: python3 usage.py BIN_DIR [--arrays N] [--against OTHER_BIN_DIR]
+Usage: run BIN_DIR bench-usage [--arrays N] [--against OTHER_BIN_DIR]
 """
 
 import argparse
@@ -10,8 +10,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import Daemon, Site, free_address, job_file
+from spillway_e2e.harness import built_programs, Daemon, Site, free_address, job_file
 
 ARRAY = 10_000
 SHORT_JOBS = 3_000
@@ -67,19 +66,18 @@ def short_job_rate(programs: Path) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR")
     parser.add_argument("--arrays", type=int, default=20, help="of 10,000 jobs each; 0 skips the reports")
     parser.add_argument("--against", type=Path, help="a build whose rate of short jobs is compared")
     options = parser.parse_args()
     if options.arrays:
-        with closing(Site(programs=options.programs.resolve(), pause_seconds=2)) as site:
+        with closing(Site(programs=built_programs(), pause_seconds=2)) as site:
             measure_reports(site, options.arrays)
     if not options.against:
         return
     ratios = []
     for _ in range(ROUNDS):
         other = short_job_rate(options.against)
-        own = short_job_rate(options.programs)
+        own = short_job_rate(built_programs())
         ratios.append(own / other)
         print(f"jobs_per_second={own:.0f} other={other:.0f}", flush=True)
     print(f"median_ratio={statistics.median(ratios):.2f}")

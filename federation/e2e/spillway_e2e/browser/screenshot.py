@@ -1,5 +1,4 @@
-#!/usr/bin/env python3
-"""Makes the README's picture of the demo's overview. Needs Chromium, and `playwright` of requirements.txt."""
+"""Makes the README's picture of the demo's overview."""
 
 import argparse
 import re
@@ -11,13 +10,12 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import STOP_SECONDS, Client
+from spillway_e2e.harness import built_programs, REPOSITORY, STOP_SECONDS, Client
 
-from sites import own_environment
-from visitor import Visitor, chromium, plot_samples
+from spillway_e2e.browser.sites import own_environment
+from spillway_e2e.browser.visitor import Visitor, chromium, plot_samples
 
-PICTURE = Path(__file__).resolve().parents[3] / "specs/manual/images/overview.png"
+PICTURE = REPOSITORY / "specs/manual/images/overview.png"
 PICTURE_BYTES_MAX = 200_000
 WIDTH = 1280
 VERDICT_SECONDS = 900
@@ -57,12 +55,11 @@ def take_picture(link: str, samples: int) -> bytes:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, metavar="BIN_DIR", help="has the programs of the demo")
     parser.add_argument("--samples", type=int, default=12, help="10 s samples after the verdict (default: 12)")
     options = parser.parse_args()
     # The demo opens no browser of its own.
     environment = own_environment() | {"BROWSER": "", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
-    command = [options.programs.resolve() / "federation", "demo", "--web"]
+    command = [built_programs() / "federation", "demo", "--web"]
     with (
         tempfile.NamedTemporaryFile() as output,
         subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, env=environment) as demo,

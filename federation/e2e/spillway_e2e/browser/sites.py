@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from spillway_harness import Daemon, Site, free_address
+from spillway_e2e.harness import Daemon, Site, free_address
 
 PATIENCE_SECONDS = 120
 ENDLESS = "sleep 86400"

@@ -9,8 +9,8 @@ from typing import Literal
 import pytest
 from playwright.sync_api import Page, ViewportSize, expect
 
-from showcase import LONG_NODE, PEER, Showcase, running_showcase
-from visitor import DESKTOP, PHONE, Visitor
+from spillway_e2e.browser.showcase import LONG_NODE, PEER, Showcase, running_showcase
+from spillway_e2e.browser.visitor import DESKTOP, PHONE, Visitor
 
 THEMES: list[Literal["light", "dark"]] = ["light", "dark"]
 LAYOUT_FAULTS = Path(__file__).with_name("layout_faults.js").read_text()

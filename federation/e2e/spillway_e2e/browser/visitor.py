@@ -1,12 +1,13 @@
 """Chromium, and a user of it whose errors are recorded."""
 
 import json
-import os
+import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from spillway_e2e.suites import CHROMIUM
 from playwright.sync_api import Browser, ConsoleMessage, Page, Request, ViewportSize, expect, sync_playwright
 
 DESKTOP: ViewportSize = {"width": 1440, "height": 900}
@@ -22,7 +23,7 @@ REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation", (event) => {
 def chromium() -> Iterator[Browser]:
     """The installed browser. Playwright downloads none."""
     expect.set_options(timeout=PATIENCE_MS)
-    program = os.environ.get("CHROMIUM", "/usr/bin/chromium")
+    program = shutil.which(CHROMIUM)
     with (
         sync_playwright() as playwright,
         closing(playwright.chromium.launch(executable_path=program, args=LOOPBACK_ONLY)) as browser,

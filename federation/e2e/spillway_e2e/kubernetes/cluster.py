@@ -1,4 +1,4 @@
-"""Kubernetes with two nodes, in the namespaces that run.sh has created. Its GPUs are numbers without devices."""
+"""Kubernetes with two nodes, in the namespaces that the runner has created. Its GPUs are numbers without devices."""
 
 import json
 import os
@@ -12,8 +12,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-import images
-from spillway_harness import UNUSED_PORTS, Daemon, Site
+from spillway_e2e.kubernetes import images
+from spillway_e2e.harness import UNUSED_PORTS, Daemon, Site
 
 HOST = "10.200.0.1"
 NODES = ["node1", "node2"]
@@ -32,7 +32,6 @@ for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on
     mount --bind ${setting##*/} /proc/sys/$setting
 done
 mount --make-rshared /
-ip link set lo up
 ip link add lab type bridge
 ip link set lab up
 for address in 10.200.0.1/16 10.200.1.1/32 10.200.1.2/32; do ip address add $address dev lab; done

@@ -1,4 +1,4 @@
-"""The Helm chart on real Kubernetes. See run.sh."""
+"""The Helm chart on real Kubernetes."""
 
 import gzip
 import json
@@ -9,11 +9,11 @@ import unittest
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
-import images
-from cluster import NODES, ClusterTest
-from spillway_harness import Site
+from spillway_e2e.kubernetes import images
+from spillway_e2e.kubernetes.cluster import NODES, ClusterTest
+from spillway_e2e.harness import REPOSITORY, Site
 
-CHART = Path(__file__).resolve().parents[4] / "deploy/helm/spillway"
+CHART = REPOSITORY / "deploy/helm/spillway"
 IMAGE = "lab.test/spillway:1"
 PODS = ["controller-0", "controller-1", "controller-2", "store-0", "web-0", "engine-0"]
 WAITS_FOR_SIGNAL = "trap 'cp input result; exit 0' USR1; echo $$ >/tmp/pid; echo started; while :; do sleep 1; done"
@@ -104,7 +104,3 @@ class Chart(ClusterTest):
         self.own("exec", "--stdin", "berlin-controller-0", "--", *replace, stdin=self.admin_token(1))
         self.cluster.wait_until("--namespace=spillway", "wait", "--for=condition=Ready", "pod/berlin-controller-0")
         self.assertEqual(site.voters(), 3)
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2)

@@ -1,4 +1,4 @@
-"""The engine under faults that take minutes. See run.sh."""
+"""The engine under faults that take minutes."""
 
 import os
 import random
@@ -7,7 +7,7 @@ import time
 import unittest
 from pathlib import Path
 
-from cluster import ClusterTest
+from spillway_e2e.kubernetes.cluster import ClusterTest
 
 # A second copy leaves a trace. No fault of these tests may restart a job, so the lock is never released.
 EXCLUSIVE_WORK = """
@@ -72,7 +72,3 @@ class Failures(ClusterTest):
         self.assertEqual(len(finished.read_text().split()), 50)
         self.wait_until_released(site, seconds=120)
         print(f"SEED={seed}: {faults} faults, {len((self.shared / 'started').read_text().split())} starts")
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2)

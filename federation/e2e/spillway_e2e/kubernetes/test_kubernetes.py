@@ -1,4 +1,4 @@
-"""The engine and Job files on real Kubernetes. See run.sh."""
+"""The engine and Job files on real Kubernetes."""
 
 import json
 import shutil
@@ -6,8 +6,8 @@ import unittest
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster import BUSYBOX, GPUS, ClusterTest
-from spillway_harness import Site, write_cdi_file
+from spillway_e2e.kubernetes.cluster import BUSYBOX, GPUS, ClusterTest
+from spillway_e2e.harness import Site, write_cdi_file
 
 JOBS = sorted((Path(__file__).parent / "jobs").glob("*.yaml"))
 WITH_OBJECTS = ["claim", "secret"]
@@ -177,7 +177,3 @@ class Engines(ClusterTest):
         home.run("job", "cp", f"{job}:result", str(upload))
         self.assertEqual((upload / "result").read_text(), "words\n4321\n")
         self.wait_until_released(site)
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2)

@@ -1,7 +1,4 @@
-"""Every daemon's collections return to their level after jobs, nodes, users and peers have gone.
-
-`cargo test` runs this suite. By hand: SPILLWAY_PROGRAMS=target/debug python3 test_collections.py
-"""
+"""Every daemon's collections return to their level after jobs, nodes, users and peers have gone."""
 
 import os
 import re
@@ -12,8 +9,7 @@ import unittest
 import urllib.request
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
-from spillway_harness import Daemon, Site, free_address
+from spillway_e2e.harness import Daemon, Site, free_address
 
 PATIENCE_S = 120
 NODE_FLAGS = ["--listen=127.0.0.1:0", "--address=127.0.0.1"]
@@ -46,7 +42,6 @@ class Collections(unittest.TestCase):
     def found(self, name: str, metrics: str, store_metrics: str) -> Site:
         site = Site(
             name=name,
-            programs=Path(os.environ["SPILLWAY_PROGRAMS"]).resolve(),
             patience_seconds=PATIENCE_S,
             flags=[f"--timeout={PATIENCE_S}s"],
             controller_settings=f'store_metrics = "{store_metrics}"\n[ended_jobs]\nkeep = 0\nmin_age_seconds = 2\n',
@@ -107,7 +102,3 @@ class Collections(unittest.TestCase):
     def grown(self, before: dict[str, int]) -> dict[str, int]:
         now = self.all_sizes()
         return {name: entries for name, entries in now.items() if entries > before.get(name, 0) and name not in RETAINED}
-
-
-if __name__ == "__main__":
-    unittest.main()

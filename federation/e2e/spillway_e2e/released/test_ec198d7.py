@@ -1,33 +1,25 @@
-"""Runs this build beside sites, controllers and agents of the last release.
+"""Runs this build beside sites, controllers and agents of ec198d7."""
 
-Usage, as root, with podman and runc: python3 released_peer.py BIN_DIR RELEASED_BIN_DIR
-
-RELEASED_BIN_DIR has `federation` and `gpu-agent` of commit ec198d7.
-"""
-
-import itertools
-import sys
+import os
 import time
 import unittest
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness/python"))
-from spillway_harness import Site, job_file, write_cdi_file
+from spillway_e2e.harness import built_programs, free_address, Site, job_file, write_cdi_file
 
-NEW = Path(sys.argv[1]).resolve()
-OLD = Path(sys.argv[2]).resolve()
-LISTEN_FLAGS = (f"--listen=127.0.0.1:{port}" for port in itertools.count(17621))
+NEW = built_programs()
+OLD = Path(os.environ["RELEASED_EC198D7"])
 
 
 class Peer(Site):
     """One controller, and nodes of eight declared GPUs."""
 
     def __init__(self, test: unittest.TestCase, name: str, programs: Path) -> None:
-        super().__init__(name=name, programs=programs, patience_seconds=90, pause_seconds=0.1)
+        super().__init__(name=name, programs=programs, patience_seconds=120)
         test.addCleanup(self.close)
         isolation = ["--run-as=agent"] if programs == NEW else []
-        self.found("site", "--lend=all=64", next(LISTEN_FLAGS), *isolation)
+        self.found("site", "--lend=all=64", f"--listen={free_address()}", *isolation)
 
     def add_agent(self, name: str, programs: Path | None, *flags: str) -> None:
         self.add_node(name, "--listen=127.0.0.1:0", *flags, programs=programs)
@@ -70,8 +62,8 @@ class ReleasedPeer(unittest.TestCase):
         berlin = Peer(self, "berlin", OLD)
         berlin.add_agent("old", OLD)
         berlin.run("site", "set", "--node-lease=15s")
-        berlin.add_controller("controller-2", next(LISTEN_FLAGS), programs=NEW)
-        berlin.add_controller("controller-3", next(LISTEN_FLAGS), programs=NEW)
+        berlin.add_controller("controller-2", f"--listen={free_address()}", programs=NEW)
+        berlin.add_controller("controller-3", f"--listen={free_address()}", programs=NEW)
         starts = berlin.directory / "starts"
         one_gpu = {"gpus": {"count": 1}}
         jobs = []
@@ -148,7 +140,3 @@ class ReleasedPeer(unittest.TestCase):
         why = " ".join(berlin.run("job", "why", job).split())
         self.assertIn("old cannot transfer files: the agent is of an earlier release", why)
         self.assertIn("is of an earlier release, which takes no job with files", why)
-
-
-if __name__ == "__main__":
-    unittest.main(argv=[sys.argv[0], "--verbose", *sys.argv[3:]])

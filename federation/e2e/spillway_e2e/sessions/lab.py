@@ -1,7 +1,4 @@
-"""Two joined sites on loopback, and the clients that enter their jobs.
-
-`cargo test` runs these suites. By hand: SPILLWAY_PROGRAMS=target/debug python3 test_commands.py
-"""
+"""Two joined sites on loopback, and the clients that enter their jobs."""
 
 import fcntl
 import os
@@ -18,8 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
-from spillway_harness import Site, free_address
+from spillway_e2e.harness import Site, free_address
 
 PATIENCE_S = 120
 
@@ -97,8 +93,7 @@ class SessionTest(unittest.TestCase):
 
     @classmethod
     def start_site(cls, name: str, nodes: int, *flags: str) -> Site:
-        programs = Path(os.environ["SPILLWAY_PROGRAMS"]).resolve()
-        site = Site(name=name, programs=programs, patience_seconds=PATIENCE_S, flags=[f"--timeout={PATIENCE_S}s"])
+        site = Site(name=name, patience_seconds=PATIENCE_S, flags=[f"--timeout={PATIENCE_S}s"])
         cls.addClassCleanup(site.close)
         site.found("c1", f"--listen={free_address()}", f"--metrics={free_address()}", "--no-store", *flags)
         for number in range(1, nodes + 1):
@@ -144,7 +139,7 @@ class SessionTest(unittest.TestCase):
 
     def ssh(self) -> list[str]:
         if not shutil.which("ssh"):
-            self.skipTest("there is no ssh")
+            self.skipTest("needs ssh")
         config = self.home.directory / "ssh_config"
         config.write_text(self.home.run("job", "ssh-config"))
         return ["ssh", "-F", str(config)]

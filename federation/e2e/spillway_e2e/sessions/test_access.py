@@ -5,7 +5,7 @@ import re
 import unittest
 from unittest.mock import patch
 
-from session_lab import SessionTest
+from spillway_e2e.sessions.lab import SessionTest
 
 KEY = r'"id": *"(\w+)"'
 
@@ -82,7 +82,3 @@ class Access(SessionTest):
         site = self.start_site("alone", 1)
         self.assertIn("alone has no store", site.call("job", "run", "--interactive").stderr)
         site.wait_until("the job is cancelled", lambda: site.job("interactive")["state"] == "cancelled")
-
-
-if __name__ == "__main__":
-    unittest.main()

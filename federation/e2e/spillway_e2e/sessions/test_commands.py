@@ -6,7 +6,7 @@ import subprocess
 import unittest
 from pathlib import Path
 
-from session_lab import SessionTest, Terminal, command_line, count_processes
+from spillway_e2e.sessions.lab import SessionTest, Terminal, command_line, count_processes
 
 DESCRIBE = "id; pwd; cat /proc/self/cgroup; readlink /proc/self/ns/mnt; env | grep -v ^SPILLWAY_SESSION= | sort"
 # A duration for `sleep` that no other process on the machine has.
@@ -124,13 +124,10 @@ class Commands(SessionTest):
         command = [*ssh, "task1@Train.sh.spillway", "cat; echo $RANK >&2; exit 3"]
         done = subprocess.run(command, input=data, capture_output=True, check=False)
         self.assertEqual((done.returncode, done.stderr, done.stdout == data), (3, b"1\n", True))
-        if shutil.which("rsync"):
-            file = self.home.directory / "data"
-            file.write_bytes(data)
-            for paths in [[str(file), "Train.sh.spillway:data"], ["Train.sh.spillway:data", f"{file}.back"]]:
-                subprocess.run(["rsync", "-e", " ".join(ssh), *paths], check=True)
-            self.assertTrue(Path(f"{file}.back").read_bytes() == data)
-
-
-if __name__ == "__main__":
-    unittest.main()
+        if not shutil.which("rsync"):
+            self.skipTest("needs rsync for its last part")
+        file = self.home.directory / "data"
+        file.write_bytes(data)
+        for paths in [[str(file), "Train.sh.spillway:data"], ["Train.sh.spillway:data", f"{file}.back"]]:
+            subprocess.run(["rsync", "-e", " ".join(ssh), *paths], check=True)
+        self.assertTrue(Path(f"{file}.back").read_bytes() == data)

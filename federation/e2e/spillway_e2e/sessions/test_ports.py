@@ -7,8 +7,8 @@ import struct
 import unittest
 from contextlib import suppress
 
-from session_lab import PATIENCE_S, SessionTest, Terminal
-from spillway_harness import free_address
+from spillway_e2e.sessions.lab import PATIENCE_S, SessionTest, Terminal
+from spillway_e2e.harness import free_address
 
 # Answers with its site and the whole request, once the client has closed its direction.
 SERVER = """
@@ -115,7 +115,3 @@ class Ports(SessionTest):
         self.assertEqual(shell.exit_code(), 125)
         forwarder.expect("connected to attempt")
         self.assertEqual(exchange(port), b"giga")
-
-
-if __name__ == "__main__":
-    unittest.main()

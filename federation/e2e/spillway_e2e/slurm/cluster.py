@@ -11,10 +11,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from lab import Lab
+from spillway_e2e.trainers.lab import Lab
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
-from spillway_harness import UNUSED_PORTS, Client, Daemon, Site
+from spillway_e2e.harness import UNUSED_PORTS, Client, Daemon, Site
 
 UIDS = {"ada": 2001, "bob": 2002, "guest": 2003}
 MACHINES = ["n3", "n4", "n5", "n6"]

@@ -1,4 +1,4 @@
-"""Engines under faults that take minutes. See run.sh."""
+"""Engines under faults that take minutes."""
 
 import os
 import random
@@ -6,7 +6,7 @@ import signal
 import time
 import unittest
 
-from cluster import EngineTest, User, wait_for_file
+from spillway_e2e.slurm.cluster import EngineTest, User, wait_for_file
 
 # Holds a lock while it runs, so that a second copy leaves a trace.
 EXCLUSIVE_WORK = """
@@ -89,7 +89,3 @@ class Failures(EngineTest):
         self.assertEqual(len(finished.read_text().split()), 50)
         self.wait_until_released(site, seconds=120)
         print(f"SEED={seed}: {faults} faults, {len((ada.home / 'started').read_text().split())} starts")
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2)

@@ -1,13 +1,14 @@
-"""Runs specs/examples/slurm with real frameworks, on an engine and on ordinary nodes. See run.sh."""
+"""Runs specs/examples/slurm with real frameworks, on an engine and on ordinary nodes."""
 
 import os
 import re
 import unittest
 from pathlib import Path
 
-from cluster import EngineTest, User, ordinary_site
+from spillway_e2e.harness import REPOSITORY
+from spillway_e2e.slurm.cluster import EngineTest, User, ordinary_site
 
-EXAMPLES = Path(__file__).resolve().parents[4] / "specs/examples/slurm"
+EXAMPLES = REPOSITORY / "specs/examples/slurm"
 
 
 class Frameworks(EngineTest):
@@ -37,7 +38,3 @@ class Frameworks(EngineTest):
 
     def test_mpich(self) -> None:
         self.check("mpirun.sbatch", "mpich")
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2)

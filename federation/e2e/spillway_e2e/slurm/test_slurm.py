@@ -1,4 +1,4 @@
-"""Engines and batch scripts on real Slurm. See run.sh."""
+"""Engines and batch scripts on real Slurm."""
 
 import re
 import shutil
@@ -8,7 +8,7 @@ import unittest
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster import GPUS, EngineTest, User, as_user, cluster, ordinary_site, wait_for_file
+from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, as_user, cluster, ordinary_site, wait_for_file
 
 SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.sbatch"))
 ARGUMENTS = ["one two", "--three"]
@@ -193,7 +193,3 @@ class Engines(EngineTest):
         ended = ada.wait(job)
         self.assertEqual([ended["exit_code"], ended["epoch"], ada.logs(job)], [0, 1, "n4\n"])
         self.assertRegex(site.run("node", "show", "gpu"), r"Excluded.* n3 .*GPU 0 \(GPU-")
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2)

@@ -1,6 +1,6 @@
 """A site whose nodes each have a network namespace, an address and a host name.
 
-The namespace of this process, which run.sh creates, routes between the nodes and runs the controller.
+The namespace of this process, which the runner creates, routes between the nodes and runs the controller.
 """
 
 import os
@@ -13,8 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
-from spillway_harness import Client, Site, job_file, write_cdi_file
+from spillway_e2e.harness import Client, Site, job_file, write_cdi_file
 
 CLIENT = Client(flags=["--timeout=300s"])
 federation = CLIENT.run
@@ -24,7 +23,7 @@ wait_until = CLIENT.wait_until
 class Lab:
     def __init__(self, nodes: int, gpus: int, run_as: str = "pool", spare_machines: int = 0) -> None:
         if os.getppid() != 1:
-            raise RuntimeError("start this with run.sh")
+            raise RuntimeError("start this with federation/e2e/run")
         self.temporary = tempfile.TemporaryDirectory(prefix="spillway-", ignore_cleanup_errors=True)
         self.directory = Path(self.temporary.name)
         self.directory.chmod(0o755)
@@ -35,7 +34,6 @@ class Lab:
         self.shell("""
             mount --bind hosts /etc/hosts
             mount --bind /dev/null /etc/resolv.conf
-            ip link set lo up
             ip address add 10.39.0.1/32 dev lo
             echo 1 >/proc/sys/net/ipv4/ip_forward
         """)

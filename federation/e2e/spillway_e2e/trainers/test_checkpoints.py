@@ -1,12 +1,13 @@
-"""Moves the jobs of specs/examples/checkpoints to other nodes while they train. See run.sh."""
+"""Moves the jobs of specs/examples/checkpoints to other nodes while they train."""
 
 import re
 import unittest
 from pathlib import Path
 
-from lab import Job, Lab, federation, wait_until
+from spillway_e2e.harness import REPOSITORY
+from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
 
-EXAMPLES = Path(__file__).resolve().parents[4] / "specs/examples/checkpoints"
+EXAMPLES = REPOSITORY / "specs/examples/checkpoints"
 
 
 class Checkpoints(unittest.TestCase):
@@ -38,7 +39,3 @@ class Checkpoints(unittest.TestCase):
 
     def test_sharded(self) -> None:
         self.check_move("sharded", "weights.pt")
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2, warnings="ignore")

@@ -1,10 +1,10 @@
-"""Moves trainers between two sites while their loggers write into the checkpoint folder. See run.sh."""
+"""Moves trainers between two sites while their loggers write into the checkpoint folder."""
 
 import re
 import unittest
 from pathlib import Path
 
-from lab import Job, Lab, federation, wait_until
+from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 RECALLS = 5
@@ -57,7 +57,3 @@ class Recalls(unittest.TestCase):
 
     def test_hf_trainer(self) -> None:
         self.check_recalls("hf_best.py")
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2, warnings="ignore")

@@ -1,4 +1,4 @@
-"""Runs specs/examples/trainers and the launchers' failure cases with real frameworks. See run.sh."""
+"""Runs specs/examples/trainers and the launchers' failure cases with real frameworks."""
 
 import http.client
 import os
@@ -7,10 +7,11 @@ import time
 import unittest
 from pathlib import Path
 
-from lab import Job, Lab, federation, wait_until
-from shutdown_benchmark import stop_gang
+from spillway_e2e.harness import REPOSITORY
+from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
+from spillway_e2e.benchmarks.shutdown import stop_gang
 
-EXAMPLES = Path(__file__).resolve().parents[4] / "specs/examples/trainers"
+EXAMPLES = REPOSITORY / "specs/examples/trainers"
 DEBIAN_IMAGE = f"oci-archive:{os.environ['TRAINERS']}/debian.tar"
 # The environments below $TRAINERS that have an MPI.
 MPI_ENVIRONMENTS = [".", "mpich", "openmpi4"]
@@ -291,7 +292,3 @@ class Trainers(unittest.TestCase):
         Job.of(run, 1, 1, array={"count": 200}, resources={"gpus": {"milli": 10}})
         node = client.show()["nodes"][0]
         wait_until("200 listening jobs", lambda: self.count(f"{node}-16-*") == 200)
-
-
-if __name__ == "__main__":
-    unittest.main(verbosity=2, warnings="ignore")

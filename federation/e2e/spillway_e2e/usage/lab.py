@@ -1,7 +1,4 @@
-"""Sites on loopback, and readers of their usage.
-
-`cargo test` runs these suites. By hand: SPILLWAY_PROGRAMS=target/debug python3 test_reports.py
-"""
+"""Sites on loopback, and readers of their usage."""
 
 import csv
 import io
@@ -14,8 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
-from spillway_harness import Site, free_address
+from spillway_e2e.harness import Site, free_address
 
 PATIENCE_S = 180
 NODE_FLAGS = ["--listen=127.0.0.1:0", "--metrics=127.0.0.1:0", "--address=127.0.0.1"]
@@ -48,8 +44,7 @@ def await_state(site: Site, job: str, state: str) -> None:
 
 class UsageTest(unittest.TestCase):
     def found(self, name: str, environment: Mapping[str, str] = os.environ) -> Site:
-        programs = Path(os.environ["SPILLWAY_PROGRAMS"]).resolve()
-        site = Site(name=name, programs=programs, patience_seconds=PATIENCE_S, environment=environment)
+        site = Site(name=name, patience_seconds=PATIENCE_S, environment=environment)
         site.flags = [f"--timeout={PATIENCE_S}s"]
         self.addCleanup(site.close)
         site.found("c1", *addresses(), "--no-store", "--run-as=agent", "--lend=all=64")

@@ -5,7 +5,7 @@ import signal
 import time
 import unittest
 
-from usage_lab import NODE_FLAGS, THIS_MONTH, UsageTest, addresses, await_state, report, submit, table
+from spillway_e2e.usage.lab import NODE_FLAGS, THIS_MONTH, UsageTest, addresses, await_state, report, submit, table
 
 # Writes the machine's uptime until it ends, so that it has its own measurement after any signal.
 MEASURES_ITSELF = """
@@ -107,7 +107,3 @@ class Faults(UsageTest):
         site.run("controller", "transfer", "1001")
         site.wait_until("the new leader has the records", lambda: site.call("usage", "report").returncode == 0)
         self.assertEqual(report(site, "--by=job"), expected)
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -8,10 +8,9 @@ import time
 import unittest
 from pathlib import Path
 
-from usage_lab import NODE_FLAGS, UsageTest, await_state, report, submit, usage
+from spillway_e2e.usage.lab import NODE_FLAGS, UsageTest, await_state, report, submit, usage
 
-# isort: split
-from spillway_harness import Daemon
+from spillway_e2e.harness import Daemon
 
 GPUS = """
 [[gpu]]
@@ -40,8 +39,10 @@ class WallClock:
     def __init__(self, test: unittest.TestCase) -> None:
         libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
         if not libraries:
-            test.skipTest("there is no libfaketime")
-        self.file = Path(test.enterContext(tempfile.TemporaryDirectory())) / "offset"
+            test.skipTest("needs libfaketime")
+        directory = tempfile.TemporaryDirectory()
+        test.addCleanup(directory.cleanup)
+        self.file = Path(directory.name, "offset")
         self.environment = os.environ | {
             "LD_PRELOAD": str(libraries[0]),
             "FAKETIME_TIMESTAMP_FILE": str(self.file),
@@ -116,7 +117,3 @@ class Measurement(UsageTest):
             (row,) = report(site, "--by=peer").values()
             self.assertEqual([row["disputed"], row["gpu_hours"]], [1, 0])
             self.assertIn(f"{job}, attempt 1: it bills", site.call("doctor", "-o", "json").stdout)
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -5,7 +5,7 @@ import json
 import time
 import unittest
 
-from usage_lab import NODE_FLAGS, THIS_MONTH, UsageTest, await_state, report, submit, table, usage
+from spillway_e2e.usage.lab import NODE_FLAGS, THIS_MONTH, UsageTest, await_state, report, submit, table, usage
 
 
 def with_new_end(lines: list[str]) -> str:
@@ -113,7 +113,3 @@ class Reports(UsageTest):
         self.assertRegex(home.call("job", "run", "--account=acme", "--gpus=0", "--", "true").stderr, r"used 9\d %")
         home.run("quota", "set", "acme", "--budget-hours=1", "--no-limit")
         home.run("job", "wait", "sweep")
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -9,8 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[3] / "harness/python"))
-from spillway_harness import Client, Site
+from spillway_e2e.harness import Client, Site
 
 TIMEOUT_SECONDS = 3600
 CLIENT = Client(patience_seconds=TIMEOUT_SECONDS, pause_seconds=1)

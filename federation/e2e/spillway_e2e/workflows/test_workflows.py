@@ -7,11 +7,12 @@ import time
 import unittest
 from pathlib import Path
 
-from lab import Lab
+from spillway_e2e.harness import REPOSITORY
+from spillway_e2e.trainers.lab import Lab
 
-from local_site import TIMEOUT_SECONDS, list_jobs, running_site, wait_until
+from spillway_e2e.workflows.lab import TIMEOUT_SECONDS, list_jobs, running_site, wait_until
 
-EXAMPLES = Path(__file__).resolve().parents[4] / "specs/examples/workflows"
+EXAMPLES = REPOSITORY / "specs/examples/workflows"
 OUTAGE_SECONDS = 30
 SAMPLES = 200
 SNAKEFILE = f"""
@@ -34,7 +35,7 @@ def start_snakemake(directory: Path) -> subprocess.Popen[bytes]:
     command += ["--seconds-between-status-checks", "2"]
     environment = os.environ | {"HOME": str(directory)}
     with (directory / "snakemake.log").open("a") as log:
-        return subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log, process_group=0)
+        return subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log, start_new_session=True)
 
 
 def wait_for_outputs(snakemake: subprocess.Popen[bytes], directory: Path, count: int) -> None:
@@ -46,6 +47,8 @@ def wait_for_outputs(snakemake: subprocess.Popen[bytes], directory: Path, count:
 class Workflows(unittest.TestCase):
     def test_psij_suite_passes(self) -> None:
         source = Path(os.environ["WORKFLOWS"]) / "psij-python"
+        if not source.is_dir():
+            self.skipTest(f"needs the source of PSI/J in {source}")
         executors = ",".join(f"spillway:{launcher}" for launcher in ["single", "multiple", "mpirun"])
         plugins = [EXAMPLES / "psij", source / "tests/plugins1", source / "tests/plugins2"]
         # MPI needs nodes with host names and addresses of their own.
@@ -84,9 +87,3 @@ class Workflows(unittest.TestCase):
             self.assertEqual({job["exit_code"] for job in resumed}, {0})
             self.assertEqual(len({job["name"] for job in resumed}), len(resumed), "a job was submitted twice")
             print(f"\n{len(interrupted)} jobs before Ctrl-C, {cancelled} of them cancelled; {len(resumed)} after it")
-
-
-if __name__ == "__main__":
-    # Started in the background, this process ignores SIGINT, and Snakemake would inherit that.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    unittest.main(verbosity=2)

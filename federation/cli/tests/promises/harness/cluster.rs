@@ -143,13 +143,13 @@ impl World {
         self.command(&self.agent, args).output().unwrap().into()
     }
 
-    /// Runs a Python suite below `tests` with the built programs. Its sites are in this world.
-    pub(crate) fn run_python(&self, suite: &str) {
-        let mut command = Command::new("python3");
-        command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(suite));
-        command.env("SPILLWAY_PROGRAMS", Path::new(FEDERATION).parent().unwrap());
+    /// Runs a module of a suite in `federation/e2e`. Its sites are in this world.
+    pub(crate) fn run_python(&self, suite: &str, module: &str) {
+        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e/run"));
+        command.arg(Path::new(FEDERATION).parent().unwrap()).args([suite, module]);
         let result = CommandResult::from(command.env("TMPDIR", self.path("")).output().unwrap());
-        assert_eq!(result.code, 0, "{}{}", result.out, result.err);
+        eprint!("{}{}", result.out, result.err);
+        assert_eq!(result.code, 0);
     }
 
     pub(crate) fn witness(&self) -> Witness {

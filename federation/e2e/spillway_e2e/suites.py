@@ -1,0 +1,84 @@
+"""The table of suites and benchmarks."""
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from spillway_e2e.needs import Need, Program, Root, Variable, Venv
+
+
+class Kind(Enum):
+    """How the runner starts a suite."""
+
+    UNITTEST = auto()
+    BROWSER_TESTS = auto()
+    CLIENT_TESTS = auto()
+    SCRIPT = auto()
+    BROWSER_SCRIPT = auto()
+    CLIENT_SCRIPT = auto()
+
+
+@dataclass(frozen=True)
+class Suite:
+    kind: Kind
+    # A module or a package of `spillway_e2e`. For the Python client, a file of federation/python.
+    target: str
+    needs: Sequence[Need] = ()
+    # Whether it runs in network, mount, UTS and PID namespaces that end with it.
+    is_isolated: bool = False
+
+    @property
+    def has_tests(self) -> bool:
+        return self.kind in {Kind.UNITTEST, Kind.BROWSER_TESTS, Kind.CLIENT_TESTS}
+
+
+def programs(names: str) -> list[Need]:
+    return [Program(name) for name in names.split()]
+
+
+def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
+    return Suite(kind, target, [Root(), Program("ip"), *needs], is_isolated=True)
+
+
+TRAINERS = Variable("TRAINERS", "bin/torchrun")
+SLURM = programs("munged sbatch slurmctld slurmd")
+KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/kubelet"), Program("containerd")]
+CONTAINERS: list[Need] = [Root(), *programs("podman runc")]
+SLOW_LINK: list[Need] = [Root(), *programs("ip nft rustc")]
+CHROMIUM = os.environ.get("CHROMIUM") or "chromium"
+BROWSER: list[Need] = [Venv(), Program(CHROMIUM)]
+
+SUITES = {
+    "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
+    "usage": Suite(Kind.UNITTEST, "usage"),
+    "memory": Suite(Kind.UNITTEST, "memory"),
+    "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
+    "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),
+    "released-ec198d7": Suite(
+        Kind.UNITTEST, "released.test_ec198d7", [*CONTAINERS, Variable("RELEASED_EC198D7", "gpu-agent")]
+    ),
+    "slurm": isolated(Kind.UNITTEST, "slurm.test_slurm", *SLURM),
+    "slurm-failures": isolated(Kind.UNITTEST, "slurm.test_failures", *SLURM),
+    "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
+    "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
+    "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
+    "kubernetes-chart": isolated(Kind.UNITTEST, "kubernetes.test_chart", *KUBERNETES, Variable("IMAGE")),
+    "trainers": isolated(Kind.UNITTEST, "trainers.test_trainers", TRAINERS),
+    "checkpoints": isolated(Kind.UNITTEST, "trainers.test_checkpoints", TRAINERS),
+    "recalls": isolated(Kind.UNITTEST, "trainers.test_recalls", TRAINERS),
+    "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
+    "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
+    "bench-container-start": Suite(
+        Kind.SCRIPT, "benchmarks.container_start", [*CONTAINERS, *programs("skopeo docker-registry busybox")]
+    ),
+    "bench-executor": Suite(Kind.CLIENT_SCRIPT, "benches/executor.py", [Venv()]),
+    "bench-file-transfer": Suite(Kind.SCRIPT, "benchmarks.file_transfer", SLOW_LINK),
+    "bench-job-state": Suite(Kind.SCRIPT, "benchmarks.job_state"),
+    "bench-page": Suite(Kind.BROWSER_SCRIPT, "benchmarks.page", BROWSER),
+    "bench-sessions": Suite(Kind.SCRIPT, "benchmarks.sessions", [*SLOW_LINK, Program("curl")]),
+    "bench-shutdown": isolated(Kind.SCRIPT, "benchmarks.shutdown", TRAINERS),
+    "bench-start-latency": Suite(Kind.SCRIPT, "benchmarks.start_latency", [Root()]),
+    "bench-usage": Suite(Kind.SCRIPT, "benchmarks.usage"),
+    "screenshot": Suite(Kind.BROWSER_SCRIPT, "browser.screenshot", BROWSER),
+}
