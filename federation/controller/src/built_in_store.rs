@@ -84,7 +84,11 @@ impl BuiltInStore {
         if let Err(error) =
             write_durably(&self.shared.local.dir.join(REMOVED_FILE), text.as_bytes())
         {
-            tracing::warn!(%error, "the removal of the built-in store is not recorded");
+            tracing::warn!(
+                %error,
+                "cannot record the removal of the built-in store; the controller will try to start \
+                 the store again after a restart"
+            );
         }
     }
 }

@@ -42,7 +42,10 @@ fn renewed(env: &Env, own: &Credentials, authority: &Authority) -> Result<Creden
 /// Saves the certificate. If that fails, the next start renews it again.
 fn save(own: &Credentials, dir: &Path) {
     if let Err(error) = own.save_certificate(&dir.join("identity"), CREDENTIALS) {
-        tracing::warn!(%error, "the renewed certificate is not kept");
+        tracing::warn!(
+            %error,
+            "cannot save the renewed certificate; the next start will renew it again"
+        );
     }
 }
 
@@ -77,7 +80,11 @@ pub(crate) async fn run(shared: Arc<Shared>, mut own: Credentials) {
                 tracing::info!("the certificate is renewed");
             }
             Err(error) => {
-                tracing::error!(error, "the certificate is not renewed");
+                tracing::error!(
+                    error,
+                    "cannot renew the controller's certificate; connections will fail if it \
+                     expires before a retry succeeds"
+                );
                 shared.env.sleep(RETRY_DELAY).await;
             }
         }

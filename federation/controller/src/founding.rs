@@ -31,7 +31,11 @@ pub(crate) async fn found(shared: Arc<Shared>, spec: Arc<SiteSpec>, address: Str
         if shared.group.is_empty()
             && let Err(error) = shared.group.found(address.clone()).await
         {
-            tracing::warn!(%error, "the group could not be founded yet");
+            tracing::warn!(
+                %error,
+                "cannot initialize the Raft group; the new site is unavailable until a retry \
+                 succeeds"
+            );
         }
         match found_once(&shared, &spec, &address).await {
             Ok(()) => tracing::info!(site = %shared.site, "founded"),

@@ -70,7 +70,10 @@ async fn write(shared: Arc<Shared>, store: Arc<Journal>) {
             before.map_or(Ok(()), |before| store.drop_older(before))
         });
         if let Err(error) = written.await {
-            tracing::warn!(%error, journal = store.kind().name(), "cannot maintain a journal");
+            tracing::warn!(
+                %error, journal = store.kind().name(),
+                "cannot flush or prune a journal; its files are out of date until a retry succeeds"
+            );
         }
         if syncs {
             synced_at = now;

@@ -113,7 +113,7 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         () = removals::complete(shared) => {}
     }
     shared.active_term.send_replace(0);
-    tracing::info!(term, "the lead is over");
+    tracing::info!(term, "this controller is no longer the leader");
     shared.run_long(|| {
         let ended = shared.leading.with(Option::take);
         shared.connected.channels.clear();
@@ -144,7 +144,10 @@ async fn plan_loop(shared: &Arc<Shared>) {
         let (commands, early): (Vec<Command>, Vec<Command>) =
             commands.into_iter().partition(|it| it.since() <= state.version);
         if !early.is_empty() {
-            tracing::warn!(count = early.len(), version = %state.version, "commands of a later version are left out");
+            tracing::warn!(
+                count = early.len(), version = %state.version,
+                "the scheduler planned commands that need a later site version; dropping them"
+            );
         }
         let suspicions = commands.iter().filter(|it| matches!(it, Command::SuspectNode(_)));
         shared.timings.count_suspicions(suspicions.count());
@@ -196,12 +199,13 @@ fn log_alarm(alarm: &Alarm) {
         Alarm::ReclaimsHeld { heard, nodes } => tracing::warn!(
             heard,
             nodes,
-            "too few nodes are reachable: none is reclaimed, since the fault may be this site's own"
+            "too few nodes are reachable, so the fault may be the controllers' network; the jobs \
+             of silent nodes are not restarted until more nodes report"
         ),
         Alarm::GpusBehind { gpus } => tracing::warn!(
             gpus,
-            "more GPUs are slower than others of their kind, or compute something else, than the quarantine limit \
-             allows; jobs on the others keep running until an operator decides"
+            "cannot take all slow or miscomputing GPUs out of service: the quarantine limit is \
+             reached; jobs keep running on the rest until an operator acts"
         ),
         Alarm::DigestsDiffer { gpus } => tracing::warn!(
             gpus,
@@ -210,8 +214,8 @@ fn log_alarm(alarm: &Alarm) {
         ),
         Alarm::GpusSpared { gpus } => tracing::warn!(
             gpus,
-            "more GPUs failed than the quarantine limit allows; jobs on the others keep running until an operator \
-             decides"
+            "cannot quarantine all failed GPUs: the quarantine limit is reached; jobs keep running \
+             on the rest until an operator acts"
         ),
         Alarm::RolledBack { sender, known } => tracing::warn!(
             sender,
@@ -222,8 +226,8 @@ fn log_alarm(alarm: &Alarm) {
         Alarm::RevisionAhead { sender, known } => tracing::warn!(
             sender,
             known,
-            "a node or a peer claims a revision that this site has not issued: it is faulty, or \
-             the controllers were rolled back"
+            "a node or a peer claims a revision that this site has not issued, so it may ignore \
+             this site's orders; it is faulty, or the controllers were rolled back"
         ),
     }
 }
@@ -425,7 +429,10 @@ pub(crate) fn trust_peers(shared: &Shared) {
     let state = shared.group.state();
     for peer in state.peers.values() {
         if let Err(refusal) = shared.trust.trust(&peer.site, &peer.ca.0) {
-            tracing::error!(peer = %peer.site, %refusal, "the peer's authority is not usable");
+            tracing::error!(
+                peer = %peer.site, %refusal,
+                "cannot load a peer's CA certificate; connections with that peer may fail"
+            );
         }
     }
     for site in shared.trust.sites() {

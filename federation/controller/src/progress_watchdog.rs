@@ -81,7 +81,7 @@ async fn watch(shared: Arc<Shared>, checks: Arc<AtomicU64>, end: fn(&str)) {
         let stalled = stall.check(leads.then_some(rounds));
         shared.progress.stalled.store(stalled, Ordering::Relaxed);
         if stalled == TRANSFER_AFTER {
-            tracing::error!("this leader plans nothing any more; another shall lead");
+            tracing::error!("scheduler stalled; transferring leadership");
             shared.group.hand_over().await;
         }
         if stalled >= ABORT_AFTER {
@@ -94,7 +94,10 @@ async fn watch(shared: Arc<Shared>, checks: Arc<AtomicU64>, end: fn(&str)) {
 fn guard(checks: Weak<AtomicU64>, end: fn(&str)) {
     let thread = thread::Builder::new().name("guard".into());
     if let Err(error) = thread.spawn(move || guard_loop(&checks, end)) {
-        tracing::warn!(%error, "nobody looks whether this controller hangs");
+        tracing::warn!(
+            %error,
+            "cannot start the watchdog thread; this controller will not exit by itself if it hangs"
+        );
     }
 }
 

@@ -105,7 +105,11 @@ fn load_data_dir(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), Con
     certificate_renewal::at_start(env, &mut data_dir).map_err(|error| pki(&error))?;
     let (address, old_address) = advertised_address::settle(dir, &data_dir.config)?;
     if let Err(error) = specs::address::check_list(&address) {
-        tracing::warn!(%error, "an address in `advertise` is unusable; correct controller.toml");
+        tracing::warn!(
+            %error,
+            "an address in `advertise` is unusable, so nothing can reach this controller there; \
+             correct controller.toml"
+        );
     }
     data_dir.config.advertise = address;
     Ok((data_dir, old_address))
@@ -203,7 +207,11 @@ pub async fn serve(
 /// A failure is not fatal: the disk may be full while the log still has preallocated space.
 fn write_metrics_address(dir: &Path, address: SocketAddr) {
     if let Err(error) = write_durably(&dir.join(METRICS_FILE), format!("{address}\n").as_bytes()) {
-        tracing::warn!(%error, "where metrics are served is not written down");
+        tracing::warn!(
+            %error,
+            "cannot write the metrics address file; metrics are served, but tools that read \
+             metrics.addr will not find them"
+        );
     }
 }
 
@@ -281,7 +289,11 @@ async fn mark_used(env: Env, group: RaftNode, mut log_owner: DirOwner) {
         env.sleep(MARK_USED_INTERVAL).await;
     }
     if let Err(error) = log_owner.set_used() {
-        tracing::warn!(%error, "it is not noted that the log is in use");
+        tracing::warn!(
+            %error,
+            "cannot mark the Raft log as used; the next start will not detect an emptied log \
+             directory"
+        );
     }
 }
 
@@ -354,7 +366,10 @@ fn reload(shared: &Shared, started: &Config) {
         Ok(config) => config,
         Err(error) => {
             let error = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
-            tracing::error!(error, "the configuration stays as it was");
+            tracing::error!(
+                error,
+                "cannot reload controller.toml; keeping the current configuration"
+            );
             return;
         }
     };
@@ -365,7 +380,7 @@ fn reload(shared: &Shared, started: &Config) {
     if !later.is_empty() {
         tracing::warn!(
             changed = later.join(", "),
-            "what was changed there counts from the next start on"
+            "cannot apply these settings while running; they take effect after a restart"
         );
     }
 }

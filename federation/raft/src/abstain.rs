@@ -230,7 +230,11 @@ impl TailRecovery {
             if policy == VotePolicy::Any {
                 match self.finish().await {
                     Ok(()) => return,
-                    Err(error) => tracing::warn!(%error, "the member still abstains"),
+                    Err(error) => tracing::warn!(
+                        %error,
+                        "cannot record that the Raft log is complete again; this controller does \
+                         not vote until a retry succeeds"
+                    ),
                 }
             } else {
                 *self.abstention.policy.lock() = policy;
@@ -291,9 +295,10 @@ impl TailRecovery {
             others.keys().filter(|id| !answers.tails.contains_key(id)).collect();
         tracing::warn!(
             not_heard = ?silent,
-            "this controller does not vote: its log was cut off at its start, and it has neither \
-             caught up with a leader nor heard all other voters; bring those not heard back, or, \
-             if they are lost for good, stop it and run `federation serve --accept-cut-log` once"
+            "this controller does not vote: its Raft log was truncated at startup, and it has \
+             neither caught up with a leader nor reached all other voters; start the missing \
+             voters or, if they are permanently lost, stop this controller and run `federation \
+             serve --accept-cut-log` once"
         );
     }
 }

@@ -303,13 +303,19 @@ impl RaftNode {
         self.inner.is_stopping.store(true, Ordering::Relaxed);
         self.hand_over().await;
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "Raft did not stop cleanly");
+            tracing::warn!(%error, "cannot stop Raft cleanly; continuing the shutdown");
         }
         let log = self.inner.own.log.clone();
         match self.inner.own.snapshots.off_thread(move || log.close()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "the log was not sealed"),
-            Err(error) => tracing::error!(%error, "the log was not sealed"),
+            Ok(Err(error)) => tracing::error!(
+                %error,
+                "cannot seal the Raft log; the next start will recover it as after a crash"
+            ),
+            Err(error) => tracing::error!(
+                %error,
+                "cannot seal the Raft log; the next start will recover it as after a crash"
+            ),
         }
     }
 
@@ -372,8 +378,15 @@ impl RaftNode {
         let voted = Box::pin(self.inner.raft.vote(request.into()));
         match self.inner.env.timeout(TRANSFER_TIMEOUT, voted).await {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "this controller could not resign"),
-            Err(_) => tracing::warn!("this controller could not resign in time"),
+            Ok(Err(error)) => tracing::warn!(
+                %error,
+                "cannot step down after a failed leadership transfer; the site may accept no \
+                 changes until another leader is elected"
+            ),
+            Err(_) => tracing::warn!(
+                "timed out stepping down after a failed leadership transfer; the site may accept \
+                 no changes until another leader is elected"
+            ),
         }
     }
 

@@ -434,7 +434,10 @@ fn check_markers(config: &RaftConfig, disk: &dyn Disk) -> Result<bool, StartErro
     if config.cut_log == CutLog::Accept {
         marker::clear(disk, marker::CUT).map_err(disk_error("remove a marker"))?;
         if is_torn {
-            tracing::warn!("the log was cut off; as told, this controller votes all the same");
+            tracing::warn!(
+                "truncating an incomplete write in the Raft log; this controller votes anyway \
+                 because of --accept-cut-log, so acknowledged changes may be lost"
+            );
         }
         return Ok(false);
     }
@@ -449,9 +452,9 @@ fn check_markers(config: &RaftConfig, disk: &dyn Disk) -> Result<bool, StartErro
             }
         })?;
         tracing::warn!(
-            "the log ended in a write that is not whole; as a rule nobody relies on it, but it may \
-             be rot in what was acknowledged, so this controller does not vote until it has caught \
-             up with a leader or has heard all other voters"
+            "the Raft log ended in an incomplete write, from a crash or from disk corruption; this \
+             controller does not vote until it has caught up with a leader or has reached all \
+             other voters"
         );
     }
     Ok(is_torn || was_cut)

@@ -302,7 +302,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotTask {
                 Ok(stored(&self.snapshots, latest))
             }
             Err(error) if is_full(&error) => {
-                tracing::warn!("no space left for a snapshot: the log grows until there is");
+                tracing::warn!(
+                    "no space left for a snapshot; the Raft log grows until disk space is freed"
+                );
                 // openraft ignores a snapshot that is not newer than its last one.
                 let meta = self.snapshots.latest().map_or_else(SnapshotMeta::default, |it| it.meta);
                 Ok(Snapshot { meta, snapshot: Image::Nothing })

@@ -85,7 +85,11 @@ impl Gate {
         let Some(disk) = &self.notes else { return };
         if let Err(error) = marker::set(disk.as_ref(), &format!("{NOTE}{version}"), "") {
             // Without the marker, an older release fails slightly later, when it applies the log.
-            tracing::warn!(%version, %error, "the site's version is not noted beside the log");
+            tracing::warn!(
+                %version, %error,
+                "cannot write the site version marker; an older release would fail while it \
+                 applies the Raft log, instead of refusing to start"
+            );
         }
     }
 }

@@ -115,7 +115,11 @@ impl Catalog {
                     catalog.folders.insert(held.folder.id.clone(), held);
                 }
                 Err(fault) if fault.code == FaultCode::InvalidArgument => {
-                    tracing::error!(%fault, "a folder is lost");
+                    tracing::error!(
+                        %fault,
+                        "cannot load a damaged folder; deleting it, so its files are lost unless \
+                         another store has them"
+                    );
                     catalog.trash.extend(directory.discard(&path));
                 }
                 Err(fault) => return Err(fault),
@@ -337,7 +341,11 @@ impl Catalog {
         let in_scope = self.folders.range(first..).take_while(|(id, _)| scope_of(id) == key.scope);
         let damaged = in_scope.filter(|(_, held)| held.manifest.blocks().any(|it| *it == block));
         for id in damaged.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            tracing::error!(folder = %id.digest, block = %block.digest, "a folder is lost: a block is damaged");
+            tracing::error!(
+                folder = %id.digest, block = %block.digest,
+                "a block is damaged; deleting its folder, whose files are lost unless another \
+                 store has them"
+            );
             self.remove(&id);
         }
         self.remove_orphan(key);

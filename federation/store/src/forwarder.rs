@@ -78,7 +78,11 @@ impl Forwarder {
         for number in numbers {
             match forwarder.store.directory.read_message(&path_of(number)) {
                 Ok(part) => forwarder.enqueue(QueuedPart { number, part }),
-                Err(fault) => tracing::error!(%fault, "a part for another home is lost"),
+                Err(fault) => tracing::error!(
+                    %fault,
+                    "cannot read a queued result or checkpoint of a guest; it will not be sent to \
+                     the job's home"
+                ),
             }
         }
         Ok(forwarder)

@@ -84,7 +84,10 @@ impl Link {
             orders.peers.iter().filter(|it| trust.authority(&it.site).as_ref() != Some(&it.ca.0))
         {
             if let Err(refusal) = trust.trust(&peer.site, &peer.ca.0) {
-                tracing::warn!(peer = %peer.site, %refusal, "cannot trust the stores of a peer");
+                tracing::warn!(
+                    peer = %peer.site, %refusal,
+                    "cannot load a peer's CA certificate; file transfers with that peer may fail"
+                );
             }
         }
         let peers = orders.peers.iter().map(|peer| (peer.site.clone(), peer.stores.clone()));

@@ -83,7 +83,11 @@ impl Reporter {
                 }
                 Err(fault) => {
                     if last_fault.replace(fault.code) != Some(fault.code) {
-                        tracing::warn!(%fault, "the store has no orders");
+                        tracing::warn!(
+                            %fault,
+                            "cannot report to the controllers; the site will consider this store \
+                             down unless a retry succeeds"
+                        );
                     }
                 }
             }

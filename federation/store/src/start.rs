@@ -107,7 +107,11 @@ pub async fn serve(
                 return Err(fault);
             }
             if let Err(fault) = enrol().await {
-                tracing::warn!(%fault, "the site does not know this store, and it cannot enrol again");
+                tracing::warn!(
+                    %fault,
+                    "the site does not know this store, and enrolling again failed; its files are \
+                     unavailable until a retry succeeds"
+                );
             }
             env.sleep(ENROLMENT_PAUSE).await;
         }
@@ -187,7 +191,11 @@ async fn renew_when_due(store: &Store, mut credentials: Credentials) {
         if is_due(credentials.not_after(), store.env.clock.wall()) {
             match renew(store, &credentials).await {
                 Ok(renewed) => credentials = renewed,
-                Err(fault) => tracing::warn!(%fault, "the certificate is not renewed"),
+                Err(fault) => tracing::warn!(
+                    %fault,
+                    "cannot renew the store's certificate; connections will fail if it expires \
+                     before a retry succeeds"
+                ),
             }
         }
         store.env.sleep(RENEWAL_INTERVAL).await;

@@ -403,7 +403,10 @@ impl Runner {
             Err(DiskError::Full) => {
                 if !self.queue().is_full() {
                     self.queue().set_full(true);
-                    tracing::error!("no space left for the next segment of the log: read-only");
+                    tracing::error!(
+                        "no space left for the next segment of the log; the log is read-only until \
+                         disk space is freed"
+                    );
                 }
                 for Append { record, done, .. } in batch {
                     done(Err(WriteError::DiskFull), record);

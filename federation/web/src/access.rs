@@ -120,7 +120,11 @@ impl SiteAccess {
         let Err(own) = client.call(rpc::UserWhoami, &Empty {}).await else {
             return error.with_hint(SHARED_HINT);
         };
-        tracing::warn!(error = own.message(), "the site does not accept this server's login");
+        tracing::warn!(
+            error = own.message(),
+            "cannot authenticate to the site with this server's own login; requests of its users \
+             fail"
+        );
         ApiError::new(FaultCode::Unreachable, "the site does not accept this server's own login")
             .with_hint("tell the server's operator")
     }

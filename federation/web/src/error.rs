@@ -170,7 +170,10 @@ impl IntoResponse for ApiError {
         document.message = hide_tokens(&document.message);
         document.hint = hide_tokens(&document.hint);
         if status == StatusCode::INTERNAL_SERVER_ERROR {
-            tracing::warn!(error = document.message, "a request failed");
+            tracing::warn!(
+                error = document.message,
+                "a request failed with an internal error; answering with status 500"
+            );
         }
         let mut response = (
             status,

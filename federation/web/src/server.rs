@@ -148,7 +148,7 @@ impl WebServer {
     /// Reads the certificate and its key again. After a failure, the previous ones stay in use.
     pub fn reload(&self) {
         if let Some(Err(error)) = self.tls.as_ref().map(Tls::reload) {
-            tracing::warn!(%error, "the certificate is not replaced");
+            tracing::warn!(%error, "cannot reload the TLS certificate; keeping the previous one");
         }
     }
 

@@ -120,7 +120,10 @@ impl Agent {
                 update = self.gpu_health.next_update() => self.handle_gpu_update(update),
                 Some(result) = self.reporter.next_result() => {
                     if let Err(fault) = self.handle_report_result(result) {
-                        tracing::error!(%fault, "this agent must end");
+                        tracing::error!(
+                            %fault,
+                            "the site has rejected this agent; stopping its jobs and exiting"
+                        );
                         ended = Err(fault);
                         self.leave(FAREWELL_GRACE);
                     } else if self.adopt_new_name(data_dir).await {
@@ -343,7 +346,10 @@ impl Agent {
                 false
             }
             Err(fault) => {
-                tracing::warn!(%fault, "cannot find out whether the node was renamed");
+                tracing::warn!(
+                    %fault,
+                    "cannot check whether the node was renamed; keeping the current name"
+                );
                 false
             }
         }

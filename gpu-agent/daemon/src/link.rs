@@ -489,7 +489,10 @@ impl Link {
                         attempt = 0;
                     }
                 }
-                Err(why) if attempt == 0 => tracing::warn!(address, %why, "cannot connect"),
+                Err(why) if attempt == 0 => tracing::warn!(
+                    address, %why,
+                    "cannot connect to a controller; reports cannot use it until a retry succeeds"
+                ),
                 Err(why) => tracing::debug!(address, %why, "cannot connect"),
             }
             self.pause_dialing(index, attempt).await;

@@ -87,8 +87,9 @@ impl Shared {
         if last.is_none_or(|last| now.since(last) >= LOG_GAP) {
             tracing::warn!(
                 %from,
-                "connections from there begin and do not end: their packets arrive here, and the answers do \
-                 not arrive there; let UDP out to it, from the port that this process listens on"
+                "cannot complete a handshake: packets from this address arrive, but the replies do \
+                 not reach it, so it cannot connect; allow outgoing UDP from this process's \
+                 listening port"
             );
         }
     }
@@ -242,7 +243,10 @@ pub(crate) async fn run(
             tracing::debug!(?connection, reason, "disconnected");
         }
         refusal = distrusted(&shared, &connection, watch, changes) => {
-            tracing::warn!(?connection, %refusal, "the other side is trusted no longer");
+            tracing::warn!(
+                ?connection, %refusal,
+                "the remote certificate is no longer trusted; closing the connection"
+            );
             connection.close(&format!("{REVOKED}{refusal}"));
         }
     }

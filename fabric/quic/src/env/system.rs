@@ -26,7 +26,7 @@ pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(move |panic| {
         // Print to standard error directly, because the log may not be flushed before the abort.
         print(panic);
-        tracing::error!(%panic, "a part of this process has panicked: it ends");
+        tracing::error!(%panic, "a thread panicked; aborting the process");
         std::thread::sleep(LAST_WORDS_SPAN);
         std::process::abort();
     }));
@@ -39,8 +39,8 @@ const LAST_WORDS_SPAN: std::time::Duration = std::time::Duration::from_millis(10
 /// not be flushed in time.
 pub fn abort_because(why: &str) -> ! {
     // Standard error may be closed.
-    let _ = writeln!(io::stderr(), "this process cannot go on: {why}");
-    tracing::error!(why, "this process cannot go on");
+    let _ = writeln!(io::stderr(), "fatal error; aborting the process: {why}");
+    tracing::error!(why, "fatal error; aborting the process");
     std::thread::sleep(LAST_WORDS_SPAN);
     std::process::abort();
 }

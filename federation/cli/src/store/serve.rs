@@ -193,6 +193,10 @@ fn default_name(directory: &Path) -> Outcome<StoreId> {
 fn check_disk_size(directory: &Path, max_bytes: u64) {
     if let Some(disk) = DiskSpace::of(directory).filter(|disk| disk.total_bytes < max_bytes) {
         let disk = size_text(disk.total_bytes);
-        tracing::warn!(%disk, "--max exceeds the size of the file system; lower it");
+        tracing::warn!(
+            %disk,
+            "--max exceeds the size of the file system, so transfers may fail on a full disk; \
+             lower it"
+        );
     }
 }

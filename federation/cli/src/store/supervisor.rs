@@ -76,7 +76,11 @@ impl<'a> StoreSupervisor<'a> {
             if self.env.clock.now().since(begun) >= STABLE_SPAN {
                 failures = 0;
             }
-            tracing::warn!(%fault, hint = fault.hint, "the built-in store is not running");
+            tracing::warn!(
+                %fault, hint = fault.hint,
+                "the built-in store is not running; its files are unavailable until a restart \
+                 succeeds"
+            );
             self.env.sleep(RESTART.delay(failures, self.env.random_u64())).await;
             failures = failures.saturating_add(1);
         }

@@ -200,7 +200,7 @@ fn one_unreadable_file_prevents_the_whole_batch() {
 }
 
 /// Part of the log line of a controller whose identity another process holds.
-const ASIDE: &str = "It takes part in nothing";
+const ASIDE: &str = "this process duplicates that controller";
 
 /// A copy of a controller's directory with other addresses.
 fn copy_of(site: &Site<'_>, nth: usize) -> Daemon {

@@ -164,7 +164,7 @@ fn a_controller_reloads_its_settings_and_ignores_invalid_ones() {
     let text = fs::read_to_string(&file).unwrap();
     for (more, expected_text) in [
         ("\n[ended_jobs]\nkeep = 7\n", "jobs: 7"),
-        ("\n[ended_jobs]\nkeep = seven\n", "the configuration stays as it was"),
+        ("\n[ended_jobs]\nkeep = seven\n", "keeping the current configuration"),
     ] {
         fs::write(&file, format!("{text}{more}")).unwrap();
         controller.daemon.send(Signal::HUP);

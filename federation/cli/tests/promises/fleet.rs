@@ -219,7 +219,7 @@ fn burn_in_results_survive_restarts_of_agent_and_controller() {
     let incarnation = || node.site.list(&["node", "ls"]).first().map(|it| it["boot"].clone());
     await_that("its next life is heard", BURN_IN_MAX, || incarnation() == Some(3.into()));
     await_that("its log says so", BURN_IN_MAX, || {
-        node.agent.log_text().contains("earlier burn-ins are forgotten")
+        node.agent.log_text().contains("cannot read the saved burn-in results")
     });
     node.await_gpu(0, "healthy", BURN_IN_MAX);
     assert_eq!(last(&node), [Value::Null, Value::Null]);

@@ -134,7 +134,8 @@ fn an_agent_of_one_site_is_rejected_by_another() {
     let mut strange = berlin.agent_of("b1");
     strange.start();
     await_that("the agent says whom it does not trust", PATIENCE, || {
-        strange.log_text().contains("giga") || strange.log_text().contains("no orders came")
+        strange.log_text().contains("giga")
+            || strange.log_text().contains("cannot report to the controllers")
     });
     eprintln!("{}", strange.log_text().lines().last().unwrap_or_default());
     assert!(giga.list(&["node", "ls"]).is_empty());

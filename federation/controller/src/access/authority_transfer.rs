@@ -45,7 +45,11 @@ pub(crate) async fn fetch_if_missing(env: &Env, dir: &Path) -> Result<(), Contro
                 ));
             }
             Err(fault) if !has_warned => {
-                tracing::warn!(%fault, file = %path.display(), "waiting for the controllers in this file");
+                tracing::warn!(
+                    %fault, file = %path.display(),
+                    "cannot fetch the site's signing key from the controllers in this file; \
+                     startup waits until one answers"
+                );
                 has_warned = true;
             }
             Err(_) => {}

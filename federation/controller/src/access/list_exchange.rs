@@ -83,7 +83,11 @@ pub(crate) async fn merge(
         )
     })?;
     if list_status(&state, Some(whole.digest)) == ListStatus::Unknown {
-        tracing::warn!(from = %request.caller, number = whole.number, "merging a revocation list");
+        tracing::warn!(
+            from = %request.caller, number = whole.number,
+            "an agent or a peer has a revocation list that this site signed but does not know, as \
+             after a restore; merging its revocations"
+        );
         let at = shared.env.clock.wall();
         let command = MergeRevocations {
             number: whole.number,
@@ -126,7 +130,10 @@ pub(crate) async fn handle_orders(
     }
     let Some((update, known)) = trailer.update.zip(state.peers.get(peer)) else { return Ok(()) };
     let Some(verified) = revocation::verify(&shared.env.crypto, &known.ca.0, &update) else {
-        tracing::warn!(%peer, "a revocation list lacks the peer's signature");
+        tracing::warn!(
+            %peer,
+            "cannot verify the signature of a peer's revocation list; ignoring the update"
+        );
         return Ok(());
     };
     shared.trust.revoke(&verified);

@@ -48,7 +48,10 @@ fn open(shared: &Shared, mut credential: RegistryCredential) -> Option<RegistryC
     let sealed = mem::take(&mut credential.sealed);
     let opened = shared.env.crypto.open(&key(shared), &sealed.0);
     let Some(password) = opened.and_then(|bytes| String::from_utf8(bytes).ok()) else {
-        tracing::warn!(username = credential.username, "cannot decrypt a registry login");
+        tracing::warn!(
+            username = credential.username,
+            "cannot decrypt a registry login; the job's image will be pulled without it"
+        );
         return None;
     };
     Some(RegistryCredential { password: Password(password), ..credential })

@@ -29,7 +29,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         (exports, error) = copied.await.unwrap_or_default();
         let mut reported = shared.audit_copy_error.lock();
         if !error.is_empty() && reported.is_empty() {
-            tracing::warn!(error, "the audit log is copied as soon as that works again");
+            tracing::warn!(
+                error,
+                "cannot copy the audit log; the copy lacks new entries until a retry succeeds"
+            );
         }
         *reported = error;
     }

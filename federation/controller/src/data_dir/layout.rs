@@ -194,7 +194,11 @@ pub(crate) fn make_private(dir: &Path) {
         if mode & 0o077 != 0 {
             let private = fs::Permissions::from_mode(mode & 0o700);
             if let Err(error) = fs::set_permissions(&path, private) {
-                tracing::warn!(path = %path.display(), %error, "others may read what is there");
+                tracing::warn!(
+                    path = %path.display(), %error,
+                    "cannot restrict the permissions of this path; other users may be able to read \
+                     it"
+                );
             }
         }
         // A store has always had private files, and may have millions.

@@ -38,7 +38,10 @@ impl HistoryFile {
         let path = dir.join(FILE);
         let bytes = fs::read(&path).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, path = %path.display(), "the history cannot be read");
+                tracing::warn!(
+                    %error, path = %path.display(),
+                    "cannot read the history file; the web page's charts start empty"
+                );
                 set_aside(&path);
             }
             Vec::new()
@@ -46,7 +49,10 @@ impl HistoryFile {
         let mut rest = bytes.as_slice();
         let first = next_frame::<History>(&mut rest);
         if first.is_none() && !bytes.is_empty() {
-            tracing::warn!(path = %path.display(), "the history is damaged, and begins again");
+            tracing::warn!(
+                path = %path.display(),
+                "the history file is damaged; the web page's charts start empty"
+            );
             set_aside(&path);
             rest = &[];
         }
@@ -71,7 +77,11 @@ impl HistoryFile {
         if let Err(error) = &outcome
             && !self.has_warned
         {
-            tracing::warn!(%error, path = %self.path.display(), "the history is not saved");
+            tracing::warn!(
+                %error, path = %self.path.display(),
+                "cannot write the history file; a restart will lose the newest samples of the web \
+                 page's charts"
+            );
         }
         self.has_warned = outcome.is_err();
         self.space = outcome.unwrap_or(0);

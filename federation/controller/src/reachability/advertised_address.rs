@@ -149,8 +149,8 @@ pub(crate) async fn announce(shared: Arc<Shared>) {
 fn log_displaced(shared: &Shared, fault: &Fault) {
     tracing::error!(
         dir = %shared.local.dir.display(),
-        "{}, and this is another process for it: a copy of its directory, or the original of one. It takes part in \
-         nothing; stop one of them, and remove its directory",
+        "{}; this process duplicates that controller and will not vote or lead; one directory is a \
+         copy of the other, so stop one process and remove its directory",
         fault.message
     );
 }

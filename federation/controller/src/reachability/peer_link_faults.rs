@@ -53,9 +53,17 @@ impl LinkFaults {
         if logged_at.is_none() {
             match step {
                 FaultStep::Dial => {
-                    tracing::warn!(%peer, why, "no connection to a peer comes up from here")
+                    tracing::warn!(
+                        %peer, why,
+                        "cannot connect to a peer; no jobs move between the sites unless the peer \
+                         connects to this one"
+                    )
                 }
-                FaultStep::Call => tracing::warn!(%peer, why, "a peer does not answer"),
+                FaultStep::Call => tracing::warn!(
+                    %peer, why,
+                    "a peer does not answer requests; loans between the sites expire unless a \
+                     retry succeeds"
+                ),
             }
         }
         let logged_at = logged_at.unwrap_or(now);

@@ -69,7 +69,8 @@ impl ProtocolAlarms {
             tracing::warn!(
                 with,
                 why = text,
-                "an exchange does not work, and asking again does not help"
+                "cannot exchange reports with a node or a peer, and retries will not help; its \
+                 leases or loans may expire; run `federation doctor`"
             );
         }
         open.insert(other, ProtocolAlarm { text, logged_at, seen_at: now });

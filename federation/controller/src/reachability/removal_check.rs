@@ -31,10 +31,9 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
         // The file is only for `doctor --dir`, so a failed write is ignored.
         let _ = std::fs::write(shared.local.dir.join(FILE), b"");
         tracing::error!(
-            id = %shared.id,
-            dir = %shared.local.dir.display(),
-            "this controller was removed from its site and takes part in nothing: stop it, and remove \
-             its directory"
+            id = %shared.id, dir = %shared.local.dir.display(),
+            "this controller was removed from its site and cannot vote or lead; stop it, and \
+             remove its directory"
         );
         shared.env.sleep(LOG_INTERVAL).await;
     }

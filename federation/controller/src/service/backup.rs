@@ -55,7 +55,11 @@ async fn record_read(
         }
         return audited::record(shared, request, objects).await;
     }
-    tracing::warn!(user = request.user(), address = request.address, "a stale backup is read");
+    tracing::warn!(
+        user = request.user(),
+        address = request.address,
+        "serving a backup without the leader's confirmation; it may lack recent changes"
+    );
     let read = Audited { objects, ..request.envelope(shared.env.clock.wall(), Vec::new()) };
     if shared.pending_audit.add_read(read) {
         return Ok(());

@@ -48,7 +48,10 @@ pub(super) fn check_proofs(
                 .and(checked);
         }
         if let Err(why) = checked {
-            tracing::warn!(%node, gpu = %index, why, "a proof does not hold");
+            tracing::warn!(
+                %node, gpu = %index, why,
+                "cannot verify a GPU's burn-in proof; treating the GPU as untested"
+            );
             let why = format!("its proof does not hold: {why}");
             let gpu = &mut report.health[position];
             gpu.health = GpuHealth::new(index, GpuState::Discovered, why);

@@ -132,7 +132,10 @@ pub(crate) async fn sweep_periodically(shared: Arc<Shared>) {
         match swept.flatten() {
             // The directory does not exist before the first write.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(%error, "cannot look for old output of jobs"),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot clean up old job output; it uses disk space until a later sweep succeeds"
+            ),
             Ok(()) => {}
         }
         shared.env.sleep(SWEEP_INTERVAL).await;

@@ -104,7 +104,10 @@ pub(crate) async fn lane(shared: &Arc<Shared>, request: &ClientRequest, lane: La
                 let decoded = decode_groups(&mut frames, &mut groups);
                 in_flight.extend(groups.into_iter().map(|group| answer(shared, request, group)));
                 if let Err(error) = decoded {
-                    tracing::warn!(%error, submitter = request.user(), "a submission could not be read");
+                    tracing::warn!(
+                        %error, submitter = request.user(),
+                        "cannot decode a job submission; closing the client's submission stream"
+                    );
                     break;
                 }
             }

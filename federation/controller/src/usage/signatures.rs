@@ -42,7 +42,11 @@ pub(crate) fn check_report(shared: &Shared, state: &State, report: &mut PeerRepo
         !signed.is_some_and(|it| it.is_signed_by_host(crypto, &keys(shared, state, &report.host)))
     });
     if refused.is_some() {
-        tracing::warn!(host = %report.host, "a batch of usage records has an invalid signature");
+        tracing::warn!(
+            host = %report.host,
+            "a batch of usage records has an invalid signature; ignoring the batch, so its records \
+             stay unsigned"
+        );
     }
 }
 
@@ -67,7 +71,11 @@ pub(crate) fn check_orders(shared: &Shared, state: &State, orders: &mut PeerOrde
     if signed.is_some_and(|it| it.is_signed_by_both(crypto, &keys(shared, state, &orders.home))) {
         orders.receipt = Some(receipt);
     } else {
-        tracing::warn!(home = %orders.home, "the answer to usage records has an invalid signature");
+        tracing::warn!(
+            home = %orders.home,
+            "a receipt for usage records has an invalid signature; ignoring it and sending the \
+             batch again"
+        );
     }
 }
 

@@ -129,7 +129,7 @@ def _read(file: Path, folder: Path) -> tuple[Pattern, ...]:
         try:
             parsed = GitIgnoreSpec.from_lines([name]).patterns
         except (ValueError, re.error) as error:
-            LOG.warning("%s: %s", file, error)
+            LOG.warning("cannot parse a pattern in %s, so it has no effect: %s", file, error)
             continue
         is_open = name.endswith("/**") or name.removeprefix("!") in ("*", "**", "**/*", "/**/*")
         for it in parsed:

@@ -221,7 +221,8 @@ class Tracker:
                 array.is_cancelled = array.awaited == 0
                 Job(self._connection, array.reference if array.is_cancelled else id).cancel()
         except SpillwayError as error:
-            LOG.warning("cannot cancel %s: %s", array.reference if array.is_cancelled else id, error)
+            job = array.reference if array.is_cancelled else id
+            LOG.warning("cannot cancel %s, which may keep running: %s", job, error)
         finally:
             self._release(id)
 
@@ -232,7 +233,7 @@ class Tracker:
                 first = jobs[0]
                 Job(self._connection, whole_array(first["id"]) if first["array"] > 1 else first["id"]).cancel()
         except SpillwayError as error:
-            LOG.warning("cannot cancel the jobs with the label %s: %s", *label_params(labels), error)
+            LOG.warning("cannot cancel the jobs labelled %s, which may keep running: %s", *label_params(labels), error)
         finally:
             self._end_submission()
 

@@ -29,6 +29,6 @@ class Workers:
             try:
                 task()
             except BaseException:
-                LOG.exception("a background task has failed")
+                LOG.exception("a background task has failed; a future that depends on it may never complete")
             # An idle thread must not keep a result alive.
             del task

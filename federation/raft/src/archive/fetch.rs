@@ -58,7 +58,11 @@ pub(crate) async fn watch_archive(env: Env, group: Weak<NodeInner>) {
         wait = match round.step(&group).await {
             Ok(wait) => wait,
             Err(error) => {
-                tracing::warn!(%error, "the archive cannot be completed now");
+                tracing::warn!(
+                    %error,
+                    "cannot fetch missing jobs for the archive; this controller lacks some ended \
+                     jobs until a retry succeeds"
+                );
                 RETRY_DELAY
             }
         };
@@ -237,8 +241,11 @@ impl RaftNode {
 
 pub(super) fn read(record: ArchivedRecord) -> Option<Job> {
     Job::decode(&record.bytes)
-        .inspect_err(
-            |error| tracing::error!(%error, job = %record.job, "an archived job cannot be read"),
-        )
+        .inspect_err(|error| {
+            tracing::error!(
+                %error, job = %record.job,
+                "cannot decode an archived job; listings and lookups omit it"
+            )
+        })
         .ok()
 }

@@ -119,7 +119,11 @@ impl ArchiveIndex {
                     // The next start removes it otherwise.
                     let _ = self.disk.remove(&file_name(first));
                     entries.unwrap_or_else(|error| {
-                        tracing::error!(%error, first, "cannot read a part of the archive's index");
+                        tracing::error!(
+                            %error, first,
+                            "cannot read a part of the archive's index; its jobs are missing until \
+                             they are fetched from another controller"
+                        );
                         first_lost.get_or_insert(first);
                         ChunkEntries::new()
                     })

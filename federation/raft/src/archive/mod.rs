@@ -116,11 +116,19 @@ impl Archive {
         let threads = self.threads.clone();
         let task = Box::new(move || {
             if let Err(error) = self.write_pending() {
-                tracing::warn!(%error, "the archive is not written");
+                tracing::warn!(
+                    %error,
+                    "cannot write ended jobs to the archive; no snapshot is saved and the Raft log \
+                     grows until they are written; free disk space, or repair the disk and restart"
+                );
             }
         });
         if let Err(error) = threads("archive", task) {
-            tracing::warn!(%error, "the archive is written later");
+            tracing::warn!(
+                %error,
+                "cannot start the archive's writer thread; ended jobs stay in memory until the \
+                 next write"
+            );
         }
     }
 

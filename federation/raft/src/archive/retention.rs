@@ -109,13 +109,21 @@ impl Store {
                 self.reader = None;
             }
             if let Err(error) = self.disk.remove(&name) {
-                tracing::warn!(%error, file = name, "a file of the archive is not removed");
+                tracing::warn!(
+                    %error, file = name,
+                    "cannot delete an expired archive file; it uses disk space until after the \
+                     next start"
+                );
             }
         }
         if self.dropped > before
             && let Err(error) = self.record_dropped(before)
         {
-            tracing::warn!(%error, "what was dropped of the archive may be fetched again");
+            tracing::warn!(
+                %error,
+                "cannot record which archived jobs have expired; they may be fetched again after a \
+                 restart"
+            );
         }
     }
 

@@ -241,7 +241,12 @@ impl Store {
             None => None,
         };
         if sound.is_none() {
-            tracing::error!(number, file = name, "a record of the archive is damaged");
+            tracing::error!(
+                number,
+                file = name,
+                "an archive record is damaged; its job is missing until it is fetched from another \
+                 controller"
+            );
             self.forget(number..number + 1);
         }
         Ok(sound)
@@ -341,14 +346,24 @@ fn frames(bytes: &[u8], name: &str) -> (Vec<StoredFrame>, usize) {
         if next.offset > end {
             let from = end;
             let upto = next.offset;
-            tracing::error!(file = name, from, upto, "a part of the archive is damaged");
+            tracing::error!(
+                file = name,
+                from,
+                upto,
+                "a part of an archive file is damaged; its jobs are missing until they are fetched \
+                 from another controller"
+            );
         }
         at = next.offset + HEAD_BYTES + next.length;
         end = at;
         found.push(next);
     }
     if bytes[end..].iter().any(|byte| *byte != 0) {
-        tracing::warn!(file = name, end, "the archive ends in a record that is not whole");
+        tracing::warn!(
+            file = name,
+            end,
+            "an archive file ends in an incomplete record, as after a crash; ignoring that record"
+        );
     }
     (found, end)
 }

@@ -57,17 +57,27 @@ async fn act(links: &Links, group: &RaftNode, judgement: Judgement, alarmed: &mu
         if alarmed.insert(window) {
             tracing::error!(
                 window,
-                "members have applied different entries, and no majority of them agrees; stop the \
-                 site's controllers, keep their directories, and restore a backup"
+                "the controllers' states have diverged, and no majority agrees, so none can be \
+                 trusted; stop the site's controllers, keep their directories, and restore a \
+                 backup"
             );
         }
     }
     for (id, number) in judgement.odd {
-        tracing::error!(id, window = number, "a member differs from what a majority has applied");
+        tracing::error!(
+            id,
+            window = number,
+            "a controller's state has diverged from the majority; quarantining and stopping that \
+             controller"
+        );
         if id == group.inner.id.0 {
             group.hand_over().await;
             if let Err(error) = group.inner.own.audit.condemn(number).await {
-                tracing::error!(%error, "this member could not be put into quarantine");
+                tracing::error!(
+                    %error,
+                    "cannot quarantine this controller; it keeps running with a diverged state, so \
+                     stop it"
+                );
             }
         } else {
             let body = VerifyRequest::Condemn(WireWindow { number, hash: 0 }).encode();

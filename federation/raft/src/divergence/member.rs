@@ -37,13 +37,15 @@ impl Audit {
 
     /// Quarantines this member because it differs from the others. It stops and never starts again.
     pub(crate) async fn condemn(&self, window: u64) -> io::Result<()> {
-        let why = format!("{} is not what others have", name_of(window));
+        let why = format!("{} does not match the majority", name_of(window));
         let disk = self.disk.clone();
         let text = why.clone();
         self.snapshots
             .off_thread(move || marker::set(disk.as_ref(), marker::QUARANTINE, &text))
             .await??;
-        (self.on_fatal)(&format!("this member differs from its group: {why}"));
+        (self.on_fatal)(&format!(
+            "this controller differs from its group and is quarantined: {why}"
+        ));
         Ok(())
     }
 }

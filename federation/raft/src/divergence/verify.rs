@@ -42,9 +42,9 @@ const STATE: u64 = 1 << 63;
 /// Describes the window or the state with this number.
 pub(crate) fn name_of(number: u64) -> String {
     if number & STATE == 0 {
-        return format!("what it applied in window {number} of the log");
+        return format!("the hash of window {number} of the log");
     }
-    format!("the state that entry {} left it with", number & !STATE)
+    format!("the state after entry {}", number & !STATE)
 }
 
 /// The hashes of one member. Clones share them.
@@ -249,7 +249,7 @@ mod tests {
         let answers = BTreeMap::from([answer(2, &a, &b), answer(3, &a, &c)]);
         let judgement = judge(1, &windows, &voters, &answers);
         assert_eq!(judgement.odd, BTreeMap::from([(3, 250 | STATE)]));
-        assert_eq!(name_of(250 | STATE), "the state that entry 250 left it with");
+        assert_eq!(name_of(250 | STATE), "the state after entry 250");
     }
 
     #[test]

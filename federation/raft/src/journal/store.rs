@@ -306,7 +306,10 @@ impl Journal {
         let error = error.unwrap_or_default();
         let mut status = self.status.lock();
         if !error.is_empty() && status.error.is_empty() {
-            tracing::warn!(error, "new entries are kept in memory until they can be written");
+            tracing::warn!(
+                error,
+                "cannot write a journal; new entries are kept in memory until they can be written"
+            );
         }
         *status = StoreStatus { index: files.index.clone(), error };
     }

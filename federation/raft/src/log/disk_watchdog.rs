@@ -94,7 +94,8 @@ pub(crate) async fn watch_disk(
                 has_yielded = true;
                 tracing::warn!(
                     limit_millis = limits.yields.0,
-                    "the disk of the log does not answer; if this controller leads, another shall"
+                    "the Raft log's disk is stalled; transferring leadership if this controller is \
+                     the leader"
                 );
                 group.hand_over().await;
             }

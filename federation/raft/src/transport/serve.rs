@@ -254,7 +254,11 @@ async fn install(
     let verifier = snapshots.clone();
     let verified = snapshots.off_thread(move || verifier.verify(incoming)).await;
     let verified = verified.map_err(|error| storage_fault(&error))?.map_err(|error| {
-        tracing::warn!(%error, "a snapshot that came in is not sound");
+        tracing::warn!(
+            %error,
+            "cannot verify a snapshot from the leader; this controller stays behind until it \
+             receives a valid one"
+        );
         Fault::new(FaultCode::InvalidArgument, format!("the snapshot is not sound: {error}"))
     })?;
     gate.admit_snapshot(verified.version())?;
@@ -294,7 +298,11 @@ fn requests(receiver: LaneReceiver) -> impl Stream<Item = AppendEntriesRequest<T
         match AppendRequest::decode(&frame).and_then(AppendEntriesRequest::try_from) {
             Ok(request) => Some((request, receiver)),
             Err(error) => {
-                tracing::warn!(%error, "a leader sent entries that this version cannot read");
+                tracing::warn!(
+                    %error,
+                    "cannot decode log entries from the leader, so this controller falls behind; \
+                     check whether it needs an upgrade"
+                );
                 None
             }
         }

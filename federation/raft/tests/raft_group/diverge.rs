@@ -159,7 +159,7 @@ fn a_state_that_differs_is_found_when_no_log_shows_why_any_more() {
         cluster.propose(&token(numbers.next().unwrap()));
         fatal.try_recv().ok()
     });
-    assert!(why.contains("the state that entry"), "{why}");
+    assert!(why.contains("the state after entry"), "{why}");
 }
 
 #[test]

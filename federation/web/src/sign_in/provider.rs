@@ -182,7 +182,10 @@ async fn register(request: &SignInRequest, pending: &PendingSignIn) -> ApiResult
         code_verifier: &pending.derive(&server.access.env(), "verifier"),
     };
     let id_token = provider.exchange_code(&exchange).await.inspect_err(|fault| {
-        tracing::warn!(error = fault.message, "the provider has issued no ID token");
+        tracing::warn!(
+            error = fault.message,
+            "cannot get an ID token from the identity provider; the user's sign-in fails"
+        );
     })?;
     let sign_in = client::SignInRequest {
         id_token,

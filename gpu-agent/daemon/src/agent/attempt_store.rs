@@ -103,7 +103,11 @@ impl AttemptStore {
         env.spawn(async move {
             if let Err(error) = files.forget(lease).await {
                 // The next lifetime then reports it once more.
-                tracing::warn!(%lease, %error, "cannot mark an attempt as told");
+                tracing::warn!(
+                    %lease, %error,
+                    "cannot mark an attempt's outcome as reported; the agent will report it again \
+                     after a restart"
+                );
             }
         });
     }

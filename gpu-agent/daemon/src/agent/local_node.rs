@@ -134,7 +134,11 @@ impl LocalNode {
         let lifetime = match data_dir.begin_lifetime(env) {
             Ok(lifetime) => lifetime,
             Err(fault) => {
-                tracing::warn!(%fault, "what changed on this node cannot be told yet");
+                tracing::warn!(
+                    %fault,
+                    "cannot register the node's changed inventory; the site uses the previous one \
+                     until a retry succeeds"
+                );
                 self.registration.postpone(env.clock.now());
                 return None;
             }

@@ -102,7 +102,7 @@ impl MachineChecks {
                 check = finding.check(),
                 detail,
                 advice,
-                "a check of the machine has failed"
+                "a machine check failed; jobs on this node may fail until the cause is fixed"
             );
         }
         let has_changed = findings != self.findings;

@@ -171,7 +171,11 @@ impl Reporter {
 
     fn handle_fault(&mut self, now: Instant, fault: &Fault) {
         if self.last_fault != Some(fault.code) {
-            tracing::warn!(%fault, hint = fault.hint, "no orders came");
+            tracing::warn!(
+                %fault, hint = fault.hint,
+                "cannot report to the controllers; the node gets no new jobs, and its leases \
+                 expire unless a retry succeeds"
+            );
             self.last_fault = Some(fault.code);
         }
         // Only the leader returns this fault, and it lasts until an operator acts.

@@ -107,7 +107,11 @@ pub(crate) async fn adopt(
             }
             // A killed process that hangs in the kernel will not run again, and the adopted
             // attempts must not wait for it.
-            tracing::error!(%fault, "goes on without these processes");
+            tracing::error!(
+                %fault,
+                "cannot kill the processes that an earlier agent left; continuing, although they \
+                 may still hold GPUs or memory"
+            );
             return Ok(adopted);
         }
         env.sleep(PAUSE).await;

@@ -90,7 +90,10 @@ fn can_wait(attempts: &Attempts, lease: LeaseId) -> bool {
 
 fn remove_leftovers(attempts: &Attempts, lease: LeaseId) {
     if let Err(error) = remove_files(attempts, lease) {
-        tracing::warn!(%lease, %error, "cannot delete the files of an attempt");
+        tracing::warn!(
+            %lease, %error,
+            "cannot delete the files of an attempt; they keep using disk space"
+        );
     }
 }
 
@@ -107,7 +110,10 @@ fn remove_files(attempts: &Attempts, lease: LeaseId) -> io::Result<()> {
 pub(crate) fn remove_spare(directory: &Path) {
     remove_cgroups(directory);
     if let Err(error) = directory_tree::remove(directory) {
-        tracing::warn!(directory = %directory.display(), %error, "cannot delete a spare sandbox");
+        tracing::warn!(
+            directory = %directory.display(), %error,
+            "cannot delete a spare sandbox; its directory stays on disk"
+        );
     }
 }
 
@@ -119,6 +125,9 @@ pub(super) fn remove_cgroups(directory: &Path) {
         thread::sleep(CGROUP_PAUSE);
     }
     if let Err(error) = cgroup::remove(directory) {
-        tracing::warn!(directory = %directory.display(), %error, "cannot remove the cgroup of an attempt");
+        tracing::warn!(
+            directory = %directory.display(), %error,
+            "cannot remove the cgroup of an attempt; processes in it may still hold resources"
+        );
     }
 }

@@ -329,7 +329,10 @@ impl Engine {
         outcome: Outcome,
         process: &mut SupervisorProcess,
     ) -> ExitRecord {
-        tracing::warn!(%lease, why = outcome.detail, "a supervisor is given up");
+        tracing::warn!(
+            %lease, why = outcome.detail,
+            "an attempt's supervisor has failed; killing its processes and ending the attempt"
+        );
         self.clean_up(lease, process).await;
         if let SupervisorProcess::Child(child) = process {
             self.unregister(child).await;
@@ -482,7 +485,11 @@ impl Engine {
         if self.attempts.path(lease).is_dir()
             && let Err(error) = self.attempts.write_exit(lease, &exit)
         {
-            tracing::warn!(%lease, %error, "cannot keep how an attempt ended");
+            tracing::warn!(
+                %lease, %error,
+                "cannot save an attempt's outcome; the attempt counts as lost if the agent \
+                 restarts before reporting it"
+            );
         }
         exit
     }

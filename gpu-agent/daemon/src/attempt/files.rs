@@ -407,7 +407,11 @@ impl Attempts {
                 let started_at = record.created_at;
                 let exit = ExitRecord { started_at, ..ExitRecord::unstarted(outcome, at) };
                 if let Err(error) = self.write_exit(lease, &exit) {
-                    tracing::warn!(%lease, %error, "cannot keep how an attempt ended");
+                    tracing::warn!(
+                        %lease, %error,
+                        "cannot save the outcome of an attempt that an earlier agent left; it \
+                         still counts as lost"
+                    );
                 }
                 exit
             });

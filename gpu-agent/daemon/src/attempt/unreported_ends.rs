@@ -54,7 +54,11 @@ impl UnreportedEnds {
             }
         });
         if let Err(error) = spawned {
-            tracing::warn!(%error, "a loss of power may take how attempts ended");
+            tracing::warn!(
+                %error,
+                "cannot start the thread that syncs the outcomes of attempts; a power failure may \
+                 lose the unreported ones"
+            );
         }
     }
 }
@@ -64,7 +68,11 @@ fn sync(attempts: &Attempts, lease: LeaseId) {
         // It was refused before it had a directory.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
-            tracing::warn!(%lease, %error, "a loss of power may take how an attempt ended")
+            tracing::warn!(
+                %lease, %error,
+                "cannot sync an attempt's outcome to disk; a power failure may lose it before it \
+                 is reported"
+            )
         }
         Ok(()) => {}
     }

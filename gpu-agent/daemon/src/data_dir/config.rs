@@ -104,7 +104,10 @@ impl Config {
         tracing::info!(?controllers, "the site's controllers are elsewhere");
         self.controllers = controllers;
         if let Err(fault) = self.save(directory) {
-            tracing::warn!(%fault, "the controllers' addresses are not kept");
+            tracing::warn!(
+                %fault,
+                "cannot save the controllers' new addresses; the next start will use the old ones"
+            );
         }
     }
 

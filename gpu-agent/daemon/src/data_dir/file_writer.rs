@@ -26,7 +26,11 @@ impl FileWriter {
     pub(crate) fn start() -> Self {
         let (sender, tasks) = mpsc::channel();
         if let Err(error) = thread::Builder::new().name("scribe".into()).spawn(|| write(tasks)) {
-            tracing::warn!(%error, "cannot keep what is known of the GPUs");
+            tracing::warn!(
+                %error,
+                "cannot start the thread that saves GPU health; burn-ins may be repeated after a \
+                 restart"
+            );
         }
         Self(sender)
     }
@@ -65,7 +69,10 @@ fn write(tasks: Receiver<WriteRequest>) {
             if let Err(error) = atomic_file::replace(&path, &bytes) {
                 // The next lifetime then repeats the burn-in, or learns of a quarantine from the
                 // controllers.
-                tracing::warn!(path = %path.display(), %error, "cannot keep what is known of the GPUs");
+                tracing::warn!(
+                    path = %path.display(), %error,
+                    "cannot write a GPU health file; burn-ins may be repeated after a restart"
+                );
             }
         }
         for done in waiting {

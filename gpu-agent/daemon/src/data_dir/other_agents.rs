@@ -34,7 +34,11 @@ pub(crate) async fn end(env: &Env, data_dir: &DataDir, config: &Config) -> Resul
             return Err(Fault::new(FaultCode::Conflict, message)
                 .with_hint("stop it first; this agent then ends any jobs that it left running"));
         }
-        tracing::warn!(directory = %shown, "an agent of this node ran with another directory; its jobs are ended");
+        tracing::warn!(
+            directory = %shown,
+            "an earlier agent of this node used another data directory; killing the jobs that it \
+             left running"
+        );
         end_all(env, || Orphans::find(&directory, &[])).await?;
     }
     Ok(())

@@ -34,7 +34,11 @@ pub(crate) fn load(data_dir: &Path) -> Option<Inventory> {
 /// Stores the inventory that a new lifetime reports to its site.
 fn store(data_dir: &Path, inventory: &Inventory) {
     if let Err(error) = atomic_file::fill(&path(data_dir), &inventory.encode()) {
-        tracing::warn!(%error, "what the site was told of this node is not kept");
+        tracing::warn!(
+            %error,
+            "cannot save the registered inventory; if the agent restarts while jobs run, it will \
+             not detect changed GPUs"
+        );
         // The file of an earlier lifetime would be wrong.
         let _ = fs::remove_file(path(data_dir));
     }

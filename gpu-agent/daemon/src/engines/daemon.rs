@@ -260,8 +260,15 @@ async fn submit_next(shared: &Shared, cluster: &mut impl Cluster, names: &Reques
     let request = order.request;
     match &submission {
         Submission::Accepted(detail) => tracing::info!(%request, detail, "submitted"),
-        Submission::Refused(detail) => tracing::warn!(%request, detail, "the request is refused"),
-        Submission::Unknown => tracing::warn!(%request, "the submission got no answer"),
+        Submission::Refused(detail) => tracing::warn!(
+            %request, detail,
+            "the cluster refused a node request; no nodes will start for it"
+        ),
+        Submission::Unknown => tracing::warn!(
+            %request,
+            "the cluster did not answer a node request; the next listing will show whether it was \
+             accepted"
+        ),
     }
     shared.allocations.lock().handle_submission(request, submission);
     shared.has_news.notify_one();
@@ -273,7 +280,11 @@ impl Shared {
         let before = std::mem::replace(&mut *self.failure.lock(), failure.cloned());
         match failure {
             Some(why) if before.as_ref() != Some(why) => {
-                tracing::warn!(why, "cannot list the cluster")
+                tracing::warn!(
+                    why,
+                    "cannot list the cluster's jobs; no node requests are submitted or cancelled \
+                     until a retry succeeds"
+                )
             }
             None if before.is_some() => tracing::info!("the cluster answers again"),
             Some(_) | None => {}

@@ -188,7 +188,11 @@ impl Cluster for Kubernetes {
         let deleted =
             call(&self.env, self.jobs.delete(&which.id, &DeleteParams::background())).await;
         if let Err(error) = deleted {
-            tracing::warn!(job = which.id, %error, "cannot delete a Job");
+            tracing::warn!(
+                job = which.id, %error,
+                "cannot delete a Kubernetes Job; it may hold cluster resources until a retry \
+                 succeeds"
+            );
         }
     }
 }

@@ -128,7 +128,8 @@ impl Slurm {
             if now.since(since).times(2) >= orders.node_lease {
                 tracing::warn!(
                     id,
-                    "cancelling a Slurm job that has been suspended for half a lease"
+                    "cancelling a Slurm job that has been suspended for half a lease, so that it \
+                     cannot resume beside its next attempt"
                 );
                 self.cancel(names, &Cancellation { request, id, only_if_pending: false }).await;
             }
@@ -226,7 +227,10 @@ impl Cluster for Slurm {
         let mut command = SlurmCommand::new("scancel", [&name, &which.id]);
         command.arguments.splice(..0, which.only_if_pending.then(|| "--state=PENDING".to_owned()));
         if let Err(error) = command.run(&self.env).await {
-            tracing::warn!(id = which.id, %error, "cannot cancel a Slurm job");
+            tracing::warn!(
+                id = which.id, %error,
+                "cannot cancel a Slurm job; it may hold cluster resources until a retry succeeds"
+            );
         }
     }
 }

@@ -114,7 +114,10 @@ pub(crate) async fn run(
     let ended =
         Box::pin(start::run(env.clone(), agent_options(options, &directory), shutdown)).await;
     if let Err(error) = crate::attempt::directory_tree::remove(&directory) {
-        tracing::warn!(%error, directory = %directory.display(), "cannot remove the directory");
+        tracing::warn!(
+            %error, directory = %directory.display(),
+            "cannot remove the temporary node's data directory; its files stay on this machine"
+        );
     }
     match ended {
         Err(fault) if matches!(fault.code, FaultCode::TokenUsed | FaultCode::TokenExpired) => {

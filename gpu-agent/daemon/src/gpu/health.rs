@@ -224,7 +224,10 @@ impl GpuHealthTask {
             HealthUpdate::Reset(gpu, outcome) => {
                 match &outcome {
                     Ok(()) => tracing::info!(%gpu, "the GPU was reset"),
-                    Err(why) => tracing::error!(%gpu, why, "the reset did not work"),
+                    Err(why) => tracing::error!(
+                        %gpu, why,
+                        "cannot reset the GPU; it stays quarantined"
+                    ),
                 }
                 self.health.handle_reset(gpu, outcome);
             }
@@ -286,7 +289,10 @@ impl GpuHealthTask {
             }
         };
         if self.env.timeout(CLEAR_SPAN, all_gone).await.is_err() {
-            tracing::warn!("a check's process does not end: the GPU may hang");
+            tracing::warn!(
+                "a killed burn-in process has not exited; starting the job anyway, although its \
+                 GPU may hang"
+            );
         }
     }
 
@@ -356,7 +362,11 @@ impl GpuHealthTask {
                     tracing::info!(%gpu, "its proof is signed anew");
                     self.health.handle_signed(gpu, proof);
                 }
-                Err(error) => tracing::warn!(%gpu, %error, "its proof is not signed anew"),
+                Err(error) => tracing::warn!(
+                    %gpu, %error,
+                    "cannot sign the GPU's burn-in proof again; the outdated proof stays in use \
+                     until a retry succeeds"
+                ),
             }
         }
     }
@@ -380,7 +390,11 @@ impl GpuHealthTask {
             let _ = origin.write_state(&report.health, &mut lines);
         }
         if let Err(error) = health_event::append(path, &lines) {
-            tracing::warn!(path = %path.display(), %error, "cannot add to the file of events");
+            tracing::warn!(
+                path = %path.display(), %error,
+                "cannot append to the health events file; its readers will miss these GPU state \
+                 changes"
+            );
         }
     }
 
@@ -390,7 +404,10 @@ impl GpuHealthTask {
         let results = self.health.results();
         match results::text(site, gpus, results) {
             Ok(text) => self.writer.replace(results::path(&self.directory), text),
-            Err(error) => tracing::warn!(%error, "cannot keep what burn-ins found"),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot encode the burn-in results; a restart will lose the newest ones"
+            ),
         }
     }
 
@@ -401,7 +418,10 @@ impl GpuHealthTask {
         let cursor = self.tasks.cursor.get();
         match state_file::text(gpus, &self.driver, &stored, cursor, wall) {
             Ok(text) => self.writer.replace(state_file::path(&self.directory), text),
-            Err(error) => tracing::warn!(%error, "cannot keep what is known of the GPUs"),
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot encode the GPU health state; burn-ins may be repeated after a restart"
+            ),
         }
     }
 }
@@ -416,28 +436,56 @@ fn log_evidence(gpu: GpuIndex, evidence: &Evidence) {
             tracing::info!(%gpu, %tier, "the GPU is sound");
         }
         Evidence::Passed { tier, warning, .. } => {
-            tracing::warn!(%gpu, %tier, warning, "the GPU is sound, with something to look at");
+            tracing::warn!(
+                %gpu, %tier, warning,
+                "the GPU passed its burn-in with a warning; the warning does not affect scheduling"
+            );
         }
         Evidence::Fault(why) | Evidence::WornOut(why) | Evidence::NeedsReset(why) => {
-            tracing::error!(%gpu, why, "the GPU is not sound");
+            tracing::error!(%gpu, why, "the GPU failed a health check; taking it out of service");
         }
         Evidence::Warning(why) | Evidence::Unknown(why) => {
-            tracing::warn!(%gpu, why, "the GPU is to be watched");
+            tracing::warn!(
+                %gpu, why,
+                "a GPU health check was suspicious or inconclusive; the GPU needs another burn-in"
+            );
         }
         Evidence::Hindered { why, .. } => {
-            tracing::warn!(%gpu, why, "the GPU could not be burnt in, and is tried again");
+            tracing::warn!(
+                %gpu, why,
+                "cannot run a burn-in on the GPU; it gets no new proof until a retry succeeds"
+            );
         }
-        Evidence::Refused(why) => tracing::warn!(%gpu, why, "the driver refuses"),
-        Evidence::Silent => tracing::warn!(%gpu, "the driver does not answer in time"),
+        Evidence::Refused(why) => tracing::warn!(
+            %gpu, why,
+            "cannot read the GPU's counters: NVML returned an error; jobs may fail on it until the \
+             driver recovers"
+        ),
+        Evidence::Silent => tracing::warn!(
+            %gpu,
+            "cannot read the GPU's counters: the driver did not answer in time; repeated timeouts \
+             take the GPU out of service"
+        ),
         Evidence::Event { event, submitter } => {
             let xid = event.code;
             let class = event.class;
-            tracing::warn!(%gpu, xid, ?class, submitter, "the driver reports an event");
+            tracing::warn!(
+                %gpu, xid, ?class, submitter,
+                "the driver reported an Xid event; depending on its class, the GPU may be tested \
+                 or taken out of service"
+            );
         }
-        Evidence::RemapPending => tracing::warn!(%gpu, "rows of its memory wait to be remapped"),
+        Evidence::RemapPending => tracing::warn!(
+            %gpu,
+            "the GPU has a pending memory row remap; draining it for a reset"
+        ),
         Evidence::Recovery(Recovery::None) => {
             tracing::debug!(%gpu, "the driver asks for no recovery");
         }
-        Evidence::Recovery(it) => tracing::warn!(%gpu, ?it, "the driver asks for a recovery"),
+        Evidence::Recovery(it) => tracing::warn!(
+            %gpu, ?it,
+            "the driver requests a recovery action; the GPU takes no new jobs until it has \
+             recovered"
+        ),
     }
 }

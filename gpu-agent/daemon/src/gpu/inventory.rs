@@ -56,7 +56,11 @@ pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
     if !declared.is_empty() {
         if let Ok(found) = &driver {
             let seen = found.gpus.len();
-            tracing::warn!(seen, "the driver knows GPUs; the declaration is used all the same");
+            tracing::warn!(
+                seen,
+                "GPUs are declared although the driver lists some; using the declaration and \
+                 ignoring the driver's list"
+            );
         }
         return Ok(from_declaration(declared));
     }
@@ -81,7 +85,7 @@ pub(crate) fn or_registered(
         return Err(fault);
     };
     let why = reason(&fault);
-    tracing::error!(why, "the node takes no jobs until its driver works");
+    tracing::error!(why, "cannot list the GPUs; the node takes no jobs until its driver works");
     Ok(Gpus { source, gpus, driver: Driver::Failed(why) })
 }
 
@@ -174,7 +178,11 @@ fn query_driver() -> Result<Gpus, String> {
         match device(&nvml, index) {
             Ok(gpu) => gpus.push(gpu),
             Err(error) => {
-                tracing::warn!(index, error = explain(&error), "a GPU cannot be used");
+                tracing::warn!(
+                    index,
+                    error = explain(&error),
+                    "cannot query a GPU; leaving it out of the node's inventory"
+                );
             }
         }
     }

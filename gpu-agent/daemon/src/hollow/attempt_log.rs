@@ -64,7 +64,7 @@ impl AttemptLog {
     fn append(&self, event: impl FnOnce() -> Value) {
         let Some(mut file) = self.0.as_ref() else { return };
         if let Err(error) = file.write_all(format!("{}\n", event()).as_bytes()) {
-            tracing::error!(%error, "cannot write the log of attempts");
+            tracing::error!(%error, "cannot write the attempt log; it will lack this event");
         }
     }
 }

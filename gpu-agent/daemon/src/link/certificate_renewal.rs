@@ -59,7 +59,10 @@ impl SharedCredentials {
 
 fn store(data_dir: &Path, own: &Credentials) {
     if let Err(error) = own.save_certificate(&directory(data_dir), IDENTITY) {
-        tracing::warn!(%error, "the renewed certificate is not kept");
+        tracing::warn!(
+            %error,
+            "cannot save the renewed certificate; the next start will renew it again"
+        );
     }
 }
 
@@ -92,7 +95,11 @@ pub(crate) async fn at_start(
             Err(fault) => return Err(fault),
         };
         if !has_warned {
-            tracing::warn!(%fault, "the certificate has ended, and no controller renews it yet");
+            tracing::warn!(
+                %fault,
+                "cannot renew the node's expired certificate; startup waits until a controller \
+                 answers"
+            );
             has_warned = true;
         }
         env.sleep(EXPIRED_RETRY_PAUSE).await;
@@ -126,7 +133,11 @@ async fn renew_when_due(
         match renewed {
             Ok(new) => {
                 if let Err(error) = endpoint.set_credentials(&new) {
-                    tracing::error!(%error, "the renewed certificate is not used");
+                    tracing::error!(
+                        %error,
+                        "cannot activate the renewed certificate; new connections use the old one, \
+                         so restart the agent before it expires"
+                    );
                 }
                 store(&data_dir, &new);
                 let is_enough = !is_due(new.not_after(), env.clock.wall());
@@ -135,9 +146,16 @@ async fn renew_when_due(
                     tracing::info!("the certificate is renewed");
                     continue;
                 }
-                tracing::warn!("the new certificate ends soon: compare this clock with the site's");
+                tracing::warn!(
+                    "the renewed certificate expires soon by this node's clock, so renewal will \
+                     repeat; compare this clock with the controllers'"
+                );
             }
-            Err(fault) => tracing::warn!(%fault, "the certificate is not renewed"),
+            Err(fault) => tracing::warn!(
+                %fault,
+                "cannot renew the node's certificate; connections will fail if it expires before a \
+                 retry succeeds"
+            ),
         }
         env.sleep(RETRY_PAUSE).await;
     }

@@ -214,7 +214,10 @@ pub(crate) async fn redeem_somewhere(
         if env.clock.wall() > token.expires && env.clock.now().since(begun) >= TRY_SPAN {
             return Err(explain(&fault));
         }
-        tracing::warn!(hint = %fault.hint, "not enrolled yet, trying again: {fault}");
+        tracing::warn!(
+            hint = %fault.hint,
+            "cannot enrol this node; startup waits until a retry succeeds: {fault}"
+        );
         env.sleep(RETRY.delay(attempt, env.random_u64())).await;
         attempt += 1;
     }

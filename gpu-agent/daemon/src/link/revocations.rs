@@ -38,7 +38,11 @@ impl Revocations {
                 trust.revoke(&whole);
                 held = HeldList { number: whole.number, digest: Some(whole.digest), ..stored };
             } else {
-                tracing::warn!(path = %path.display(), "the revocation list is damaged");
+                tracing::warn!(
+                    path = %path.display(),
+                    "the saved revocation list is damaged; revoked keys are accepted until the \
+                     site sends the list again"
+                );
             }
         }
         Self { path: Some(path), held, ..Self::in_memory(env, ca, trust) }
@@ -65,7 +69,7 @@ impl Revocations {
 
     fn accept(&mut self, signed: &SignedUpdate) -> bool {
         let Some(update) = revocation::verify(&self.env.crypto, &self.ca, signed) else {
-            tracing::warn!("a revocation list lacks the site's signature");
+            tracing::warn!("cannot verify the signature of a revocation list; ignoring the update");
             return false;
         };
         if !self.held.accept(signed) {

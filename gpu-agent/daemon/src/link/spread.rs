@@ -40,7 +40,11 @@ impl Spread {
     pub(crate) fn store(self, data_dir: &Path) {
         let text = format!("{}\n", self.0.0);
         if let Err(error) = atomic_file::replace(&data_dir.join(FILE), text.as_bytes()) {
-            tracing::warn!(%error, "cannot store the site's spread of reconnections");
+            tracing::warn!(
+                %error,
+                "cannot save the site's reconnection delay; after a restart, this agent may \
+                 reconnect too early for a large site"
+            );
         }
     }
 

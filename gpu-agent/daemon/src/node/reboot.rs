@@ -69,7 +69,10 @@ impl RebootCommand {
             rebooter.handle_failure(format!("cannot write {}: {error}", self.path.display()));
             return;
         }
-        tracing::warn!("rebooting the machine");
+        tracing::warn!(
+            "rebooting the machine at the site's request; the node is unavailable until its agent \
+             starts again"
+        );
         let fail = self.fail.clone();
         env.spawn(async move {
             if let Err(failure) = run(&command).await {
@@ -85,10 +88,16 @@ impl RebootCommand {
     }
 
     pub(crate) fn handle_failure(&self, rebooter: &mut Rebooter, failure: String) {
-        tracing::error!(failure, "the reboot failed");
+        tracing::error!(
+            failure,
+            "the reboot command failed; the node stays drained until the reboot is requested again"
+        );
         rebooter.handle_failure(failure);
         if let Err(error) = self.store(rebooter) {
-            tracing::warn!(%error, "cannot store the failure of the reboot");
+            tracing::warn!(
+                %error,
+                "cannot save the reboot's failure; its cause is lost if the agent restarts"
+            );
         }
     }
 

@@ -80,20 +80,30 @@ impl Sweeper {
         });
         if let Err(error) = spawned {
             self.is_running.store(false, Ordering::Relaxed);
-            tracing::warn!(%error, "cannot look for old output");
+            tracing::warn!(
+                %error,
+                "cannot start the cleanup thread; old job output uses disk space until a later \
+                 sweep succeeds"
+            );
         }
     }
 }
 
 fn delete_expired(attempts: &Attempts, log_index: &LogIndex, wall: Timestamp) {
     let expired = attempts.expired(wall).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot look for old output");
+        tracing::warn!(
+            %error,
+            "cannot list old job output; it uses disk space until a later sweep succeeds"
+        );
         Vec::new()
     });
     for lease in expired {
         log_index.remove(lease);
         if let Err(error) = attempts.remove(lease) {
-            tracing::warn!(%lease, %error, "cannot delete old output");
+            tracing::warn!(
+                %lease, %error,
+                "cannot delete old job output; it keeps using disk space"
+            );
         }
     }
 }
@@ -102,7 +112,11 @@ fn measure_free_space(attempts: &Attempts, metrics: &Metrics) {
     let Some(free) = attempts.disk_free() else { return };
     metrics.disk_free.set(i64::try_from(free).unwrap_or(i64::MAX));
     if free < DISK_LOW_BYTES {
-        tracing::warn!(free_mib = free >> 20, "the disk for the output of tasks is nearly full");
+        tracing::warn!(
+            free_mib = free >> 20,
+            "the disk for the output of tasks is nearly full; output will be deleted or truncated \
+             if it fills further"
+        );
     }
 }
 
@@ -126,7 +140,10 @@ pub(crate) fn free_space(attempts: &Attempts, log_index: &LogIndex, now: Timesta
         log_index.remove(lease);
         match attempts.remove(lease) {
             Ok(()) => tracing::info!(%lease, "its output is deleted: the disk is nearly full"),
-            Err(error) => tracing::warn!(%lease, %error, "cannot delete old output"),
+            Err(error) => tracing::warn!(
+                %lease, %error,
+                "cannot delete old job output; it keeps using disk space"
+            ),
         }
     }
     for path in outputs(directory) {
@@ -184,8 +201,14 @@ fn shorten(path: &Path, bytes_max: u64, tail_bytes: u64) {
         return;
     }
     match keep_tail(path, tail_bytes) {
-        Ok(()) => tracing::warn!(path = %path.display(), "the beginning of a long output is gone"),
-        Err(error) => tracing::warn!(path = %path.display(), %error, "a long output stays whole"),
+        Ok(()) => tracing::warn!(
+            path = %path.display(),
+            "truncated a task's long output to save disk space; its beginning is lost"
+        ),
+        Err(error) => tracing::warn!(
+            path = %path.display(), %error,
+            "cannot truncate a task's long output; it may fill the disk"
+        ),
     }
 }
 

@@ -112,7 +112,9 @@ async fn agent_waits_for_a_silent_site_and_can_be_stopped() {
     let real = std::mem::replace(&mut token.addresses, silent);
     let (_guard, directory) = directory();
     let mut agent = Agent::start(&directory, Some(&token));
-    eventually("a second try", || (agent.log().matches("trying again").count() > 1).then_some(()));
+    eventually("a second try", || {
+        (agent.log().matches("cannot enrol this node").count() > 1).then_some(())
+    });
     agent.signal(Signal::TERM);
     assert!(agent.wait().success(), "{}", agent.log());
 

@@ -271,7 +271,7 @@ async fn event_from_both_sources_counts_once() {
     assert!(why.contains("Xid 92"), "{why}");
     // Lines are written in order, and the check follows the event.
     let log = node.agent.wait_for_log("tier=t1");
-    assert_eq!(log.matches("the driver reports an event").count(), 1);
+    assert_eq!(log.matches("the driver reported an Xid event").count(), 1);
 }
 
 /// Prints the UUID of each device that CUDA shows to a task. The emulator puts a GPU's index into
@@ -354,7 +354,7 @@ async fn an_upgraded_driver_stops_no_job_and_keeps_new_ones_away_until_it_fits_a
 async fn a_gpu_waits_for_a_fabric_manager_that_starts_late() {
     let late = || gpu(vec![Fault::Refusal { code: 802 }]);
     let node = Node::start(vec![late()], &[]);
-    let failure_count = || node.agent.log().matches("could not be burnt in").count();
+    let failure_count = || node.agent.log().matches("cannot run a burn-in on the GPU").count();
     eventually("two tries", || (failure_count() >= 2).then_some(()));
     node.await_reason(0, GpuState::Discovered, "fabric manager");
     plant(&node.directory, vec![gpu(Vec::new())]);

@@ -61,7 +61,7 @@ fn samples_survive_a_kill_an_outage_is_a_gap_and_a_damaged_file_is_replaced() {
     fs::write(&file, "no history").unwrap();
     site.start_controllers();
     assert!(await_free_gpus(&owner).start_ms > before.start_ms);
-    assert!(site.controllers[0].daemon.log_text().contains("the history is damaged"));
+    assert!(site.controllers[0].daemon.log_text().contains("the history file is damaged"));
     await_that("the file is replaced", PATIENCE, || {
         !fs::read(&file).unwrap().starts_with(b"no history")
     });

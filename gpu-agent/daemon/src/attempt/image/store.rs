@@ -197,7 +197,10 @@ impl ImageStore {
             if !self.remove_oldest() {
                 // Podman cannot list the layers of interrupted pulls, so they go with the rest.
                 if let Err(error) = self.delete_storage() {
-                    tracing::warn!(%error, "cannot delete the storage of images");
+                    tracing::warn!(
+                        %error,
+                        "cannot delete the image storage; the disk stays nearly full"
+                    );
                 }
                 return;
             }
@@ -215,7 +218,10 @@ impl ImageStore {
             self.forget_names(&id);
             match self.podman().and_then(|podman| podman.remove(&id)) {
                 Ok(()) => tracing::info!(id, "an image is removed: the disk is nearly full"),
-                Err(error) => tracing::warn!(id, %error, "cannot remove an image"),
+                Err(error) => tracing::warn!(
+                    id, %error,
+                    "cannot remove an unused image; it keeps using disk space"
+                ),
             }
             return fs::remove_file(used.join(&id)).is_ok();
         }

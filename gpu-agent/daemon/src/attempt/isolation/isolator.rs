@@ -189,6 +189,9 @@ fn log(report: &NodeIsolation) {
     if !report.obstacle.is_empty() {
         tracing::info!(why = report.obstacle, "jobs run as the agent's user, without isolation");
     } else if !report.limits_obstacle.is_empty() {
-        tracing::warn!(why = report.limits_obstacle, "some limits of jobs are not enforced");
+        tracing::warn!(
+            why = report.limits_obstacle,
+            "cannot set up all resource limits; jobs on this node can exceed some of theirs"
+        );
     }
 }

@@ -276,7 +276,11 @@ impl Outbox {
             attempts.write_exit(lease, &ExitRecord { is_silent: false, ..exit })
         });
         if let Err(error) = written.await.flatten() {
-            tracing::warn!(%lease, %error, "cannot write to the standard error of an attempt");
+            tracing::warn!(
+                %lease, %error,
+                "cannot write to the standard error of an attempt; its output will not say that a \
+                 checkpoint was discarded"
+            );
         }
     }
 
@@ -305,7 +309,11 @@ impl Outbox {
     /// After a failure the parts are still sent, unless this process ends first.
     pub(super) async fn save_or_warn(&self) {
         if let Err(error) = self.save().await {
-            tracing::warn!(lease = %self.lease, %error, "cannot record the files of an attempt");
+            tracing::warn!(
+                lease = %self.lease, %error,
+                "cannot record an attempt's unsent results and checkpoints; they may be lost if \
+                 the agent exits before sending them"
+            );
         }
     }
 
@@ -418,7 +426,10 @@ impl Outbox {
             directory_tree::remove(&outbox.attempts.outbox(outbox.lease))
         });
         if let Err(error) = removed.await.flatten() {
-            tracing::warn!(lease = %self.lease, %error, "cannot delete the files of an attempt");
+            tracing::warn!(
+                lease = %self.lease, %error,
+                "cannot delete the files of an attempt; they keep using disk space"
+            );
         }
         self.is_finished.store(true, Ordering::Relaxed);
     }

@@ -189,7 +189,10 @@ impl GpuTasks {
     pub(super) fn reset(self: &Arc<Self>, request: Reset) {
         let Some(program) = self.options.reset_command.clone() else { return };
         let Reset { gpu, rung, .. } = request;
-        tracing::warn!(%gpu, %rung, program = %program.display(), "a reset begins");
+        tracing::warn!(
+            %gpu, %rung, program = %program.display(),
+            "running the reset command; the GPU is out of service until it passes a burn-in"
+        );
         let tasks = self.clone();
         self.env.spawn(async move {
             tasks.is_resetting.send_replace(true);

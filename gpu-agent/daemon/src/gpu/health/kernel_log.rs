@@ -76,11 +76,18 @@ pub(super) fn follow(
     let spawned = thread.spawn(move || {
         if let Err(error) = read(&path, &gpus, &cursor, &sender) {
             let path = path.display();
-            tracing::warn!(%path, %error, "the kernel's log cannot be read: events go unseen");
+            tracing::warn!(
+                %path, %error,
+                "cannot read the kernel log; Xid events that appear only there will be missed"
+            );
         }
     });
     if let Err(error) = spawned {
-        tracing::warn!(%error, "the kernel's log is not read: events go unseen");
+        tracing::warn!(
+            %error,
+            "cannot start the kernel log reader; Xid events that appear only in that log will be \
+             missed"
+        );
     }
 }
 

@@ -42,7 +42,11 @@ pub(super) async fn run(
         };
         // A driver without events fails in the same way each time.
         if ended != why {
-            tracing::warn!(why = ended, "the management library tells of no events");
+            tracing::warn!(
+                why = ended,
+                "NVML events are unavailable; Xid events will be missed unless the agent reads the \
+                 kernel log"
+            );
             why = ended;
         }
         env.sleep(PAUSE).await;

@@ -60,7 +60,10 @@ pub(super) fn load(
         Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
         Err(error) => {
             let path = path(directory);
-            tracing::warn!(path = %path.display(), %error, "earlier burn-ins are forgotten");
+            tracing::warn!(
+                path = %path.display(), %error,
+                "cannot read the saved burn-in results; the site will receive only new ones"
+            );
             BTreeMap::new()
         }
     }

@@ -144,7 +144,11 @@ fn read(directory: &Path) -> Option<StateFile> {
     let read = serde_json::from_slice(&bytes);
     if let Err(error) = &read {
         let path = path.display();
-        tracing::warn!(%path, %error, "it is damaged: all GPUs are burnt in, also those that were quarantined");
+        tracing::warn!(
+            %path, %error,
+            "the GPU health state file is damaged; all GPUs get a new burn-in, including \
+             quarantined ones"
+        );
     }
     read.ok()
 }

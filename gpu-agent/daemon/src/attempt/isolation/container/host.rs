@@ -149,7 +149,11 @@ impl Prober {
         if *obstacle != before.obstacle && !obstacle.is_empty() {
             tracing::info!(why = obstacle, "this node runs no container images");
         } else if *gpu_obstacle != before.gpu_obstacle && !gpu_obstacle.is_empty() {
-            tracing::warn!(why = gpu_obstacle, "this node runs no container images with GPUs");
+            tracing::warn!(
+                why = gpu_obstacle,
+                "cannot pass GPUs to containers; this node takes no jobs that need both an image \
+                 and GPUs"
+            );
         }
     }
 
@@ -236,7 +240,10 @@ impl Prober {
         let names: Vec<String> = self.findings.cdi_names.values().cloned().collect();
         self.driver_files = registry.edits(&names).unwrap_or_default().host_paths();
         for error in &registry.errors {
-            tracing::warn!(error, "a CDI file is ignored");
+            tracing::warn!(
+                error,
+                "cannot load a CDI file; containers cannot use the devices that it defines"
+            );
         }
         let missing =
             self.gpus.iter().find(|gpu| !self.findings.cdi_names.contains_key(&gpu.index));
