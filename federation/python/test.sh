@@ -13,6 +13,7 @@ venv="$(mktemp -d)"
 trap 'rm -rf "$venv"' EXIT
 "${PYTHON:-python3}" -m venv "$venv"
 export PATH="$programs:$venv/bin:$PATH" PYTHONDONTWRITEBYTECODE=1 MYPY_CACHE_DIR="$venv/mypy-cache"
+export SPILLWAY_ELECTION_TIMEOUT="${SPILLWAY_ELECTION_TIMEOUT:-1s}"
 pip install --quiet --disable-pip-version-check '.[test]'
 ruff check --no-cache
 ruff format --no-cache --check

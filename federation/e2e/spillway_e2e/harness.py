@@ -13,30 +13,56 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 STOP_SECONDS = 300
-# Below the ports that Linux gives to clients and those of jobs, so that a port stays free while its daemon restarts.
-UNUSED_PORTS = random.SystemRandom().sample(range(10_000, 20_000), 10_000)
+FIRST_PAUSE_SECONDS = 0.1
+# The same ports and blocks as in federation/harness/src/ports.rs.
+PORT_BLOCKS = range(11_000, 19_000, 40)
+NODE_FLAGS = ["--listen=127.0.0.1:0", "--metrics=127.0.0.1:0", "--address=127.0.0.1"]
+# Read once, because tests clear their environment and that of their sites.
+DAEMON_VARIABLES = {name: value for name, value in os.environ.items() if name == "SPILLWAY_ELECTION_TIMEOUT"}
 
 
 class HarnessError(RuntimeError):
     """A command has failed, a daemon has ended, or a wait has timed out."""
 
 
-def free_address() -> str:
-    """A loopback address that is free for TCP and UDP, and that this process has not returned before."""
-    while True:
-        address = ("127.0.0.1", UNUSED_PORTS.pop())
+def reserve_ports() -> Iterator[int]:
+    """Reserves each block by binding an abstract socket with its name, until this process ends."""
+    with ExitStack() as reservations:
+        for first in PORT_BLOCKS:
+            reservation = reservations.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+            with suppress(OSError):
+                reservation.bind(f"\0spillway-ports-{first}")
+                yield from range(first, first + PORT_BLOCKS.step)
+
+
+RESERVED_PORTS = reserve_ports()
+
+
+def free_port() -> int:
+    """A port that is free for TCP and UDP. No other test gets it, so it stays free while its daemon restarts."""
+    for port in RESERVED_PORTS:
         with suppress(OSError), socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
-            tcp.bind(address)
-            udp.bind(address)
-            return f"{address[0]}:{address[1]}"
+            tcp.bind(("127.0.0.1", port))
+            udp.bind(("127.0.0.1", port))
+            return port
+    raise HarnessError("all ports for tests are in use")
+
+
+def free_address() -> str:
+    return f"127.0.0.1:{free_port()}"
+
+
+def free_addresses() -> list[str]:
+    """The flags that give a daemon ports of its own."""
+    return [f"--listen={free_address()}", f"--metrics={free_address()}"]
 
 
 def built_programs() -> Path:
@@ -68,9 +94,10 @@ class Daemon:
 
     def start(self) -> None:
         site = self.site
+        environment = {**DAEMON_VARIABLES, **site.environment}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                self.command, stdout=log, stderr=log, env=site.environment, start_new_session=site.has_sessions
+                self.command, stdout=log, stderr=log, env=environment, start_new_session=site.has_sessions
             )
         self.is_stopped = False
 
@@ -110,7 +137,8 @@ class Client:
     wrapper: Sequence[str] = ()
     environment: Mapping[str, str] = field(default_factory=lambda: os.environ)
     patience_seconds: float = 300
-    pause_seconds: float = 0.2
+    # The longest pause between two checks of a wait. A call of `federation` costs up to 40 ms of processor time.
+    pause_seconds: float = 1
     daemons: list[Daemon] = field(default_factory=list)
 
     def program(self, name: str, programs: Path | None = None) -> list[str]:
@@ -141,9 +169,10 @@ class Client:
         return json.loads(self.run("job", "show", job, "-o", "json"))
 
     def wait_until(self, what: str, condition: Callable[[], object], *, seconds: float = 0, pause: float = 0) -> None:
-        """Fails early if a daemon ends that nobody has stopped."""
+        """Checks at growing intervals of at most `pause`. Fails early if a daemon ends that nobody has stopped."""
         seconds = seconds or self.patience_seconds
         deadline = time.monotonic() + seconds
+        interval = FIRST_PAUSE_SECONDS
         while not condition():
             if time.monotonic() > deadline:
                 raise HarnessError(f"not within {seconds:.0f} s: {what}")
@@ -151,7 +180,9 @@ class Client:
                 if not daemon.is_stopped and daemon.process.poll() is not None:
                     log_end = daemon.log.read_text(errors="replace")[-500:]
                     raise HarnessError(f"{daemon.name} ended with {daemon.process.returncode}\n{log_end}")
-            time.sleep(pause or self.pause_seconds)
+            interval = min(interval, pause or self.pause_seconds)
+            time.sleep(interval)
+            interval *= 1.5
 
 
 @dataclass(kw_only=True)

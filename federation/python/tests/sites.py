@@ -3,27 +3,20 @@
 import json
 import os
 import signal
-import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from spillway_e2e.harness import Daemon, Site
+from spillway_e2e.harness import free_address, free_addresses, Daemon, Site
 
 PATIENCE_SECONDS = 120
-
-
-def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 @contextmanager
 def running_site(name: str, *flags: str, controllers: int = 1, settings: str = "") -> Iterator[Site]:
     """A site with a store, and a node of 8 GPUs whose `python3` is this one without its virtual environment."""
-    site = Site(name=name, controller_settings=settings, patience_seconds=PATIENCE_SECONDS, pause_seconds=0.1)
+    site = Site(name=name, controller_settings=settings, patience_seconds=PATIENCE_SECONDS)
     programs = site.directory / "bin"
     programs.mkdir()
     (programs / "python3").symlink_to(Path(sys.executable).resolve())
@@ -31,10 +24,10 @@ def running_site(name: str, *flags: str, controllers: int = 1, settings: str = "
     site.environment = {**inherited, "PATH": f"{programs}:{os.environ['PATH']}"}
     try:
         site.found(
-            "c0", "--run-as=agent", "--no-store", "--listen", free_address(), "--metrics", free_address(), *flags
+            "c0", "--run-as=agent", "--no-store", *free_addresses(), *flags
         )
         for number in range(1, controllers):
-            site.add_controller(f"c{number}", "--listen", free_address(), "--metrics", free_address())
+            site.add_controller(f"c{number}", *free_addresses())
         site.start_store("--max=10Gi", "--listen", free_address())
         site.add_node("n1", "--address=127.0.0.1", "--listen=127.0.0.1:0", "--metrics", free_address())
         site.wait_for_store()
@@ -46,18 +39,13 @@ def running_site(name: str, *flags: str, controllers: int = 1, settings: str = "
 @contextmanager
 def leader_killed(site: Site) -> Iterator[None]:
     """Starts the controller again afterwards."""
-    address = next(it["address"] for it in site.items("controller", "ls") if it["leader"])
-    leader = next(it for it in site.controllers if listens_at(it, address))
+    leader = site.leader()
     leader.stop()
     try:
         yield
     finally:
         leader.start()
         site.wait_until("the controller is back", lambda: all(it["reachable"] for it in site.items("controller", "ls")))
-
-
-def listens_at(controller: Daemon, address: str) -> bool:
-    return f'listen = "{address}"' in (controller.directory / "controller.toml").read_text().splitlines()
 
 
 def term(site: Site) -> int:

@@ -15,11 +15,11 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from spillway_e2e.harness import built_programs, REPOSITORY, Site, job_file
+from spillway_e2e.harness import free_port, built_programs, REPOSITORY, Site, job_file
 from spillway_e2e.benchmarks.start_latency import Bench
 
 BUILD = REPOSITORY / "gpu-agent/daemon/tests/images/build.sh"
-REGISTRY_PORT = 17602
+REGISTRY_PORT = free_port()
 REGISTRY = f"127.0.0.1:{REGISTRY_PORT}"
 TAG = f"{REGISTRY}/busybox:1"
 COMMAND = ["sh", "-c", "echo >/shared/started"]
@@ -83,7 +83,7 @@ def compare(site: Site, shared: Path, rounds: int) -> None:
     pipe = shared / "started"
     os.mkfifo(pipe)
     pipe.chmod(0o666)
-    site.wait_until("the registry listens", is_registry_up, seconds=10)
+    site.wait_until("the registry listens", is_registry_up)
     commands = {
         "digest": job_command(site, push_image(site.directory), shared, "digest"),
         "tag": job_command(site, TAG, shared, "tag"),

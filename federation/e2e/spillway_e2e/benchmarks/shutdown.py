@@ -55,7 +55,7 @@ def stop_gang(lab: Lab, nodes: int, cause: str, save_seconds: float) -> Shutdown
         Job.of({"command": "true"}, len(lab.site.nodes), 1, priority=90)
     else:
         federation("job", "set", job.id, "--time-limit", "1s")
-    wait_until("the attempt's end", lambda: job.show()["attempts"][0]["ended_ms"])
+    wait_until("the attempt's end", lambda: job.show()["attempts"][0]["ended_ms"], pause=0.2)
     seconds = time.monotonic() - began
     if cause == "drain":
         federation("node", "resume", last_node)

@@ -22,13 +22,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import built_programs, HarnessError, Site, job_file
+from spillway_e2e.harness import free_address, built_programs, HarnessError, Site, job_file
 
 SUBMITTERS = 20
 DIFFERENCE_MAX_MS = 10
 CLEANUP_SECONDS = 30
 JOB_CGROUP = re.compile("spillway-jobs-lab-n1-.*-(lease|sandbox)-")
-ADDRESS = "127.0.0.1:17601"
+ADDRESS = free_address()
 JOB = job_file("short", {"run": {"command": "exit 0"}})
 
 

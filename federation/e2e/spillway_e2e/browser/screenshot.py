@@ -1,6 +1,7 @@
 """Makes the README's picture of the demo's overview."""
 
 import argparse
+import os
 import re
 import signal
 import subprocess
@@ -12,7 +13,6 @@ from pathlib import Path
 
 from spillway_e2e.harness import built_programs, REPOSITORY, STOP_SECONDS, Client
 
-from spillway_e2e.browser.sites import own_environment
 from spillway_e2e.browser.visitor import Visitor, chromium, plot_samples
 
 PICTURE = REPOSITORY / "specs/manual/images/overview.png"
@@ -58,7 +58,7 @@ def main() -> None:
     parser.add_argument("--samples", type=int, default=12, help="10 s samples after the verdict (default: 12)")
     options = parser.parse_args()
     # The demo opens no browser of its own.
-    environment = own_environment() | {"BROWSER": "", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
+    environment = os.environ | {"BROWSER": "", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
     command = [built_programs() / "federation", "demo", "--web"]
     with (
         tempfile.NamedTemporaryFile() as output,

@@ -7,32 +7,23 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from spillway_e2e.harness import Daemon, Site, free_address
+from spillway_e2e.harness import free_addresses, Daemon, Site, free_address
 
 PATIENCE_SECONDS = 120
 ENDLESS = "sleep 86400"
 
 
-def own_environment() -> dict[str, str]:
-    """Keeps the programs from the developer's own site."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("SPILLWAY_")}
-
-
 @contextmanager
 def running_site(name: str, *flags: str, controllers: int = 1, programs: Path | None = None) -> Iterator[Site]:
     """A site without nodes and without a store."""
-    site = Site(name=name, programs=programs, environment=own_environment(), patience_seconds=PATIENCE_SECONDS)
+    site = Site(name=name, programs=programs, patience_seconds=PATIENCE_SECONDS)
     try:
-        site.found("c0", "--run-as=agent", "--no-store", *own_addresses(), *flags)
+        site.found("c0", "--run-as=agent", "--no-store", *free_addresses(), *flags)
         for number in range(1, controllers):
-            site.add_controller(f"c{number}", *own_addresses())
+            site.add_controller(f"c{number}", *free_addresses())
         yield site
     finally:
         site.close(signal.SIGKILL)
-
-
-def own_addresses() -> list[str]:
-    return ["--listen", free_address(), "--metrics", free_address()]
 
 
 def add_store(site: Site) -> None:
@@ -41,7 +32,7 @@ def add_store(site: Site) -> None:
 
 
 def add_node(site: Site, name: str, *flags: str, gpus: int = 8) -> None:
-    site.add_node(name, "--address=127.0.0.1", *own_addresses(), *flags, gpus=gpus)
+    site.add_node(name, "--address=127.0.0.1", *free_addresses(), *flags, gpus=gpus)
 
 
 def add_user(site: Site, name: str, *flags: str) -> str:

@@ -53,7 +53,7 @@ def test_a_progress_bar_of_megabytes_begins_at_its_last_state(admin: Visitor, si
     wait_for_state(site, job, "finished")
     page = admin.visit(f"/jobs/{job}")
     expect(page.locator("#stderr pre")).to_have_text("step 400000")
-    expect(log_lines(page, "stderr")).to_have_text(["step 400000"], timeout=5_000)
+    expect(log_lines(page, "stderr")).to_have_text(["step 400000"])
 
 
 def test_the_log_of_any_task_is_shown_linked_and_downloaded(admin: Visitor, site: Site) -> None:

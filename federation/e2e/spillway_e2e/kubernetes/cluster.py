@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from spillway_e2e.kubernetes import images
-from spillway_e2e.harness import UNUSED_PORTS, Daemon, Site
+from spillway_e2e.harness import free_port, Daemon, Site
 
 HOST = "10.200.0.1"
 NODES = ["node1", "node2"]
@@ -60,7 +60,7 @@ class Cluster:
     def __init__(self) -> None:
         self.directory = Path(os.environ["LAB"])
         subprocess.run(["sh", "-ec", PREPARE], cwd=self.directory, check=True)
-        self.daemons = Site(directory=self.directory, has_sessions=True, pause_seconds=0.5)
+        self.daemons = Site(directory=self.directory, has_sessions=True)
         self.programs: dict[str, Daemon] = {}
         self.start_control_plane()
         self.build_images()
@@ -221,15 +221,15 @@ class ClusterTest(unittest.TestCase):
     def new_site(self) -> Site:
         directory = Path(tempfile.mkdtemp(dir=self.cluster.directory))
         directory.chmod(0o755)
-        site = Site(name=f"s{UNUSED_PORTS.pop()}", directory=directory, flags=["--timeout=300s"], pause_seconds=0.5)
+        site = Site(name=f"s{free_port()}", directory=directory, flags=["--timeout=300s"])
         self.addCleanup(self.close, site)
         return site
 
     def found(self, *flags: str, controllers: int = 1) -> Site:
         site = self.new_site()
-        site.found("c0", f"--listen={HOST}:{UNUSED_PORTS.pop()}", *flags)
+        site.found("c0", f"--listen={HOST}:{free_port()}", *flags)
         for number in range(1, controllers):
-            site.add_controller(f"c{number}", f"--listen={HOST}:{UNUSED_PORTS.pop()}")
+            site.add_controller(f"c{number}", f"--listen={HOST}:{free_port()}")
         return site
 
     def close(self, site: Site) -> None:

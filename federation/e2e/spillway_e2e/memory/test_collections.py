@@ -9,7 +9,7 @@ import unittest
 import urllib.request
 from pathlib import Path
 
-from spillway_e2e.harness import Daemon, Site, free_address
+from spillway_e2e.harness import HarnessError, Daemon, Site, free_address
 
 PATIENCE_S = 120
 NODE_FLAGS = ["--listen=127.0.0.1:0", "--address=127.0.0.1"]
@@ -94,10 +94,11 @@ class Collections(unittest.TestCase):
         site.run("node", "rm", "n2")
         site.run("user", "rm", "ada")
         site.run("quota", "rm", "ada", "--purge", "--yes")
-        deadline = time.monotonic() + PATIENCE_S
-        while (grown := self.grown(before)) and time.monotonic() < deadline:
-            time.sleep(1)
-        self.assertFalse(grown)
+        try:
+            site.wait_until("the collections shrink", lambda: not self.grown(before))
+        except HarnessError:
+            self.assertFalse(self.grown(before))
+            raise
 
     def grown(self, before: dict[str, int]) -> dict[str, int]:
         now = self.all_sizes()

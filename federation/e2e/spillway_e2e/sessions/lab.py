@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from spillway_e2e.harness import Site, free_address
+from spillway_e2e.harness import NODE_FLAGS, free_addresses, Site, free_address
 
 PATIENCE_S = 120
 
@@ -95,9 +95,9 @@ class SessionTest(unittest.TestCase):
     def start_site(cls, name: str, nodes: int, *flags: str) -> Site:
         site = Site(name=name, patience_seconds=PATIENCE_S, flags=[f"--timeout={PATIENCE_S}s"])
         cls.addClassCleanup(site.close)
-        site.found("c1", f"--listen={free_address()}", f"--metrics={free_address()}", "--no-store", *flags)
+        site.found("c1", *free_addresses(), "--no-store", *flags)
         for number in range(1, nodes + 1):
-            site.add_node(f"{name[0]}{number}", "--listen=127.0.0.1:0", "--metrics=127.0.0.1:0", "--address=127.0.0.1")
+            site.add_node(f"{name[0]}{number}", *NODE_FLAGS)
         return site
 
     def submit(self, script: str, *flags: str) -> str:
@@ -116,9 +116,9 @@ class SessionTest(unittest.TestCase):
     def await_state(self, job: str, state: str) -> None:
         self.home.wait_until(f"{job} is {state}", lambda: self.home.job(job)["state"] == state)
 
-    def await_log(self, job: str, pattern: str) -> str:
-        self.home.wait_until(pattern, lambda: re.search(pattern, self.home.call("job", "logs", job).stdout))
-        return str(re.findall(pattern, self.home.run("job", "logs", job))[0])
+    def await_log(self, job: str, pattern: str, *flags: str) -> str:
+        self.home.wait_until(pattern, lambda: re.search(pattern, self.home.call("job", "logs", job, *flags).stdout))
+        return str(re.findall(pattern, self.home.run("job", "logs", job, *flags))[0])
 
     def exec(self, job: str, script: str, *flags: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
         command = command_line(self.home, "job", "exec", job, *flags, "--", "sh", "-c", script)

@@ -34,6 +34,7 @@ class Commands(SessionTest):
         for job, task in [(self.start_job(script), "--task=0"), (gang, "--task=0"), (gang, "--task=3")]:
             self.check_terminal(self.terminal("exec", job, task))
             described = self.exec(job, f"{DESCRIBE}; echo END", task).stdout.decode()
+            self.await_log(job, "(?m)^END$", task)
             self.assertEqual(described, self.home.run("job", "logs", job, task))
         self.assertIn(b"last task is 3", self.exec(gang, "true", "--task=4").stderr)
 

@@ -8,7 +8,7 @@ import unittest
 from contextlib import suppress
 
 from spillway_e2e.sessions.lab import PATIENCE_S, SessionTest, Terminal
-from spillway_e2e.harness import free_address
+from spillway_e2e.harness import free_port
 
 # Answers with its site and the whole request, once the client has closed its direction.
 SERVER = """
@@ -22,10 +22,6 @@ server = socketserver.ThreadingTCPServer((sys.argv[1], int(sys.argv[2])), Handle
 print("listens at", os.environ["SPILLWAY_SITE"])
 server.serve_forever()
 """
-
-
-def free_port() -> int:
-    return int(free_address().rpartition(":")[2])
 
 
 def server(port: int | str, address: str = "127.0.0.1") -> str:

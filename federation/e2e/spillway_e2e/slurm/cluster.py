@@ -13,7 +13,7 @@ from typing import Any
 
 from spillway_e2e.trainers.lab import Lab
 
-from spillway_e2e.harness import UNUSED_PORTS, Client, Daemon, Site
+from spillway_e2e.harness import free_port, Client, Daemon, Site
 
 UIDS = {"ada": 2001, "bob": 2002, "guest": 2003}
 MACHINES = ["n3", "n4", "n5", "n6"]
@@ -34,6 +34,7 @@ MpiDefault=none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core
 SlurmdParameters=config_overrides
+SchedulerParameters=batch_sched_delay=0,sched_interval=1
 GresTypes=gpu
 ReturnToService=2
 SlurmdTimeout=60
@@ -173,7 +174,7 @@ class EngineTest(unittest.TestCase):
         self.addCleanup(lambda: [self.cluster.run("scancel", job) for job in self.cluster.jobs()])
 
     def found(self, *flags: str, trust: str = "declared", controllers: int = 1) -> Site:
-        port = UNUSED_PORTS.pop()
+        port = free_port()
         environment = {name: os.environ[name] for name in ["PATH", "SLURM_CONF"]}
         directory = self.cluster.lab.new_workdir()
         site = Site(name=f"s{port}", trust=trust, directory=directory, environment=environment)
@@ -181,7 +182,7 @@ class EngineTest(unittest.TestCase):
         self.addCleanup(self.close, site)
         site.found("c0", f"--listen={LOGIN_ADDRESS}:{port}", *flags)
         for number in range(1, controllers):
-            site.add_controller(f"c{number}", f"--listen={LOGIN_ADDRESS}:{UNUSED_PORTS.pop()}")
+            site.add_controller(f"c{number}", f"--listen={LOGIN_ADDRESS}:{free_port()}")
         return site
 
     def close(self, site: Site) -> None:

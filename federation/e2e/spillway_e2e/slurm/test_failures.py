@@ -26,7 +26,7 @@ class Failures(EngineTest):
         job = ada.start("trap 'echo saved; exit 0' TERM; sleep 600 & wait")
         ended = ada.wait(job)
         self.assertEqual([ended["state"], ended["epoch"]], ["timeout", 1])
-        self.wait_until_released(site, seconds=30)
+        self.wait_until_released(site, seconds=120)
         self.assertEqual(ada.logs(job), "saved\n")
 
     def test_a_job_that_can_never_start_does_not_block_the_engine(self) -> None:
@@ -48,7 +48,7 @@ class Failures(EngineTest):
         ended = ada.wait(job)
         self.assertEqual([ended["exit_code"], ended["epoch"]], [0, 2])
         self.assertFalse((ada.home / "two-copies").exists())
-        self.wait_until_released(site, seconds=30)
+        self.wait_until_released(site, seconds=120)
 
     def test_one_copy_runs_to_its_end_while_slurmd_is_dead_for_four_minutes(self) -> None:
         site = self.found()

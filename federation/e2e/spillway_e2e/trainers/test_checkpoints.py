@@ -19,7 +19,7 @@ class Checkpoints(unittest.TestCase):
 
     def check_move(self, name: str, result: str) -> None:
         job = Job((EXAMPLES / f"{name}.yaml").read_text())
-        wait_until("a checkpoint", lambda: job.show()["files"]["checkpoints"] or job.show()["exit_code"] is not None)
+        wait_until("a checkpoint", lambda: job.show()["files"]["checkpoints"] or job.show()["exit_code"] is not None, pause=0.2)
         nodes = job.show()["nodes"]
         federation("node", "drain", *nodes, "--deadline=0s")
         self.assertEqual(job.wait(), 0, job.logs())

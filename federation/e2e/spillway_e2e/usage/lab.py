@@ -11,15 +11,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import Site, free_address
+from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses
 
 PATIENCE_S = 180
-NODE_FLAGS = ["--listen=127.0.0.1:0", "--metrics=127.0.0.1:0", "--address=127.0.0.1"]
 THIS_MONTH = time.strftime("--month=%Y-%m", time.gmtime())
-
-
-def addresses() -> list[str]:
-    return [f"--listen={free_address()}", f"--metrics={free_address()}"]
 
 
 def report(site: Site, *flags: str) -> dict[str, Any]:
@@ -38,6 +33,11 @@ def submit(site: Site, script: str, *flags: str) -> str:
     return site.run("job", "run", "-o", "name", *flags, "--", "sh", "-c", script).split()[0]
 
 
+def wait_script(gate: Path) -> str:
+    """A shell command that runs until the test creates the file."""
+    return f"until test -e {gate}; do sleep 0.2; done"
+
+
 def await_state(site: Site, job: str, state: str) -> None:
     site.wait_until(f"{job} is {state}", lambda: site.job(job)["state"] == state)
 
@@ -47,7 +47,7 @@ class UsageTest(unittest.TestCase):
         site = Site(name=name, patience_seconds=PATIENCE_S, environment=environment)
         site.flags = [f"--timeout={PATIENCE_S}s"]
         self.addCleanup(site.close)
-        site.found("c1", *addresses(), "--no-store", "--run-as=agent", "--lend=all=64")
+        site.found("c1", *free_addresses(), "--no-store", "--run-as=agent", "--lend=all=64")
         return site
 
     def join(self, home: Site, host: Site, gpus: int = 2) -> None:

@@ -5,7 +5,8 @@ import signal
 import time
 import unittest
 
-from spillway_e2e.usage.lab import NODE_FLAGS, THIS_MONTH, UsageTest, addresses, await_state, report, submit, table
+from spillway_e2e.harness import free_addresses, NODE_FLAGS
+from spillway_e2e.usage.lab import wait_script, THIS_MONTH, UsageTest, await_state, report, submit, table
 
 # Writes the machine's uptime until it ends, so that it has its own measurement after any signal.
 MEASURES_ITSELF = """
@@ -22,7 +23,7 @@ class Faults(UsageTest):
         home = self.found("berlin")
         host = self.found("giga")
         for name in ["c2", "c3"]:
-            home.add_controller(name, *addresses())
+            home.add_controller(name, *free_addresses())
         host.run("site", "costs", "set", "--price=36")
         self.join(home, host)
         script = MEASURES_ITSELF.format(directory=home.directory)
@@ -30,6 +31,7 @@ class Faults(UsageTest):
         for place in ["--no-spill", "--no-spill", "--site=giga", "--site=giga"]:
             jobs.append(submit(home, script, place, "--priority=10"))
             await_state(home, jobs[-1], "running")
+            home.wait_until("it measures itself", (home.directory / f"{jobs[-1]}.1").exists)
         jobs.append(submit(home, script, "--no-spill", "--priority=90"))
         await_state(home, jobs[-1], "running")
         host.run("loan", "recall", jobs[3])
@@ -71,7 +73,7 @@ class Faults(UsageTest):
         site.add_node("n1", *NODE_FLAGS)
         submit(site, "true", "--array=3", "--wait")
         expected = report(site, "--by=job")
-        site.add_controller("c2", *addresses())
+        site.add_controller("c2", *free_addresses())
         leader = site.leader()
         file = next((leader.directory / "usage").glob("*.log"))
         with file.open("r+b") as damaged:
@@ -103,7 +105,7 @@ class Faults(UsageTest):
 
         for file in (old.directory / "usage").glob("*.log"):
             shutil.copy(file, new / "usage")
-        site.add_controller("c2", *addresses())
+        site.add_controller("c2", *free_addresses())
         site.run("controller", "transfer", "1001")
         site.wait_until("the new leader has the records", lambda: site.call("usage", "report").returncode == 0)
         self.assertEqual(report(site, "--by=job"), expected)

@@ -8,9 +8,9 @@ import time
 import unittest
 from pathlib import Path
 
-from spillway_e2e.usage.lab import NODE_FLAGS, UsageTest, await_state, report, submit, usage
+from spillway_e2e.usage.lab import wait_script, UsageTest, await_state, report, submit, usage
 
-from spillway_e2e.harness import Daemon
+from spillway_e2e.harness import job_file, NODE_FLAGS, Daemon
 
 GPUS = """
 [[gpu]]
@@ -22,14 +22,6 @@ utilization = 90
 memory_kib = 512
 watts = 80
 utilization = 0
-"""
-HALF_A_GPU = """
-apiVersion: spillway/v1
-kind: Job
-metadata: {name: half}
-spec:
-  resources: {gpus: {milli: 500}}
-  run: {command: [sh, -c, "cat /proc/uptime; sleep 16; cat /proc/uptime"]}
 """
 
 
@@ -51,8 +43,14 @@ class WallClock:
         }
 
     def set(self, seconds: float) -> None:
+        self.write(f"{seconds - time.time():+.0f}")
+
+    def freeze(self, seconds: float) -> None:
+        self.write(time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds)))
+
+    def write(self, setting: str) -> None:
         draft = self.file.with_suffix(".new")
-        draft.write_text(f"{seconds - time.time():+.0f}\n")
+        draft.write_text(f"{setting}\n")
         draft.replace(self.file)
 
 
@@ -91,11 +89,16 @@ class Measurement(UsageTest):
             it.set(midnight - 600)
         site = self.found("berlin", clock.environment)
         site.add_node("n1", *NODE_FLAGS, wrapper=["env", f"FAKETIME_TIMESTAMP_FILE={of_node.file}"])
-        clock.set(midnight - 15)
-        time.sleep(2)
-        job = site.run("job", "run", "-o", "name", "-", stdin=HALF_A_GPU).strip()
+        # The job starts before midnight, however long its start takes.
+        clock.freeze(midnight - 3)
+        time.sleep(2)  # The controller caches the file for a second.
+        gate = site.directory / "gate"
+        run = {"command": f"cat /proc/uptime; {wait_script(gate)}; sleep 8; cat /proc/uptime"}
+        [job] = site.submit(job_file("half", {"resources": {"gpus": {"milli": 500}}, "run": run}))
         await_state(site, job, "running")
+        clock.set(midnight - 3)
         of_node.set(midnight + 3000)
+        gate.touch()
         site.run("job", "wait", job)
         start, _, end, _ = map(float, site.run("job", "logs", job).split())
         hours = [report(site, f"--month={month}")["admin"]["gpu_hours"] for month in ["2030-12", "2031-01"]]
@@ -108,9 +111,12 @@ class Measurement(UsageTest):
         home = self.found("berlin", clock.environment)
         host = self.found("giga")
         self.join(home, host)
-        job = submit(home, "sleep 15", "--site=giga")
+        gate = home.directory / "gate"
+        # The home tolerates 6 s, and reads its clock's file once a second.
+        job = submit(home, f"{wait_script(gate)}; sleep 8", "--site=giga")
         await_state(home, job, "running")
         clock.set(time.time() - 120)
+        gate.touch()
         home.run("job", "wait", job)
         self.assertNotIn(job, self.statement(home, host))
         for site in [home, host]:

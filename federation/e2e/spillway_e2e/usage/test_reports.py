@@ -5,7 +5,8 @@ import json
 import time
 import unittest
 
-from spillway_e2e.usage.lab import NODE_FLAGS, THIS_MONTH, UsageTest, await_state, report, submit, table, usage
+from spillway_e2e.harness import NODE_FLAGS
+from spillway_e2e.usage.lab import wait_script, THIS_MONTH, UsageTest, await_state, report, submit, table, usage
 
 
 def with_new_end(lines: list[str]) -> str:
@@ -89,7 +90,7 @@ class Reports(UsageTest):
         self.join(home, self.found("giga"))
         gate = home.directory / "gate"
         home.run("quota", "set", "acme", "--budget-hours=1")
-        submit(home, f"until test -e {gate}; do sleep 0.2; done", "--account=acme/vision", "--array=8", "--name=sweep")
+        submit(home, wait_script(gate), "--account=acme/vision", "--array=8", "--name=sweep")
 
         def jobs(state: str) -> list[str]:
             return [it["id"] for it in home.items("job", "ls", "--all") if it["state"] == state]

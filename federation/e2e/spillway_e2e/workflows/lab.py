@@ -2,29 +2,22 @@
 
 import os
 import signal
-import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import Client, Site
+from spillway_e2e.harness import free_address, free_addresses, Client, Site
 
 TIMEOUT_SECONDS = 3600
-CLIENT = Client(patience_seconds=TIMEOUT_SECONDS, pause_seconds=1)
+CLIENT = Client(patience_seconds=TIMEOUT_SECONDS)
 federation = CLIENT.run
 wait_until = CLIENT.wait_until
 
 
 def list_jobs(*flags: str) -> list[Any]:
     return CLIENT.items("job", "ls", *flags)
-
-
-def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
 @contextmanager
@@ -34,7 +27,7 @@ def running_site(controller_settings: str = "") -> Iterator[Site]:
     os.environ["SPILLWAY_CONFIG"] = str(site.config)
     os.environ.pop("SPILLWAY_CONTEXT", None)
     try:
-        site.found("site", "--run-as=agent", "--listen", free_address(), "--metrics", free_address())
+        site.found("site", "--run-as=agent", *free_addresses())
         for number in (1, 2):
             address = f"127.0.0.{number}"
             site.add_node(f"n{number}", "--address", address, "--listen", f"{address}:0", "--metrics", free_address())
