@@ -516,6 +516,17 @@ impl Value for bool {
     }
 }
 
+/// An empty message, for a variant of a choice that has no data.
+impl Value for () {
+    const WIRE: Wire = Wire::Bytes;
+    fn put(&self, out: &mut Vec<u8>) {
+        put_delimited(&[], out);
+    }
+    fn get(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.bytes().map(drop)
+    }
+}
+
 /// 128-bit ids travel as sixteen bytes, big-endian.
 impl Value for u128 {
     const WIRE: Wire = Wire::Bytes;

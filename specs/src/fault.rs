@@ -1,12 +1,13 @@
-//! Errors that cross a process boundary: a stable code, a message for users, and whether to retry.
+//! Errors that cross a process boundary: a stable code, texts for users, and a detail for programs.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use core::fmt;
 
+use crate::codec::{Blob, Message};
+use crate::id::ControllerId;
+use crate::released;
 use crate::unit::Millis;
-
-/// The text before the milliseconds in the hint of an overloaded receiver.
-const RETRY_HINT: &str = "retry-after-ms=";
 
 crate::enumeration! {
     /// The stable code of a fault. The text is what users see in `code=…`; the exit code of a
@@ -88,13 +89,47 @@ crate::message! {
         2 => message: String,
         /// What the user should do next; may be empty.
         3 => hint: String,
+        /// Read it with [`Fault::detail`]. It stays encoded, so that a variant of a later release
+        /// fails no message and is forwarded unchanged.
+        4 => encoded_detail: Option<Box<Blob>>,
+    }
+
+    /// The leader to which a controller redirects a caller.
+    pub struct Redirect {
+        /// Early releases do not send it.
+        1 => id: Option<ControllerId>,
+        /// Separated by commas.
+        2 => addresses: String,
+    }
+
+    /// A call that the caller's role does not allow.
+    pub struct RefusedCall {
+        1 => caller: String,
+        /// The method's stable name, such as `job.submit`.
+        2 => method: String,
+    }
+}
+
+crate::choice! {
+    /// What a program needs to know about a fault besides its code.
+    pub enum FaultDetail {
+        1 => Redirect(Redirect),
+        /// The receiver is overloaded, and asks for this pause.
+        2 => RetryAfter(Millis),
+        /// A home has already recorded a later report of this host.
+        3 => StaleReport(()),
+        4 => RefusedCall(RefusedCall),
+        /// A job names no account, and this user has no default account.
+        5 => NoDefaultAccount(String),
+        /// No controller of the client's context has answered.
+        6 => NoAnswer(()),
     }
 }
 
 impl Fault {
     #[must_use]
     pub fn new(code: FaultCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), hint: String::new() }
+        Self { code, message: message.into(), hint: String::new(), encoded_detail: None }
     }
 
     #[must_use]
@@ -103,15 +138,50 @@ impl Fault {
         self
     }
 
-    /// Replaces the hint by the pause after which the caller is to try again.
+    /// Adds a detail. If earlier releases read it from the message or the hint, replaces that text.
+    #[must_use]
+    pub fn with_detail(mut self, detail: &FaultDetail) -> Self {
+        released::write_detail(&mut self, detail);
+        self.encoded_detail = Some(Box::new(Blob(detail.encode())));
+        self
+    }
+
+    /// A fault whose message follows from its detail.
+    #[must_use]
+    pub fn of(code: FaultCode, detail: &FaultDetail) -> Self {
+        Self::new(code, "").with_detail(detail)
+    }
+
+    /// The detail, also of a fault that an earlier release has sent or forwarded.
+    #[must_use]
+    pub fn detail(&self) -> Option<FaultDetail> {
+        let known = self.encoded_detail.as_ref().and_then(|it| FaultDetail::decode(&it.0).ok());
+        known.or_else(|| released::read_detail(self))
+    }
+
+    /// Sets the pause after which the caller is to try again.
     #[must_use]
     pub fn with_retry_after(self, pause: Millis) -> Self {
-        self.with_hint(alloc::format!("{RETRY_HINT}{}", pause.0))
+        self.with_detail(&FaultDetail::RetryAfter(pause))
     }
 
     #[must_use]
     pub fn retry_after(&self) -> Option<Millis> {
-        self.hint.strip_prefix(RETRY_HINT)?.parse().ok().map(Millis)
+        let FaultDetail::RetryAfter(pause) = self.detail()? else { return None };
+        Some(pause)
+    }
+
+    /// Names the leader that the caller is to try next.
+    #[must_use]
+    pub fn with_redirect(self, id: ControllerId, addresses: String) -> Self {
+        self.with_detail(&FaultDetail::Redirect(Redirect { id: Some(id), addresses }))
+    }
+
+    /// The leader that a `not-leader` fault names.
+    #[must_use]
+    pub fn redirect(&self) -> Option<Redirect> {
+        let FaultDetail::Redirect(redirect) = self.detail()? else { return None };
+        (self.code == FaultCode::NotLeader).then_some(redirect)
     }
 }
 

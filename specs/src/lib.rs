@@ -32,6 +32,7 @@ pub mod jobfile;
 pub mod node_names;
 pub mod quota;
 pub mod random;
+pub mod released;
 pub mod signals;
 pub mod site;
 pub mod text;

@@ -14,6 +14,7 @@ mod manual;
 #[cfg(feature = "files")]
 mod meaning;
 mod names;
+mod released;
 mod sources;
 mod statements;
 mod words;

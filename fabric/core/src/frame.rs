@@ -263,7 +263,12 @@ fn check_len(what: &str, method: Method, len: usize, max: usize) -> Result<(), F
 /// A fault that fits into a frame, however long its texts were.
 #[must_use]
 pub fn bounded_fault(fault: Fault) -> Fault {
-    Fault { code: fault.code, message: truncated(fault.message), hint: truncated(fault.hint) }
+    let mut fault =
+        Fault { message: truncated(fault.message), hint: truncated(fault.hint), ..fault };
+    if fault.encoded_detail.is_some() && fault.encode().len() > FAULT_MAX {
+        fault.encoded_detail = None;
+    }
+    fault
 }
 
 fn truncated(mut text: String) -> String {
@@ -357,6 +362,14 @@ mod tests {
         let fault = Fault::new(FaultCode::Internal, "ü".repeat(1 << 16)).with_hint("x");
         let bytes = bounded_fault(fault).encode();
         assert!(bytes.len() <= FAULT_MAX);
+        let redirect = Fault::new(FaultCode::NotLeader, "");
+        let id = specs::id::ControllerId(1);
+        let short = redirect.clone().with_redirect(id, "a:1".into());
+        assert_eq!(bounded_fault(short.clone()), short);
+        assert!(
+            bounded_fault(redirect.with_redirect(id, "a".repeat(FAULT_MAX))).encode().len()
+                <= FAULT_MAX
+        );
         assert_eq!(decode_fault(&bytes).hint, "x");
     }
 

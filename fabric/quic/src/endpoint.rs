@@ -16,6 +16,7 @@ use fabric_core::trust::Refusal;
 use parking_lot::Mutex;
 use quinn::ConnectionError;
 use specs::fault::{Fault, FaultCode};
+use specs::released::REVOKED;
 use specs::unit::{Instant, Millis};
 
 use crate::connection::serve::{self, Shared, Watch};
@@ -37,8 +38,6 @@ use crate::verify::{Expect, Usage, Verifier, unwrap_refusal};
 const SERVER_NAME: &str = "spillway";
 /// Codes of a connection that TLS has closed.
 const TLS_ALERTS: std::ops::Range<u64> = 0x100..0x200;
-/// The prefix of the close reason for a certificate that is no longer trusted.
-pub(crate) const REVOKED: &str = "revoked: ";
 /// How long a stop waits for the other ends to learn of it.
 const STOP_SPAN: Millis = Millis(1_000);
 

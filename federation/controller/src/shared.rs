@@ -209,7 +209,7 @@ impl Shared {
         let leader = self.group.leadership().borrow().leader.clone();
         let fault = Fault::new(FaultCode::NotLeader, "this controller is not the leader");
         match leader {
-            Some((id, address)) if id != self.id => fault.with_hint(leader_hint(id, &address)),
+            Some((id, address)) if id != self.id => fault.with_redirect(id, address),
             _ => fault,
         }
     }
@@ -334,9 +334,4 @@ fn check_refusals(outcomes: Vec<Committed>) -> Result<(), Fault> {
         }
     }
     Ok(())
-}
-
-/// The hint of a `not-leader` fault. An earlier release reads only the first address.
-pub(crate) fn leader_hint(id: ControllerId, address: &str) -> String {
-    format!("leader={address} controller={id}")
 }

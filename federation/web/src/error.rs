@@ -7,7 +7,7 @@ use federation_client::ClientError;
 use federation_client::documents::to_json;
 use schemars::JsonSchema;
 use serde::Serialize;
-use specs::fault::{Fault, FaultCode};
+use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::jobfile::JobFileError;
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
@@ -126,13 +126,19 @@ impl From<Fault> for ApiError {
 
 impl From<ClientError> for ApiError {
     fn from(ClientError { fault, request }: ClientError) -> Self {
+        let detail = fault.detail();
         let mut error = Self::from(fault);
         // The client's advice for a silent site is about the server's own context.
-        if error.document.hint.contains("federation context") {
+        if detail == Some(FaultDetail::NoAnswer(())) {
             error.document.hint = "repeat the request later".into();
         }
         // A job file has fields in place of the command's flags.
-        error.document.hint = error.document.hint.replace("with --account,", "in `spec.account`,");
+        if let Some(FaultDetail::NoDefaultAccount(user)) = detail {
+            error.document.hint = format!(
+                "name one in `spec.account`, or let an admin run `federation user set {user} \
+                 --account A`"
+            );
+        }
         error.document.request = Some(request).filter(|request| !request.is_empty());
         error
     }

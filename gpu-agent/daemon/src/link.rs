@@ -68,9 +68,6 @@ const SILENCE_MAX: u32 = 2;
 const FORGET_SPAN: Millis = Millis(3_600_000);
 /// The most addresses in use: the site's current ones, and as many former ones.
 const SLOTS_MAX: usize = 2 * ADDRESSES_MAX;
-/// The text before the leader's addresses in a fault's hint, and before its id.
-const LEADER_HINT: &str = "leader=";
-const ID_HINT: &str = "controller=";
 
 /// Connections to the controllers of a site. Cheap to clone.
 #[derive(Clone)]
@@ -753,15 +750,9 @@ struct Leader {
 }
 
 fn leader_of(fault: &Fault) -> Option<Leader> {
-    if fault.code != FaultCode::NotLeader {
-        return None;
-    }
-    let (_, rest) = fault.hint.split_once(LEADER_HINT)?;
-    let addresses = rest.split([' ', ';']).next().unwrap_or_default();
-    let addresses: Vec<String> = each_address(addresses).map(str::to_owned).collect();
-    let id = rest.split_once(ID_HINT).and_then(|(_, id)| id.split([' ', ',', ';']).next());
-    let id = id.and_then(|id| id.parse().ok());
-    (!addresses.is_empty()).then_some(Leader { id, addresses })
+    let redirect = fault.redirect()?;
+    let addresses: Vec<String> = each_address(&redirect.addresses).map(str::to_owned).collect();
+    (!addresses.is_empty()).then_some(Leader { id: redirect.id, addresses })
 }
 
 #[cfg(test)]
@@ -799,6 +790,8 @@ mod tests {
             let addresses = addresses.iter().map(|it| (*it).to_owned()).collect();
             Some(Leader { id: id.map(ControllerId), addresses })
         };
+        let reworded = fault("").with_redirect(ControllerId(2), "a:1".into()).with_hint("try c2");
+        assert_eq!(leader_of(&reworded), leader(Some(2), &["a:1"]));
         let old = leader_of(&fault("leader=10.0.0.1:7000"));
         assert_eq!(old, leader(None, &["10.0.0.1:7000"]));
         let two = leader_of(&fault("leader=c2:7000,gw:7000 controller=c2"));

@@ -2,7 +2,7 @@
 
 use alloc::format;
 
-use crate::fault::{Fault, FaultCode};
+use crate::fault::{Fault, FaultCode, FaultDetail, RefusedCall};
 use crate::wire::client::UserRole;
 use crate::wire::method::Method;
 pub use crate::wire::method::Permission;
@@ -45,6 +45,7 @@ impl Method {
     pub fn refusal(self, caller: &str) -> Fault {
         let hint =
             format!("this needs {}; see `federation user whoami`", self.permission().holders());
-        Fault::new(FaultCode::Forbidden, format!("{caller} may not call {self}")).with_hint(hint)
+        let call = RefusedCall { caller: caller.into(), method: self.as_str().into() };
+        Fault::of(FaultCode::Forbidden, &FaultDetail::RefusedCall(call)).with_hint(hint)
     }
 }

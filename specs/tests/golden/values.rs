@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use specs::codec::{Blob, OrDefault};
-use specs::fault::{Fault, FaultCode};
+use specs::fault::{Fault, FaultCode, Redirect, RefusedCall};
 use specs::gpu::{
     BoundUnit, BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, EarlierResults, GpuBound,
     GpuClass, GpuHealth, GpuInfo, GpuReport, GpuState, HealthLimits, HealthProof, InventorySource,
@@ -260,7 +260,10 @@ pub(crate) fn vocabulary() -> Vec<Sample> {
             code: FaultCode::Unplaceable,
             message: "no site has 8 b200".to_owned(),
             hint: "ask for fewer".to_owned(),
+            encoded_detail: Some(Box::new(Blob(vec![0x10, 7]))),
         }),
+        sample(&Redirect { id: Some(ControllerId(2)), addresses: "c2:7000".to_owned() }),
+        sample(&RefusedCall { caller: "ada".to_owned(), method: "job.submit".to_owned() }),
         sample(&gpu()),
         sample(&placement()),
         sample(&together()),

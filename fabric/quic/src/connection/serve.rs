@@ -20,14 +20,15 @@ use quinn::{RecvStream, SendStream, ServerConfig};
 use rustls::pki_types::CertificateDer;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
+use specs::released::REVOKED;
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 
 use crate::connection::stream::{Reader, StreamError, Writer};
 use crate::connection::{Connection, Facts, describe};
 use crate::crypto::unix_time;
+use crate::endpoint::ConnectError;
 use crate::endpoint::tls::OwnCredentials;
-use crate::endpoint::{ConnectError, REVOKED};
 use crate::env::Env;
 use crate::lane::{End, Lane};
 use crate::pki::certificate;

@@ -4,7 +4,7 @@
 use std::env;
 
 use clap::Command;
-use specs::fault::FaultCode;
+use specs::fault::{FaultCode, FaultDetail};
 use specs::wire::method::Method;
 use specs::wire::permission::Permission;
 
@@ -74,13 +74,12 @@ pub(crate) fn name_main_method(failure: Failure, commands: Command) -> Failure {
 
 /// The same for a command whose flags select its main method.
 pub(crate) fn name_method(failure: Failure, main: Method) -> Failure {
-    let Some((caller, refused)) = failure.message().split_once(" may not call ") else {
-        return failure;
-    };
-    let refused = Method::ALL.iter().find(|method| method.to_string() == refused);
+    let Failure::Fault { fault, .. } = &failure else { return failure };
+    let Some(FaultDetail::RefusedCall(call)) = fault.detail() else { return failure };
+    let refused = call.method.parse::<Method>();
     let is_preparation = refused
-        .is_some_and(|it| *it == Method::UploadPrepare || it.permission() <= Permission::ReadAll);
-    if is_preparation { main.refusal(caller).into() } else { failure }
+        .is_ok_and(|it| it == Method::UploadPrepare || it.permission() <= Permission::ReadAll);
+    if is_preparation { main.refusal(&call.caller).into() } else { failure }
 }
 
 fn main_method(commands: Command) -> Option<Method> {
@@ -93,9 +92,20 @@ fn main_method(commands: Command) -> Option<Method> {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
+    use specs::fault::Fault;
 
     use super::*;
     use crate::args::Cli;
+
+    #[test]
+    fn refused_read_names_the_main_method_by_detail_or_released_text() {
+        let typed = Method::JobWhy.refusal("ada");
+        let reworded = Fault { message: "access denied".into(), ..typed.clone() };
+        for fault in [reworded, Fault { encoded_detail: None, ..typed }] {
+            let named = name_method(fault.into(), Method::JobSubmit);
+            assert_eq!(named.message(), Method::JobSubmit.refusal("ada").message);
+        }
+    }
 
     #[test]
     fn every_command_of_the_table_exists() {

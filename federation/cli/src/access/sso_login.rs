@@ -7,6 +7,7 @@ use federation_oidc::http::{self, HttpAnswer};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use specs::fault::{Fault, FaultCode};
+use specs::released;
 use specs::text::error_chain;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::TokenRegistered;
@@ -64,7 +65,7 @@ pub(super) async fn obtain_token(app: &App, url: &str) -> Outcome<Token> {
 
 fn read<T: DeserializeOwned>(answer: &HttpAnswer) -> Result<T, Fault> {
     match answer.json::<ServerError>() {
-        Ok(error) if error.message != "there is no such route" => {
+        Ok(error) if error.message != released::NO_SUCH_ROUTE => {
             let code = error.code.parse().unwrap_or(FaultCode::Internal);
             Err(Fault::new(code, error.message).with_hint(error.hint))
         }

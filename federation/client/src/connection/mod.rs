@@ -25,7 +25,7 @@ use fabric_quic::verify::Expect;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Blob, Message};
-use specs::fault::{Fault, FaultCode};
+use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{CallId, ControllerId, Revision, SiteId};
 use specs::text::error_chain;
 use specs::unit::{Instant, Millis};
@@ -455,19 +455,21 @@ impl Client {
             return ClientError::new(code, message).with_hint(last.hint);
         }
         let message = format!("no answer from {site} in {spent} s: {}", last.message);
+        if !last.hint.is_empty() && !matches!(last.detail(), Some(FaultDetail::Redirect(_))) {
+            return ClientError::new(code, message).with_hint(last.hint);
+        }
         let servers = self.servers().join(", ");
         let asked = format!(
             "tried: {servers}; if the controllers have moved, run `federation context set \
                  --server HOST:PORT`"
         );
         let hint = match effect {
-            _ if !last.hint.is_empty() && !last.hint.starts_with("leader=") => last.hint,
             Effect::Reads if method.may_be_stale() => {
                 format!("add --stale to read possibly outdated data from any controller; {asked}")
             }
             Effect::Reads | Effect::Changes => asked,
         };
-        ClientError::new(code, message).with_hint(hint)
+        Fault::new(code, message).with_hint(hint).with_detail(&FaultDetail::NoAnswer(())).into()
     }
 }
 

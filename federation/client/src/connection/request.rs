@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::CallId;
+use specs::site::each_address;
 use specs::text::error_chain;
 use specs::unit::Millis;
 use specs::wire::method::Method;
@@ -269,11 +270,8 @@ impl Client {
 
     /// If a fault names a leader that the context does not list, tries that leader next.
     pub(super) fn follow_leader(&mut self, fault: &Fault) {
-        let named =
-            fault.hint.strip_prefix("leader=").filter(|_| fault.code == FaultCode::NotLeader);
-        let Some(address) = named.and_then(|rest| rest.split([' ', ';', ',']).next()) else {
-            return;
-        };
+        let Some(leader) = fault.redirect() else { return };
+        let Some(address) = each_address(&leader.addresses).next() else { return };
         if !self.servers.iter().any(|known| known == address) {
             self.servers.push_front(address.to_owned());
             self.live = None;

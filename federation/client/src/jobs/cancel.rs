@@ -2,6 +2,7 @@
 
 use specs::codec::OrDefault;
 use specs::fault::FaultCode;
+use specs::released;
 use specs::wire::client::JobCancelled;
 use specs::wire::listing::{JobCancel, JobFilter};
 use specs::wire::method::rpc;
@@ -23,8 +24,7 @@ pub async fn cancel(
     let is_plain = !request.text.is_empty();
     let answer: ClientResult<JobCancelled> = client.call(rpc::JobCancel, &request).await;
     answer.map_err(|failure| {
-        // An older controller reads only the text, which is empty.
-        if is_plain || failure.message() != "there is no job ``" {
+        if is_plain || !released::lacks_batch_cancel(&failure.fault) {
             return failure;
         }
         let message = "the site's controllers are of an older release, which cancels one job at a \

@@ -17,7 +17,7 @@ use specs::wire::method::{Method, Plane};
 use crate::reachability::controller_calls::call_carrying;
 use crate::request::{ClientRequest, decode};
 use crate::service::answer;
-use crate::shared::{Shared, leader_hint};
+use crate::shared::Shared;
 
 /// A request fails after this long without a leader, so that its sender tries another controller.
 const LEADERLESS_MAX: Millis = Millis(1_500);
@@ -58,13 +58,15 @@ pub(crate) async fn answer_or_forward(
             return Err(shared.not_leader());
         }
         let mut fault = shared.not_leader();
-        if let Some((leader, address)) = &known.leader {
+        if let Some((leader, _)) = &known.leader {
             let deadline = until.since(clock.now());
             match forward(shared, &known, &ClientRequest { deadline, ..request.clone() }).await {
                 ForwardResult::Answered(answer) => return answer,
                 ForwardResult::Lost(fault) if !may_repeat(request.method) => return Err(fault),
                 // A leader names itself only when it refuses this controller.
-                ForwardResult::NotReached(fault) if fault.hint == leader_hint(*leader, address) => {
+                ForwardResult::NotReached(fault)
+                    if fault.redirect().is_some_and(|it| it.id == Some(*leader)) =>
+                {
                     return Err(fault);
                 }
                 ForwardResult::NotReached(why) | ForwardResult::Lost(why) => fault = why,
@@ -99,7 +101,7 @@ pub(super) fn refusal_of_controller(shared: &Shared, method: Method, fault: Faul
     let Some((id, address)) = shared.group.leadership().borrow().leader.clone() else {
         return redirect;
     };
-    redirect.with_hint(leader_hint(id, &address))
+    redirect.with_redirect(id, address)
 }
 
 /// True if a request that may have been executed can be sent again. Requests of users, agents and

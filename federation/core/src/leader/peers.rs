@@ -17,7 +17,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::fault::{Fault, FaultCode};
+use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{HeartbeatSeq, Revision, SiteId};
 use specs::job::OnPartition;
 use specs::site::PeeringStage;
@@ -41,10 +41,6 @@ use departure::DepartureTimers;
 use homes::{HandledOrders, TrackedHome};
 use hosts::TrackedHost;
 use withdraw_loans::UnsentLoans;
-
-/// The message with which a home refuses a report that is older than one in its log. All releases
-/// send this text, and hosts recognise it.
-pub(super) const OUTDATED_REPORT: &str = "a later report was taken in";
 
 /// All that the leader knows of peers besides the replicated state.
 #[derive(Debug, Clone)]
@@ -164,7 +160,7 @@ impl Peers {
             return Err(Fault::new(FaultCode::Busy, message));
         }
         if report.revision < peer.seen {
-            return Err(Fault::new(FaultCode::Conflict, OUTDATED_REPORT));
+            return Err(Fault::of(FaultCode::Conflict, &FaultDetail::StaleReport(())));
         }
         let report = sized_classes::unfold(state.version, report);
         let tracked = self.entry(&report.host);

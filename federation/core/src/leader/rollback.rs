@@ -22,7 +22,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 
-use specs::fault::{Fault, FaultCode};
+use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{LeaseId, NodeId, Revision, SiteId};
 use specs::unit::{Instant, Timestamp};
 use specs::wire::agent::NodeReport;
@@ -31,7 +31,6 @@ use specs::wire::method::Method;
 use specs::wire::peer::PeerReport;
 
 use super::indexes::Indexes;
-use super::peers::OUTDATED_REPORT;
 use super::{Alarm, Leader};
 use crate::apply::restore::{self, era};
 use crate::apply::rollback::{is_plausible, is_recoverable};
@@ -109,7 +108,7 @@ impl Leader {
         reported: Revision,
         fault: &Fault,
     ) {
-        let is_outdated = fault.code == FaultCode::Conflict && fault.message == OUTDATED_REPORT;
+        let is_outdated = fault.detail() == Some(FaultDetail::StaleReport(()));
         // An older report may have been overtaken by a later one of this reign.
         if !is_outdated || self.rollback.reported.get(home) != Some(&reported) {
             return;

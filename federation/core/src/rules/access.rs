@@ -7,7 +7,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use specs::fault::{Fault, FaultCode};
+use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{
     AccountId, ControllerId, DataName, KeyId, NodeId, ReservationName, Revision, UserId,
 };
@@ -149,12 +149,10 @@ impl Principal {
     }
 
     fn no_account(&self) -> Fault {
-        let user = &self.user;
-        let message = format!("the job names no account, and {user} has no default account");
-        let hint = format!(
-            "name one with --account, or let an admin run `federation user set {user} --account A`"
-        );
-        Fault::new(FaultCode::InvalidArgument, message).with_hint(hint)
+        Fault::of(
+            FaultCode::InvalidArgument,
+            &FaultDetail::NoDefaultAccount(self.user.as_str().into()),
+        )
     }
 
     fn unknown_account(&self, account: &AccountId) -> Fault {

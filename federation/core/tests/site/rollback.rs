@@ -5,6 +5,7 @@ use federation_core::{
     apply_with_journals, authenticate, reign, restore,
 };
 use specs::codec::Message;
+use specs::fault::Fault;
 use specs::id::KeyId;
 use specs::wire::client::{AuditEntry, KeyKind};
 
@@ -228,6 +229,15 @@ fn a_home_proves_a_rollback_by_refusing_the_newest_report() {
     let refused = giga.leader.handle_peer_report(giga.instant(), AT, &giga.state, &newest);
     let fault = refused.unwrap_err();
     assert_eq!(fault.message, "a later report was taken in", "earlier releases send this text");
+    let reworded = Fault { message: "the report is stale".into(), ..fault.clone() };
+    let released = Fault::new(FaultCode::Conflict, "a later report was taken in");
+    let other = Fault::new(FaultCode::Conflict, "the report is stale");
+    for (fault, is_evidence) in [(reworded, true), (released, true), (other, false)] {
+        let mut site = berlin.clone();
+        site.leader.handle_peer_fault(AT, &site.state, &home, newest.revision, &fault);
+        site.poll();
+        assert_eq!(site.state.recovering.is_some(), is_evidence, "{fault:?}");
+    }
     berlin.leader.handle_peer_fault(AT, &berlin.state, &home, older.revision, &fault);
     berlin.poll();
     assert!(berlin.state.recovering.is_none(), "a newer report may have overtaken it");

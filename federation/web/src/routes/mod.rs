@@ -14,6 +14,7 @@ use axum::routing::{MethodFilter, get, on};
 use fabric_quic::env::Env;
 use futures::StreamExt;
 use specs::fault::FaultCode;
+use specs::released;
 use specs::unit::Millis;
 
 use crate::error::{ApiError, ApiResult};
@@ -45,7 +46,7 @@ pub(crate) fn router(server: &Arc<ServerState>, sign_in: &Arc<SignInState>) -> R
             if accepted.is_some_and(|types| types.contains("text/html")) {
                 return pages::not_found(&server, request.headers());
             }
-            ApiError::new(FaultCode::NotFound, "there is no such route")
+            ApiError::new(FaultCode::NotFound, released::NO_SUCH_ROUTE)
                 .with_hint(hint)
                 .into_response()
         })

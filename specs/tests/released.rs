@@ -1,0 +1,110 @@
+//! Golden copies of the texts that released programs parse or replicate. Never edit one.
+
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode, FaultDetail, Redirect, RefusedCall};
+use specs::id::ControllerId;
+use specs::released;
+use specs::unit::Millis;
+
+struct Golden {
+    detail: FaultDetail,
+    bytes: &'static [u8],
+    /// The same fault from a release without details.
+    released: Fault,
+}
+
+fn faults() -> [Golden; 6] {
+    let redirect = Redirect { id: Some(ControllerId(2)), addresses: "a:1,b:1".into() };
+    let call = RefusedCall { caller: "ada (viewer)".into(), method: "job.submit".into() };
+    let no_account = "the job names no account, and ada has no default account";
+    let hint = "name one with --account, or let an admin run `federation user set ada --account A`";
+    [
+        Golden {
+            detail: FaultDetail::Redirect(redirect),
+            bytes: b"\x0a\x0b\x08\x02\x12\x07a:1,b:1",
+            released: Fault::new(FaultCode::NotLeader, "")
+                .with_hint("leader=a:1,b:1 controller=c2"),
+        },
+        Golden {
+            detail: FaultDetail::Redirect(Redirect { id: None, addresses: "a:1".into() }),
+            bytes: b"\x0a\x05\x12\x03a:1",
+            released: Fault::new(FaultCode::NotLeader, "").with_hint("leader=a:1"),
+        },
+        Golden {
+            detail: FaultDetail::RetryAfter(Millis(700)),
+            bytes: b"\x10\xbc\x05",
+            released: Fault::new(FaultCode::Busy, "").with_hint("retry-after-ms=700"),
+        },
+        Golden {
+            detail: FaultDetail::StaleReport(()),
+            bytes: b"\x1a\x00",
+            released: Fault::new(FaultCode::Conflict, "a later report was taken in"),
+        },
+        Golden {
+            detail: FaultDetail::RefusedCall(call),
+            bytes: b"\x22\x1a\x0a\x0cada (viewer)\x12\x0ajob.submit",
+            released: Fault::new(FaultCode::Forbidden, "ada (viewer) may not call job.submit"),
+        },
+        Golden {
+            detail: FaultDetail::NoDefaultAccount("ada".into()),
+            bytes: b"\x2a\x03ada",
+            released: Fault::new(FaultCode::InvalidArgument, no_account).with_hint(hint),
+        },
+    ]
+}
+
+#[test]
+fn a_detail_is_sent_with_its_released_text() {
+    for Golden { detail, bytes, released } in faults() {
+        let encoded_detail = Some(Box::new(Blob(bytes.to_vec())));
+        assert_eq!(Fault::of(released.code, &detail), Fault { encoded_detail, ..released });
+    }
+}
+
+#[test]
+fn a_released_text_yields_its_detail() {
+    for Golden { detail, released, .. } in faults() {
+        assert_eq!(released.detail(), Some(detail));
+    }
+}
+
+#[test]
+fn a_reworded_fault_keeps_its_detail() {
+    for Golden { detail, released, .. } in faults() {
+        let mut fault = Fault::of(released.code, &detail).with_hint("retry-after-ms=1");
+        fault.message = "other words".into();
+        assert_eq!(Fault::decode(&fault.encode()).unwrap().detail(), Some(detail));
+    }
+}
+
+#[test]
+fn an_unknown_or_damaged_detail_is_ignored_and_forwarded() {
+    for bytes in [vec![0xfa, 0x07, 1, 9], vec![0x0a, 9], vec![]] {
+        let encoded_detail = Some(Box::new(Blob(bytes)));
+        let sent = Fault { encoded_detail, ..Fault::new(FaultCode::Busy, "later") }.encode();
+        let fault = Fault::decode(&sent).unwrap();
+        assert_eq!(fault.detail(), None);
+        assert_eq!(fault.encode(), sent);
+        assert_eq!(fault.with_hint("retry-after-ms=5").retry_after(), Some(Millis(5)));
+    }
+}
+
+#[test]
+fn a_similar_text_yields_no_detail() {
+    for fault in [
+        Fault::new(FaultCode::Busy, "a later report was taken in"),
+        Fault::new(FaultCode::Busy, "").with_hint("retry-after-ms=soon"),
+        Fault::new(FaultCode::NotLeader, "").with_hint("leader="),
+        Fault::new(FaultCode::Forbidden, "ada may not call job.submit on behalf of another"),
+    ] {
+        assert_eq!(fault.detail(), None, "{fault:?}");
+    }
+}
+
+#[test]
+fn refusals_without_a_detail_keep_their_texts() {
+    assert_eq!(released::REVOKED, "revoked: ");
+    assert_eq!(released::NO_SUCH_ROUTE, "there is no such route");
+    assert!(released::lacks_batch_cancel(&Fault::new(FaultCode::NotFound, "there is no job ``")));
+    assert!(!released::lacks_batch_cancel(&Fault::new(FaultCode::NotFound, "there is no job `a`")));
+}
