@@ -4,6 +4,7 @@ use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode, FaultDetail, Redirect, RefusedCall};
 use specs::id::ControllerId;
 use specs::released;
+use specs::released::gpu::{self, CordonKind, QuarantineCause};
 use specs::unit::Millis;
 
 struct Golden {
@@ -107,4 +108,36 @@ fn refusals_without_a_detail_keep_their_texts() {
     assert_eq!(released::NO_SUCH_ROUTE, "there is no such route");
     assert!(released::lacks_batch_cancel(&Fault::new(FaultCode::NotFound, "there is no job ``")));
     assert!(!released::lacks_batch_cancel(&Fault::new(FaultCode::NotFound, "there is no job `a`")));
+}
+
+#[test]
+fn quarantines_keep_their_texts() {
+    let text = "the driver asks for a reset; then the driver reported Xid 79; then bit 3";
+    let reasons = [gpu::driver_request("a reset"), gpu::xid_reported(79), "bit 3".into()];
+    assert_eq!(reasons.join(gpu::THEN), text);
+    let causes = [QuarantineCause::DriverRequest, QuarantineCause::Xid(79), QuarantineCause::Other];
+    assert_eq!(QuarantineCause::read_all(text), causes);
+    for text in [
+        "it could not be judged 3 times",
+        "the driver does not answer for it",
+        "it is suspect too often: the driver reported Xid 79",
+        "wave: clocks are low because of a power brake",
+        "counters: clocks are low because of a power brake",
+        "tensor_wgmma_bf16: SM 3",
+        "tensor_tcgen05_bf16: SM 3",
+    ] {
+        assert_eq!(QuarantineCause::read_all(text), [QuarantineCause::Obsolete], "{text}");
+    }
+}
+
+#[test]
+fn cordons_keep_their_texts() {
+    for (kind, text) in [
+        (CordonKind::Behind, "behind its fleet: fp32"),
+        (CordonKind::Differs, "differs from its fleet: fp32"),
+        (CordonKind::Operator, "fp32"),
+    ] {
+        assert_eq!(kind.write(&"fp32"), text);
+        assert_eq!(CordonKind::read(text), kind);
+    }
 }

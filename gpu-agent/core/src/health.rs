@@ -35,6 +35,7 @@ use specs::gpu::{
     SignedProof,
 };
 use specs::id::{GpuIndex, Revision};
+use specs::released::gpu::QuarantineCause;
 use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::burn_in::conclusion::BurnInConclusion;
@@ -208,6 +209,8 @@ pub struct KeptHealth {
 pub struct History {
     pub quarantines: Vec<Millis>,
     pub resets: Vec<(ResetLevel, Millis)>,
+    /// The causes of its current quarantine. Earlier releases store none.
+    pub causes: Vec<QuarantineCause>,
     /// The reset that it needs.
     pub needs: Option<ResetLevel>,
     /// Its next proof needs a soak test, if the policy has them.
@@ -622,6 +625,8 @@ impl Health {
                 Some(rung) if rung == ResetLevel::Gpu || is_node_free => {
                     gpu.escalation.record(moment(now), rung);
                     gpu.state = GpuState::Resetting;
+                    // After a failed reset, the driver alone cannot end the quarantine.
+                    gpu.causes = Vec::from([QuarantineCause::Other]);
                     gpu.proof = None;
                     gpu.why = format!("a reset is under way ({rung}): {}", gpu.why);
                     return Some(Reset { gpu: *index, rung });

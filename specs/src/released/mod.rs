@@ -8,6 +8,8 @@
 //! # Invariants
 //! * No text that is sent or stored ever changes. `specs/tests/released.rs` has a copy of each.
 
+pub mod gpu;
+
 use alloc::format;
 
 use crate::fault::{Fault, FaultCode, FaultDetail, Redirect, RefusedCall};

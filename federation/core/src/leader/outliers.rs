@@ -34,6 +34,7 @@ use specs::gpu::measure::{
 };
 use specs::gpu::{BurnInEnd, BurnInResult, NUMBERS_MAX};
 use specs::id::{GpuIndex, NodeId, Revision};
+use specs::released::gpu::CordonKind;
 
 use digests::{DigestReport, Digests};
 use grading::{Grade, RUNS, Spread, lag, saturate};
@@ -162,21 +163,11 @@ impl GpuFindings {
     }
 }
 
-impl GpuFault<'_> {
-    const DIFFERS: &'static str = "differs from its fleet: ";
-    const BEHIND: &'static str = "behind its fleet: ";
-
-    /// True if the reason of a cordon is such a fault.
-    pub(crate) fn is_reason(why: &str) -> bool {
-        why.starts_with(Self::DIFFERS) || why.starts_with(Self::BEHIND)
-    }
-}
-
 impl core::fmt::Display for GpuFault<'_> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
-            Self::Differs(it) => write!(f, "{}{it}", Self::DIFFERS),
-            Self::Behind(it) => write!(f, "{}{it}", Self::BEHIND),
+            Self::Differs(it) => f.write_str(&CordonKind::Differs.write(it)),
+            Self::Behind(it) => f.write_str(&CordonKind::Behind.write(it)),
         }
     }
 }

@@ -11,6 +11,7 @@ use specs::gpu::{
     ProofSummary, SignedProof, cut_to_limit,
 };
 use specs::id::Revision;
+use specs::released::gpu::{QuarantineCause, THEN, driver_request, xid_reported};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use super::reset::{Recovery, ResetEscalation, ResetLevel};
@@ -21,10 +22,6 @@ use super::{
 };
 use crate::xid::{Class, DriverEvent};
 
-/// The prefix of reasons that are only the driver's recommendation.
-const ASKS: &str = "the driver asks for ";
-/// The separator between two reasons.
-pub(super) const THEN: &str = "; then ";
 /// The size limit of a list of reasons.
 const REASONS_BYTES_MAX: usize = 200;
 /// Most doublings of the retry delay.
@@ -34,6 +31,8 @@ const DOUBLINGS_MAX: u32 = 16;
 pub(super) struct Gpu {
     pub(super) state: GpuState,
     pub(super) why: String,
+    /// The causes of its quarantine. Not empty while it is quarantined.
+    pub(super) causes: Vec<QuarantineCause>,
     pub(super) proof: Option<SignedProof>,
     pub(super) expires_at: Instant,
     /// The site has cordoned it.
@@ -98,6 +97,7 @@ impl Gpu {
         let mut gpu = Self {
             state: GpuState::Discovered,
             why: String::from("nothing has proven it"),
+            causes: Vec::new(),
             proof: None,
             expires_at: now,
             is_withheld: false,
@@ -131,9 +131,12 @@ impl Gpu {
         let Some(kept) = kept else { return gpu };
         gpu.remember(now, &kept.history);
         let is_quarantined = matches!(kept.health.state, GpuState::Quarantined | GpuState::Rma);
+        if gpu.causes.is_empty() && (is_quarantined || kept.health.state == GpuState::Resetting) {
+            gpu.causes = QuarantineCause::read_all(&kept.health.why);
+        }
         if is_quarantined
             && kept.history.rules < quarantine_rules::RULES
-            && !quarantine_rules::counts(&kept.health.why)
+            && !quarantine_rules::counts(&gpu.causes)
         {
             gpu.quarantines.clear();
             gpu.recover("what it was quarantined for no longer counts; it must be burnt in");
@@ -168,6 +171,7 @@ impl Gpu {
         self.quarantines = history.quarantines.iter().map(|age| before(now, *age)).collect();
         self.escalation.tries =
             history.resets.iter().map(|(level, age)| (*level, before(now, *age))).collect();
+        self.causes.clone_from(&history.causes);
         self.needs = history.needs;
         self.needs_soak = history.needs_soak;
     }
@@ -177,6 +181,7 @@ impl Gpu {
         History {
             quarantines: self.quarantines.iter().map(|at| age(now, *at)).collect(),
             resets: resets.map(|(level, at)| (*level, age(now, *at))).collect(),
+            causes: self.causes.clone(),
             needs: self.needs,
             needs_soak: self.needs_soak,
             is_restarted: false,
@@ -219,6 +224,7 @@ impl Gpu {
     pub(super) fn forget_proof(&mut self, why: &str) {
         self.state = GpuState::Discovered;
         self.why = why.into();
+        self.causes.clear();
         self.proof = None;
         self.tries = 0;
     }
@@ -237,8 +243,10 @@ impl Gpu {
         }
         match evidence {
             Evidence::Passed { tier, proof, warning: _ } => self.pass(now, tier, proof),
-            Evidence::Fault(why) => self.quarantine(now, why, None),
-            Evidence::NeedsReset(why) => self.leave_for_reset(why, ResetLevel::Gpu),
+            Evidence::Fault(why) => self.quarantine(now, QuarantineCause::Other, why, None),
+            Evidence::NeedsReset(why) => {
+                self.take_out(QuarantineCause::Other, why, Some(ResetLevel::Gpu))
+            }
             Evidence::Warning(why) => self.suspect(now, why, CLEAN_SPAN),
             Evidence::Unknown(why) => self.handle_inconclusive(now, &why),
             Evidence::Hindered { why, stops_jobs } => self.hinder(now, &why, stops_jobs),
@@ -253,7 +261,7 @@ impl Gpu {
                 self.drain(now, String::from("rows of its memory wait to be remapped"));
             }
             Evidence::WornOut(why) => {
-                self.quarantine(now, why, None);
+                self.quarantine(now, QuarantineCause::Other, why, None);
                 self.state = GpuState::Rma;
             }
             Evidence::Recovery(recovery) => self.handle_recovery(now, recovery),
@@ -278,7 +286,7 @@ impl Gpu {
             self.silences = 0;
             self.lone_silences = 0;
             let why = String::from("the driver answers for other GPUs, and not for it");
-            self.quarantine(now, why, Some(ResetLevel::Gpu));
+            self.quarantine(now, QuarantineCause::Other, why, Some(ResetLevel::Gpu));
         } else if self.silences >= SILENCES_MAX {
             self.refused = Some("the driver does not answer for it".into());
         }
@@ -289,20 +297,18 @@ impl Gpu {
         match recovery {
             // The GPU was reset outside the agent.
             Recovery::None => {
-                let is_only_reason = self.why.split(THEN).all(|why| why.starts_with(ASKS));
+                let is_only_reason =
+                    self.causes.iter().all(|cause| *cause == QuarantineCause::DriverRequest);
                 if self.state == GpuState::Quarantined && is_only_reason {
                     self.recover("the driver no longer asks for a reset; it must be burnt in");
                 }
             }
-            Recovery::GpuReset => {
-                self.leave_for_reset(format!("{ASKS}a reset of the GPU"), ResetLevel::Gpu);
-            }
+            Recovery::GpuReset => self.leave_for_reset("a reset of the GPU", ResetLevel::Gpu),
             Recovery::NodeReboot => {
-                let why = format!("{ASKS}a restart of the machine");
-                self.leave_for_reset(why, ResetLevel::Machine);
+                self.leave_for_reset("a restart of the machine", ResetLevel::Machine)
             }
             Recovery::DrainPeers | Recovery::DrainAndReset => {
-                self.drain(now, format!("{ASKS}a reset when its jobs have ended"));
+                self.drain(now, driver_request("a reset when its jobs have ended"));
             }
         }
     }
@@ -326,15 +332,16 @@ impl Gpu {
     }
 
     fn handle_event(&mut self, now: Instant, event: DriverEvent, submitter: String) {
-        let why = format!("the driver reported Xid {}", event.code);
+        let why = xid_reported(event.code);
+        let cause = QuarantineCause::Xid(event.code);
         match event.class {
             Class::Note => {}
             Class::Application => self.handle_crash(now, submitter, &why),
             Class::Warning => self.suspect(now, why, CLEAN_SPAN),
             Class::Drain => self.drain(now, why),
-            Class::Reset => self.quarantine(now, why, Some(ResetLevel::Gpu)),
-            Class::Restart => self.quarantine(now, why, Some(ResetLevel::Machine)),
-            Class::Machine => self.quarantine(now, why, None),
+            Class::Reset => self.quarantine(now, cause, why, Some(ResetLevel::Gpu)),
+            Class::Restart => self.quarantine(now, cause, why, Some(ResetLevel::Machine)),
+            Class::Machine => self.quarantine(now, cause, why, None),
         }
     }
 
@@ -401,7 +408,8 @@ impl Gpu {
         self.tries += 1;
         self.tested_at = Some(now);
         if self.tries >= TRIES_MAX {
-            self.quarantine(now, format!("it could not be judged {TRIES_MAX} times: {why}"), None);
+            let why = format!("it could not be judged {TRIES_MAX} times: {why}");
+            self.quarantine(now, QuarantineCause::Other, why, None);
         } else if self.state == GpuState::BurningIn {
             self.state = GpuState::Discovered;
             self.proof = None;
@@ -454,10 +462,16 @@ impl Gpu {
     }
 
     /// Quarantines a faulty GPU. `needs` is the reset that may fix it; the highest level counts.
-    fn quarantine(&mut self, now: Instant, why: String, needs: Option<ResetLevel>) {
+    fn quarantine(
+        &mut self,
+        now: Instant,
+        cause: QuarantineCause,
+        why: String,
+        needs: Option<ResetLevel>,
+    ) {
         let is_new = !self.is_quarantined();
         self.blamed_at = now;
-        self.take_out(why, needs);
+        self.take_out(cause, why, needs);
         if is_new && is_too_often(&mut self.quarantines, now) {
             self.state = GpuState::Rma;
             self.why.push_str("; it is out again and again, and should be replaced");
@@ -466,11 +480,14 @@ impl Gpu {
 
     /// Quarantines a GPU that needs a reset but is not known to be faulty. This does not count
     /// towards its replacement.
-    fn leave_for_reset(&mut self, why: String, needs: ResetLevel) {
-        self.take_out(why, Some(needs));
+    fn leave_for_reset(&mut self, action: &str, needs: ResetLevel) {
+        self.take_out(QuarantineCause::DriverRequest, driver_request(action), Some(needs));
     }
 
-    fn take_out(&mut self, why: String, needs: Option<ResetLevel>) {
+    fn take_out(&mut self, cause: QuarantineCause, why: String, needs: Option<ResetLevel>) {
+        if !self.causes.contains(&cause) {
+            self.causes.push(cause);
+        }
         self.proof = None;
         self.needs = self.needs.max(needs);
         if !self.is_quarantined() {

@@ -560,3 +560,35 @@ fn an_idle_check_does_not_replace_the_last_measurements() {
     assert!(!node.health.handle_numbers(GPU, compared(99)));
     assert_eq!(node.report().last, before);
 }
+
+/// The state after a restart with an edited directory, once the driver recommends no reset.
+fn state_after_external_reset(node: &Node, edit: fn(&mut KeptHealth)) -> GpuState {
+    let mut kept = node.health.kept(node.now).remove(0);
+    edit(&mut kept);
+    let mut node = Node::after(Some(kept));
+    node.learn(Evidence::Recovery(Recovery::None));
+    node.state()
+}
+
+#[test]
+fn a_quarantine_ends_by_its_causes_or_else_by_its_released_text() {
+    let mut node = Node::healthy();
+    node.learn(Evidence::Recovery(Recovery::GpuReset));
+    node.learn(Evidence::Recovery(Recovery::NodeReboot));
+    for expected in [GpuState::Discovered, GpuState::Quarantined] {
+        let reworded = state_after_external_reset(&node, |kept| kept.health.why = "other".into());
+        let released = state_after_external_reset(&node, |kept| kept.history.causes.clear());
+        assert_eq!([reworded, released], [expected; 2]);
+        node.learn(Evidence::Fault("bit 3".into()));
+    }
+}
+
+#[test]
+fn a_fault_keeps_the_quarantine_regardless_of_its_text() {
+    for why in ["the driver asks for trouble".into(), "too long to be listed ".repeat(10)] {
+        let mut node = Node::healthy();
+        node.learn(Evidence::Recovery(Recovery::GpuReset));
+        node.learn(Evidence::Fault(why));
+        assert_eq!(state_after_external_reset(&node, |_| ()), GpuState::Quarantined);
+    }
+}

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use specs::gpu::{QUARANTINED_FEW, cut_to_limit};
 use specs::id::{GpuClass, GpuIndex, NodeId};
+use specs::released::gpu::CordonKind;
 
 use super::GpuFault;
 use crate::apply::breaker;
@@ -96,10 +97,17 @@ fn is_out_of_service(gpu: &Gpu) -> bool {
     }
 }
 
+fn is_cordoned_as_outlier(gpu: &Gpu) -> bool {
+    match gpu.withheld.as_deref().map(CordonKind::read) {
+        Some(CordonKind::Differs | CordonKind::Behind) => true,
+        Some(CordonKind::Operator) | None => false,
+    }
+}
+
 /// Uncordons the GPUs that a comparison cordoned.
 fn lift_cordons(state: &State) -> Vec<CordonGpu> {
     let gpus = state.nodes.iter().flat_map(|(id, node)| node.gpus.iter().map(move |gpu| (id, gpu)));
-    gpus.filter(|(_, gpu)| gpu.withheld.as_deref().is_some_and(GpuFault::is_reason))
+    gpus.filter(|(_, gpu)| is_cordoned_as_outlier(gpu))
         .map(|(node, gpu)| CordonGpu { node: node.clone(), index: gpu.info.index, why: None })
         .take(LIFTED_MAX)
         .collect()

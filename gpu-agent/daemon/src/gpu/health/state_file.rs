@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use specs::codec::Blob;
 use specs::gpu::{GpuHealth, GpuInfo, GpuState, SignedProof};
 use specs::id::GpuIndex;
+use specs::released::gpu::QuarantineCause;
 use specs::unit::{Millis, Timestamp};
 
 use crate::data_dir::agent_lifetime::boot_id;
@@ -58,6 +59,8 @@ struct RawHistory {
     is_soaked: bool,
     /// Absent from earlier releases.
     rules: u32,
+    /// Absent from earlier releases, which also drop it when they rewrite the file.
+    causes: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,6 +117,7 @@ fn raw_history(history: &History) -> RawHistory {
         needs: history.needs.map(|rung| rung.to_string()),
         is_soaked: !history.needs_soak,
         rules: history.rules,
+        causes: history.causes.iter().copied().map(cause_name).collect(),
     }
 }
 
@@ -131,6 +135,23 @@ fn history(raw: &RawHistory, passed: u64, is_restarted: bool) -> History {
         needs_soak: !raw.is_soaked,
         is_restarted,
         rules: raw.rules,
+        causes: raw.causes.iter().map(|name| cause(name)).collect(),
+    }
+}
+
+fn cause_name(cause: QuarantineCause) -> String {
+    match cause {
+        QuarantineCause::DriverRequest => "driver-request".into(),
+        QuarantineCause::Xid(code) => code.to_string(),
+        QuarantineCause::Obsolete | QuarantineCause::Other => "other".into(),
+    }
+}
+
+/// A cause of a later release keeps the GPU in quarantine.
+fn cause(name: &str) -> QuarantineCause {
+    match name {
+        "driver-request" => QuarantineCause::DriverRequest,
+        _ => name.parse().map_or(QuarantineCause::Other, QuarantineCause::Xid),
     }
 }
 
@@ -221,6 +242,11 @@ mod tests {
             quarantines: vec![Millis(7)],
             resets: vec![(ResetLevel::Machine, Millis(9))],
             needs: Some(ResetLevel::Power),
+            causes: vec![
+                QuarantineCause::DriverRequest,
+                QuarantineCause::Xid(79),
+                QuarantineCause::Other,
+            ],
             ..History::default()
         };
         KeptHealth { health, proof: Some(proof), valid_for: Millis(1_000), history }
@@ -247,6 +273,7 @@ mod tests {
             (&[Millis(407)][..], Some(ResetLevel::Power))
         );
         assert_eq!(then.resets, [(ResetLevel::Machine, Millis(409))]);
+        assert_eq!(found[&GpuIndex(0)].history.causes, all[1].history.causes);
         assert!(!then.needs_soak && !then.is_restarted);
         let text = fs::read_to_string(path(folder.path())).unwrap();
         fs::write(path(folder.path()), text.replace(&boot_id(), "another")).unwrap();
