@@ -9,7 +9,6 @@ mod cpu_only;
 pub mod dependency;
 mod feature;
 pub mod files;
-pub mod first_exit;
 pub mod host_list;
 pub mod image;
 pub mod output_files;

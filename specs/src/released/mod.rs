@@ -8,6 +8,7 @@
 //! # Invariants
 //! * No text that is sent or stored ever changes. `specs/tests/released.rs` has a copy of each.
 
+pub mod first_exit;
 pub mod gpu;
 
 use alloc::format;

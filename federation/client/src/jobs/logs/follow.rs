@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::fault::FaultCode;
 use specs::id::{Epoch, JobId};
-use specs::job::first_exit::first_in;
+use specs::released::first_exit::first_in;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::LogChunk;
 use specs::wire::client::{JobState, JobView};

@@ -14,7 +14,7 @@ use rustix::process::{
     test_kill_process_group, wait, waitpid,
 };
 use specs::job::batch_script::BatchScript;
-use specs::job::first_exit::ended_first;
+use specs::released::first_exit::ended_first;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Outcome};
 
