@@ -62,6 +62,10 @@ pub enum Refusal {
     Missing,
     #[error("the certificate's path does not verify: {0}")]
     Path(String),
+    #[error("the certificate's path does not verify: it has expired")]
+    Expired,
+    #[error("the certificate's path does not verify: it is not valid yet")]
+    NotValidYet,
     #[error("the certificate's key did not sign this")]
     Signature,
 }

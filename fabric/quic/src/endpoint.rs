@@ -131,6 +131,12 @@ impl ConnectError {
         }
     }
 
+    /// True if the other side's certificate is not valid at this machine's time.
+    #[must_use]
+    pub fn is_outside_validity(&self) -> bool {
+        matches!(self, Self::Untrusted(Refusal::Expired | Refusal::NotValidYet))
+    }
+
     /// The fault code for the caller that requested the connection.
     ///
     /// # Errors

@@ -199,16 +199,18 @@ fn verify_path(
     let anchors = std::slice::from_ref(&anchor.anchor);
     end.verify_for_usage(algorithms, anchors, rest, now, usage, None, None)
         .map(drop)
-        .map_err(|error| Refusal::Path(path_error(&error)))
+        .map_err(|error| path_error(&error))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library adds variants with its versions")]
-fn path_error(error: &webpki::Error) -> String {
+fn path_error(error: &webpki::Error) -> Refusal {
     match error {
-        webpki::Error::CertExpired { .. } => "it has expired".into(),
-        webpki::Error::CertNotValidYet { .. } => "it is not valid yet".into(),
-        webpki::Error::UnknownIssuer => "its site's authority did not sign it".into(),
-        other => other.to_string(),
+        webpki::Error::CertExpired { .. } => Refusal::Expired,
+        webpki::Error::CertNotValidYet { .. } => Refusal::NotValidYet,
+        webpki::Error::UnknownIssuer => {
+            Refusal::Path("its site's authority did not sign it".into())
+        }
+        other => Refusal::Path(other.to_string()),
     }
 }
 

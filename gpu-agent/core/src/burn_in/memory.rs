@@ -293,20 +293,20 @@ fn take_sms(numbers: &Numbers, left: &mut Vec<&Mismatch>, findings: &mut Vec<Fin
         left.iter().partition(|it| it.again == it.want);
     let is_read = transient.len() >= lasting.len();
     let parts: [(&[&Mismatch], bool); 2] = [(&transient, true), (&lasting, false)];
-    let mut named: BTreeMap<u32, (usize, &str)> = BTreeMap::new();
+    let mut named: BTreeMap<u32, (usize, bool)> = BTreeMap::new();
     for (part, once) in parts {
         let Some((sm, count)) = suspect(part, once) else { continue };
         // The two kinds can be confused: a second read can be wrong too, and so can the read of a
         // lost write.
         let is_main = once == is_read;
-        let what = if once { "repeated reads are correct" } else { "its writes are lost" };
         let share_is_enough = count * 20 >= part.len() * 19;
         if share_is_enough && (count >= 2 || (is_main && left.len() > 2)) {
-            named.entry(sm).or_insert((count, what));
+            named.entry(sm).or_insert((count, once));
         }
     }
-    for (sm, (count, what)) in &named {
-        let unit = if *what == "its writes are lost" { "writes" } else { "reads" };
+    for (sm, (count, once)) in &named {
+        let what = if *once { "repeated reads are correct" } else { "its writes are lost" };
+        let unit = if *once { "reads" } else { "writes" };
         let message = format!(
             "{count} mismatches are specific to SM {sm}: {what} ({} in all)",
             numbers.count

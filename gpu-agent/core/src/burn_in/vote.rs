@@ -21,6 +21,8 @@ pub const PACE: &str = "pace";
 pub const FIRST_LEVEL: &str = "unit_l1";
 /// The vote on the shared cache. An SM that reads wrong data from it may not be the cause.
 pub const SECOND_LEVEL: &str = "unit_l2";
+/// The part at fault if most SMs disagree with the processor.
+pub const ARITHMETIC: &str = "arithmetic";
 /// Below this many cycles, about half a millisecond, differences are noise: fetching instructions
 /// and starting takes some thousand cycles, which vary between SMs.
 const CYCLES_MIN: u64 = 1_000_000;
@@ -157,7 +159,7 @@ pub fn judge(round: &Round) -> Vec<Finding> {
         } else {
             format!("{differ} of {all} SMs computed a different result than the processor")
         };
-        let what = if name == SECOND_LEVEL { memory::SECOND_LEVEL } else { "arithmetic" };
+        let what = if name == SECOND_LEVEL { memory::SECOND_LEVEL } else { ARITHMETIC };
         let blame = FaultLocation::Device { what: what.into() };
         findings.push(Finding::new(name, expected.if_most_differ, blame, message));
         return findings;

@@ -83,7 +83,7 @@ impl LocalNode {
     /// Why the driver failed when this process started.
     pub(super) fn driver_failure(&self) -> Option<&str> {
         match &self.gpus.driver {
-            Driver::Failed(why) => Some(why),
+            Driver::Failed(failure) => Some(&failure.message),
             Driver::Unused | Driver::Version(_) => None,
         }
     }

@@ -75,6 +75,18 @@ pub(crate) enum ProbeEnd {
     Skipped(String),
 }
 
+/// Why jobs would fail on this node.
+pub(crate) struct ProbeFailure {
+    pub(crate) cause: Option<Cause>,
+    pub(crate) why: String,
+}
+
+impl From<String> for ProbeFailure {
+    fn from(why: String) -> Self {
+        Self { cause: None, why }
+    }
+}
+
 impl ProbePlanner<'_> {
     /// If the node takes no such images at present, the probe has none either.
     pub(crate) fn plan(&mut self, purpose: ProbeUse, target: &ProbeTarget) -> Probe {
@@ -120,21 +132,21 @@ impl ProbePlanner<'_> {
 }
 
 impl Probe {
-    /// # Errors
-    /// Why jobs would fail on this node.
-    pub(crate) async fn run(mut self) -> Result<ProbeEnd, String> {
+    pub(crate) async fn run(mut self) -> Result<ProbeEnd, ProbeFailure> {
         let order = CudaOrder::new(&self.gpus);
         self.assignment.cuda_devices = order.devices(&self.assignment.launch.gpus).await?;
         let result = beside::run("probe", move || self.run_blocking()).await;
         result.map_err(|error| format!("cannot start a thread: {error}"))?
     }
 
-    fn run_blocking(&self) -> Result<ProbeEnd, String> {
+    fn run_blocking(&self) -> Result<ProbeEnd, ProbeFailure> {
         let attempts = Attempts::below(&self.directory);
         self.remove_files(&attempts);
         let result = match self.supervise(&attempts) {
-            Ok(outcome) => self.judge(&attempts, &outcome),
-            Err(error) => Err(format!("cannot run a job: {error}")),
+            Ok(outcome) => self
+                .judge(&attempts, &outcome)
+                .map_err(|why| ProbeFailure { cause: outcome.cause(), why }),
+            Err(error) => Err(format!("cannot run a job: {error}").into()),
         };
         self.remove_files(&attempts);
         result

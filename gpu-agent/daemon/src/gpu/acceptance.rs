@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
+use gpu_agent_core::burn_in::vote;
 use serde_json::Value;
 
 /// The peak of an H200's tensor cores, in operations per clock and SM; and the operations in one
@@ -256,8 +257,7 @@ fn exact(gpu: &Value, kernel: &str) -> Option<(String, bool)> {
     let findings = gpu["findings"].as_array()?;
     let mut spec = findings.iter().filter(|it| it["check"] == kernel);
     let Some(finding) = spec.next() else { return Some(("equal".into(), true)) };
-    let message = finding["message"].as_str().unwrap_or_default();
-    let differs = finding["severity"] == "fault" || message.contains("than the processor");
+    let differs = finding["severity"] == "fault" || finding["blame"]["what"] == vote::ARITHMETIC;
     // Otherwise not all SMs took part.
     differs.then(|| ("differs".into(), false))
 }
@@ -283,8 +283,8 @@ mod tests {
         let gpu = &mut report["gpus"][0];
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), Some(("equal".into(), true)));
         assert_eq!(exact(gpu, "tensor_nvfp4"), None);
-        let finding = |message: &str| json!([{"check": "tensor_wgmma_exact", "severity": "unknown", "message": message}]);
-        gpu["findings"] = finding("132 of 132 SMs computed a different result than the processor");
+        let finding = |what: &str| json!([{"check": "tensor_wgmma_exact", "severity": "unknown", "blame": {"what": what}}]);
+        gpu["findings"] = finding("arithmetic");
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), Some(("differs".into(), false)));
         gpu["findings"] = finding("131 of 132 SMs took part");
         assert_eq!(exact(gpu, "tensor_wgmma_exact"), None);

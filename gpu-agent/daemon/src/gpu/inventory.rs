@@ -12,7 +12,7 @@ use gpu_agent_core::xid;
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 use serde::Serialize;
-use specs::fault::{Fault, FaultCode};
+use specs::fault::Fault;
 use specs::gpu::{GpuInfo, InventorySource, class_of_product, usual_class};
 use specs::id::{GpuClass, GpuIndex};
 use specs::unit::Millis;
@@ -21,11 +21,10 @@ use tokio::process::Command;
 
 use crate::THIS_PROGRAM;
 use crate::data_dir::config::Declared;
+use crate::gpu::driver_failure::{DriverFailure, DriverProblem};
 
 /// The version of the JSON format.
 const API_VERSION: &str = "spillway/v1";
-const NO_DRIVER: &str = "there is no NVIDIA driver";
-const NO_GPU: &str = "no GPU is known here: ";
 /// The pause between two queries of a driver that fails.
 const RETRY_PAUSE: Millis = Millis(5_000);
 
@@ -44,7 +43,7 @@ pub enum Driver {
     Unused,
     Version(String),
     /// Why the driver lists no GPUs. They are those that the node registered last.
-    Failed(String),
+    Failed(DriverFailure),
 }
 
 /// The declared GPUs; the driver's if none are declared.
@@ -52,6 +51,13 @@ pub enum Driver {
 /// # Errors
 /// No GPUs are declared, and the driver lists none.
 pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
+    declared_or_listed(declared).map_err(|failure| {
+        Fault::from(failure)
+            .with_hint("to run without a driver, declare the GPUs: --declare b200:8")
+    })
+}
+
+fn declared_or_listed(declared: &[Declared]) -> Result<Gpus, DriverFailure> {
     let driver = from_driver();
     if !declared.is_empty() {
         if let Ok(found) = &driver {
@@ -64,10 +70,7 @@ pub fn find(declared: &[Declared]) -> Result<Gpus, Fault> {
         }
         return Ok(from_declaration(declared));
     }
-    driver.map_err(|why| {
-        Fault::new(FaultCode::NotFound, format!("{NO_GPU}{why}"))
-            .with_hint("to run without a driver, declare the GPUs: --declare b200:8")
-    })
+    driver
 }
 
 /// As [`of_node`]. If the driver fails, returns the `registered` GPUs, so that the agent can keep
@@ -77,21 +80,16 @@ pub(crate) fn or_registered(
     has_no_gpus: bool,
     registered: Option<Inventory>,
 ) -> Result<Gpus, Fault> {
-    let fault = match of_node(declared, has_no_gpus) {
+    let failure = match of_node(declared, has_no_gpus) {
         Ok(gpus) => return Ok(gpus),
-        Err(fault) => fault,
+        Err(failure) => failure,
     };
     let Some(Inventory { source: source @ InventorySource::Nvml, gpus, .. }) = registered else {
-        return Err(fault);
+        return Err(failure.into());
     };
-    let why = reason(&fault);
+    let why = failure.message.as_str();
     tracing::error!(why, "cannot list the GPUs; the node takes no jobs until its driver works");
-    Ok(Gpus { source, gpus, driver: Driver::Failed(why) })
-}
-
-/// The driver's part of an error of [`of_node`].
-pub(crate) fn reason(fault: &Fault) -> String {
-    fault.message.trim_start_matches(NO_GPU).to_owned()
+    Ok(Gpus { source, gpus, driver: Driver::Failed(failure) })
 }
 
 /// Completes once the driver lists GPUs. A new process asks it, and loads the current libraries.
@@ -110,19 +108,19 @@ pub(crate) async fn wait_for_driver(env: &Env) {
 ///
 /// # Errors
 /// The machine has a GPU or a driver, but the driver lists no GPU.
-pub(crate) fn of_node(declared: &[Declared], has_no_gpus: bool) -> Result<Gpus, Fault> {
+pub(crate) fn of_node(declared: &[Declared], has_no_gpus: bool) -> Result<Gpus, DriverFailure> {
     let none = from_declaration(&[]);
     if has_no_gpus {
         return Ok(none);
     }
-    match find(declared) {
-        Err(fault) if fault.message.contains(NO_DRIVER) && !has_nvidia_gpu_on_bus() => {
+    match declared_or_listed(declared) {
+        Err(failure)
+            if failure.problem == DriverProblem::NotInstalled && !has_nvidia_gpu_on_bus() =>
+        {
             tracing::info!("this machine has no NVIDIA GPU; it runs only jobs without GPUs");
             Ok(none)
         }
-        found => found.map_err(|fault| {
-            fault.with_hint("repair the driver, or pass --declare b200:8 or --no-gpus")
-        }),
+        found => found,
     }
 }
 
@@ -151,12 +149,13 @@ pub(crate) fn from_declaration(declared: &[Declared]) -> Gpus {
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Queries the driver, with a timeout.
-fn from_driver() -> Result<Gpus, String> {
+fn from_driver() -> Result<Gpus, DriverFailure> {
     let answer = spawn_query(|sender| drop(sender.send(query_driver())))
-        .map_err(|error| format!("cannot ask the driver: {error}"))?;
+        .map_err(|error| DriverProblem::Other.failure(format!("cannot ask the driver: {error}")))?;
     answer.recv_timeout(PATIENCE).unwrap_or_else(|_| {
         let seconds = PATIENCE.as_secs();
-        Err(format!("the NVIDIA driver did not answer within {seconds} s"))
+        Err(DriverProblem::Other
+            .failure(format!("the NVIDIA driver did not answer within {seconds} s")))
     })
 }
 
@@ -170,7 +169,7 @@ pub(super) fn spawn_query<T: Send + 'static>(
 }
 
 /// Queries NVML, whose library is loaded at run time.
-fn query_driver() -> Result<Gpus, String> {
+fn query_driver() -> Result<Gpus, DriverFailure> {
     let nvml = Nvml::init().map_err(|error| explain(&error))?;
     let count = nvml.device_count().map_err(|error| explain(&error))?;
     let mut gpus = Vec::new();
@@ -180,14 +179,14 @@ fn query_driver() -> Result<Gpus, String> {
             Err(error) => {
                 tracing::warn!(
                     index,
-                    error = explain(&error),
+                    error = explain(&error).message,
                     "cannot query a GPU; leaving it out of the node's inventory"
                 );
             }
         }
     }
     if gpus.is_empty() {
-        return Err("the driver finds no usable GPU".into());
+        return Err(DriverProblem::Other.failure("the driver finds no usable GPU"));
     }
     let driver = Driver::Version(nvml.sys_driver_version().unwrap_or_default());
     Ok(Gpus { source: InventorySource::Nvml, gpus, driver })
@@ -231,18 +230,24 @@ fn site_class(source: InventorySource, gpu: &GpuInfo) -> GpuClass {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the library has 30 errors that say it well")]
-fn explain(error: &NvmlError) -> String {
+fn explain(error: &NvmlError) -> DriverFailure {
     match error {
-        NvmlError::LibloadingError(error) => format!("{NO_DRIVER} ({error})"),
-        NvmlError::FailedToLoadSymbol(_) | NvmlError::FunctionNotFound => {
-            "the NVIDIA driver is too old (its library lacks a function)".into()
+        NvmlError::LibloadingError(error) => {
+            DriverProblem::NotInstalled.failure(format!("there is no NVIDIA driver ({error})"))
         }
-        NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".into(),
-        NvmlError::LibRmVersionMismatch => {
-            "version mismatch: the NVIDIA driver's library and its kernel module are of different versions".into()
+        NvmlError::FailedToLoadSymbol(_) | NvmlError::FunctionNotFound => DriverProblem::TooOld
+            .failure("the NVIDIA driver is too old (its library lacks a function)"),
+        NvmlError::DriverNotLoaded => {
+            DriverProblem::Other.failure("the NVIDIA driver is not loaded")
         }
-        NvmlError::NoPermission => "the NVIDIA driver denies this user access".into(),
-        other => format!("the NVIDIA driver says: {other}"),
+        NvmlError::LibRmVersionMismatch => DriverProblem::VersionMismatch.failure(
+            "version mismatch: the NVIDIA driver's library and its kernel module are of \
+             different versions",
+        ),
+        NvmlError::NoPermission => {
+            DriverProblem::Other.failure("the NVIDIA driver denies this user access")
+        }
+        other => DriverProblem::Other.failure(format!("the NVIDIA driver says: {other}")),
     }
 }
 
@@ -375,7 +380,9 @@ mod tests {
     fn asking_the_driver_gives_gpus_or_a_plain_reason() {
         match from_driver() {
             Ok(found) => assert!(found.gpus.iter().all(|gpu| !gpu.uuid.is_empty())),
-            Err(why) => assert!(!why.is_empty() && !why.contains('\n'), "{why}"),
+            Err(DriverFailure { message: why, .. }) => {
+                assert!(!why.is_empty() && !why.contains('\n'), "{why}")
+            }
         }
     }
 }

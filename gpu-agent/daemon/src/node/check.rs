@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use fabric_daemon::beside;
 use fabric_quic::env::Env;
 
+use crate::gpu::driver_failure::DriverFailure;
 use crate::gpu::inventory::Gpus;
 use finding::{CheckLevel, CheckResult};
 use routes::SiteAccess;
@@ -30,7 +31,7 @@ pub(crate) struct Machine {
     /// Where other nodes reach this one.
     pub(crate) address: String,
     /// The error is why the driver lists none.
-    pub(crate) gpus: Result<Gpus, String>,
+    pub(crate) gpus: Result<Gpus, DriverFailure>,
     pub(crate) limits: ProcessLimits,
     /// None after a `disk_error`.
     pub(crate) sandbox: Option<SandboxChecks>,

@@ -137,7 +137,10 @@ impl SelfTest {
     pub(crate) fn start_probe(&self, env: &Env, probe: Probe) {
         let results = self.result_sender.clone();
         // The receiver is gone once the agent has exited.
-        env.spawn(async move { drop(results.send(probe.run().await.map(drop)).await) });
+        env.spawn(async move {
+            let result = probe.run().await.map(drop).map_err(|failure| failure.why);
+            drop(results.send(result).await);
+        });
     }
 
     /// Waits for the result of the running probe.

@@ -16,18 +16,19 @@ use cudarc::driver::result::{self, DriverError};
 use cudarc::driver::sys;
 use serde::{Deserialize, Serialize};
 
+use crate::gpu::driver_failure::DriverProblem;
+
 pub(super) use copies::Stream;
 
 /// The CUDA release whose PTX and functions are used. Older drivers cannot load that PTX.
 const RELEASE_MIN: i32 = 12_080;
-/// The message for error 802.
-pub(super) const FABRIC_NOT_READY: &str =
-    "the NVIDIA driver is not ready: with NVSwitch, the fabric manager must run first";
 
 /// Why there are no measurements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Failure {
     pub kind: FailureKind,
+    #[serde(default)]
+    pub problem: DriverProblem,
     pub message: String,
 }
 
@@ -48,7 +49,11 @@ pub(super) enum FailureKind {
 
 impl Failure {
     pub(super) fn new(kind: FailureKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
+        Self { kind, problem: DriverProblem::Other, message: message.into() }
+    }
+
+    fn of(problem: DriverProblem, message: impl Into<String>) -> Self {
+        Self { problem, ..Self::driver(message) }
     }
 
     /// True if the failure shows that the GPU is faulty.
@@ -131,8 +136,12 @@ fn init() -> Result<(), Failure> {
     result::init().map_err(|error| match error.0 as u32 {
         34 => no_gpu("libcuda.so.1 is a stub, not a driver"),
         100 => no_gpu("the NVIDIA driver finds no GPU"),
-        802 => Failure::driver(FABRIC_NOT_READY),
-        803 => Failure::driver(
+        802 => Failure::of(
+            DriverProblem::FabricNotReady,
+            "the NVIDIA driver is not ready: with NVSwitch, the fabric manager must run first",
+        ),
+        803 => Failure::of(
+            DriverProblem::VersionMismatch,
             "the NVIDIA driver's library and its kernel module are of different versions",
         ),
         // No GPU has been used yet, so none is to blame.
@@ -155,7 +164,7 @@ fn start() -> Result<(), Failure> {
         let needs = release_text(RELEASE_MIN);
         let message =
             format!("the NVIDIA driver is too old: it supports CUDA {has}, but {needs} is needed");
-        return Err(Failure::new(FailureKind::Driver, message));
+        return Err(Failure::of(DriverProblem::TooOld, message));
     }
     Ok(())
 }

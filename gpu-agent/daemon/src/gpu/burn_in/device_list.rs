@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::child_main::answer_catching_panics;
 use super::child_process::{Missed, Stop, has_blocked_child, run_check};
-use super::cuda::FABRIC_NOT_READY;
 use super::request::{Check, CheckAnswer, Request};
+use crate::gpu::driver_failure::{DriverFailure, DriverProblem};
 
 /// Without persistence mode, the driver takes seconds for each GPU.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -15,17 +15,21 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) enum CudaError {
     /// The process has hung or died, which says nothing about the next one.
     NoAnswer,
-    /// The fabric manager has not set up the NVSwitches.
-    FabricNotReady,
-    Failed(String),
+    Failed(DriverFailure),
 }
 
 impl CudaError {
     pub(crate) fn message(&self) -> &str {
         match self {
             Self::NoAnswer => "the NVIDIA driver does not answer",
-            Self::FabricNotReady => FABRIC_NOT_READY,
-            Self::Failed(message) => message,
+            Self::Failed(failure) => &failure.message,
+        }
+    }
+
+    pub(crate) fn problem(&self) -> DriverProblem {
+        match self {
+            Self::NoAnswer => DriverProblem::Other,
+            Self::Failed(failure) => failure.problem,
         }
     }
 }
@@ -55,10 +59,7 @@ pub fn own_uuids() -> Result<Vec<String>, String> {
 fn uuids(answer: Result<CheckAnswer, Missed>) -> Result<Vec<String>, CudaError> {
     match answer {
         Ok(CheckAnswer::Devices(devices)) => Ok(devices.into_iter().map(|it| it.uuid).collect()),
-        Err(Missed::Failed(failure)) if failure.message == FABRIC_NOT_READY => {
-            Err(CudaError::FabricNotReady)
-        }
-        Err(Missed::Failed(failure)) => Err(CudaError::Failed(failure.message)),
+        Err(Missed::Failed(it)) => Err(CudaError::Failed(it.problem.failure(it.message))),
         Ok(_) | Err(Missed::Deadline { .. } | Missed::Stopped | Missed::Died(_)) => {
             Err(CudaError::NoAnswer)
         }

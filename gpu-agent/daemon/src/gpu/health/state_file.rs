@@ -221,6 +221,7 @@ pub(super) fn load(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gpu::driver_failure::DriverProblem;
 
     fn info(index: u16, uuid: &str) -> GpuInfo {
         let class = "b200".parse().unwrap();
@@ -289,7 +290,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let gpus = [info(0, "GPU-a"), info(1, "GPU-b")];
         let all = [kept(0, GpuState::Healthy), kept(1, GpuState::Quarantined)];
-        let failed = Driver::Failed("a mismatch".into());
+        let failed = Driver::Failed(DriverProblem::VersionMismatch.failure("a mismatch"));
         for (before, after, keeps_proof) in [
             (driver("570"), driver("570"), true),
             (driver("570"), driver("580"), false),

@@ -53,8 +53,7 @@ pub async fn check_machine(env: &Env, options: &AgentOptions) -> Result<CheckRep
     let stored =
         config.as_ref().filter(|_| options.declared.is_empty() && !options.clears_declared);
     let declared = stored.map_or(&options.declared, |config| &config.declared);
-    let gpus =
-        inventory::of_node(declared, options.has_no_gpus).map_err(|it| inventory::reason(&it));
+    let gpus = inventory::of_node(declared, options.has_no_gpus);
     let address = options.address.clone().or_else(|| Some(config.as_ref()?.address.clone()));
     let site = site_access(env, options, config)?;
 

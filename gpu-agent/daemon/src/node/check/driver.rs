@@ -3,7 +3,8 @@
 use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
-use crate::gpu::burn_in::{self, CudaError};
+use crate::gpu::burn_in;
+use crate::gpu::driver_failure::{DriverFailure, DriverProblem};
 use crate::gpu::inventory::{Driver, Gpus};
 
 const FABRIC_ADVICE: &str = "run `systemctl start nvidia-fabricmanager`, and see its log if that \
@@ -11,9 +12,11 @@ const FABRIC_ADVICE: &str = "run `systemctl start nvidia-fabricmanager`, and see
                              `modprobe ib_umad`";
 
 /// The results for the driver and for the fabric manager.
-pub(super) async fn check(gpus: &Result<Gpus, String>) -> [CheckResult; 2] {
+pub(super) async fn check(gpus: &Result<Gpus, DriverFailure>) -> [CheckResult; 2] {
     let (found, version) = match gpus {
-        Err(why) | Ok(Gpus { driver: Driver::Failed(why), .. }) => return failed(why),
+        Err(failure) | Ok(Gpus { driver: Driver::Failed(failure), .. }) => {
+            return failed(failure.problem, &failure.message);
+        }
         Ok(Gpus { driver: Driver::Unused, gpus, .. }) => {
             let why =
                 if gpus.is_empty() { "the node has no GPUs" } else { "the GPUs are declared" };
@@ -27,14 +30,14 @@ pub(super) async fn check(gpus: &Result<Gpus, String>) -> [CheckResult; 2] {
     let detail = format!("version {version}; GPUs: {}", found.len());
     let listed = match burn_in::supported_uuids().await {
         Ok(listed) => listed,
-        Err(error @ CudaError::FabricNotReady) => {
+        Err(error) if error.problem() == DriverProblem::FabricNotReady => {
             let fabric = format!("CUDA error 802: {}", error.message());
             return [
                 CheckResult::ok(NodeCheck::Driver, detail),
                 CheckResult::bad(NodeCheck::FabricManager, fabric, FABRIC_ADVICE),
             ];
         }
-        Err(error) => return failed(error.message()),
+        Err(error) => return failed(error.problem(), error.message()),
     };
     let driver = match found.iter().find(|gpu| !listed.contains(&gpu.uuid)) {
         None => CheckResult::ok(NodeCheck::Driver, format!("{detail}; CUDA lists all of them")),
@@ -53,13 +56,17 @@ pub(super) async fn check(gpus: &Result<Gpus, String>) -> [CheckResult; 2] {
     ]
 }
 
-fn failed(why: &str) -> [CheckResult; 2] {
-    let advice = if why.contains("different versions") {
-        "reboot, to load the upgraded kernel module: `federation node drain NODE --reboot`"
-    } else if why.contains("too old") {
-        "upgrade the NVIDIA driver to version 570 or later"
-    } else {
-        "install or repair the NVIDIA driver until `nvidia-smi` works, and run `modprobe nvidia-uvm`"
+fn failed(problem: DriverProblem, why: &str) -> [CheckResult; 2] {
+    let advice = match problem {
+        DriverProblem::VersionMismatch => {
+            "reboot, to load the upgraded kernel module: `federation node drain NODE --reboot`"
+        }
+        DriverProblem::TooOld => "upgrade the NVIDIA driver to version 570 or later",
+        DriverProblem::FabricNotReady => FABRIC_ADVICE,
+        DriverProblem::NotInstalled | DriverProblem::Other => {
+            "install or repair the NVIDIA driver until `nvidia-smi` works, and run `modprobe \
+             nvidia-uvm`"
+        }
     };
     [
         CheckResult::bad(NodeCheck::Driver, why, advice),

@@ -206,8 +206,7 @@ fn controllers(reached: &[Result<Connection, Unreached>]) -> CheckResult {
 fn unreachable(reached: &[Result<Connection, Unreached>]) -> [CheckResult; 3] {
     let first = reached.iter().find_map(|it| it.as_ref().err());
     let detail = first.map_or_else(|| "no address is known".into(), ToString::to_string);
-    let is_untrusted = first.is_some_and(|it| matches!(it.error, ConnectError::Untrusted(_)));
-    if is_untrusted && ["not valid yet", "has expired"].iter().any(|word| detail.contains(word)) {
+    if first.is_some_and(|it| it.error.is_outside_validity()) {
         let why = "the clock is wrong";
         let detail = "the controller's certificate is not valid at this machine's time";
         return [

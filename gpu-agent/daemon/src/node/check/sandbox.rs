@@ -3,13 +3,14 @@
 use gpu_agent_core::ProbeTarget;
 use specs::id::GpuIndex;
 use specs::isolation::{NodeIsolation, RunAs};
+use specs::wire::agent::Cause;
 use specs::wire::image::ContainerSupport;
 use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
 use crate::attempt::isolation::container::cdi::GENERATE_HINT;
-use crate::attempt::isolation::container::host::{NO_USER_NAMESPACES, probe_user_namespace};
-use crate::attempt::probe::{Probe, ProbeEnd, ProbePlanner, ProbeUse};
+use crate::attempt::isolation::container::host::probe_user_namespace;
+use crate::attempt::probe::{Probe, ProbeEnd, ProbeFailure, ProbePlanner, ProbeUse};
 
 const CHECKS: [NodeCheck; 4] =
     [NodeCheck::Cgroups, NodeCheck::Sandbox, NodeCheck::UserNamespaces, NodeCheck::Containers];
@@ -22,6 +23,8 @@ const INSTALL_ADVICE: &str = "for jobs with an image, run `apt-get install podma
 pub(crate) struct SandboxChecks {
     isolation: NodeIsolation,
     support: ContainerSupport,
+    lacks_program: bool,
+    allows_user_namespaces: bool,
     has_gpus: bool,
     probes: Option<Probes>,
 }
@@ -51,6 +54,8 @@ impl SandboxChecks {
         Self {
             isolation: planner.isolator.report().clone(),
             support: planner.containers.support(),
+            lacks_program: planner.containers.lacks_program(),
+            allows_user_namespaces: planner.containers.allows_user_namespaces(),
             has_gpus,
             probes,
         }
@@ -86,7 +91,7 @@ impl SandboxChecks {
         if !self.isolation.obstacle.is_empty() {
             return CheckResult::skipped(check, NOT_ISOLATED);
         }
-        if root_obstacle == NO_USER_NAMESPACES {
+        if !self.allows_user_namespaces && !root_obstacle.is_empty() {
             return CheckResult::skipped(check, root_obstacle);
         }
         if let Err(error) = probe_user_namespace() {
@@ -108,10 +113,10 @@ impl SandboxChecks {
             Ok(ProbeEnd::Passed) => {
                 CheckResult::ok(NodeCheck::Sandbox, format!("a job has run{}", self.with_gpu()))
             }
-            Err(why) if why.contains("Unix user") => {
+            Err(ProbeFailure { cause: Some(Cause::User), why }) => {
                 CheckResult::bad(NodeCheck::Sandbox, why, "create the user, or correct `run_as`")
             }
-            Err(why) => CheckResult::bad(
+            Err(ProbeFailure { why, .. }) => CheckResult::bad(
                 NodeCheck::Sandbox,
                 why,
                 "let all users read the driver's libraries, and check that /dev/nvidiactl and \
@@ -127,7 +132,7 @@ impl SandboxChecks {
             return CheckResult::skipped(check, NOT_ISOLATED);
         }
         if !obstacle.is_empty() {
-            let advice = if obstacle.contains("installed") {
+            let advice = if self.lacks_program {
                 INSTALL_ADVICE
             } else {
                 "give the agent CAP_SYS_PTRACE, and a directory on a local ext4 or XFS file system"
@@ -149,7 +154,7 @@ impl SandboxChecks {
                 check,
                 format!("a container has run{}, by {runtime}", self.with_gpu()),
             ),
-            Err(why) => {
+            Err(ProbeFailure { why, .. }) => {
                 let advice = format!("{GENERATE_HINT}, or set another `container_runtime`");
                 let why = why.trim_end_matches(GENERATE_HINT).trim_end_matches("; ");
                 CheckResult::bad(check, why, &advice)

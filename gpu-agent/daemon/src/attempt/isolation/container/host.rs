@@ -29,7 +29,7 @@ use crate::attempt::protocol::ContainerPlan;
 use crate::attempt::{directory_tree, program};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-pub(crate) const NO_USER_NAMESPACES: &str = "the agent has `no_user_namespaces`";
+const NO_USER_NAMESPACES: &str = "the agent has `no_user_namespaces`";
 const RUNTIMES: [&str; 2] = ["runc", "crun"];
 /// Installing the package `runc` would remove Docker's `containerd.io`, which has its own.
 const NO_RUNTIME: &str = "no container runtime is installed, such as crun";
@@ -55,6 +55,8 @@ pub(crate) struct ContainerHost {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Findings {
     support: ContainerSupport,
+    /// The obstacle is that Podman or the runtime is not installed.
+    lacks_program: bool,
     runtime: PathBuf,
     cdi_names: BTreeMap<GpuIndex, String>,
 }
@@ -104,6 +106,14 @@ impl ContainerHost {
 
     pub(crate) fn support(&self) -> ContainerSupport {
         self.latest.lock().support.clone()
+    }
+
+    pub(crate) fn lacks_program(&self) -> bool {
+        self.latest.lock().lacks_program
+    }
+
+    pub(crate) fn allows_user_namespaces(&self) -> bool {
+        self.options.allows_user_namespaces
     }
 
     /// # Errors
@@ -165,11 +175,9 @@ impl Prober {
         {
             return Err("the agent lacks CAP_SYS_PTRACE".into());
         }
-        program::find(Podman::PROGRAM).ok_or("Podman is not installed")?;
-        let runtime = match &self.options.runtime {
-            Some(name) => program::find(name).ok_or_else(|| format!("{name} is not installed"))?,
-            None => RUNTIMES.into_iter().find_map(program::find).ok_or(NO_RUNTIME)?,
-        };
+        let runtime = self.find_runtime();
+        self.findings.lacks_program = runtime.is_err();
+        let runtime = runtime?;
         self.findings.support.runtime =
             runtime.file_name().unwrap_or_default().display().to_string();
         self.findings.runtime = runtime;
@@ -198,6 +206,14 @@ impl Prober {
         }
         self.has_overlay = true;
         Ok(())
+    }
+
+    fn find_runtime(&self) -> Result<PathBuf, String> {
+        program::find(Podman::PROGRAM).ok_or("Podman is not installed")?;
+        match &self.options.runtime {
+            Some(name) => program::find(name).ok_or_else(|| format!("{name} is not installed")),
+            None => RUNTIMES.into_iter().find_map(program::find).ok_or_else(|| NO_RUNTIME.into()),
+        }
     }
 
     /// Mounts an image of one empty layer.
