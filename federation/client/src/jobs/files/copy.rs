@@ -27,8 +27,6 @@ use crate::documents::job;
 use crate::documents::job_files::results_text;
 use crate::{Client, ClientError, ClientResult};
 
-const LAST_CHECKPOINT: &str = "the last checkpoint";
-
 /// The files of a job to copy.
 pub struct CopyRequest {
     /// Normalized; empty for all outputs.
@@ -53,8 +51,27 @@ pub struct Copier {
 /// The stored files that a copy reads.
 struct CopySource {
     parts: Vec<NodeFolder>,
-    what: &'static str,
+    what: SourceKind,
     note: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SourceKind {
+    Results,
+    CurrentOutputs,
+    LastCheckpoint,
+    EarlierCheckpoint,
+}
+
+impl std::fmt::Display for SourceKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Results => "the results",
+            Self::CurrentOutputs => "the current outputs",
+            Self::LastCheckpoint => "the last checkpoint",
+            Self::EarlierCheckpoint => "an earlier checkpoint",
+        })
+    }
 }
 
 struct SelectedFiles {
@@ -166,10 +183,11 @@ impl Copier {
     ) -> ClientResult<SelectedFiles> {
         let name = job::name(job);
         let mut source = self.source(&view, &name)?;
-        if source.what == LAST_CHECKPOINT {
+        if source.what == SourceKind::LastCheckpoint {
             source = self.newest_checkpoint(stores, &view).await?.unwrap_or(source);
         }
-        let is_checkpoint = source.what.ends_with("checkpoint");
+        let is_checkpoint =
+            matches!(source.what, SourceKind::LastCheckpoint | SourceKind::EarlierCheckpoint);
         if let Some(node) = &self.node {
             source.parts.retain(|part| part.node.as_ref() == Some(node));
         }
@@ -249,7 +267,8 @@ impl Copier {
             if opened.select(&self.path, OnConflict::KeepFirst)?.entries.is_empty() {
                 continue;
             }
-            let what = if age == 0 { LAST_CHECKPOINT } else { "an earlier checkpoint" };
+            let what =
+                if age == 0 { SourceKind::LastCheckpoint } else { SourceKind::EarlierCheckpoint };
             let mut note = checkpoint.note.clone();
             if !view.checkpoint_note.is_empty() {
                 note = format!("a later checkpoint is not stored: {}", view.checkpoint_note);
@@ -263,13 +282,13 @@ impl Copier {
         let has_results = matches!(view.result_state, ResultState::AtHome | ResultState::Lost);
         if self.is_output && has_results && !view.results.is_empty() {
             let note = view.result_note.clone();
-            return Ok(CopySource { parts: view.results.clone(), what: "the results", note });
+            return Ok(CopySource { parts: view.results.clone(), what: SourceKind::Results, note });
         }
         if self.is_output && !view.snapshot.is_empty() {
             let note = view.snapshot_note.clone();
             return Ok(CopySource {
                 parts: view.snapshot.clone(),
-                what: "the current outputs",
+                what: SourceKind::CurrentOutputs,
                 note,
             });
         }
@@ -278,7 +297,11 @@ impl Copier {
             self.checkpoint.is_some() && (!self.is_output || !self.path.is_empty());
         if let Some(last) = view.checkpoints.last().filter(|_| wants_checkpoint) {
             let note = view.checkpoint_note.clone();
-            return Ok(CopySource { parts: last.parts.clone(), what: LAST_CHECKPOINT, note });
+            return Ok(CopySource {
+                parts: last.parts.clone(),
+                what: SourceKind::LastCheckpoint,
+                note,
+            });
         }
         if !self.is_output {
             let failure = ClientError::new(
