@@ -150,11 +150,18 @@ pub(super) struct Details {
     pub(super) at: Option<Position>,
     pub(super) reason: String,
     pub(super) hint: String,
+    pub(super) known_fields: Option<&'static [&'static str]>,
 }
 
 impl TreeError {
     fn new(reason: String, hint: String) -> Self {
-        Self(Box::new(Details { path: Path::default(), at: None, reason, hint }))
+        Self(Box::new(Details {
+            path: Path::default(),
+            at: None,
+            reason,
+            hint,
+            known_fields: None,
+        }))
     }
 
     pub(super) fn into_details(self) -> Details {
@@ -220,7 +227,9 @@ impl de::Error for TreeError {
                 }
                 _ => format!("known here: {}", known.join(", ")),
             };
-        Self::new("is not a known field".to_owned(), hint)
+        let mut error = Self::new("is not a known field".to_owned(), hint);
+        error.0.known_fields = Some(known);
+        error
     }
 }
 

@@ -90,12 +90,14 @@ pub struct JobFileError {
     reason: String,
     hint: String,
     place: Option<Box<Place>>,
+    /// For an unknown field, the fields that are known in its place.
+    pub(super) known_fields: Option<&'static [&'static str]>,
 }
 
 impl JobFileError {
     #[must_use]
     pub fn new(path: Path, reason: impl Into<String>) -> Self {
-        Self { path, reason: reason.into(), hint: String::new(), place: None }
+        Self { path, reason: reason.into(), hint: String::new(), place: None, known_fields: None }
     }
 
     #[must_use]

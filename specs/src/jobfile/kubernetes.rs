@@ -67,17 +67,15 @@ pub(super) fn read<T>(
             None => error,
         })
     });
-    read.map_err(|error| match error.hint().to_lowercase().find("known here") {
-        Some(_) => unsupported(error),
-        None => error,
-    })
+    read.map_err(unsupported)
 }
 
+/// Rewords the error for an unknown field, which Kubernetes itself may know.
 fn unsupported(error: JobFileError) -> JobFileError {
-    let known = error.hint().rsplit_once("here: ").map_or("", |(_, known)| known);
+    let Some(known) = error.known_fields else { return error };
     let hint = match known {
-        "" => "remove it".into(),
-        known => format!("remove it; supported here: {known}"),
+        [] => "remove it".into(),
+        known => format!("remove it; supported here: {}", known.join(", ")),
     };
     error.with_reason("is not supported in a Kubernetes Job").with_hint(hint)
 }

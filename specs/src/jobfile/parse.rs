@@ -169,7 +169,8 @@ fn read_tree<R: DeserializeOwned, T>(
     })?;
     let raw = R::deserialize(tree.clone()).map_err(|error| {
         let details = error.into_details();
-        let error = JobFileError::new(details.path, details.reason).with_hint(details.hint);
+        let mut error = JobFileError::new(details.path, details.reason).with_hint(details.hint);
+        error.known_fields = details.known_fields;
         placed(error, details.at.unwrap_or(Position::START))
     })?;
     meant(raw).map_err(|error| {
