@@ -3,8 +3,8 @@
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode, FaultDetail, Redirect, RefusedCall};
 use specs::id::ControllerId;
-use specs::released;
 use specs::released::gpu::{self, CordonKind, QuarantineCause};
+use specs::released::{self, first_exit, reason};
 use specs::unit::Millis;
 
 struct Golden {
@@ -140,4 +140,37 @@ fn cordons_keep_their_texts() {
         assert_eq!(kind.write(&"fp32"), text);
         assert_eq!(CordonKind::read(text), kind);
     }
+}
+
+#[test]
+fn replicated_reasons_keep_their_texts_and_are_reworded_for_listings() {
+    for (stored, text) in [
+        (reason::UNPROVEN, "no proof of its health has come"),
+        (reason::DRAIN_DEADLINE, "its node was drained, and the deadline was over"),
+        (reason::GANG_NODE_LEFT, "another node of its gang leaves the site"),
+        (reason::CANCELLED_BEFORE_RETRY, "cancelled between two tries"),
+        (reason::NO_OUTCOME, "no part said how it ended"),
+        (reason::NODE_SILENT, "its node was not heard for longer than a lease"),
+        (reason::RESTART_AFTER, "its node was silent for as long as it allows"),
+        (reason::NODE_REMOVED, "its node was taken out of the site"),
+        (reason::HOST_CUT_OFF, "its host was cut off before it heard of it"),
+        (reason::HOST_SILENT, "its host was not heard for longer than a loan"),
+        (reason::UNREADABLE_SPEC, "what the job asks for cannot be read"),
+        (reason::FOREIGN_FILES, "its files are not those of its home"),
+        (reason::UNLENDABLE_NEEDS, "it asks for more of its nodes than a loan can carry"),
+        (reason::SLOTS_MISMATCH, "its slots do not make up its gang"),
+        (reason::NODES_MISMATCH, "its nodes are not, or do not stand, as it asks for"),
+    ] {
+        assert_eq!(stored, text);
+        assert_ne!(reason::shown(stored), text);
+    }
+    assert_eq!(reason::shown("bit 3"), "bit 3");
+}
+
+#[test]
+fn views_keep_the_words_that_clients_recognise() {
+    assert_eq!([reason::STOPPED, reason::REFUSED, reason::TIME], ["stopped", "refused", "time"]);
+    assert!(reason::is_stopped("stopped: drained") && !reason::is_stopped("lost"));
+    assert!(reason::only_waiting_helps("time: 5 s") && !reason::only_waiting_helps("their end"));
+    assert_eq!(first_exit::ended_first(2), "task 2 ended first");
 }

@@ -10,6 +10,7 @@
 
 pub mod first_exit;
 pub mod gpu;
+pub mod reason;
 
 use alloc::format;
 

@@ -6,6 +6,7 @@ use federation_client::jobs::wait::{CompletedJobs, all_complete, find};
 use federation_client::{ClientError, display};
 use specs::fault::FaultCode;
 use specs::id::JobId;
+use specs::released::reason;
 use specs::unit::Instant;
 use specs::wire::client::{JobState, JobView};
 use specs::wire::method::Method;
@@ -136,7 +137,7 @@ fn exit_code_of(job: &JobView) -> u8 {
             ));
         }
         (JobState::Refused, _) => {
-            let because = because.strip_prefix(": refused").unwrap_or(&because);
+            let because = job.reason.strip_prefix(reason::REFUSED).unwrap_or(&because);
             note_foreign_exit_code(&format!("{name} was refused{because}"));
         }
         (

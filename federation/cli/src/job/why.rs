@@ -4,6 +4,7 @@ use federation_client::documents::job::{name, state_text};
 use federation_client::documents::to_json;
 use federation_client::documents::why::JobWhyDocument;
 use federation_client::jobs::files::results;
+use specs::released::reason;
 use specs::wire::client::{JobSelector, QueueWhy};
 use specs::wire::method::rpc;
 
@@ -32,8 +33,7 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
             for QueueWhy { constraint, change } in &answer.queue {
                 let change = match change.as_str() {
                     "" => String::new(),
-                    // Only waiting helps.
-                    time if time.starts_with("time") => format!("; {time}"),
+                    time if reason::only_waiting_helps(time) => format!("; {time}"),
                     change => format!("; would help: {change}"),
                 };
                 raw_note(&format!("  {constraint}{change}\n"));

@@ -16,6 +16,7 @@
 use alloc::vec::Vec;
 
 use specs::id::{LeaseId, NodeId};
+use specs::released::reason;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
@@ -93,9 +94,9 @@ pub(crate) fn evict(state: &mut State, fx: &mut Effects, command: &EvictJobs) ->
 /// its outcome.
 pub(crate) fn name_cause(lease: &Lease, outcome: &mut Outcome) {
     let detail = match lease.stop {
-        Some(StopReason::Drained) => "its node was drained, and the deadline was over",
+        Some(StopReason::Drained) => reason::DRAIN_DEADLINE,
         Some(StopReason::Reserved) => "its node is reserved for others",
-        Some(StopReason::Left) => "another node of its gang leaves the site",
+        Some(StopReason::Left) => reason::GANG_NODE_LEFT,
         Some(
             StopReason::Cancel
             | StopReason::Gang

@@ -19,6 +19,7 @@ use alloc::vec::Vec;
 
 use specs::gpu::{BurnInTier, GpuHealth, GpuInfo, GpuState, InventorySource};
 use specs::id::{GpuIndex, GrantId, LeaseId, NodeId};
+use specs::released::reason::UNPROVEN;
 use specs::site::Trust;
 use specs::version::ClusterVersion;
 
@@ -28,8 +29,6 @@ use crate::command::{CordonGpu, RecordHealth, Reply, SetTrust};
 use crate::rules::health::{SINCE, trust};
 use crate::state::{Gpu, GpuCondition, Node, State, StopReason};
 
-/// The reason given for a GPU without any report.
-pub(crate) const UNPROVEN: &str = "no proof of its health has come";
 const TOO_EARLY: Reply = Reply::NoOp("the site's version knows nothing of health");
 
 /// The condition of a GPU before the first report on it.

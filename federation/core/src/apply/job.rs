@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId, LeaseId, NodeId, SiteId, UserId};
+use specs::released::reason;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
@@ -103,7 +104,7 @@ pub(crate) fn cancel(state: &mut State, fx: &mut Effects, id: JobId, at: Timesta
     if let JobPhase::Queued(_) = job.phase {
         let has_run = reports_retries && !job.attempts.is_empty();
         let when =
-            if has_run { "cancelled between two tries" } else { "cancelled before it started" };
+            if has_run { reason::CANCELLED_BEFORE_RETRY } else { "cancelled before it started" };
         let outcome = Outcome::of(Ending::Stopped, when);
         end_job(state, fx, id, JobState::Cancelled, outcome, at);
     } else {

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use specs::id::{GpuClass, Incarnation, LeaseId, NodeId};
 use specs::job::host_list;
+use specs::released::reason;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, Outcome};
@@ -323,7 +324,7 @@ fn overall_outcome(lease: &Lease) -> (Outcome, Option<NodeId>) {
     let decisive = limited.or(failed);
     match decisive.or_else(|| all.clone().find(|(it, _)| it.ending == Ending::Stopped)) {
         Some((outcome, node)) => (outcome.clone(), Some(node.clone())),
-        None => (Outcome::of(Ending::Lost, "no part said how it ended"), None),
+        None => (Outcome::of(Ending::Lost, reason::NO_OUTCOME), None),
     }
 }
 

@@ -7,6 +7,7 @@ use specs::codec::OrDefault;
 use specs::gpu::SIZED_SINCE;
 use specs::id::{Incarnation, LeaseId, NodeId, Revision};
 use specs::job::OnPartition;
+use specs::released::reason;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::AttemptPhase;
@@ -140,14 +141,14 @@ pub(crate) fn clear_suspicion(
 }
 
 pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, command: &ReclaimNode) -> Reply {
-    let detail = "its node was not heard for longer than a lease";
+    let detail = reason::NODE_SILENT;
     lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |lease| {
         lease.spec.on_partition == OnPartition::Restart
     })
 }
 
 pub(crate) fn reclaim_jobs(state: &mut State, fx: &mut Effects, command: &ReclaimJobs) -> Reply {
-    let detail = "its node was silent for as long as it allows";
+    let detail = reason::RESTART_AFTER;
     let own = state.own().cloned();
     lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |lease| {
         lease.spec.restart_after.is_some_and(|span| span <= command.silence)

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{LeaseId, NodeId};
 use specs::job::OnPartition;
+use specs::released::reason;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 
@@ -71,7 +72,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveNode) 
 
 /// Removes a node. The caller has checked that no attempt can be running there.
 pub(super) fn remove_unchecked(state: &mut State, fx: &mut Effects, id: &NodeId, at: Timestamp) {
-    let detail = "its node was taken out of the site";
+    let detail = reason::NODE_REMOVED;
     lease::lose_parts(state, fx, id, detail, at, |_, _| true);
     // The ends of its lapsed leases can no longer be reported.
     let lapsed: Vec<LeaseId> = state.lapsed_of(id).map(|lease| lease.id).collect();

@@ -13,6 +13,7 @@ use specs::codec::Message;
 use specs::gpu::{GpuState, HealthProof, SignedProof};
 use specs::id::{DataName, GrantId, Incarnation, ReservationName, SiteId};
 use specs::job::JobSpec;
+use specs::released::reason::{REFUSED, STOPPED, shown};
 use specs::signals::DataSet;
 use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -92,13 +93,13 @@ fn in_words(outcome: &Outcome) -> String {
         Ending::Exited => alloc::format!("exited with {}", outcome.exit_code).into(),
         Ending::Stopped if outcome.is_own() => "timeout".into(),
         Ending::Stopped if is_unstartable(outcome) => return outcome.detail.clone(),
-        Ending::Stopped => "stopped".into(),
+        Ending::Stopped => STOPPED.into(),
         Ending::Fenced => "fenced".into(),
-        Ending::Refused => "refused".into(),
+        Ending::Refused => REFUSED.into(),
         Ending::Lost => "lost".into(),
     };
     let separator = if outcome.detail.is_empty() { "" } else { ": " };
-    [&*ending, &outcome.detail].join(separator)
+    [&*ending, shown(&outcome.detail)].join(separator)
 }
 
 /// True if the home ended a queued job that could never have started.
@@ -427,7 +428,7 @@ fn gpu_view(
     leader: Option<&Leader>,
 ) -> GpuView {
     let (gpu_state, why) = match &gpu.condition {
-        Some(condition) => (condition.state, condition.why.clone()),
+        Some(condition) => (condition.state, shown(&condition.why).into()),
         None => (GpuState::Healthy, out_of_service(node)),
     };
     let lease = gpu.lease.and_then(|id| state.leases.get(&id));

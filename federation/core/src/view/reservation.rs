@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use specs::id::ReservationName;
 use specs::job::JobSpec;
+use specs::released::reason::TIME;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::ReservationView;
 
@@ -88,12 +89,12 @@ pub(crate) fn why(state: &State, at: Timestamp, job: &Job) -> Vec<(String, Strin
         if reservation.bars(&account, &spec, at) {
             let (when, change) = if reservation.is_on(at) {
                 let when = alloc::format!("for {} more", between(at, *end));
-                (when, "time, or an account that it serves".into())
+                (when, alloc::format!("{TIME}, or an account that it serves"))
             } else {
                 let gap = start.0.saturating_sub(at.0).saturating_sub(spec.grace.0);
                 let when =
                     alloc::format!("in {}, for {}", between(at, *start), between(*start, *end));
-                (when, if gap >= 1_000 { time_limit(Millis(gap)) } else { "time".into() })
+                (when, if gap >= 1_000 { time_limit(Millis(gap)) } else { TIME.into() })
             };
             let constraint =
                 alloc::format!("{nodes} nodes are reserved for {owner} ({name}) {when}");
@@ -102,7 +103,7 @@ pub(crate) fn why(state: &State, at: Timestamp, job: &Job) -> Vec<(String, Strin
             let left = between(at, *start);
             let constraint =
                 alloc::format!("{nodes} nodes are reserved for its account ({name}) in {left}");
-            found.push((constraint, "time".to_string()));
+            found.push((constraint, TIME.to_string()));
         }
     }
     found
@@ -123,7 +124,7 @@ pub(crate) fn why_named(state: &State, at: Timestamp, spec: &JobSpec) -> Option<
     };
     if at < reservation.start {
         let left = span(Millis(reservation.start.0 - at.0));
-        return Some((alloc::format!("its reservation {name} begins in {left}"), "time".into()));
+        return Some((alloc::format!("its reservation {name} begins in {left}"), TIME.into()));
     }
     if spec.is_cpu_only() {
         let constraint = alloc::format!(

@@ -3,6 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use specs::id::SiteId;
+use specs::released::reason;
 use specs::unit::Timestamp;
 use specs::wire::client::{AttemptView, JobGroup, JobView};
 
@@ -44,7 +45,7 @@ pub(crate) fn attempt_state(job: &JobView, attempt: &AttemptView) -> (JobGroup, 
     if attempt.epoch == job.epoch && job.state.is_terminal() && group != JobGroup::Cancelled {
         return (group, group.as_str());
     }
-    if attempt.preempted_by.is_some() || attempt.outcome.starts_with("stopped") {
+    if attempt.preempted_by.is_some() || reason::is_stopped(&attempt.outcome) {
         return (JobGroup::Cancelled, "stopped");
     }
     (JobGroup::Failed, "failed")

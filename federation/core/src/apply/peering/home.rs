@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use specs::id::{GrantId, JobId, LeaseId, SiteId};
 use specs::job::{NodeRequirements, OnPartition};
+use specs::released::reason;
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
@@ -284,8 +285,7 @@ pub(crate) fn withdraw_loans(
             JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Ended(_) => false,
         });
         if is_there {
-            let outcome =
-                Outcome::of(Ending::Refused, "its host was cut off before it heard of it");
+            let outcome = Outcome::of(Ending::Refused, reason::HOST_CUT_OFF);
             let end = AttemptEnd {
                 job: key.job,
                 epoch: key.epoch,
@@ -317,7 +317,7 @@ pub(crate) fn reclaim_loans(state: &mut State, fx: &mut Effects, command: &Recla
         let end = AttemptEnd {
             job: id,
             epoch: job.epoch,
-            outcome: Outcome::of(Ending::Lost, "its host was not heard for longer than a loan"),
+            outcome: Outcome::of(Ending::Lost, reason::HOST_SILENT),
             place: None,
             started_at: Timestamp(0),
             ended_at: command.at,

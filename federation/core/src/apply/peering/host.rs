@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use specs::id::{GpuClass, GpuIndex, GrantId, LeaseId, NodeId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, NodeRequirements, OnPartition};
+use specs::released::reason;
 use specs::site::Notice;
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
@@ -259,7 +260,7 @@ pub(crate) fn judge(
     }
     let Some(body) = &order.body else { return Admission::Known };
     let Some(spec) = specs.read(&body.spec) else {
-        return refuse("what the job asks for cannot be read".into());
+        return refuse(reason::UNREADABLE_SPEC.into());
     };
     if spec.is_cpu_only() {
         // The text is stored, so it equals that of controllers of earlier releases.
@@ -279,21 +280,21 @@ pub(crate) fn judge(
     // A lease gives its nodes access to the folders that it names.
     let mut folders = body.files.iter().flat_map(|files| files.folders());
     if spec.files.is_some() != body.files.is_some() || folders.any(|it| it.id.home != *home) {
-        return refuse("its files are not those of its home".into());
+        return refuse(reason::FOREIGN_FILES.into());
     }
     if !fits::loans_carry(state, &spec.needs) {
-        return refuse("it asks for more of its nodes than a loan can carry".into());
+        return refuse(reason::UNLENDABLE_NEEDS.into());
     }
     let nodes: Vec<_> = cpu_memory::loan_nodes(&body.slots).collect();
     let whole = nodes.iter().all(|(_, gpus)| *gpus == spec.gpus_per_node);
     if !whole || nodes.len() as u64 != u64::from(spec.nodes) {
-        return refuse("its slots do not make up its gang".into());
+        return refuse(reason::SLOTS_MISMATCH.into());
     }
     if !spec.needs.fit_a_loan() {
         let facts: Vec<_> =
             nodes.iter().map(|(id, _)| state.nodes.get(*id).map(|node| &*node.facts)).collect();
         if !fits::nodes_fit(&spec, facts.into_iter()) {
-            return refuse("its nodes are not, or do not stand, as it asks for".into());
+            return refuse(reason::NODES_MISMATCH.into());
         }
     }
     if spec.needs.exclusive

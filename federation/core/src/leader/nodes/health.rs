@@ -4,13 +4,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::gpu::{GpuHealth, GpuReport, GpuState};
+use specs::released::reason::UNPROVEN;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeReport, TROUBLE_BYTES_MAX};
 
 use super::burn_in_permits;
 use crate::apply;
-use crate::apply::health::{UNPROVEN, condition};
+use crate::apply::health::condition;
 use crate::command::{MarkNode, RecordHealth};
 use crate::rules::health::{SINCE, trust};
 use crate::state::{Gpu, GpuCondition, State};

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use specs::job::files::size_text;
 use specs::job::{JobFeature, JobSpec};
+use specs::released::reason::TIME;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::QueueWhy;
 
@@ -126,5 +127,5 @@ pub(super) fn in_transit(state: &State, leader: &Leader, job: &Job, peer: &Peer)
     }
     let measured = missing.saturating_mul(1_000).checked_div(rate).map(Millis);
     let left = measured.unwrap_or_else(|| time_to_bring(missing, state.links.get(&peer.site)));
-    Some(Reason::new(lacks, format!("time: about {}", span(left.max(Millis(1_000))))))
+    Some(Reason::new(lacks, format!("{TIME}: about {}", span(left.max(Millis(1_000))))))
 }

@@ -12,6 +12,7 @@ use specs::gpu::BurnInTier;
 use specs::id::{GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
+use specs::released::reason::TIME;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::Cause;
 
@@ -204,7 +205,7 @@ fn backing_off(state: &State, at: Timestamp, job: &Job) -> Hint {
     if let Some(job) = after.agreed.jobs.get_mut(&job.id) {
         job.tries.iter_mut().for_each(|tries| tries.not_before = Timestamp(0));
     }
-    Hint::new(Reason::new(constraint, "time"), after)
+    Hint::new(Reason::new(constraint, TIME), after)
 }
 
 fn no_resources(
@@ -247,7 +248,7 @@ fn behind_other_jobs(state: &State, leader: &mut Leader, now: Instant, job: &Job
     if others.is_empty() {
         let constraint = "more jobs are queued than one scheduling cycle considers, and this one \
             is further back";
-        return Some(Hint::last(Reason::new(constraint, "time")));
+        return Some(Hint::last(Reason::new(constraint, TIME)));
     }
     let names = list(&others);
     let has = if others.len() == 1 { "is ahead" } else { "are ahead" };

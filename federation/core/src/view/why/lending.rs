@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use specs::id::GpuClass;
 use specs::job::JobSpec;
+use specs::released::reason::TIME;
 use specs::site::PeeringStage;
 use specs::unit::Timestamp;
 use specs::wire::client::QueueWhy;
@@ -25,7 +26,7 @@ pub(super) fn leaving_guests(state: &State, at: Timestamp, job: &Job) -> Option<
     let names: Vec<String> =
         guests.iter().map(|it| format!("{} ({}) of {}", it.job, it.spec.name(), it.home)).collect();
     let change = match latest {
-        Some(end) => format!("time: it starts in at most {}", span(end.since(at))),
+        Some(end) => format!("{TIME}: it starts in at most {}", span(end.since(at))),
         None => "their end".into(),
     };
     Some(QueueWhy {
@@ -52,7 +53,7 @@ pub(super) fn protected_guests(state: &State, at: Timestamp, spec: &JobSpec) -> 
     };
     (!ends.is_empty()).then(|| QueueWhy {
         constraint: format!("lend rules protect {} of the guests here, {constraint}", ends.len()),
-        change: "time, or `federation loan recall`".into(),
+        change: format!("{TIME}, or `federation loan recall`"),
     })
 }
 
@@ -80,7 +81,7 @@ pub(super) fn paused(state: &State, sites: &Sites<'_>, peer: &Peer) -> Option<Re
 pub(super) fn pause_after_recall(status: Option<&PeerStatus>, class: &GpuClass) -> Option<Reason> {
     let pause = status?.lending_pauses.iter().find(|pause| class.covers(&pause.class))?;
     let constraint = format!("has paused the lending of {} {class} after a recall", pause.gpus);
-    Some(Reason::new(constraint, format!("time: {}", span(pause.remaining))))
+    Some(Reason::new(constraint, format!("{TIME}: {}", span(pause.remaining))))
 }
 
 /// The peer's notice excludes the job from every class that it could use there.

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::job::JobSpec;
+use specs::released::reason::TIME;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{JobState, QueueWhy};
 
@@ -110,9 +111,9 @@ fn held_nodes(state: &State, backfill: &Backfill, at: Timestamp, job: &Job) -> O
     let change = match latest_start(state, hold, at) {
         Some(start) => {
             let left = span(Millis(start.0.saturating_sub(at.0)));
-            format!("time: at most {left}, by the time limits of the jobs there")
+            format!("{TIME}: at most {left}, by the time limits of the jobs there")
         }
-        None => String::from("time: unknown, because jobs there have no time limit"),
+        None => format!("{TIME}: unknown, because jobs there have no time limit"),
     };
     Some(QueueWhy { constraint, change })
 }

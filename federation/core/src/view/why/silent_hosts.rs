@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::job::OnPartition;
+use specs::released::reason::TIME;
 use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::SiteWhy;
@@ -74,7 +75,7 @@ fn left_by_force(job: &Job, left: Millis) -> Reason {
     let next = if restarts { "is queued again" } else { "ends" };
     Reason::new(
         "the peering was ended with --force, and this site waits until its loans have expired",
-        format!("time: the job {next} in at most {}", span(left)),
+        format!("{TIME}: the job {next} in at most {}", span(left)),
     )
 }
 
