@@ -83,7 +83,7 @@ const QUARANTINES_MAX: usize = 3;
 const QUARANTINES_SPAN: Millis = Millis(14 * DAY);
 
 /// Appended to the reason when all reset levels have been tried.
-const NO_HELP: &str = "; no reset helped";
+const NO_HELP: &str = "; no reset helped, so repair or replace it";
 
 /// Idle checks use one part in this many of the idle time.
 const IDLE_SHARE: u64 = 100;
@@ -355,7 +355,7 @@ impl Health {
             if is_uncordoned || (is_out && released.contains(index)) {
                 gpu.needs_soak |= is_quarantined;
                 gpu.needs = None;
-                gpu.forget_proof("an operator let it go; it must be burnt in");
+                gpu.forget_proof("released by an operator; waiting for a burn-in");
             }
             gpu.is_withheld = is_withheld;
         }
@@ -473,7 +473,7 @@ impl Health {
         if let Some(burnt) = burnt
             && let Some(permit) = burnt.permit()
         {
-            let why = String::from("it was ended before its end");
+            let why = String::from("the burn-in was interrupted");
             gpu.answer(&permit, BurnInEnd::Interrupted, why, wall, now.since(burnt.since));
         }
     }
@@ -497,10 +497,10 @@ impl Health {
             return;
         }
         match outcome {
-            Ok(()) => gpu.recover("it was reset; it must be burnt in"),
+            Ok(()) => gpu.recover("it was reset; waiting for a burn-in"),
             Err(why) => {
                 gpu.state = GpuState::Quarantined;
-                gpu.why = format!("a reset did not work: {why}");
+                gpu.why = format!("the reset failed: {why}");
             }
         }
     }
@@ -511,7 +511,7 @@ impl Health {
         self.now = now;
         for (index, gpu) in &mut self.gpus {
             if gpu.state == GpuState::Healthy && now >= gpu.expires_at {
-                gpu.forget_proof("its proof has expired");
+                gpu.forget_proof("its health proof has expired; waiting for a burn-in");
             }
             let is_proving = self.burning.get(index).is_some_and(|it| it.burn_in.tier.proves());
             if is_proving || self.busy.contains(index) {
@@ -540,7 +540,7 @@ impl Health {
         // A suspect GPU stays suspect during a burn-in.
         if matches!(gpu.state, GpuState::Discovered | GpuState::Healthy) && !is_idle_check {
             gpu.state = GpuState::BurningIn;
-            gpu.why = format!("{tier} is under way");
+            gpu.why = format!("a {tier} burn-in is running");
         }
         let burn_in = BurnIn { gpu: index, tier, turn: gpu.turn };
         self.burning.insert(index, Burning { burn_in, number, since: now });
@@ -628,7 +628,7 @@ impl Health {
                     // After a failed reset, the driver alone cannot end the quarantine.
                     gpu.causes = Vec::from([QuarantineCause::Other]);
                     gpu.proof = None;
-                    gpu.why = format!("a reset is under way ({rung}): {}", gpu.why);
+                    gpu.why = format!("a {rung} reset is in progress: {}", gpu.why);
                     return Some(Reset { gpu: *index, rung });
                 }
                 Some(_) => {}
@@ -660,7 +660,7 @@ impl Health {
         };
         let (state, why) = match gpu.obstacle() {
             _ if gpu.is_withheld && is_in_service => {
-                (GpuState::Suspect, String::from("its site holds it back"))
+                (GpuState::Suspect, String::from("cordoned until `federation gpu release`"))
             }
             Some(why) if gpu.state == GpuState::Healthy => (GpuState::Suspect, why.into()),
             Some(why) if gpu.state == GpuState::Discovered => (gpu.state, why.into()),

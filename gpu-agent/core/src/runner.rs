@@ -596,7 +596,8 @@ impl Runner {
             return;
         }
         if self.rebooter.is_rebooting() {
-            attempt.end(Outcome::of(Ending::Refused, "its node reboots").by(Cause::Evicted), at);
+            attempt
+                .end(Outcome::of(Ending::Refused, "its node was rebooting").by(Cause::Evicted), at);
             self.attempts.insert(order.lease, attempt);
             return;
         }

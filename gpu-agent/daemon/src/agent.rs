@@ -287,7 +287,7 @@ impl Agent {
     /// placed here again.
     fn trouble(&self, now: Instant) -> Option<NodeTrouble> {
         if self.is_leaving() {
-            let trouble = node::trouble(Cause::Node, "its agent has been told to end");
+            let trouble = node::trouble(Cause::Node, "its agent is shutting down");
             return Some(NodeTrouble { leaves: true, ..trouble });
         }
         self.self_test.trouble(now).or_else(|| self.node.trouble(self.is_idle()))
@@ -392,7 +392,8 @@ impl Agent {
     ) {
         let download = self.store.job_files.handle_start(lease, &known, &mut launch);
         if self.is_leaving() {
-            let outcome = Outcome::of(Ending::Refused, "its node leaves").by(Cause::Evicted);
+            let outcome =
+                Outcome::of(Ending::Refused, "its node was shutting down").by(Cause::Evicted);
             self.end(lease, outcome, self.env.clock.wall());
             return;
         }
@@ -543,7 +544,7 @@ impl Agent {
 
     /// Announces the restart, so that the brief silence is not a reason to power the machine off.
     async fn report_restart(&mut self) {
-        let trouble = node::trouble(Cause::Node, "its agent was stopped, to be started again");
+        let trouble = node::trouble(Cause::Node, "its agent was stopped for a restart");
         self.runner.set_trouble(Some(NodeTrouble { restarts: true, ..trouble }));
         let report = self.runner.ask(self.env.clock.now()).encode();
         let _ =

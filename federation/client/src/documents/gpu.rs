@@ -30,7 +30,7 @@ pub fn why(view: &GpuView) -> String {
         None => format!("a {tier} burn-in is requested"),
     });
     let reported = Some(view.why.clone()).filter(|why| !why.is_empty());
-    let renewed = view.permitted.map(|tier| format!("{tier} is permitted"));
+    let renewed = view.permitted.map(|tier| format!("a {tier} burn-in may start"));
     let reasons = [view.withheld.clone(), reported, wanted, renewed, at_fault(view)];
     reasons.into_iter().flatten().next().unwrap_or_default()
 }

@@ -52,7 +52,7 @@ pub(super) fn check_proofs(
                 %node, gpu = %index, why,
                 "cannot verify a GPU's burn-in proof; treating the GPU as untested"
             );
-            let why = format!("its proof does not hold: {why}");
+            let why = format!("its health proof is invalid: {why}");
             let gpu = &mut report.health[position];
             gpu.health = GpuHealth::new(index, GpuState::Discovered, why);
             gpu.proof = None;
@@ -97,14 +97,14 @@ fn check_statement(
     let is_same = info.is_some_and(|info| !info.uuid.is_empty() && info.uuid == statement.uuid);
     if statement.site != *site || statement.node != *node || statement.index != index || !is_same {
         return Err(format!(
-            "it is of GPU {} ({}) of {}",
+            "it was issued for GPU {} ({}) of {}",
             statement.index, statement.uuid, statement.node
         ));
     }
     if statement.tier.proves() {
         Ok(())
     } else {
-        Err(format!("{} proves too little", statement.tier))
+        Err(format!("a {} burn-in is too short for a proof", statement.tier))
     }
 }
 

@@ -172,15 +172,15 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     let yielded = last.and_then(super::yielding::in_words);
     match &job.phase {
         JobPhase::Queued(_) if let Some(yielded) = yielded => {
-            alloc::format!("waits again; the last attempt was {yielded}")
+            alloc::format!("requeued; the last attempt was {yielded}")
         }
         JobPhase::Leased(_) | JobPhase::Loaned(_) if let Some(yielded) = yielded => {
-            alloc::format!("is {yielded}")
+            alloc::format!("is being {yielded}")
         }
         JobPhase::Queued(_) => match (last.and_then(|it| it.outcome.as_ref()), preempted) {
-            (_, Some(by)) => alloc::format!("waits again; the last attempt was stopped for {by}"),
+            (_, Some(by)) => alloc::format!("requeued; the last attempt was stopped for {by}"),
             (Some(outcome), None) => {
-                alloc::format!("waits again; the last attempt was {}", in_words(outcome))
+                alloc::format!("requeued; last attempt: {}", in_words(outcome))
             }
             (None, None) => waits_for(state, job, spec, at),
         },
@@ -202,7 +202,7 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
         JobPhase::Ended(ended) => in_words(&ended.outcome),
         JobPhase::Leased(leased) => {
             if let Some(by) = preempted {
-                return alloc::format!("is stopped for {by}");
+                return alloc::format!("is being stopped for {by}");
             }
             let lease = state.leases.get(&leased.lease).filter(|lease| lease.stop.is_none());
             lease.and_then(|lease| next_step::notice(state, lease, at)).unwrap_or_default()

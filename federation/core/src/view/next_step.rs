@@ -23,11 +23,11 @@ pub(crate) fn notice(state: &State, lease: &Lease, at: Timestamp) -> Option<Stri
     let Eviction { when, why, node } = evictions.min()?;
     let left = span(Millis(when.0.saturating_sub(at.0)));
     let then = if lease.spec.retries == 0 {
-        "ends, since it allows no retry"
+        "then ends, because it allows no retry"
     } else {
-        "starts elsewhere, and loses no retry"
+        "then restarts elsewhere without using a retry"
     };
-    Some(alloc::format!("is stopped in {left}, because {node} {why}; it {then}"))
+    Some(alloc::format!("will be stopped in {left}, because {node} {why}; it {then}"))
 }
 
 /// A scheduled eviction from one node. The earliest sorts first.
@@ -50,7 +50,7 @@ fn eviction<'a>(
     let reservations = rules::reservation::of_node(state, id)
         .filter(|(_, it)| it.start > at && it.start.0 - at.0 < NOTICE_PERIOD.0)
         .filter(|(_, it)| is_in_the_way(state, lease, it, it.start))
-        .map(|(_, it)| Eviction { when: it.start, why: "is reserved for others then", node: id });
+        .map(|(_, it)| Eviction { when: it.start, why: "will be reserved for others", node: id });
     drain.into_iter().chain(reservations).min()
 }
 

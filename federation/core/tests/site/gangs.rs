@@ -76,5 +76,5 @@ fn an_error_beside_a_lost_node_costs_a_retry() {
     assert_eq!(site.state_of(1), JobState::Queued);
     let attempts = &site.state.jobs.get(&JobId(1)).unwrap().attempts;
     let outcome = attempts[0].outcome.as_ref().unwrap();
-    assert!(outcome.detail.contains("n02 was gone"), "{outcome:?}");
+    assert!(outcome.detail.contains("n02 was lost"), "{outcome:?}");
 }

@@ -42,11 +42,11 @@ impl CounterHistory {
             }
         }
         if is_new(now.sram_exceeded, old.as_ref(), |it| it.sram_exceeded) {
-            let why = "errors of its caches have passed the maker's limit: run the field diagnosis";
+            let why = "SRAM errors exceed NVIDIA's threshold; run NVIDIA's field diagnostic";
             evidence.push(Evidence::Fault(why.into()));
         }
         if is_new(now.remap_failed, old.as_ref(), |it| it.remap_failed) {
-            let why = "the driver says remapFailed: its memory has no spare rows left";
+            let why = "its memory has no spare rows left (remapFailed); replace the GPU";
             evidence.push(Evidence::WornOut(why.into()));
         }
         if is_new(now.remap_pending, old.as_ref(), |it| it.remap_pending) {
@@ -71,7 +71,7 @@ impl CounterHistory {
         self.hot = if counters::is_hot(now.throttle) { self.hot.saturating_add(1) } else { 0 };
         self.narrow = if is_narrow { self.narrow.saturating_add(1) } else { 0 };
         if self.hot >= IN_A_ROW {
-            return Some("heat holds its clocks down".into());
+            return Some("it is throttled by heat; check the cooling".into());
         }
         let (lanes, lanes_max) = lanes.filter(|_| self.narrow >= IN_A_ROW)?;
         Some(format!("its link to the host has {lanes} of {lanes_max} lanes"))

@@ -96,7 +96,7 @@ impl Gpu {
     pub(super) fn new(now: Instant, kept: Option<KeptHealth>) -> Self {
         let mut gpu = Self {
             state: GpuState::Discovered,
-            why: String::from("nothing has proven it"),
+            why: String::from("waiting for a burn-in"),
             causes: Vec::new(),
             proof: None,
             expires_at: now,
@@ -139,7 +139,7 @@ impl Gpu {
             && !quarantine_rules::counts(&gpu.causes)
         {
             gpu.quarantines.clear();
-            gpu.recover("what it was quarantined for no longer counts; it must be burnt in");
+            gpu.recover("its quarantine rule no longer applies; waiting for a burn-in");
             return gpu;
         }
         match kept.health.state {
@@ -151,7 +151,7 @@ impl Gpu {
             }
             // The restart was the reset that it needed.
             GpuState::Resetting if kept.history.is_restarted => {
-                gpu.recover("the machine was restarted; it must be burnt in");
+                gpu.recover("the machine was restarted; waiting for a burn-in");
             }
             GpuState::Quarantined | GpuState::Rma => {
                 gpu.state = kept.health.state;
@@ -193,7 +193,7 @@ impl Gpu {
     pub(super) fn reason_with_advice(&self, policy: Policy) -> String {
         match (self.state, self.needs) {
             (GpuState::Quarantined | GpuState::Suspect, Some(rung)) if !policy.resets => {
-                format!("{}; {} and let it go", self.why, rung.advice())
+                format!("{}; {}, then run `federation gpu release`", self.why, rung.advice())
             }
             _ => self.why.clone(),
         }
@@ -258,7 +258,7 @@ impl Gpu {
             Evidence::Refused(why) => self.end_silence(Some(why)),
             Evidence::Event { event, submitter } => self.handle_event(now, event, submitter),
             Evidence::RemapPending => {
-                self.drain(now, String::from("rows of its memory wait to be remapped"));
+                self.drain(now, String::from("a remapping of memory rows is pending"));
             }
             Evidence::WornOut(why) => {
                 self.quarantine(now, QuarantineCause::Other, why, None);
@@ -285,10 +285,10 @@ impl Gpu {
         if self.lone_silences >= SILENCES_MAX {
             self.silences = 0;
             self.lone_silences = 0;
-            let why = String::from("the driver answers for other GPUs, and not for it");
+            let why = String::from("it does not respond to the driver, but other GPUs do");
             self.quarantine(now, QuarantineCause::Other, why, Some(ResetLevel::Gpu));
         } else if self.silences >= SILENCES_MAX {
-            self.refused = Some("the driver does not answer for it".into());
+            self.refused = Some("the driver does not answer; check `nvidia-smi`".into());
         }
     }
 
@@ -300,7 +300,7 @@ impl Gpu {
                 let is_only_reason =
                     self.causes.iter().all(|cause| *cause == QuarantineCause::DriverRequest);
                 if self.state == GpuState::Quarantined && is_only_reason {
-                    self.recover("the driver no longer asks for a reset; it must be burnt in");
+                    self.recover("the driver no longer asks for a reset; waiting for a burn-in");
                 }
             }
             Recovery::GpuReset => self.leave_for_reset("a reset of the GPU", ResetLevel::Gpu),
@@ -359,7 +359,7 @@ impl Gpu {
         let submitters = self.program_events.len();
         if submitters >= SUBMITTERS_MAX {
             self.program_events.clear();
-            let why = format!("{why}, and programs of {submitters} people crashed on it in a day");
+            let why = format!("{why}, and jobs of {submitters} users crashed on it within a day");
             self.suspect(now, why, Millis::ZERO);
         }
     }
@@ -408,12 +408,12 @@ impl Gpu {
         self.tries += 1;
         self.tested_at = Some(now);
         if self.tries >= TRIES_MAX {
-            let why = format!("it could not be judged {TRIES_MAX} times: {why}");
+            let why = format!("{TRIES_MAX} burn-ins in a row were inconclusive: {why}");
             self.quarantine(now, QuarantineCause::Other, why, None);
         } else if self.state == GpuState::BurningIn {
             self.state = GpuState::Discovered;
             self.proof = None;
-            self.why = format!("it could not be judged: {why}");
+            self.why = format!("the burn-in was inconclusive and will be repeated: {why}");
         }
     }
 
@@ -426,7 +426,7 @@ impl Gpu {
         self.retry_at = now.after(pause);
         self.tested_at = Some(now);
         let seconds = pause.0 / 1_000;
-        let why = format!("it could not be burnt in, and is tried again in {seconds} s: {why}");
+        let why = format!("the burn-in could not run; retrying in {seconds} s: {why}");
         if self.state == GpuState::BurningIn {
             self.restore_state(now);
         }
@@ -474,7 +474,7 @@ impl Gpu {
         self.take_out(cause, why, needs);
         if is_new && is_too_often(&mut self.quarantines, now) {
             self.state = GpuState::Rma;
-            self.why.push_str("; it is out again and again, and should be replaced");
+            self.why.push_str("; quarantined repeatedly, so it should be replaced");
         }
     }
 
@@ -515,14 +515,14 @@ impl Gpu {
             self.state = GpuState::Healthy;
             self.why = String::new();
         } else {
-            self.forget_proof("nothing has proven it");
+            self.forget_proof("waiting for a burn-in");
         }
     }
 
     /// Why it cannot be burnt in, even with a permit.
     pub(super) fn bars_burn_ins(&self) -> Option<&'static str> {
         if self.is_withheld {
-            return Some("its site holds it back");
+            return Some("it is cordoned");
         }
         match self.state {
             GpuState::Quarantined | GpuState::Rma => Some("it is quarantined"),

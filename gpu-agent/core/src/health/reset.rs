@@ -39,7 +39,7 @@ impl ResetLevel {
         match self {
             Self::Gpu => "reset the GPU",
             Self::Machine => "restart the machine",
-            Self::Power => "take the machine off power and back",
+            Self::Power => "power-cycle the machine",
         }
     }
 }

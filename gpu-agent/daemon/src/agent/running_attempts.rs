@@ -154,7 +154,7 @@ impl RunningAttempts {
     /// Ends an attempt at once, even if it is in its grace period.
     pub(super) fn kill(&self, lease: LeaseId) {
         let Some(attempt) = self.attempts.get(&lease) else { return };
-        let outcome = Outcome::of(Ending::Fenced, "its lease ran out");
+        let outcome = Outcome::of(Ending::Fenced, "its lease was not renewed in time");
         let end = End { outcome, grace: Millis::ZERO };
         attempt.orders.send_modify(|orders| orders.end = Some(end));
     }

@@ -403,7 +403,7 @@ impl Attempts {
                 continue;
             };
             let exit = self.exit(lease).unwrap_or_else(|| {
-                let outcome = Outcome::of(Ending::Lost, "its agent ended");
+                let outcome = Outcome::of(Ending::Lost, "its node's agent exited");
                 let started_at = record.created_at;
                 let exit = ExitRecord { started_at, ..ExitRecord::unstarted(outcome, at) };
                 if let Err(error) = self.write_exit(lease, &exit) {

@@ -102,7 +102,7 @@ pub(crate) fn interruption(orders: &SupervisorOrders, now: Instant) -> Option<Ou
         return Some(end.outcome.clone());
     }
     let has_expired = orders.deadline.is_some_and(|deadline| deadline <= now);
-    has_expired.then(|| Outcome::of(Ending::Fenced, "its lease ran out"))
+    has_expired.then(|| Outcome::of(Ending::Fenced, "its lease was not renewed in time"))
 }
 
 /// Checks whether a job has to wait. Uses a thread of its own, because a network file system may

@@ -513,7 +513,7 @@ impl Supervisor {
         if attempts.path(lease).is_dir()
             && let Err(error) = write_exit(attempts, &self.assignment, &exit)
         {
-            add_detail(&mut exit.outcome, &format!("how it ended could not be kept: {error}"));
+            add_detail(&mut exit.outcome, &format!("cannot store its exit status: {error}"));
         }
         if !self.connection.send(&Notice::Ended(exit)) {
             // The record is the only copy, and the agent may be down for long.

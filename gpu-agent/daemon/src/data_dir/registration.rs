@@ -81,7 +81,7 @@ impl Registration {
             .map(|gpu| format!("{} ({})", gpu.index, gpu.class))
             .collect();
         let why = format!(
-            "it has no GPU {} any more; its GPUs are counted anew when its jobs have ended",
+            "GPU {} is missing; the node registers its GPUs again when its jobs have ended",
             gone.join(", ")
         );
         let missing_gpus = (!gone.is_empty()).then_some(why);
@@ -116,7 +116,7 @@ impl Registration {
             return Some(node::trouble(Cause::Node, why));
         }
         (self.is_outdated && is_idle)
-            .then(|| node::trouble(Cause::Node, "what it has is counted anew"))
+            .then(|| node::trouble(Cause::Node, "it is registering its changed resources"))
     }
 }
 
@@ -171,6 +171,6 @@ mod tests {
         assert!(more.is_outdated && more.trouble(false).is_none() && more.trouble(true).is_some());
         let other = Registration::find(data_dir.path(), &inventory(&["b200", "h100"]));
         let why = other.trouble(false).unwrap().why;
-        assert!(other.is_outdated && why.starts_with("it has no GPU 1 (b200) any more"), "{why}");
+        assert!(other.is_outdated && why.starts_with("GPU 1 (b200) is missing"), "{why}");
     }
 }

@@ -241,7 +241,7 @@ impl HollowAgent {
             }
             Action::Stop { lease } => self.end(lease, Outcome::of(Ending::Stopped, "")),
             Action::Kill { lease } => {
-                self.end(lease, Outcome::of(Ending::Fenced, "its lease ran out"));
+                self.end(lease, Outcome::of(Ending::Fenced, "its lease was not renewed in time"));
             }
             Action::Limit { lease, time_limit } => self.attempts.set_time_limit(lease, time_limit),
             Action::Extend { .. }

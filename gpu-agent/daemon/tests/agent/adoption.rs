@@ -268,7 +268,7 @@ async fn changed_inventory_is_registered_after_jobs_have_ended() {
     controller.state().last = None;
     let _next = Agent::start_with(&directory, None, &["--declare", "b200:2"]);
     let why = controller.wait("its trouble", |report| Some(report.trouble.clone()?.why));
-    assert!(why.starts_with("it has no GPU 2 (b200), 3 (b200) any more"), "{why}");
+    assert!(why.starts_with("GPU 2 (b200), 3 (b200) is missing"), "{why}");
     fs::write(&file, "").unwrap();
     controller.wait_for_phase(LEASE, AttemptPhase::Ended);
     controller.withdraw(LEASE);

@@ -322,7 +322,7 @@ async fn crash_loop_is_not_blamed_on_the_gpu_until_other_users_crash_too() {
     crash(&node, 20, "bob");
     node.event("39, pid=1");
     let why = node.await_state(0, GpuState::Suspect);
-    assert!(why.contains("2 people"), "{why}");
+    assert!(why.contains("2 users"), "{why}");
     // A short burn-in ends that.
     node.await_state(0, GpuState::Healthy);
 }

@@ -27,7 +27,7 @@ pub(super) fn of(state: &State, report: &NodeReport, is_current: bool) -> Vec<At
             updates.push(AttemptReport {
                 lease: lease.id,
                 phase: AttemptPhase::Ended,
-                outcome: Some(Outcome::of(Ending::Lost, "its node does not know it")),
+                outcome: Some(Outcome::of(Ending::Lost, "its node has no record of it")),
                 started_at: Timestamp(0),
                 ended_at: Timestamp(0),
             });

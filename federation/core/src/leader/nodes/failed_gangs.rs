@@ -111,5 +111,5 @@ fn was_lost(state: &State, part: &NodeAllocation, failed_at: Timestamp) -> bool 
 
 fn blame(outcome: &mut Outcome, lost: &NodeId, node: &NodeId) {
     outcome.cause_number = Cause::Node.number();
-    outcome.detail = format!("{lost} was gone, and a task on {node} failed");
+    outcome.detail = format!("a task on {node} failed after {lost} was lost");
 }

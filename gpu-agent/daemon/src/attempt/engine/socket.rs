@@ -100,7 +100,7 @@ fn end_by(orders: &SupervisorOrders, now: Instant, before: Option<Instant>) -> O
 fn too_late(orders: &SupervisorOrders) -> Outcome {
     match &orders.end {
         Some(End { outcome, .. }) => outcome.clone(),
-        None => Outcome::of(Ending::Fenced, "its lease ran out, and its supervisor hung"),
+        None => Outcome::of(Ending::Fenced, "its lease expired, and its supervisor hung"),
     }
 }
 

@@ -180,15 +180,19 @@ impl AttemptState {
 
     /// The agent is gone.
     pub(super) fn handle_silence(&mut self, now: Instant) {
-        self.end(now, Outcome::of(Ending::Lost, "its agent ended"), Millis::ZERO);
+        self.end(now, Outcome::of(Ending::Lost, "its node's agent exited"), Millis::ZERO);
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         if is_due(self.deadline, now) {
-            self.end(now, Outcome::of(Ending::Fenced, "its lease ran out"), Millis::ZERO);
+            self.end(
+                now,
+                Outcome::of(Ending::Fenced, "its lease was not renewed in time"),
+                Millis::ZERO,
+            );
         }
         if is_due(self.warn_at, now) && self.verdict.is_none() {
-            let why = "its lease was about to run out";
+            let why = "its lease was not renewed, and was about to expire";
             self.end(now, Outcome::of(Ending::Fenced, why), self.grace);
         }
         if is_due(self.time_limit_at(), now) {
@@ -246,7 +250,7 @@ impl AttemptState {
 
     pub(super) fn into_outcome(self) -> Outcome {
         let Some(mut outcome) = self.verdict else {
-            return Outcome::of(Ending::Lost, "nobody saw how it ended");
+            return Outcome::of(Ending::Lost, "its exit status was not recorded");
         };
         let was_stopped = matches!(outcome.ending, Ending::Stopped | Ending::Fenced);
         if let Some(span) = self.overran.filter(|_| was_stopped) {
@@ -274,7 +278,7 @@ impl AttemptState {
 
 /// The outcome of an attempt whose node leaves the site.
 pub(crate) fn evicted() -> Outcome {
-    Outcome::of(Ending::Lost, "its node leaves").by(Cause::Evicted)
+    Outcome::of(Ending::Lost, "its node was shutting down").by(Cause::Evicted)
 }
 
 fn is_due(at: Option<Instant>, now: Instant) -> bool {

@@ -400,7 +400,7 @@ pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
             let message = "copies to other GPUs were not tested: they failed or timed out";
             Finding::new(name, Severity::Warning, blame, message)
         }
-        Missed::Deadline { .. } => Finding::unknown(name, "it did not end in time"),
+        Missed::Deadline { .. } => Finding::unknown(name, "the check timed out"),
         Missed::Failed(failure) if failure.kind == FailureKind::Kernels => {
             Finding::unknown(name, failure.message)
         }

@@ -135,7 +135,7 @@ impl GpuTasks {
         stop: Stop,
     ) -> Option<BurnInFindings> {
         let Some(info) = self.info(request.gpu) else {
-            return Some(hindered("the GPU is gone".into()));
+            return Some(hindered("the GPU is no longer in the node's inventory".into()));
         };
         let tier = Tier::from(request.tier);
         let seconds_max = self.options.burn_in_seconds;
@@ -179,7 +179,7 @@ impl GpuTasks {
         match self.signer.sign(&self.env, info, product, tier) {
             Ok(proof) => Evidence::Passed { tier, proof, warning },
             Err(error) => {
-                let why = format!("no proof can be signed: {error}");
+                let why = format!("cannot sign the health proof: {error}");
                 Evidence::Hindered { why, stops_jobs: false }
             }
         }
@@ -204,7 +204,7 @@ impl GpuTasks {
                 (ResetLevel::Machine | ResetLevel::Power, Ok(())) => {
                     // This process ends with the machine; the next lifetime detects the reboot.
                     tasks.env.sleep(RESET_SPAN).await;
-                    Err("the machine is still up".to_owned())
+                    Err("the machine did not restart".to_owned())
                 }
                 (ResetLevel::Machine | ResetLevel::Power, Err(why)) => Err(why),
             };
@@ -223,7 +223,7 @@ impl GpuTasks {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(format!("{program}: {status}")),
             Ok(Err(error)) => Err(format!("cannot run {program}: {error}")),
-            Err(_) => Err(format!("{program} did not end in time")),
+            Err(_) => Err(format!("{program} timed out")),
         }
     }
 
