@@ -260,6 +260,11 @@ class Site(Client):
 
     def join(self, other: "Site") -> None:
         self.run("join", "-", stdin=other.run("invite"))
+        # `join` waits only for a few seconds, and only for one direction.
+        self.wait_until("both sites have reported", lambda: self.has_heard_peers() and other.has_heard_peers())
+
+    def has_heard_peers(self) -> bool:
+        return all(site["own"] or site["heard_ms"] is not None for site in self.items("site", "ls"))
 
     def close(self, how: signal.Signals = signal.SIGINT) -> None:
         """Stops the daemons, the last one first, and removes the directory."""
