@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from spillway_e2e.harness import free_address, free_addresses, Daemon, Site
+from spillway_e2e.harness import Daemon, Site, free_address, free_addresses
 
 PATIENCE_SECONDS = 120
 
@@ -23,9 +23,7 @@ def running_site(name: str, *flags: str, controllers: int = 1, settings: str = "
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("SPILLWAY_")}
     site.environment = {**inherited, "PATH": f"{programs}:{os.environ['PATH']}"}
     try:
-        site.found(
-            "c0", "--run-as=agent", "--no-store", *free_addresses(), *flags
-        )
+        site.found("c0", "--run-as=agent", "--no-store", *free_addresses(), *flags)
         for number in range(1, controllers):
             site.add_controller(f"c{number}", *free_addresses())
         site.start_store("--max=10Gi", "--listen", free_address())

@@ -10,13 +10,12 @@ import os
 import socket
 import statistics
 import subprocess
-import sys
 import time
 from contextlib import closing
 from pathlib import Path
 
-from spillway_e2e.harness import free_port, built_programs, REPOSITORY, Site, job_file
 from spillway_e2e.benchmarks.start_latency import Bench
+from spillway_e2e.harness import REPOSITORY, Site, built_programs, free_port, job_file
 
 BUILD = REPOSITORY / "gpu-agent/daemon/tests/images/build.sh"
 REGISTRY_PORT = free_port()

@@ -5,7 +5,6 @@ import json
 import os
 import struct
 import subprocess
-import sys
 from pathlib import Path
 
 from spillway_e2e.harness import REPOSITORY, Site

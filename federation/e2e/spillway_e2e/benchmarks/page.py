@@ -21,10 +21,9 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, Page, Response, ViewportSize
 
-from spillway_e2e.harness import built_programs, Daemon, HarnessError, Site, job_file
-
 from spillway_e2e.browser.sites import ENDLESS, WebServer, run_job, running_site
 from spillway_e2e.browser.visitor import DESKTOP, PHONE, Visitor, chromium
+from spillway_e2e.harness import Daemon, HarnessError, Site, built_programs, job_file
 
 GPUS_PER_NODE = 8
 # One process has a file descriptor for each of its nodes.

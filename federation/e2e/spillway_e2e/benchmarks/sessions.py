@@ -18,9 +18,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-from spillway_e2e.harness import built_programs
 from spillway_e2e.benchmarks.file_transfer import MIB, CheckpointMove, submit
 from spillway_e2e.benchmarks.linked_sites import LinkedSites
+from spillway_e2e.harness import built_programs
 from spillway_e2e.sessions.lab import Terminal, command_line, count_processes
 
 COMMANDS = 200

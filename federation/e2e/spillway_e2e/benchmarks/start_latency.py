@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import free_address, built_programs, HarnessError, Site, job_file
+from spillway_e2e.harness import HarnessError, Site, built_programs, free_address, job_file
 
 SUBMITTERS = 20
 DIFFERENCE_MAX_MS = 10

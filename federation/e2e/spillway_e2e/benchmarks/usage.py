@@ -5,12 +5,11 @@ Usage: run BIN_DIR bench-usage [--arrays N] [--against OTHER_BIN_DIR]
 
 import argparse
 import statistics
-import sys
 import time
 from contextlib import closing
 from pathlib import Path
 
-from spillway_e2e.harness import built_programs, Daemon, Site, free_address, job_file
+from spillway_e2e.harness import Daemon, Site, built_programs, free_address, job_file
 
 ARRAY = 10_000
 SHORT_JOBS = 3_000

@@ -5,10 +5,10 @@ from contextlib import closing
 
 import pytest
 from playwright.sync_api import Browser
-from spillway_e2e.harness import Site
 
 from spillway_e2e.browser.sites import WebServer, add_node, add_store, add_user, running_site
 from spillway_e2e.browser.visitor import Visitor, chromium
+from spillway_e2e.harness import Site
 
 
 @pytest.fixture(scope="session")

@@ -11,9 +11,8 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from spillway_e2e.harness import built_programs, REPOSITORY, STOP_SECONDS, Client
-
 from spillway_e2e.browser.visitor import Visitor, chromium, plot_samples
+from spillway_e2e.harness import REPOSITORY, STOP_SECONDS, Client
 
 PICTURE = REPOSITORY / "specs/manual/images/overview.png"
 PICTURE_BYTES_MAX = 200_000
@@ -59,7 +58,7 @@ def main() -> None:
     options = parser.parse_args()
     # The demo opens no browser of its own.
     environment = os.environ | {"BROWSER": "", "DISPLAY": "", "WAYLAND_DISPLAY": ""}
-    command = [built_programs() / "federation", "demo", "--web"]
+    command = ["federation", "demo", "--web"]
     with (
         tempfile.NamedTemporaryFile() as output,
         subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, env=environment) as demo,

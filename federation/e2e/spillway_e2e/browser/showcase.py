@@ -4,9 +4,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from spillway_e2e.browser.sites import (
+    ENDLESS,
+    WebServer,
+    add_node,
+    add_store,
+    add_user,
+    run_job,
+    running_site,
+    wait_for_state,
+)
 from spillway_e2e.harness import Site
-
-from spillway_e2e.browser.sites import ENDLESS, WebServer, add_node, add_store, add_user, run_job, running_site, wait_for_state
 
 PEER = "gigafactory-brandenburg-north-campus"
 LONG_NODE = "dgx-b200-liquid-cooled-hall-2-rack-17-slot-04"

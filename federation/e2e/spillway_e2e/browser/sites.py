@@ -1,13 +1,12 @@
 """Real sites and web servers on the loopback interface."""
 
 import json
-import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from spillway_e2e.harness import free_addresses, Daemon, Site, free_address
+from spillway_e2e.harness import Daemon, Site, free_address, free_addresses
 
 PATIENCE_SECONDS = 120
 ENDLESS = "sleep 86400"

@@ -1,10 +1,10 @@
 """The dialogs of a node's page."""
 
 from playwright.sync_api import Locator, Page, expect
-from spillway_e2e.harness import Site
 
 from spillway_e2e.browser.sites import WebServer
 from spillway_e2e.browser.visitor import Visitor
+from spillway_e2e.harness import Site
 
 TAB_STOPS_MAX = 40
 

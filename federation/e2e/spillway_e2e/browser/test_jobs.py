@@ -7,10 +7,10 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from playwright.sync_api import Locator, Page, expect
-from spillway_e2e.harness import Site, job_file
 
 from spillway_e2e.browser.sites import ENDLESS, run_job, wait_for_state
 from spillway_e2e.browser.visitor import Visitor
+from spillway_e2e.harness import Site, job_file
 
 MARKUP = "\"'><img src=x class=planted><script class=planted>console.error(1)</script>&amp;"
 # Less than the side of a cell on the map of a small site.

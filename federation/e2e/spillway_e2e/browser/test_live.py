@@ -5,10 +5,10 @@ import time
 
 import pytest
 from playwright.sync_api import Page, expect
-from spillway_e2e.harness import Site
 
 from spillway_e2e.browser.sites import ENDLESS, WebServer, controllers_killed, run_job, wait_for_state
 from spillway_e2e.browser.visitor import PlotSample, Visitor, plot_samples
+from spillway_e2e.harness import Site
 
 # No other test allocates this many, so the samples of one job can be told apart.
 PLOTTED_GPUS = 7

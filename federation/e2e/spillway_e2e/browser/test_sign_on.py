@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
-from spillway_e2e.harness import Daemon, Site, free_address
 
 from spillway_e2e.browser.sites import PATIENCE_SECONDS, WebServer
 from spillway_e2e.browser.visitor import Visitor
+from spillway_e2e.harness import Daemon, Site, free_address
 
 EXIT_NOT_ALLOWED = 4
 

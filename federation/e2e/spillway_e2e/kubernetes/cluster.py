@@ -12,8 +12,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from spillway_e2e.harness import Daemon, Site, free_port
 from spillway_e2e.kubernetes import images
-from spillway_e2e.harness import free_port, Daemon, Site
 
 HOST = "10.200.0.1"
 NODES = ["node1", "node2"]

@@ -5,13 +5,12 @@ import json
 import os
 import shutil
 import subprocess
-import unittest
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
+from spillway_e2e.harness import REPOSITORY, Site
 from spillway_e2e.kubernetes import images
 from spillway_e2e.kubernetes.cluster import NODES, ClusterTest
-from spillway_e2e.harness import REPOSITORY, Site
 
 CHART = REPOSITORY / "deploy/helm/spillway"
 IMAGE = "lab.test/spillway:1"

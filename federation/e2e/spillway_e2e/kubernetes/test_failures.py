@@ -4,7 +4,6 @@ import os
 import random
 import signal
 import time
-import unittest
 from pathlib import Path
 
 from spillway_e2e.kubernetes.cluster import ClusterTest

@@ -2,12 +2,11 @@
 
 import json
 import shutil
-import unittest
 from dataclasses import dataclass
 from pathlib import Path
 
-from spillway_e2e.kubernetes.cluster import BUSYBOX, GPUS, ClusterTest
 from spillway_e2e.harness import Site, write_cdi_file
+from spillway_e2e.kubernetes.cluster import BUSYBOX, GPUS, ClusterTest
 
 JOBS = sorted((Path(__file__).parent / "jobs").glob("*.yaml"))
 WITH_OBJECTS = ["claim", "secret"]

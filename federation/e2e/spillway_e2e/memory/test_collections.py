@@ -1,15 +1,12 @@
 """Every daemon's collections return to their level after jobs, nodes, users and peers have gone."""
 
-import os
 import re
 import signal
-import sys
-import time
 import unittest
 import urllib.request
 from pathlib import Path
 
-from spillway_e2e.harness import HarnessError, Daemon, Site, free_address
+from spillway_e2e.harness import Daemon, HarnessError, Site, free_address
 
 PATIENCE_S = 120
 NODE_FLAGS = ["--listen=127.0.0.1:0", "--address=127.0.0.1"]
@@ -102,4 +99,6 @@ class Collections(unittest.TestCase):
 
     def grown(self, before: dict[str, int]) -> dict[str, int]:
         now = self.all_sizes()
-        return {name: entries for name, entries in now.items() if entries > before.get(name, 0) and name not in RETAINED}
+        return {
+            name: entries for name, entries in now.items() if entries > before.get(name, 0) and name not in RETAINED
+        }

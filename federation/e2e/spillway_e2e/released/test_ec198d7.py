@@ -6,7 +6,7 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import built_programs, free_address, Site, job_file, write_cdi_file
+from spillway_e2e.harness import Site, built_programs, free_address, job_file, write_cdi_file
 
 NEW = built_programs()
 OLD = Path(os.environ["RELEASED_EC198D7"])

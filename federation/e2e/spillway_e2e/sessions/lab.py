@@ -7,7 +7,6 @@ import select
 import shutil
 import struct
 import subprocess
-import sys
 import termios
 import time
 import unittest
@@ -15,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from spillway_e2e.harness import NODE_FLAGS, free_addresses, Site, free_address
+from spillway_e2e.harness import NODE_FLAGS, Site, free_address, free_addresses
 
 PATIENCE_S = 120
 

@@ -2,7 +2,6 @@
 
 import os
 import re
-import unittest
 from unittest.mock import patch
 
 from spillway_e2e.sessions.lab import SessionTest

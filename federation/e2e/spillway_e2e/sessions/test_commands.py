@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import unittest
 from pathlib import Path
 
 from spillway_e2e.sessions.lab import SessionTest, Terminal, command_line, count_processes

@@ -4,11 +4,10 @@ import os
 import shlex
 import socket
 import struct
-import unittest
 from contextlib import suppress
 
-from spillway_e2e.sessions.lab import PATIENCE_S, SessionTest, Terminal
 from spillway_e2e.harness import free_port
+from spillway_e2e.sessions.lab import PATIENCE_S, SessionTest, Terminal
 
 # Answers with its site and the whole request, once the client has closed its direction.
 SERVER = """

@@ -11,9 +11,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from spillway_e2e.harness import Client, Daemon, Site, free_port
 from spillway_e2e.trainers.lab import Lab
-
-from spillway_e2e.harness import free_port, Client, Daemon, Site
 
 UIDS = {"ada": 2001, "bob": 2002, "guest": 2003}
 MACHINES = ["n3", "n4", "n5", "n6"]

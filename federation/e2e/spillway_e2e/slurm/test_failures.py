@@ -4,7 +4,6 @@ import os
 import random
 import signal
 import time
-import unittest
 
 from spillway_e2e.slurm.cluster import EngineTest, User, wait_for_file
 

@@ -2,7 +2,6 @@
 
 import os
 import re
-import unittest
 from pathlib import Path
 
 from spillway_e2e.harness import REPOSITORY

@@ -4,7 +4,6 @@ import re
 import shutil
 import signal
 import subprocess
-import unittest
 from dataclasses import dataclass
 from pathlib import Path
 

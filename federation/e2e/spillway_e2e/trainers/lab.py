@@ -6,7 +6,6 @@ The namespace of this process, which the runner creates, routes between the node
 import os
 import re
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -2,7 +2,6 @@
 
 import re
 import unittest
-from pathlib import Path
 
 from spillway_e2e.harness import REPOSITORY
 from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
@@ -19,7 +18,9 @@ class Checkpoints(unittest.TestCase):
 
     def check_move(self, name: str, result: str) -> None:
         job = Job((EXAMPLES / f"{name}.yaml").read_text())
-        wait_until("a checkpoint", lambda: job.show()["files"]["checkpoints"] or job.show()["exit_code"] is not None, pause=0.2)
+        wait_until(
+            "a checkpoint", lambda: job.show()["files"]["checkpoints"] or job.show()["exit_code"] is not None, pause=0.2
+        )
         nodes = job.show()["nodes"]
         federation("node", "drain", *nodes, "--deadline=0s")
         self.assertEqual(job.wait(), 0, job.logs())

@@ -7,9 +7,9 @@ import time
 import unittest
 from pathlib import Path
 
+from spillway_e2e.benchmarks.shutdown import stop_gang
 from spillway_e2e.harness import REPOSITORY
 from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
-from spillway_e2e.benchmarks.shutdown import stop_gang
 
 EXAMPLES = REPOSITORY / "specs/examples/trainers"
 DEBIAN_IMAGE = f"oci-archive:{os.environ['TRAINERS']}/debian.tar"

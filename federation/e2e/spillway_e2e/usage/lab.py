@@ -4,7 +4,6 @@ import csv
 import io
 import json
 import os
-import sys
 import time
 import unittest
 from collections.abc import Mapping

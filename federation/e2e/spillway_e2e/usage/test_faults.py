@@ -3,10 +3,9 @@
 import shutil
 import signal
 import time
-import unittest
 
-from spillway_e2e.harness import free_addresses, NODE_FLAGS
-from spillway_e2e.usage.lab import wait_script, THIS_MONTH, UsageTest, await_state, report, submit, table
+from spillway_e2e.harness import NODE_FLAGS, free_addresses
+from spillway_e2e.usage.lab import THIS_MONTH, UsageTest, await_state, report, submit, table
 
 # Writes the machine's uptime until it ends, so that it has its own measurement after any signal.
 MEASURES_ITSELF = """

@@ -8,9 +8,8 @@ import time
 import unittest
 from pathlib import Path
 
-from spillway_e2e.usage.lab import wait_script, UsageTest, await_state, report, submit, usage
-
-from spillway_e2e.harness import job_file, NODE_FLAGS, Daemon
+from spillway_e2e.harness import NODE_FLAGS, Daemon, job_file
+from spillway_e2e.usage.lab import UsageTest, await_state, report, submit, usage, wait_script
 
 GPUS = """
 [[gpu]]

@@ -3,10 +3,9 @@
 import hashlib
 import json
 import time
-import unittest
 
 from spillway_e2e.harness import NODE_FLAGS
-from spillway_e2e.usage.lab import wait_script, THIS_MONTH, UsageTest, await_state, report, submit, table, usage
+from spillway_e2e.usage.lab import THIS_MONTH, UsageTest, await_state, report, submit, table, usage, wait_script
 
 
 def with_new_end(lines: list[str]) -> str:

@@ -2,13 +2,11 @@
 
 import os
 import signal
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
-from spillway_e2e.harness import free_address, free_addresses, Client, Site
+from spillway_e2e.harness import Client, Site, free_address, free_addresses
 
 TIMEOUT_SECONDS = 3600
 CLIENT = Client(patience_seconds=TIMEOUT_SECONDS)

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from spillway_e2e.harness import REPOSITORY
 from spillway_e2e.trainers.lab import Lab
-
 from spillway_e2e.workflows.lab import TIMEOUT_SECONDS, list_jobs, running_site, wait_until
 
 EXAMPLES = REPOSITORY / "specs/examples/workflows"
