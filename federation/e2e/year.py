@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""A site's year in about an hour: real programs, whose wall clock goes on by a day whenever a day's jobs are done.
+"""A site's year, accelerated: real programs, whose wall clock goes on by a day whenever a day's jobs are done.
 
 Nodes and controllers are replaced, the site is restored from a backup once, and what the programs keep in memory
 and on disk is written down every few days. It fails if anything needs cleaning up, or grows beyond its bounds.
 
     cargo build --release -p federation-cli -p gpu-agent-daemon
     chaos/year.py --bin target/release
+    chaos/year.py --bin target/debug --jobs 365 --days 12 --restore-on 8    # a short run through the restore
 """
 
 import argparse
@@ -33,6 +34,9 @@ RESTORED_ON = 180
 BACKED_UP_EVERY = 7
 SEEN_EVERY = 5
 TIMEOUT = "--timeout=60s"
+# Leases run on the monotonic clock, which is not accelerated. A restored site starts no job for a node lease plus
+# a loan term: 20 minutes with the default terms.
+TERMS = ("--node-lease=15s", "--loan-term=30s")
 # Certificates are looked at every ten seconds, and live for 90 days.
 DAY_SECONDS_MIN = 0.4
 
@@ -103,6 +107,7 @@ class Year(Site):
 
     net: str
     jobs: int
+    restored_on: int
     begun: float = field(default_factory=time.monotonic)
     day: int = 0
     submitted: int = 0
@@ -236,7 +241,7 @@ class Year(Site):
         peer = replace(self, name="gigafactory", flags=["--context=gigafactory", TIMEOUT], controllers=[], nodes=[])
         for site, lending in [(self, []), (peer, ["--lend=all=8"])]:
             name = self.new_machine("c")
-            site.found(name, "--run-as=agent", "--no-store", *self.addresses(name), *lending)
+            site.found(name, "--run-as=agent", "--no-store", *TERMS, *self.addresses(name), *lending)
         self.new_controller()
         self.new_controller()
         for _ in range(NODES):
@@ -254,7 +259,7 @@ class Year(Site):
         self.dead = [node for node in self.dead if not self.is_removed(node)]
         if self.day in CONTROLLERS_REPLACED_ON:
             self.replace_controller(CONTROLLERS_REPLACED_ON.index(self.day))
-        if self.day == RESTORED_ON:
+        if self.day == self.restored_on:
             self.restore()
         if self.day % BACKED_UP_EVERY == 0:
             self.run("backup", str(self.directory / "backups" / f"berlin.{self.day}"))
@@ -274,7 +279,7 @@ class Year(Site):
         listed = self.items("node", "ls")
         if sorted(node["node"] for node in listed) != sorted(node.name for node in self.nodes):
             raise HarnessError(f"other nodes are listed than there are: {listed}")
-        for job in random.sample(self.newest, 10):
+        for job in random.sample(self.newest, min(10, len(self.newest))):
             if self.job(job)["state"] != "finished":
                 raise HarnessError(f"{job} has not finished")
         print(self.run("doctor"))
@@ -294,7 +299,10 @@ def main() -> int:
     parser.add_argument("--bin", type=Path, required=True, help="where `federation` and `gpu-agent` are")
     parser.add_argument("--jobs", type=int, default=500_000)
     parser.add_argument("--days", type=int, default=DAYS, help="stop after so many")
+    parser.add_argument("--restore-on", type=int, default=RESTORED_ON, metavar="DAY", help="the day of the restore")
     arguments = parser.parse_args()
+    if arguments.restore_on <= BACKED_UP_EVERY:
+        parser.error(f"--restore-on must be after the first backup, on day {BACKED_UP_EVERY}")
     if shutil.which("faketime") is None:
         parser.error("install `faketime`")
     work = Path(tempfile.mkdtemp(prefix="spillway-year-"))
@@ -310,6 +318,7 @@ def main() -> int:
         controller_settings=ENDED_JOBS,
         net=net,
         jobs=arguments.jobs,
+        restored_on=arguments.restore_on,
     )
     try:
         year.begin()
@@ -318,6 +327,7 @@ def main() -> int:
         year.judge()
     except HarnessError as error:
         print(f"day {year.day}: {error}\nlogs are in {work}", file=sys.stderr)
+        print(year.run("doctor", check=False), file=sys.stderr)
         return 1
     finally:
         for daemon in year.daemons:
