@@ -160,6 +160,9 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
         Ok(_) if let Some(name) = &spec.reservation => {
             alloc::format!("waits for reservation {name}{late}")
         }
+        Ok(_) if state.recovering.is_some() => {
+            alloc::format!("waits for the site to recover from a restore{late}")
+        }
         Ok(_) => alloc::format!("waits for capacity{late}"),
         Err(bound) => alloc::format!("waits for quota: {bound}{late}"),
     }

@@ -2,7 +2,7 @@
 
 use federation_core::{
     Alarm, JournalRecords, KeyHolder, RecordKey, RecoverFromRollback, RestorePlan,
-    apply_with_journals, authenticate, reign, restore,
+    apply_with_journals, authenticate, job_view, reign, restore,
 };
 use specs::codec::Message;
 use specs::fault::Fault;
@@ -133,6 +133,16 @@ fn the_hold_counts_from_the_start_of_the_recovery() {
     site.poll();
     site.poll();
     assert_eq!(site.holding([1]), [1]);
+}
+
+#[test]
+fn a_queued_job_names_the_recovery_as_its_reason() {
+    let mut site = started(ClusterVersion::USERS);
+    assert!(recovers_after(&mut site, "n1", LATER));
+    site.submit(2, gang(1, 1));
+    let queued = site.state.jobs.get(&JobId(2)).unwrap();
+    let view = job_view(&site.state, queued, None);
+    assert_eq!(view.reason, "waits for the site to recover from a restore");
 }
 
 #[test]
