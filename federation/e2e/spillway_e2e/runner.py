@@ -75,6 +75,8 @@ def prepare_environment(suite: Suite, programs: Path) -> None:
     for name in os.environ.keys() - KEPT_VARIABLES:
         if name.startswith("SPILLWAY_"):
             del os.environ[name]
+    # With a directory in PATH that the user cannot search, a missing program exits with 126 instead of 127.
+    os.environ["PATH"] = ":".join(path for path in os.get_exec_path() if os.access(path, os.X_OK))
     for need in suite.needs:
         if isinstance(need, Variable):
             path = Path(os.environ[need.name]).resolve()
