@@ -30,6 +30,8 @@ controller:
   # For each of the three controllers, the HOST:PORT at which users and peers reach it by UDP. The default is the
   # cluster IP of its Service. The addresses are read only when a controller's volume is empty.
   addresses: []
+  # From 250ms, the default, to 5s. Raise it if slow volumes cause elections.
+  electionTimeout: ""
   service:
     type: ClusterIP
     annotations: {}

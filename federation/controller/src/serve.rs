@@ -13,7 +13,7 @@ use fabric_quic::endpoint::{BindError, Endpoint, EndpointConfig};
 use fabric_quic::env::{Bulkhead, Env, abort_because};
 use fabric_quic::pool::Pool;
 use fabric_quic::trust::TrustStore;
-use federation_raft::{CutLog, RaftConfig, RaftNode, SharedConfirmation};
+use federation_raft::{CutLog, ElectionTimeout, RaftConfig, RaftNode, SharedConfirmation};
 use parking_lot::Mutex;
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId};
@@ -57,6 +57,23 @@ pub const METRICS_FILE: &str = "metrics.addr";
 const NAMES_FILE: &str = "addresses";
 /// How often an empty log is checked for its first entry.
 const MARK_USED_INTERVAL: Millis = Millis(50);
+
+/// The settings of one start of a controller.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ServeOptions {
+    pub cut_log: CutLog,
+    /// Takes precedence over `controller.toml`.
+    pub election_timeout: Option<ElectionTimeout>,
+}
+
+impl ServeOptions {
+    fn raft_config(self, data_dir: &DataDir) -> RaftConfig {
+        let timeout = self.election_timeout.unwrap_or(data_dir.config.election_timeout);
+        tracing::info!(election_timeout_millis = timeout.shortest().0, "starting Raft");
+        let config = RaftConfig::new(data_dir.id, data_dir.dir.clone());
+        RaftConfig { cut_log: self.cut_log, ..config.with_election_timeout(timeout) }
+    }
+}
 
 /// Makes a running controller reload its configuration.
 #[derive(Clone)]
@@ -127,7 +144,7 @@ fn load_data_dir(env: &Env, dir: &Path) -> Result<(DataDir, Option<String>), Con
 pub async fn serve(
     env: Env,
     dir: &Path,
-    cut_log: CutLog,
+    options: ServeOptions,
     ready: impl FnOnce(&Ready),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ControllerError> {
@@ -161,7 +178,7 @@ pub async fn serve(
     let log_owner = DirOwner::check(&env, dir, &data_dir.site, data_dir.id)?;
     let pool = Pool::new(endpoint.clone());
     let on_fatal = Arc::new(|why: &str| abort(why));
-    let raft = RaftConfig { cut_log, ..RaftConfig::new(data_dir.id, data_dir.dir.clone()) };
+    let raft = options.raft_config(&data_dir);
     let (group, applied) =
         RaftNode::start(&env, raft, data_dir.site.clone(), pool.clone(), on_fatal).await.map_err(
             |error| ControllerError::new(error.code(), error.to_string()).hint(error.hint()),

@@ -1,5 +1,7 @@
 //! The timeouts and limits of Raft, each with its reason.
 
+mod election_timeout;
+
 use std::path::PathBuf;
 
 use federation_core::KNOWN;
@@ -9,14 +11,8 @@ use specs::id::ControllerId;
 use specs::unit::Millis;
 use specs::version::Versions;
 
-/// The heartbeat interval. Four heartbeats may be lost or late before a follower reacts.
-pub const HEARTBEAT: Millis = Millis(100);
-/// The minimum election timeout.
-pub const ELECTION_MIN: Millis = Millis(250);
-/// The maximum election timeout, and how long a follower stays loyal to a silent leader. The first
-/// commit after a leader's death takes at most twice this, plus two syncs. A longer timeout would
-/// tolerate longer pauses of the leader's machine; a shorter one would tolerate none.
-pub const ELECTION_MAX: Millis = Millis(500);
+pub use election_timeout::{ElectionTimeout, ElectionTimeoutError};
+
 /// The number of entries after which a snapshot is due. Until then they stay in memory, and a
 /// restart applies them again at a few microseconds each.
 pub const SNAPSHOT_ENTRIES: u64 = 1_000_000;
@@ -71,9 +67,7 @@ pub struct RaftConfig {
     pub id: ControllerId,
     /// The parent of `wal` and `snapshots`, which are created if they are missing.
     pub dir: PathBuf,
-    pub heartbeat: Millis,
-    pub election_min: Millis,
-    pub election_max: Millis,
+    pub election_timeout: ElectionTimeout,
     pub snapshot_entries: u64,
     pub snapshot_bytes: u64,
     pub kept_entries: u64,
@@ -93,9 +87,7 @@ impl RaftConfig {
         Self {
             id,
             dir,
-            heartbeat: HEARTBEAT,
-            election_min: ELECTION_MIN,
-            election_max: ELECTION_MAX,
+            election_timeout: ElectionTimeout::default(),
             snapshot_entries: SNAPSHOT_ENTRIES,
             snapshot_bytes: SNAPSHOT_BYTES,
             kept_entries: KEPT_ENTRIES,
@@ -106,6 +98,14 @@ impl RaftConfig {
             verify: VERIFY,
             known: KNOWN,
         }
+    }
+
+    /// Also raises the limits of a write: a disk that causes no election does not count as stalled.
+    #[must_use]
+    pub fn with_election_timeout(self, election_timeout: ElectionTimeout) -> Self {
+        let disk_yields = self.disk_yields.max(election_timeout.longest());
+        let disk_ends = self.disk_ends.max(disk_yields.times(3));
+        Self { election_timeout, disk_yields, disk_ends, ..self }
     }
 
     pub(crate) fn snapshot_rule(&self) -> SnapshotRule {
@@ -124,12 +124,12 @@ impl RaftConfig {
             allow_log_reversion: Some(true),
             // A partitioned member must not depose a healthy leader when it returns.
             enable_pre_vote: Some(true),
-            heartbeat_interval: self.heartbeat.0,
-            election_timeout_min: self.election_min.0,
-            election_timeout_max: self.election_max.0,
+            heartbeat_interval: self.election_timeout.heartbeat().0,
+            election_timeout_min: self.election_timeout.shortest().0,
+            election_timeout_max: self.election_timeout.longest().0,
             // With five voters, a leader without a quorum could prevent the others from electing
             // one.
-            quorum_loss_probe_interval: Some(self.election_max.0.saturating_mul(2)),
+            quorum_loss_probe_interval: Some(self.election_timeout.longest().times(2).0),
             install_snapshot_timeout: SNAPSHOT_SPAN.0,
             max_payload_entries: APPEND_ENTRIES_MAX,
             // Replicate entries instead of a snapshot as long as they are in the log.

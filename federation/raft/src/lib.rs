@@ -48,7 +48,7 @@ mod wire;
 
 pub use archive::ArchiveView;
 pub use config::{
-    COMMAND_MAX_BYTES, CutLog, ELECTION_MAX, ELECTION_MIN, HEARTBEAT, KEPT_ENTRIES, RaftConfig,
+    COMMAND_MAX_BYTES, CutLog, ElectionTimeout, ElectionTimeoutError, KEPT_ENTRIES, RaftConfig,
     SNAPSHOT_BYTES, SNAPSHOT_ENTRIES,
 };
 pub use federation_core::Committed;

@@ -20,7 +20,7 @@ const PROMOTE_LAG: u64 = 1_000;
 /// It must have been that close for this long, which excludes a member that flaps or cannot keep
 /// up.
 const PROMOTE_STABLE: Millis = Millis(1_000);
-/// A member that has answered its leader within this span counts as reachable: several elections.
+/// A member that has answered its leader within this span counts as reachable: many heartbeats.
 pub const REACHABLE_SPAN: Millis = Millis(3_000);
 
 /// Entries that a member may lack and still take over within a moment.

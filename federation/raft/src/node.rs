@@ -22,6 +22,7 @@ use specs::wire::method::Method;
 use tokio::sync::watch;
 
 use crate::config::COMMAND_MAX_BYTES;
+use crate::config::ElectionTimeout;
 use crate::journal::store::Journals;
 use crate::members::{self, Member};
 use crate::propose::{ProposeError, Proposer, Urgency};
@@ -35,8 +36,7 @@ use crate::wire::{WireLogId, WireVote, WireVoteRequest};
 const CONFIRM_TIMEOUT: Millis = Millis(5_000);
 /// How long one change of the membership may take.
 const CHANGE_TIMEOUT: Millis = Millis(5_000);
-/// How long a leader waits for a transfer of leadership, and for an election after it has resigned.
-const TRANSFER_TIMEOUT: Millis = Millis(1_500);
+const TRANSFER_TIMEOUT_MIN: Millis = Millis(1_500);
 
 /// One member's part in the group. Clones share it.
 #[derive(Clone)]
@@ -56,6 +56,7 @@ pub(crate) struct NodeInner {
     pub(crate) is_stopping: Arc<AtomicBool>,
     pub(crate) calls: MemberCalls,
     pub(crate) reads: ReadCounter,
+    pub(crate) election_timeout: ElectionTimeout,
     pub(crate) changing: tokio::sync::Mutex<members::CaughtUpSince>,
 }
 
@@ -356,11 +357,21 @@ impl RaftNode {
         elected.await.filter(|id| *id != own)
     }
 
+    #[must_use]
+    pub fn election_timeout(&self) -> ElectionTimeout {
+        self.inner.election_timeout
+    }
+
+    /// How long a leader waits for a transfer, and for an election after it has resigned.
+    fn transfer_timeout(&self) -> Millis {
+        self.election_timeout().longest().max(TRANSFER_TIMEOUT_MIN)
+    }
+
     /// Waits until `wanted` accepts the leadership, and returns the leader; `None` after a timeout.
     async fn await_leader(&self, wanted: impl Fn(&Leadership) -> bool) -> Option<ControllerId> {
         let mut leadership = self.leadership();
         let known = leadership.wait_for(|now| wanted(now));
-        let known = self.inner.env.timeout(TRANSFER_TIMEOUT, known).await.ok()?.ok()?;
+        let known = self.inner.env.timeout(self.transfer_timeout(), known).await.ok()?.ok()?;
         known.leader.as_ref().map(|(id, _)| *id)
     }
 
@@ -376,7 +387,7 @@ impl RaftNode {
         let request = WireVoteRequest { vote, last, is_transfer: true };
         // The vote waits for the disk, and a stalled disk may be the reason for the transfer.
         let voted = Box::pin(self.inner.raft.vote(request.into()));
-        match self.inner.env.timeout(TRANSFER_TIMEOUT, voted).await {
+        match self.inner.env.timeout(self.transfer_timeout(), voted).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!(
                 %error,

@@ -243,7 +243,7 @@ impl RaftNode {
         };
         let machine = StateMachine::new(snapshots.clone(), newest, config.snapshot_rule(), outputs)
             .guarded_by(gate.clone());
-        let links = Links::new(env.clone(), site, pool);
+        let links = Links::new(env.clone(), site, pool, config.election_timeout);
         let reads = ReadCounter::default();
         let network = Network { links: links.clone(), reads: reads.clone() };
         let raft = Box::pin(Raft::build(id.0, settings, network, log.clone(), machine))
@@ -279,6 +279,7 @@ impl RaftNode {
             is_stopping,
             calls: MemberCalls::new(env, links.clone()),
             reads,
+            election_timeout: config.election_timeout,
             changing: tokio::sync::Mutex::default(),
         };
         let inner = Arc::new(inner);

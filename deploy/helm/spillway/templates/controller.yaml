@@ -17,6 +17,9 @@
   "COUNTRY" .Values.site.country
   "LEND" (join " " .Values.site.lend)
   "ADDRESSES" (join " " .Values.controller.addresses) }}
+{{- with .Values.controller.electionTimeout }}
+{{- $_ := set $env "SPILLWAY_ELECTION_TIMEOUT" . }}
+{{- end }}
 {{- $ports := list (dict "name" "quic" "protocol" "UDP" "containerPort" 7101) (dict "name" "metrics" "containerPort" 7180) }}
 {{- $probe := dict "exec" (dict "command" (list "sh" "/etc/spillway/chart/controller" "is-ready")) }}
 {{ include "spillway.statefulSet" (merge (dict "replicas" 3 "account" true "env" $env "ports" $ports "probe" $probe) $this) }}

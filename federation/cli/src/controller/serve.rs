@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use fabric_daemon::systemd;
 use fabric_quic::env::abort_on_panic;
-use federation_controller::CutLog;
-use federation_controller::Ready;
+use federation_controller::{CutLog, ElectionTimeout, Ready, ServeOptions};
+use specs::jobfile::parse_span;
 use tokio::sync::{Notify, SetOnce};
 
 use crate::app::{App, shutdown_signal};
@@ -53,7 +53,7 @@ pub(crate) async fn run(app: &App, args: ServeArgs) -> Outcome<()> {
     let served = federation_controller::serve(
         app.env().clone(),
         &args.dir,
-        cut_log,
+        ServeOptions { cut_log, election_timeout: args.election_timeout },
         |up: &Ready| {
             let _ = running.set(up.clone());
             announce_ready(app, up);
@@ -72,6 +72,11 @@ fn announce_ready(app: &App, up: &Ready) {
     systemd::ready(app.env(), &status);
 }
 
+fn parse_election_timeout(text: &str) -> Result<ElectionTimeout, String> {
+    let hint = "give this flag, or SPILLWAY_ELECTION_TIMEOUT, a value such as `750ms` or `2s`";
+    ElectionTimeout::new(parse_span(text).ok_or(hint)?).map_err(|error| error.to_string())
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     /// The data directory that `federation init` or `federation controller add` created
@@ -84,6 +89,9 @@ pub(crate) struct ServeArgs {
     /// changes that only they and this one had acknowledged are lost
     #[arg(long)]
     pub(crate) accept_cut_log: bool,
+    /// The election timeout, from 250ms to 5s; raise it for slow disks or busy machines [default: as in controller.toml, or 250ms]
+    #[arg(long, env = "SPILLWAY_ELECTION_TIMEOUT", value_parser = parse_election_timeout, value_name = "SPAN")]
+    pub(crate) election_timeout: Option<ElectionTimeout>,
     /// Log to this file instead of stderr; SIGHUP reopens it
     #[arg(long, value_name = "FILE")]
     pub(crate) log_file: Option<PathBuf>,

@@ -59,6 +59,7 @@ fn controller_toml_errors_name_the_line_and_the_key() {
         ("[ended_jobs]\nkeep = -1", "`ended_jobs.keep`: expected a whole number"),
         ("[ended_jobs]\nkeep = \"500\"", "remove the quotes"),
         ("[ended_jobs]\nkeep\u{a0}= 5", "U+00A0"),
+        ("[raft]\nelection_timeout_millis = 2", "must be from 250 to 5000 ms, not 2 ms"),
         ("[certificates]\nrenew_late_day = 5", "did you mean `renew_late_days`?"),
         ("advertise = [\"10.0.0.1:7101\"]", "`advertise`: expected a text, found a list"),
         ("advertise = \"c1.example.org\"", "`c1.example.org` names no port"),
@@ -71,6 +72,25 @@ fn controller_toml_errors_name_the_line_and_the_key() {
         assert_explained(&world.run(&["serve", "--dir", &dir, "--check"]), &file, message);
         assert_explained(&world.run(&["serve", "--dir", &dir]), &file, message);
     }
+}
+
+#[test]
+fn the_election_timeout_comes_from_the_flag_or_else_from_the_file() {
+    let world = World::new();
+    let dir = found(&world);
+    let file = format!("{dir}/controller.toml");
+    let good = fs::read_to_string(&file).unwrap();
+    fs::write(&file, edited(&good, "[raft]\nelection_timeout_millis = 1500")).unwrap();
+    let serve = ["-u", "SPILLWAY_ELECTION_TIMEOUT", FEDERATION, "serve", "--dir", &dir];
+    let mut controller = Daemon::new("controller", "env".as_ref(), &serve, &world.config());
+    for (flags, millis) in [(&[][..], 1500), (&["--election-timeout=2s"], 2000)] {
+        controller.start_with(flags);
+        let logged = format!("election_timeout_millis={millis}");
+        await_that(&logged, PATIENCE, || controller.log_text().contains(&logged));
+        controller.stop();
+    }
+    let refusal = world.run(&["serve", "--dir", &dir, "--election-timeout=1m"]);
+    assert!(refusal.code == 2 && refusal.err.contains("from 250 to 5000 ms"), "{refusal:?}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fabric_daemon::text_file;
 use federation_core::Retention;
+use federation_raft::ElectionTimeout;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use specs::address;
@@ -35,6 +36,7 @@ pub(crate) struct Config {
     /// `host:port`; several with commas between them.
     pub(crate) advertise: String,
     pub(crate) metrics: SocketAddr,
+    pub(crate) election_timeout: ElectionTimeout,
     settings: Settings,
     pub(crate) audit: AuditSettings,
     pub(crate) store: Option<BuiltInStoreConfig>,
@@ -74,6 +76,8 @@ struct RawConfig {
     certificates: Certificates,
     #[serde(default, skip_serializing)]
     audit: RawAudit,
+    #[serde(default, skip_serializing)]
+    raft: RawRaft,
     // These are no table, so that a key that is appended to a new file is at the top level.
     store_listen: Option<String>,
     store_advertise: Option<String>,
@@ -147,6 +151,22 @@ struct Certificates {
     renew_late_days: Option<u32>,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawRaft {
+    election_timeout_millis: Option<u64>,
+}
+
+impl RawRaft {
+    fn election_timeout(&self) -> Result<ElectionTimeout, JobFileError> {
+        let Some(millis) = self.election_timeout_millis else {
+            return Ok(ElectionTimeout::default());
+        };
+        ElectionTimeout::new(Millis(millis))
+            .map_err(|error| invalid("raft.election_timeout_millis", error.to_string()))
+    }
+}
+
 impl Config {
     /// Reads the file. One usable address in `advertise` is enough: earlier releases wrote the list
     /// unchecked, and such a controller works.
@@ -175,6 +195,7 @@ impl Config {
             ("listen", self.listen != other.listen),
             ("advertise", self.advertise != other.advertise),
             ("metrics", self.metrics != other.metrics),
+            ("raft.election_timeout_millis", self.election_timeout != other.election_timeout),
             ("store_*", self.store != other.store),
         ];
         changed.into_iter().filter(|(_, is_other)| *is_other).map(|(name, _)| name).collect()
@@ -199,6 +220,7 @@ pub(crate) fn config_text(
         ended_jobs: EndedJobs::default(),
         certificates: Certificates::default(),
         audit: RawAudit::default(),
+        raft: RawRaft::default(),
         store_listen: store.map(|store| store.listen.to_string()),
         store_advertise: store.and_then(|store| store.advertise.clone()),
         store_max_mib: store.and_then(|store| store.max_mib),
@@ -275,6 +297,7 @@ impl RawConfig {
         };
         let settings = self.settings()?;
         let audit = self.audit.convert()?;
+        let election_timeout = self.raft.election_timeout()?;
         let store = self.store(listen)?;
         if metrics.port() != 0 && store.as_ref().is_some_and(|it| it.metrics == Some(metrics)) {
             return Err(invalid("store_metrics", "the controller serves its own metrics there"));
@@ -284,7 +307,17 @@ impl RawConfig {
             check_advertise(&advertise)?;
         }
         let id = ControllerId(self.id);
-        Ok(Config { site, id, listen, advertise, metrics, settings, audit, store })
+        Ok(Config {
+            site,
+            id,
+            listen,
+            advertise,
+            metrics,
+            election_timeout,
+            settings,
+            audit,
+            store,
+        })
     }
 
     fn store(&self, controller: SocketAddr) -> Result<Option<BuiltInStoreConfig>, JobFileError> {

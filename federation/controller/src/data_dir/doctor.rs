@@ -282,7 +282,10 @@ fn file_system(findings: &mut Findings, env: &Env, dir: &Path) {
             let longest = times.longest;
             let detail = format!("{median} ms, at most {longest} ms, of {SYNCS}");
             if longest >= SYNC_BAD || median > SYNC_GOOD {
-                findings.warn("sync latency", detail, advice);
+                let advice = format!(
+                    "{advice}; if the leader changes often, raise `[raft] election_timeout_millis`"
+                );
+                findings.warn("sync latency", detail, &advice);
             } else {
                 findings.ok("sync latency", detail);
             }

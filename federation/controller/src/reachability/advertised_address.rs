@@ -28,8 +28,8 @@ const RETRY_DELAY: Millis = Millis(1_000);
 const ANNOUNCE_TIMEOUT: Millis = Millis(5_000);
 /// After this long without a call from the leader, the controller may have been displaced.
 const SILENCE: Millis = Millis(2_000);
-/// A refusal expires after this long, several elections, unless a leader repeats it.
-const REFUSED_FOR: Millis = Millis(10_000);
+/// A refusal expires after several elections, and no sooner than this, unless a leader repeats it.
+const REFUSAL_MIN: Millis = Millis(10_000);
 /// The interval at which a refusal is logged.
 const LOG_INTERVAL: Millis = Millis(600_000);
 
@@ -135,7 +135,9 @@ pub(crate) async fn announce(shared: Arc<Shared>) {
                     // The leader that refused is gone, and the others may need this vote to elect a
                     // new one.
                     let now = shared.env.clock.now();
-                    if refused_at.is_some_and(|refused| now.since(refused) >= REFUSED_FOR) {
+                    let expiry =
+                        shared.group.election_timeout().longest().times(5).max(REFUSAL_MIN);
+                    if refused_at.is_some_and(|refused| now.since(refused) >= expiry) {
                         refused_at = None;
                         shared.group.set_displaced(false);
                     }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
 
 use fabric_quic::env::Env;
-use federation_controller::CutLog;
+use federation_controller::{ElectionTimeout, ServeOptions};
+use specs::unit::Millis;
 use tokio::sync::oneshot;
 
 /// A running controller. Dropping it shuts the controller down and waits for that.
@@ -20,10 +21,12 @@ impl Controller {
     pub(crate) fn start(env: &Env, dir: PathBuf) -> Self {
         let env = env.clone();
         let (sender, receiver) = oneshot::channel();
+        // A busy machine must not change the leader.
+        let election_timeout = Some(ElectionTimeout::new(Millis(1_000)).unwrap());
+        let options = ServeOptions { election_timeout, ..ServeOptions::default() };
         let thread = thread::spawn(move || {
             let shutdown = async { receiver.await.unwrap_or_default() };
-            let served =
-                federation_controller::serve(env, &dir, CutLog::default(), |_| (), shutdown);
+            let served = federation_controller::serve(env, &dir, options, |_| (), shutdown);
             federation_controller::runtime().unwrap().block_on(Box::pin(served)).unwrap();
         });
         Self { shutdown: Some(sender), thread: Some(thread) }

@@ -18,9 +18,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use tokio::sync::oneshot;
 
-/// Connections are closed when calls have failed for this long without an answer. A member that is
-/// only slow answers within two election timeouts.
-const SILENCE_SPAN: Millis = Millis(1_000);
+use crate::config::ElectionTimeout;
 
 /// The other members of the group. Clones share them.
 #[derive(Clone)]
@@ -28,6 +26,9 @@ pub(crate) struct Links {
     env: Env,
     site: SiteId,
     pool: Pool,
+    /// Connections are closed when calls have failed for this long without an answer. A member that
+    /// is only slow answers within two election timeouts.
+    silence_max: Millis,
     members: Arc<Mutex<BTreeMap<u64, MemberLink>>>,
 }
 
@@ -49,8 +50,8 @@ impl MemberLink {
 }
 
 impl Links {
-    pub(crate) fn new(env: Env, site: SiteId, pool: Pool) -> Self {
-        Self { env, site, pool, members: Arc::default() }
+    pub(crate) fn new(env: Env, site: SiteId, pool: Pool, timeout: ElectionTimeout) -> Self {
+        Self { env, site, pool, silence_max: timeout.longest().times(2), members: Arc::default() }
     }
 
     pub(crate) fn env(&self) -> &Env {
@@ -79,7 +80,7 @@ impl Links {
         let now = self.env.clock.now();
         let mut members = self.members.lock();
         let link = members.entry(id).or_default();
-        if now >= link.silent_since.get_or_insert(now).after(SILENCE_SPAN) {
+        if now >= link.silent_since.get_or_insert(now).after(self.silence_max) {
             link.close("the member does not answer");
         }
     }

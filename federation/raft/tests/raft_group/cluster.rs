@@ -15,7 +15,9 @@ use fabric_quic::pool::Pool;
 use fabric_quic::service::{Request, Service};
 use fabric_quic::trust::TrustStore;
 use federation_core::{Command, IssueToken, State, TokenKind};
-use federation_raft::{Applied, Committed, RaftConfig, RaftNode, StartError, Storage};
+use federation_raft::{
+    Applied, Committed, ElectionTimeout, RaftConfig, RaftNode, StartError, Storage,
+};
 use federation_wal::{Disk, RealDisk};
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -30,7 +32,7 @@ use tokio::sync::{mpsc, watch};
 const PATIENCE: Millis = Millis(120_000);
 /// Longer than the product's election timeouts, so that a busy machine does not change leaders.
 const ELECTION_MIN: Millis = Millis(1_000);
-pub(crate) const ELECTION_MAX: Millis = Millis(2_000);
+pub(crate) const ELECTION_MAX: Millis = Millis(2 * ELECTION_MIN.0);
 const POLL: Duration = Duration::from_millis(5);
 
 /// Passes the calls of other members to the Raft node, once it exists.
@@ -129,9 +131,7 @@ pub(crate) struct Cluster {
 
 /// The product's election timeouts, for tests that need many elections and no stable leader.
 pub(crate) fn quick_elections(config: &mut RaftConfig) {
-    let defaults = RaftConfig::new(config.id, config.dir.clone());
-    config.election_min = defaults.election_min;
-    config.election_max = defaults.election_max;
+    config.election_timeout = ElectionTimeout::default();
 }
 
 /// A command that leaves a trace of its own.
@@ -225,8 +225,7 @@ impl Cluster {
         let endpoint = Endpoint::bind(&self.env, config, front.clone()).unwrap();
         self.addresses.insert(id, endpoint.local_address());
         let mut config = RaftConfig::new(ControllerId(id), self.root.path().to_owned());
-        config.election_min = ELECTION_MIN;
-        config.election_max = ELECTION_MAX;
+        config.election_timeout = ElectionTimeout::new(ELECTION_MIN).unwrap();
         (self.tweak)(&mut config);
         let (fatal_sender, fatal) = mpsc::unbounded_channel();
         let on_fatal = Arc::new(move |why: &str| {

@@ -1,6 +1,6 @@
 //! A leader that loses unsynced entries must not write different ones in their place.
 
-use federation_raft::RaftConfig;
+use federation_raft::{ElectionTimeout, RaftConfig};
 use specs::unit::Millis;
 
 use crate::cluster::{Cluster, has_token, token};
@@ -8,8 +8,7 @@ use crate::gate::{Gate, GatedDisk};
 
 /// Long enough to restart a member before an election starts.
 fn slow_elections(config: &mut RaftConfig) {
-    config.election_min = Millis(3_000);
-    config.election_max = Millis(5_000);
+    config.election_timeout = ElectionTimeout::new(Millis(3_000)).unwrap();
     config.segment_bytes = 1 << 20;
 }
 

@@ -1,6 +1,9 @@
 //! Disks that do not answer.
 
-use federation_raft::RaftConfig;
+use std::thread;
+use std::time::Duration;
+
+use federation_raft::{ElectionTimeout, RaftConfig};
 use specs::unit::Millis;
 
 use crate::cluster::{Cluster, has_token, token};
@@ -12,8 +15,13 @@ fn watchful(config: &mut RaftConfig) {
     config.disk_ends = Millis(6_000);
 }
 
-fn three() -> (Cluster, Vec<GatedDisk>) {
-    let mut cluster = Cluster::new(watchful);
+fn tolerant(config: &mut RaftConfig) {
+    config.segment_bytes = 1 << 20;
+    *config = config.clone().with_election_timeout(ElectionTimeout::new(Millis(5_000)).unwrap());
+}
+
+fn three(tweak: fn(&mut RaftConfig)) -> (Cluster, Vec<GatedDisk>) {
+    let mut cluster = Cluster::new(tweak);
     let disks: Vec<GatedDisk> = (0..3).map(|_| GatedDisk::new()).collect();
     for (id, disk) in (1..).zip(&disks) {
         cluster.start_on(id, disk.storage());
@@ -32,7 +40,7 @@ fn disk(disks: &[GatedDisk], id: u64) -> &GatedDisk {
 
 #[test]
 fn a_leader_with_a_stalled_disk_hands_over_and_ends() {
-    let (mut cluster, disks) = three();
+    let (mut cluster, disks) = three(watchful);
     let slow = cluster.leader();
     disk(&disks, slow).set(Gate::Syncs);
     cluster.propose(&token(2));
@@ -51,7 +59,7 @@ fn a_leader_with_a_stalled_disk_hands_over_and_ends() {
 
 #[test]
 fn a_follower_with_a_slow_disk_delays_no_commit() {
-    let (mut cluster, disks) = three();
+    let (mut cluster, disks) = three(watchful);
     let leader = cluster.leader();
     let slow = (1..=3).find(|id| *id != leader).unwrap();
     disk(&disks, slow).set(Gate::Syncs);
@@ -64,4 +72,21 @@ fn a_follower_with_a_slow_disk_delays_no_commit() {
     disk(&disks, slow).set(Gate::Cut);
     cluster.kill(slow);
     assert!(has_token(&cluster.converge(), 49));
+}
+
+#[test]
+fn a_long_election_timeout_keeps_the_leader_while_all_disks_are_slow() {
+    let (cluster, disks) = three(tolerant);
+    let leader = cluster.leader();
+    let term = cluster.group(leader).metrics().term;
+    disks.iter().for_each(|disk| disk.set(Gate::Syncs));
+    let opener = thread::Builder::new().spawn(move || {
+        // With the default timeout, the leader resigns after two seconds.
+        thread::sleep(Duration::from_secs(3));
+        disks.iter().for_each(|disk| disk.set(Gate::Open));
+    });
+    cluster.propose(&token(2));
+    opener.unwrap().join().unwrap();
+    assert!(has_token(&cluster.converge(), 2));
+    assert_eq!(cluster.group(cluster.leader()).metrics().term, term);
 }
