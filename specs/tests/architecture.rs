@@ -100,6 +100,8 @@ const CRATES: &[Rule] = &[
             "specs",
             "gpu-agent/core",
             "gpu-agent/emulator",
+            // In tests.
+            "federation/harness",
             "fabric/quic",
             "fabric/daemon",
             "fabric/files",
@@ -109,7 +111,8 @@ const CRATES: &[Rule] = &[
     Rule {
         // Traces come from files, so it is no core; it decides nothing of its own.
         path: "federation/replay",
-        may_use: &["specs", "federation/core"],
+        // The harness in tests.
+        may_use: &["specs", "federation/core", "federation/harness"],
         kind: Kind::Shell,
     },
     Rule {

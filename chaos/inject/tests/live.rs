@@ -43,10 +43,9 @@ heals: 120s
 #[test]
 fn a_live_site_is_hit_only_if_it_allows_that_and_is_free_afterwards() {
     let programs = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
-    let is_root = rustix::process::geteuid().is_root();
-    let has_ip = Command::new("ip").arg("-V").output().is_ok();
-    if !is_root || !has_ip || !programs.join("federation").exists() {
-        eprintln!("left out: it needs root, `ip`, and the other programs beside this one");
+    let probe = Command::new("unshare").args(["--mount", "--net", "ip", "-V"]).output();
+    if !probe.is_ok_and(|it| it.status.success()) || !programs.join("federation").exists() {
+        federation_harness::skip("needs root, iproute2, and a build of the whole workspace");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -15,6 +15,7 @@ mod launch;
 mod operator;
 mod ports;
 mod process;
+mod skip;
 
 use std::io;
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ pub use launch::{Launch, Lifetime};
 pub use operator::{Operator, Programs, Site, faketime_library};
 pub use ports::free_port;
 pub use process::{Process, send, stop_all, wait_for};
+pub use skip::skip;
 
 #[derive(Debug, thiserror::Error)]
 pub enum HarnessError {

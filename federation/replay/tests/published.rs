@@ -1,6 +1,6 @@
 //! Reproduces the published figures from the published traces. `SPILLWAY_TRACES` names the folder
-//! with the traces; without it these tests print that they were skipped.
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test stops at the first surprise")]
+//! with the traces; without it these tests are skipped.
+#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::env;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use federation_replay::{fgd, queue};
 fn trace(name: &str) -> Option<PathBuf> {
     let found = env::var_os("SPILLWAY_TRACES").map(|folder| PathBuf::from(folder).join(name));
     if found.is_none() {
-        eprintln!("skipped: SPILLWAY_TRACES names no folder with {name}");
+        federation_harness::skip("needs the published traces in SPILLWAY_TRACES");
     }
     found
 }

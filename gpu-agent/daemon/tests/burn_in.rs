@@ -290,7 +290,7 @@ fn missing_gpu_is_a_usage_error() {
 #[test]
 fn missing_driver_is_reported() {
     if Path::new("/proc/driver/nvidia").exists() {
-        println!("skipped: this machine has a driver");
+        federation_harness::skip("needs a machine without an NVIDIA driver");
         return;
     }
     let empty = tempfile::tempdir().unwrap();
@@ -327,7 +327,7 @@ fn another_library() -> Option<String> {
 #[test]
 fn foreign_library_does_not_panic_the_agent() {
     let Some(other) = another_library() else {
-        println!("skipped: this process has no library beside it");
+        federation_harness::skip("needs a dynamically linked C library");
         return;
     };
     let folder = tempfile::tempdir().unwrap();

@@ -3,9 +3,9 @@
 //! in them.
 //!
 //! The cases mostly wait, so several run concurrently, also across tests. They need root, iproute2,
-//! nft and python3. Without them, each test prints a note and passes.
+//! nft and python3. Without them, the tests are skipped.
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-#![allow(clippy::print_stderr, reason = "a test says that it was left out")]
+#![allow(clippy::print_stderr, reason = "a failed test shows its script's errors")]
 
 use std::path::Path;
 use std::process::Command;
@@ -30,14 +30,14 @@ fn missing() -> Option<&'static str> {
     };
     let namespace = format!("swt-try-{}", std::process::id());
     if !works("ip", &["netns", "add", &namespace]) {
-        return Some("network namespaces cannot be made: that takes root and iproute2");
+        return Some("needs root and iproute2");
     }
     let has_nft = works("ip", &["netns", "exec", &namespace, "nft", "list", "ruleset"]);
     works("ip", &["netns", "del", &namespace]);
     if !has_nft {
-        return Some("there is no nft");
+        return Some("needs nft");
     }
-    (!works("python3", &["--version"])).then_some("there is no python3")
+    (!works("python3", &["--version"])).then_some("needs python3")
 }
 
 fn run(case: &str, arguments: &[&str]) -> String {
@@ -64,7 +64,7 @@ fn run(case: &str, arguments: &[&str]) -> String {
 #[track_caller]
 fn check(cases: &[(&str, &[&str], &str)]) {
     if let Some(missing) = *MISSING {
-        eprintln!("left out: {missing}");
+        federation_harness::skip(missing);
         return;
     }
     let printed: Vec<String> = std::thread::scope(|scope| {

@@ -11,7 +11,8 @@ fn can_isolate(site: &Site<'_>, node: &str) -> bool {
     let isolation = site.json(&["node", "show", node])["isolation"].clone();
     let has_all_limits = isolation["limits"].as_array().is_some_and(|limits| limits.len() == 4);
     if !has_all_limits {
-        eprintln!("left out: it needs root and cgroups: {isolation}");
+        eprintln!("{isolation}");
+        federation_harness::skip("needs root and cgroups");
     }
     has_all_limits
 }

@@ -231,7 +231,7 @@ fn names_from_a_directory_service_become_unix_names() {
     );
     admin.run_line("user rm JDOE").refused(3, "not-found");
     if site.json(&["node", "show", "b1"])["isolation"]["run_as"] != "submitter" {
-        return eprintln!("left out: the job needs root");
+        return federation_harness::skip("its last part needs root");
     }
     // The job keeps the name when its submitter is gone.
     let user =

@@ -67,8 +67,9 @@ mod tests {
         assert_eq!(gang_interface(&loopback, 0), None);
         let mut addresses =
             getifaddrs().unwrap().filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
-        // A machine without a network has nothing more to show.
-        let Some(own) = addresses.find(|address| !address.is_loopback()) else { return };
+        let Some(own) = addresses.find(|address| !address.is_loopback()) else {
+            return federation_harness::skip("needs a network interface with an IPv4 address");
+        };
         let expected = interface_with(own.into());
         assert!(expected.is_some());
         let hosts = ["127.0.1.1".to_owned(), own.to_string()];

@@ -128,7 +128,7 @@ fn has_namespaces() -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_outlives_an_agent_and_a_supervisor_that_are_killed_at_once() {
     if !has_namespaces() {
-        return;
+        return federation_harness::skip("needs root");
     }
     let controller = Controller::start();
     let (_guard, directory) = directory();
@@ -290,7 +290,7 @@ fn give(path: &Path, user: u32) {
 async fn an_agent_does_not_start_beside_jobs_of_another_user() {
     const NOBODY: u32 = 65_534;
     if !rustix::process::geteuid().is_root() {
-        println!("only root can start an agent as another user");
+        federation_harness::skip("needs root");
         return;
     }
     let controller = Controller::start();

@@ -5,7 +5,6 @@ mod lifecycle;
 pub(crate) mod plain_tests;
 mod visibility;
 
-use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
 
@@ -50,7 +49,7 @@ fn has_tools() -> bool {
     let has_all =
         Command::new("sh").args(["-c", check]).output().is_ok_and(|it| it.status.success());
     if !has_all {
-        let _ = writeln!(io::stderr(), "skipped: it needs root, podman, runc and busybox-static");
+        federation_harness::skip("needs root, podman, runc and busybox-static");
     }
     has_all
 }

@@ -417,7 +417,7 @@ async fn agent_without_a_usable_driver_exits_with_a_message_and_a_code() {
 #[tokio::test(flavor = "multi_thread")]
 async fn machine_without_a_driver_and_without_gpus_enrols_with_none() {
     if Path::new("/proc/driver/nvidia").exists() {
-        println!("skipped: this machine has a driver");
+        federation_harness::skip("needs a machine without an NVIDIA driver");
         return;
     }
     let node = Node::start_among(Vec::new(), &[], |libraries| {

@@ -504,12 +504,6 @@ print("failed" if os.waitpid(loader, os.WNOHANG)[0] else "saved", flush=True)
 
 #[test]
 pub(crate) fn data_loader_is_signalled_only_after_its_trainer_has_saved() {
-    let works =
-        Command::new("python3").arg("--version").output().is_ok_and(|it| it.status.success());
-    if !works {
-        println!("there is no python3");
-        return;
-    }
     let mut spec = script("");
     spec.command = ["python3", "-c", LOADS].map(Into::into).to_vec();
     spec.signal = Some(LimitSignal { number: 10, before: NOTICE });

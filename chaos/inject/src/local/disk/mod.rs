@@ -75,7 +75,9 @@ mod tests {
     /// None where a test may not mount anything.
     fn disk(dir: &tempfile::TempDir) -> Option<(Disk, PathBuf)> {
         let at = dir.path().join("disk");
-        Disk::new(&at).ok().map(|disk| (disk, at))
+        let disk =
+            Disk::new(&at).inspect_err(|_| federation_harness::skip("needs root and /dev/fuse"));
+        Some((disk.ok()?, at))
     }
 
     #[test]

@@ -18,7 +18,7 @@ const FAULTS_DEFAULT: usize = 7;
 #[test]
 fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
     let world = World::new();
-    let isolates = rustix::process::geteuid().is_root();
+    let isolates = super::can_isolate();
     let home = world.site(SitePlan { isolates, ..SitePlan::small("berlin") });
     let host =
         world.site(SitePlan { extra: &["--lend=all=64"], isolates, ..SitePlan::small("giga") });
@@ -45,7 +45,7 @@ fn recalled_guest_continues_at_home_from_the_checkpoint_that_it_saved_then() {
 #[test]
 fn wait_returns_when_the_last_checkpoint_and_the_log_are_at_home() {
     let world = World::new();
-    let isolates = rustix::process::geteuid().is_root();
+    let isolates = super::can_isolate();
     let site = world.site(SitePlan { isolates, ..SitePlan::small("berlin") });
     let _store = start_store(&site, "store", "1Gi");
     let script = world

@@ -11,11 +11,22 @@ mod work_folder;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rustix::process::Signal;
 
 use crate::promises::harness::cluster::{FEDERATION, PATIENCE, Site, World, free_address};
 use crate::promises::harness::process::{Daemon, await_that, send_all};
+
+/// If not, records that the test's isolated jobs are skipped.
+fn can_isolate() -> bool {
+    let probe = Command::new("unshare").args(["--mount", "true"]).output();
+    let can = probe.is_ok_and(|it| it.status.success());
+    if !can {
+        federation_harness::skip("ran without isolation, which needs root");
+    }
+    can
+}
 
 /// Starts a store, and waits until its site lists it as up.
 pub(crate) fn start_store(site: &Site<'_>, name: &str, max: &str) -> Daemon {

@@ -20,7 +20,7 @@ const SECRET: &str = "content-that-no-controller-sees";
 #[test]
 fn uploaded_job_runs_at_the_peer_and_its_results_come_home() {
     let world = World::new();
-    let isolates = rustix::process::geteuid().is_root();
+    let isolates = super::can_isolate();
     let home = world.site(SitePlan { nodes: 0, ..SitePlan::small("berlin") });
     let extra = &["--lend=all=64", "--country=NL"];
     let mut host = world.site(SitePlan { extra, isolates, ..SitePlan::small("giga") });

@@ -45,7 +45,7 @@ fn an_absolute_path_in_a_checkpoint_holds_in_the_next_attempt_or_job_show_says_w
                   mkdir ckpt; echo best >ckpt/best; realpath ckpt/best >ckpt/state\n\
                   ln -s $PWD/ckpt/best ckpt/link; touch $SPILLWAY_CHECKPOINT_FILE; sleep 1000";
     for isolates in [false, true] {
-        if isolates && !rustix::process::geteuid().is_root() {
+        if isolates && !super::can_isolate() {
             return;
         }
         let world = World::new();

@@ -95,11 +95,11 @@ impl World {
         Self { dir, agent, files, operator }
     }
 
-    /// A world whose wall clocks are set back. Prints a note and returns `None` without
+    /// A world whose wall clocks are set back. Skips the test and returns `None` without
     /// libfaketime.
     pub(crate) fn days_ago(days: u32) -> Option<Self> {
         let Some(library) = faketime_library() else {
-            eprintln!("left out: there is no libfaketime");
+            federation_harness::skip("needs libfaketime");
             return None;
         };
         let environment = [

@@ -18,7 +18,7 @@ impl Disk {
         if mounted.is_ok_and(|it| it.status.success()) {
             return Some(Self(path));
         }
-        eprintln!("skipped: this user may not mount a file system");
+        federation_harness::skip("needs root");
         None
     }
 

@@ -23,11 +23,11 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Prints a note and returns false on a machine without Prometheus.
+    /// Skips the test and returns false on a machine without Prometheus.
     pub(crate) fn is_installed() -> bool {
         let is_installed = Command::new("prometheus").arg("--version").output().is_ok();
         if !is_installed {
-            eprintln!("left out: there is no prometheus");
+            federation_harness::skip("needs prometheus");
         }
         is_installed
     }

@@ -45,14 +45,14 @@ struct GateState {
     refusal: Mutex<Option<[&'static str; 2]>>,
 }
 
-/// Prints a note if it cannot.
+/// Skips the test if it cannot.
 pub(crate) fn can_run_containers() -> bool {
     let check = "for tool in podman runc skopeo docker-registry /bin/busybox; do command -v $tool || exit; done
             ! ldd /bin/busybox && test $(id -u) = 0 && unshare --mount true";
     let can = Command::new("sh").args(["-c", check]).output().unwrap().status.success();
     if !can {
-        eprintln!(
-            "left out: it needs root, podman, runc, skopeo, docker-registry and busybox-static"
+        federation_harness::skip(
+            "needs root, podman, runc, skopeo, docker-registry and busybox-static",
         );
     }
     can

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::fs;
-use std::io::{self, Write};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -67,7 +66,10 @@ impl Machine {
         let machine = Self::start_after("", args)?;
         let isolation = machine.isolation();
         if !isolation.isolates(&RunAs::Pool) {
-            report_skip(&format!("{}{}", isolation.obstacle, isolation.limits_obstacle));
+            federation_harness::skip(&format!(
+                "{}{}",
+                isolation.obstacle, isolation.limits_obstacle
+            ));
             return None;
         }
         Some(machine)
@@ -77,7 +79,7 @@ impl Machine {
     pub(crate) fn start_after(commands: &str, args: &[&str]) -> Option<Self> {
         let probe = Command::new("unshare").args(["--mount", "true"]).output();
         if !probe.is_ok_and(|it| it.status.success()) {
-            report_skip("it needs root");
+            federation_harness::skip("needs root");
             return None;
         }
         let controller = Controller::start();
@@ -176,11 +178,6 @@ pub(crate) fn own(spec: JobSpec) -> Launch {
 
 pub(crate) fn guest(spec: JobSpec) -> Launch {
     Launch { host: "giga".parse().unwrap(), ..own(spec) }
-}
-
-/// Bypasses the capture of output, so that the line shows for a test that passes.
-fn report_skip(why: &str) {
-    let _ = writeln!(io::stderr(), "skipped: {why}");
 }
 
 fn wrapper(root: &Path, commands: &str) -> Command {
