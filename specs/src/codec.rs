@@ -368,10 +368,7 @@ impl<K: Value + Ord, V: Value> Field for BTreeMap<K, V> {
         wire: Wire,
         reader: &mut Reader<'_>,
     ) -> Result<(), DecodeError> {
-        if wire != Wire::Bytes {
-            return Err(DecodeError::WireType { tag, wire: wire.number() });
-        }
-        let (key, value) = get_pair(reader)?;
+        let (key, value) = get_entry(tag, wire, reader)?;
         slot.insert(key, value);
         Ok(())
     }
@@ -385,6 +382,21 @@ impl<K: Value + Ord, V: Value> Field for BTreeMap<K, V> {
 pub fn put_entry<K: Value, V: Value>(key: &K, value: &V, tag: u32, out: &mut Vec<u8>) {
     put_key(tag, Wire::Bytes, out);
     put_pair(key, value, out);
+}
+
+/// Reads one pair of a map, after its tag.
+///
+/// # Errors
+/// As [`get_pair`], or another wire type.
+pub fn get_entry<K: Value, V: Value>(
+    tag: u32,
+    wire: Wire,
+    reader: &mut Reader<'_>,
+) -> Result<(K, V), DecodeError> {
+    if wire != Wire::Bytes {
+        return Err(DecodeError::WireType { tag, wire: wire.number() });
+    }
+    get_pair(reader)
 }
 
 /// Writes one pair of a map as a delimited value.

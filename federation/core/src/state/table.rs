@@ -3,7 +3,6 @@
 
 mod btree;
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::borrow::Borrow;
@@ -228,7 +227,7 @@ macro_rules! reads {
 
         /// Encoded as protobuf's map: one entry message per pair.
         impl<K: Value + Ord + Clone, V: Value + Clone> Field for $name<K, V> {
-            type Slot = BTreeMap<K, V>;
+            type Slot = Self;
 
             fn put_field(&self, tag: u32, out: &mut Vec<u8>) {
                 for (key, value) in self.iter() {
@@ -242,11 +241,13 @@ macro_rules! reads {
                 wire: Wire,
                 reader: &mut Reader<'_>,
             ) -> Result<(), DecodeError> {
-                BTreeMap::fill(slot, tag, wire, reader)
+                let (key, value) = specs::codec::get_entry(tag, wire, reader)?;
+                slot.insert(key, value);
+                Ok(())
             }
 
             fn finish(slot: Self::Slot, _name: &'static str) -> Result<Self, DecodeError> {
-                Ok(slot.into_iter().collect())
+                Ok(slot)
             }
         }
     )*};
