@@ -28,13 +28,18 @@ pub fn parse<C: Parser>() -> C {
 /// The command line or the file is invalid.
 pub fn parse_from<C: Parser>(mut line: Vec<OsString>) -> Result<C, Error> {
     let mut root = C::command();
+    let strict = root.try_get_matches_from_mut(&line);
     // Errors of the command line are reported below, after the file has been added to it.
-    let Ok(matches) = root.clone().ignore_errors(true).try_get_matches_from(&line) else {
-        return C::try_parse_from(line);
+    let matches = match &strict {
+        Ok(matches) => Ok(matches.clone()),
+        Err(_) => C::command().ignore_errors(true).try_get_matches_from(&line),
     };
+    let Ok(matches) = matches else { return C::from_arg_matches(&strict?) };
     refuse_unexpanded_home(&root, &matches)?;
-    let Some((name, given)) = matches.subcommand() else { return C::try_parse_from(line) };
-    let Ok(Some(path)) = given.try_get_one::<PathBuf>(ID) else { return C::try_parse_from(line) };
+    let Some((name, given)) = matches.subcommand() else { return C::from_arg_matches(&strict?) };
+    let Ok(Some(path)) = given.try_get_one::<PathBuf>(ID) else {
+        return C::from_arg_matches(&strict?);
+    };
     // Only a command that was built knows the global flags.
     root.build();
     let command = root.find_subcommand(name).expect("the matches come from this command");
