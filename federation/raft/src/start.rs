@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use fabric_quic::env::Env;
+use fabric_quic::env::{BoxFuture, Env};
 use fabric_quic::pool::Pool;
 use federation_core::{State, is_large_site};
 use federation_wal::{Config as WalConfig, Disk, Environment, OpenError, RealDisk, has_torn_tail};
@@ -212,7 +212,19 @@ impl RaftNode {
     ///
     /// # Errors
     /// As [`RaftNode::start`].
-    pub async fn start_on(
+    pub fn start_on(
+        env: &Env,
+        config: RaftConfig,
+        site: SiteId,
+        pool: Pool,
+        on_fatal: OnFatal,
+        storage: Storage,
+    ) -> BoxFuture<'_, Result<(Self, mpsc::UnboundedReceiver<Applied>), StartError>> {
+        // Without the box, every calling crate would compile all of openraft again.
+        Box::pin(Self::assemble(env, config, site, pool, on_fatal, storage))
+    }
+
+    async fn assemble(
         env: &Env,
         config: RaftConfig,
         site: SiteId,
