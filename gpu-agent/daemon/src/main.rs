@@ -211,6 +211,9 @@ struct BurnInArgs {
     /// is the total duration, by default 1,800.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(..=86_400))]
     seconds: Option<u32>,
+    /// Runs the checks at least this many times, unless one fails.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
     /// Selects the check that t4 runs; consecutive numbers rotate through the checks.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     turn: u32,
@@ -584,6 +587,7 @@ fn try_burn_in(args: &BurnInArgs) -> Result<Outcome, Fault> {
         gpu: args.gpu,
         uuid: None,
         seconds: args.seconds.unwrap_or(usual),
+        rounds_min: args.rounds,
         seed: args.seed,
         first: None,
         patience: Duration::from_secs(args.patience),

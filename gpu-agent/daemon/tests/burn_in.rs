@@ -5,7 +5,6 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use fabric_quic::env::Env;
 use gpu_agent_emulator::control::{Control, Gpu, VARIABLE};
 use gpu_agent_emulator::fault::{CopyDirection, Counter, Fault, Throttle, UnitKind};
 use serde_json::Value;
@@ -396,17 +395,7 @@ fn each_tier_does_its_checks_and_a_soak_repeats_them() {
     let gate = tier("t1", "0", &[]);
     assert!(votes(&gate) >= 12, "{gate}");
     assert_eq!(gate["memoryPasses"], 6);
-    // On a busy machine one round may outlast the soak: the next is to last twice as long as that
-    // took.
-    let clock = Env::system().clock;
-    let mut seconds = 4;
-    let mut soaks = (0..4).map(|_| {
-        let begun = clock.now();
-        let soak = tier("t3", &seconds.to_string(), &[]);
-        seconds = clock.now().since(begun).0 / 500 + 1;
-        soak
-    });
-    assert!(soaks.any(|it| it["rounds"].as_u64() >= Some(2)), "no soak had a second round");
+    assert_eq!(tier("t3", "0", &["--rounds=2"])["rounds"], 2);
     let slices = ["0", "1", "2", "3"].map(|turn| tier("t4", "0", &["--turn", turn]));
     let passes = slices.each_ref().map(|it| it["memoryPasses"].as_u64().unwrap());
     assert_eq!(passes, [0, 0, 1, 0]);

@@ -33,6 +33,8 @@ pub struct BurnInOptions {
     pub uuid: Option<String>,
     /// The total time for all votes; for a soak, its duration.
     pub seconds: u32,
+    /// The checks are repeated at least this often, unless one fails.
+    pub rounds_min: u32,
     pub seed: u64,
     /// The seed of the first round of each vote, if it differs from `seed`. Its results can then be
     /// compared with those of other GPUs.
@@ -222,8 +224,9 @@ impl GpuChecks<'_> {
             self.round(round, &mut findings, &mut numbers, progress).await?;
             findings.dedup();
             numbers.rounds = round + 1;
-            let is_over = self.left(self.options.clock.now()) == Millis::ZERO;
-            if is_over || verdict(&findings) != Verdict::Pass {
+            if self.is_over(numbers.rounds, self.options.clock.now())
+                || verdict(&findings) != Verdict::Pass
+            {
                 break;
             }
         }
@@ -236,7 +239,11 @@ impl GpuChecks<'_> {
         Some(GpuReport::new(self.device, verdict(&findings), findings, numbers))
     }
 
-    /// The remaining time of a soak; zero for the other tiers, which have one round.
+    fn is_over(&self, rounds: u32, now: Instant) -> bool {
+        rounds >= self.options.rounds_min && self.left(now) == Millis::ZERO
+    }
+
+    /// The remaining time of a soak; zero for the other tiers.
     fn left(&self, now: Instant) -> Millis {
         match self.options.tier {
             Tier::T3 => {
@@ -411,4 +418,40 @@ pub(super) fn missed_finding(check: Check, missed: Missed) -> Option<Finding> {
 
 fn device_fault(check: &str, what: String, message: String) -> Finding {
     Finding::new(check, Severity::Fault, FaultLocation::Device { what }, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric_quic::env::Env;
+
+    use super::*;
+
+    #[test]
+    fn a_soak_repeats_its_checks_until_its_time_is_up() {
+        let options = BurnInOptions {
+            tier: Tier::T3,
+            gpu: None,
+            uuid: None,
+            seconds: 60,
+            rounds_min: 1,
+            seed: 1,
+            first: None,
+            patience: Duration::ZERO,
+            turn: 0,
+            peers: None,
+            stop: Stop::never(),
+            clock: Env::system().clock,
+        };
+        let device = DeviceInfo {
+            index: 0,
+            name: String::new(),
+            uuid: String::new(),
+            compute: (10, 0),
+            sms: 1,
+            memory_bytes: 0,
+        };
+        let checks = GpuChecks { options: &options, device: &device, begun: Instant(0) };
+        assert!(!checks.is_over(1, Instant(59_999)));
+        assert!(checks.is_over(1, Instant(60_000)));
+    }
 }

@@ -151,6 +151,7 @@ impl GpuTasks {
             gpu: None,
             uuid: Some(info.uuid.clone()),
             seconds,
+            rounds_min: 1,
             seed: u64::from_le_bytes(seed),
             first: Some(FIRST_SEED),
             patience: CHECK_PATIENCE,
