@@ -47,16 +47,17 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
         match survey(app).await {
             Ok(Survey { rows, stale, .. }) => {
                 // With `--stale`, a stale answer does not show that the leader is missing.
-                found.extend(group(app, &rows, stale.filter(|_| !app.global().stale)));
-                found.extend(health(app).await);
-                found.extend(node::examine(app).await);
-                found.extend(crate::store::examine(app).await);
-                let exchanges = exchanges(app).await;
-                // The leader's listing also knows when the recovery ends.
-                if exchanges.iter().any(|it| it.check == RECOVERY) {
-                    found.retain(|it| it.check != RECOVERY);
+                let stale = stale.filter(|_| !app.global().stale);
+                let has_leader = stale.is_none();
+                found.extend(group(app, &rows, stale));
+                // Without a leader, each further request would only wait for its timeout.
+                if has_leader {
+                    examine_site(app, &mut found).await;
+                } else {
+                    note(
+                        "GPUs, nodes, stores and peers are not checked without a leader; use --stale to check them",
+                    );
                 }
-                found.extend(exchanges);
             }
             Err(failure) => {
                 let mut findings = Findings::of("site");
@@ -81,6 +82,18 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
         return Err(Failure::Exit(FaultCode::Internal.exit_code()));
     }
     Ok(())
+}
+
+async fn examine_site(app: &App, found: &mut Vec<Finding>) {
+    found.extend(health(app).await);
+    found.extend(node::examine(app).await);
+    found.extend(crate::store::examine(app).await);
+    let exchanges = exchanges(app).await;
+    // The leader's listing also knows when the recovery ends.
+    if exchanges.iter().any(|it| it.check == RECOVERY) {
+        found.retain(|it| it.check != RECOVERY);
+    }
+    found.extend(exchanges);
 }
 
 /// Checks GPU health. Reports nothing if the controllers do not support health limits.
@@ -205,7 +218,12 @@ fn leader(findings: &mut Findings, rows: &[ControllerRow], stale: Option<Stale>)
                 "no leader answers; last contact of {} with a leader: {heard}",
                 stale.controller
             );
-            findings.bad(name, detail, "start a majority of the controllers, or restore a backup");
+            let advice = if voters_alive(rows) > voters(rows) / 2 {
+                "an election may be in progress; if this persists, check the controllers' network and logs"
+            } else {
+                "start a majority of the controllers, or restore a backup"
+            };
+            findings.bad(name, detail, advice);
         }
         (None, 2..) => {
             let detail =

@@ -148,6 +148,7 @@ fn assert_only_stale_reads(world: &World, site: &Site<'_>, id: &str) {
     );
     let (code, found) = findings(site, &[]);
     assert_eq!(code, 1, "{found:?}");
+    assert!(found.iter().all(|it| it["check"] != "exchanges"), "unchecked, but listed: {found:?}");
     let file = world.text("stale.backup");
     site.run(&["backup", &file, "--timeout", "4s"]).refused(7, "not-leader");
     assert!(!Path::new(&file).exists());
