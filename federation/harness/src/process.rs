@@ -8,6 +8,7 @@ use std::{fs, thread};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A process that is killed on drop, unless it was detached.
 #[derive(Debug)]
@@ -101,6 +102,9 @@ pub fn send(pid: impl TryInto<i32>, signal: Signal) {
 }
 
 /// Polls until there is a value. Returns `None` after `limit`.
+///
+/// A poll often starts a program. The pause therefore grows from `interval` to a quarter of the time
+/// that has passed, up to a second.
 pub fn wait_for<T>(
     limit: Duration,
     interval: Duration,
@@ -112,6 +116,6 @@ pub fn wait_for<T>(
         if found.is_some() || begun.elapsed() >= limit {
             return found;
         }
-        thread::sleep(interval);
+        thread::sleep((begun.elapsed() / 4).min(PAUSE_MAX).max(interval));
     }
 }

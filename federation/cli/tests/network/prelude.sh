@@ -5,6 +5,7 @@
 # All of it lies in network namespaces of this process, and is gone at the end.
 export PATH=${SPILLWAY_BIN:?where federation and gpu-agent are}:$PATH
 D=$(mktemp -d "${TMPDIR:-/tmp}/spillway-net.XXXXXX"); cd "$D" || exit 1; export SPILLWAY_CONFIG=$D/config.toml
+export SPILLWAY_ELECTION_TIMEOUT=750ms
 N=swt$$; HOSTS=
 finish() {
   exec 2>/dev/null
@@ -39,7 +40,8 @@ serve() { bg "$1" "$2.log" federation serve --dir "$D/$2"; }
 # The limit of every wait, in seconds: enough for a busy machine.
 PATIENCE=120
 # eventually COMMAND...: waits until it succeeds. After one timeout the case has failed, so later waits are short.
-eventually() { local end=$((SECONDS + PATIENCE)); until "$@" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || { PATIENCE=5; return 1; }; sleep 0.2; done; }
+eventually() { local begun=$SECONDS end=$((SECONDS + PATIENCE)); until "$@" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || { PATIENCE=5; return 1; }
+  if ((SECONDS - begun < 2)); then sleep 0.2; else sleep 1; fi; done; }
 # Like f, for commands that must succeed however long an election takes.
 patiently() { f "$1" --timeout "${PATIENCE}s" "${@:2}"; }
 answers() { f "$1" --timeout 2s site ls; }

@@ -14,7 +14,7 @@ use specs::wire::agent::{Launch, LogStream};
 
 pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_gpu-agent");
 /// Longer than anything may take on a busy machine.
-const PATIENCE: Millis = Millis(120_000);
+const PATIENCE: Duration = Duration::from_secs(120);
 /// A lease that a test can wait for. It covers two reports that time out on a busy machine.
 pub(crate) const SHORT_TERM: Millis = Millis(6_000);
 
@@ -23,16 +23,9 @@ pub(crate) fn clock() -> Arc<dyn Clock> {
 }
 
 /// Polls until `look` returns a value.
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let clock = clock();
-    let begun = clock.now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(clock.now().since(begun) < PATIENCE, "never seen: {what}");
-        thread::sleep(Duration::from_millis(5));
-    }
+pub(crate) fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    let found = federation_harness::wait_for(PATIENCE, Duration::from_millis(5), look);
+    found.unwrap_or_else(|| panic!("never seen: {what}"))
 }
 
 pub(crate) fn site() -> SiteId {
@@ -111,7 +104,7 @@ pub(crate) fn alive_with(text: &str) -> Vec<i32> {
 
 fn holds(pid: i32, file: &str, text: &str) -> bool {
     let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    bytes.windows(text.len()).any(|it| it == text.as_bytes())
+    String::from_utf8_lossy(&bytes).contains(text)
 }
 
 pub(crate) fn is_alive(pid: i32) -> bool {

@@ -8,7 +8,7 @@ pub(crate) use federation_harness::send;
 use federation_harness::{Launch, Process, wait_for};
 use rustix::process::Signal;
 
-/// The poll interval of all waits.
+/// The first pause of all waits.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of a log that a failure shows.
 const LOG_LINES: usize = 15;
@@ -124,8 +124,8 @@ fn pids() -> Vec<u32> {
 pub(crate) fn with_environment(texts: &[&str]) -> Vec<u32> {
     let holds = |pid: &u32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let has = |text: &&str| environment.windows(text.len()).any(|it| it == text.as_bytes());
-        *pid != std::process::id() && texts.iter().all(has)
+        let environment = String::from_utf8_lossy(&environment);
+        *pid != std::process::id() && texts.iter().all(|text| environment.contains(text))
     };
     pids().into_iter().filter(holds).collect()
 }
