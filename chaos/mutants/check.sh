@@ -2,13 +2,13 @@
 # Puts each known bug back, one at a time, into a copy of the simulator and its cores, and requires
 # that some seed finds it; the tree itself must be clean on the same seeds.
 #
-#   chaos/mutants/check.sh [NAME…]     only these; all if none is named
+#   chaos/mutants/check.sh [NAME…]        only these; all if none is named
+#   chaos/mutants/check.sh --apply-only   only checks that every patch applies
 #
 # SHARE=2/5 checks those that the last commit changed, and of the others the second, the seventh, …, without those that
 # are marked as rare. Whatever is checked, every patch must apply.
 # A seed that the comment of a patch names ("seed 42") is tried first. A mutant that survives SEEDS runs on three times
 # as many further seeds. A patch with a line "# Test: ARGUMENTS" must fail that `cargo test` instead.
-# UNTIL, in seconds since 1970, is when no further one is begun.
 # SEEDS (default 0..1000), JOBS (default: all processors) and CARGO_TARGET_DIR may be set.
 set -euo pipefail
 here="$(cd "$(dirname "$0")" && pwd)"
@@ -16,7 +16,12 @@ root="$(cd "$here/../.." && pwd)"
 seeds="${SEEDS:-0..1000}"
 further="${seeds#*..}..$((${seeds#*..} + 3 * (${seeds#*..} - ${seeds%..*})))"
 jobs="${JOBS:-$(nproc)}"
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$root/target}/mutants"
+if [[ ! ${SHARE:-1/1} =~ ^[1-9][0-9]*/[1-9][0-9]*$ ]]; then
+    echo "error: SHARE is \`$SHARE\`; write it like 2/5" >&2
+    exit 2
+fi
+CARGO_TARGET_DIR="$(realpath -m "${CARGO_TARGET_DIR:-$root/target}/mutants")"
+export CARGO_TARGET_DIR
 # Units of code are small, so that a mutant builds little anew: 10 s for each in place of 28 s, and
 # the simulator is as fast.
 export CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_OPT_LEVEL=2 CARGO_INCREMENTAL=1
@@ -67,10 +72,12 @@ for patch in "$here"/*.patch "$here"/shells/*.patch; do
     fi
 done
 
-if (($(date +%s) > ${UNTIL:-$(date +%s)})); then
-    printf '%-52s left out: time is up\n' "all mutants"
-    exit "$failed"
-fi
+[[ ${1:-} != --apply-only ]] || exit "$failed"
+for name; do
+    [[ -f $here/$name.patch ]] && continue
+    echo "error: there is no mutant $name in chaos/mutants" >&2
+    exit 2
+done
 
 fresh_copy
 if ! build; then
@@ -108,10 +115,6 @@ touched=()
 check() { # patch
     local name found test_arguments
     name="$(basename "$1" .patch)"
-    if (($(date +%s) > ${UNTIL:-$(date +%s)})); then
-        printf '%-52s left out: time is up\n' "$name"
-        return
-    fi
     restore "${touched[@]}"
     mapfile -t touched < <(sed -n 's|^+++ b/||p' "$1")
     # A file must be newer than what was built from it.
