@@ -125,6 +125,8 @@ pub(crate) struct Cluster {
     pub(crate) root: TempDir,
     pub(crate) addresses: BTreeMap<u64, SocketAddr>,
     pub(crate) members: BTreeMap<u64, Member>,
+    /// Each thread of a member on a real disk holds a clone.
+    threads: BTreeMap<u64, Arc<()>>,
     tweak: fn(&mut RaftConfig),
     pub(crate) cuts: Cuts,
 }
@@ -160,7 +162,18 @@ impl Cluster {
         let members = BTreeMap::new();
         let root = TempDir::new().unwrap();
         let cuts = Cuts(Arc::new(watch::Sender::new(BTreeSet::new())));
-        Self { env, site, authority, trust, root, addresses, members, tweak, cuts }
+        Self {
+            env,
+            site,
+            authority,
+            trust,
+            root,
+            addresses,
+            members,
+            threads: BTreeMap::new(),
+            tweak,
+            cuts,
+        }
     }
 
     /// A founded group of voters 1 to `voters`.
@@ -196,7 +209,17 @@ impl Cluster {
     pub(crate) fn start(&mut self, id: u64) {
         let dir = self.root.path().join(format!("member-{id}"));
         std::fs::create_dir_all(&dir).unwrap();
-        let storage = Storage::real(&dir).unwrap();
+        let mut storage = Storage::real(&dir).unwrap();
+        let count = Arc::downgrade(self.threads.entry(id).or_default());
+        let spawn = storage.threads;
+        storage.threads = Arc::new(move |name, task| {
+            let running = count.upgrade();
+            let counted = Box::new(move || {
+                task();
+                drop(running);
+            });
+            spawn(name, counted)
+        });
         self.start_on(id, storage);
     }
 
@@ -257,8 +280,8 @@ impl Cluster {
         self.end(id, runtime);
     }
 
-    /// A killed process releases its locks at once. A member within this process releases them when
-    /// its log's thread has ended.
+    /// A killed process stops writing and releases its locks at once. A member within this process
+    /// does so when its threads have ended.
     fn end(&self, id: u64, runtime: Runtime) {
         runtime.shutdown_timeout(Duration::from_secs(10));
         let wal = self.root.path().join(format!("member-{id}/wal"));
@@ -267,6 +290,9 @@ impl Cluster {
             assert!(self.now() < limit, "{} stays locked", wal.display());
             std::thread::sleep(POLL);
         }
+        self.until("the end of its threads", |cluster| {
+            cluster.threads.get(&id).is_none_or(|it| Arc::strong_count(it) == 1).then_some(())
+        });
     }
 
     pub(crate) fn group(&self, id: u64) -> RaftNode {
