@@ -34,9 +34,9 @@ fn outlives_its_agent(signal: Signal) {
     let mut agent = Agent::start(&directory, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     for _ in 0..3 {
-        controller.state().last = None;
         agent.signal(signal);
         agent.wait();
+        controller.state().last = None;
         agent = Agent::start(&directory, None);
         controller.wait("the same life", |report| {
             let runs = report.attempts.iter().any(|it| it.phase == AttemptPhase::Running);
@@ -79,9 +79,9 @@ async fn end_during_agent_downtime_is_reported() {
     for lease in [LEASE, LeaseId(8)] {
         controller.wait_for_phase(lease, AttemptPhase::Running);
     }
-    controller.state().last = None;
     agent.signal(Signal::KILL);
     agent.wait();
+    controller.state().last = None;
     fs::write(&first, "").unwrap();
     let exit = directory.join("attempts/lease-7/exit");
     eventually("the end of one", || exit.exists().then_some(()));
@@ -162,17 +162,14 @@ async fn a_directory_that_was_moved_leaves_no_task_behind() {
     controller.order(LEASE, script(&format!("sleep {mark}")));
     let mut agent = Agent::start(&before, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
-    controller.state().last = None;
     agent.signal(Signal::TERM);
     agent.wait();
+    controller.state().last = None;
     assert!(!alive_with(&mark).is_empty());
     fs::rename(&before, &after).unwrap();
     let _next = Agent::start(&after, None);
     controller.wait("a second life", |report| (report.incarnation == Incarnation(2)).then_some(()));
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    // Its log is read when it is dropped.
-    fs::create_dir(&before).unwrap();
-    fs::write(before.join("agent.log"), "").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,9 +184,9 @@ async fn jobs_continue_after_the_data_dir_is_moved_and_linked() {
     let mut agent = Agent::start(&before, Some(&controller.mint()));
     controller.wait_for_phase(LEASE, AttemptPhase::Running);
     for directory in [&before, &after] {
-        controller.state().last = None;
         agent.signal(Signal::TERM);
         agent.wait();
+        controller.state().last = None;
         if !after.exists() {
             fs::rename(&before, &after).unwrap();
             std::os::unix::fs::symlink(&after, &before).unwrap();
@@ -245,14 +242,14 @@ async fn re_enrolled_node_kills_jobs_of_a_deleted_data_dir() {
     agent.wait();
     assert!(!alive_with(&mark).is_empty());
     fs::rename(&before, folder.join("aside")).unwrap();
-    controller.state().last = None;
+    // Otherwise the next agent would start the job again.
+    controller.withdraw(LEASE);
     controller.state().used_by = None;
     let _next = Agent::start(&after, Some(&controller.mint()));
+    eventually("the enrolment", || controller.state().used_by);
+    controller.state().last = None;
     controller.wait("a report", |_| Some(()));
     assert_eq!(alive_with(&mark), Vec::<i32>::new());
-    // Its log is read when it is dropped.
-    fs::create_dir(&before).unwrap();
-    fs::write(before.join("agent.log"), "").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -353,9 +350,9 @@ async fn tasks_without_their_supervisor_are_not_adopted() {
     let mut parents = tasks.iter().filter(|pid| processes.contains(pid)).map(|pid| parent(*pid));
     let supervisors = alive_with("SPILLWAY_SUPERVISOR=1");
     let supervisor = parents.find(|it| supervisors.contains(it)).unwrap();
-    controller.state().last = None;
     agent.signal(Signal::KILL);
     agent.wait();
+    controller.state().last = None;
     kill_process(Pid::from_raw(supervisor).unwrap(), Signal::KILL).unwrap();
     let _agent = Agent::start(&directory, None);
     let ended = controller.wait_for_phase(LEASE, AttemptPhase::Ended).outcome.unwrap();

@@ -109,7 +109,7 @@ impl Drop for Agent {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            let _ = std::io::stderr().write_all(self.log().as_bytes());
+            let _ = std::io::stderr().write_all(&fs::read(&self.log).unwrap_or_default());
         }
     }
 }
