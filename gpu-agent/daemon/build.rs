@@ -17,6 +17,10 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // Unlike the newer kind of entry, this one precedes the `LD_LIBRARY_PATH` of a job's image.
     println!("cargo::rustc-link-arg-bins=-Wl,--disable-new-dtags,-rpath,/.spillway/lib");
+    // See the build script of `federation`.
+    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
     let out: PathBuf = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR").into();
     let library = out.join(LIBRARY);
     if let Some(dir) = library.parent() {
