@@ -3,6 +3,7 @@
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode, FaultDetail, Redirect, RefusedCall};
 use specs::id::ControllerId;
+use specs::job::JobFeature;
 use specs::released::gpu::{self, CordonKind, QuarantineCause};
 use specs::released::{self, first_exit, reason};
 use specs::unit::Millis;
@@ -173,4 +174,20 @@ fn views_keep_the_words_that_clients_recognise() {
     assert!(reason::is_stopped("stopped: drained") && !reason::is_stopped("lost"));
     assert!(reason::only_waiting_helps("time: 5 s") && !reason::only_waiting_helps("their end"));
     assert_eq!(first_exit::ended_first(2), "task 2 ended first");
+}
+
+#[test]
+fn feature_names_in_stored_refusals_keep_their_text() {
+    assert_eq!(JobFeature::StartsOnFirst.field(), "`spec.run.startsOn: first`");
+    assert_eq!(JobFeature::EndsWithFirst.field(), "`spec.run.endsWith: first`");
+    assert_eq!(JobFeature::OutputFiles.field(), "`spec.run.stdout` or `stderr`");
+    assert_eq!(JobFeature::NoGpus.field(), "`spec.resources.gpus.count: 0`");
+    assert_eq!(JobFeature::Image.field(), "`spec.run.image`");
+    assert_eq!(JobFeature::ImageGpus.field(), "`spec.run.image` with GPUs");
+    assert_eq!(JobFeature::Files.field(), "`spec.inputs`, `outputs` or `checkpoint`");
+    assert_eq!(JobFeature::CheckpointLogs.field(), "`spec.checkpoint.logs`");
+    assert_eq!(JobFeature::BatchScript.field(), "`spec.slurm.script`");
+    assert_eq!(JobFeature::PodOptions.field(), "Kubernetes Jobs (`spec.kubernetes`)");
+    assert_eq!(JobFeature::NamespaceObjects.field(), "claims, Secrets or ConfigMaps");
+    assert_eq!(JobFeature::Interactive.field(), "`--interactive`");
 }

@@ -10,7 +10,8 @@ use crate::version::ClusterVersion;
 /// A job field, or a value of one, that the first site version does not store.
 #[derive(Debug)]
 pub struct VersionedField {
-    /// The name in messages, as in "… needs site version 12" and "no node supports …".
+    /// The name in messages, as in "… needs site version 12" and "no node supports …". A host
+    /// stores the name of a feature in a refusal, so that name never changes.
     pub name: &'static str,
     /// The first site version that stores the field.
     pub since: ClusterVersion,
@@ -225,7 +226,7 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.script = None,
     },
     VersionedField {
-        name: "a Kubernetes Job (`spec.kubernetes`)",
+        name: "Kubernetes Jobs (`spec.kubernetes`)",
         since: ClusterVersion::ENGINES,
         kind: FieldKind::Feature(JobFeature::PodOptions),
         is_set: |spec| spec.pod.is_some(),
