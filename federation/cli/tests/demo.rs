@@ -38,7 +38,11 @@ fn a_missing_agent_is_reported_before_anything_starts() {
 #[test]
 fn jobs_spill_to_another_site_and_come_home() {
     have_agent();
-    let output = Command::new(BINARY).args(["demo", "-o", "json"]).output().unwrap();
+    let output = Command::new(BINARY)
+        .args(["demo", "-o", "json"])
+        .env("SPILLWAY_ELECTION_TIMEOUT", crate::ELECTION_TIMEOUT)
+        .output()
+        .unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stdout = String::from_utf8_lossy(&output.stdout);
     let document: Value =

@@ -7,3 +7,6 @@ mod network;
 mod promises;
 mod replay;
 mod simulate;
+
+/// With the default, a busy machine causes elections.
+const ELECTION_TIMEOUT: &str = "750ms";

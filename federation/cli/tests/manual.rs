@@ -45,7 +45,13 @@ fn run_script(page: &str, script: &str) -> String {
     fs::create_dir(place.path().join("s")).unwrap();
     let strict =
         format!("set -euo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{script}");
-    let output = Command::new("bash").arg("-c").arg(&strict).current_dir(root()).output().unwrap();
+    let output = Command::new("bash")
+        .arg("-c")
+        .arg(&strict)
+        .env("SPILLWAY_ELECTION_TIMEOUT", crate::ELECTION_TIMEOUT)
+        .current_dir(root())
+        .output()
+        .unwrap();
     let streams =
         [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{page}: {}\n{}\n{}", output.status, streams[0], streams[1]);

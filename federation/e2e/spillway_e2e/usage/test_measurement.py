@@ -14,11 +14,13 @@ from spillway_e2e.usage.lab import UsageTest, await_state, report, submit, usage
 GPUS = """
 [[gpu]]
 memory_kib = 512
+sms = 4
 watts = 400
 utilization = 90
 
 [[gpu]]
 memory_kib = 512
+sms = 4
 watts = 80
 utilization = 0
 """

@@ -286,7 +286,10 @@ print([uuid.raw[15] for number in range(4) if cuda.cuDeviceGetUuid_v2(uuid, numb
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_gets_its_own_gpu_after_an_earlier_one_is_lost() {
     let node = Node::start(vec![gpu(Vec::new()); 4], &[]);
-    node.await_state(3, GpuState::Healthy);
+    // The burn-ins run one after another, and each gets its own time limit.
+    for index in 0..4 {
+        node.await_state(index, GpuState::Healthy);
+    }
     let control = node.directory.join("control.toml");
     let events = fs::File::options().append(true).open(control.with_extension("toml.events"));
     events.unwrap().write_all(b"2 lost\n").unwrap();

@@ -23,8 +23,6 @@ pub(crate) const FEDERATION: &str = env!("CARGO_BIN_EXE_federation");
 const WORLDS_MAX: usize = 4;
 /// The timeout for an undisturbed operation on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
-/// With the default, a busy machine causes elections.
-const ELECTION_TIMEOUT: &str = "750ms";
 
 static WORLDS: Mutex<usize> = Mutex::new(0);
 static WORLD_ENDED: Condvar = Condvar::new();
@@ -94,7 +92,7 @@ impl World {
         let dir = tempfile::tempdir().unwrap();
         let files = AtomicU32::new(0);
         let mut operator = Operator::new(programs, &dir.path().join("config.toml"));
-        operator.environment.push(("SPILLWAY_ELECTION_TIMEOUT", ELECTION_TIMEOUT.into()));
+        operator.environment.push(("SPILLWAY_ELECTION_TIMEOUT", crate::ELECTION_TIMEOUT.into()));
         Self { dir, agent, files, operator }
     }
 
