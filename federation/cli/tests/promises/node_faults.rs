@@ -89,6 +89,8 @@ fn node_without_its_fabric_manager_takes_no_jobs_and_returns_by_itself() {
     let world = World::new();
     let site = world.site(SitePlan { nodes: 0, isolates: true, ..SitePlan::small("berlin") });
     let broken = EmulatedNode::enrol(&site, "b1");
+    // A GPU without a proof gets no job, so no job would reveal the fault.
+    await_proofs(&site, &[]);
     let _sound = EmulatedNode::enrol(&site, "b2");
     broken.set_cuda_error(Some(802));
     for job in run_array(&site, "sweep", 100, "test $SPILLWAY_NODE = b2") {

@@ -138,7 +138,7 @@ fn the_end_of_a_jobs_output_survives_the_loss_of_its_node_and_host() {
 /// A fence agent that treats the processes of one agent directory as a machine.
 const FENCE_AGENT: &str = r#"
 case "$2" in
---action=off) grep -lsa "SPILLWAY_AGENT_DIR=$1" /proc/[0-9]*/environ | cut -d/ -f3 | xargs -r kill -9 ;;
+--action=off) grep -lsa "SPILLWAY_AGENT_DIR=$1" /proc/[0-9]*/environ | cut -d/ -f3 | xargs -r sh -c 'kill -9 "$@"' sh ;;
 --action=status) exit 2 ;;
 esac
 "#;
