@@ -553,6 +553,9 @@ impl JobSpec {
                 self.retries_on(Cause::Exit)
             }
             Cause::Node | Cause::Lease => self.retry_on == 0 || self.retry_on & bit_of(cause) != 0,
+            Cause::Gpu => self.retries_on(Cause::Node),
+            // The job or its user has asked for the next attempt.
+            Cause::Stalled | Cause::Restarted => true,
             // Nothing ran, or not all of it.
             Cause::Directory
             | Cause::User

@@ -70,6 +70,9 @@ impl ClusterVersion {
     pub const SESSIONS: Self = Self(22);
     /// Usage records and budgets: `specs/decisions/0072-usage-records.md`.
     pub const USAGE: Self = Self(23);
+    /// Repairs of gangs, faults of GPUs, stalls, restarts and goodput:
+    /// `specs/decisions/0073-repairs.md`.
+    pub const REPAIRS: Self = Self(24);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -492,6 +492,10 @@ impl Outcome {
         if matches!(cause, Cause::Store | Cause::Inputs) && version < ClusterVersion::FILES {
             return self.implied_cause();
         }
+        let is_repaired = matches!(cause, Cause::Gpu | Cause::Stalled | Cause::Restarted);
+        if is_repaired && version < ClusterVersion::REPAIRS {
+            return self.implied_cause();
+        }
         if cause.is_of_container() && version < ClusterVersion::IMAGES {
             return self.implied_cause();
         }

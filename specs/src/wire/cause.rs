@@ -51,6 +51,12 @@ crate::enumeration! {
         21 => Store = "store",
         /// The job's: an input is gone, or cannot be placed in its work folder.
         22 => Inputs = "inputs",
+        /// The node's: a GPU of the attempt had a hardware fault.
+        23 => Gpu = "gpu",
+        /// The attempt made no progress for as long as `spec.progress` allows.
+        24 => Stalled = "stalled",
+        /// A user has restarted the job.
+        25 => Restarted = "restarted",
     }
 }
 

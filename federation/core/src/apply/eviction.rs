@@ -105,7 +105,9 @@ pub(crate) fn name_cause(lease: &Lease, outcome: &mut Outcome) {
             | StopReason::Unsound
             | StopReason::Preempted
             | StopReason::FirstEnded
-            | StopReason::Recalled,
+            | StopReason::Recalled
+            | StopReason::Stalled
+            | StopReason::Restart,
         )
         | None => return,
     };

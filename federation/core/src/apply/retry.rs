@@ -85,6 +85,8 @@ pub(crate) fn next(
         | Cause::DiskLimit
         | Cause::ProcessLimit
         | Cause::Node
+        | Cause::Gpu
+        | Cause::Stalled
         | Cause::Lease => {
             if spec.retries_on(cause) {
                 by_retry
@@ -110,7 +112,7 @@ pub(crate) fn next(
         Cause::Evicted if spec.retries == 0 && end.started_at != Timestamp(0) && !is_preempted => {
             RetryDecision::End(last_state(&end.outcome))
         }
-        Cause::Evicted => RetryDecision::Again { is_loss: false },
+        Cause::Evicted | Cause::Restarted => RetryDecision::Again { is_loss: false },
         Cause::Directory | Cause::User | Cause::Container
             if tries.missing_workdir + 1 >= PLACES_MAX =>
         {

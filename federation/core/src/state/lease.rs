@@ -96,6 +96,10 @@ specs::enumeration! {
         10 => FirstEnded = "first-ended",
         /// Its host has recalled the guest. Never below [`ClusterVersion::RECALLS`].
         11 => Recalled = "recalled",
+        /// It has made no progress. Never below [`ClusterVersion::REPAIRS`], like the next variant.
+        12 => Stalled = "stalled",
+        /// A user has restarted the job.
+        13 => Restart = "restart",
     }
 }
 

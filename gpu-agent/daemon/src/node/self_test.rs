@@ -244,6 +244,9 @@ impl SelfTest {
                 | Cause::Dependency
                 | Cause::Reservation
                 | Cause::Node
+                | Cause::Gpu
+                | Cause::Stalled
+                | Cause::Restarted
                 | Cause::Lease,
             )
             | None => {}

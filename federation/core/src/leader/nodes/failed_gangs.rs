@@ -95,7 +95,9 @@ fn is_evicted_gang(lease: &Lease) -> bool {
             | StopReason::Drained
             | StopReason::Reserved
             | StopReason::Left
-            | StopReason::Recalled,
+            | StopReason::Recalled
+            | StopReason::Stalled
+            | StopReason::Restart,
         ) => lease.parts.len() > 1,
     }
 }
