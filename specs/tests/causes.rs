@@ -37,12 +37,15 @@ specs::message! {
 
 fn outcome(cause: Cause) -> Outcome {
     let ending = match cause {
-        Cause::Exit | Cause::MemoryLimit | Cause::DiskLimit | Cause::ProcessLimit => {
+        Cause::Exit | Cause::Gpu | Cause::MemoryLimit | Cause::DiskLimit | Cause::ProcessLimit => {
             return Outcome::exited(3, 0).by(cause);
         }
-        Cause::TimeLimit | Cause::Evicted | Cause::Dependency | Cause::Reservation => {
-            Ending::Stopped
-        }
+        Cause::TimeLimit
+        | Cause::Stalled
+        | Cause::Restarted
+        | Cause::Evicted
+        | Cause::Dependency
+        | Cause::Reservation => Ending::Stopped,
         Cause::Directory
         | Cause::User
         | Cause::Disk
