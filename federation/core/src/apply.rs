@@ -36,6 +36,7 @@ pub(crate) mod reboot;
 pub(crate) mod registry;
 pub(crate) mod remove_node;
 mod rename_node;
+pub(crate) mod repair;
 pub(crate) mod reservation;
 pub(crate) mod restore;
 mod retry;
@@ -115,6 +116,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordParts(it) => node::record_parts(state, fx, it),
         Command::CommitPlan(it) => lease::commit_plan(state, fx, it),
         Command::PreemptJobs(it) => preemption::preempt(state, fx, it),
+        Command::PreemptLoans(it) => preemption::preempt_loans(state, fx, it),
+        Command::SetRepairPolicy(it) => repair::set_policy(state, it),
         Command::CallBackJobs(it) => yielding::call_back(state, fx, it),
         Command::IssueToken(it) => site::issue_token(state, it),
         Command::AcceptPeer(it) => site::accept_peer(state, fx, it),

@@ -7,6 +7,7 @@ mod files;
 mod image;
 mod isolation;
 mod lending;
+mod repair;
 mod sso;
 mod usage;
 
@@ -42,6 +43,7 @@ pub use files::*;
 pub use image::*;
 pub use isolation::*;
 pub use lending::*;
+pub use repair::*;
 pub use sso::*;
 pub use usage::*;
 
@@ -852,6 +854,8 @@ specs::choice! {
         213 => SettleBatch(SettleBatch),
         214 => SetBudget(SetBudget),
         215 => SetSpentBudgets(SetSpentBudgets),
+        230 => SetRepairPolicy(SetRepairPolicy),
+        231 => PreemptLoans(PreemptJobs),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

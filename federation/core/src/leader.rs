@@ -382,7 +382,7 @@ impl Leader {
         self.usage.poll(&ProvisionalUsage { clock, state, nodes, peers }, &mut commands);
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
         if is_check_due {
-            peers.poll_grants(clock, state, &mut commands);
+            peers.poll_grants(clock, state, scheduler.repairs(), &mut commands);
             peers.poll_peerings(
                 clock,
                 state,

@@ -78,7 +78,7 @@ pub use command::{
     DeleteJobFiles, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders, RecordFolder,
     RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore, WriteOrigin,
 };
-pub use command::{EndSession, SetSso, SignIn, VerifiedClaims};
+pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
     WithdrawJobs,

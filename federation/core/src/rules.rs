@@ -17,6 +17,7 @@ pub(crate) mod proofs;
 pub(crate) mod quota;
 pub(crate) mod recall;
 pub(crate) mod registry;
+pub(crate) mod repair;
 pub(crate) mod reservation;
 pub(crate) mod residency;
 pub(crate) mod resources;

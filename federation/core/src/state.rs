@@ -18,6 +18,7 @@ pub(crate) mod metering;
 mod node;
 mod peer;
 mod registry;
+mod repair;
 mod reservation;
 pub(crate) mod retry;
 mod site;
@@ -80,6 +81,7 @@ pub(crate) use node::{RecordedProof, Share};
 pub use peer::{BorrowedGrant, Grant, Guest, GuestKey, Peer, VerifiedProof};
 pub(crate) use peer::{BorrowedGrantKey, GrantSlot};
 pub use registry::{RegistryLogin, RegistryLoginKey};
+pub use repair::Repair;
 pub use reservation::Reservation;
 pub(crate) use site::OldTerms;
 pub use site::{Controller, Token, TokenKind};
@@ -204,6 +206,12 @@ specs::message! {
         177 => budgets: Table<AccountId, Budget>,
         /// The accounts whose budgets are spent, and the revision that recorded it.
         178 => spent_budgets: Index<AccountId, Revision>,
+        /// Absent below [`ClusterVersion::REPAIRS`], like the next two fields. Invariant: each key
+        /// is a job that has not ended.
+        230 => repairs: Table<JobId, Repair>,
+        231 => repairs_preempt_equal_priority: bool,
+        /// The last silent node with jobs was fenced before its lease expired.
+        232 => uses_fencing: bool,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -216,7 +224,7 @@ specs::collections! {
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
-    unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets
+    unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs
 }
 
 /// Agreed state with the indexes derived from it.
@@ -345,6 +353,9 @@ impl Default for State {
             spending: Table::default(),
             budgets: Table::default(),
             spent_budgets: Index::default(),
+            repairs: Table::default(),
+            repairs_preempt_equal_priority: false,
+            uses_fencing: false,
             #[cfg(feature = "next")]
             notes: 0,
         })

@@ -99,6 +99,8 @@ crate::message! {
         2 => lend: Option<LendRules>,
         /// Controllers of earlier releases ignore this.
         100 => isolation: OrDefault<IsolationChange>,
+        /// Whether a repair may preempt jobs of its own priority.
+        230 => repair_preemption: Option<bool>,
     }
 
     pub struct LendRules {
@@ -116,6 +118,11 @@ crate::message! {
         100 => isolation: Option<IsolationSettings>,
         /// The notice of rules without terms.
         110 => default_notice: Option<Millis>,
+        /// A repair may preempt jobs of its own priority.
+        230 => repair_preemption: bool,
+        /// The nodes of the largest running gang that would wait a node lease for a dead node. Zero
+        /// if the site has fenced the last one.
+        231 => unfenced_gang_nodes: u32,
     }
 
     /// A site as its operator set it up.

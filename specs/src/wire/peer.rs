@@ -235,6 +235,8 @@ crate::message! {
         130 => allows_sessions: Option<bool>,
         /// None from a host below `ClusterVersion::USAGE`.
         140 => usage: Option<HostUsage>,
+        /// The guests that have a silent node, or are being stopped after a failure.
+        230 => failing: Vec<JobId>,
     }
 
     /// GPUs that a host does not lend for a while after a recall.
@@ -291,6 +293,17 @@ crate::message! {
         /// The first of these gangs, for which the host may ask its engines. Empty for a host without
         /// engines, and from a home below `ClusterVersion::ENGINES`.
         6 => attempts: Vec<DemandedAttempt>,
+        /// Present if the demand is for the nodes of one gang, one by one. A host that ignores this
+        /// covers all but the failed ones with idle GPUs, and so grants replacements too.
+        230 => repair: Option<Box<RepairDemand>>,
+    }
+
+    /// The nodes of a gang that is being repaired.
+    pub struct RepairDemand {
+        /// By rank.
+        1 => nodes: Vec<NodeId>,
+        /// The ranks whose nodes are not available, in ascending order.
+        2 => missing: Vec<u32>,
     }
 
     /// The complete desired state of a home's loans at a host. A loan that is not listed must not
@@ -362,6 +375,14 @@ crate::message! {
         8 => wait: Millis,
         /// As in [`NodeLogs`](crate::wire::agent::NodeLogs).
         9 => tail_lines: u32,
+    }
+}
+
+impl RepairDemand {
+    /// The node of each rank; none where it is missing.
+    pub fn ranks(&self) -> impl Iterator<Item = Option<&NodeId>> {
+        let ranked = self.nodes.iter().zip(0..crate::job::NODES_MAX);
+        ranked.map(|(node, rank)| self.missing.binary_search(&rank).is_err().then_some(node))
     }
 }
 

@@ -62,8 +62,13 @@ fn needy_demand() -> peer::Demand {
     peer::Demand {
         needs: Some(Box::new(needs())),
         attempts: vec![super::engines::demanded_attempt()],
+        repair: Some(Box::new(repair_demand())),
         ..demand()
     }
+}
+
+fn repair_demand() -> peer::RepairDemand {
+    peer::RepairDemand { nodes: vec![slot().node], missing: vec![0] }
 }
 
 fn grant_report() -> peer::GrantReport {
@@ -120,6 +125,7 @@ fn demand() -> peer::Demand {
         count: 3,
         needs: None,
         attempts: Vec::new(),
+        repair: None,
     }
 }
 
@@ -153,6 +159,7 @@ fn peer_report() -> peer::PeerReport {
         stage: Some(PeeringStage::Paused),
         files: Some(files::peer_files()),
         lending_pauses: vec![signals::lending_pause()],
+        failing: vec![job()],
         private_data: vec![7],
         engine_capacity: vec![capacity()],
         requests: vec![super::engines::guest_request()],
@@ -175,6 +182,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&loan_body()),
         sample(&loan_order()),
         sample(&needy_demand()),
+        sample(&repair_demand()),
         sample(&peer::PeerOrders {
             home: site("berlin"),
             question: HeartbeatSeq(904),

@@ -30,6 +30,7 @@ pub(crate) fn all() -> Vec<Sample> {
             terms: terms_change(),
             lend: Some(LendRules { rules: vec![lend_rule()] }),
             isolation: OrDefault(isolation::change()),
+            repair_preemption: Some(true),
         }),
         sample(&SiteSettings {
             terms: terms(),
@@ -37,6 +38,8 @@ pub(crate) fn all() -> Vec<Sample> {
             before: Some(terms()),
             isolation: Some(isolation::settings()),
             default_notice: super::lending::SPAN,
+            repair_preemption: true,
+            unfenced_gang_nodes: 64,
         }),
     ]
 }

@@ -292,7 +292,7 @@ impl World {
             }
             Command::SetCosts(_) => (Mark::SignalsSet, 1),
             Command::CreateReservation(_) => (Mark::ReservationsMade, 1),
-            Command::PreemptJobs(_) => (Mark::Preemptions, 1),
+            Command::PreemptJobs(_) | Command::PreemptLoans(_) => (Mark::Preemptions, 1),
             Command::PermitBurnIns(_) => (Mark::RetestsPermitted, permitted(before, after)),
             Command::EndPermits(_) => (Mark::PermitsEnded, 1),
             Command::RequestBurnIns(_) => (Mark::BurnInsWanted, 1),
@@ -326,6 +326,7 @@ impl World {
             | Command::RecallGuests(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)
+            | Command::SetRepairPolicy(_)
             | Command::SetPeering(_)
             | Command::SetYieldingHomes(_)
             | Command::WithdrawJobs(_)

@@ -12,6 +12,7 @@ use federation_controller::{Finding, Findings, Level, certificate, disk_space, e
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::ControllerId;
+use specs::site::SiteSettings;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView};
 use specs::wire::listing::Page;
@@ -35,6 +36,9 @@ const CLOCKS_GOOD_MILLIS: u64 = 5_000;
 const DISK_GOOD: Millis = Millis(14 * 86_400_000);
 /// An older backup causes a warning.
 const BACKUP_GOOD: Millis = Millis(7 * 86_400_000);
+/// From this size on, a gang makes fencing worthwhile, unless the node lease is short.
+const LARGE_GANG_NODES: u32 = 8;
+const NODE_LEASE_SHORT: Millis = Millis(60_000);
 /// The check that reports the recovery of this site from a restore.
 const RECOVERY: &str = "recovery";
 
@@ -86,6 +90,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
 
 async fn examine_site(app: &App, found: &mut Vec<Finding>) {
     found.extend(health(app).await);
+    found.extend(fencing(app).await);
     found.extend(node::examine(app).await);
     found.extend(crate::store::examine(app).await);
     let exchanges = exchanges(app).await;
@@ -114,6 +119,26 @@ async fn health(app: &App) -> Vec<Finding> {
             findings.bad(name, detail, advice);
         }
         Err(_) => {}
+    }
+    findings.found
+}
+
+/// Recommends fencing to a site whose large gangs would wait for the lease of a dead node.
+async fn fencing(app: &App) -> Vec<Finding> {
+    let mut findings = Findings::of("site");
+    let Ok(mut client) = app.client() else { return Vec::new() };
+    let settings = crate::site::settings::current(&mut client).await;
+    client.close().await;
+    let Ok(SiteSettings { terms, unfenced_gang_nodes: nodes, .. }) = settings else {
+        return Vec::new();
+    };
+    if nodes >= LARGE_GANG_NODES && terms.node_lease > NODE_LEASE_SHORT {
+        let lease = span(terms.node_lease);
+        let detail =
+            format!("without fencing, a gang of {nodes} nodes idles for {lease} when one dies");
+        let advice = "keep `federation node fence --watch 30s --with COMMAND` running; this warning ends \
+            once a node has been fenced";
+        findings.warn("fencing", detail, advice);
     }
     findings.found
 }

@@ -29,6 +29,10 @@ pub(crate) struct SiteSetArgs {
     /// Stop lending; peers' running jobs continue until they end
     #[arg(long, conflicts_with = "lend")]
     no_lend: bool,
+    /// Whether a gang may preempt jobs of its own priority to replace a failed node; `on` at a new
+    /// site
+    #[arg(long, value_parser = ["on", "off"], value_name = "POLICY")]
+    repair_preemption: Option<String>,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -36,7 +40,8 @@ pub(crate) struct SiteSetArgs {
 }
 
 pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
-    let SiteSetArgs { terms, lend: mut rules, no_lend, format, isolation } = args;
+    let SiteSetArgs { terms, lend: mut rules, no_lend, repair_preemption, format, isolation } =
+        args;
     let isolation = isolation.changes();
     let mut client = app.client()?;
     if !isolation.is_empty() {
@@ -44,6 +49,10 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     }
     if isolation.refuses_guest_sessions.is_some() {
         client.require_version(ClusterVersion::SESSIONS, "--guest-sessions").await?;
+    }
+    let repair_preemption = repair_preemption.map(|policy| policy == "on");
+    if repair_preemption.is_some() {
+        client.require_version(ClusterVersion::REPAIRS, "--repair-preemption").await?;
     }
     if rules.iter().any(|rule| rule.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
@@ -53,7 +62,12 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         warn_of_shadowed(&rules);
     }
     let lend = (no_lend || !rules.is_empty()).then_some(LendRules { rules });
-    let request = SiteSetRequest { terms: terms.changes(), lend, isolation: OrDefault(isolation) };
+    let request = SiteSetRequest {
+        terms: terms.changes(),
+        lend,
+        isolation: OrDefault(isolation),
+        repair_preemption,
+    };
     let settings = client.call(rpc::SiteSet, &request).await?;
     client.close().await;
     if !request.isolation.is_empty() {
@@ -97,6 +111,7 @@ pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
         terms: TermsChange::default(),
         lend: None,
         isolation: OrDefault::default(),
+        repair_preemption: None,
     };
     Ok(client.query(rpc::SiteSet, &request).await?)
 }
@@ -132,6 +147,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         ("Grant term", display::span(*grant_term)),
         ("Heard percent min", heard_percent_min.to_string()),
         ("Spill after", display::span(*spill_after)),
+        ("Repair preemption", if settings.repair_preemption { "on" } else { "off" }.into()),
         ("Lends", if lends.is_empty() { "nothing".into() } else { lends.join(", ") }),
     ];
     rows.extend(settings.isolation.iter().flat_map(isolation_rows));
@@ -174,6 +190,7 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
         "grant_term_ms": terms.grant_term.0,
         "heard_percent_min": terms.heard_percent_min,
         "spill_after_ms": terms.spill_after.0,
+        "repair_preemption": settings.repair_preemption,
         "lend": settings.lend.iter().map(lend_text).collect::<Vec<_>>(),
         "old_terms_count": settings.before.is_some(),
         "run_as": isolation.map(|it| it.policy.run_as.to_string()),

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use federation_core::{Command, Reply, SetIsolation, SetSite, State, isolation_settings};
+use federation_core::{
+    Command, Reply, SetIsolation, SetRepairPolicy, SetSite, State, isolation_settings,
+};
 use specs::fault::{Fault, FaultCode};
 use specs::site::{SiteSetRequest, SiteSettings};
 use specs::version::ClusterVersion;
@@ -19,7 +21,7 @@ pub(crate) async fn show(shared: &Shared) -> Result<SiteSettings, Fault> {
 pub(crate) async fn change(
     shared: &Arc<Shared>,
     request: &ClientRequest,
-    SiteSetRequest { terms, mut lend, isolation }: SiteSetRequest,
+    SiteSetRequest { terms, mut lend, isolation, repair_preemption }: SiteSetRequest,
 ) -> Result<SiteSettings, Fault> {
     // Terms are set with the rule's own method, which checks them.
     lend.iter_mut().flat_map(|lend| &mut lend.rules).for_each(|rule| rule.terms = None);
@@ -40,6 +42,10 @@ pub(crate) async fn change(
         uids.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
         commands.push(Command::SetIsolation(SetIsolation { change: isolation.0 }));
     }
+    if let Some(preempts_equal_priority) = repair_preemption {
+        state.version.require(ClusterVersion::REPAIRS, "--repair-preemption")?;
+        commands.push(Command::SetRepairPolicy(SetRepairPolicy { preempts_equal_priority }));
+    }
     commands.push(Command::SetSite(SetSite { terms, lend }));
     for committed in audited::agree(shared, request, commands).await? {
         if let Reply::Refused(fault) = committed.reply {
@@ -55,5 +61,24 @@ fn settings(state: &State) -> SiteSettings {
     let lend = state.site.as_ref().map(|site| site.lend.clone()).unwrap_or_default();
     let before = Some(longest).filter(|longest| *longest != terms);
     let isolation = Some(isolation_settings(state));
-    SiteSettings { terms, lend, before, isolation, default_notice: state.default_notice }
+    SiteSettings {
+        terms,
+        lend,
+        before,
+        isolation,
+        default_notice: state.default_notice,
+        repair_preemption: state.repairs_preempt_equal_priority,
+        unfenced_gang_nodes: unfenced_gang_nodes(state),
+    }
+}
+
+fn unfenced_gang_nodes(state: &State) -> u32 {
+    if state.uses_fencing {
+        return 0;
+    }
+    let waiting = state
+        .leases
+        .values()
+        .filter(|lease| lease.spec.restart_after.is_none() || !state.is_own(&lease.home));
+    waiting.map(|lease| lease.spec.nodes).max().unwrap_or(0)
 }

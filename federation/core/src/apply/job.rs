@@ -182,6 +182,7 @@ pub(super) fn mark_ended(
     state.ended.insert(EndKey { at, job: id }, ());
     let leases: Vec<LeaseId> = job.attempts.iter().map(|attempt| attempt.lease).collect();
     state.queue.remove(&key);
+    state.agreed.repairs.remove(&id);
     for lease in leases {
         lease::forget_lapsed(state, lease);
     }
@@ -257,6 +258,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         Some(RetryDecision::Again { is_loss }) => is_loss,
         None => return,
     };
+    super::repair::handle_retry(state, end, at);
     let version = state.version;
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     job.losses += u32::from(is_loss);

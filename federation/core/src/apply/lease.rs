@@ -203,7 +203,11 @@ pub(crate) fn start_part(
     let home = lease.home.clone();
     let job = lease.job;
     let epoch = lease.epoch;
+    let is_stopping = lease.stop.is_some();
     if state.is_own(&home) {
+        if !is_stopping {
+            state.agreed.repairs.remove(&job);
+        }
         let attempt = state.agreed.jobs.get_mut(&job).and_then(|job| job.attempt_mut(epoch));
         if let Some(attempt) = attempt {
             attempt.started_at = started_at;

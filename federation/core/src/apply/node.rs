@@ -141,6 +141,7 @@ pub(crate) fn clear_suspicion(
 }
 
 pub(crate) fn reclaim(state: &mut State, fx: &mut Effects, command: &ReclaimNode) -> Reply {
+    state.agreed.uses_fencing = false;
     let detail = reason::NODE_SILENT;
     lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |lease| {
         lease.spec.on_partition == OnPartition::Restart
@@ -159,6 +160,7 @@ pub(crate) fn reclaim_jobs(state: &mut State, fx: &mut Effects, command: &Reclai
 
 /// Also reclaims jobs that wait out partitions: the machine is off, so they cannot be running.
 pub(crate) fn fence(state: &mut State, fx: &mut Effects, command: &FenceNode) -> Reply {
+    state.agreed.uses_fencing = state.version >= ClusterVersion::REPAIRS;
     let detail = "its machine was switched off";
     lose_parts(state, fx, &command.node, command.suspicion, command.at, detail, |_| true)
 }

@@ -6,6 +6,9 @@
 //! jobs with `spec.resume` that have had more service ([`rules::yielding`]). A displacement does
 //! not count as one of the victim's preemptions, so it protects no job from a higher priority.
 //!
+//! A gang that is being repaired may also preempt jobs of equal priority ([`rules::repair`]). If it
+//! ran at a peer, its victims are this site's other loans there.
+//!
 //! # Invariants
 //! * After [`PREEMPTIONS_MAX`] preemptions, a job is preempted only once its attempt has run for
 //!   [`SPARED_FOR`]. A preemption never costs a retry.
@@ -20,13 +23,14 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use specs::id::{AccountId, GpuClass, JobId, LeaseId};
+use specs::id::{AccountId, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
 use super::job;
+use crate::apply::repair::placed_class;
 use crate::command::{AttemptKey, PreemptJobs, Reply};
 use crate::rules::quota::held;
 use crate::rules::{self, fits};
@@ -106,6 +110,8 @@ pub(crate) struct PreemptionCase<'a> {
     /// The accounts in `line` that have a guarantee, and whether each is entitled to the job's
     /// GPUs.
     due: Vec<(AccountId, bool)>,
+    /// The site of the job's last attempt, if it may preempt equal priorities there.
+    repair_site: Option<SiteId>,
     pending: StopsUnderWay,
     at: Timestamp,
 }
@@ -120,11 +126,40 @@ impl<'a> PreemptionCase<'a> {
         pending: StopsUnderWay,
         at: Timestamp,
     ) -> Option<Self> {
+        if !fits::may_be_here(state, spec) {
+            return None;
+        }
+        Self::at_any_site(state, job, spec, class, pending, at)
+    }
+
+    /// The case of a gang that is being repaired at a peer.
+    pub(crate) fn at_peer(
+        state: &'a State,
+        job: &Job,
+        class: &GpuClass,
+        at: Timestamp,
+    ) -> Option<Self> {
+        state.repairs.get(&job.id)?;
+        let mut pending = StopsUnderWay::of(state);
+        let loans = state.loans_to(&job.attempts.last()?.host);
+        for (other, _) in loans.filter(|(_, loan)| loan.stop.is_some()) {
+            add(&mut pending.lost, other, placed_class(other)?, other.spec().gpus());
+        }
+        Self::at_any_site(state, job, &job.spec(), class, pending, at)
+    }
+
+    fn at_any_site(
+        state: &'a State,
+        job: &Job,
+        spec: &JobSpec,
+        class: &GpuClass,
+        pending: StopsUnderWay,
+        at: Timestamp,
+    ) -> Option<Self> {
         let may_start = state.version >= SINCE
             && job.is_queued()
             && !job.cancel
             && state.recovering.is_none()
-            && fits::may_be_here(state, spec)
             && fits::may_take(state, spec, class)
             && rules::quota::check(state, &Charge::new(job, spec, Some(class.clone()))).is_ok();
         if !may_start {
@@ -142,7 +177,20 @@ impl<'a> PreemptionCase<'a> {
         });
         let due = due.collect();
         let level = rules::yielding::queued_level(job, at);
-        Some(Self { state, priority: spec.priority, level, class, line, due, pending, at })
+        let repaired =
+            job.attempts.last().filter(|_| rules::repair::preempts_equal_priority(state, job));
+        let repair_site = repaired.map(|attempt| attempt.host.clone());
+        Some(Self {
+            state,
+            priority: spec.priority,
+            level,
+            class,
+            line,
+            due,
+            repair_site,
+            pending,
+            at,
+        })
     }
 
     /// True if the lease may be preempted, in addition to the victims so far.
@@ -150,6 +198,38 @@ impl<'a> PreemptionCase<'a> {
         let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
         lease.spec.priority < self.priority
             || (lease.spec.priority == self.priority && self.is_borrowed(victim, lease))
+    }
+
+    /// True if the lease may be preempted because this job is being repaired here.
+    pub(crate) fn may_stop_for_repair(&self, lease: &Lease) -> bool {
+        let Some(victim) = victim(self.state, lease, &self.class, self.at) else { return false };
+        self.yields_to_repair(victim, &lease.spec, &lease.home)
+    }
+
+    /// Like [`Self::may_stop`], for a job on loan.
+    pub(crate) fn may_stop_loan(&self, victim: &Job) -> bool {
+        let JobPhase::Loaned(loan) = &victim.phase else { return false };
+        let spec = victim.spec();
+        loan.stop.is_none()
+            && spec.is_preemptible()
+            && placed_class(victim) == Some(&self.class)
+            && !is_spared(self.state, victim, self.at)
+            && (spec.priority < self.priority || self.yields_to_repair(victim, &spec, &loan.peer))
+    }
+
+    /// Counts the loan as stopped. Returns false if it may not be.
+    pub(crate) fn stop_loan(&mut self, victim: &Job) -> bool {
+        let may_stop = self.may_stop_loan(victim);
+        add(&mut self.pending.lost, victim, &self.class, victim.spec().gpus());
+        may_stop
+    }
+
+    fn yields_to_repair(&self, victim: &Job, spec: &JobSpec, site: &SiteId) -> bool {
+        let account = victim.account();
+        let mut others = account.line().filter(|account| !self.line.contains(account));
+        spec.priority == self.priority
+            && self.repair_site.as_ref() == Some(site)
+            && !others.any(|account| self.would_lack(&account, spec))
     }
 
     /// True if the lease's job yields to this job, because it has had more service.
@@ -173,15 +253,15 @@ impl<'a> PreemptionCase<'a> {
             due.next().is_some_and(|(_, is_due)| *is_due)
         };
         let mut others = line.iter().filter(|account| !self.line.contains(account));
-        is_due && !others.any(|account| self.would_lack(account, lease))
+        is_due && !others.any(|account| self.would_lack(account, &lease.spec))
     }
 
-    /// True if the account would be below its guarantee without the lease.
-    fn would_lack(&self, account: &AccountId, lease: &Lease) -> bool {
+    /// True if the account would be below its guarantee without the victim.
+    fn would_lack(&self, account: &AccountId, victim: &JobSpec) -> bool {
         let is_due = rules::quota::is_due(self.state, account, Some(&self.class), |limit| {
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
             let lost = sum_under(self.state, &self.pending.lost, &key);
-            held(self.state, &key) < limit.guaranteed.plus(lost).plus(lease.spec.gpus())
+            held(self.state, &key) < limit.guaranteed.plus(lost).plus(victim.gpus())
         });
         is_due.unwrap_or(false)
     }
@@ -226,22 +306,22 @@ fn lease_of<'a>(state: &'a State, key: &AttemptKey) -> Option<&'a Lease> {
     }
 }
 
-/// The leases that are to be stopped.
+/// The victims that are displaced rather than preempted.
 ///
 /// # Errors
 /// The first condition of the plan that no longer holds.
-fn recheck(state: &State, command: &PreemptJobs) -> Result<Vec<LeaseId>, &'static str> {
-    let job = state.jobs.get(&command.job).ok_or("there is no such job")?;
-    if job.epoch != command.after || job.room_made() != command.times {
-        return Err("the job has had its turn since");
-    }
+fn recheck(state: &State, command: &PreemptJobs) -> Result<BTreeSet<JobId>, &'static str> {
+    let job = preemptor(state, command)?;
     let case =
         PreemptionCase::new(state, job, &job.spec(), &command.class, under_way(state), command.at);
     let mut case = case.ok_or("the job does not wait for that")?;
     let mut leases = BTreeSet::new();
+    let mut displaced = BTreeSet::new();
     for key in &command.victims {
         let lease = lease_of(state, key).ok_or("a job that was to be stopped does not run")?;
-        let is_allowed = case.may_stop(lease) || case.may_displace(lease);
+        let is_displaced = case.may_displace(lease);
+        displaced.extend(is_displaced.then_some(key.job));
+        let is_allowed = case.may_stop(lease) || is_displaced || case.may_stop_for_repair(lease);
         if !is_allowed || !leases.insert(lease.id) {
             return Err("a job that was to be stopped may not be");
         }
@@ -250,7 +330,28 @@ fn recheck(state: &State, command: &PreemptJobs) -> Result<Vec<LeaseId>, &'stati
     if leases.is_empty() || leases.len() > VICTIMS_MAX {
         return Err("nobody is to be stopped, or too many");
     }
-    Ok(leases.into_iter().collect())
+    Ok(displaced)
+}
+
+fn recheck_loans(state: &State, command: &PreemptJobs) -> Result<(), &'static str> {
+    let job = preemptor(state, command)?;
+    let case = PreemptionCase::at_peer(state, job, &command.class, command.at);
+    let mut case = case.ok_or("the job is not being repaired")?;
+    for key in &command.victims {
+        let victim = state.jobs.get(&key.job).filter(|victim| victim.epoch == key.epoch);
+        if !victim.is_some_and(|victim| case.stop_loan(victim)) {
+            return Err("a job that was to be stopped may not be");
+        }
+    }
+    Ok(())
+}
+
+fn preemptor<'a>(state: &'a State, command: &PreemptJobs) -> Result<&'a Job, &'static str> {
+    let job = state.jobs.get(&command.job).ok_or("there is no such job")?;
+    if job.epoch != command.after || job.room_made() != command.times {
+        return Err("the job has had its turn since");
+    }
+    Ok(job)
 }
 
 /// The stops that `apply` counts as decided, including those of an earlier leader that the planner
@@ -268,25 +369,37 @@ pub(crate) fn preempt(state: &mut State, fx: &mut Effects, command: &PreemptJobs
     if state.version < SINCE {
         return Reply::NoOp("the site's version stops no job for another");
     }
-    let leases = match recheck(state, command) {
-        Ok(leases) => leases,
+    match recheck(state, command) {
+        Ok(displaced) => stop_victims(state, fx, command, &displaced),
         Err(why) => {
             fx.insert(Effect::Plan);
-            return Reply::NoOp(why);
+            Reply::NoOp(why)
         }
-    };
-    let preemptor = state.jobs.get(&command.job).map(|job| (job.spec.priority(), job.account()));
+    }
+}
+
+pub(crate) fn preempt_loans(state: &mut State, fx: &mut Effects, command: &PreemptJobs) -> Reply {
+    match recheck_loans(state, command) {
+        Ok(()) => stop_victims(state, fx, command, &BTreeSet::new()),
+        Err(why) => Reply::NoOp(why),
+    }
+}
+
+fn stop_victims(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &PreemptJobs,
+    displaced: &BTreeSet<JobId>,
+) -> Reply {
     for key in &command.victims {
         let Some(job) = state.agreed.jobs.get_mut(&key.job) else { continue };
-        let is_displaced = preemptor == Some((job.spec.priority(), job.account()));
+        let is_displaced = displaced.contains(&key.job);
         job.preemptions += u32::from(!is_displaced);
         if let Some(attempt) = job.attempt_mut(key.epoch) {
             attempt.yielded = is_displaced.then_some(YieldReason::Displaced);
             attempt.preempted = Some(Box::new(Preemption { by: command.job, at: command.at }));
         }
-    }
-    for lease in leases {
-        job::stop_lease(state, fx, lease, StopReason::Preempted);
+        job::stop_current(state, fx, key.job, StopReason::Preempted);
     }
     if let Some(job) = state.agreed.jobs.get_mut(&command.job) {
         remember(job, &command.victims);
@@ -309,8 +422,8 @@ pub(crate) fn still_there<'a>(state: &'a State, job: &'a Job) -> impl Iterator<I
     let victims = job.victims.iter().flat_map(|record| record.jobs.iter().copied());
     victims.filter(|id| {
         let other = state.jobs.get(id).filter(|other| match other.phase {
-            JobPhase::Leased(_) => true,
-            JobPhase::Queued(_) | JobPhase::Loaned(_) | JobPhase::Ended(_) => false,
+            JobPhase::Leased(_) | JobPhase::Loaned(_) => true,
+            JobPhase::Queued(_) | JobPhase::Ended(_) => false,
         });
         let attempt = other.and_then(|other| other.attempt(other.epoch));
         let by = attempt.and_then(|attempt| attempt.preempted.as_ref()).map(|it| it.by);

@@ -157,6 +157,7 @@ pub(super) fn restore_after(
     }
     agreed.grants = Table::default();
     agreed.recalls = Table::default();
+    agreed.repairs = Table::default();
     // Hosts report what this site holds; a grant that is gone must not be drawn on meanwhile.
     agreed.held = Table::default();
     // A token that was used since the backup could be used again.

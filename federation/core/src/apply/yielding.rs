@@ -51,7 +51,7 @@ fn is_allowed(state: &State, key: &AttemptKey, reason: YieldReason, at: Timestam
 /// fail. A host attributes that to the job, because it does not know the reason for the stop.
 pub(super) fn excuse_gang_failure(attempt: &Attempt, end: &mut AttemptEnd) {
     let has_failed = end.outcome.ending == Ending::Exited && !end.outcome.is_success();
-    if has_failed && attempt.yielded.is_some() && attempt.nodes.len() > 1 {
+    if has_failed && attempt.is_preempted() && attempt.nodes.len() > 1 {
         end.outcome.cause_number = Cause::Evicted.number();
         end.outcome.detail = "a task failed while its gang was being called back".into();
     }

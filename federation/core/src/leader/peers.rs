@@ -35,6 +35,7 @@ use super::placement::sites::Sites;
 use crate::apply::peering::host::in_use;
 use crate::apply::peering::reclaim;
 use crate::command::{Assignment, Command, ExpireGrant, ReclaimLoans, ReturnGrant, SuspectPeer};
+use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::{peer_proofs, resources};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, GuestKey, Lease, State};
 use departure::DepartureTimers;
@@ -90,9 +91,10 @@ impl Peers {
         &mut self,
         clock: LeaderClock,
         state: &State,
+        claims: &[RepairClaim],
         commands: &mut Vec<Command>,
     ) {
-        self.return_idle_grants(clock.now, state, commands);
+        self.return_idle_grants(clock.now, state, claims, commands);
         let grant_term = state.terms().grant_term;
         for grant in state.grants.values() {
             let answered_at = self.home(&grant.home).and_then(TrackedHome::answered_at);
@@ -241,12 +243,20 @@ impl Peers {
         }
     }
 
-    fn return_idle_grants(&mut self, now: Instant, state: &State, commands: &mut Vec<Command>) {
+    fn return_idle_grants(
+        &mut self,
+        now: Instant,
+        state: &State,
+        claims: &[RepairClaim],
+        commands: &mut Vec<Command>,
+    ) {
         let grant_idle = state.terms().grant_idle;
         let idle: BTreeMap<BorrowedGrantKey, bool> = state
             .held
             .iter()
-            .filter(|(key, grant)| self.is_idle(state, key, grant))
+            .filter(|(key, grant)| {
+                self.is_idle(state, key, grant) && !is_claimed(claims, key, grant)
+            })
             .map(|(key, grant)| (key.clone(), grant.recalled))
             .collect();
         self.idle_since.retain(|key, _| idle.contains_key(key));
@@ -282,6 +292,13 @@ impl Peers {
     pub(crate) fn reported_capacity(&self) -> impl Iterator<Item = &ClassCapacity> {
         self.tracked.values().flat_map(|peer| &peer.host.status().capacity)
     }
+}
+
+/// True if a repair needs a node of the grant.
+fn is_claimed(claims: &[RepairClaim], key: &BorrowedGrantKey, grant: &BorrowedGrant) -> bool {
+    let mut at_host = claims.iter().filter(|claim| claim.peer.as_ref() == Some(&key.host));
+    !grant.recalled
+        && at_host.any(|claim| grant.slots.iter().any(|slot| claim.held.contains(&slot.node)))
 }
 
 /// This site as a host.

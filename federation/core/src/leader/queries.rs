@@ -28,6 +28,7 @@ use super::{ComparedCounts, Leader};
 use crate::apply::invariant::Violation;
 use crate::apply::restore;
 use crate::command::Assignment;
+use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::metering::budgets::with_final_records;
 use crate::state::{Job, JobPhase, State};
 
@@ -244,6 +245,15 @@ impl Leader {
     /// The jobs for which others are being preempted, with their nodes, in queue order.
     pub fn claims(&self) -> impl Iterator<Item = (JobId, &[NodeId])> {
         self.scheduler.preemptions().iter().map(|claim| (claim.job, claim.nodes.as_slice()))
+    }
+
+    /// The jobs that keep their nodes after a failure.
+    pub fn repairing(&self) -> impl Iterator<Item = JobId> {
+        self.scheduler.repairs().iter().map(|claim| claim.job)
+    }
+
+    pub(crate) fn repair_of(&self, job: JobId) -> Option<&RepairClaim> {
+        self.scheduler.repairs().iter().find(|claim| claim.job == job)
     }
 
     pub(crate) fn engines(&self) -> &super::engines::Engines {

@@ -6,6 +6,7 @@ mod home_shares;
 mod idle_grants;
 mod last_plan;
 mod recalls;
+mod repairs;
 mod unplaced_jobs;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::Demand;
 
+use self::repairs::RepairPlanner;
 pub(crate) use self::unplaced_jobs::Staging;
 use super::clock::LeaderClock;
 use super::engines::Engines;
@@ -35,7 +37,7 @@ use super::placement::plan::{Plan, plan};
 use super::placement::sites::Sites;
 use super::queue::backfill::{Backfill, BarredNodes};
 use super::queue::fair_share::FairShareInputs;
-use super::queue::held_nodes::PendingPreemption;
+use super::queue::held_nodes::{PendingPreemption, RepairClaim};
 use super::queue::preemption::{PlanResult, PreemptionPlanner};
 use crate::command::{Assignment, Command, CommitPlan};
 use crate::leader::placement::file_locations::FileLocations;
@@ -65,6 +67,7 @@ pub(crate) struct Scheduler {
     own_job_reclaimer: OwnJobReclaimer,
     home_reclaimer: HomeReclaimer,
     recalls: RecallPlanner,
+    repairs: RepairPlanner,
     home_shares: HomeShares,
     files: Arc<FileLocations>,
     pub(super) engines: Engines,
@@ -72,7 +75,7 @@ pub(crate) struct Scheduler {
 
 specs::collections! {
     Scheduler: pending_jobs, unplaced, preemption, call_backs, own_job_reclaimer, home_reclaimer,
-    home_shares, engines
+    home_shares, engines, repairs
 }
 
 impl Scheduler {
@@ -95,7 +98,7 @@ impl Scheduler {
 
     /// Runs one round, unless the last plan is still current. Each step builds on the one before:
     ///
-    /// 1. The indexes are updated to the state.
+    /// 1. The indexes are updated to the state, and failing jobs claim their nodes.
     /// 2. One pass over the queue places each job here or at a peer, or leaves it waiting.
     /// 3. For the waiting jobs, guests are recalled, granted GPUs are reclaimed, jobs are preempted
     ///    and GPUs are tested.
@@ -126,6 +129,7 @@ impl Scheduler {
         // First, so that a job prefers the nodes that exist for it.
         let requested = self.engines.review(clock, state, nodes, peers, commands);
         self.preemption.review(at, state);
+        self.repairs.review(clock, state, peers, self.preemption.claims());
         self.call_backs.review(now, at, state);
         let barred = BarredNodes {
             jobs: &self.pending_jobs,
@@ -173,8 +177,9 @@ impl Scheduler {
         }
 
         self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);
-        self.backfill.drop_claimed(self.preemption.claims());
-        self.backfill.drop_claimed(self.recalls.claims());
+        let claims = self.preemption.claims().iter().chain(self.recalls.claims());
+        self.backfill.drop_claimed(claims.map(|claim| claim.job));
+        self.backfill.drop_claimed(inputs.repairs.iter().map(|claim| claim.job));
         if let Some(capacity) = indexes.cpu_capacity() {
             let pending_jobs = &self.pending_jobs;
             self.cpu_backfill.record_waiting(now, state, capacity, waiting_cpu_jobs, pending_jobs);
@@ -216,6 +221,7 @@ impl Scheduler {
             capacity,
             claims: [self.preemption.claims(), self.recalls.claims()].concat(),
             recalling: self.recalls.jobs(),
+            repairs: self.repairs.claims().clone(),
             hold: self.backfill.hold().cloned(),
             cpu_hold: self.cpu_backfill.hold().cloned(),
             returning: self.call_backs.returning(state),
@@ -245,6 +251,7 @@ impl Scheduler {
             sites,
             assignments: &plan.assignments,
             pending_jobs: &self.pending_jobs,
+            repairs: &inputs.repairs,
             hold: self.backfill.hold(),
             checkpoints: nodes.checkpoints(),
             since: inputs.reign,
@@ -253,7 +260,19 @@ impl Scheduler {
         let result = PlanResult { recalling: &self.recalls.jobs(), ..result };
         let preemptions = self.preemption.propose(inputs.now, inputs.at, state, &result);
         let reclaim = self.own_job_reclaimer.poll(state, inputs, &result);
+        // A job with `spec.health` may need new proofs for the GPUs that it has claimed.
+        let needs_proofs = inputs.repairs_at_home().any(|claim| claim.spec.needs.proof.is_some());
+        if needs_proofs {
+            capacity.release_claims();
+        }
         let burn_ins = burn_in_requests::plan(inputs.at, state, &result, nodes, capacity);
+        if needs_proofs {
+            capacity.hold_claims(state, inputs.repairs_at_home());
+        }
+        for claim in inputs.repairs.iter().filter(|claim| plan.waiting.contains(&claim.job)) {
+            let loans = repairs::preempt_loans(state, claim, &inputs.repairs, inputs.at);
+            commands.extend(loans.map(Command::PreemptLoans));
+        }
 
         commands.extend(reclaim.map(Command::ReclaimGpus));
         commands.extend(preemptions.into_iter().map(Command::PreemptJobs));
@@ -279,8 +298,9 @@ impl Scheduler {
         let mut unmet = Vec::new();
         let has_spare = peers.has_demand() && !capacity.classes().all(|it| needed.contains(it));
         let may_request = peers.has_demand() && !state.engines.is_empty();
-        let homes =
+        let mut homes =
             if has_spare || may_request { self.home_shares.in_order(state) } else { Vec::new() };
+        homes.sort_by_key(|home| peers.demand_of(home).iter().all(|it| it.repair.is_none()));
         for home in homes {
             let demand = peers.demand_of(home);
             if demand.is_empty() {
@@ -288,6 +308,7 @@ impl Scheduler {
             }
             let covered = lend::cover(state, home, demand, &closed, capacity, clock.at);
             commands.extend(covered.grant.map(Command::CreateGrant));
+            commands.extend(covered.reclaim.map(Command::ReclaimGpus));
             if !covered.unmet.is_empty() {
                 closed.extend(self.home_shares.entitlement(home).cloned());
                 unmet.push((home.clone(), covered.unmet));
@@ -296,7 +317,7 @@ impl Scheduler {
         let competing = if has_spare { unmet.as_slice() } else { &[] };
         let yielding = self.home_shares.review(clock, state, competing, &needed);
         commands.extend(yielding.map(Command::SetYieldingHomes));
-        let reclaim = self.home_reclaimer.poll(clock, state, competing, &needed);
+        let reclaim = self.home_reclaimer.poll(clock, state, competing, &needed, peers);
         commands.extend(reclaim.map(Command::ReclaimGpus));
         unmet
     }
@@ -380,7 +401,14 @@ impl Scheduler {
         sites: &Sites<'_>,
         peer: &SiteId,
     ) -> Vec<Demand> {
-        self.unplaced.demand_for(state, &self.pending_jobs, sites, &self.files, peer)
+        self.unplaced.demand_for(
+            state,
+            &self.pending_jobs,
+            sites,
+            &self.files,
+            self.repairs(),
+            peer,
+        )
     }
 
     /// The jobs for which guests are leaving.
@@ -390,7 +418,7 @@ impl Scheduler {
 
     /// The peers that are to have the files of the unplaced jobs.
     pub(crate) fn staging<'a>(&self, state: &'a State, sites: &Sites<'_>) -> Vec<Staging<'a>> {
-        self.unplaced.staging(state, &self.pending_jobs, sites, &self.files)
+        self.unplaced.staging(state, &self.pending_jobs, sites, &self.files, self.repairs())
     }
 
     pub(crate) fn file_locations(&self) -> &FileLocations {
@@ -437,6 +465,10 @@ impl Scheduler {
     /// The backfill that may hold nodes for the job.
     pub(crate) fn backfill_for(&self, job: &Job) -> &Backfill {
         if job.spec.is_cpu_only() { &self.cpu_backfill } else { &self.backfill }
+    }
+
+    pub(crate) fn repairs(&self) -> &[RepairClaim] {
+        self.repairs.claims()
     }
 
     pub(crate) fn preemptions(&self) -> &[PendingPreemption] {

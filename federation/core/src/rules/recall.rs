@@ -2,7 +2,7 @@
 
 use specs::id::{GpuClass, NodeId, SiteId};
 use specs::site::Notice;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 use super::reservation;
@@ -41,7 +41,12 @@ pub(crate) fn lost_work(lease: &Lease, at: Timestamp, saved_at: Option<Timestamp
     let starts = lease.parts.iter().map(|part| part.started_at);
     let started_at = starts.filter(|start| *start != Timestamp(0)).min().unwrap_or(at);
     let lost = Millis(at.0.saturating_sub(started_at.max(saved_at.unwrap_or_default()).0));
-    u64::from(lease.spec.gpus().0).saturating_mul(lost.plus(RESTART).0)
+    lost_gpu_millis(lease.spec.gpus(), lost)
+}
+
+/// The same for a job with that much unsaved work.
+pub(crate) fn lost_gpu_millis(gpus: GpuCount, unsaved: Millis) -> u64 {
+    u64::from(gpus.0).saturating_mul(unsaved.plus(RESTART).0)
 }
 
 /// The class of the lease's GPUs.

@@ -217,6 +217,7 @@ tables! {
     176 => spending: Plain,
     177 => budgets: Plain,
     178 => spent_budgets: Plain,
+    230 => repairs: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

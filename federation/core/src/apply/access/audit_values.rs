@@ -456,6 +456,9 @@ impl AuditAttributes {
         self.set("grant_term_ms", site.terms.grant_term);
         self.set("heard_percent_min", site.terms.heard_percent_min);
         self.set("spill_after_ms", site.terms.spill_after);
+        if state.version >= ClusterVersion::REPAIRS {
+            self.set("repair_preemption", state.repairs_preempt_equal_priority);
+        }
         for rule in &site.lend {
             let peer = rule.to.as_ref().map_or("all", SiteId::as_str);
             let class = rule.class.as_ref().map_or("all", |class| class.as_str());

@@ -201,6 +201,9 @@ fn record_guest(
             false
         }
     };
+    if on_loan && report.phase == GuestPhase::Running {
+        state.agreed.repairs.remove(&report.job);
+    }
     let Some(outcome) = &report.outcome else { return };
     let time_limit = job.spec.time_limit();
     let mut end = AttemptEnd {

@@ -23,7 +23,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use super::reclaim;
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
-use crate::apply::job;
+use crate::apply::{job, repair};
 use crate::command::{RecallGuests, Reply};
 use crate::rules::recall::{SINCE, class_of, is_closed, is_recallable};
 use crate::rules::{lend, reservation};
@@ -182,7 +182,7 @@ pub(crate) fn handle_part_end(state: &mut State, fx: &mut Effects, id: LeaseId, 
         return;
     };
     let returns = state.recalls.contains(&id)
-        || state.peering(&lease.home).is_yielding
+        || (state.peering(&lease.home).is_yielding && !repair::keeps_grant(state, lease, node))
         || is_closed(state, &lease.home, node);
     let Some(gpus) = lease.part(node).filter(|_| returns).map(|part| part.gpus.clone()) else {
         return;

@@ -192,6 +192,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         session_obstacle: sessions::obstacle_at(&report.host, report.allows_sessions),
         has_store: report.files.iter().flat_map(|it| &it.stores).any(|it| !it.is_read_only),
         stage: report.stage,
+        failing: report.failing.iter().copied().collect(),
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         has_engines: uses_engines && (offered > 0 || !report.requests.is_empty()),
         requests: requests.map(|request| (request.job, request.clone())).collect(),

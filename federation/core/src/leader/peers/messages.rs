@@ -22,8 +22,8 @@ use crate::leader::metering::exchange::receipt_for;
 use crate::leader::orders::endpoint_of;
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::rules::{
-    cpu_jobs, data_sets, engines, lend, peer_proofs, recall, registry, residency, resources,
-    sessions,
+    cpu_jobs, data_sets, engines, lend, peer_proofs, recall, registry, repair, residency,
+    resources, sessions,
 };
 use crate::state::index::count_gpus;
 use crate::state::metering::LoanKey;
@@ -66,6 +66,7 @@ pub(super) fn report(
         has_fixed_work_folder: has_fixed_work_folder(state, &guest.nodes, guest.image.is_some()),
     });
     let grants = state.grants.values().filter(|grant| grant.home == *home);
+    let failing = state.guest_leases_of(home).filter(|lease| repair::is_failing(state, lease));
     Some(PeerReport {
         host: site.site.clone(),
         revision: state.revision,
@@ -80,6 +81,7 @@ pub(super) fn report(
         data: data_sets::public_names(state),
         private_data: data_sets::private_digests(state),
         lending_pauses: Vec::new(),
+        failing: failing.map(|lease| lease.job).collect(),
         outlook: Vec::new(),
         shows: state.version >= peer_proofs::SINCE,
         proofs: Vec::new(),

@@ -13,10 +13,12 @@ use specs::gpu::ProofNeed;
 use specs::id::{GpuClass, GpuIndex, GrantId, NodeId, SiteId};
 use specs::job::{JobSpec, TopologyLevel};
 use specs::unit::{GpuCount, Timestamp};
+use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot};
 
 use super::capacity_index::number;
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
+use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::{fits, peer_proofs, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::index::{DrawKey, NamedKey};
@@ -159,6 +161,35 @@ impl<'a> BorrowedGpus<'a> {
         }
         self.index = None;
         true
+    }
+
+    /// Withholds the other nodes from all later jobs.
+    pub(crate) fn retain_nodes(&mut self, is_kept: impl Fn(&NodeId) -> bool) {
+        self.grants.retain(|(_, node), _| is_kept(node));
+        self.index = None;
+    }
+
+    pub(crate) fn node_ids(&self) -> impl Iterator<Item = &'a NodeId> {
+        self.nodes.keys().copied()
+    }
+
+    pub(crate) fn facts(&self, node: &NodeId) -> Option<&'a NodeFacts> {
+        self.nodes.get(node)?.facts
+    }
+
+    /// True if one rank of the claimant fits on a granted node while other loans use this much.
+    pub(crate) fn fits_beside(
+        &self,
+        claim: &RepairClaim,
+        node: &NodeId,
+        gpus: GpuCount,
+        used: CpuMemory,
+    ) -> bool {
+        let granted =
+            self.totals.get(&(claim.class.clone(), node.clone())).copied().unwrap_or_default();
+        let carried = self.carried.get(node).copied().unwrap_or_default();
+        self.could_hold(&claim.spec, node, granted.minus(gpus))
+            && carried.minus(used).covers(CpuMemory::asked(&claim.spec.needs))
     }
 
     /// True if one node of the job would fit on the `granted` GPUs of a node if they were all free.

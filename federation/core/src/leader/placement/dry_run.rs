@@ -105,7 +105,11 @@ impl<'a> DryRun<'a> {
             return HomeBlocker::Reserved { time_limit };
         }
         let holders = holders_before(self.state, &self.inputs, self.job);
-        let holder = holders.first().copied().unwrap_or(self.job.id);
+        let repairing =
+            self.inputs.repairs_at_home().filter_map(|claim| self.state.jobs.get(&claim.job));
+        let repairing =
+            repairing.filter(|job| job.id != self.job.id && !job.cancel).map(|job| job.id);
+        let holder = repairing.chain(holders).next().unwrap_or(self.job.id);
         HomeBlocker::Held { holder, time_limit }
     }
 
@@ -129,7 +133,11 @@ impl<'a> DryRun<'a> {
         } else {
             self.capacity.plan_view(self.state)
         };
-        let mut planner = Planner::new(self.state, &self.inputs, &mut view);
+        let mut inputs = self.inputs.clone();
+        if rules < RulesUpTo::HeldNodes {
+            inputs.repairs = Arc::default();
+        }
+        let mut planner = Planner::new(self.state, &inputs, &mut view);
         if rules == RulesUpTo::HeldNodes {
             for holder in holders_before(self.state, &self.inputs, &job) {
                 planner.hold_nodes(holder);

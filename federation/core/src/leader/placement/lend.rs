@@ -1,5 +1,7 @@
 //! Chooses the GPUs to grant for a home's demand.
 
+mod replacements;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -9,10 +11,14 @@ use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::Demand;
 
+use self::replacements::ReplacementSearch;
+pub(crate) use self::replacements::kept_nodes;
 use super::capacity::plan_view::{PlanView, Pool};
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
-use crate::command::CreateGrant;
+use crate::apply::peering::reclaim;
+use crate::command::{CreateGrant, ReclaimGpus};
 use crate::rules::lend::{LendBudget, count};
+use crate::rules::repair::CLAIMS_MAX;
 use crate::rules::{self, fits, resources};
 use crate::state::{GrantSlot, State, index};
 
@@ -22,6 +28,21 @@ pub(crate) struct GrantProposal {
     pub grant: Option<CreateGrant>,
     /// Demand that a loan could carry, but that the free GPUs do not cover.
     pub unmet: Vec<Demand>,
+    /// The home's idle GPUs that use up the limit under which a repair needs a node.
+    pub reclaim: Option<ReclaimGpus>,
+}
+
+type GrantedGpus = BTreeMap<(GpuClass, NodeId), Vec<GpuIndex>>;
+
+/// The result for the demands of repairs, which precede all others.
+#[derive(Default)]
+struct RepairGrants<'a> {
+    granted: GrantedGpus,
+    /// The survivors and their replacements.
+    nodes: BTreeSet<&'a NodeId>,
+    unmet: Vec<Demand>,
+    /// The classes whose limits exclude a replacement.
+    exhausted: BTreeSet<&'a GpuClass>,
 }
 
 /// Proposes one grant for the demand that earlier grants do not cover, as far as the lend rules and
@@ -37,7 +58,6 @@ pub(crate) fn cover(
 ) -> GrantProposal {
     // Idle GPUs count once per proof requirement.
     let mut idle_by_need: BTreeMap<Option<ProofNeed>, Slots> = BTreeMap::new();
-    let mut granted: BTreeMap<(GpuClass, NodeId), Vec<GpuIndex>> = BTreeMap::new();
     let free: BTreeMap<GpuClass, GpuCount> =
         capacity.classes().map(|class| (class.clone(), capacity.free(class))).collect();
     let mut budget =
@@ -48,10 +68,11 @@ pub(crate) fn cover(
         }
     }
     let no_needs = NodeRequirements::default();
-    let mut unmet = Vec::new();
     // Free GPUs of these nodes count among the GPUs that the lend rules keep free.
     capacity.move_barred_nodes(state);
-    for demand in demands {
+    let RepairGrants { mut granted, nodes: claimed, mut unmet, exhausted } =
+        cover_repairs(state, home, demands, wanted_here, capacity, &mut budget, at);
+    for demand in demands.iter().filter(|demand| demand.repair.is_none()) {
         let needs = demand.needs.as_deref().unwrap_or(&no_needs);
         if !fits::loans_carry(state, needs) {
             continue;
@@ -60,7 +81,9 @@ pub(crate) fn cover(
         let gang =
             Gang { classes: &classes, nodes: demand.nodes, gpus: demand.gpus_per_node, needs };
         let gpus = gang.gpus.times(gang.nodes);
-        let idle = idle_by_need.entry(needs.proof).or_insert_with(|| idle(state, home, needs, at));
+        let idle = idle_by_need
+            .entry(needs.proof)
+            .or_insert_with(|| idle(state, home, needs, &claimed, at));
         for covered in 0..demand.count {
             if idle.take(&gang).is_some() {
                 continue;
@@ -86,7 +109,55 @@ pub(crate) fn cover(
     }
     capacity.clear_proof_filter();
     capacity.dissolve(&Pool::BarsGuests);
-    GrantProposal { grant: create_grant(home, granted), unmet }
+    let reclaim = (!exhausted.is_empty() && state.version >= reclaim::SINCE).then(|| {
+        reclaim::idle(state, |grant, node, gpu| {
+            grant.home == *home && !claimed.contains(node) && exhausted.contains(&gpu.info.class)
+        })
+    });
+    let reclaim = reclaim.filter(|command| !command.parts.is_empty());
+    GrantProposal { grant: create_grant(home, granted), unmet, reclaim }
+}
+
+fn cover_repairs<'a>(
+    state: &'a State,
+    home: &'a SiteId,
+    demands: &'a [Demand],
+    wanted_here: &BTreeSet<GpuClass>,
+    capacity: &mut PlanView<'_>,
+    budget: &mut LendBudget<'_, impl Fn(&GpuClass) -> GpuCount>,
+    at: Timestamp,
+) -> RepairGrants<'a> {
+    let mut result =
+        RepairGrants { nodes: kept_nodes(demands).collect(), ..RepairGrants::default() };
+    let repairs = demands.iter().filter_map(|demand| Some((demand, demand.repair.as_deref()?)));
+    for (demand, repair) in
+        repairs.take(CLAIMS_MAX).filter(|(_, repair)| !repair.missing.is_empty())
+    {
+        let Some(class) = demand.class.as_ref().filter(|it| !wanted_here.contains(it)) else {
+            continue;
+        };
+        let needs = demand.needs.as_deref().cloned().unwrap_or_default();
+        let search =
+            ReplacementSearch { state, home, class, gpus: demand.gpus_per_node, needs, at };
+        let chosen = search.choose(repair, &result.nodes, capacity);
+        result.nodes.extend(chosen.iter().map(|it| it.node));
+        let gpus = GpuCount(chosen.iter().map(|it| it.lacking_gpus).sum());
+        let is_exhausted = budget.left(class) < gpus;
+        if is_exhausted || chosen.iter().filter(|it| it.delay == 0).count() < repair.missing.len() {
+            result.unmet.push(demand.clone());
+        }
+        if is_exhausted {
+            budget.limit(class, GpuCount::ZERO);
+            result.exhausted.insert(class);
+            continue;
+        }
+        budget.take(class, gpus);
+        for part in chosen.iter().filter_map(|it| capacity.take_on(it.node, class, it.lacking_gpus))
+        {
+            result.granted.insert((class.clone(), part.node), part.gpus);
+        }
+    }
+    result
 }
 
 /// True if one job of the demand fits on the idle GPUs of the home's grants.
@@ -95,13 +166,10 @@ pub(crate) fn fits_idle(state: &State, home: &SiteId, demand: &Demand, at: Times
     let needs = demand.needs.as_deref().unwrap_or(&no_needs);
     let classes = demanded_classes(state, demand);
     let gang = Gang { classes: &classes, nodes: demand.nodes, gpus: demand.gpus_per_node, needs };
-    idle(state, home, needs, at).take(&gang).is_some()
+    idle(state, home, needs, &BTreeSet::new(), at).take(&gang).is_some()
 }
 
-fn create_grant(
-    home: &SiteId,
-    gpus: BTreeMap<(GpuClass, NodeId), Vec<GpuIndex>>,
-) -> Option<CreateGrant> {
+fn create_grant(home: &SiteId, gpus: GrantedGpus) -> Option<CreateGrant> {
     let slots: Vec<GrantSlot> =
         gpus.into_iter().map(|((class, node), gpus)| GrantSlot { node, class, gpus }).collect();
     (!slots.is_empty()).then(|| CreateGrant { home: home.clone(), slots })
@@ -114,11 +182,17 @@ fn demanded_classes(state: &State, demand: &Demand) -> Vec<GpuClass> {
     name.covered(state.version)
 }
 
-/// The GPUs of the home's grants that no guest uses and that meet the proof requirement.
-fn idle(state: &State, home: &SiteId, needs: &NodeRequirements, at: Timestamp) -> Slots {
+/// The GPUs of the home's grants that no guest uses or claims, and that meet the proof requirement.
+fn idle(
+    state: &State,
+    home: &SiteId,
+    needs: &NodeRequirements,
+    claimed: &BTreeSet<&NodeId>,
+    at: Timestamp,
+) -> Slots {
     let mut counts = Counts::new();
     for grant in state.grants.values().filter(|grant| grant.home == *home && !grant.recalled) {
-        for slot in &grant.slots {
+        for slot in grant.slots.iter().filter(|slot| !claimed.contains(&slot.node)) {
             let Some(node) = state.nodes.get(&slot.node).filter(|node| node.is_offered()) else {
                 continue;
             };

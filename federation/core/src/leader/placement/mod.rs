@@ -1,6 +1,6 @@
 //! Placement proposes assignments and grants outside the log. `apply` checks them again.
 
-mod borrowed_gpus;
+pub(crate) mod borrowed_gpus;
 pub(crate) mod capacity;
 pub(crate) mod capacity_index;
 pub(crate) mod capacity_summary;
@@ -13,6 +13,7 @@ mod interner;
 pub(crate) mod lend;
 pub(crate) mod pending_jobs;
 pub(crate) mod plan;
+pub(crate) mod replacements;
 pub mod score;
 pub(crate) mod sites;
 pub(crate) mod spill;

@@ -35,6 +35,8 @@ pub(crate) struct Request<'a> {
 pub(crate) struct PendingJob {
     /// The start of its wait, as far as this leader knows.
     pub since: Instant,
+    /// Its submission, or else the election of this leader.
+    submitted: Instant,
     pub submitted_at: Timestamp,
     pub spec: Arc<JobSpec>,
     packed: PackedSpec,
@@ -54,9 +56,11 @@ impl PendingJob {
     pub(crate) fn new(inputs: &FairShareInputs, job: &Job) -> Self {
         let spec = job.placement_spec();
         let since_submitted = inputs.at.0.saturating_sub(job.submitted_at.0);
-        let waited = if job.epoch == Epoch(0) { since_submitted } else { 0 };
+        let submitted =
+            Instant(inputs.now.0.saturating_sub(since_submitted)).max(inputs.reign).min(inputs.now);
         Self {
-            since: Instant(inputs.now.0.saturating_sub(waited)).max(inputs.reign).min(inputs.now),
+            since: if job.epoch == Epoch(0) { submitted } else { inputs.now },
+            submitted,
             submitted_at: job.submitted_at,
             ask: ask(&spec).into(),
             charge: Charge::new(job, &spec, None),
@@ -65,6 +69,11 @@ impl PendingJob {
             excluded: Vec::new(),
             last_plan: 0,
         }
+    }
+
+    /// The start of its age in the queue, which a failure does not reset.
+    pub(crate) fn queued_since(&self, state: &State, job: JobId) -> Instant {
+        if state.repairs.contains(&job) { self.submitted } else { self.since }
     }
 
     /// The key of the job's request while its quota excludes the classes in `closed`.

@@ -10,6 +10,7 @@
 //!
 //! The planner does not preempt, reclaim or lend. Those steps follow from [`Plan::waiting`].
 
+mod claimed_nodes;
 pub(crate) mod home_site;
 pub(crate) mod peer_sites;
 
@@ -24,6 +25,7 @@ use super::pending_jobs::{PendingJobs, Request};
 use super::sites::Sites;
 use crate::command::{Assignment, AssignmentPlace, LeasePlan};
 use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
+use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::charge::Charge;
@@ -107,6 +109,10 @@ pub(crate) fn plan(
     while !plan.is_full()
         && let Some(job) = queue.next()
     {
+        if inputs.repair_of(job.id).is_some() && !is_due(state, job, inputs.at) {
+            planner.hold_quota(job);
+            continue;
+        }
         // A job that returns from a peer is still stopping there, or waits for its checkpoint.
         if !job.is_queued() || state.is_blocked(job) {
             plan.set_aside.extend(planner.set_aside(job));
@@ -118,6 +124,9 @@ pub(crate) fn plan(
             Some(cpu_planner) if pending.spec.is_cpu_only() => cpu_planner.place(request),
             Some(_) | None => planner.place(request),
         };
+        if matches!(decision, Decision::Wait(_)) {
+            planner.hold_quota(job);
+        }
         match decision {
             Decision::Start { place, charge } => {
                 plan.record_wait(job, &place, &charge, inputs.at);
@@ -155,6 +164,11 @@ pub(crate) fn plan(
     pending_jobs.cursor = queue.end();
     capacity.clear_proof_filter();
     plan
+}
+
+/// True if only capacity can keep the job from starting.
+fn is_due(state: &State, job: &Job, at: Timestamp) -> bool {
+    job.is_queued() && !state.is_blocked(job) && job.rests(at) == Millis::ZERO
 }
 
 /// True if the job has no obstacle of its own, such as a node that has refused it or files that a
@@ -203,6 +217,8 @@ pub(crate) struct Planner<'a, 'view> {
     /// not fit later either.
     full: BTreeSet<AskKey>,
     peers: Option<PeerPlanner<'a>>,
+    /// The claims on this site's nodes whose jobs the plan has not placed.
+    repairs: Vec<&'a RepairClaim>,
 }
 
 impl<'a, 'view> Planner<'a, 'view> {
@@ -213,7 +229,9 @@ impl<'a, 'view> Planner<'a, 'view> {
         capacity: &'a mut PlanView<'view>,
     ) -> Self {
         let quota_taken = PlannedUse::default();
-        Self { state, inputs, capacity, quota_taken, full: BTreeSet::new(), peers: None }
+        let repairs = inputs.repairs_at_home().collect();
+        capacity.hold_claims(state, inputs.repairs_at_home());
+        Self { state, inputs, capacity, quota_taken, full: BTreeSet::new(), peers: None, repairs }
     }
 
     /// A planner for jobs without GPUs, which leaves nodes to the jobs with GPUs that hold them.
@@ -248,6 +266,11 @@ impl<'a, 'view> Planner<'a, 'view> {
                 return Decision::Wait(WaitReason::OverQuota(limit));
             }
         };
+        if let Some((class, loan)) =
+            self.peers.as_ref().and_then(|it| it.draw_claimed(request, &key))
+        {
+            return self.start(request, class, AssignmentPlace::There(loan));
+        }
         if let Some((class, parts)) = self.place_at_home(request, &key) {
             return self.start(request, class, AssignmentPlace::Here(LeasePlan { parts }));
         }

@@ -17,7 +17,7 @@
 //! * Nodes are scanned only to choose a hold, which begins at most once per [`CHOICE_INTERVAL`].
 //!   One poll scans at most [`SCANNED_MAX`] nodes, so a choice at a large site takes several polls.
 
-mod node_scan;
+pub(crate) mod node_scan;
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -106,12 +106,12 @@ impl Backfill {
         self.waiting.iter().position(|id| *id == job)
     }
 
-    /// Drops the jobs for which a preemption is in progress. They need no hold.
-    pub(crate) fn drop_claimed(&mut self, claims: &[PendingPreemption]) {
-        for claim in claims {
-            self.hold.take_if(|hold| hold.job == claim.job);
-            self.overdue.retain(|id| *id != claim.job);
-            self.next.retain(|id| *id != claim.job);
+    /// Drops the jobs that have a claim. They need no hold.
+    pub(crate) fn drop_claimed(&mut self, claimants: impl Iterator<Item = JobId>) {
+        for job in claimants {
+            self.hold.take_if(|hold| hold.job == job);
+            self.overdue.retain(|id| *id != job);
+            self.next.retain(|id| *id != job);
         }
     }
 
@@ -190,9 +190,10 @@ impl Backfill {
         let mut asks = BTreeSet::new();
         let distinct = others.clone().filter(|(_, pending)| asks.insert(&pending.ask));
         self.next = first_candidates(state, capacity, distinct);
-        let mut overdue: Vec<(JobId, &PendingJob)> =
-            others.filter(|(_, pending)| now.since(pending.since) >= self.patience).collect();
-        overdue.sort_unstable_by_key(|(id, pending)| (pending.since, *id));
+        let mut overdue: Vec<(JobId, &PendingJob)> = others
+            .filter(|(id, it)| now.since(it.queued_since(state, *id)) >= self.patience)
+            .collect();
+        overdue.sort_unstable_by_key(|(id, pending)| (pending.queued_since(state, *id), *id));
         self.overdue = first_candidates(state, capacity, overdue.into_iter());
         self.waiting = waiting;
     }

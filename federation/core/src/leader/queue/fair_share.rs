@@ -19,13 +19,14 @@
 //!   of the remaining ones, so that every group is visited eventually.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{AccountId, GpuClass, JobId, Revision};
 use specs::quota::{CPUS_PER_GPU, Limit, Quota};
 use specs::unit::{Instant, Millis, Timestamp};
 
-use super::held_nodes::{BackfillHold, PendingPreemption};
+use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
 use super::job_groups::{GroupId, JobGroups};
 use super::lease_ends::FreeSoon;
 use crate::leader::placement::file_locations::FileLocations;
@@ -52,7 +53,9 @@ pub(crate) struct FairShareInputs {
     pub reign: Instant,
     /// The GPUs of each class, here and at peers.
     pub capacity: BTreeMap<GpuClass, u64>,
-    /// Preemptions in progress. Their jobs come first in the queue, in this order.
+    /// Their jobs come first in the queue, in this order.
+    pub repairs: Arc<[RepairClaim]>,
+    /// Preemptions in progress. Their jobs come next, in this order.
     pub claims: Vec<PendingPreemption>,
     /// The jobs for which guests are leaving. They do not spill.
     pub recalling: Vec<JobId>,
@@ -64,7 +67,7 @@ pub(crate) struct FairShareInputs {
     pub returning: Vec<JobId>,
     /// The GPUs that become free here soon.
     pub free_soon: FreeSoon,
-    pub files: alloc::sync::Arc<FileLocations>,
+    pub files: Arc<FileLocations>,
     /// The maximum number of groups to visit, and also of further jobs from groups that did not
     /// fit.
     pub visits_max: usize,
@@ -73,6 +76,15 @@ pub(crate) struct FairShareInputs {
 }
 
 impl FairShareInputs {
+    pub(crate) fn repair_of(&self, job: JobId) -> Option<&RepairClaim> {
+        self.repairs.iter().find(|claim| claim.job == job)
+    }
+
+    /// The claims on this site's own nodes.
+    pub(crate) fn repairs_at_home(&self) -> impl Iterator<Item = &RepairClaim> {
+        self.repairs.iter().filter(|claim| claim.peer.is_none())
+    }
+
     /// The jobs with GPUs for which nodes are held or being cleared, in queue order.
     pub(crate) fn gpu_holders(&self) -> impl Iterator<Item = JobId> {
         let claims = self.claims.iter().map(|claim| claim.job);
@@ -183,7 +195,9 @@ impl<'a> FairShareQueue<'a> {
         groups: &'a JobGroups,
         cursor: Option<QueueKey>,
     ) -> Self {
-        let mut holders: Vec<JobId> = inputs.claims.iter().map(|claim| claim.job).collect();
+        let mut holders: Vec<JobId> = inputs.repairs.iter().map(|claim| claim.job).collect();
+        let preempting = inputs.claims.iter().map(|claim| claim.job);
+        holders.extend(preempting.filter(|id| inputs.repair_of(*id).is_none()));
         holders
             .extend(inputs.hold.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
         holders.extend(inputs.cpu_hold.as_ref().map(|hold| hold.job));
@@ -226,6 +240,12 @@ impl<'a> FairShareQueue<'a> {
         }
         while let Some(id) = self.holders.get(self.holders_visited) {
             self.holders_visited += 1;
+            // It holds its quota, also while it cannot be placed.
+            if self.inputs.repair_of(*id).is_some()
+                && let Some(job) = self.state.jobs.get(id)
+            {
+                return Some(job);
+            }
             if let Some(job) = self.state.jobs.get(id)
                 && (self.state.queue.contains(&job.queue_key())
                     || self.inputs.returning.contains(id))

@@ -1,11 +1,14 @@
 //! Nodes that are held for a waiting job until the jobs on them have ended or have been preempted.
 
+use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::id::{GpuClass, JobId, NodeId};
+use specs::id::{GpuClass, JobId, LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
+use crate::leader::placement::replacements::Candidate;
 use crate::rules;
 use crate::state::{Gpu, Node, State};
 
@@ -66,5 +69,51 @@ impl BackfillHold {
         let ends_at = at.0.saturating_add(spec.time_limit.0).saturating_add(spec.grace.0);
         let in_time = self.starts_at.is_some_and(|starts_at| ends_at <= starts_at.0);
         spec.time_limit > Millis::ZERO && in_time
+    }
+}
+
+/// The nodes that a job keeps from the first sign of a failure until its next attempt.
+#[derive(Debug, Clone)]
+pub(crate) struct RepairClaim {
+    pub job: JobId,
+    pub spec: Arc<JobSpec>,
+    /// The site of the nodes, unless it is this one.
+    pub peer: Option<SiteId>,
+    pub class: GpuClass,
+    /// The failing attempt, while it has a lease here.
+    pub lease: Option<LeaseId>,
+    /// By rank. A rank without a replacement has its failed node.
+    pub nodes: Vec<NodeId>,
+    /// The ranks that cannot start yet, in ascending order.
+    pub missing: Vec<u32>,
+    /// The nodes that are kept from other jobs.
+    pub held: BTreeSet<NodeId>,
+    /// The time until all nodes are free, by the time limits of their jobs. Very long if unknown.
+    pub wait_max: Millis,
+    /// The time until the claim ends, once the attempt has ended.
+    pub remaining: Millis,
+}
+
+impl RepairClaim {
+    /// Records the node of each rank. Delays are in milliseconds.
+    pub(crate) fn assign(&mut self, ranks: &[Option<Candidate<'_>>]) {
+        for ((node, candidate), rank) in self.nodes.iter_mut().zip(ranks).zip(0..) {
+            let delay = candidate.map_or(u64::MAX, |candidate| candidate.delay);
+            self.wait_max = self.wait_max.max(Millis(delay));
+            self.missing.extend((delay > 0).then_some(rank));
+            if let Some(candidate) = candidate {
+                node.clone_from(candidate.node);
+                self.held.insert(node.clone());
+            }
+        }
+    }
+
+    pub(crate) fn still_runs_on(&self, state: &State, node: &NodeId) -> bool {
+        self.lease.is_some_and(|lease| state.node_leases.contains(&(node.clone(), lease)))
+    }
+
+    /// True if the other job could preempt the claimant if that were running.
+    pub(crate) fn yields_to(&self, other: &JobSpec) -> bool {
+        self.spec.is_preemptible() && other.priority > self.spec.priority
     }
 }

@@ -11,7 +11,7 @@
 //!   outranks a running one, may be owed a guarantee, or may displace a job of its account.
 //! * A job displaces others only if preemption alone does not make room for it.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 
 use super::displacement::{Displaceable, Group};
-use super::held_nodes::{BackfillHold, PendingPreemption};
+use super::held_nodes::{BackfillHold, PendingPreemption, RepairClaim};
 use super::victims::{PreemptionGoal, VictimSearch, VictimSet};
 use crate::apply::preemption::{PreemptionCase, SINCE, StopsUnderWay, VICTIMS_MAX, still_there};
 use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
@@ -28,6 +28,7 @@ use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::{PendingJobs, Request};
 use crate::leader::placement::sites::Sites;
 use crate::rules::fits;
+use crate::rules::repair::{PreemptionBalance, preempts_equal_priority};
 use crate::state::table::Table;
 use crate::state::{Job, Lease, State, StopReason};
 
@@ -109,6 +110,7 @@ pub(crate) struct PlanResult<'a> {
     pub sites: &'a Sites<'a>,
     pub assignments: &'a [Assignment],
     pub pending_jobs: &'a PendingJobs,
+    pub repairs: &'a [RepairClaim],
     pub hold: Option<&'a BackfillHold>,
     pub checkpoints: &'a CheckpointTimes,
     /// When this leader was elected.
@@ -161,7 +163,8 @@ impl PreemptionPlanner {
             self.searched_at = Some(now);
         }
         let displaceable = Displaceable::of(state, at, resumable, plan);
-        let candidates = match self.preemptible.lowest_priority() {
+        let claimants = plan.repairs.iter().map(|claim| claim.spec.priority);
+        let candidates = match claimants.chain(self.preemptible.lowest_priority()).min() {
             Some(lowest) => candidates(state, at, plan, lowest, &displaceable),
             None => Vec::new(),
         };
@@ -218,6 +221,7 @@ fn candidates<'a>(
         let spec = &*pending.spec;
         if plan.spilling_soon.contains(id)
             || plan.recalling.contains(id)
+            || plan.repairs.iter().any(|claim| claim.job == *id && claim.peer.is_some())
             || !supports_preemption(&spec.needs)
         {
             continue;
@@ -228,6 +232,7 @@ fn candidates<'a>(
         let request = Request { job, pending };
         // A job keeps its claim while the jobs that it displaced are stopping.
         let is_candidate = may_preempt
+            || preempts_equal_priority(state, job)
             || displaceable.may_help(request, plan, at)
             || still_there(state, job).next().is_some();
         if is_candidate && fits::may_be_here(state, spec) {
@@ -261,6 +266,7 @@ struct PreemptionRound<'a> {
     holder: Option<JobId>,
     stops: StopsUnderWay,
     search: VictimSearch<'a>,
+    repairs: &'a [RepairClaim],
     displaceable: &'a Displaceable,
 }
 
@@ -269,13 +275,17 @@ struct PreemptionRound<'a> {
 enum Eligible {
     Preemptible,
     PreemptibleOrDisplaceable,
+    /// Also the jobs of equal priority, for a repair.
+    PreemptibleOrEqual,
+    /// Also the nodes that jobs of lower priority have claimed.
+    PreemptibleOrClaimed,
 }
 
 impl<'a> PreemptionRound<'a> {
     fn new(
         state: &'a State,
         at: Timestamp,
-        plan: &PlanResult<'_>,
+        plan: &PlanResult<'a>,
         displaceable: &'a Displaceable,
     ) -> Self {
         let held = plan.hold.map(|hold| hold.nodes.as_slice()).unwrap_or_default();
@@ -283,20 +293,64 @@ impl<'a> PreemptionRound<'a> {
         let mut search = VictimSearch::of(state, at, plan.checkpoints, &assigned, held);
         search.discount(displaceable, at);
         let holder = plan.hold.map(|hold| hold.job);
-        Self { state, at, holder, stops: StopsUnderWay::of(state), search, displaceable }
+        Self {
+            state,
+            at,
+            holder,
+            stops: StopsUnderWay::of(state),
+            search,
+            repairs: plan.repairs,
+            displaceable,
+        }
     }
 
-    /// Like [`Self::find`], without displacements if that is possible.
+    /// Like [`Self::find`], among the narrowest set of jobs that suffices.
     fn find_least_harmful(
         &self,
         request: Request<'_>,
         plan: &PlanResult<'_>,
     ) -> Option<(&'a GpuClass, VictimSet)> {
-        let found = self.find(request, Eligible::Preemptible);
-        if found.is_some() || !self.displaceable.may_help(request, plan, self.at) {
-            return found;
+        let mut found = self.find(request, Eligible::Preemptible);
+        if found.is_none() && self.displaceable.may_help(request, plan, self.at) {
+            found = self.find(request, Eligible::PreemptibleOrDisplaceable);
         }
-        self.find(request, Eligible::PreemptibleOrDisplaceable)
+        if found.is_none() && preempts_equal_priority(self.state, request.job) {
+            found = self
+                .find(request, Eligible::PreemptibleOrEqual)
+                .filter(|(_, victims)| self.beats_waiting(request, victims));
+        }
+        if found.is_none()
+            && self.repairs.iter().any(|claim| claim.yields_to(&request.pending.spec))
+        {
+            found = self.find(request, Eligible::PreemptibleOrClaimed);
+        }
+        found
+    }
+
+    fn beats_waiting(&self, request: Request<'_>, victims: &VictimSet) -> bool {
+        let mut balance = PreemptionBalance::default();
+        for victim in victims.members.iter().map(|index| &self.search.victims()[*index]) {
+            let ran = self.at.since(victim.lease.started_at().unwrap_or(self.at));
+            balance.add_victim(&victim.lease.spec, ran, victim.lost_work());
+        }
+        let claim = self.repairs.iter().find(|claim| claim.job == request.job.id);
+        balance.favours_preemption(
+            &request.pending.spec,
+            claim.map_or(Millis(u64::MAX), |claim| claim.wait_max),
+        )
+    }
+
+    /// The nodes that the repairs of other jobs keep from the job.
+    fn claimed_nodes(&self, request: Request<'_>, among: Eligible) -> BTreeSet<&'a NodeId> {
+        let at_home = self.repairs.iter().filter(|claim| claim.peer.is_none());
+        let own = at_home.clone().find(|claim| claim.job == request.job.id);
+        at_home
+            .filter(|claim| {
+                among != Eligible::PreemptibleOrClaimed || !claim.yields_to(&request.pending.spec)
+            })
+            .flat_map(|claim| &claim.held)
+            .filter(|node| own.is_none_or(|own| !own.held.contains(node)))
+            .collect()
     }
 
     /// The cheapest victims for the job, and the class of their GPUs.
@@ -304,6 +358,8 @@ impl<'a> PreemptionRound<'a> {
         let Request { job, pending } = request;
         let spec = &*pending.spec;
         let nodes = usize::try_from(spec.nodes).ok()?;
+        let claimed = &self.claimed_nodes(request, among);
+        let has_claim = self.repairs.iter().any(|claim| claim.job == job.id);
         let options = self.search.classes().filter_map(|class| {
             let case =
                 PreemptionCase::new(self.state, job, spec, class, self.stops.clone(), self.at)?;
@@ -313,12 +369,15 @@ impl<'a> PreemptionRound<'a> {
                 gpus: spec.gpus_per_node.0,
                 spec,
                 excluded: &pending.excluded,
-                may_use_held: self.holder == Some(job.id),
+                may_use_held: has_claim || self.holder == Some(job.id),
+                claimed,
             };
             Some((class, self.find_allowed(&case, &goal, among)?))
         });
         let (class, victims) = options.min_by_key(|(_, victims)| self.search.cost(victims))?;
-        let is_useful = !victims.members.is_empty() || self.is_being_cleared_for(job, &victims);
+        let is_useful = !victims.members.is_empty()
+            || among == Eligible::PreemptibleOrClaimed
+            || self.is_being_cleared_for(job, &victims);
         is_useful.then_some((class, victims))
     }
 
@@ -352,6 +411,7 @@ impl<'a> PreemptionRound<'a> {
 
     fn may_stop(&self, case: &PreemptionCase<'_>, lease: &Lease, among: Eligible) -> bool {
         case.may_stop(lease)
+            || (among == Eligible::PreemptibleOrEqual && case.may_stop_for_repair(lease))
             || (among == Eligible::PreemptibleOrDisplaceable
                 && self.displaceable.level_of(lease.id).is_some()
                 && case.may_displace(lease))

@@ -64,6 +64,10 @@ pub(crate) struct Victim<'a> {
 }
 
 impl Victim<'_> {
+    pub(crate) fn lost_work(&self) -> u64 {
+        self.cost.lost_work
+    }
+
     /// The CPU and memory that it holds on each node.
     fn cpu_memory(&self) -> CpuMemory {
         CpuMemory::asked(&self.lease.spec.needs)
@@ -111,6 +115,8 @@ pub(crate) struct PreemptionGoal<'a> {
     pub excluded: &'a [NodeId],
     /// True if backfill holds nodes for this job. No other job may count on those nodes.
     pub may_use_held: bool,
+    /// The nodes that the repairs of other jobs keep from it.
+    pub claimed: &'a BTreeSet<&'a NodeId>,
 }
 
 /// The nodes for a gang and the victims to preempt, as indexes into the [`VictimSearch`].
@@ -273,6 +279,7 @@ impl<'a> VictimSearch<'a> {
             let node = &self.nodes[*node];
             (goal.may_use_held || !node.is_held)
                 && !goal.excluded.contains(&node.record.id)
+                && !goal.claimed.contains(&node.record.id)
                 && fits::has_attributes(&goal.spec.needs, &node.record.facts)
         });
         let together = goal.spec.needs.together.as_ref().filter(|it| it.required && goal.nodes > 1);

@@ -12,7 +12,7 @@ use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::engine::{DemandedAttempt, PodRequest};
-use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand};
+use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, RepairDemand};
 
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::placement::pending_jobs::Request;
@@ -20,6 +20,7 @@ use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
 use crate::leader::placement::plan::Plan;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
+use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::files::inputs::start_files;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{engines, peer_proofs};
@@ -105,11 +106,14 @@ impl UnplacedJobs {
         pending_jobs: &PendingJobs,
         sites: &Sites<'_>,
         files: &FileLocations,
+        claims: &[RepairClaim],
         peer: &SiteId,
     ) -> Vec<Demand> {
-        let mut demand: Vec<Demand> = Vec::new();
+        let claims: Vec<_> = claims.iter().filter(|it| it.peer.as_ref() == Some(peer)).collect();
+        let mut demand: Vec<Demand> =
+            claims.iter().map(|it| repair_demand(state, peer, it)).collect();
         let has_engines = sites.status(peer).is_some_and(|status| status.has_engines);
-        for unplaced in &self.jobs {
+        for unplaced in self.jobs.iter().filter(|job| claims.iter().all(|it| it.job != job.id)) {
             let Some(job) = state.jobs.get(&unplaced.id) else { continue };
             let JobPhase::Queued(_) = job.phase else { continue };
             let Some(pending) = pending_jobs.get(unplaced.id) else { continue };
@@ -126,12 +130,21 @@ impl UnplacedJobs {
                     && it.nodes == nodes
                     && it.gpus_per_node == gpus_per_node
                     && it.needs == needs
+                    && it.repair.is_none()
             });
             let position = same.unwrap_or(demand.len());
             if same.is_none() {
                 let class = Some(class);
                 let attempts = Vec::new();
-                demand.push(Demand { class, nodes, gpus_per_node, count: 0, needs, attempts });
+                demand.push(Demand {
+                    class,
+                    nodes,
+                    gpus_per_node,
+                    count: 0,
+                    needs,
+                    attempts,
+                    repair: None,
+                });
             }
             let same = &mut demand[position];
             same.count += 1;
@@ -145,16 +158,22 @@ impl UnplacedJobs {
         demand
     }
 
-    /// The peers that are to have the files of waiting jobs: the host that each job chooses, and
-    /// the hosts that have them already.
+    /// The peers that are to have the files of waiting jobs: the host that each job chooses or has
+    /// a claim at, and the hosts that have them already.
     pub(crate) fn staging<'a>(
         &self,
         state: &'a State,
         pending_jobs: &PendingJobs,
         sites: &Sites<'_>,
         files: &FileLocations,
+        claims: &[RepairClaim],
     ) -> Vec<Staging<'a>> {
         let mut all = Vec::new();
+        for claim in claims.iter().filter(|claim| state.job_files.contains(&claim.job)) {
+            let peer = claim.peer.as_ref().and_then(|peer| state.peers.get(peer));
+            let job = state.jobs.get(&claim.job).filter(|job| job.is_queued());
+            all.extend(job.zip(peer).map(|(job, peer)| Staging { job, peer: &peer.site }));
+        }
         let with_files = self.jobs.iter().filter(|it| state.job_files.contains(&it.id));
         for (id, turn) in with_files.filter_map(|it| Some((it.id, it.turn?))).take(STAGED_JOBS_MAX)
         {
@@ -192,6 +211,19 @@ impl UnplacedJobs {
             ages.add(&pending.spec, &classes, Millis(at.0.saturating_sub(pending.submitted_at.0)));
         }
         outlook(state, free, &self.history, &ages)
+    }
+}
+
+fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
+    let repair = RepairDemand { nodes: claim.nodes.clone(), missing: claim.missing.clone() };
+    Demand {
+        class: Some(claim.class.clone()),
+        nodes: 1,
+        gpus_per_node: claim.spec.gpus_per_node,
+        count: claim.spec.nodes,
+        needs: requirements_at(state, peer, &claim.spec.needs),
+        attempts: Vec::new(),
+        repair: Some(Box::new(repair)),
     }
 }
 

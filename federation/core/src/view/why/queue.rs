@@ -14,6 +14,7 @@ use super::{quota, silent_hosts};
 use crate::apply::preemption::{PREEMPTIONS_MAX, still_there};
 use crate::leader::Leader;
 use crate::leader::queue::backfill::{Backfill, latest_start};
+use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::quota::PlannedUse;
 use crate::state::{Job, JobPhase, State};
 use crate::view::{self, deadline, next_step};
@@ -44,6 +45,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         found.extend(held_nodes(state, leader.backfill_for(job), at, job));
         found.extend(super::lending::protected_guests(state, at, &spec));
     }
+    found.extend(leader.repair_of(job.id).map(claimed_nodes));
     let reserved = view::reservation::why(state, at, job);
     found.extend(reserved.into_iter().map(|(constraint, change)| QueueWhy { constraint, change }));
     found.extend(last_yield(job).or_else(|| last_preemption(at, job)));
@@ -97,6 +99,22 @@ fn last_preemption(at: Timestamp, job: &Job) -> Option<QueueWhy> {
     };
     let constraint = format!("stopped {seconds} s ago for {}; {next}", preempted.by);
     Some(QueueWhy { constraint, change: String::new() })
+}
+
+fn claimed_nodes(claim: &RepairClaim) -> QueueWhy {
+    let all = claim.nodes.len();
+    let ready = all - claim.missing.len();
+    let site = claim.peer.as_ref().map_or_else(String::new, |peer| format!(" at {peer}"));
+    let constraint = format!(
+        "it is being repaired: {ready} of {all} nodes{site} are kept for it, for at most {} more",
+        span(claim.remaining)
+    );
+    let change = match claim.missing.len() {
+        0 => String::new(),
+        1 => String::from("1 free node; it has the first claim"),
+        nodes => format!("{nodes} free nodes; it has the first claim"),
+    };
+    QueueWhy { constraint, change }
 }
 
 /// The nodes that are held for the job. The answer for the home site names the jobs there.

@@ -1,8 +1,10 @@
 //! The capacity as one plan sees it.
 //!
 //! Every usable node is in exactly one pool. It starts in the shared pool, which is the site's own
-//! index, and [`PlanView::move_to`] is the only way to hide it from jobs. A request names the pools
-//! that it may use. Its own constraints (classes, excluded nodes, proofs) apply within those pools.
+//! index, and [`PlanView::move_to`] changes its pool. A request names the pools that it may use.
+//! Its own constraints (classes, excluded nodes, proofs) and claims apply within those pools.
+
+mod claims;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -32,6 +34,7 @@ pub(crate) struct PlanView<'a> {
     taken: Vec<Placement>,
     /// The nodes outside the shared pool.
     pools: BTreeMap<Pool, PoolNodes>,
+    held: Vec<claims::HeldEntry>,
     proof_filter: ProofFilter,
 }
 
@@ -83,6 +86,7 @@ impl Capacity {
             capacity: self,
             taken: Vec::new(),
             pools: BTreeMap::new(),
+            held: Vec::new(),
             proof_filter: ProofFilter::default(),
         }
     }
@@ -309,6 +313,7 @@ impl Deref for PlanView<'_> {
 
 impl Drop for PlanView<'_> {
     fn drop(&mut self) {
+        self.release_claims();
         self.clear_proof_filter();
         self.set_pools_usable(true);
         for placement in self.taken.drain(..) {

@@ -234,6 +234,18 @@ impl CapacityIndex {
         self.record(node).map(|record| (&record.free, record.status.is_alone()))
     }
 
+    /// The free whole GPUs of a node on which jobs may be placed.
+    pub(crate) fn available_gpus(&self, node: NodeIndex) -> GpuMask {
+        let record = self.record(node).filter(|it| it.status.is_usable() && !it.status.is_alone());
+        record.map_or(GpuMask(0), |record| record.free.whole())
+    }
+
+    /// The first `gpus` of [`Self::available_gpus`], without allocating them.
+    pub(crate) fn lowest_free(&self, node: NodeIndex, gpus: u32) -> Option<TakenPart> {
+        let free = Some(self.available_gpus(node)).filter(|free| free.count() >= gpus)?;
+        self.free_parts(node, free.lowest(gpus)).pop()
+    }
+
     /// True if jobs may be placed on the node.
     #[must_use]
     pub fn is_usable(&self, node: NodeIndex) -> bool {

@@ -30,7 +30,7 @@ enum ReservedPools<'a> {
 }
 
 impl Planner<'_, '_> {
-    /// Allocates GPUs at the home site, without a quota check. The pools are tried in this order:
+    /// Allocates GPUs at the home site. The pools are tried in this order:
     ///
     /// 1. Nodes held for another job, if this job ends before they are needed.
     /// 2. Nodes in an active reservation of the job's account.
@@ -38,7 +38,7 @@ impl Planner<'_, '_> {
     /// 4. Reserved nodes that are not needed yet.
     ///
     /// A job that names a reservation uses only that reservation, once it has begun.
-    pub(crate) fn place_at_home(
+    pub(super) fn place_in_pools(
         &mut self,
         request: Request<'_>,
         key: &AskKey,
@@ -140,6 +140,13 @@ pub(crate) fn hold_nodes(
     } else {
         return;
     };
+    let is_shared_with_short_jobs = !capacity.is_for_cpu_jobs() && pool == Pool::Backfill;
+    // The index of a new pool would not have the allocations of claims.
+    for repair in inputs.repairs_at_home().filter(|_| is_shared_with_short_jobs) {
+        let claimed: Vec<NodeId> =
+            nodes.iter().filter(|id| repair.held.contains(id)).cloned().collect();
+        capacity.move_to(state, Pool::Withheld, &claimed);
+    }
     if !capacity.is_for_cpu_jobs() || pool == Pool::CpuBackfill {
         return capacity.move_to(state, pool, nodes);
     }

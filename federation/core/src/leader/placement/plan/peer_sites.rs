@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
-use specs::id::{GpuClass, SiteId};
+use specs::id::{GpuClass, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::engine::attempt_attribute;
@@ -148,10 +148,38 @@ impl<'a> PeerPlanner<'a> {
             return PeerDecision::Loan(class, loan);
         }
         // Once per distinct request: this walks all borrowed GPUs.
-        if expired_for >= HOLD_AFTER && self.hold_tried.insert(key.clone()) {
+        if expired_for >= HOLD_AFTER
+            && self.inputs.repair_of(job.id).is_none()
+            && self.hold_tried.insert(key.clone())
+        {
             self.hold_nodes(request, &key.closed, &timer.scores);
         }
         PeerDecision::Wait(timer)
+    }
+
+    /// Draws on exactly the nodes that the job has claimed at a peer, with their ranks.
+    pub(super) fn draw_claimed(
+        &self,
+        request: Request<'_>,
+        key: &AskKey,
+    ) -> Option<(GpuClass, LoanPlan)> {
+        let Request { job, pending } = request;
+        let claim = self.inputs.repair_of(job.id).filter(|claim| claim.missing.is_empty())?;
+        let peer = claim.peer.as_ref()?;
+        let scores = self.sites.scores(job, pending);
+        if !scores.candidates.iter().any(|it| it.site == *peer && it.class == claim.class)
+            || key.closed.contains(&claim.class)
+            || job.avoids(peer, self.inputs.at) > Millis::ZERO
+            || !self.inputs.files.are_at_peer(self.state, job, peer)
+        {
+            return None;
+        }
+        let ranks: BTreeMap<&NodeId, usize> = claim.nodes.iter().zip(0..).collect();
+        let mut borrowed = BorrowedGpus::of(self.state, peer, None, self.inputs.at);
+        borrowed.retain_nodes(|node| ranks.contains_key(node));
+        let (class, mut slots) = borrowed.take(&pending.spec, &claim.class)?;
+        slots.sort_by_key(|slot| ranks.get(&slot.node).copied());
+        Some((class, LoanPlan { peer: peer.clone(), slots }))
     }
 
     /// Draws on the temporary nodes that a peer has granted for the job's next attempt.
@@ -232,6 +260,14 @@ impl<'a> PeerPlanner<'a> {
 
     fn borrowed_at(&mut self, site: &SiteId) -> &mut BorrowedGpus<'a> {
         let entry = self.borrowed.entry(site.clone());
-        entry.or_insert_with(|| BorrowedGpus::of(self.state, site, None, self.inputs.at))
+        entry.or_insert_with(|| {
+            let mut borrowed = BorrowedGpus::of(self.state, site, None, self.inputs.at);
+            for claim in
+                self.inputs.repairs.iter().filter(|claim| claim.peer.as_ref() == Some(site))
+            {
+                borrowed.retain_nodes(|node| !claim.held.contains(node));
+            }
+            borrowed
+        })
     }
 }

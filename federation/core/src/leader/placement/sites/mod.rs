@@ -68,6 +68,8 @@ pub(crate) struct PeerStatus {
     /// The host has a store that is up.
     pub has_store: bool,
     pub stage: Option<PeeringStage>,
+    /// The guests that show the first sign of a failure.
+    pub failing: BTreeSet<JobId>,
     /// The progress of the guests that pull their images there.
     pub pulls: BTreeMap<JobId, PullProgress>,
     /// The host has engines that may request nodes for this site's jobs.

@@ -10,7 +10,7 @@ use specs::id::{GpuClass, JobId, LeaseId, NodeId};
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::Timestamp;
 
-use crate::leader::queue::held_nodes::BackfillHold;
+use crate::leader::queue::held_nodes::{BackfillHold, RepairClaim};
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::quota::PlannedUse;
@@ -23,6 +23,13 @@ type NodePlace = Option<(String, String)>;
 
 /// The time from which a node could hold the job, and the node.
 type ReadyNode = (u64, NodeId);
+
+/// How a forecast counts the GPUs that lack only a current proof.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UntestedGpus {
+    Fit,
+    Unfit,
+}
 
 /// A resumable scan of the nodes that finds when each is free for a job.
 #[derive(Debug, Clone)]
@@ -37,6 +44,8 @@ pub(crate) struct NodeScan {
     excluded: BTreeSet<NodeId>,
     /// The last node that was scanned.
     last: Option<NodeId>,
+    /// False if only time limits end jobs.
+    uses_estimates: bool,
     /// A cache of forecast ends.
     ends: BTreeMap<LeaseId, u64>,
     /// The class is none for a job without GPUs.
@@ -52,7 +61,32 @@ impl NodeScan {
         let gpus = usize::try_from(spec.gpus_per_node.0).ok()?;
         let ends = BTreeMap::new();
         let ready = BTreeMap::new();
-        Some(Self { spec, nodes, gpus, closed, excluded, last: None, ends, ready })
+        Some(Self {
+            spec,
+            nodes,
+            gpus,
+            closed,
+            excluded,
+            last: None,
+            uses_estimates: true,
+            ends,
+            ready,
+        })
+    }
+
+    /// For [`Self::ready_times`]. The GPUs of the failing attempt count as free.
+    pub(crate) fn for_repair(claim: &RepairClaim, at: Timestamp) -> Self {
+        Self {
+            spec: claim.spec.clone(),
+            nodes: claim.nodes.len(),
+            gpus: claim.spec.gpus_per_node.0 as usize,
+            closed: Vec::new(),
+            excluded: BTreeSet::new(),
+            last: None,
+            uses_estimates: false,
+            ends: claim.lease.iter().map(|lease| (*lease, at.0)).collect(),
+            ready: BTreeMap::new(),
+        }
     }
 
     /// Scans up to `budget` nodes and subtracts them from it. Returns true when all are scanned.
@@ -85,10 +119,7 @@ impl NodeScan {
         at: Timestamp,
         nodes: &[NodeId],
     ) -> Option<Timestamp> {
-        // With every end filled in, the scan uses no estimate.
-        for lease in nodes.iter().flat_map(|node| state.leases_of(node)) {
-            self.ends.insert(lease.id, latest_end_of(lease, at).unwrap_or(UNKNOWN));
-        }
+        self.uses_estimates = false;
         for node in nodes.iter().filter_map(|id| state.nodes.get(id)) {
             self.scan_node(state, at, node);
         }
@@ -101,17 +132,12 @@ impl NodeScan {
             return;
         }
         // Access to reserved nodes changes with time.
-        if !node.is_usable() || rules::reservation::is_reserved(state, &node.id) {
+        if !self.suits(node) || rules::reservation::is_reserved(state, &node.id) {
             return;
         }
         let spec = self.spec.clone();
         let needs = &spec.needs;
         let facts = &node.facts;
-        if !fits::has_attributes(needs, facts)
-            || (needs.exclusive && node.gpus.iter().any(|gpu| gpu.grant.is_some()))
-        {
-            return;
-        }
         let together = needs.together.as_ref().filter(|it| it.required);
         let place = match together.map(|it| fits::place_of(facts, it.level)) {
             None => None,
@@ -124,10 +150,43 @@ impl NodeScan {
             }
             return;
         }
-        let Some(rest_free_at) = self.cpu_memory_free_at(state, at, node) else { return };
+        for (class, time) in self.ready_times(state, at, node, UntestedGpus::Unfit) {
+            if fits::may_take(state, &spec, class) && !self.closed.contains(class) {
+                let key = (Some(class.clone()), place.clone());
+                self.ready.entry(key).or_default().push((time, node.id.clone()));
+            }
+        }
+    }
+
+    fn suits(&self, node: &Node) -> bool {
+        let needs = &self.spec.needs;
+        node.is_usable()
+            && fits::has_attributes(needs, &node.facts)
+            && !(needs.exclusive && node.gpus.iter().any(|gpu| gpu.grant.is_some()))
+    }
+
+    /// For each class, when the node has room for one rank of a job with GPUs.
+    pub(crate) fn ready_times<'n>(
+        &mut self,
+        state: &State,
+        at: Timestamp,
+        node: &'n Node,
+        untested: UntestedGpus,
+    ) -> BTreeMap<&'n GpuClass, u64> {
+        let mut ready = BTreeMap::new();
+        if !self.suits(node) {
+            return ready;
+        }
+        let Some(rest_free_at) = self.cpu_memory_free_at(state, at, node) else { return ready };
         let mut times: BTreeMap<&GpuClass, Vec<u64>> = BTreeMap::new();
-        for gpu in node.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
-            if rules::proofs::will_do(needs, gpu, at) {
+        for gpu in node.gpus.iter().filter(|gpu| gpu.grant.is_none()) {
+            let counts = match untested {
+                UntestedGpus::Fit => !gpu.has_failed() && gpu.withheld.is_none(),
+                UntestedGpus::Unfit => {
+                    gpu.is_fit() && rules::proofs::will_do(&self.spec.needs, gpu, at)
+                }
+            };
+            if counts {
                 let time = self.gpu_free_at(state, at, node, gpu).max(rest_free_at);
                 times.entry(&gpu.info.class).or_default().push(time);
             }
@@ -135,17 +194,16 @@ impl NodeScan {
         for (class, mut times) in times {
             times.sort_unstable();
             let time = self.gpus.checked_sub(1).and_then(|nth| times.get(nth));
-            let Some(time) = time.filter(|time| **time < NEVER) else { continue };
-            if fits::may_take(state, &spec, class) && !self.closed.contains(class) {
-                let key = (Some(class.clone()), place.clone());
-                self.ready.entry(key).or_default().push((*time, node.id.clone()));
-            }
+            ready.extend(time.filter(|time| **time < NEVER).map(|time| (class, *time)));
         }
+        ready
     }
 
     fn end(&mut self, state: &State, at: Timestamp, id: LeaseId) -> u64 {
-        *self.ends.entry(id).or_insert_with(|| {
-            state.leases.get(&id).map_or(NEVER, |lease| end_of(state, lease, at))
+        *self.ends.entry(id).or_insert_with(|| match state.leases.get(&id) {
+            Some(lease) if self.uses_estimates => end_of(state, lease, at),
+            Some(lease) => latest_end_of(lease, at).unwrap_or(UNKNOWN),
+            None => NEVER,
         })
     }
 

@@ -13,6 +13,7 @@ use crate::apply::effect::Effects;
 use crate::apply::peering::reclaim::{SINCE, idle, reclaim};
 use crate::command::ReclaimGpus;
 use crate::leader::clock::LeaderClock;
+use crate::leader::peers::Peers;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::lend;
 use crate::state::State;
@@ -55,6 +56,7 @@ impl HomeReclaimer {
         state: &State,
         unmet: &[(SiteId, Vec<Demand>)],
         needed_here: &BTreeSet<GpuClass>,
+        peers: &Peers,
     ) -> Option<ReclaimGpus> {
         let LeaderClock { now, at, .. } = clock;
         self.backoff.retain(|home, _| state.peers.contains(home));
@@ -72,7 +74,13 @@ impl HomeReclaimer {
         if !self.idle_since.values().any(|since| now.since(*since) >= IDLE_TIMEOUT) {
             return None;
         }
-        let expired = self.expired(now, state);
+        let mut expired = self.expired(now, state);
+        for home in state.peers.keys() {
+            let claimed: BTreeSet<&NodeId> = lend::kept_nodes(peers.demand_of(home)).collect();
+            expired.retain(|(grant, node, _)| {
+                !claimed.contains(node) || state.grants.get(grant).is_none_or(|it| it.home != *home)
+            });
+        }
         let mut needed = NeededGpus::new();
         for (home, demand) in unmet {
             // If a waiting job fits the home's own idle GPUs, the home is holding them for another

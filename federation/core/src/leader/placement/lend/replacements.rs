@@ -1,0 +1,84 @@
+//! As a host: chooses the nodes that replace the failed ones of a guest.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, NodeId, SiteId};
+use specs::job::NodeRequirements;
+use specs::unit::{GpuCount, Timestamp};
+use specs::wire::peer::{Demand, RepairDemand};
+
+use crate::leader::placement::capacity::plan_view::PlanView;
+use crate::leader::placement::replacements::{Candidate, fill};
+use crate::rules::lend::count;
+use crate::rules::{fits, proofs, recall, resources};
+use crate::state::cpu_memory::CpuMemory;
+use crate::state::{Node, State, index};
+
+/// The nodes that repairs of these demands already have.
+pub(crate) fn kept_nodes(demands: &[Demand]) -> impl Iterator<Item = &NodeId> {
+    demands.iter().filter_map(|it| it.repair.as_deref()).flat_map(RepairDemand::ranks).flatten()
+}
+
+pub(super) struct ReplacementSearch<'a> {
+    pub state: &'a State,
+    pub home: &'a SiteId,
+    pub class: &'a GpuClass,
+    pub gpus: GpuCount,
+    pub needs: NodeRequirements,
+    pub at: Timestamp,
+}
+
+impl<'a> ReplacementSearch<'a> {
+    /// The new nodes, each with the GPUs that the home has yet to be granted there. The delay of a
+    /// node is the number of GPUs that the home's other guests have to leave.
+    pub(super) fn choose(
+        &self,
+        repair: &'a RepairDemand,
+        taken: &BTreeSet<&NodeId>,
+        capacity: &PlanView<'_>,
+    ) -> Vec<Candidate<'a>> {
+        let mut ranks = Vec::new();
+        for kept in repair.ranks() {
+            let facts = kept.and_then(|id| self.state.nodes.get(id)).map(|node| &*node.facts);
+            ranks.push(kept.map(|node| Candidate { node, facts, delay: 0, lacking_gpus: 0 }));
+        }
+        let others = self.state.nodes.values().filter(|node| !taken.contains(&node.id));
+        let spares = others.filter_map(|node| self.candidate(node, capacity));
+        fill(&mut ranks, spares.collect(), self.needs.together.as_ref());
+        ranks.into_iter().flatten().filter(|it| !taken.contains(it.node)).collect()
+    }
+
+    fn candidate(&self, node: &'a Node, capacity: &PlanView<'_>) -> Option<Candidate<'a>> {
+        let fit = node.gpus.iter().filter(|gpu| gpu.info.class == *self.class && gpu.is_fit());
+        let granted = fit.clone().filter(|gpu| {
+            let grant = gpu.grant.and_then(|id| self.state.grants.get(&id));
+            grant.is_some_and(|grant| grant.home == *self.home && !grant.recalled)
+        });
+        let free = GpuCount(capacity.free_on(&node.id, self.class));
+        if count(granted.clone().count()).plus(free) < self.gpus
+            || !fit.clone().all(|gpu| proofs::will_do(&self.needs, gpu, self.at))
+            || !self.suits(node)
+        {
+            return None;
+        }
+        let wanted = self.gpus.minus(count(granted.filter(|gpu| !gpu.is_leased()).count()));
+        Some(Candidate {
+            node: &node.id,
+            facts: Some(&node.facts),
+            delay: wanted.minus(free).0.into(),
+            lacking_gpus: wanted.min(free).0,
+        })
+    }
+
+    fn suits(&self, node: &Node) -> bool {
+        let asked = CpuMemory::asked(&self.needs);
+        let granted = resources::granted(self.state, self.home, &node.id);
+        node.is_offered()
+            && !recall::is_closed(self.state, self.home, &node.id)
+            && fits::has_attributes(&self.needs, &node.facts)
+            && (!self.needs.exclusive || index::count_gpus(node) == self.gpus.0)
+            && resources::share(node).times(self.gpus.0 as usize).covers(asked)
+            && granted.plus(resources::left(self.state, node)).covers(asked)
+    }
+}

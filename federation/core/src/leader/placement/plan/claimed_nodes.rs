@@ -1,0 +1,89 @@
+//! Placement at the home site on nodes that repairs have claimed.
+
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, JobId};
+
+use super::Planner;
+use crate::command::PartPlan;
+use crate::leader::placement::capacity::plan_view::AskKey;
+use crate::leader::placement::pending_jobs::Request;
+use crate::leader::placement::replacements::keep_ranks;
+use crate::leader::queue::held_nodes::RepairClaim;
+use crate::state::Job;
+use crate::state::charge::Charge;
+
+impl Planner<'_, '_> {
+    /// Allocates GPUs at the home site, without a quota check. A job can use its own claim, and the
+    /// claims that it preempts.
+    pub(crate) fn place_at_home(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        let id = request.job.id;
+        let usable = self.repairs.iter().filter(|claim| self.may_use(request, claim));
+        let usable: Vec<JobId> = usable.map(|claim| claim.job).collect();
+        if usable.is_empty() {
+            return self.place_in_pools(request, key);
+        }
+        let own = self.repairs.iter().copied().find(|claim| claim.job == id);
+        let place = match own {
+            Some(claim) => self.place_repaired(request, key, claim, &usable),
+            None => {
+                self.hold_claims_except(&usable);
+                self.place_in_pools(request, key)
+            }
+        };
+        self.repairs.retain(|claim| claim.job != id || place.is_none());
+        self.hold_claims_except(&[]);
+        place
+    }
+
+    /// Keeps later jobs of its account from using the quota of a job that waits with a claim.
+    pub(super) fn hold_quota(&mut self, job: &Job) {
+        if let Some(claim) = self.inputs.repair_of(job.id).filter(|_| job.is_queued()) {
+            self.quota_taken.take(&Charge::new(job, &claim.spec, Some(claim.class.clone())));
+        }
+    }
+
+    fn may_use(&self, request: Request<'_>, claim: &RepairClaim) -> bool {
+        let preemptions = self.inputs.claims.iter().filter(|it| it.job == request.job.id);
+        let mut nodes = preemptions.flat_map(|preemption| &preemption.nodes);
+        claim.job == request.job.id
+            || (claim.yields_to(&request.pending.spec) && nodes.any(|id| claim.held.contains(id)))
+    }
+
+    /// Tries exactly the claimed nodes, and then any.
+    fn place_repaired(
+        &mut self,
+        request: Request<'_>,
+        key: &AskKey,
+        claim: &RepairClaim,
+        usable: &[JobId],
+    ) -> Option<(GpuClass, Vec<PartPlan>)> {
+        if claim.missing.is_empty() {
+            self.hold_claims_except(usable);
+            self.capacity.hide(self.state.nodes.keys().filter(|id| !claim.held.contains(id)));
+            if let Some((class, parts)) = self.place_in_pools(request, key) {
+                return Some((class, keep_ranks(parts, &claim.nodes, |part| &part.node)));
+            }
+        }
+        self.hold_claims_except(usable);
+        let preemptions = self.inputs.claims.iter().filter(|it| it.job != claim.job);
+        let promised = preemptions.flat_map(|preemption| &preemption.nodes);
+        self.capacity.hide(promised.filter(|id| !claim.held.contains(id)));
+        let (class, parts) = self.place_in_pools(request, key)?;
+        // The ranks of colocated groups follow from their places.
+        if claim.spec.needs.together.as_ref().is_some_and(|together| together.group_nodes > 0) {
+            return Some((class, parts));
+        }
+        Some((class, keep_ranks(parts, &claim.nodes, |part| &part.node)))
+    }
+
+    fn hold_claims_except(&mut self, jobs: &[JobId]) {
+        self.full.clear();
+        let others = self.repairs.iter().copied().filter(|claim| !jobs.contains(&claim.job));
+        self.capacity.hold_claims(self.state, others);
+    }
+}

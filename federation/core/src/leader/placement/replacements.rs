@@ -1,0 +1,107 @@
+//! Chooses the nodes that replace the failed ones of a gang, at its home or at a host.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use specs::id::NodeId;
+use specs::job::{Colocation, TopologyLevel};
+use specs::wire::agent::NodeFacts;
+
+use crate::rules::fits;
+
+/// A node that could run one rank of the gang.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub node: &'a NodeId,
+    pub facts: Option<&'a NodeFacts>,
+    /// Zero if the rank could start now. Lower is better.
+    pub delay: u64,
+    /// The GPUs that are not available yet. Decides between equal delays.
+    pub lacking_gpus: u32,
+}
+
+/// A hall, and a rack or domain in it.
+type Place<'a> = (&'a str, &'a str);
+
+impl<'a> Candidate<'a> {
+    fn place(&self, level: TopologyLevel) -> Option<Place<'a>> {
+        fits::place_of(self.facts?, level)
+    }
+}
+
+/// Fills the empty ranks with the best spares. A rank stays empty if no spare suits it.
+pub(crate) fn fill<'a>(
+    ranks: &mut [Option<Candidate<'a>>],
+    mut spares: Vec<Candidate<'a>>,
+    together: Option<&Colocation>,
+) {
+    spares.sort_by_key(|spare| (spare.delay, spare.lacking_gpus, spare.node));
+    let size = together.map_or(0, |together| together.group_nodes as usize);
+    let size = if size == 0 { ranks.len() } else { size };
+    let Some(together) = together.filter(|_| size > 1) else {
+        return fill_in_order(ranks, &mut spares, |_| true);
+    };
+    let level = together.level;
+    for group in ranks.chunks_mut(size).filter(|group| group.iter().any(Option::is_none)) {
+        let current = group.iter().flatten().find_map(|survivor| survivor.place(level));
+        if !together.required {
+            spares.sort_by_key(|spare| (spare.delay, spare.place(level) != current));
+            fill_in_order(group, &mut spares, |_| true);
+            continue;
+        }
+        let Some(place) = soonest_place(group, &spares, level, current).or(current) else {
+            continue;
+        };
+        if Some(place) != current {
+            group.fill(None);
+        }
+        fill_in_order(group, &mut spares, |spare| spare.place(level) == Some(place));
+    }
+}
+
+fn fill_in_order<'a>(
+    ranks: &mut [Option<Candidate<'a>>],
+    spares: &mut Vec<Candidate<'a>>,
+    is_suitable: impl Fn(&Candidate<'a>) -> bool,
+) {
+    let empty = ranks.iter_mut().filter(|rank| rank.is_none());
+    for (rank, spare) in empty.zip(spares.extract_if(.., |spare| is_suitable(spare))) {
+        *rank = Some(spare);
+    }
+}
+
+/// The place in which a colocated group is complete first. Only a better one replaces its own.
+fn soonest_place<'a>(
+    group: &[Option<Candidate<'a>>],
+    spares: &[Candidate<'a>],
+    level: TopologyLevel,
+    current: Option<Place<'a>>,
+) -> Option<Place<'a>> {
+    let mut delays: BTreeMap<Place<'a>, Vec<u64>> = BTreeMap::new();
+    for candidate in group.iter().flatten().chain(spares) {
+        if let Some(place) = candidate.place(level) {
+            delays.entry(place).or_default().push(candidate.delay);
+        }
+    }
+    delays.retain(|_, delays| delays.len() >= group.len());
+    delays.keys().copied().min_by_key(|it| (delays[it][group.len() - 1], Some(*it) != current))
+}
+
+/// Gives each part whose node is in `ranks` that position. The others take the remaining ones.
+pub(crate) fn keep_ranks<T>(
+    parts: Vec<T>,
+    ranks: &[NodeId],
+    node_of: impl Fn(&T) -> &NodeId,
+) -> Vec<T> {
+    let rank_of: BTreeMap<&NodeId, usize> = ranks.iter().zip(0..).collect();
+    let mut ordered: Vec<Option<T>> = parts.iter().map(|_| None).collect();
+    let mut others = Vec::new();
+    for part in parts {
+        match rank_of.get(node_of(&part)).and_then(|rank| ordered.get_mut(*rank)) {
+            Some(position) => *position = Some(part),
+            None => others.push(part),
+        }
+    }
+    let mut others = others.into_iter();
+    ordered.into_iter().filter_map(|part| part.or_else(|| others.next())).collect()
+}

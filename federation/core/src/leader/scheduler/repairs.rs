@@ -1,0 +1,195 @@
+//! Derives the claims of jobs whose attempts fail: their surviving nodes, and replacements.
+//!
+//! # Invariants
+//! * Claims are not in the log. Each round derives them before it plans, so no plan sees a
+//!   survivor or a replacement without its claim.
+//! * A claim starts nothing. The job is queued again only when its lease or loan has ended (S1).
+//! * Every claim ends.
+
+mod at_home;
+mod at_peer;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use specs::id::{Epoch, JobId, LeaseId, NodeId};
+use specs::unit::{Instant, Millis};
+
+use self::at_home::SpareSearch;
+pub(super) use self::at_peer::preempt_loans;
+use crate::apply::repair::placed_class;
+use crate::leader::clock::LeaderClock;
+use crate::leader::peers::Peers;
+use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
+use crate::rules::quota;
+use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing};
+use crate::state::charge::Charge;
+use crate::state::table::Table;
+use crate::state::{Job, JobPhase, Lease, Node, State};
+
+/// Without a replacement, a claim outlasts its attempt by the node lease, within these bounds.
+const UNMET_TERM_MIN: Millis = Millis(60_000);
+const UNMET_TERM_MAX: Millis = Millis(300_000);
+/// The term of a claim whose nodes are all free by then.
+const TERM_MAX: Millis = Millis(900_000);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct RepairPlanner {
+    seen_nodes: Table<NodeId, Node>,
+    seen_leases: Table<LeaseId, Lease>,
+    /// This site's own leases that [`is_failing`] selects.
+    failing: BTreeSet<LeaseId>,
+    tracked: BTreeMap<JobId, TrackedRepair>,
+    /// The highest priority first, then the largest gang.
+    claims: Arc<[RepairClaim]>,
+}
+
+specs::collections!(RepairPlanner: failing, tracked);
+
+/// One phase of a repair: before or after the end of the failed attempt.
+#[derive(Debug, Clone)]
+struct TrackedRepair {
+    epoch: Epoch,
+    is_queued: bool,
+    since: Instant,
+    spares: SpareSearch,
+}
+
+/// The inputs that all claims of a round share.
+struct ClaimRound<'a> {
+    state: &'a State,
+    clock: LeaderClock,
+    /// The nodes of this site that have changed since the last round.
+    changed: &'a [NodeId],
+    preemptions: &'a [PendingPreemption],
+    /// The other claims. Later ones have only their survivors yet.
+    others: Vec<&'a RepairClaim>,
+}
+
+impl ClaimRound<'_> {
+    fn is_unclaimed(&self, claim: &RepairClaim, node: &NodeId) -> bool {
+        let mut at_site = self.others.iter().filter(|other| other.peer == claim.peer);
+        !at_site.any(|other| other.held.contains(node))
+    }
+}
+
+impl RepairPlanner {
+    pub(super) fn claims(&self) -> &Arc<[RepairClaim]> {
+        &self.claims
+    }
+
+    /// Before a plan, replaces the claims.
+    pub(super) fn review(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        peers: &Peers,
+        preemptions: &[PendingPreemption],
+    ) {
+        if state.version < SINCE {
+            return;
+        }
+        let changed = self.follow(state);
+        let mut later = self.track(clock, state, peers);
+        let mut claims = Vec::new();
+        while let Some(mut claim) = later.pop() {
+            let Some(job) = state.jobs.get(&claim.job) else { continue };
+            let Some(tracked) = self.tracked.get_mut(&claim.job) else { continue };
+            let others = claims.iter().chain(&later).collect();
+            let round = ClaimRound { state, clock, changed: &changed, preemptions, others };
+            match claim.peer.clone() {
+                Some(peer) => at_peer::complete(&round, &mut claim, &peer),
+                None => at_home::complete(&round, &mut claim, job, &mut tracked.spares),
+            }
+            let age = tracked.age(clock, state, job);
+            let is_met = age.plus(claim.wait_max.min(TERM_MAX)) < TERM_MAX;
+            let unmet_term = state.terms().node_lease.clamp(UNMET_TERM_MIN, UNMET_TERM_MAX);
+            claim.remaining = if is_met { TERM_MAX } else { unmet_term }.minus(age);
+            if claim.remaining > Millis::ZERO && !claim.held.is_empty() {
+                claims.push(claim);
+            }
+        }
+        self.claims = claims.into();
+    }
+
+    /// Updates the failing leases, and returns the nodes that have changed.
+    fn follow(&mut self, state: &State) -> Vec<NodeId> {
+        let changed = state.nodes.changes(&mut self.seen_nodes).keys;
+        let nodes = changed.iter().filter_map(|id| state.nodes.get(id));
+        for node in nodes.filter(|node| node.suspicion.is_some()) {
+            self.failing.extend(state.leases_of(&node.id).map(|lease| lease.id));
+        }
+        let leases = state.leases.changes(&mut self.seen_leases).keys;
+        let leases = leases.iter().filter_map(|id| state.leases.get(id));
+        self.failing.extend(leases.filter(|lease| lease.stop.is_some()).map(|lease| lease.id));
+        self.failing.retain(|id| {
+            state.leases.get(id).is_some_and(|it| state.is_own(&it.home) && is_failing(state, it))
+        });
+        changed
+    }
+
+    /// Updates the timers. Returns the claims on the nodes of failed attempts, the first one last.
+    fn track(&mut self, clock: LeaderClock, state: &State, peers: &Peers) -> Vec<RepairClaim> {
+        let leased =
+            self.failing.iter().filter_map(|id| state.jobs.get(&state.leases.get(id)?.job));
+        let recorded = state.repairs.keys().filter_map(|id| state.jobs.get(id));
+        let queued = recorded.filter(|job| job.is_queued());
+        let mut before = core::mem::take(&mut self.tracked);
+        let mut claims = Vec::new();
+        for job in leased.chain(queued).chain(at_peer::failing_loans(state, peers)) {
+            let epoch = job.epoch;
+            let is_queued = job.is_queued();
+            let known = before.remove(&job.id);
+            let same = known.filter(|it| it.epoch == epoch && it.is_queued == is_queued);
+            let spares = SpareSearch::default();
+            let tracked =
+                same.unwrap_or(TrackedRepair { epoch, is_queued, since: clock.now, spares });
+            if tracked.age(clock, state, job) < TERM_MAX {
+                claims.extend(initial_claim(state, job));
+            }
+            self.tracked.insert(job.id, tracked);
+        }
+        claims.sort_by_key(|claim| Reverse(claim.spec.gpus()));
+        claims.truncate(CLAIMS_MAX);
+        claims.sort_by_key(|claim| (claim.spec.priority, claim.spec.gpus(), Reverse(claim.job)));
+        claims
+    }
+}
+
+impl TrackedRepair {
+    /// The time since the attempt has ended, or should have. A job that waits out partitions can
+    /// have a silent node for ever.
+    fn age(&self, clock: LeaderClock, state: &State, job: &Job) -> Millis {
+        let elapsed = clock.now.since(self.since);
+        match state.repairs.get(&job.id).filter(|_| self.is_queued) {
+            Some(repair) => elapsed.max(clock.at.since(repair.failed_at)),
+            None => {
+                elapsed.minus(state.longest_terms().release_node_after().plus(job.spec().grace))
+            }
+        }
+    }
+}
+
+/// A claim on all nodes of the job's last attempt. None if the job could not use them.
+fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
+    let spec = job.placement_spec();
+    let attempt = job.attempts.last().filter(|_| !job.cancel && can_claim(&spec))?;
+    let class = placed_class(job).or_else(|| Some(&state.repairs.get(&job.id)?.class))?.clone();
+    if job.is_queued() {
+        quota::check(state, &Charge::new(job, &spec, Some(class.clone()))).ok()?;
+    }
+    Some(RepairClaim {
+        job: job.id,
+        spec,
+        peer: (!state.is_own(&attempt.host)).then(|| attempt.host.clone()),
+        class,
+        lease: matches!(job.phase, JobPhase::Leased(_)).then_some(attempt.lease),
+        nodes: attempt.nodes.clone(),
+        missing: Vec::new(),
+        held: attempt.nodes.iter().cloned().collect(),
+        wait_max: Millis::ZERO,
+        remaining: Millis::ZERO,
+    })
+}
