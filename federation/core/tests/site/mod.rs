@@ -17,6 +17,7 @@ mod maintenance;
 mod progress;
 mod quiet_nodes;
 mod recalls;
+mod repairs;
 mod reports;
 mod rollback;
 
