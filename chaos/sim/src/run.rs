@@ -16,6 +16,7 @@ use crate::world::{Duty, Event, Violation, World, setup};
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders.
+/// Twice as many run the one with repairs.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -65,6 +66,9 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && seed % VARIANT_EVERY == 2 {
         run.append(run_overload(seed, with_trace));
     }
+    if run.violation.is_none() && matches!(seed % VARIANT_EVERY, 3 | 4) {
+        run.append(run_repairs(seed, with_trace));
+    }
     run
 }
 
@@ -84,6 +88,17 @@ pub fn run_usage(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
     setup::populate(&mut world);
     world.enable_usage(seed);
+    let events = run_events(&mut world);
+    finish(seed, world, events)
+}
+
+/// Runs the main world with sites that repair their gangs.
+#[must_use]
+pub fn run_repairs(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs.enable_repairs();
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
     let events = run_events(&mut world);
     finish(seed, world, events)
 }

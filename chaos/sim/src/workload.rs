@@ -15,6 +15,7 @@ mod node_removal;
 pub(crate) mod proofs;
 pub(crate) mod reboots;
 mod recalls;
+mod repairs;
 pub(crate) mod reservations;
 pub(crate) mod resumable_jobs;
 pub(crate) mod time_limits;

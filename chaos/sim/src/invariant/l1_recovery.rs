@@ -153,6 +153,7 @@ fn left_over(world: &World) -> Vec<String> {
         let counts = [
             ("leases", state.leases.len()),
             ("guests", state.guests.len()),
+            ("repairs", state.repairs.len()),
             ("grants", state.grants.len()),
             ("held grants", state.held.len()),
             (

@@ -17,6 +17,7 @@ pub(crate) mod images;
 pub(crate) mod isolation;
 mod l1_recovery;
 mod l3_cancel;
+pub(crate) mod l5_repair;
 pub(crate) mod launches;
 mod monotonic_counters;
 pub(crate) mod no_early_fence;

@@ -2,6 +2,7 @@
 //! account is owed GPUs that the victim's account has borrowed. No job is preempted more often than
 //! the limit, loses a retry, or ends as lost by preemption. A stop frees nothing by itself, and the
 //! nodes that it frees later are held for the preemptor. Source: decisions 0017 and 0020.
+//! A gang that is being repaired may also preempt its equals (decision 0073).
 
 use federation_core::{
     AssignmentPlace, Command, Job, JobPhase, Leader, PREEMPTIONS_MAX, PreemptJobs, SPARED_FOR,
@@ -35,6 +36,7 @@ pub(crate) fn on_poll(
     state: &State,
     before: &Claims,
     after: &Claims,
+    repairing: &[JobId],
     commands: &[Command],
 ) -> BrokenProperties {
     let plans = commands.iter().filter_map(|it| {
@@ -43,6 +45,10 @@ pub(crate) fn on_poll(
     let mut found = BrokenProperties::new();
     for it in plans.flatten().filter(|it| before.iter().all(|(job, _)| *job != it.job)) {
         let AssignmentPlace::Here(plan) = &it.place else { continue };
+        // A gang returns to its own nodes.
+        if repairing.contains(&it.job) {
+            continue;
+        }
         let is_cpu_only = state.jobs.get(&it.job).is_some_and(|job| job.spec.is_cpu_only());
         // A claim that is gone afterwards may have been dropped before the plan.
         for (job, nodes) in before.iter().filter(|claim| after.contains(claim)) {
@@ -140,7 +146,10 @@ fn is_allowed(
             && is_due(before, &spec, &it.class, &theirs)
             && is_borrowed(before, &spec, &it.class, &theirs, &lost);
         world.coverage.add(Mark::Reclaims, u64::from(is_reclaimed));
-        if theirs.priority >= spec.priority && !is_reclaimed {
+        let is_replacement = theirs.priority == spec.priority
+            && is_repair(before, job)
+            && is_borrowed(before, &spec, &it.class, &theirs, &lost);
+        if theirs.priority >= spec.priority && !is_reclaimed && !is_replacement {
             let high = theirs.priority;
             let low = spec.priority;
             let detail = format!("{} at {high} is stopped for {} at {low}", victim.id, job.id);
@@ -148,6 +157,11 @@ fn is_allowed(
         }
     }
     found
+}
+
+/// True if the job is a gang that may preempt its equals.
+pub(super) fn is_repair(state: &State, job: &Job) -> bool {
+    state.repairs_preempt_equal_priority && state.repairs.contains(&job.id) && job.spec().nodes > 1
 }
 
 /// The GPUs of the class that accounts lose through stops already in progress. A site of an earlier

@@ -43,6 +43,7 @@ pub(super) fn on_commit(
             && let Some(by) = before.jobs.get(&it.job)
             && attempt.preempted != ended.preempted
             && are_in_one_group(&by.spec(), &job.spec())
+            && (ended.yielded.is_some() || !super::preemption::is_repair(before, by))
         {
             world.coverage.mark(Mark::JobsDisplaced);
             found.extend(check_allowed(job, attempt, it.at));

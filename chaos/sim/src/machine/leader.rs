@@ -12,7 +12,7 @@ use super::log::Ticket;
 use super::node::MISSES_MAX;
 use crate::invariant::access::rollback;
 use crate::invariant::files::checkpoints;
-use crate::invariant::{backfill, capacity_index, preemption};
+use crate::invariant::{backfill, capacity_index, l5_repair, preemption};
 use crate::world::controller::Target;
 use crate::world::coverage::Mark;
 use crate::world::network::{self, MachineId, Packet};
@@ -51,6 +51,8 @@ impl World {
             leadership.leader.handle_overload(now);
         }
         let (commands, alarms) = leadership.leader.poll_commands(now, wall, &state);
+        let repairing: Vec<_> = leadership.leader.repairing().collect();
+        claimants.extend(&repairing);
         // A wrong index entry stays wrong, so one check per revision is enough.
         let is_new = leadership.checked != state.revision;
         let found = if is_new && state.revision.0.is_multiple_of(check_every) {
@@ -64,6 +66,7 @@ impl World {
             &state,
             &claims,
             &preemption::claims(&leadership.leader),
+            &repairing,
             &commands,
         );
         let (beside, delays) =
@@ -72,6 +75,8 @@ impl World {
         self.violate_all(found);
         self.violate_all(delays);
         self.violate_all(stolen);
+        let unrepaired = l5_repair::on_poll(self, &state, &commands, wall);
+        self.violate_all(unrepaired);
         self.violate_all(checkpoints::on_poll(&state, &commands));
         self.violate_all(rollback::on_alarms(&alarms));
         self.coverage.add(Mark::NodesKept, u64::from(kept));

@@ -149,6 +149,8 @@ marks! {
     NodesKept = "plans_with_nodes_kept",
     Preemptions = "rooms_made_by_preemption",
     JobsPreempted = "jobs_preempted",
+    RepairsAtHome = "gangs_repaired_at_home",
+    RepairsAtPeers = "gangs_repaired_at_peers",
     Reclaims = "jobs_preempted_by_equals_for_a_guarantee",
     PreemptedForGood = "jobs_preempted_as_often_as_may_be",
     StalePreemptions = "preemptions_refused_by_the_log",

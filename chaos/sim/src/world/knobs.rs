@@ -328,6 +328,14 @@ impl Knobs {
         self.shows_proofs = false;
     }
 
+    /// Machines fail often enough that gangs lose nodes.
+    pub(crate) fn enable_repairs(&mut self) {
+        self.records_causes = true;
+        if !self.is_tight {
+            self.faults[place_of(FaultKind::Reboot)] = 4_000;
+        }
+    }
+
     pub(crate) fn fault_every(&self, kind: FaultKind) -> u64 {
         self.faults.get(place_of(kind)).copied().unwrap_or(0)
     }

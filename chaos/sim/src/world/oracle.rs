@@ -78,6 +78,7 @@ pub(crate) struct Oracle {
     /// The outcomes of jobs as first committed.
     pub(crate) ends: BTreeMap<JobId, (usize, Outcome)>,
     pub(crate) cancelled: BTreeSet<JobId>,
+    pub(crate) failed_gangs: BTreeMap<(JobId, Epoch), FailedGang>,
     /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,
     /// The GPUs with a pending burn-in request, and the time of the request.
@@ -100,6 +101,15 @@ pub(crate) fn has_exited(report: &AttemptReport) -> bool {
 /// Adds a margin for message delay and clock drift.
 pub(crate) fn with_margin(span: Millis) -> Millis {
     Millis(span.0 * 103 / 100 + 3_000)
+}
+
+/// A gang that waits after a failure.
+#[derive(Debug, Clone)]
+pub(crate) struct FailedGang {
+    pub(crate) queued_at: Time,
+    /// Since then it has fitted, in that many polls.
+    pub(crate) fits_since: Time,
+    pub(crate) polls: u32,
 }
 
 /// A burn-in that is really running.
