@@ -17,6 +17,7 @@ pub(crate) mod reboots;
 mod recalls;
 mod repairs;
 pub(crate) mod reservations;
+mod restarts;
 pub(crate) mod resumable_jobs;
 pub(crate) mod time_limits;
 mod usage;
@@ -343,6 +344,8 @@ impl World {
                 | Operation::Isolation
                 | Operation::Lend
                 | Operation::Depose
+                | Operation::Restart
+                | Operation::RestartAttempt { .. }
                 | Operation::Leave { .. }
                 | Operation::SwitchOff
                 | Operation::DeclareFenced { .. }
@@ -352,6 +355,12 @@ impl World {
         }
         if operation == Operation::SwitchOff {
             self.switch_off(site);
+        }
+        if operation == Operation::Restart {
+            self.restart_any_job(site);
+        }
+        if let Operation::RestartAttempt { job, epoch } = operation {
+            self.restart_attempt(site, job, epoch);
         }
         if operation == Operation::Depose {
             self.depose(site);
@@ -429,6 +438,8 @@ impl World {
             Operation::Isolation
             | Operation::Lend
             | Operation::Depose
+            | Operation::Restart
+            | Operation::RestartAttempt { .. }
             | Operation::Leave { .. }
             | Operation::SwitchOff
             | Operation::DeclareFenced { .. } => None,

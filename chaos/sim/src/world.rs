@@ -310,6 +310,7 @@ pub(crate) struct World {
     /// Removed nodes enrol again with multi-node tokens.
     pub(crate) shares_tokens: bool,
     pub(crate) rng_limits: Rng,
+    pub(crate) rng_restarts: Rng,
     pub(crate) rng_drivers: Rng,
     pub(crate) rng_workflows: Rng,
     pub(crate) rng_resume: Rng,
@@ -368,6 +369,7 @@ impl World {
             rng_enrolment: Rng::of(seed, "who enrols with what"),
             shares_tokens: false,
             rng_limits: Rng::of(seed, "time limits"),
+            rng_restarts: Rng::of(seed, "restarts"),
             rng_drivers: Rng::of(seed, "gangs with drivers"),
             rng_workflows: Rng::of(seed, "dependencies of jobs"),
             rng_resume: Rng::of(seed, "jobs that resume"),

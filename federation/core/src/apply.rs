@@ -38,6 +38,7 @@ pub(crate) mod remove_node;
 mod rename_node;
 pub(crate) mod repair;
 pub(crate) mod reservation;
+pub(crate) mod restart;
 pub(crate) mod restore;
 mod retry;
 pub(crate) mod rollback;
@@ -96,6 +97,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::AdmitDependentJobs(it) => dependency::admit(state, fx, it),
         Command::CancelJob(it) => job::cancel(state, fx, it.job, it.at),
         Command::CancelJobs(it) => job::cancel_all(state, fx, it),
+        Command::RestartJob(it) => restart::restart(state, fx, it),
         Command::SetTimeLimit(it) => time_limit::set(state, fx, it),
         Command::ArchiveJobs(it) => archive::archive(state, it),
         Command::RegisterNode(it) => node::register(state, fx, it),

@@ -8,6 +8,7 @@ mod image;
 mod isolation;
 mod lending;
 mod repair;
+mod restart;
 mod sso;
 mod usage;
 
@@ -44,6 +45,7 @@ pub use image::*;
 pub use isolation::*;
 pub use lending::*;
 pub use repair::*;
+pub use restart::*;
 pub use sso::*;
 pub use usage::*;
 
@@ -537,6 +539,8 @@ specs::message! {
         /// Guests whose time limit has changed since they were lent. Never below
         /// [`ClusterVersion::ENDINGS`].
         20 => limits: Vec<AttemptLimit>,
+        /// Those of `stop` that their users restart. Empty below [`ClusterVersion::REPAIRS`].
+        220 => restart: Vec<AttemptKey>,
     }
 
     /// How long an attempt of a home's job may run; zero for no limit.
@@ -854,6 +858,7 @@ specs::choice! {
         213 => SettleBatch(SettleBatch),
         214 => SetBudget(SetBudget),
         215 => SetSpentBudgets(SetSpentBudgets),
+        220 => RestartJob(RestartJob),
         230 => SetRepairPolicy(SetRepairPolicy),
         231 => PreemptLoans(PreemptJobs),
         #[cfg(feature = "next")]

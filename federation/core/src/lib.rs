@@ -41,6 +41,7 @@ pub use apply::effect::{Effect, JournalRecord, JournalRecords};
 pub use apply::invariant::{Violation, check};
 pub use apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
 pub use apply::remove_node::{in_use, waits_there};
+pub use apply::restart::check_restart;
 pub use apply::restore::{RestorePlan, RestoreSummary, reign, restore};
 pub use apply::site::check_role;
 pub use apply::version::{KNOWN, raised_by};
@@ -67,8 +68,8 @@ pub use command::{
 };
 pub use command::{
     AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordImage, RecordIsolation,
-    RecoverFromRollback, RemoveAccount, RenameNode, RequestReboots, SetCpuQuota, SetIsolation,
-    SetRegistryLogin,
+    RecoverFromRollback, RemoveAccount, RenameNode, RequestReboots, RestartJob, SetCpuQuota,
+    SetIsolation, SetRegistryLogin,
 };
 pub use command::{
     AnswerBatch, RecordTariff, ReviewMeters, SetBudget, SetSpentBudgets, SettleBatch,
@@ -106,6 +107,7 @@ pub use rules::files::access::{FolderCaller, check_list, check_read, check_write
 pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
 pub use rules::files::space::{SpaceShortage, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
+pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
 pub use rules::metering::batches::current_batch;
 pub use rules::quota::{check_cpu_quota, with_priority};
@@ -138,7 +140,7 @@ pub use state::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
     StoredPart,
 };
-pub use state::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
+pub use state::{FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason};
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,

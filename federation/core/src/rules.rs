@@ -8,6 +8,7 @@ pub(crate) mod data_sets;
 pub(crate) mod engines;
 pub(crate) mod files;
 pub(crate) mod fits;
+pub(crate) mod goodput;
 pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod lend;

@@ -71,7 +71,7 @@ pub use files::{
 pub(crate) use job::{
     ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
 };
-pub use job::{Attempt, Job, JobPhase, Loan};
+pub use job::{Attempt, GoodputRecord, Job, JobPhase, Loan};
 pub(crate) use lease::LAPSED_MAX;
 pub use lease::{Lease, NodeAllocation, StopReason};
 pub use lending::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};

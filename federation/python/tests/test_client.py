@@ -77,6 +77,15 @@ def test_a_call_gives_up_after_its_time(proxy: Proxy, token: str) -> None:
         client.jobs()
 
 
+def test_a_restart_begins_the_next_attempt(client: spillway.Client, gate: Path) -> None:
+    job = client.submit(shell_job(f"echo ready; [ $SPILLWAY_EPOCH = 2 ] && exit; {shell_wait(gate)}"))
+    assert next(job.logs(follow=True)) == "ready"
+    job.restart()
+    assert (job.wait().exit_code, job.document["epoch"]) == (0, 2)
+    with pytest.raises(spillway.SpillwayError, match="has ended"):
+        job.restart()
+
+
 def test_a_waiting_job_says_why_and_can_be_cancelled(client: spillway.Client, gate: Path) -> None:
     first = client.submit(shell_job(shell_wait(gate)))
     second = client.submit(shell_job("true", after=first.id))

@@ -5,11 +5,13 @@
 mod batch;
 mod budget;
 mod calendar;
+mod goodput;
 mod reading;
 mod record;
 
 pub use batch::*;
 pub use budget::*;
 pub use calendar::*;
+pub use goodput::*;
 pub use reading::*;
 pub use record::*;

@@ -336,6 +336,8 @@ methods! {
         Client Read Reads Leader 4_096 15_000 USAGE;
     666 UsageStatement "usage.statement" (StatementQuery -> StatementPage)
         Client ReadAll Reads Leader 4_096 15_000 USAGE;
+    667 JobRestart "job.restart" (JobRestart -> JobsRestarted)
+        Client ManageJobs Changes Leader 0x10_0000 10_000 REPAIRS;
     670 StoreEnrol "store.enrol" (StoreEnrol -> StoreEnrolled)
         Client Administer Changes Leader 16_384 10_000 FIRST;
     671 StoreList "store.list" (Empty -> StoreViews) Client Read Reads Leader 4_096 10_000 FIRST;

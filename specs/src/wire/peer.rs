@@ -279,6 +279,8 @@ crate::message! {
         /// How long it may run, counted from its start, if that was changed since it was lent; zero for
         /// no limit.
         20 => time_limit: Option<Millis>,
+        /// The loan is to be stopped because a user restarts the job, so another loan follows.
+        220 => is_restart: bool,
     }
 
     /// Capacity that a home would use if it were granted.

@@ -113,6 +113,7 @@ fn loan_order() -> peer::LoanOrder {
         want: DesiredState::Run,
         body: Some(loan_body()),
         time_limit: Some(Millis(172_800_000)),
+        is_restart: true,
     }
 }
 

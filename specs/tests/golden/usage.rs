@@ -159,7 +159,10 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             missing: 1,
             omitted: 2,
             unknown: Some("user ada".into()),
+            goodput: Some(goodput()),
         }),
+        sample(&goodput()),
+        sample(&goodput().losses[0]),
         sample(&StatementQuery { peer: "giga".parse().unwrap(), month: PERIOD, cursor }),
         sample(&StatementPage {
             authorities: vec![Blob(vec![1])],
@@ -168,4 +171,10 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             missing: 1,
         }),
     ]
+}
+
+fn goodput() -> Goodput {
+    let loss =
+        GoodputLoss { cause: "node".into(), attempts: 2, unsaved: Millis(3), waiting: Millis(4) };
+    Goodput { kept: Millis(90), losses: vec![loss] }
 }

@@ -626,6 +626,11 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
     vec![
         sample(&client::JobSubmit { request: request(), spec: spec() }),
         sample(&client::JobSet { text: "train".to_owned(), time_limit: Millis(259_200_000) }),
+        sample(&client::JobAttempt { job: job(), epoch: Epoch(2) }),
+        sample(&client::JobRestart {
+            attempts: vec![client::JobAttempt { job: job(), epoch: Epoch(2) }],
+        }),
+        sample(&client::JobsRestarted { jobs: vec![job_view()] }),
         sample(&client::JobsSet { jobs: vec![job_view()], remarks: vec!["b1".to_owned()] }),
         sample(&submitted()),
         sample(&client::SubmitFrame {

@@ -29,6 +29,7 @@ pub(crate) mod preemption;
 pub(crate) mod quiet_nodes;
 mod reboots;
 mod reserved_nodes;
+mod restarts;
 mod s1_one_copy;
 mod s2_nothing_lost;
 mod s3_finished_kept;

@@ -171,6 +171,7 @@ impl World {
         found.extend(time_limit::on_commit(&entry.command, &before, &after));
         found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));
+        found.extend(super::restarts::on_commit(&entry.command, &before, &after));
         found.extend(evictions::on_commit(&entry.command, &before, &after));
         found.extend(super::recalls::on_commit(&entry.command, &before, &after));
         found.extend(super::files::on_commit(self, site, &entry, &before));
@@ -298,6 +299,7 @@ impl World {
             Command::RequestBurnIns(_) => (Mark::BurnInsWanted, 1),
             Command::RecordHealth(_) => (Mark::GpusSpared, spared(before, after)),
             Command::RecordProofs(it) => (Mark::ProofsVerified, it.proofs.len() as u64),
+            Command::RestartJob(_) => (Mark::JobsRestarted, 1),
             Command::SetTimeLimit(_) => (Mark::LimitsChanged, 1),
             Command::SetSite(_) | Command::EndOldTerms(_) => (Mark::TermsChanged, 1),
             Command::RemoveNode(_) | Command::FenceNode(_) => (Mark::NodesRemoved, 1),

@@ -57,7 +57,9 @@ pub(crate) fn on_commit(
 
 /// A gang that fails because it lost a node, or while it is being evicted, has not finished.
 fn is_loss(outcome: Option<&Outcome>) -> bool {
-    outcome.is_some_and(|it| matches!(it.cause(), Some(Cause::Node | Cause::Evicted)))
+    outcome.is_some_and(|it| {
+        matches!(it.cause(), Some(Cause::Node | Cause::Evicted | Cause::Restarted))
+    })
 }
 
 /// Records the gangs that failed because they lost a node or were evicted.
@@ -130,12 +132,14 @@ fn home_has_it(world: &World, known: &KnownAttempt) -> bool {
         || attempt.is_none_or(|attempt| is_exit(attempt.outcome.as_ref()))
 }
 
-/// The failure of such a gang counts as its call-back, which only the home knows (decision 0058).
+/// The failure of such a gang counts as its call-back or restart, which the host may not know.
 fn is_called_back_gang(world: &World, known: &KnownAttempt) -> bool {
     let Some(home) = world.site_index(&known.home) else { return false };
     let Some(job) = world.sites[home].log.job(&known.job) else { return false };
     let attempt = job.attempts.iter().find(|it| it.epoch == known.epoch);
-    attempt.is_some_and(|attempt| attempt.yielded.is_some() && attempt.nodes.len() > 1)
+    attempt.is_some_and(|attempt| {
+        (attempt.yielded.is_some() || attempt.is_restarted) && attempt.nodes.len() > 1
+    })
 }
 
 /// True if the host stores the result for the home.

@@ -19,5 +19,6 @@ impl World {
             let policy = SetRepairPolicy { preempts_equal_priority: rng.chance(700) };
             self.append_directly(site, Command::SetRepairPolicy(policy));
         }
+        self.plan_restarts();
     }
 }

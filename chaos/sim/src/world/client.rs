@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use specs::id::{CallId, JobId, Revision};
+use specs::id::{CallId, Epoch, JobId, Revision};
 use specs::wire::client::JobSubmit;
 
 use super::network::MachineId;
@@ -30,6 +30,11 @@ pub(crate) enum Operation {
     Costs,
     Reserve,
     Limit,
+    Restart,
+    RestartAttempt {
+        job: JobId,
+        epoch: Epoch,
+    },
     Isolation,
     Lend,
     Depose,

@@ -70,6 +70,7 @@ marks! {
     JobsLost = "jobs_lost",
     JobsRefused = "jobs_refused",
     JobsArchived = "jobs_archived",
+    JobsRestarted = "jobs_restarted",
     LimitsReached = "time_limits_reached",
     LimitsChanged = "time_limits_changed",
     TermsChanged = "terms_changed",

@@ -49,6 +49,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("reservation delete", Method::ReservationEnd),
     ("job run", Method::JobSubmit),
     ("job rerun", Method::JobSubmit),
+    ("job restart", Method::JobRestart),
     ("job logs", Method::JobLogs),
     ("job wait", Method::JobWait),
     ("job cp", Method::FilesSnapshot),

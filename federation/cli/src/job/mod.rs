@@ -14,6 +14,7 @@ pub(crate) mod logs;
 mod lookup;
 mod programs;
 mod rerun;
+mod restart;
 mod sbatch;
 mod script;
 mod session;
@@ -57,6 +58,7 @@ pub(crate) async fn run(app: &App, command: JobCommand) -> Outcome<()> {
         JobCommand::Cp(args) => files::copy::run(app, args).await,
         JobCommand::Files(command) => Box::pin(files::run(app, command)).await,
         JobCommand::Cancel(args) => cancel::run(app, args).await,
+        JobCommand::Restart(args) => restart::run(app, args).await,
         JobCommand::Set(args) => set::run(app, args).await,
         JobCommand::Wait { job, format } => wait::run(app, &job, app.output(format)).await,
         JobCommand::Why { job, format } => why::run(app, &job, app.output(format)).await,
@@ -105,7 +107,7 @@ pub(crate) enum JobCommand {
     /// List or delete a job's stored files
     #[command(subcommand)]
     Files(files::FilesCommand),
-    /// Show a job's GPU-hours, energy, cost and efficiency
+    /// Show a job's GPU-hours, energy, cost, efficiency and goodput
     Usage {
         /// A job's name or id; an array's name selects all its elements
         job: String,
@@ -114,6 +116,8 @@ pub(crate) enum JobCommand {
     },
     /// Cancel jobs
     Cancel(JobCancelArgs),
+    /// Stop a job's attempt with notice, and start the next from its checkpoint
+    Restart(restart::RestartArgs),
     /// Change the time limit of a queued or running job
     Set(SetArgs),
     /// Wait until a job ends, and exit with the job's exit code

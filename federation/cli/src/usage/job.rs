@@ -1,8 +1,12 @@
 //! `federation job usage`.
 
+use std::cmp::Reverse;
+
+use federation_client::display::span;
 use federation_client::documents::to_json;
-use federation_client::documents::usage::{UsageDocument, figure_text};
-use specs::usage::{Efficiency, TimeSpan, UsageTotals};
+use federation_client::documents::usage::{GoodputDocument, UsageDocument, figure_text};
+use specs::unit::Millis;
+use specs::usage::{Efficiency, Goodput, GoodputLoss, TimeSpan, UsageTotals};
 use specs::wire::client::{UsageQuery, UsageView};
 
 use super::query::{self, UsageRows};
@@ -16,12 +20,17 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
         job: Some(job.clone()),
         ..query::unfiltered(TimeSpan::ALWAYS, UsageView::ByJob)
     };
-    let UsageRows { rows, missing } = query::rows(app, query).await?;
+    let UsageRows { rows, missing, goodput } = query::rows(app, query).await?;
     let totals = rows.iter().map(|row| row.totals).fold(UsageTotals::default(), UsageTotals::plus);
     let efficiency =
         rows.iter().map(|row| row.efficiency).fold(Efficiency::default(), Efficiency::plus);
     let name = if let [only] = rows.as_slice() { only.name.clone() } else { job };
     let usage = UsageDocument::from(&totals);
+    let mut goodput = goodput.filter(|goodput| goodput.elapsed() > Millis::ZERO);
+    if let Some(goodput) = &mut goodput {
+        goodput.losses.sort_by_key(|loss| Reverse(loss.total()));
+    }
+    let losses: Vec<String> = goodput.iter().flat_map(|it| &it.losses).map(loss_text).collect();
     match output.format() {
         Format::Name => output.list(&rows, None)?,
         Format::Json => {
@@ -30,6 +39,7 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
             json["idle_gpus"] = efficiency.idle_gpus.into();
             json["gpu_memory_peak_mib"] = efficiency.gpu_memory_peak_mib.into();
             json["memory_peak_mib"] = efficiency.memory_peak_mib.into();
+            json["goodput"] = to_json(goodput.as_ref().map(GoodputDocument::from));
             output.document("JobUsage", json)?;
         }
         Format::Table => output::pairs(&[
@@ -44,9 +54,22 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
             ("Idle GPUs", measured(efficiency.idle_gpus, "")),
             ("GPU memory peak", measured(efficiency.gpu_memory_peak_mib, " MiB")),
             ("Memory peak", measured(efficiency.memory_peak_mib, " MiB")),
+            ("Goodput", measured(goodput.as_ref().map(goodput_text), "")),
+            ("Lost time", losses.join("\n")),
         ])?,
     }
     query::check_complete(missing)
+}
+
+fn goodput_text(goodput: &Goodput) -> String {
+    let percent = GoodputDocument::from(goodput).percent;
+    format!("{percent:.1} % ({} of {})", span(goodput.kept), span(goodput.elapsed()))
+}
+
+fn loss_text(loss: &GoodputLoss) -> String {
+    let GoodputLoss { cause, attempts, unsaved, waiting } = loss;
+    let noun = if *attempts == 1 { "attempt" } else { "attempts" };
+    format!("{cause}: {} unsaved, {} waiting ({attempts} {noun})", span(*unsaved), span(*waiting))
 }
 
 fn with_unit(value: Option<f64>, unit: &str) -> String {

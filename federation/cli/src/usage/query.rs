@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use federation_client::Client;
 use specs::fault::FaultCode;
-use specs::usage::TimeSpan;
+use specs::usage::{Goodput, TimeSpan};
 use specs::version::ClusterVersion;
 use specs::wire::client::{UsagePage, UsageQuery, UsageRow, UsageView};
 use specs::wire::method::rpc;
@@ -17,6 +17,7 @@ pub(super) struct UsageRows {
     pub(super) rows: Vec<UsageRow>,
     /// For [`check_complete`].
     pub(super) missing: u64,
+    pub(super) goodput: Option<Goodput>,
 }
 
 pub(super) fn unfiltered(period: TimeSpan, view: UsageView) -> UsageQuery {
@@ -67,8 +68,10 @@ pub(super) async fn each_page(
 pub(super) async fn rows(app: &App, query: UsageQuery) -> Outcome<UsageRows> {
     let mut rows = BTreeMap::new();
     let mut unknown = None;
+    let mut goodput = None;
     let missing = each_page(app, query, |page| {
         unknown = unknown.take().or(page.unknown);
+        goodput = goodput.take().or(page.goodput);
         for row in page.rows {
             rows.entry((row.name.clone(), row.is_lent))
                 .and_modify(|sum: &mut UsageRow| sum.add(&row))
@@ -82,7 +85,7 @@ pub(super) async fn rows(app: &App, query: UsageQuery) -> Outcome<UsageRows> {
             "`federation usage report --by account` and `--by user` list the names with usage",
         ));
     }
-    Ok(UsageRows { rows: rows.into_values().collect(), missing })
+    Ok(UsageRows { rows: rows.into_values().collect(), missing, goodput })
 }
 
 /// Fails after the output was printed, so that no script takes it for complete.

@@ -85,7 +85,7 @@ pub(super) async fn run(app: &App, args: UsageReportArgs) -> Outcome<()> {
         user: args.user.clone(),
         ..query::unfiltered(period(&args, app.env().clock.wall())?, args.by.view)
     };
-    let UsageRows { rows, missing } = query::rows(app, query).await?;
+    let UsageRows { rows, missing, .. } = query::rows(app, query).await?;
     if args.by.view == UsageView::ByPeer {
         let rows: Vec<_> = rows.into_iter().map(PeerUsage).collect();
         print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS].concat())?;

@@ -31,6 +31,7 @@ files.list | job files ls done
 files.snapshot | job cp done:result {n}
 files.remove | job files rm done
 job.set | job set busy --time-limit 2h
+job.restart | job restart busy
 job.cancel | job cancel busy
 data.set | site data add {n}
 data.remove | site data rm {n} | site data add {n}

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use specs::unit::Timestamp;
-use specs::usage::{Budget, MICROS_PER_HOUR, UsageTotals};
+use specs::usage::{Budget, Goodput, GoodputLoss, MICROS_PER_HOUR, UsageTotals};
 use specs::wire::client::UsageRow;
 
 use super::{Item, Listed, to_json};
@@ -54,6 +54,28 @@ document! {
         period: &'static str = if budget.since.is_none() { "month" } else { "once" },
         /// The start of a budget that does not renew, in milliseconds since 1970.
         since_ms: Option<u64> = budget.since.map(|at| at.0),
+    }
+}
+
+document! {
+    /// How much of the time since a job's first start went into work that was kept.
+    pub struct GoodputDocument(goodput: &Goodput) {
+        percent: f64 = six_decimals(100.0 * ratio(goodput.kept.0, goodput.elapsed().0.max(1))),
+        elapsed_ms: u64 = goodput.elapsed().0,
+        kept_ms: u64 = goodput.kept.0,
+        losses: Vec<GoodputLossDocument> = goodput.losses.iter().map(Into::into).collect(),
+    }
+}
+
+document! {
+    /// The time that was lost with the attempts that ended for one cause.
+    pub struct GoodputLossDocument(loss: &GoodputLoss) {
+        cause: String = loss.cause.clone(),
+        attempts: u32 = loss.attempts,
+        /// From their last checkpoints to their ends.
+        unsaved_ms: u64 = loss.unsaved.0,
+        /// From their ends to the next starts.
+        waiting_ms: u64 = loss.waiting.0,
     }
 }
 

@@ -14,8 +14,8 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, audit, backup, burn_in, controller, enrol, events, files, invitation, job, job_check,
     job_status, lending, listing, login, logs, maintenance, output, overview, peer, peer_probe,
-    quota, registry, renew, reserve, sessions, settings, signals, site, sso, store_requests,
-    stores, submit, upgrade, usage, user,
+    quota, registry, renew, reserve, restart, sessions, settings, signals, site, sso,
+    store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -76,6 +76,7 @@ pub(super) async fn dispatch(
         ControllerMove(body) => controller::move_to(shared, request, body).await,
         JobSubmit(body) => submit::submit(shared, request, body).await,
         JobSet(body) => job::set(shared, request, body).await,
+        JobRestart(body) => restart::restart(shared, request, body).await,
         JobCancel(body) => job::cancel(shared, request, body).await,
         JobList(body) => listing::list_any(shared, request, body).await,
         EventList(body) => events::list(shared, request, body).await,

@@ -57,6 +57,7 @@ mod registry;
 mod renew;
 mod request_tokens;
 mod reserve;
+mod restart;
 mod sessions;
 mod settings;
 mod signals;

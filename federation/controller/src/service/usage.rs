@@ -1,9 +1,9 @@
 //! Answers the pages of usage reports, exports and statements.
 
-use federation_core::{State, UsageSelection};
+use federation_core::{State, UsageSelection, job_goodput};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::usage::{DAY, TaggedRecord};
+use specs::usage::{DAY, Goodput, TaggedRecord};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
     StatementPage, StatementQuery, UsageCursor, UsagePage, UsageQuery, UsageView,
@@ -53,14 +53,17 @@ async fn select(
             .with_hint("that needs access to all accounts"));
     }
     let mut jobs = None;
+    let mut goodput = None;
     if let Some(text) = &query.job {
         let found = lookup::find(shared, request, &state, text).await?;
         jobs = Some(found.iter().map(|it| it.job.id).collect());
+        let at = shared.env.clock.wall();
+        goodput = found.iter().map(|it| job_goodput(&state, &it.job, at)).reduce(Goodput::plus);
         // Older files need not be read, unless a host's clock is far behind.
         let submitted_at = found.first().map(|it| it.job.submitted_at).unwrap_or_default();
         query.period.start = query.period.start.max(submitted_at.before(DAY.times(2)));
     }
-    Ok(UsageSelection { state, principal, query, jobs })
+    Ok(UsageSelection { state, principal, query, jobs, goodput })
 }
 
 /// The provisional records, and the entries of the journal that precede them.
@@ -78,7 +81,12 @@ fn first_page(shared: &Shared, selection: &UsageSelection) -> Result<UsagePage, 
         page.omitted += u64::from(bytes > PROVISIONAL_BYTES_MAX);
         page.omitted == 0
     });
-    Ok(UsagePage { cursor: Some(cursor_in(state, None)), unknown: selection.unknown(), ..page })
+    Ok(UsagePage {
+        cursor: Some(cursor_in(state, None)),
+        unknown: selection.unknown(),
+        goodput: selection.goodput.clone(),
+        ..page
+    })
 }
 
 fn page_of(selection: &UsageSelection, mut records: Vec<TaggedRecord>) -> UsagePage {

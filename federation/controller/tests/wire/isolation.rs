@@ -9,8 +9,8 @@ use specs::id::{Epoch, JobId, NodeId};
 use specs::unit::Millis;
 use specs::wire::agent::LogStream;
 use specs::wire::client::{
-    AccountList, Empty, JobLogs, JobSelector, JobSet, JobState, JobViews, JobWait, UserRemove,
-    UserRole, UserSet,
+    AccountList, Empty, JobAttempt, JobLogs, JobRestart, JobSelector, JobSet, JobState, JobViews,
+    JobWait, UserRemove, UserRole, UserSet,
 };
 use specs::wire::listing::{JobLookup, JobStatusQuery};
 use specs::wire::method::{Method, rpc};
@@ -98,9 +98,11 @@ fn probes(job: JobId) -> Vec<Probe> {
         wait: Millis::ZERO,
         tail_lines: 0,
     };
+    let restart = JobRestart { attempts: vec![JobAttempt { job, epoch: Epoch(1) }] };
     let mut probes = vec![
         Probe { method: Method::JobWait, body: wait.encode() },
         Probe { method: Method::JobLogs, body: logs.encode() },
+        Probe { method: Method::JobRestart, body: restart.encode() },
     ];
     probes.extend(probes_by_text(&job.to_string()));
     probes
@@ -145,8 +147,11 @@ async fn a_job_of_another_account_is_reported_like_an_unknown_one() {
     assert_eq!((view.state, view.cancel_requested), (JobState::Queued, false));
     for Probe { method, body } in probes(hidden) {
         let answer = call_raw(&owner, method, &body).await;
-        // A job that has not started has no output.
-        assert!(answer.is_ok() || method == Method::JobLogs, "{method}: {answer:?}");
+        // A job that has not started has no output, and no attempt to restart.
+        assert!(
+            answer.is_ok() || matches!(method, Method::JobLogs | Method::JobRestart),
+            "{method}: {answer:?}"
+        );
     }
 }
 

@@ -20,7 +20,7 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
 const READ_ALL: &str =
     "token.list user.list audit.list audit.verify revocation.status usage.statement";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
-    upload.prepare files.snapshot files.remove job.exec job.port-forward";
+    upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \

@@ -102,6 +102,8 @@ fn changed_jobs(command: &Command) -> &[JobId] {
         &it.jobs
     } else if let Command::RequestSnapshots(it) = command {
         &it.jobs
+    } else if let Command::RestartJob(it) = command {
+        core::slice::from_ref(&it.job)
     } else if let Command::CancelJob(it) = command {
         core::slice::from_ref(&it.job)
     } else {

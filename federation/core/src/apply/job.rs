@@ -210,6 +210,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         image: None,
         is_recalled: false,
         has_own_work_folder: false,
+        is_restarted: false,
     });
 }
 
@@ -247,8 +248,8 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         return;
     }
     service::record_service(job, end, at);
-    let preempted =
-        job.attempt(end.epoch).is_some_and(Attempt::is_preempted) || is_recalled(job, end);
+    let preempted = job.attempt(end.epoch).is_some_and(|it| it.is_preempted() || it.is_restarted)
+        || is_recalled(job, end);
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {

@@ -14,7 +14,7 @@ use specs::wire::peer::GuestPhase;
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
 use super::{engine_hooks, eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
-use super::{job, metering};
+use super::{job, metering, restart};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
@@ -89,6 +89,7 @@ pub(crate) fn start_here(
     let Some(own) = state.own().cloned() else { return false };
     let nodes = plan.parts.iter().map(|part| part.node.clone()).collect();
     let id = LeaseId(state.last_lease.0 + 1);
+    job.goodput = rules::goodput::record_at_placement(state, &job);
     service::record_placement(state, &mut job, at);
     job::begin_attempt(&mut job, own.clone(), nodes, id);
     super::files::waits::record_work_folder(state, &mut job);
@@ -347,6 +348,9 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).max().unwrap_or_default();
     eviction::name_cause(lease, &mut end.outcome);
     peering::recall::name_cause(state, lease, &mut end.outcome);
+    if lease.stop == Some(StopReason::Restart) {
+        restart::name_cause(lease.parts.len(), &mut end.outcome);
+    }
     // A gang is also stopped when one of its parts reaches the time limit.
     if lease.stop.is_none_or(|reason| reason == StopReason::Gang) {
         retry::imply_limit(state.version, lease.spec.time_limit, &mut end);

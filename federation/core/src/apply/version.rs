@@ -78,7 +78,9 @@ impl Command {
                 ClusterVersion::HEALTH
             }
             Self::PreemptJobs(_) => ClusterVersion::PREEMPTION,
-            Self::PreemptLoans(_) | Self::SetRepairPolicy(_) => ClusterVersion::REPAIRS,
+            Self::PreemptLoans(_) | Self::SetRepairPolicy(_) | Self::RestartJob(_) => {
+                ClusterVersion::REPAIRS
+            }
             Self::CallBackJobs(_) => ClusterVersion::USERS,
             Self::RequestBurnIns(_)
             | Self::PermitBurnIns(_)

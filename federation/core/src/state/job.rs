@@ -10,6 +10,7 @@ use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::site::Notice;
 use specs::unit::{Millis, Timestamp};
+use specs::usage::Goodput;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::agent::{JobEndpoint, Outcome};
@@ -64,6 +65,18 @@ specs::message! {
         80 => service: Option<Box<ServiceRecord>>,
         /// Its submitter's Unix name at the admission. The job may outlive that user.
         140 => unix_name: Option<Box<UnixName>>,
+        /// None until a job that has run is placed again, and below [`ClusterVersion::REPAIRS`].
+        220 => goodput: Option<Box<GoodputRecord>>,
+    }
+
+    /// The goodput of a job's earlier attempts.
+    #[derive(Default)]
+    pub struct GoodputRecord {
+        1 => sums: Goodput,
+        /// The last attempt that is included.
+        2 => epoch: Epoch,
+        /// The end of the time that is included.
+        3 => until: Timestamp,
     }
 
     /// A job that waits to be placed.
@@ -119,6 +132,8 @@ specs::message! {
         /// The job has files, and the path of its work folder is one that no other attempt has.
         /// Never below [`ClusterVersion::STORES`].
         130 => has_own_work_folder: bool,
+        /// A user has requested its restart. Never below [`ClusterVersion::REPAIRS`].
+        220 => is_restarted: bool,
     }
 
     /// The record that an attempt was preempted.
@@ -186,6 +201,7 @@ impl Job {
             is_limit_changed: false,
             service: None,
             unix_name: None,
+            goodput: None,
         }
     }
 

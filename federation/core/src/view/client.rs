@@ -180,6 +180,11 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
         JobPhase::Leased(_) | JobPhase::Loaned(_) if let Some(yielded) = yielded => {
             alloc::format!("is being {yielded}")
         }
+        JobPhase::Leased(_) | JobPhase::Loaned(_)
+            if !job.cancel && last.is_some_and(|it| it.is_restarted) =>
+        {
+            "is being restarted".into()
+        }
         JobPhase::Queued(_) => match (last.and_then(|it| it.outcome.as_ref()), preempted) {
             (_, Some(by)) => alloc::format!("requeued; the last attempt was stopped for {by}"),
             (Some(outcome), None) => {

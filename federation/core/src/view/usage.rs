@@ -7,7 +7,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{AccountId, JobId, UserId};
-use specs::usage::{BilledAttempt, RecordStatus, TaggedRecord, UsageTags};
+use specs::usage::{BilledAttempt, Goodput, RecordStatus, TaggedRecord, UsageTags};
 use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 
 use crate::leader::Leader;
@@ -25,6 +25,8 @@ pub struct UsageSelection {
     pub query: UsageQuery,
     /// The jobs that the query names; none for all.
     pub jobs: Option<BTreeSet<JobId>>,
+    /// The sum for those jobs.
+    pub goodput: Option<Goodput>,
 }
 
 impl UsageSelection {
@@ -38,7 +40,7 @@ impl UsageSelection {
 
     #[must_use]
     pub fn selects_attempt(&self, attempt: &BilledAttempt, tags: Option<&UsageTags>) -> bool {
-        let Self { state, principal, query, jobs } = self;
+        let Self { state, principal, query, jobs, .. } = self;
         let is_guest = !state.is_own(&attempt.home);
         if query.view != UsageView::ByPeer && is_guest != (query.view == UsageView::LentRecords) {
             return false;

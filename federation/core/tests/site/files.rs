@@ -2,6 +2,7 @@
 
 mod access;
 mod built_in;
+mod goodput;
 mod guests;
 mod lab;
 mod late_results;

@@ -80,6 +80,14 @@ class Job:
             _check_results(element.document)
         return self
 
+    def restart(self) -> None:
+        """Stops the attempt with notice; the next starts from its checkpoint. Of an array, those that run."""
+        elements = self.refresh().elements
+        running = [job for job in elements if job.state in ("starting", "running")]
+        # If none runs, the site says why. With the epoch, a repeated request stops no later attempt.
+        for job in running or elements[:1]:
+            self._connection.json("POST", f"{job_path(job.id)}/restart", params={"epoch": job.document["epoch"]})
+
     def cancel(self) -> None:
         """Asks the job to stop; `wait` returns when it has."""
         self._connection.json("POST", f"{job_path(self.id)}/cancel")

@@ -1,4 +1,4 @@
-//! Lists, shows and cancels jobs, and streams their output.
+//! Lists, shows, restarts and cancels jobs, and streams their output.
 
 use axum::response::Response;
 use federation_client::Client;
@@ -79,6 +79,13 @@ pub(crate) async fn why(request: &mut ApiRequest) -> ApiResult<Response> {
     let selector = JobSelector { text: request.parameters.required("job")? };
     let answer = request.session.client.call(rpc::JobWhy, &selector).await?;
     Ok(response::document("JobWhy", to_json(JobWhyDocument::from(&answer)), None))
+}
+
+pub(crate) async fn restart(request: &mut ApiRequest) -> ApiResult<Response> {
+    let text: String = request.parameters.required("job")?;
+    let epoch = request.parameters.get("epoch")?.map(Epoch);
+    let jobs = jobs::restart::restart(&mut request.session.client, &text, epoch).await?;
+    Ok(response::list(&jobs, None))
 }
 
 pub(crate) async fn cancel(request: &mut ApiRequest) -> ApiResult<Response> {

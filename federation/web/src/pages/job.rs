@@ -10,7 +10,7 @@ use specs::codec::Message;
 use specs::id::{Epoch, JobId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
-    JobCounts, JobGroup, JobOverviewQuery, JobSelector, JobSummary, JobView, JobWhy,
+    JobCounts, JobGroup, JobOverviewQuery, JobSelector, JobState, JobSummary, JobView, JobWhy,
 };
 use specs::wire::method::{Method, rpc};
 
@@ -48,6 +48,7 @@ struct JobPage<'a> {
     account_link: String,
     submitter_link: String,
     submitted: Moment,
+    restart: Option<Action>,
     cancel: Option<Action>,
     why: Vec<WaitReason>,
     error_output: String,
@@ -102,6 +103,9 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     let mut page = JobPage::new(&shown, view, JobContent::Single(Box::new(single)));
     page.headline = headline(view, &name, request.now);
     page.badge = Some(job_badge(view));
+    if view.state == JobState::Running && request.may_call(Method::JobRestart) {
+        page.restart = Some(Action::restart(view, &name));
+    }
     if !view.state.is_terminal() && !view.cancel_requested && request.may_call(Method::JobCancel) {
         page.cancel = Some(Action::cancel(&view.id.to_string(), &name, None));
     }
@@ -174,6 +178,7 @@ impl<'a> JobPage<'a> {
             account_link: link("/accounts", &[("account", job::account(view))]),
             submitter_link: link("/jobs", &[("submitter", &view.submitter)]),
             submitted: moment(view.submitted_at),
+            restart: None,
             cancel: None,
             why: Vec::new(),
             error_output: String::new(),

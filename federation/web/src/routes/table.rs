@@ -158,6 +158,20 @@ pub(crate) static ROUTES: &[Route] = &[
         handler: |request| Box::pin(jobs::why(request)),
     },
     Route {
+        id: "restartJob",
+        method: Method::POST,
+        path: "/jobs/{job}/restart",
+        summary: "Stop the attempt of a job and start the next, as `job restart`",
+        query: &[parameter(
+            "epoch",
+            ParameterKind::Number,
+            "Restart only this attempt, so that the request is safe to repeat.",
+        )],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::List("JobList", schema::<JobDocument>),
+        handler: |request| Box::pin(jobs::restart(request)),
+    },
+    Route {
         id: "cancelJob",
         method: Method::POST,
         path: "/jobs/{job}/cancel",

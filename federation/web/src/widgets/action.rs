@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use specs::id::NodeId;
-use specs::wire::client::GpuView;
+use specs::wire::client::{GpuView, JobView};
 
 use super::text::counted;
 
@@ -60,6 +60,21 @@ impl Action {
             command: format!("federation node drain {node}"),
             route: format!("/api/v1/nodes/{node}/drain"),
             reason: Some("reason"),
+        }
+    }
+
+    pub(crate) fn restart(JobView { id, epoch, .. }: &JobView, name: &str) -> Self {
+        Self {
+            id: "restart".into(),
+            label: "Restart",
+            question: format!("Restart {name}?"),
+            effect:
+                "Running tasks get SIGTERM, and SIGKILL after the grace period. The next attempt \
+                uses no retry. Work after the last checkpoint is lost."
+                    .into(),
+            command: format!("federation job restart {id}"),
+            route: format!("/api/v1/jobs/{id}/restart?epoch={epoch}"),
+            reason: None,
         }
     }
 

@@ -13,6 +13,9 @@ use crate::wire::agent::{JobEndpoint, LogStream};
 use crate::wire::image::{PullProgress, ResolvedImage};
 use crate::wire::listing::{JobFilter, Page, StateCount};
 
+/// Most attempts in one [`JobRestart`]: those of the largest array.
+pub const RESTARTS_MAX: usize = crate::job::ARRAY_MAX as usize;
+
 crate::enumeration! {
     /// The user-facing state of a job.
     pub enum JobState {
@@ -99,6 +102,21 @@ crate::message! {
         1 => jobs: Vec<JobView>,
         /// Warnings about agents and sites that cannot apply the change.
         2 => remarks: Vec<String>,
+    }
+
+    /// Stops attempts with notice, so that the next ones follow.
+    pub struct JobRestart {
+        1 => attempts: Vec<JobAttempt>,
+    }
+
+    pub struct JobAttempt {
+        1 => job: JobId,
+        2 => epoch: Epoch,
+    }
+
+    pub struct JobsRestarted {
+        /// As many as fit into an answer.
+        1 => jobs: Vec<JobView>,
     }
 
     pub struct JobList {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::codec::Blob;
 use crate::id::{AccountId, SiteId};
 use crate::unit::Timestamp;
-use crate::usage::{Efficiency, TaggedRecord, TimeSpan, UsageEntry, UsageTotals};
+use crate::usage::{Efficiency, Goodput, TaggedRecord, TimeSpan, UsageEntry, UsageTotals};
 
 crate::message! {
     /// The entries of the usage journal that remain to be read. The first page fixes `last` and has
@@ -56,6 +56,8 @@ crate::message! {
         5 => omitted: u64,
         /// The account or user of the query that does not exist now. It may still have records.
         6 => unknown: Option<String>,
+        /// On the first page: the sum for the jobs of the query. None from earlier releases.
+        220 => goodput: Option<Goodput>,
     }
 
     pub struct StatementQuery {

@@ -4,6 +4,7 @@ mod access;
 mod built_in_store;
 mod checkpoints;
 mod guest_inputs;
+mod restarts;
 mod results;
 mod stores;
 mod work_folder;

@@ -34,6 +34,7 @@ fn a_submitter_sees_nothing_of_another_account_and_loses_its_streams_with_its_to
     for route in ["", "/why", "/logs", "/logs?follow=true", "/files", "/files/", "/files/out"] {
         eve.send(&format!("/jobs/{secret}{route}"), &[]).refused(404, "not-found", "");
     }
+    eve.post(&format!("/jobs/{secret}/restart")).refused(404, "not-found", "");
     eve.post(&format!("/jobs/{secret}/cancel")).refused(404, "not-found", "");
     eve.post("/nodes/b1/drain").refused(403, "forbidden", "eve");
     assert_eq!(eve.get("/jobs?all=true")["items"], json!([]));

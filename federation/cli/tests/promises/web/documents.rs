@@ -105,6 +105,7 @@ fn pages_cover_a_listing_and_actions_return_their_object() {
             assert_eq!(names.len(), count, "{names:?}");
         }
     }
+    owner.post("/jobs/sweep/restart?epoch=1").refused(409, "conflict", "is queued");
     let cancelled = owner.post("/jobs/sweep/cancel").json(200);
     assert_eq!(cancelled["items"][4]["state"], "cancelled");
     assert_eq!(owner.post("/nodes/b1/resume").json(200)["draining"], false);

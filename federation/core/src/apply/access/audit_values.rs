@@ -129,6 +129,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::AdmitDependentJobs(it) => Subject::Admission(&it.admit),
         Command::CancelJob(_)
         | Command::CancelJobs(_)
+        | Command::RestartJob(_)
         | Command::SetTimeLimit(_)
         | Command::DeleteJobFiles(_)
         | Command::RequestSnapshots(_) => {
@@ -310,6 +311,8 @@ impl AuditAttributes {
     fn of_job(&mut self, state: &State, id: JobId) -> Option<()> {
         let job = state.jobs.get(&id)?;
         self.set("cancelled", job.cancel);
+        let restarted = job.attempts.last().filter(|attempt| attempt.is_restarted);
+        self.set_some("restarted_attempt", restarted.map(|attempt| attempt.epoch));
         self.set("time_limit_ms", job.spec.time_limit());
         Some(())
     }

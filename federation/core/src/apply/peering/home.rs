@@ -48,6 +48,7 @@ pub(crate) fn assign_there(
         return false;
     }
     let nodes = cpu_memory::loan_nodes(&plan.slots).map(|(node, _)| node.clone()).collect();
+    job.goodput = rules::goodput::record_at_placement(state, &job);
     service::record_placement(state, &mut job, at);
     job::begin_attempt(&mut job, plan.peer.clone(), nodes, LeaseId(0));
     let key = job.queue_key();
@@ -217,6 +218,9 @@ fn record_guest(
     if let Some(attempt) = job.attempt(report.epoch) {
         yielding::excuse_gang_failure(attempt, &mut end);
         super::stages::name_cause(attempt, stop, &mut end.outcome);
+        if attempt.is_restarted {
+            apply::restart::name_cause(attempt.nodes.len(), &mut end.outcome);
+        }
     }
     if stop.is_none() {
         retry::imply_limit(state.version, time_limit, &mut end);

@@ -180,10 +180,12 @@ pub(crate) fn apply_orders(
         return Reply::NoOp("later orders were obeyed");
     }
     peer.obeyed = command.revision;
-    for attempt in &command.stop {
+    let restarts = command.restart.iter().map(|attempt| (attempt, StopReason::Restart));
+    let stops = command.stop.iter().map(|attempt| (attempt, StopReason::Revoked));
+    for (attempt, reason) in restarts.chain(stops) {
         let guest = state.guests.get(&guest_key(&command.peer, attempt));
         if let Some(lease) = guest.and_then(|guest| guest.lease) {
-            job::stop_lease(state, fx, lease, StopReason::Revoked);
+            job::stop_lease(state, fx, lease, reason);
         }
     }
     for attempt in &command.forget {

@@ -44,6 +44,7 @@ pub(super) fn command(
         at,
         shown: sent.revision,
         limits: Vec::new(),
+        restart: Vec::new(),
     };
     add_loans(state, orders, &mut command);
     add_guests(state, orders, sent, &mut command);
@@ -89,11 +90,12 @@ fn add_guests(
     sent: &SentReport,
     command: &mut ApplyPeerOrders,
 ) {
-    let mut desired: BTreeMap<(JobId, Epoch), DesiredState> = BTreeMap::new();
-    desired.extend(orders.loans.iter().map(|loan| ((loan.job, loan.epoch), loan.want)));
+    let mut desired: BTreeMap<(JobId, Epoch), &LoanOrder> = BTreeMap::new();
+    desired.extend(orders.loans.iter().map(|loan| ((loan.job, loan.epoch), loan)));
     for guest in state.guests_of(&orders.home) {
         let GuestKey { job, epoch, .. } = guest.key;
-        let want = desired.get(&(job, epoch));
+        let order = desired.get(&(job, epoch));
+        let want = order.map(|order| &order.want);
         let lease = guest.lease.and_then(|id| state.leases.get(&id));
         let is_stopping = lease.is_some_and(|lease| lease.stop.is_some());
         let is_reported = sent.ended.contains(&(job, epoch)) && guest.ended_in <= sent.revision;
@@ -105,6 +107,10 @@ fn add_guests(
                 if want != Some(&DesiredState::Run) && !is_stopping =>
             {
                 command.stop.push(AttemptKey { job, epoch });
+                if state.version >= ClusterVersion::REPAIRS && order.is_some_and(|it| it.is_restart)
+                {
+                    command.restart.push(AttemptKey { job, epoch });
+                }
             }
             GuestPhase::Admitted | GuestPhase::Running | GuestPhase::Ended => {}
         }
@@ -135,7 +141,7 @@ impl StorableSpec {
 /// The order as it enters the log. An order with an incomplete spec loses its slots, so that
 /// members which do not know the dropped fields refuse it too.
 fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>) -> LoanOrder {
-    let mut order = LoanOrder { time_limit: None, ..order.clone() };
+    let mut order = LoanOrder { time_limit: None, is_restart: false, ..order.clone() };
     let Some(body) = &mut order.body else { return order };
     if let Some(spec) = spec {
         body.spec = spec.stored.clone();

@@ -27,7 +27,7 @@ use crate::rules::{
 };
 use crate::state::index::count_gpus;
 use crate::state::metering::LoanKey;
-use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State};
+use crate::state::{Gpu, Grant, GrantSlot, JobPhase, State, StopReason};
 
 /// The approximate size of one slot of a loan in an answer.
 const SLOT_BYTES: usize = 128;
@@ -174,6 +174,7 @@ pub(super) fn orders(
             want: if loan.stop.is_some() { DesiredState::Stop } else { DesiredState::Run },
             body: None,
             time_limit: job.changed_limit(),
+            is_restart: loan.stop == Some(StopReason::Restart) && !job.cancel,
         });
     }
     let returned = state.held_at(&report.host).filter(|(_, held)| held.returned);

@@ -1,0 +1,35 @@
+//! `federation job restart`.
+
+use clap::Args;
+use federation_client::display::span;
+use federation_client::jobs::restart::restart;
+use specs::id::Epoch;
+use specs::wire::client::JobState;
+
+use crate::app::App;
+use crate::error::Outcome;
+use crate::options::FormatArgs;
+use crate::output::note;
+
+#[derive(Debug, Args)]
+pub(crate) struct RestartArgs {
+    /// A job name, id or id prefix; an array's name selects its running elements
+    job: String,
+    /// Restart only this attempt, so that the command is safe to repeat [default: the current one]
+    #[arg(long, value_name = "N")]
+    epoch: Option<u32>,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub(crate) async fn run(app: &App, args: RestartArgs) -> Outcome<()> {
+    let mut client = app.client()?;
+    let jobs = restart(&mut client, &args.job, args.epoch.map(Epoch)).await?;
+    client.close().await;
+    app.output(args.format).list(&jobs, None)?;
+    if let Some(job) = jobs.iter().find(|job| job.state == JobState::Stopping) {
+        let grace = span(job.spec.grace);
+        note(&format!("the tasks have {grace} to save and exit; the next attempt uses no retry"));
+    }
+    Ok(())
+}
