@@ -1,6 +1,7 @@
 # What would next winter be like? Jobs of a file on sites that are made up, with the planner of the
 # controllers, in virtual time: federation simulate --scenario specs/examples/what-if.yaml
-# Files are looked for from where this one lies. Every field is shown; most may be left out.
+# Files are looked for from where this one lies. Most fields may be left out. Those for failures
+# and checkpoints are in failures/large-run.yaml.
 apiVersion: spillway/v1
 kind: Simulation
 metadata:

@@ -46,6 +46,7 @@ fn main() {
         policy: PlannerPolicy::default(),
         poll_interval: Millis(30_000),
         prices: None,
+        failures: None,
         seed: 1,
     };
     let began = Instant::now();

@@ -1,5 +1,7 @@
 //! Seeded random numbers that are the same on every machine and in every release.
 
+use std::time::Duration;
+
 use specs::random;
 
 /// Most copies of one job.
@@ -26,6 +28,12 @@ impl Rng {
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         let wide = u128::from(self.0.draw()) * bound as u128;
         usize::try_from(wide >> 64).unwrap_or(0)
+    }
+
+    /// Draws from the exponential distribution. `None` if the result is too long, or infinite.
+    pub(crate) fn exponential(&mut self, mean_seconds: f64) -> Option<Duration> {
+        let uniform = self.0.draw() as f64 / u64::MAX as f64;
+        Duration::try_from_secs_f64(-uniform.ln() * mean_seconds).ok()
     }
 
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {

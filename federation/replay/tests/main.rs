@@ -1,6 +1,7 @@
 //! The integration tests of the replay of traces, as one program.
 
 mod everyday_inputs;
+mod failures;
 mod published;
 mod reading;
 mod rules;

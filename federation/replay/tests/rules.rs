@@ -209,6 +209,7 @@ fn simulated(jobs: &[JobRow], sites: &[&str]) -> SiteReport {
         policy: PlannerPolicy::default(),
         poll_interval: Millis(30_000),
         prices: None,
+        failures: None,
         seed: 1,
     };
     simulate(&scenario, &mut NoProgress).unwrap().sites.remove(0)

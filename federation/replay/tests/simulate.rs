@@ -30,6 +30,7 @@ fn scenario(sites: &[&str], rows: Vec<JobRow>) -> Scenario {
         policy: PlannerPolicy::default(),
         poll_interval: Millis(30_000),
         prices: None,
+        failures: None,
         seed: 1,
     }
 }

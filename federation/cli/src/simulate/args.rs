@@ -8,6 +8,7 @@ use federation_replay::simulate::{LOAD_MAX, SiteSetting, SiteSetup};
 use specs::id::SiteId;
 use specs::unit::Millis;
 
+use super::failures::FailureArgs;
 use crate::options::{FormatArgs, parse_span};
 
 #[derive(Debug, Args)]
@@ -70,7 +71,9 @@ pub(crate) struct SimulateArgs {
         value_parser = clap::value_parser!(u32).range(0..=100_000)
     )]
     pub(crate) watts_per_gpu: u32,
-    /// The random seed for copying jobs and shifting their submit times
+    #[command(flatten)]
+    pub(crate) failures: FailureArgs,
+    /// The random seed for failures, and for copying jobs and shifting their submit times
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
     /// Repeat the simulation for several values of one parameter: a site's GPUs, lend(SITE),

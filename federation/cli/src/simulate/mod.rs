@@ -1,6 +1,7 @@
 //! `federation simulate`: what-if simulations with the real planner, in virtual time.
 
 mod args;
+mod failures;
 mod tables;
 
 use std::fs;
@@ -24,6 +25,7 @@ use crate::error::{Failure, Outcome};
 use crate::options::Format;
 use crate::output::{line, note};
 use crate::replay::{Bar, document, read_failure};
+use failures::{goodput_lines, print_goodput};
 use tables::{CaseLine, GangLine, SiteLine, TrialLine};
 
 pub(crate) use args::SimulateArgs;
@@ -83,6 +85,8 @@ fn scenario_from_flags(args: &SimulateArgs, bar: &mut Bar) -> Outcome<Scenario> 
         source.filter.of = args.cluster.iter().cloned().collect();
         source.filter.from = args.from;
         source.filter.to = args.to;
+        source.options.start_up = args.failures.start_up;
+        source.options.checkpoints = args.failures.checkpoints();
         sources.push(source);
     }
     Ok(Scenario {
@@ -96,6 +100,7 @@ fn scenario_from_flags(args: &SimulateArgs, bar: &mut Bar) -> Outcome<Scenario> 
         },
         poll_interval: args.look,
         prices: prices(args, bar)?,
+        failures: args.failures.failures(),
         seed: args.seed,
     })
 }
@@ -180,6 +185,7 @@ fn print_report(app: &App, args: &SimulateArgs, report: &Report) -> Outcome<()> 
         }
         line("", "\n")?;
         output.list(&gangs, None)?;
+        print_goodput(output, goodput_lines(None, report))?;
         print_energy("", report);
     }
     Ok(())
@@ -212,6 +218,8 @@ fn print_sweep(app: &App, args: &SimulateArgs, mut report: SweepReport) -> Outco
             .flat_map(|trial| trial.report.sites.iter().map(move |site| TrialLine { trial, site }));
         let lines: Vec<TrialLine> = lines.filter(|line| line.site.jobs > 0).collect();
         output.list(&lines, None)?;
+        let trials = report.trials.iter();
+        print_goodput(output, trials.flat_map(|it| goodput_lines(Some(&it.value), &it.report)))?;
     }
     if let Some(conclusion) = report.conclusion() {
         note(&conclusion);
@@ -241,6 +249,8 @@ fn print_cases(app: &App, args: &SimulateArgs, report: Comparison) -> Outcome<()
         .flat_map(|case| case.report.sites.iter().map(move |site| CaseLine { case, site }))
         .collect();
     output.list(&lines, None)?;
+    let cases = report.cases.iter();
+    print_goodput(output, cases.flat_map(|it| goodput_lines(Some(&it.case), &it.report)))?;
     for CaseReport { case, report } in &report.cases {
         print_energy(&format!("{case}: "), report);
     }
@@ -259,6 +269,16 @@ fn notes_of(report: &Report) -> Vec<String> {
              GPU or more",
             report.rounded_gangs
         ));
+    }
+    if report.node_failures.is_some() {
+        for site in report.sites.iter().filter(|site| site.finished < site.jobs) {
+            notes.push(format!(
+                "{} jobs of {} never finished: too few nodes were available, or no retry was left",
+                site.jobs - site.finished,
+                site.site
+            ));
+        }
+        return notes;
     }
     for site in report.sites.iter().filter(|site| site.never_started > 0) {
         notes.push(format!(

@@ -29,7 +29,7 @@ fn whole_wait(seconds: Option<u64>) -> Item {
     wait(seconds.map(|seconds| seconds as f64))
 }
 
-fn percent(part: f64) -> String {
+pub(super) fn percent(part: f64) -> String {
     format!("{:.1} %", 100.0 * part)
 }
 

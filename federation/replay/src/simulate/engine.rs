@@ -20,12 +20,15 @@ use specs::unit::{GpuCount, Millis};
 
 use crate::protocol::restart_cost;
 use crate::read::Progress;
+use crate::rng::Rng;
 use crate::simulate::error::SimulateError;
+use crate::simulate::failures::{NodeFailures, OutageStep};
 use crate::simulate::recorder::Recorder;
 use crate::simulate::scenario::{Jobs, Scenario, SimulatedJob};
 use crate::simulate::site::{AttemptChange, AttemptEvent, Site};
 use crate::simulate::tenants::Tenants;
 use crate::simulate::time::Time;
+use crate::simulate::work::{AttemptTiming, SpentTime};
 
 /// How often all nodes are sampled until the last submission.
 const SAMPLES: u64 = 200;
@@ -41,10 +44,23 @@ const BACKOFF_MAX: Time = 6 * 3_600_000;
 const PRIORITY: u32 = 50;
 /// More rounds of exchanges within one instant indicate a livelock.
 const ROUNDS_MAX: u32 = 10_000;
+/// Leaders are also polled this long after each step of an outage, because they search for victims
+/// at most once a second.
+const OUTAGE_POLLS: [Time; 2] = [1_000, 2_000];
 
 /// The events of one instant are handled in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
+    /// A random node of the site fails, unless it is out of service.
+    Failure {
+        site: usize,
+    },
+    Outage {
+        site: usize,
+        node: usize,
+        step: OutageStep,
+    },
+    OutagePoll,
     /// The processes of a job exit, unless this attempt was stopped.
     Exit {
         job: usize,
@@ -70,9 +86,11 @@ struct Run {
     /// The site and the lease of the current attempt.
     lease: Option<(usize, LeaseId)>,
     nodes: Vec<usize>,
+    timing: AttemptTiming,
     since: Time,
     is_running: bool,
-    was_stopped: bool,
+    /// The rest of a restart that a stop has interrupted. The published protocols add it to the next.
+    unfinished_start_up: Time,
 }
 
 /// The raw results of a simulation.
@@ -80,6 +98,7 @@ pub(super) struct SimulationOutcome {
     pub(super) recorder: Recorder,
     /// Commands that were applied, at all sites.
     pub(super) commands: u64,
+    pub(super) node_failures: u64,
 }
 
 pub(super) struct SimulatedWorld<'a> {
@@ -118,6 +137,13 @@ pub(super) struct SimulatedWorld<'a> {
     quiet_polls: u32,
     /// The number of applied commands when `quiet_polls` was last reset.
     commands: u64,
+    failures: Option<NodeFailures>,
+    rng: Rng,
+    node_failures: u64,
+    /// Jobs that have not finished, without the background jobs.
+    unfinished: usize,
+    /// When such a job was last submitted, or ended an attempt.
+    active_at: Time,
 }
 
 impl<'a> SimulatedWorld<'a> {
@@ -130,7 +156,7 @@ impl<'a> SimulatedWorld<'a> {
         let quotas = jobs.tenants.quotas(&scenario.policy.quotas);
         let mut sites = Vec::new();
         for setup in &scenario.sites {
-            sites.push(Site::found(setup, &scenario.policy, &quotas, is_checked)?);
+            sites.push(Site::found(setup, scenario, &quotas, is_checked)?);
         }
         let names: Vec<SiteId> = sites.iter().map(|site| site.name.clone()).collect();
         for (nth, site) in sites.iter_mut().enumerate() {
@@ -165,6 +191,11 @@ impl<'a> SimulatedWorld<'a> {
             idle_polls: 0,
             quiet_polls: 0,
             commands: 0,
+            failures: scenario.failures,
+            rng: Rng::stream(scenario.seed, 5),
+            node_failures: 0,
+            unfinished: jobs.jobs.iter().filter(|job| !job.is_background).count(),
+            active_at: 0,
         };
         for (nth, job) in jobs.jobs.iter().enumerate() {
             world.schedule(job.submit, Event::Submit { job: nth });
@@ -172,6 +203,9 @@ impl<'a> SimulatedWorld<'a> {
         let step = last.div_ceil(SAMPLES).max(1_000);
         for nth in 0..=SAMPLES + SAMPLES_AFTER {
             world.schedule(nth * step, Event::Sample);
+        }
+        for site in 0..world.sites.len() {
+            world.schedule_failure(site);
         }
         Ok(world)
     }
@@ -199,9 +233,13 @@ impl<'a> SimulatedWorld<'a> {
 
     /// True once every job has ended or was abandoned.
     pub(super) fn is_over(&self) -> bool {
-        let is_drained = self.unsubmitted == 0
-            && self.running == 0
-            && (self.recorder.is_all_started() || self.idle_polls > IDLE_POLLS_MAX);
+        let is_settled = match self.failures {
+            Some(failures) => {
+                self.unfinished == 0 || self.now - self.active_at > failures.idle_limit()
+            }
+            None => self.recorder.is_all_started() || self.idle_polls > IDLE_POLLS_MAX,
+        };
+        let is_drained = self.unsubmitted == 0 && self.running == 0 && is_settled;
         is_drained || self.events.is_empty()
     }
 
@@ -225,8 +263,12 @@ impl<'a> SimulatedWorld<'a> {
     }
 
     pub(super) fn finish(mut self) -> SimulationOutcome {
-        self.recorder.end = self.now;
-        SimulationOutcome { commands: self.applied_commands(), recorder: self.recorder }
+        self.recorder.finish(self.now);
+        SimulationOutcome {
+            commands: self.applied_commands(),
+            node_failures: self.node_failures,
+            recorder: self.recorder,
+        }
     }
 
     pub(super) fn now(&self) -> Time {
@@ -255,6 +297,9 @@ impl<'a> SimulatedWorld<'a> {
 
     fn handle(&mut self, event: Event) -> Result<(), SimulateError> {
         match event {
+            Event::Failure { site } => self.fail_node(site)?,
+            Event::Outage { site, node, step } => self.advance_outage(site, node, step)?,
+            Event::OutagePoll => self.poll_all(),
             Event::Submit { job } => self.submit(job)?,
             Event::Exit { job, attempt } => self.exit(job, attempt),
             Event::SpillDue { job } => {
@@ -284,6 +329,7 @@ impl<'a> SimulatedWorld<'a> {
         };
         let spec = spec(job, self.may_spill)?;
         self.unsubmitted -= 1;
+        self.active_at = self.now;
         self.idle_polls = 0;
         self.recorder.job_submitted(nth, self.now);
         self.sites[job.home].submit(self.now, JobId(nth as u128 + 1), &spec, tenant)
@@ -298,11 +344,9 @@ impl<'a> SimulatedWorld<'a> {
         for node in std::mem::take(&mut run.nodes) {
             self.sites[site].exit(node, lease, self.now);
         }
-        run.is_running = false;
-        run.lease = None;
-        self.running -= 1;
-        self.movable -= u64::from(is_movable(&self.jobs[nth], site));
-        self.recorder.attempt_ended(nth, site, self.now);
+        let spent = run.timing.until_stop(self.now - run.since);
+        self.end_attempt(site, nth, spent);
+        self.unfinished -= 1;
         self.recorder.job_finished(nth, self.now);
     }
 
@@ -421,11 +465,11 @@ impl<'a> SimulatedWorld<'a> {
         run.attempt += 1;
         run.is_running = true;
         run.since = self.now;
-        if run.was_stopped {
-            run.remaining += restart_cost(job.gpus()) * 1_000;
-        }
+        let restart = if run.attempt > 1 { restart_cost(job.gpus()) * 1_000 } else { 0 };
+        let start_up = job.options.start_up.map_or(restart + run.unfinished_start_up, |it| it.0);
+        run.timing = AttemptTiming { start_up, cycle: job.options.checkpoints };
         let attempt = run.attempt;
-        let ends = self.now.saturating_add(run.remaining);
+        let ends = self.now.saturating_add(run.timing.duration(run.remaining));
         self.idle_polls = 0;
         self.movable += u64::from(is_movable(job, site));
         self.recorder.attempt_started(nth, site, self.now);
@@ -447,17 +491,97 @@ impl<'a> SimulatedWorld<'a> {
         if run.lease != Some((site, lease)) || !run.is_running {
             return;
         }
+        let spent = run.timing.until_stop(self.now - run.since);
+        run.unfinished_start_up = run.timing.start_up - spent.start_up;
+        self.end_attempt(site, nth, spent);
+        self.recorder.job_requeued(nth, site, self.now);
+    }
+
+    fn end_attempt(&mut self, site: usize, nth: usize, spent: SpentTime) {
+        let run = &mut self.runs[nth];
         run.is_running = false;
-        run.was_stopped = true;
         run.lease = None;
         run.nodes.clear();
-        run.remaining = run.remaining.saturating_sub(self.now - run.since);
+        run.remaining = run.remaining.saturating_sub(spent.kept);
         if !self.jobs[nth].is_background {
             self.running -= 1;
+            self.active_at = self.now;
         }
         self.movable -= u64::from(is_movable(&self.jobs[nth], site));
-        self.recorder.attempt_ended(nth, site, self.now);
-        self.recorder.job_requeued(nth, site, self.now);
+        self.recorder.attempt_ended(nth, site, self.now, spent);
+    }
+}
+
+/// Failures of nodes.
+impl SimulatedWorld<'_> {
+    fn schedule_failure(&mut self, site: usize) {
+        let nodes = self.sites[site].nodes();
+        let interval = self.failures.and_then(|it| it.draw_interval(&mut self.rng, nodes));
+        if let Some(at) = interval.and_then(|interval| self.now.checked_add(interval)) {
+            self.schedule(at, Event::Failure { site });
+        }
+    }
+
+    /// The node's jobs make no more progress. Their other nodes hang until they are stopped.
+    fn fail_node(&mut self, site: usize) -> Result<(), SimulateError> {
+        self.schedule_failure(site);
+        let node = self.rng.below(self.sites[site].nodes());
+        if self.sites[site].has_failed(node) {
+            return Ok(());
+        }
+        let jobs = self.sites[site].jobs().filter_map(|job| usize::try_from(job.0 - 1).ok());
+        for nth in jobs.collect::<Vec<_>>() {
+            let run = &mut self.runs[nth];
+            let Some((_, lease)) = run.lease.filter(|_| run.is_running) else { continue };
+            let ran = self.now - run.since;
+            // Only the decisions after a failure need checkpoints, so they are not reported sooner.
+            if let Some(saved) = run.timing.last_checkpoint(ran) {
+                self.sites[site].report_checkpoint(run.nodes[0], lease, run.since + saved);
+            }
+            if run.nodes.contains(&node) {
+                let spent = run.timing.until_failure(ran);
+                run.unfinished_start_up = 0;
+                self.end_attempt(site, nth, spent);
+                self.recorder.enqueue(nth, self.now);
+            }
+        }
+        self.sites[site].sync_nodes(self.now)?;
+        self.sites[site].fail(node);
+        self.node_failures += 1;
+        for step in [OutageStep::Suspect, OutageStep::Release, OutageStep::Return] {
+            if let Some(delay) = self.failures.and_then(|failures| failures.delay_of(step)) {
+                self.schedule(self.now + delay, Event::Outage { site, node, step });
+            }
+        }
+        Ok(())
+    }
+
+    fn advance_outage(
+        &mut self,
+        site: usize,
+        node: usize,
+        step: OutageStep,
+    ) -> Result<(), SimulateError> {
+        let has_fencing = self.failures.is_some_and(|failures| failures.fence.is_some());
+        match step {
+            OutageStep::Suspect => self.sites[site].suspect(node, self.now)?,
+            OutageStep::Release if has_fencing => self.sites[site].fence(node, self.now)?,
+            // The leader finds that the lease has expired.
+            OutageStep::Release => {}
+            OutageStep::Return => self.sites[site].boot(node, self.now)?,
+        }
+        self.poll_all();
+        for delay in OUTAGE_POLLS {
+            self.schedule(self.now + delay, Event::OutagePoll);
+        }
+        Ok(())
+    }
+
+    fn poll_all(&mut self) {
+        for site in 0..self.sites.len() {
+            self.sites[site].needs_poll = true;
+            self.request_reports(site);
+        }
     }
 }
 

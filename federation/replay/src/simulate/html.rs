@@ -97,9 +97,12 @@ fn document(title: &str, body: &str) -> String {
 }
 
 fn scope(report: &Report) -> String {
+    let failures = report
+        .node_failures
+        .map_or("nothing fails".into(), |count| format!("nodes fail {count} times"));
     format!(
         "<p>{} jobs came in {}; the last of them ended after {}. All decisions are those of the \
-         planner, in virtual time; nothing fails, and links, logs and launches take no time. \
+         planner, in virtual time; {failures}, and links, logs and launches take no time. \
          Seed {}.</p>",
         number(report.jobs as f64),
         span(Some(report.span_s)),
@@ -141,6 +144,9 @@ fn energy_cell(site: &SiteReport, value: fn(&Energy) -> Option<f64>) -> String {
 
 /// The name of a column, and the function that computes its cell for a site.
 type SiteColumn = (&'static str, fn(&SiteReport) -> String);
+
+const GOODPUT_COLUMN: SiteColumn =
+    ("goodput", |site| site.goodput.map_or("-".to_owned(), |shares| percent(shares.kept)));
 
 const ENERGY_COLUMNS: [SiteColumn; 3] = [
     ("MWh", |site| energy_cell(site, |energy| Some(energy.kwh / 1_000.0))),
@@ -188,6 +194,7 @@ fn summary(report: &Report) -> String {
         ("GPU-h out", |site| number(site.spilled_gpu_hours_out.round())),
         ("GPU-h in", |site| number(site.spilled_gpu_hours_in.round())),
     ];
+    columns.extend(report.node_failures.map(|_| GOODPUT_COLUMN));
     if report.sites.iter().any(|site| site.energy.is_some()) {
         columns.extend(ENERGY_COLUMNS);
     }

@@ -11,8 +11,8 @@
 //!
 //! # Invariants
 //! * Only the engine knows the duration of a job. No spec, report or order contains it.
-//! * Equal scenarios produce equal reports. Only the copies of jobs are random.
-//! * No message is lost, delayed or repeated, and nothing fails. The network, the log and the
+//! * Equal scenarios produce equal reports. Only the copies of jobs and failures are random.
+//! * No message is lost, delayed or repeated, and only nodes fail. The network, the log and the
 //!   launch of a process take no time.
 //!
 //! Deliberately absent: CPU and memory of nodes, and the transfer of data.
@@ -20,6 +20,7 @@
 pub mod compare;
 mod engine;
 mod error;
+mod failures;
 pub mod file;
 pub mod html;
 mod notes;
@@ -34,16 +35,19 @@ mod site_setup;
 pub mod sweep;
 mod tenants;
 mod time;
+mod work;
 
 use crate::read::{NoProgress, Progress};
 use crate::simulate::engine::SimulatedWorld;
 pub use crate::simulate::error::{LOAD_MAX, SimulateError};
+pub use crate::simulate::failures::{FAILURE_RATE_MAX, FAILURE_SPAN_MAX, NodeFailures};
 pub(crate) use crate::simulate::protocol_run::{ProtocolSites, run_planner};
 pub use crate::simulate::report::{Energy, Report, Series, SiteReport, Spill, Waits};
 pub use crate::simulate::scenario::{
     JobFilter, JobOptions, PlannerPolicy, SITES_MAX, Scenario, SiteSetting, Source,
 };
 pub use crate::simulate::site_setup::{Amount, Lending, NodeLayout, SITE_NODES_MAX, SiteSetup};
+pub use crate::simulate::work::{CheckpointCycle, GoodputShares};
 
 /// Runs the scenario.
 ///

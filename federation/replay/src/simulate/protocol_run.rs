@@ -108,6 +108,7 @@ fn scenario(sites: &ProtocolSites) -> Result<Scenario, SimulateError> {
         policy: PlannerPolicy { spill_after, ..PlannerPolicy::default() },
         poll_interval: POLL_INTERVAL,
         prices: None,
+        failures: None,
         seed: 0,
     })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::simulate::scenario::SimulatedJob;
 use crate::simulate::time::Time;
+use crate::simulate::work::SpentTime;
 use crate::trace::WHOLE;
 
 /// The load of a site from one instant until the next change. GPUs are in thousandths.
@@ -80,6 +81,20 @@ pub(super) struct JobRecord {
     was_stopped_remotely: bool,
     /// Usage at other sites, in thousandths of GPU-milliseconds.
     pub(super) remote_usage: u128,
+    pub(super) spent: SpentTime,
+    /// A node's failure has ended its last attempt.
+    has_failed: bool,
+}
+
+impl JobRecord {
+    /// Counts a wait that has followed an attempt.
+    fn add_wait(&mut self, wait: Time) {
+        if self.has_failed {
+            self.spent.recovery += wait;
+        } else if self.first_wait.is_some() {
+            self.spent.preempted += wait;
+        }
+    }
 }
 
 /// The use of one host by one home.
@@ -134,7 +149,7 @@ impl Recorder {
         self.enqueue(nth, now);
     }
 
-    fn enqueue(&mut self, nth: usize, now: Time) {
+    pub(super) fn enqueue(&mut self, nth: usize, now: Time) {
         let job = &mut self.jobs[nth];
         job.waiting_since = Some(now);
         let load = self.sites[job.home].load_mut(now);
@@ -147,6 +162,7 @@ impl Recorder {
         job.started_at = Some(now);
         job.returns += u32::from(job.was_stopped_remotely && site == job.home);
         if let Some(since) = job.waiting_since.take() {
+            job.add_wait(now - since);
             job.first_wait.get_or_insert(now - since);
             job.longest_wait = job.longest_wait.max(now - since);
             let load = self.sites[job.home].load_mut(now);
@@ -162,9 +178,11 @@ impl Recorder {
         }
     }
 
-    pub(super) fn attempt_ended(&mut self, nth: usize, site: usize, now: Time) {
+    pub(super) fn attempt_ended(&mut self, nth: usize, site: usize, now: Time, spent: SpentTime) {
         let job = &mut self.jobs[nth];
         let Some(started_at) = job.started_at.take() else { return };
+        job.spent.add_attempt(spent);
+        job.has_failed = spent.failures > 0;
         let load = self.sites[site].load_mut(now);
         load.busy -= job.held;
         if site != job.home {
@@ -179,6 +197,13 @@ impl Recorder {
     pub(super) fn job_finished(&mut self, nth: usize, now: Time) {
         self.jobs[nth].ended = Some(now);
         self.ended += 1;
+    }
+
+    pub(super) fn finish(&mut self, now: Time) {
+        self.end = now;
+        for job in &mut self.jobs {
+            job.add_wait(now - job.waiting_since.unwrap_or(now));
+        }
     }
 
     pub(super) fn has_queued_jobs(&self, home: usize) -> bool {

@@ -10,6 +10,7 @@ use crate::simulate::recorder::{JobRecord, Recorder, gpu_hours, means};
 use crate::simulate::scenario::{Jobs, Scenario, SimulatedJob};
 use crate::simulate::tenants::Tenants;
 use crate::simulate::time::Time;
+use crate::simulate::work::GoodputShares;
 use crate::trace::WHOLE;
 
 /// Steps of a series.
@@ -33,6 +34,8 @@ pub struct Waits {
     pub p95_s: Option<u64>,
     pub max_s: Option<u64>,
     pub gpu_hours: f64,
+    /// `None` if none of them ran.
+    pub goodput: Option<GoodputShares>,
 }
 
 /// Means over steps of equal length, from the first submission on.
@@ -88,6 +91,7 @@ pub struct SiteReport {
     pub gpu_hours: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub energy: Option<Energy>,
+    pub goodput: Option<GoodputShares>,
     pub wait_by_gang: Vec<Waits>,
     pub wait_by_tenant: Vec<Waits>,
     /// Empty in the trials of a sweep.
@@ -128,6 +132,8 @@ pub struct Report {
     pub end_s: f64,
     /// Commands that were applied, at all sites.
     pub commands: u64,
+    /// At all sites. `None` if the scenario has no failures.
+    pub node_failures: Option<u64>,
     pub sites: Vec<SiteReport>,
     pub spills: Vec<Spill>,
 }
@@ -156,6 +162,7 @@ impl Report {
             span_s: seconds(recorder.last_submit),
             end_s: seconds(recorder.end),
             commands: outcome.commands,
+            node_failures: scenario.failures.map(|_| outcome.node_failures),
             sites: sites.collect(),
             spills: spills.collect(),
         }
@@ -244,6 +251,7 @@ fn site(scenario: &Scenario, jobs: &Jobs, recorder: &Recorder, nth: usize) -> Si
                 recorder.end,
             )
         }),
+        goodput: waits.goodput,
         wait_by_gang: by_gang(&all),
         wait_by_tenant: by_tenant(&all, &jobs.tenants),
         series: series(scenario, recorder, nth),
@@ -262,7 +270,18 @@ fn waits(name: &str, jobs: &[RecordedJob<'_>]) -> Waits {
         p95_s: percentile_seconds(&waits, 95),
         max_s,
         gpu_hours: gpu_hours(jobs.iter().map(|job| job.work()).sum()),
+        goodput: goodput(jobs),
     }
+}
+
+fn goodput(jobs: &[RecordedJob<'_>]) -> Option<GoodputShares> {
+    let total: f64 =
+        jobs.iter().map(|it| it.job.held() as f64 * it.record.spent.total() as f64).sum();
+    let mut shares = GoodputShares::default();
+    for RecordedJob { job, record } in jobs {
+        shares.add(record.spent, job.held() as f64 / total);
+    }
+    (total > 0.0).then_some(shares)
 }
 
 /// `None` if there are no jobs, or if the job at that percentile never ended.

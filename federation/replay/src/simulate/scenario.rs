@@ -11,10 +11,12 @@ use specs::unit::Millis;
 
 use crate::rng::Rng;
 use crate::simulate::error::SimulateError;
+use crate::simulate::failures::NodeFailures;
 use crate::simulate::prices::{Period, Prices};
 use crate::simulate::site_setup::SiteSetup;
 use crate::simulate::tenants::Tenants;
 use crate::simulate::time::Time;
+use crate::simulate::work::CheckpointCycle;
 use crate::trace::{JobRow, WHOLE};
 
 /// Most sites of one simulation.
@@ -47,6 +49,9 @@ pub struct JobOptions {
     pub resume: Option<ResumePolicy>,
     /// Applies only to gangs of more than one node.
     pub together: Option<Colocation>,
+    /// How long each attempt takes before it works. With `None`, only restarts take time.
+    pub start_up: Option<Millis>,
+    pub checkpoints: Option<CheckpointCycle>,
 }
 
 /// Selects the jobs of a file, and copies and shifts them.
@@ -147,6 +152,7 @@ pub struct Scenario {
     pub poll_interval: Millis,
     /// If present, the report includes the energy costs of the sites that have prices.
     pub prices: Option<Prices>,
+    pub failures: Option<NodeFailures>,
     pub seed: u64,
 }
 

@@ -1,13 +1,13 @@
-//! One simulated site: its state, its leader, and agents that never fail. Every change passes
+//! One simulated site: its state, its leader, and the agents of its nodes. Every change passes
 //! through the leader's `handle_*` and `poll_*`, and through `apply`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use federation_core::{
-    AcceptNode, AddPeer, AdmitJobs, Command, Effect, FoundSite, Gpu, IssueToken, KNOWN, Leader,
-    PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetVersion, SetWeights, State, TokenKind,
-    Violation, apply, check,
+    AcceptNode, AddPeer, AdmitJobs, Command, Effect, FenceNode, FoundSite, Gpu, IssueToken, KNOWN,
+    Leader, PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetRepairPolicy, SetVersion,
+    SetWeights, State, StopReason, SuspectNode, TokenKind, Violation, apply, check,
 };
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
@@ -29,7 +29,7 @@ use specs::wire::peer::{PeerOrders, PeerReport};
 
 use crate::simulate::error::SimulateError;
 use crate::simulate::recorder::Sample;
-use crate::simulate::scenario::PlannerPolicy;
+use crate::simulate::scenario::Scenario;
 use crate::simulate::site_setup::SiteSetup;
 use crate::simulate::time::Time;
 
@@ -66,6 +66,8 @@ pub(super) struct Site {
     agents: Vec<NodeReport>,
     /// Nodes whose agents are due to report.
     nodes_due: BTreeSet<usize>,
+    /// Nodes that have failed, and report nothing.
+    failed: BTreeSet<usize>,
     /// Peers with which an exchange is due, in both directions.
     pub(super) peers_due: BTreeSet<SiteId>,
     /// True if something has changed since the leader was last polled.
@@ -89,10 +91,12 @@ impl Site {
     /// Founds the site at the newest version and enrols all of its nodes, at time zero.
     pub(super) fn found(
         setup: &SiteSetup,
-        policy: &PlannerPolicy,
+        scenario: &Scenario,
         quotas: &[(AccountId, Limit)],
         is_checked: bool,
     ) -> Result<Self, SimulateError> {
+        let policy = &scenario.policy;
+        let terms = scenario.failures.map_or(Terms::default(), |_| Terms::of_new_site());
         let spec = SiteSpec {
             site: setup.name.clone(),
             country: "DE".parse().map_err(|_| SimulateError::Internal("country"))?,
@@ -102,7 +106,7 @@ impl Site {
                 suspect_peer_after: NEVER,
                 grant_term: NEVER,
                 spill_after: policy.spill_after.unwrap_or_default(),
-                ..Terms::default()
+                ..terms
             },
             lend: setup.lend_rules(),
             trust: None,
@@ -119,6 +123,7 @@ impl Site {
             leader,
             agents: Vec::new(),
             nodes_due: BTreeSet::new(),
+            failed: BTreeSet::new(),
             peers_due: BTreeSet::new(),
             needs_poll: true,
             attempt_events: Vec::new(),
@@ -132,6 +137,8 @@ impl Site {
             let version = ClusterVersion(version);
             site.apply(0, &Command::SetVersion(SetVersion { version }))?;
         }
+        let repairs = SetRepairPolicy { preempts_equal_priority: true };
+        site.apply(0, &Command::SetRepairPolicy(repairs))?;
         for (account, limit) in quotas {
             let account = account.clone();
             let limit = Some(limit.clone());
@@ -277,6 +284,9 @@ impl Site {
 
     /// Exchanges reports and orders with an agent until the orders change nothing.
     fn sync_node(&mut self, node: usize, time: Time) -> Result<(), SimulateError> {
+        if self.failed.contains(&node) {
+            return Ok(());
+        }
         let (now, wall) = clocks(time);
         for _ in 0..ROUNDS_MAX {
             let Some(report) = self.agents.get_mut(node) else { return Ok(()) };
@@ -291,7 +301,8 @@ impl Site {
             };
             report.answered = orders.question;
             report.obeyed = orders.revision;
-            if !execute_orders(report, &orders, node, wall, &mut self.attempt_events) {
+            if !execute_orders(&self.state, report, &orders, node, wall, &mut self.attempt_events) {
+                self.nodes_due.remove(&node);
                 return Ok(());
             }
         }
@@ -366,6 +377,59 @@ impl Site {
     }
 }
 
+/// Failures of nodes.
+impl Site {
+    pub(super) fn nodes(&self) -> usize {
+        self.agents.len()
+    }
+
+    pub(super) fn has_failed(&self, node: usize) -> bool {
+        self.failed.contains(&node)
+    }
+
+    /// The jobs that have a lease here.
+    pub(super) fn jobs(&self) -> impl Iterator<Item = JobId> {
+        self.state.leases.values().map(|lease| lease.job)
+    }
+
+    pub(super) fn report_checkpoint(&mut self, node: usize, lease: LeaseId, time: Time) {
+        let checkpoints = &mut self.agents[node].checkpoints;
+        checkpoints.retain(|it| it.lease != lease);
+        checkpoints.push(Checkpoint { lease, at: clocks(time).1 });
+        self.nodes_due.insert(node);
+    }
+
+    pub(super) fn fail(&mut self, node: usize) {
+        self.failed.insert(node);
+    }
+
+    pub(super) fn suspect(&mut self, node: usize, time: Time) -> Result<(), SimulateError> {
+        let NodeReport { node, incarnation, .. } = &self.agents[node];
+        let suspect =
+            SuspectNode { node: node.clone(), incarnation: *incarnation, at: Some(clocks(time).1) };
+        self.apply(time, &Command::SuspectNode(suspect)).map(|_| ())
+    }
+
+    pub(super) fn fence(&mut self, node: usize, time: Time) -> Result<(), SimulateError> {
+        let node = self.agents[node].node.clone();
+        let Some(suspicion) = self.state.nodes.get(&node).and_then(|it| it.suspicion) else {
+            return Ok(());
+        };
+        let fence = FenceNode { node, suspicion, at: clocks(time).1 };
+        self.apply(time, &Command::FenceNode(fence)).map(|_| ())
+    }
+
+    /// Starts a new agent on a node that has failed.
+    pub(super) fn boot(&mut self, node: usize, time: Time) -> Result<(), SimulateError> {
+        let report = &mut self.agents[node];
+        report.incarnation = Incarnation(report.incarnation.0 + 1);
+        report.attempts.clear();
+        report.checkpoints.clear();
+        self.failed.remove(&node);
+        self.sync_node(node, time)
+    }
+}
+
 fn free_gpus(gpus: &[Gpu]) -> usize {
     let unleased = gpus.iter().filter(|gpu| gpu.lease.is_none());
     unleased.filter(|gpu| gpu.grant.is_none() && gpu.shares.is_empty()).count()
@@ -397,6 +461,7 @@ fn end(attempt: &mut AttemptReport, outcome: Outcome, wall: Timestamp) {
 /// Starts and stops attempts instantly, as ordered. A job with `spec.resume` saves a checkpoint at
 /// both moments. Returns true if the report has changed.
 fn execute_orders(
+    state: &State,
     report: &mut NodeReport,
     orders: &NodeOrders,
     node: usize,
@@ -413,7 +478,12 @@ fn execute_orders(
         let known = report.attempts.iter_mut().find(|attempt| attempt.lease == lease);
         match (known, order.want) {
             (Some(attempt), DesiredState::Stop) if attempt.phase != AttemptPhase::Ended => {
-                end(attempt, Outcome { saved_at: wall, ..Outcome::of(Ending::Stopped, "") }, wall);
+                // A gang that has lost a node cannot save any more.
+                let is_broken =
+                    state.leases.get(&lease).is_some_and(|it| it.stop == Some(StopReason::Gang));
+                let last = report.checkpoints.iter().find(|it| it.lease == lease).map(|it| it.at);
+                let saved_at = if is_broken { last.unwrap_or_default() } else { wall };
+                end(attempt, Outcome { saved_at, ..Outcome::of(Ending::Stopped, "") }, wall);
                 events.push(AttemptEvent { node, lease, job, change: AttemptChange::Stopped });
                 has_news = true;
             }

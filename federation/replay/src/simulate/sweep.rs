@@ -62,6 +62,7 @@ enum Measure {
     P95Wait,
     MaxWait,
     Utilisation,
+    Goodput,
     SpilledGpuHours,
     NeverStarted,
 }
@@ -70,7 +71,7 @@ impl Measure {
     fn is_wait(self) -> bool {
         match self {
             Self::MeanWait | Self::P50Wait | Self::P95Wait | Self::MaxWait => true,
-            Self::Utilisation | Self::SpilledGpuHours | Self::NeverStarted => false,
+            Self::Utilisation | Self::Goodput | Self::SpilledGpuHours | Self::NeverStarted => false,
         }
     }
 }
@@ -307,12 +308,13 @@ impl FromStr for Goal {
             "p95_wait" => Measure::P95Wait,
             "max_wait" => Measure::MaxWait,
             "utilisation" => Measure::Utilisation,
+            "goodput" => Measure::Goodput,
             "spilled_gpu_hours" => Measure::SpilledGpuHours,
             "never_started" => Measure::NeverStarted,
             other => {
                 return Err(format!(
                     "`{other}` is not measured: there are mean_wait, p50_wait, p95_wait, \
-                     max_wait, utilisation, spilled_gpu_hours and never_started"
+                     max_wait, utilisation, goodput, spilled_gpu_hours and never_started"
                 ));
             }
         };
@@ -353,6 +355,7 @@ impl Goal {
             Measure::P95Wait => site.p95_wait_s.map(|wait| wait as f64),
             Measure::MaxWait => site.max_wait_s.map(|wait| wait as f64),
             Measure::Utilisation => Some(site.utilisation),
+            Measure::Goodput => Some(site.goodput.map_or(0.0, |shares| shares.kept)),
             Measure::SpilledGpuHours => Some(site.spilled_gpu_hours_out),
             Measure::NeverStarted => Some(site.never_started as f64),
         }

@@ -14,21 +14,25 @@ use specs::text::error_chain;
 use specs::unit::{GpuCount, Millis};
 
 use super::raw::{
-    RawCase, RawFile, RawLayout, RawLending, RawPolicy, RawPower, RawQuota, RawSite, RawSpec,
-    RawTogether, RawWorkload,
+    RawCase, RawCheckpoint, RawFailures, RawFile, RawLayout, RawLending, RawPolicy, RawPower,
+    RawQuota, RawSite, RawSpec, RawTogether, RawWorkload,
 };
 use super::{CASES_MAX, Case, Simulation};
 use crate::read::{Progress, ReadError};
 use crate::simulate::error::LOAD_MAX;
+use crate::simulate::failures::{FAILURE_RATE_MAX, FAILURE_SPAN_MAX, NodeFailures};
 use crate::simulate::prices::{Prices, read_prices};
 use crate::simulate::scenario::{JobFilter, JobOptions, PlannerPolicy, Scenario, Source};
 use crate::simulate::site_setup::{Lending, NodeLayout, SITE_NODES_MAX, SiteSetup, class};
 use crate::simulate::sweep::Knob;
+use crate::simulate::work::CheckpointCycle;
 use crate::trace::{JobRow, Needs, read_jobs};
 
 pub(super) const KIND: &str = "Simulation";
 /// The default of `--look`.
 const POLL_INTERVAL: Millis = Millis(30_000);
+/// The default of `--repair-time`.
+const REPAIR: Millis = Millis(86_400_000);
 /// The default of `--watts-per-gpu`.
 const WATTS_PER_GPU: f64 = 1_000.0;
 const WATTS_MAX: f64 = 100_000.0;
@@ -111,6 +115,7 @@ pub(super) fn simulation(
         policy: policy(&Path::of("spec.policy"), &spec.policy, PlannerPolicy::default())?,
         poll_interval: poll_interval(spec.look.as_deref())?,
         prices: prices(&spec, folder, progress)?,
+        failures: failures(&Path::of("spec.failures"), spec.failures.as_ref())?,
         seed: spec.seed.unwrap_or(1),
     };
     let base =
@@ -347,7 +352,37 @@ fn options(path: &Path, raw: &RawWorkload) -> Converted<JobOptions> {
         preemptible: raw.preemptible,
         resume: None,
         together: together.transpose()?,
+        start_up: delay(field(path, "startUp"), raw.start_up.as_deref())?,
+        checkpoints: checkpoints(&field(path, "checkpoint"), raw.checkpoint.as_ref())?,
     })
+}
+
+fn failures(path: &Path, raw: Option<&RawFailures>) -> Converted<Option<NodeFailures>> {
+    let Some(raw) = raw else { return Ok(None) };
+    decimal(field(path, "rate"), Some(raw.rate), 0.0, FAILURE_RATE_MAX)?;
+    Ok(Some(NodeFailures {
+        rate: raw.rate,
+        repair: delay(field(path, "repair"), raw.repair.as_deref())?.unwrap_or(REPAIR),
+        fence: delay(field(path, "fence"), raw.fence.as_deref())?,
+    }))
+}
+
+fn checkpoints(path: &Path, raw: Option<&RawCheckpoint>) -> Converted<Option<CheckpointCycle>> {
+    let Some(raw) = raw else { return Ok(None) };
+    let every = delay(field(path, "every"), Some(&raw.every.0))?.unwrap_or_default();
+    if every == Millis::ZERO {
+        return Err(invalid(field(path, "every"), "must not be zero"));
+    }
+    let save = delay(field(path, "save"), raw.save.as_deref())?.unwrap_or_default();
+    Ok(Some(CheckpointCycle { every, save }))
+}
+
+fn delay(path: Path, written: Option<&str>) -> Converted<Option<Millis>> {
+    let delay = written.map(|text| span(path.clone(), text)).transpose()?;
+    if delay > Some(FAILURE_SPAN_MAX) {
+        return Err(invalid(path, "is longer than a year"));
+    }
+    Ok(delay)
 }
 
 fn together(path: &Path, raw: &RawTogether) -> Converted<Colocation> {
@@ -425,6 +460,8 @@ fn cases(written: &[RawCase], base: &Scenario) -> Converted<Vec<Case>> {
         }
         let mut scenario = base.clone();
         scenario.policy = policy(&field(&path, "policy"), &raw.policy, scenario.policy)?;
+        scenario.failures =
+            failures(&field(&path, "failures"), raw.failures.as_ref())?.or(base.failures);
         for (knob, value) in &raw.set {
             let path = field(&path, "set").key(knob);
             let knob: Knob = parse(path.clone(), knob)?;

@@ -1,7 +1,7 @@
 //! Scenario files, in YAML, TOML or JSON.
 //!
 //! They are read like job files: an unknown field, an invalid value or an unusable jobs file is an
-//! error that names the line. `specs/examples/what-if.yaml` shows every field.
+//! error that names the line. `specs/examples/{what-if.yaml,failures}` show every field.
 
 mod convert;
 mod raw;
@@ -98,6 +98,7 @@ const RESTRICTIONS: &[Restriction] = &[
         refuses: Blank::CommentedOut(""),
         without: "use the value of `spec.policy`",
     },
+    Restriction { key: "spec.failures", refuses: Blank::Omitted, without: "let no node fail" },
     Restriction { key: "spec.policy.spill", refuses: Blank::Omitted, without: "let jobs spill" },
     Restriction {
         key: "spec.policy.spillAfter",

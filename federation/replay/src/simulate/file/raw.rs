@@ -1,5 +1,5 @@
 //! A scenario file as it is parsed, before validation. The doc comments are the descriptions in the
-//! JSON Schema. `specs/examples/what-if.yaml` shows every field.
+//! JSON Schema. `specs/examples/{what-if.yaml,failures}` show every field.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -70,7 +70,9 @@ pub(super) struct RawSpec {
     #[serde(default, deserialize_with = "number_or_text")]
     #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = SPAN)))]
     pub(super) look: Option<String>,
-    /// For copies and their times; 1 if absent.
+    /// No node fails if absent.
+    pub(super) failures: Option<RawFailures>,
+    /// For copies, their times and failures; 1 if absent.
     pub(super) seed: Option<u64>,
     /// Where the page goes, from where this file lies.
     pub(super) html: Option<String>,
@@ -182,6 +184,44 @@ pub(super) struct RawWorkload {
     /// True if they may be stopped for others; true if absent.
     pub(super) preemptible: Option<bool>,
     pub(super) together: Option<RawTogether>,
+    /// How long each attempt takes before it works; if absent, 7 to 60 s for a restart.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = SPAN)))]
+    pub(super) start_up: Option<String>,
+    /// If absent, a failure loses all work of its attempt.
+    pub(super) checkpoint: Option<RawCheckpoint>,
+}
+
+/// Failures of nodes, at all sites.
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct RawFailures {
+    /// Per 1,000 node-days.
+    #[cfg_attr(test, schemars(range(min = 0, max = 1000)))]
+    pub(super) rate: f64,
+    /// How long a failed node is out of service; `1d` if absent.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = SPAN)))]
+    pub(super) repair: Option<String>,
+    /// From a failure to the node's fence; if absent, its jobs wait for its lease.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = SPAN)))]
+    pub(super) fence: Option<String>,
+}
+
+/// Periodic checkpoints.
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct RawCheckpoint {
+    /// The work between two checkpoints.
+    #[cfg_attr(test, schemars(with = "String", regex(pattern = SPAN)))]
+    pub(super) every: RawValue,
+    /// How long each interrupts the work; `0s` if absent.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = SPAN)))]
+    pub(super) save: Option<String>,
 }
 
 /// How near to each other the nodes of a gang stand.
@@ -239,6 +279,8 @@ pub(super) struct RawCase {
     pub(super) name: String,
     #[serde(default)]
     pub(super) policy: RawPolicy,
+    /// Replaces `spec.failures`.
+    pub(super) failures: Option<RawFailures>,
     /// As in `--sweep`: `gigafactory: 512`, `load(berlin): 1.2`.
     #[serde(default)]
     pub(super) set: BTreeMap<String, RawValue>,

@@ -1,8 +1,8 @@
 //! The page of a comparison: all cases in one table and in each plot.
 
 use super::{
-    ENERGY_COLUMNS, SiteColumn, cumulative_spill, document, group_label, over_time, percent, span,
-    table, time_axis, wait_cell, whole_span,
+    ENERGY_COLUMNS, GOODPUT_COLUMN, SiteColumn, cumulative_spill, document, group_label, over_time,
+    percent, span, table, time_axis, wait_cell, whole_span,
 };
 use crate::simulate::compare::{CaseReport, Comparison};
 use crate::simulate::plot::{Bars, Chart, bars, escape, number};
@@ -39,7 +39,7 @@ fn scope(comparison: &Comparison) -> String {
     });
     let cases: Vec<String> = cases.collect();
     format!(
-        "<p>All decisions are those of the planner, in virtual time; nothing fails, and links, logs \
+        "<p>All decisions are those of the planner, in virtual time; links, logs \
          and launches take no time.</p><p>{}</p>",
         cases.join("<br>")
     )
@@ -69,6 +69,9 @@ fn cases_table(comparison: &Comparison) -> String {
     }
     if sites.iter().any(|site| site.energy.is_some()) {
         columns.extend(ENERGY_COLUMNS);
+    }
+    if comparison.cases.iter().any(|case| case.report.node_failures.is_some()) {
+        columns.push(GOODPUT_COLUMN);
     }
     let mut headers = vec!["case", "site"];
     headers.extend(columns.iter().map(|(name, _)| *name));
