@@ -4,6 +4,7 @@
 mod failure_rows;
 mod growth_row;
 mod load_rows;
+mod repair_rows;
 mod row;
 mod site;
 pub(super) mod usage;
@@ -35,6 +36,9 @@ const MAIN: SitePlan = SitePlan {
 };
 const PEER: SitePlan = SitePlan { name: super::HOME.name, lend: None, ..MAIN };
 const SHORT_LEASE: SitePlan = SitePlan { name: "short-lease", node_lease: Some("30s"), ..PEER };
+const REPAIR: SitePlan = SitePlan { name: "repair", ..PEER };
+const REPAIR_HOME: SitePlan = SitePlan { name: "repair-home", ..PEER };
+const REPAIR_HOST: SitePlan = SitePlan { name: "repair-host", ..MAIN };
 
 /// The memory for one node in its hollow agent and in three controllers, and for all else.
 const NODE_KIB: u64 = 640;
@@ -58,6 +62,15 @@ pub(super) struct ScaleArgs {
     /// Skip these measurements
     #[arg(long, value_name = "ROWS", requires = "nodes", value_delimiter = ',')]
     skip: Vec<OptionalRow>,
+    /// Run only these measurements, and those that prepare them
+    #[arg(
+        long,
+        value_name = "ROWS",
+        requires = "nodes",
+        conflicts_with = "skip",
+        value_delimiter = ','
+    )]
+    only: Vec<OptionalRow>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -69,6 +82,19 @@ enum OptionalRow {
     Restart,
     Memory,
     Silence,
+    Repair,
+    SpilledRepair,
+}
+
+impl ScaleArgs {
+    fn needs_main_site(&self) -> bool {
+        let with_own_sites =
+            [OptionalRow::Silence, OptionalRow::Repair, OptionalRow::SpilledRepair];
+        self.only.is_empty()
+            || self.only.iter().any(|row| !with_own_sites.contains(row))
+            || self.peer_nodes.is_some()
+            || self.growth.is_some()
+    }
 }
 
 /// The sites that run, and the rows so far.
@@ -132,6 +158,33 @@ fn check_resources(nodes: u32, args: &ScaleArgs) -> Outcome<()> {
 
 impl ScaleRun<'_> {
     async fn all_rows(&mut self, nodes: u32, kills: Option<u32>) -> Outcome<()> {
+        if self.args.needs_main_site() {
+            Box::pin(self.main_rows(nodes, kills)).await?;
+        }
+        if self.includes(OptionalRow::Silence) {
+            self.stop_sites();
+            self.start_site(SHORT_LEASE, nodes).await?;
+            self.add(failure_rows::silence(&self.sites[0]).await?)?;
+        }
+        let gang_and_spare = nodes.min(repair_rows::GANG_NODES_MAX) + 1;
+        if self.includes(OptionalRow::Repair) {
+            self.stop_sites();
+            self.start_site(REPAIR, gang_and_spare).await?;
+            self.add(Box::pin(repair_rows::at_home(&self.sites[0])).await?)?;
+        }
+        if self.includes(OptionalRow::SpilledRepair) {
+            self.stop_sites();
+            self.sites.push(HollowSite::found(self.workspace, REPAIR_HOME, 0).await?);
+            self.start_site(REPAIR_HOST, gang_and_spare).await?;
+            self.add(Box::pin(repair_rows::at_peer(&self.sites[0], &self.sites[1])).await?)?;
+        }
+        match self.rows.iter().find(|row| row.has_harmed_jobs()) {
+            Some(row) => Err(Failure::internal(format!("jobs were lost or disturbed: {row}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn main_rows(&mut self, nodes: u32, kills: Option<u32>) -> Outcome<()> {
         let is_long = self.args.long;
         let load_span = Millis(if is_long { 600_000 } else { 20_000 });
         let row = self.start_site(MAIN, nodes).await?;
@@ -167,19 +220,12 @@ impl ScaleRun<'_> {
         if let Some(jobs) = self.args.growth {
             self.add(growth_row::measure(&self.sites[0], jobs).await?)?;
         }
-        if self.includes(OptionalRow::Silence) {
-            self.stop_sites();
-            self.start_site(SHORT_LEASE, nodes).await?;
-            self.add(failure_rows::silence(&self.sites[0]).await?)?;
-        }
-        match self.rows.iter().find(|row| row.has_harmed_jobs()) {
-            Some(row) => Err(Failure::internal(format!("jobs were lost or disturbed: {row}"))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     fn includes(&self, row: OptionalRow) -> bool {
-        !self.args.skip.contains(&row)
+        let ScaleArgs { skip, only, .. } = self.args;
+        !skip.contains(&row) && (only.is_empty() || only.contains(&row))
     }
 
     /// Returns the row of its enrolment.
