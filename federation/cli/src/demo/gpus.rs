@@ -70,6 +70,17 @@ pub(crate) fn stage(workspace: &Workspace) -> Outcome<()> {
         .with_hint("it has another version: build or install both programs together"))
 }
 
+/// Logs what a driver does when a GPU has fallen off the bus. The emulator's buses count from one.
+pub(super) fn fail(workspace: &Workspace, node: &NodeId, index: u32) -> Outcome<()> {
+    let path = kernel_log(workspace, node.as_str());
+    let event = format!("6,1,2,-;NVRM: Xid (PCI:0000:{:02x}:00): 79, pid=1\n", index + 1);
+    fs::write(&path, event).map_err(|error| Failure::file("write", &path, &error))
+}
+
+fn kernel_log(workspace: &Workspace, node: &str) -> PathBuf {
+    workspace.dir.join("gpus").join(format!("{node}.log"))
+}
+
 fn libraries(workspace: &Workspace) -> PathBuf {
     workspace.dir.join("gpus").join("lib")
 }
@@ -90,7 +101,7 @@ pub(crate) fn add_to(
     let node = plan.node(nth);
     let file = workspace.dir.join("gpus").join(format!("{node}.toml"));
     // An empty kernel log: the events of a real driver do not apply to emulated GPUs.
-    let events = workspace.dir.join("gpus").join(format!("{node}.log"));
+    let events = kernel_log(workspace, &node);
     for (path, text) in [(&file, node_file(plan, &node, sick)), (&events, String::new())] {
         fs::write(path, text).map_err(|error| Failure::file("write", path, &error))?;
     }

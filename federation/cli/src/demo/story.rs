@@ -22,10 +22,13 @@ use crate::error::{Failure, Outcome};
 use crate::output::note;
 
 const TRAINING_SCRIPT: &str = include_str!("train.sh");
+const GANG_SCRIPT: &str = include_str!("gang.sh");
 const SETTLE_TIME: Millis = Millis(700);
 const TRAINING_JOB: &str = "train";
 const SUBMIT_TRAINING: &str = "job run --name train --gpus 2 --upload project --checkpoint ckpt \
                                --outputs results -- sh train.sh";
+const SUBMIT_GANG: &str =
+    "job run --name gang --nodes 2 --gpus-per-node 1 --checkpoint ckpt gang.sh";
 
 /// What the steps measured and observed.
 #[derive(Default)]
@@ -49,6 +52,16 @@ impl Narrator<'_> {
 
     fn step(&self, text: &str) {
         note(&format!("\n[{:>3}] {text}", span(Millis(self.elapsed().0 / 1_000 * 1_000))));
+    }
+
+    /// Prints and runs a `job run`, and tells the job where the witness file is.
+    async fn submit(&self, arguments: &str) -> Outcome<JobId> {
+        show_command(&format!("federation {arguments}"));
+        let witness = format!("--env=WITNESS={}", jobs::witness(self.workspace).display());
+        let mut arguments: Vec<&str> = arguments.split(' ').collect();
+        let flags = arguments.iter().take_while(|word| **word != "run").count() + 1;
+        arguments.splice(flags..flags, [witness.as_str(), "--output=name"]);
+        jobs::parse_id(self.workspace.run(&arguments).await?.trim())
     }
 
     /// Prints and runs a `federation` command, and prints its output.
@@ -107,6 +120,9 @@ pub(super) async fn tell(
     let model = fetch_result(&narrator).await?;
     watcher.seen.training = Some(TrainingFindings { view, steps_during_cut, model });
     watcher.gather().await?;
+    watcher.home.close().await;
+    let mut watcher = Watcher { home: client_of(workspace, HOST.name)?, ..watcher };
+    watcher.seen.repaired = Some(repair_gang(&narrator, &mut watcher).await?);
     watcher.home.close().await;
     check_alive(sites)
 }
@@ -177,13 +193,9 @@ async fn spill_training(narrator: &Narrator<'_>, watcher: &mut Watcher<'_>) -> O
     let project = workspace.dir.join("project");
     write(&project.join("train.sh"), TRAINING_SCRIPT)?;
     write(&project.join("data.txt"), &format!("{}\n", training::RATE))?;
-    show_command(&format!("federation {SUBMIT_TRAINING}"));
-    let witness = format!("--env=WITNESS={}", jobs::witness(workspace).display());
-    let mut arguments: Vec<&str> = SUBMIT_TRAINING.split(' ').collect();
-    arguments.splice(2..2, [witness.as_str(), "--output=name"]);
-    let id = jobs::parse_id(workspace.run(&arguments).await?.trim())?;
+    let id = narrator.submit(SUBMIT_TRAINING).await?;
     watcher.await_job(id, "running", |view| view.state == JobState::Running).await?;
-    watcher.await_training_steps(1).await?;
+    watcher.await_witness(|text| (training::count_steps(text) > 0).then_some(())).await?;
     narrator.run("job ls").await?;
     Ok(id)
 }
@@ -254,6 +266,27 @@ async fn fetch_result(narrator: &Narrator<'_>) -> Outcome<String> {
     show_command("cat results/model");
     show_output(&model);
     Ok(model)
+}
+
+/// Returns the final view of the gang.
+async fn repair_gang(narrator: &Narrator<'_>, watcher: &mut Watcher<'_>) -> Outcome<JobView> {
+    narrator.step(&format!("A GPU fails under a gang at {}. The gang is repaired.", HOST.name));
+    write(&narrator.workspace.dir.join("gang.sh"), GANG_SCRIPT)?;
+    let id = narrator.submit(&format!("--context {} {SUBMIT_GANG}", HOST.name)).await?;
+    let view = watcher.await_job(id, "running", |view| view.state == JobState::Running).await?;
+    let gpu = watcher.await_witness(|text| gpu_of_rank(text, 0).and(gpu_of_rank(text, 1))).await?;
+    let node = &view.nodes[1];
+    gpus::fail(narrator.workspace, node, gpu)?;
+    show_output(&format!("The driver reports Xid 79: {node}/{gpu} has fallen off the bus."));
+    let view = watcher.await_job(id, "finished", has_ended).await?;
+    narrator.run(&format!("--context {} job logs gang", HOST.name)).await?;
+    Ok(view)
+}
+
+/// None until that rank of the gang trains.
+fn gpu_of_rank(witness: &str, rank: u32) -> Option<u32> {
+    let prefix = format!("gang {rank} ");
+    witness.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
 }
 
 fn has_ended(view: &JobView) -> bool {

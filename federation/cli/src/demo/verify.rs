@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use specs::id::{GrantId, JobId};
+use specs::wire::agent::Cause;
 use specs::wire::client::{JobState, JobView};
 
 use super::gpus::{SeenGpu, SickGpu};
@@ -86,6 +87,8 @@ pub(crate) struct DemoFindings {
     /// How each job ended.
     pub(super) jobs: Vec<(Submitted, JobView)>,
     pub(super) training: Option<TrainingFindings>,
+    /// The gang whose GPU failed.
+    pub(super) repaired: Option<JobView>,
     /// The stdout of each task by job and rank, fetched through the home.
     pub(super) logs: BTreeMap<(JobId, u32), String>,
     /// The contents of the witness file.
@@ -138,6 +141,7 @@ pub(crate) fn judge(seen: &DemoFindings) -> Vec<Check> {
         returned(seen),
     ];
     checks.extend(training::judge(seen));
+    checks.extend(seen.repaired.as_ref().map(repaired));
     checks
 }
 
@@ -332,6 +336,26 @@ fn drew_on_grants(seen: &DemoFindings) -> Check {
     }
     let good = format!("up to {drawn} GPUs used of {granted} granted by {}", seen.host);
     check("spilled jobs used granted GPUs", &faults, good)
+}
+
+/// The gang succeeds only if all ranks of its second attempt find the checkpoint.
+fn repaired(gang: &JobView) -> Check {
+    const NAME: &str = "the gang survived its failed GPU";
+    let [first, second] = gang.attempts.as_slice() else {
+        return check(NAME, &[format!("it had {} attempts", gang.attempts.len())], String::new());
+    };
+    let mut faults = Vec::new();
+    if first.cause_number != Cause::Gpu.number() {
+        faults.push(format!("the GPU was not blamed: {}", first.outcome));
+    }
+    if first.nodes.first() != second.nodes.first() {
+        faults.push("rank 0 lost its node".into());
+    }
+    if gang.exit_code != Some(0) {
+        faults.push(format!("its second attempt {}", second.outcome));
+    }
+    let pause = second.started_at.since(first.ended_at).0;
+    check(NAME, &faults, format!("it continued from its checkpoint {pause} ms after its stop"))
 }
 
 fn returned(seen: &DemoFindings) -> Check {

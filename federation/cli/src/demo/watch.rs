@@ -70,17 +70,20 @@ impl Watcher<'_> {
         self.witness().map(|witness| training::count_steps(&witness))
     }
 
-    pub(super) async fn await_training_steps(&self, steps: usize) -> Outcome<()> {
+    /// Waits until `find` has a result for the contents of the witness file.
+    pub(super) async fn await_witness<T>(&self, find: impl Fn(&str) -> Option<T>) -> Outcome<T> {
         let env = &self.workspace.env;
         let deadline = env.clock.now().after(JOB_TIMEOUT);
-        while self.training_steps()? < steps {
+        loop {
+            if let Some(found) = find(&self.witness()?) {
+                return Ok(found);
+            }
             if env.clock.now() >= deadline {
-                let message = format!("the training job made no step in {}", span(JOB_TIMEOUT));
+                let message = format!("the job made no step in {}", span(JOB_TIMEOUT));
                 return Err(Failure::new(FaultCode::Timeout, message));
             }
             env.sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Fetches the logs, the GPUs and the loans after all jobs have ended.
