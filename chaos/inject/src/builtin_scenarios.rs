@@ -30,6 +30,7 @@ const BUILTIN: &[(&str, &str)] = builtin! {
     "driver-upgraded"
     "ends-outlast-power"
     "fabric-manager-late"
+    "gang-is-repaired"
     "gang-loses-a-node"
     "gang-loses-power"
     "gpu-fails"
@@ -76,6 +77,11 @@ const RESTRICTIONS: &[Restriction] = &[
         key: "load.*.startsWithin",
         refuses: Blank::Omitted,
         without: "leave the start of the jobs unchecked",
+    },
+    Restriction {
+        key: "load.*.restartsWithin",
+        refuses: Blank::Omitted,
+        without: "leave the restarts of the jobs unchecked",
     },
     Restriction {
         key: "within.submission",

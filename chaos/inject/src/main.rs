@@ -102,6 +102,9 @@ enum ChaosCommand {
         /// End with an error when another task of the attempt is gone
         #[arg(long)]
         together: bool,
+        /// Save a checkpoint at this interval, and continue from the last one
+        #[arg(long, value_name = "MILLISECONDS")]
+        checkpoints: Option<u64>,
     },
 }
 
@@ -229,8 +232,8 @@ fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             report::line(&format!("{scenario} is right"))?;
             Ok(ExitCode::SUCCESS)
         }
-        ChaosCommand::Beat { dir, milliseconds, together } => {
-            let is_done = heartbeat_job::run(&dir, milliseconds, together)?;
+        ChaosCommand::Beat { dir, milliseconds, together, checkpoints } => {
+            let is_done = heartbeat_job::run(&dir, milliseconds, together, checkpoints)?;
             Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
     }

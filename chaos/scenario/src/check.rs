@@ -89,6 +89,9 @@ impl Scenario {
                 "load[{nth}]: the hollow nodes of `{name}` simulate neither `saves` nor `fallsTogether`"
             ));
         }
+        if let Some(nth) = self.load.iter().position(|load| load.checkpoints.is_some()) {
+            return Err(format!("load[{nth}]: the hollow nodes of `{name}` save no `checkpoints`"));
+        }
         Ok(())
     }
 

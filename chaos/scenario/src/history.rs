@@ -86,6 +86,8 @@ pub struct Submission {
     #[serde(default)]
     pub nodes: u32,
     pub starts_within: Option<RunTime>,
+    #[serde(default)]
+    pub restarts_within: Option<RunTime>,
     /// True if a fault is expected to destroy the job, so that its loss is no breach.
     #[serde(default)]
     pub may_be_lost: bool,

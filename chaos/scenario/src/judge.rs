@@ -96,6 +96,9 @@ pub fn judge(history: &History) -> Judgement {
     if !history.faults.is_empty() && history.faults.iter().all(|fault| fault.hit.is_empty()) {
         missed.push("all faults: none found a machine".to_string());
     }
+    if bounds::lacks_restart(history) {
+        missed.push("all faults: no job with `restartsWithin` was restarted".to_string());
+    }
     let verdict = if checks.iter().any(|check| !check.broken.is_empty()) {
         Verdict::Broken
     } else if missed.is_empty() {
@@ -188,6 +191,17 @@ mod tests {
     fn a_good_run_holds_and_reports_the_longest_submission() {
         let judged = judge(&good());
         assert_eq!((judged.verdict, judged.longest_submission), (Verdict::Held, 40));
+    }
+
+    #[test]
+    fn a_bound_on_the_restarts_of_a_load_needs_a_restart_in_time() {
+        let mut history = good();
+        history.submissions[0].restarts_within = Some(100);
+        assert_eq!(judge(&history).verdict, Verdict::Unknown);
+        history.attempts[0].has_ended = false;
+        assert_eq!(judge(&history).verdict, Verdict::Held);
+        history.submissions[0].restarts_within = Some(99);
+        assert_eq!(broken(&history), [bounds::RESTART]);
     }
 
     #[test]

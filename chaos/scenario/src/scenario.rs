@@ -149,6 +149,12 @@ pub struct Load {
     /// Each job must run so soon after its submission.
     #[serde(default)]
     pub starts_within: Option<Span>,
+    /// Each job that loses its attempt must run again this soon. At least one must lose it.
+    #[serde(default)]
+    pub restarts_within: Option<Span>,
+    /// Each job saves a checkpoint this often, and its next attempt continues there. Not on live sites.
+    #[serde(default)]
+    pub checkpoints: Option<Span>,
 }
 
 fn one_node() -> u32 {

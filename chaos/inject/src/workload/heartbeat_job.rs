@@ -49,7 +49,12 @@ fn variable(name: &str) -> String {
 }
 
 /// Runs as a task of a job. With `together`, returns false early if another task has died.
-pub(crate) fn run(dir: &Path, milliseconds: u64, together: bool) -> anyhow::Result<bool> {
+pub(crate) fn run(
+    dir: &Path,
+    milliseconds: u64,
+    together: bool,
+    checkpoints: Option<u64>,
+) -> anyhow::Result<bool> {
     let job = variable("SPILLWAY_JOB_ID");
     let epoch = variable("SPILLWAY_EPOCH");
     let node = variable("SPILLWAY_NODE");
@@ -61,12 +66,21 @@ pub(crate) fn run(dir: &Path, milliseconds: u64, together: bool) -> anyhow::Resu
     // Agents of earlier releases set only the second variable.
     let gpus = env::var("SPILLWAY_GPUS").unwrap_or_else(|_| variable("CUDA_VISIBLE_DEVICES"));
     writeln!(file, "{job} {epoch} {site} {node} {} {gpus}", machine())?;
+    let checkpoint = dir.with_file_name(format!("checkpoint-{job}"));
+    let restored: u64 = fs::read_to_string(&checkpoint).map_or(Ok(0), |text| text.parse())?;
+    let interval = checkpoints.filter(|_| variable("RANK") == "0");
+    let mut saved = restored;
     for nth in 1_u64.. {
         let now = now();
         writeln!(file, "{now}")?;
-        if now >= begun + milliseconds {
+        let done = restored + now - begun;
+        if done >= milliseconds {
             writeln!(file, "{END}")?;
             break;
+        }
+        if interval.is_some_and(|interval| done - saved >= interval) {
+            save(&checkpoint, done)?;
+            saved = done;
         }
         if together && nth % 50 == 0 && is_one_gone(dir, &format!("{job}.{epoch}."))? {
             return Ok(false);
@@ -74,6 +88,16 @@ pub(crate) fn run(dir: &Path, milliseconds: u64, together: bool) -> anyhow::Resu
         thread::sleep(GAP);
     }
     Ok(true)
+}
+
+/// Stores the milliseconds of work that are done, and reports the checkpoint.
+fn save(checkpoint: &Path, done: u64) -> anyhow::Result<()> {
+    let draft = checkpoint.with_extension("draft");
+    fs::write(&draft, done.to_string())?;
+    fs::rename(draft, checkpoint)?;
+    // A fault of the node's disk must not end the job.
+    let _ = fs::write(variable("SPILLWAY_CHECKPOINT_FILE"), done.to_string());
+    Ok(())
 }
 
 /// The records of all tasks so far. Times count from `start`, and earlier tasks are omitted.

@@ -19,6 +19,7 @@ const PATIENCE_MILLIS: RunTime = 10_000;
 impl RunClient<'_> {
     fn job(&self, name: &str, load: &Load) -> anyhow::Result<Value> {
         let mut command = self.sites.beat(load.runs.0.0)?;
+        command.extend(load.checkpoints.map(|every| format!("--checkpoints={}", every.0.0)));
         if load.falls_together {
             command.push("--together".into());
         }
@@ -100,6 +101,7 @@ impl RunClient<'_> {
             gpus: load.gpus,
             nodes: load.nodes,
             may_be_lost: load.may_be_lost,
+            restarts_within: load.restarts_within.map(|span| span.0.0),
             starts_within: load.starts_within.map(|span| span.0.0),
         }))
     }

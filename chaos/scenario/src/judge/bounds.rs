@@ -1,6 +1,6 @@
 //! The bounds that a scenario sets itself.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -17,6 +17,7 @@ pub(super) fn all(history: &History) -> Vec<Checked> {
     [submissions(history), restart(history), undisturbed(history), starts(history)]
         .into_iter()
         .flatten()
+        .chain(restarts_of_loads(history))
         .collect()
 }
 
@@ -51,6 +52,27 @@ fn submissions(history: &History) -> Option<Checked> {
 fn restart(history: &History) -> Option<Checked> {
     let within = history.rules.restart_within?;
     Some(bound(RESTART, within, &restarts(history)))
+}
+
+/// One check for each value of `restartsWithin`.
+fn restarts_of_loads(history: &History) -> impl Iterator<Item = Checked> {
+    let limits = restart_limits(history).into_iter();
+    limits.map(|within| bound(RESTART, within, &restarts_under(history, within)))
+}
+
+/// True if a `restartsWithin` had no restart to judge.
+pub(super) fn lacks_restart(history: &History) -> bool {
+    restart_limits(history).into_iter().any(|within| restarts_under(history, within).is_empty())
+}
+
+fn restart_limits(history: &History) -> BTreeSet<RunTime> {
+    history.submissions.iter().filter_map(|it| it.restarts_within).collect()
+}
+
+fn restarts_under(history: &History, within: RunTime) -> Vec<Delay<'_>> {
+    let limited = history.submissions.iter().filter(|it| it.restarts_within == Some(within));
+    let jobs: BTreeSet<&str> = limited.map(|it| it.job.as_str()).collect();
+    restarts(history).into_iter().filter(|delay| jobs.contains(delay.job)).collect()
 }
 
 fn undisturbed(history: &History) -> Option<Checked> {
