@@ -14,6 +14,7 @@ pub mod image;
 pub mod output_files;
 pub mod packed;
 pub mod pod;
+pub mod progress;
 pub(crate) mod variables;
 pub mod versioned;
 
@@ -286,6 +287,7 @@ crate::message! {
         84 => cluster: Option<Box<ClusterOptions>>,
         85 => script: Option<Box<batch_script::BatchScript>>,
         86 => pod: Option<Box<pod::PodOptions>>,
+        210 => progress: Option<progress::ProgressPolicy>,
     }
 }
 
@@ -465,6 +467,7 @@ impl JobSpec {
             is_priority_default: false,
             signal: None,
             restart_after: None,
+            progress: None,
             launch: OrDefault::default(),
             full_name: None,
             after: OrDefault::default(),
@@ -542,6 +545,13 @@ impl JobSpec {
     #[must_use]
     pub fn ends_with_first(&self) -> bool {
         self.launch.ends_with_first || self.launch.starts_on_first
+    }
+
+    /// True if both streams of a batch script go to one file, where their order must be kept.
+    #[must_use]
+    pub fn merges_streams(&self) -> bool {
+        let files = &self.output_files;
+        self.script.is_some() && (files.stderr.is_empty() || files.stderr == files.stdout)
     }
 
     /// True if an attempt that ended with this cause may be retried.
@@ -745,6 +755,7 @@ impl JobSpec {
             let reason = alloc::format!("shorter than {} s", RESTART_AFTER_MIN.0 / 1_000);
             return Err(JobSpecError { path: "spec.time.restartAfter", reason });
         }
+        self.progress.map_or(Ok(()), progress::ProgressPolicy::check)?;
         if self.time_limit > TIME_LIMIT_MAX {
             let reason = "longer than a year".into();
             return Err(JobSpecError { path: "spec.time.limit", reason });

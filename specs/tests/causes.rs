@@ -88,6 +88,8 @@ fn an_earlier_release_reads_ends_with_causes() {
             pull: None,
             is_recalled: false,
             has_fixed_work_folder: false,
+            has_gpu_fault: false,
+            condition: None,
         };
         let attempt = EarlierAttempt::decode(&attempt.encode()).unwrap().outcome.unwrap();
         let guest = EarlierGuest::decode(&guest.encode()).unwrap().outcome.unwrap();

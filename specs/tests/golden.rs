@@ -15,6 +15,7 @@ mod controllers;
 mod engines;
 mod enrolment;
 mod enumerations;
+mod failures;
 mod files;
 mod images;
 mod isolation;

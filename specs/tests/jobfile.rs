@@ -156,6 +156,15 @@ fn a_signal_comes_before_a_limit_and_not_without_one() {
 }
 
 #[test]
+fn progress_needs_a_limit_that_also_covers_the_start() {
+    let policy = with("  progress: {within: 5m}").unwrap().progress.unwrap();
+    assert_eq!([policy.within, policy.start_within], [Millis(300_000); 2]);
+    for bad in ["{}", "{startWithin: 5m}", "{within: 0s}", "{within: 5m, startWithin: 1ms}"] {
+        assert!(with(&format!("  progress: {bad}")).is_err(), "{bad}");
+    }
+}
+
+#[test]
 fn a_job_may_begin_again_sooner_than_its_site_would_let_it() {
     let spec = with("  time: {restartAfter: 30s}").unwrap();
     assert_eq!(spec.restart_after, Some(Millis(30_000)));

@@ -22,6 +22,7 @@ pub(crate) mod resumable_jobs;
 pub(crate) mod time_limits;
 mod usage;
 mod workflows;
+mod xids;
 
 use std::sync::Arc;
 

@@ -98,6 +98,11 @@ pub(crate) enum Notice {
     Image(ResolvedImage),
     Started(Timestamp),
     Ended(Outcome, Timestamp),
+    /// `counts_until` is present if the event has made the process fail.
+    Xid {
+        gpu: GpuIndex,
+        counts_until: Option<Time>,
+    },
 }
 
 #[derive(Debug, Clone)]

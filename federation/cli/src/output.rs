@@ -251,7 +251,7 @@ pub(crate) fn failure(failure: &Failure, terminal: Terminal) {
     raw_note(&text);
 }
 
-fn clean_lines(text: &str) -> String {
+pub(crate) fn clean_lines(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod access;
 pub(crate) mod address;
 pub(crate) mod archive;
 mod attempt_end;
+pub(crate) mod blame;
 pub(crate) mod breaker;
 pub(crate) mod burn_in;
 mod costs;
@@ -131,6 +132,9 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetSite(it) => terms::set(state, fx, it),
         Command::SetIsolation(it) => isolation::set(state, fx, it),
         Command::RecordIsolation(it) => isolation::record(state, fx, it),
+        Command::RecordGpuFault(it) => blame::record_gpu_fault(state, it),
+        Command::RecordCheckpoint(it) => blame::record_checkpoint(state, it),
+        Command::StopStalledLease(it) => blame::stop_stalled(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),
         Command::SetRegistryLogin(it) => registry::set_login(state, fx, it),
         Command::RecallGuests(it) => peering::recall::recall(state, fx, it),

@@ -2,6 +2,7 @@
 //! unknown variant stops.
 
 mod access;
+mod blame;
 mod engine;
 mod files;
 mod image;
@@ -39,6 +40,7 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
+pub(crate) use blame::*;
 pub use engine::*;
 pub use files::*;
 pub use image::*;
@@ -858,6 +860,9 @@ specs::choice! {
         213 => SettleBatch(SettleBatch),
         214 => SetBudget(SetBudget),
         215 => SetSpentBudgets(SetSpentBudgets),
+        216 => RecordGpuFault(RecordGpuFault),
+        217 => RecordCheckpoint(RecordCheckpoint),
+        218 => StopStalledLease(StopStalledLease),
         220 => RestartJob(RestartJob),
         230 => SetRepairPolicy(SetRepairPolicy),
         231 => PreemptLoans(PreemptJobs),

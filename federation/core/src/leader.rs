@@ -397,6 +397,7 @@ impl Leader {
             nodes.poll_outliers(clock, state, &mut commands, &mut alarms);
             commands.extend(reservation::over(state, at).map(Command::DeleteReservation));
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));
+            commands.extend(nodes.poll_stalls(now, state));
             commands.extend(maintenance::advance_reboots(state, at));
         }
         if let Some(permits) = nodes.poll_burn_ins(now, state, is_check_due) {

@@ -165,5 +165,6 @@ pub use view::user::{principal_view, user_view};
 pub use view::warnings::{
     account_remark, check_data, cluster_remark, cpu_remark, keep_old_limits, quota_remarks,
 };
+pub use view::why::failure::last_failure;
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

@@ -72,7 +72,7 @@ pub(crate) use job::{
     ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
 };
 pub use job::{Attempt, GoodputRecord, Job, JobPhase, Loan};
-pub(crate) use lease::LAPSED_MAX;
+pub(crate) use lease::{FaultyGpu, LAPSED_MAX, Stall};
 pub use lease::{Lease, NodeAllocation, StopReason};
 pub use lending::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
 pub use maintenance::DrainNote;

@@ -23,6 +23,7 @@ extern crate alloc;
 
 pub mod allocations;
 pub mod burn_in;
+mod gpu_faults;
 pub mod health;
 mod probe_schedule;
 mod reboot;
@@ -31,6 +32,7 @@ mod runner;
 mod usage_meter;
 pub mod xid;
 
+pub use gpu_faults::{GpuFaults, LATE_EVENT_SPAN};
 pub use probe_schedule::{ProbeSchedule, ProbeTarget};
 pub use reboot::{REBOOT_TIMEOUT, RebootAttempt, Rebooter};
 pub use runner::{Action, AdoptedAttempt, KnownAttempt, Runner};

@@ -16,10 +16,12 @@ use specs::wire::agent::{
     AttemptPhase, AttemptReport, Cause, Checkpoint, DesiredState, Ending, Inventory, Launch,
     LeaseOrder, LeaseValidity, NodeOrders, NodeReport, NodeTrouble, Outcome, ValidityKind,
 };
+use specs::wire::failure::AttemptActivity;
 use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
 use specs::wire::node::NodeFinding;
 use specs::wire::parts::PendingFiles;
 
+use crate::gpu_faults::GpuFaults;
 use crate::reboot::Rebooter;
 use crate::report_filter::ReportFilter;
 use crate::usage_meter::{MeteredGpus, UsageMeter};
@@ -173,6 +175,8 @@ pub struct Runner {
     health: Vec<GpuReport>,
     health_filter: ReportFilter,
     checkpoints: Vec<Checkpoint>,
+    activity: Vec<AttemptActivity>,
+    gpu_faults: GpuFaults,
     trouble: Option<NodeTrouble>,
     is_asked_for_proofs: bool,
     withheld: BTreeSet<GpuIndex>,
@@ -187,7 +191,7 @@ pub struct Runner {
     actions: VecDeque<Action>,
 }
 
-specs::collections!(Runner: attempts, images, pending_files, awaiting_output, meter);
+specs::collections!(Runner: attempts, images, pending_files, awaiting_output, meter, gpu_faults);
 
 impl Runner {
     /// Starts a new incarnation. `ended` are the attempts of earlier ones: results that were never
@@ -233,6 +237,8 @@ impl Runner {
             health: Vec::new(),
             health_filter: ReportFilter::default(),
             checkpoints: Vec::new(),
+            activity: Vec::new(),
+            gpu_faults: GpuFaults::default(),
             trouble: None,
             is_asked_for_proofs: false,
             withheld: BTreeSet::new(),
@@ -291,6 +297,24 @@ impl Runner {
     /// The usage in the reports. The shell passes it starts, ends and samples.
     pub fn meter(&mut self) -> &mut UsageMeter {
         &mut self.meter
+    }
+
+    /// The faults in the reports. The shell passes it starts, ends and the driver's events.
+    pub fn gpu_faults(&mut self) -> &mut GpuFaults {
+        &mut self.gpu_faults
+    }
+
+    /// True while reports omit a failure that the driver may still explain. The first report of an
+    /// incarnation and the last one must wait for that.
+    #[must_use]
+    pub fn withholds_ends(&self) -> bool {
+        self.gpu_faults.poll_timeout().is_some()
+    }
+
+    /// The attempts whose tasks have started and not ended, with their start times.
+    pub fn started(&self) -> impl Iterator<Item = (LeaseId, Timestamp)> {
+        let unended = self.attempts.iter().filter(|(_, it)| !it.has_ended());
+        unended.map(|(lease, it)| (*lease, it.started_at)).filter(|(_, at)| *at > Timestamp::ZERO)
     }
 
     /// Keeps jobs away from a machine that is going down, also if its reboot was cancelled.
@@ -353,6 +377,12 @@ impl Runner {
         self.checkpoints = checkpoints;
     }
 
+    /// Sets when the attempts were last active. Ended attempts are dropped.
+    pub fn set_activity(&mut self, mut activity: Vec<AttemptActivity>) {
+        activity.retain(|it| self.attempts.get(&it.lease).is_some_and(|it| !it.has_ended()));
+        self.activity = activity;
+    }
+
     /// True if the site uses only GPUs with a proof, according to its last orders.
     #[must_use]
     pub fn is_asked_for_proofs(&self) -> bool {
@@ -395,7 +425,7 @@ impl Runner {
     /// The next report, with the agent's whole state.
     pub fn ask(&mut self, now: Instant) -> NodeReport {
         self.last_question = HeartbeatSeq(self.last_question.0 + 1);
-        let ended = self.ended().collect();
+        let ended = self.ended().filter(|lease| !self.gpu_faults.withholds(*lease)).collect();
         self.asked.insert(self.last_question, PendingReport { at: now, ended });
         while self.asked.len() > ASKED_MAX {
             self.asked.pop_first();
@@ -407,7 +437,11 @@ impl Runner {
             obeyed: self.obeyed,
             answered: self.answered,
             inventory: self.inventory.clone(),
-            attempts: self.attempts.iter().map(|(lease, it)| report(*lease, it)).collect(),
+            attempts: self
+                .attempts
+                .iter()
+                .map(|(lease, it)| report(*lease, it, &self.gpu_faults))
+                .collect(),
             health: self.health.iter().map(|gpu| self.health_filter.apply(gpu)).collect(),
             supports_permits: true,
             checkpoints: self.checkpoints.clone(),
@@ -427,6 +461,8 @@ impl Runner {
             engine: None,
             has_left: false,
             readings: self.meter.readings(now),
+            gpu_faults: self.gpu_faults.reports(),
+            activity: self.activity.clone(),
         }
     }
 
@@ -662,6 +698,7 @@ impl Runner {
 
     /// Kills the attempts whose deadline has passed.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.gpu_faults.handle_timeout(now, |lease| self.attempts.contains_key(&lease));
         self.rebooter.handle_timeout(now);
         for (lease, attempt) in &mut self.attempts {
             let over = attempt.deadline().is_some_and(|deadline| deadline <= now);
@@ -677,7 +714,7 @@ impl Runner {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let running = self.attempts.values().filter(|it| !it.has_ended() && !it.fenced);
-        running.filter_map(Attempt::deadline).min()
+        running.filter_map(Attempt::deadline).chain(self.gpu_faults.poll_timeout()).min()
     }
 
     /// The next action. Call this until it returns None.
@@ -699,7 +736,16 @@ fn is_barred(state: GpuState) -> bool {
     }
 }
 
-fn report(lease: LeaseId, attempt: &Attempt) -> AttemptReport {
+fn report(lease: LeaseId, attempt: &Attempt, faults: &GpuFaults) -> AttemptReport {
+    if faults.withholds(lease) {
+        return AttemptReport {
+            lease,
+            phase: AttemptPhase::Stopping,
+            outcome: None,
+            started_at: attempt.started_at,
+            ended_at: Timestamp::ZERO,
+        };
+    }
     AttemptReport {
         lease,
         phase: attempt.phase,

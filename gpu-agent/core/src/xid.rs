@@ -43,6 +43,14 @@ impl DriverEvent {
     pub fn of(code: u32) -> Self {
         Self { code, class: catalogue::class(code) }
     }
+
+    /// True if the event comes from the GPU's memory, bus, links or firmware, and not from a program.
+    #[must_use]
+    pub fn is_hardware_fault(self) -> bool {
+        self.class >= Class::Warning
+            || CONTAINED_FAULTS.contains(&self.code)
+            || LINKS.contains(&self.code)
+    }
 }
 
 /// A parsed line of the kernel log.
@@ -102,6 +110,9 @@ pub fn name(code: u32) -> &'static str {
 
 /// The event that announces a new recommendation of the driver.
 const RECOVERY_CHANGED: u32 = 154;
+/// Hardware errors that leave the GPU in service: a remapped row, a contained ECC error, and an error
+/// of the link to the processor.
+const CONTAINED_FAULTS: [u32; 3] = [63, 94, 121];
 /// Events of NVLink 5. Their class depends on the rest of the line.
 const LINKS: core::ops::RangeInclusive<u32> = 144..=150;
 

@@ -19,6 +19,7 @@ use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::LeaseId;
 use specs::job::GRACE_MAX;
+use specs::job::progress::PROGRESS_RESOLUTION;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Launch, NodeOrders, NodeReport, NodeTrouble, Outcome};
 use specs::wire::image::ContainerSupport;
@@ -96,6 +97,7 @@ impl Agent {
         let env = self.env.clone();
         let mut driver = std::pin::pin!(inventory::wait_for_driver(&env));
         *self.runner.rebooter() = self.reboot.load();
+        self.await_driver_events().await;
         loop {
             let now = self.env.clock.now();
             self.handle_timeout(now).await;
@@ -157,7 +159,24 @@ impl Agent {
         }
     }
 
+    /// The kernel log may explain the failure of an attempt that ended while no agent ran.
+    async fn await_driver_events(&mut self) {
+        while let Some(due) = self.runner.gpu_faults().poll_timeout() {
+            let left = due.since(self.env.clock.now());
+            if let Ok(update) = self.env.timeout(left, self.gpu_health.next_update()).await {
+                self.handle_gpu_update(update);
+            }
+            self.runner.handle_timeout(self.env.clock.now());
+        }
+    }
+
     fn handle_gpu_update(&mut self, update: HealthUpdate) {
+        if let HealthUpdate::DriverEvent(gpu, event, _) = &update {
+            for fault in self.runner.gpu_faults().handle_event(self.env.clock.now(), *gpu, *event) {
+                self.store.add_gpu_fault(&self.env, fault);
+                self.reporter.report_soon();
+            }
+        }
         if let HealthUpdate::Read(gpu, Some(gauges)) = &update {
             self.runner.meter().handle_sample(self.env.clock.now(), *gpu, gauges.sample());
         }
@@ -185,7 +204,11 @@ impl Agent {
 
     /// Does the work that is due in each part, and carries out the runner's actions.
     async fn handle_timeout(&mut self, now: Instant) {
+        if self.runner.gpu_faults().poll_timeout().is_some_and(|due| due <= now) {
+            self.reporter.report_soon();
+        }
         self.runner.handle_timeout(now);
+        self.store.scan(&self.env, self.runner.started());
         self.store.sync_unreported(now);
         self.store.close_logs();
         while let Some(action) = self.runner.poll_action() {
@@ -242,6 +265,7 @@ impl Agent {
         let due = [
             self.runner.poll_timeout(),
             self.store.poll_timeout(),
+            (!self.running.is_empty()).then(|| now.after(PROGRESS_RESOLUTION)),
             self.self_test.schedule.poll_timeout(),
         ];
         due.into_iter().flatten().fold(self.reporter.poll_timeout(now), Instant::min)
@@ -271,14 +295,14 @@ impl Agent {
     }
 
     fn report(&mut self, now: Instant) {
-        self.runner.set_checkpoints(self.store.checkpoints());
+        self.runner.set_checkpoints(self.store.scanner.checkpoints());
+        self.runner.set_activity(self.store.scanner.activity());
         let of_pod = self.is_pod().then(ContainerSupport::of_pod);
         self.runner.set_containers(of_pod.unwrap_or_else(|| self.running.containers().support()));
         self.runner.set_findings(self.checks.findings().to_vec());
         self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_pending_files(self.store.job_files.pending());
         self.runner.set_trouble(self.trouble(now));
-        self.store.scan_checkpoints(now, self.running.leases());
         let report = self.runner.ask(now).encode();
         self.reporter.send(&self.env, now, report);
     }
@@ -359,6 +383,9 @@ impl Agent {
         match action {
             Action::Start { lease, known, launch, deadline } => {
                 self.gpu_health.stop_burn_ins(&launch.gpus).await;
+                if self.gpu_health.is_monitoring() {
+                    self.runner.gpu_faults().add(lease, &launch.gpus, None);
+                }
                 self.start(lease, known, launch, deadline);
             }
             Action::Extend { lease, deadline } => {
@@ -514,6 +541,7 @@ impl Agent {
         let Outcome { ending, exit_code, detail, .. } = &outcome;
         tracing::info!(%lease, %ending, exit_code, detail, "ended");
         self.metrics.attempts_ended.with_label_values(&[ending.as_str()]).inc();
+        self.runner.gpu_faults().handle_end(self.env.clock.now(), lease, &outcome);
         self.runner.handle_ended(lease, outcome, at);
         self.store.job_files.handle_end(lease);
         self.store.add_unreported(self.env.clock.now(), lease);
@@ -535,7 +563,7 @@ impl Agent {
     fn has_left(&self, now: Instant) -> bool {
         let Some(since) = self.leaving_since else { return false };
         if self.running.is_empty() {
-            return !self.store.job_files.is_sending(now);
+            return !self.store.job_files.is_sending(now) && !self.runner.withholds_ends();
         }
         // After the timeout, supervisors continue to kill the processes that are left.
         let timeout = self.running.longest_grace().plus(FAREWELL_SPAN);

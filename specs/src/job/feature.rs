@@ -23,6 +23,7 @@ crate::enumeration! {
         10 => PodOptions = "pod-options",
         11 => NamespaceObjects = "namespace-objects",
         12 => Interactive = "interactive",
+        13 => Progress = "progress",
     }
 }
 

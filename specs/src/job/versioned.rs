@@ -246,6 +246,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.launch.is_interactive,
         reset: |spec| spec.launch.0.is_interactive = false,
     },
+    VersionedField {
+        name: "`spec.progress`",
+        since: ClusterVersion::REPAIRS,
+        kind: FieldKind::Feature(JobFeature::Progress),
+        is_set: |spec| spec.progress.is_some(),
+        reset: |spec| spec.progress = None,
+    },
 ];
 
 impl JobSpec {

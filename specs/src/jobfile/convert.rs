@@ -15,7 +15,8 @@ use super::gpu_model::gpu_classes;
 use super::node_requirements::{disk_mib, needs};
 use super::quantity::DAY;
 use super::raw::{
-    OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawResume, RawRun, RawSpec, RawTime,
+    OneOrMany, RawJobFile, RawMetadata, RawPlacement, RawProgress, RawResume, RawRun, RawSpec,
+    RawTime,
 };
 use super::script;
 use super::value::{named, not_one_of, number, shown, span};
@@ -24,6 +25,7 @@ use crate::id::{AccountId, ReservationName};
 use crate::job::container::ARRAY_INDEX_VARIABLE;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::OutputFiles;
+use crate::job::progress::ProgressPolicy;
 use crate::job::variables::ENV_RESERVED;
 use crate::job::{
     JobClass, JobSpec, LABEL_BYTES_MAX, LABELS_MAX, LaunchOptions, LimitSignal, MIN_RUN_DEFAULT,
@@ -113,6 +115,7 @@ fn spec(
         is_priority_default: raw.priority.is_none(),
         signal: signal(&raw.time)?,
         restart_after: restart_after(raw.time.restart_after.as_deref(), on_partition)?,
+        progress: raw.progress.as_ref().map(progress).transpose()?,
         launch: OrDefault(launch),
         after: OrDefault(dependencies(raw.after)?),
         output_files: OrDefault(OutputFiles { stdout: raw.run.stdout, stderr: raw.run.stderr }),
@@ -368,6 +371,16 @@ fn resume(raw: &RawResume) -> Result<ResumePolicy, JobFileError> {
     };
     let min_run = span("spec.resume.minRun", raw.min_run.as_deref(), MIN_RUN_DEFAULT)?;
     Ok(ResumePolicy { at_any_site, min_run })
+}
+
+fn progress(raw: &RawProgress) -> Result<ProgressPolicy, JobFileError> {
+    if raw.within.is_none() {
+        return Err(JobFileError::new(Path::of("spec.progress"), "needs `within`")
+            .with_hint("add the longest time without progress, such as `within: 5m`"));
+    }
+    let within = span("spec.progress.within", raw.within.as_deref(), Millis::ZERO)?;
+    let start_within = span("spec.progress.startWithin", raw.start_within.as_deref(), within)?;
+    Ok(ProgressPolicy { within, start_within, ignores_output: raw.ignore_output == Some(true) })
 }
 
 fn restart_after(

@@ -88,6 +88,9 @@ pub struct RawSpec {
     pub time: RawTime,
     #[serde(default)]
     pub retry: RawRetry,
+    /// Restarts an attempt that hangs. Progress is output on any node, a checkpoint, or a touch of
+    /// `$SPILLWAY_PROGRESS_FILE`. After the first touch, output no longer counts.
+    pub progress: Option<RawProgress>,
     /// The home's action when it loses touch with the site that runs the job: `restart` (the
     /// default) places it again once the other copy has surely ended, `wait` lets it run on.
     #[cfg_attr(test, schemars(extend("enum" = ["restart", "wait"])))]
@@ -343,16 +346,34 @@ pub struct RawSignal {
     pub before: Option<String>,
 }
 
+/// How long an attempt may go without progress.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawProgress {
+    /// The longest time without progress, such as `5m`. Required.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = r"^([0-9]+(ms|s|m|h|d))+$")))]
+    pub within: Option<String>,
+    /// The longest time from the start of the tasks to their first progress; `within` if absent.
+    #[serde(default, deserialize_with = "number_or_text")]
+    #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = r"^([0-9]+(ms|s|m|h|d))+$")))]
+    pub start_within: Option<String>,
+    /// True if output never counts as progress, not even before the first touch.
+    pub ignore_output: Option<bool>,
+}
+
 /// When to try again. A job that could not start is tried elsewhere in any case.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RawRetry {
-    /// How often the job is started again after one of the causes in `on`; 10 if absent.
+    /// How often the job is started again after one of the causes in `on`, or a stall; 10 if absent.
+    /// A new checkpoint restores the retries that were not used for `exit` or `time-limit`.
     #[cfg_attr(test, schemars(range(max = job::RETRIES_MAX)))]
     pub max: Option<u64>,
     /// Only after these: `exit` (a task ended with another code than 0), `time-limit`, `node` (a node
-    /// was lost), `lease` (a node or a site was cut off); `node` and `lease` if absent.
+    /// was lost, or a GPU had a fault), `lease` (a node or a site was cut off); `node` and `lease` if absent.
     #[serde(default, deserialize_with = "stated")]
     #[cfg_attr(test, schemars(with = "Vec<String>", length(min = 1), transform = forget_default))]
     pub on: Option<Vec<String>>,

@@ -21,6 +21,7 @@ use crate::job::{ATTRIBUTES_MAX, JobSpec, check_attribute};
 use crate::unit::{Millis, Timestamp};
 use crate::usage::MeterReading;
 use crate::version::ClusterVersion;
+use crate::wire::failure::{AttemptActivity, GpuFault};
 use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
 use crate::wire::node::{NodeFinding, RebootOrder, RebootReport};
 
@@ -87,6 +88,11 @@ crate::message! {
         6 => lacks_output: bool,
         /// The time of the last checkpoint that its tasks reported; zero if there was none.
         7 => saved_at: Timestamp,
+        /// The rank of the node that was lost or had a GPU fault. Absent below
+        /// [`ClusterVersion::REPAIRS`], like the next field.
+        210 => failed_rank: Option<u32>,
+        /// It stalled before its first checkpoint, so `saved_at` shows no progress.
+        211 => is_saved_after_stall: bool,
     }
 
     /// The hardware of a node.
@@ -199,6 +205,10 @@ crate::message! {
         34 => has_left: bool,
         /// For the attempts that have started. Empty from an agent of an earlier release.
         35 => readings: Vec<MeterReading>,
+        /// Empty from an agent of an earlier release, like the next field.
+        210 => gpu_faults: Vec<GpuFault>,
+        /// For the attempts whose tasks run.
+        211 => activity: Vec<AttemptActivity>,
     }
 
     /// How long an attempt may go on.
@@ -412,6 +422,8 @@ impl NodeReport {
             engine: None,
             has_left: false,
             readings: Vec::new(),
+            gpu_faults: Vec::new(),
+            activity: Vec::new(),
         }
     }
 }
@@ -464,6 +476,8 @@ impl Outcome {
             cause_number: 0,
             lacks_output: false,
             saved_at: Timestamp(0),
+            failed_rank: None,
+            is_saved_after_stall: false,
         }
     }
 
@@ -525,6 +539,10 @@ impl Outcome {
             self.cause_number = 0;
             self.lacks_output = false;
             self.saved_at = Timestamp(0);
+        }
+        if version < ClusterVersion::REPAIRS {
+            self.failed_rank = None;
+            self.is_saved_after_stall = false;
         }
     }
 

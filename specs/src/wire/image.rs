@@ -100,6 +100,7 @@ impl ContainerSupport {
             | JobFeature::OutputFiles
             | JobFeature::Files
             | JobFeature::CheckpointLogs
+            | JobFeature::Progress
             | JobFeature::BatchScript
             | JobFeature::Interactive
             | JobFeature::NoGpus => true,

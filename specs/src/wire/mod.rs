@@ -4,6 +4,7 @@ pub mod agent;
 pub(crate) mod cause;
 pub mod client;
 pub mod engine;
+pub mod failure;
 pub mod image;
 pub mod join;
 pub mod listing;

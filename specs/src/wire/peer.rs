@@ -21,6 +21,7 @@ use crate::site::{Notice, PeeringStage};
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::usage::{BatchReceipt, HostUsage, LoanBilling};
 use crate::wire::agent::{DesiredState, JobEndpoint, LogStream, NodeFacts, Outcome};
+use crate::wire::failure::AttemptCondition;
 use crate::wire::image::{PullProgress, RegistryCredential, ResolvedImage};
 
 crate::enumeration! {
@@ -135,6 +136,10 @@ crate::message! {
         13 => is_recalled: bool,
         /// Each of its nodes gives it the work folder of every isolated attempt.
         14 => has_fixed_work_folder: bool,
+        /// The outcome's cause is `gpu`. It is sent as `node`, which a home of any version retries.
+        210 => has_gpu_fault: bool,
+        /// Absent if there is nothing to report. It does not enter the home's log.
+        211 => condition: Option<Box<AttemptCondition>>,
     }
 
     /// How much of a class a site has.

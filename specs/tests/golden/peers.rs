@@ -89,6 +89,8 @@ fn guest_report() -> peer::GuestReport {
         pull: Some(images::PROGRESS),
         is_recalled: true,
         has_fixed_work_folder: true,
+        has_gpu_fault: true,
+        condition: Some(super::failures::condition().into()),
     }
 }
 

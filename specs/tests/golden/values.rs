@@ -38,6 +38,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(client_jobs());
     all.extend(client_nodes_and_sites());
     all.extend(engines::all());
+    all.extend(super::failures::all());
     all.extend(super::sessions::all());
     all.extend(super::usage::all());
     all.extend(enrolment::all());
@@ -118,6 +119,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         is_priority_default: true,
         signal: Some(LimitSignal { number: 10, before: Millis(300_000) }),
         restart_after: Some(Millis(30_000)),
+        progress: Some(super::failures::POLICY),
         launch: OrDefault(launch_options()),
         full_name: Some("Llama_FT".parse().unwrap()),
         after: OrDefault(crate::golden::workflows::dependencies()),
@@ -380,6 +382,8 @@ pub(crate) fn outcome() -> Outcome {
         cause_number: Cause::TimeLimit.number(),
         lacks_output: true,
         saved_at: Timestamp(79),
+        failed_rank: Some(0),
+        is_saved_after_stall: true,
     }
 }
 
@@ -532,6 +536,8 @@ pub(crate) fn agents() -> Vec<Sample> {
             pending_files: vec![files::pending()],
             engine: Some(Box::new(engines::report())),
             has_left: true,
+            gpu_faults: vec![super::failures::gpu_fault()],
+            activity: vec![super::failures::ACTIVITY],
             readings: vec![super::usage::READING],
         }),
         sample(&validity()),
@@ -598,6 +604,7 @@ pub(crate) fn job_view() -> client::JobView {
         preempted: vec![JobId(78)],
         due: Some(Timestamp(1_780_000_000_006)),
         saved_at: Some(Timestamp(1_780_000_000_008)),
+        silence: Some(Millis(5_000)),
         further: 7,
         cause_number: Cause::Lease.number(),
         next: "it is tried again in 4 s".to_owned(),
@@ -689,6 +696,7 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
             job: job_view(),
             sites: vec![site_why()],
             queue: vec![queue_why()],
+            failure: Some(super::failures::job_failure()),
         }),
     ]
 }

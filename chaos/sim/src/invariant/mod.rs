@@ -13,6 +13,7 @@ mod enrolment;
 mod evictions;
 pub(crate) mod file_history;
 pub(crate) mod files;
+mod gpu_faults;
 pub(crate) mod images;
 pub(crate) mod isolation;
 mod l1_recovery;

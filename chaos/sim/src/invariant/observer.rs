@@ -159,6 +159,7 @@ impl World {
         self.on_guest_admitted(site, &before, &after);
         self.check_reboots(site, &entry.command, &before, &after);
         super::usage::note_ends(self, site, &entry.command, &before);
+        super::gpu_faults::note_ends(self, site, &entry.command, &before);
         s3_finished_kept::note_losses(self, site, &entry.command);
         let mut found = s1_one_copy::on_commit(self, site, &after);
         found.extend(monotonic_counters::on_commit(&before, &after));
@@ -166,6 +167,7 @@ impl World {
         found.extend(engines::on_commit(&entry.command, &entry.reply, &after));
         found.extend(s2_nothing_lost::on_commit(self, site, &after));
         found.extend(s3_finished_kept::on_commit(self, site, &entry.command, &before, &after));
+        found.extend(super::gpu_faults::on_commit(self, &after));
         found.extend(s6_quota::on_commit(&entry.command, &before, &after));
         found.extend(super::cpu_jobs::on_commit(&entry.command, &before, &after));
         found.extend(time_limit::on_commit(&entry.command, &before, &after));
@@ -324,6 +326,9 @@ impl World {
             | Command::SetIsolation(_)
             | Command::RecordIsolation(_)
             | Command::RecordImage(_)
+            | Command::RecordGpuFault(_)
+            | Command::RecordCheckpoint(_)
+            | Command::StopStalledLease(_)
             | Command::SetRegistryLogin(_)
             | Command::RecallGuests(_)
             | Command::SetLendRule(_)

@@ -264,7 +264,7 @@ fn keeps_retries(before: &State, after: &State) -> BrokenProperties {
             .attempts
             .iter()
             .any(|it| it.epoch == job.epoch && it.outcome.as_ref().is_some_and(Outcome::is_own));
-        if now.losses != job.losses && !has_failed {
+        if now.losses > job.losses && !has_failed {
             found.push((BOUND, format!("{} has lost a try", job.id)));
         }
         if let JobPhase::Ended(ended) = &now.phase {

@@ -55,21 +55,28 @@ pub(crate) fn on_commit(
     BrokenProperties::new()
 }
 
-/// A gang that fails because it lost a node, or while it is being evicted, has not finished.
+/// A gang that fails because it lost a node or a GPU, or while it is being evicted, has not finished.
 fn is_loss(outcome: Option<&Outcome>) -> bool {
     outcome.is_some_and(|it| {
-        matches!(it.cause(), Some(Cause::Node | Cause::Evicted | Cause::Restarted))
+        matches!(it.cause(), Some(Cause::Node | Cause::Gpu | Cause::Evicted | Cause::Restarted))
     })
 }
 
 /// Records the gangs that failed because they lost a node or were evicted.
 pub(crate) fn note_losses(world: &mut World, site: usize, command: &Command) {
+    if let Command::RecordGpuFault(it) = command {
+        note_loss(world, site, it.fault.lease);
+    }
     let Command::RecordParts(it) = command else { return };
     for report in it.attempts.iter().filter(|report| is_loss(report.outcome.as_ref())) {
-        let Some(known) = world.oracle.leases.get(&(site, report.lease)) else { continue };
-        if let Some(truth) = world.oracle.truth.get_mut(&(known.job, known.epoch)) {
-            truth.is_lost = true;
-        }
+        note_loss(world, site, report.lease);
+    }
+}
+
+fn note_loss(world: &mut World, site: usize, lease: LeaseId) {
+    let Some(known) = world.oracle.leases.get(&(site, lease)) else { return };
+    if let Some(truth) = world.oracle.truth.get_mut(&(known.job, known.epoch)) {
+        truth.is_lost = true;
     }
 }
 

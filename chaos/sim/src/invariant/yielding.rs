@@ -118,7 +118,7 @@ fn check_retry(job: &Job, next: &Job, ended: &Attempt) -> Option<(&'static str, 
     let outcome = ended.outcome.as_ref()?;
     let has_failed = outcome.is_own() && outcome.cause() != Some(Cause::Evicted);
     let has_ended = next.has_ended() && !job.has_ended() && !next.cancel && job.kept.is_none();
-    let is_charged = next.losses != job.losses
+    let is_charged = next.losses > job.losses
         || (has_ended && !job.is_queued() && job.spec().reservation.is_none());
     (is_charged && !has_failed).then(|| (FREE, format!("{} has lost a try", job.id)))
 }

@@ -51,6 +51,7 @@ impl World {
         let generation = node.generation;
         let incarnation = node.incarnation;
         self.load_rebooter(at);
+        self.load_gpu_faults(at);
         self.load_health(at, false);
         self.coverage.add(Mark::ResultsAcrossLives, exited);
         if shrinks {
@@ -84,6 +85,7 @@ impl World {
         node.runner = Some(Runner::new(id, incarnation, inventory, ended).resumed(asked, adopted));
         let generation = node.generation;
         self.load_rebooter(at);
+        self.load_gpu_faults(at);
         self.load_health(at, true);
         self.coverage.add(Mark::AttemptsAdopted, count);
         self.note(|world| format!("{} goes on, boot {incarnation}", world.node_name(at)));
@@ -250,6 +252,7 @@ impl World {
         lease: LeaseId,
         notice: Notice,
     ) {
+        let now = self.clock(self.node(at).machine);
         let node = self.node_mut(at);
         if node.generation != generation {
             return;
@@ -260,7 +263,11 @@ impl World {
                 runner.handle_image(ImageStatus { lease, downloaded_bytes: 0, image: Some(image) });
             }
             Notice::Started(wall) => runner.handle_started(lease, wall),
-            Notice::Ended(outcome, wall) => runner.handle_ended(lease, outcome, wall),
+            Notice::Ended(outcome, wall) => {
+                runner.gpu_faults().handle_end(now, lease, &outcome);
+                runner.handle_ended(lease, outcome, wall);
+            }
+            Notice::Xid { gpu, counts_until } => self.read_xid(at, lease, gpu, counts_until),
         }
         self.drain_actions(at);
         self.node_mut(at).link.report_due = Instant::ZERO;
@@ -286,6 +293,7 @@ impl World {
                     let count = if is_guest { demands } else { 0 };
                     self.coverage.add(Mark::DemandingGuestsStarted, count);
                     self.prepare_files(at, lease, &known, &launch);
+                    self.monitor_gpus(at, lease, &launch.gpus);
                     self.start_process(at, lease, known, launch, deadline);
                     self.limit_loan(at, lease);
                 }

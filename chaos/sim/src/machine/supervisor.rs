@@ -113,6 +113,9 @@ impl World {
             }
             Next::Spawn => self.spawn_process(at, lease),
             Next::Exit => {
+                if exit_code != 0 {
+                    self.draw_xid(at, lease, true);
+                }
                 self.end_process(at, lease, Outcome::exited(exit_code, 0));
             }
             Next::Limit => {
@@ -139,6 +142,7 @@ impl World {
         process.started_at = wall;
         process.spawned_at = now;
         self.measure_start(at, lease);
+        self.draw_xid(at, lease, false);
         self.turn_to_end(at, lease);
         self.begin_executing(at, lease, true);
         self.watch_deadline(at);

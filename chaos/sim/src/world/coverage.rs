@@ -39,6 +39,7 @@ marks! {
     NodesRebooted = "nodes_rebooted",
     BurnIns = "burn_ins",
     GpusQuarantined = "gpus_quarantined",
+    XidsOnAttempts = "xids_on_attempts",
     GpusSpared = "gpus_spared_by_the_breaker",
     BurnInsWanted = "burn_ins_wanted",
     BurnInsInterrupted = "burn_ins_interrupted",

@@ -12,6 +12,7 @@ use specs::gpu::{GpuInfo, InventorySource};
 use specs::id::{CallId, GpuIndex, Incarnation, LeaseId, NodeId};
 use specs::unit::Instant;
 use specs::wire::agent::{AttemptReport, Inventory, NodeFacts};
+use specs::wire::failure::GpuFault;
 
 use super::lease_deadlines::LeaseDeadlines;
 use super::network::MachineId;
@@ -50,6 +51,8 @@ pub(crate) struct Node {
     pub(crate) health: Health,
     /// The GPUs that are really faulty.
     pub(crate) faulty: BTreeSet<GpuIndex>,
+    /// The faults of attempts, on the node's disk.
+    pub(crate) gpu_faults: BTreeMap<LeaseId, GpuFault>,
     /// Its agent is of a release without permits.
     pub(crate) is_old: bool,
     /// Its agent is of a release without job features.
@@ -125,6 +128,7 @@ impl Node {
             durable: BTreeMap::new(),
             health: Health::new(Instant::ZERO, []),
             faulty: BTreeSet::new(),
+            gpu_faults: BTreeMap::new(),
             is_old: false,
             lacks_features: false,
         }

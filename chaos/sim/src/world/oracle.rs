@@ -78,6 +78,10 @@ pub(crate) struct Oracle {
     /// The outcomes of jobs as first committed.
     pub(crate) ends: BTreeMap<JobId, (usize, Outcome)>,
     pub(crate) cancelled: BTreeSet<JobId>,
+    /// The parts whose agent has read a hardware Xid in time.
+    pub(crate) xids: BTreeSet<(NodeRef, LeaseId)>,
+    /// The parts whose end was reported before their site gave them up.
+    pub(crate) reported_ends: BTreeSet<(usize, NodeId, LeaseId)>,
     pub(crate) failed_gangs: BTreeMap<(JobId, Epoch), FailedGang>,
     /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,

@@ -514,6 +514,7 @@ mod tests {
             preempted: vec![],
             due: None,
             saved_at: None,
+            silence: None,
             further: 0,
             cause_number: 0,
             next: String::new(),

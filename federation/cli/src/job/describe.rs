@@ -73,6 +73,12 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
             "Resume",
             spec.resume.map(|it| format!("in the {}, after {}", it.scope(), span(it.min_run))),
         ),
+        (
+            "Progress",
+            spec.progress.map(|it| {
+                format!("within {}, at first {}", span(it.within), span(it.start_within))
+            }),
+        ),
         ("Retries", Some(format!("{}{causes}", spec.retries))),
         ("CPUs", (needs.cpu_milli > 0).then(|| format!("{cpus} of each node"))),
         ("Memory", (needs.memory_mib > 0).then(|| format!("{memory} of each node"))),

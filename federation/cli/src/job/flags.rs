@@ -64,9 +64,12 @@ pub(crate) struct JobFlags {
     /// Time between SIGTERM and SIGKILL [default: 10s]
     #[arg(long, value_name = "SPAN")]
     grace: Option<String>,
-    /// Most restarts after a node or a site is lost [default: 10]
+    /// Most restarts without a new checkpoint, after a lost node or site, a GPU fault or a stall [default: 10]
     #[arg(long, value_name = "N")]
     retries: Option<u64>,
+    /// Restart an attempt that has no output or other progress for this long, such as `5m`
+    #[arg(long, value_name = "SPAN")]
+    progress_within: Option<String>,
     /// The account to charge [default: the submitter]
     #[arg(long, short = 'A')]
     account: Option<String>,
@@ -258,6 +261,9 @@ impl JobFlags {
         set(&mut spec.time.limit, self.time.clone());
         set(&mut spec.time.grace, self.grace.clone());
         set(&mut spec.retry.max, self.retries);
+        if let Some(within) = &self.progress_within {
+            spec.progress.get_or_insert_default().within = Some(within.clone());
+        }
         set(&mut spec.account, self.account.clone());
         set(&mut spec.priority, self.priority);
         set(&mut spec.class, self.class.clone());
@@ -352,6 +358,7 @@ impl JobFlags {
             "spec.time.limit" => ("--time", self.time.is_some()),
             "spec.time.grace" => ("--grace", self.grace.is_some()),
             "spec.retry.max" => ("--retries", self.retries.is_some()),
+            "spec.progress.within" => ("--progress-within", self.progress_within.is_some()),
             "spec.account" => ("--account", self.account.is_some()),
             "spec.priority" => ("--priority", self.priority.is_some()),
             "spec.class" => ("--class", self.class.is_some()),

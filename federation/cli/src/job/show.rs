@@ -7,6 +7,7 @@ use federation_client::documents::{Listed, job_files, to_json};
 use federation_client::jobs::lookup::lookup_fault;
 use federation_client::jobs::show::{Extent, ShownJobs, read};
 use serde_json::json;
+use specs::job::progress::PROGRESS_RESOLUTION;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::JobEndpoint;
 use specs::wire::client::JobView;
@@ -204,6 +205,9 @@ pub(crate) fn details(job: &JobView) -> Vec<(&'static str, String)> {
     }
     if let Some(saved_at) = job.saved_at {
         details.push(("Saved", moment(saved_at)));
+    }
+    if let Some(silence) = job.silence.filter(|span| *span > PROGRESS_RESOLUTION) {
+        details.push(("Activity", format!("silent for {}", display::span(silence))));
     }
     if job.preemptions > 0 {
         details.push(("Preempted", times(job.preemptions)));

@@ -1,17 +1,18 @@
 //! `federation job why`.
 
-use federation_client::documents::job::{name, state_text};
+use federation_client::documents::job::{cause_text, name, state_text};
 use federation_client::documents::to_json;
 use federation_client::documents::why::JobWhyDocument;
 use federation_client::jobs::files::results;
 use specs::released::reason;
 use specs::wire::client::{JobSelector, QueueWhy};
+use specs::wire::failure::JobFailure;
 use specs::wire::method::rpc;
 
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::Format;
-use crate::output::{Output, raw_note};
+use crate::output::{Output, clean_lines, raw_note};
 
 pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
     let mut client = app.client()?;
@@ -24,7 +25,12 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
         Format::Json => output.document("JobWhy", to_json(JobWhyDocument::from(&answer))),
         Format::Table => {
             raw_note(&format!("{} ({}) is {}\n", name(job), job.id, state_text(job)));
-            if job.state.is_terminal() && !job.reason.is_empty() {
+            if let Some(failure) = &answer.failure {
+                raw_note(&failure_text(failure));
+            }
+            let is_explained =
+                answer.failure.as_ref().is_some_and(|it| it.description == job.reason);
+            if job.state.is_terminal() && !job.reason.is_empty() && !is_explained {
                 raw_note(&format!("  {}\n", job.reason));
             }
             if let Some(results) = results {
@@ -43,4 +49,20 @@ pub(crate) async fn run(app: &App, text: &str, output: Output) -> Outcome<()> {
         }
         Format::Name => output.list(&answer.sites, None),
     }
+}
+
+fn failure_text(failure: &JobFailure) -> String {
+    let JobFailure { epoch, host, description, stderr, .. } = failure;
+    let node = failure.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+    let cause = cause_text(failure.cause_number).unwrap_or("unknown");
+    let mut text = format!("  attempt {epoch} failed{node} at {host} (cause: {cause})\n");
+    text += &format!("  {description}\n");
+    if let Some(task) = failure.task.filter(|_| !stderr.is_empty()) {
+        text += &format!("  the standard error of task {task} ends with:\n");
+        // A progress bar overwrites its line.
+        for line in stderr.lines().filter_map(|line| line.rsplit('\r').find(|it| !it.is_empty())) {
+            text += &format!("    {line}\n");
+        }
+    }
+    clean_lines(&text)
 }

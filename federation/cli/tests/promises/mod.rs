@@ -23,6 +23,7 @@ mod controller_operations;
 mod cpu_jobs;
 mod dependencies;
 mod enrolment;
+mod failures;
 mod files;
 mod fleet;
 mod harness;

@@ -159,6 +159,8 @@ document! {
         due_ms: Option<u64> = job.due.map(|due| due.0),
         /// The last checkpoint that it reported at its home, in milliseconds since 1970.
         saved_ms: Option<u64> = job.saved_at.map(|at| at.0),
+        /// How long its running tasks have made no progress; null if that is unknown.
+        silent_ms: Option<u64> = job.silence.map(|span| span.0),
         /// The age of this information if it comes from an unresponsive peer; otherwise zero.
         remote_age_ms: u64 = job.remote_age.0,
         archived: bool = job.archived,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
 use specs::job::pod::{PodOptions, PodSource};
+use specs::job::progress::ProgressPolicy;
 use specs::job::{
     JobFeature, JobSpec, LimitSignal, NodeRequirements, RETRY_CAUSES, ResumePolicy, SIGNALS,
     TopologyLevel, bit_of,
@@ -149,6 +150,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
                 "finishBy": by,
             },
             "retry": { "max": spec.retries, "on": retry_causes(spec) },
+            "progress": spec.progress.map(progress),
             "onPartition": spec.on_partition.as_str(),
             "placement": placement(spec),
             "health": needs.proof.as_ref().map(|it| json!({
@@ -167,6 +169,14 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
         job_files::export(files, &mut file["spec"]);
     }
     file
+}
+
+fn progress(policy: ProgressPolicy) -> Value {
+    json!({
+        "within": span(policy.within),
+        "startWithin": (policy.start_within != policy.within).then(|| span(policy.start_within)),
+        "ignoreOutput": policy.ignores_output.then_some(true),
+    })
 }
 
 /// Like [`as_file`], for a file that may be edited. `tasksPerNode: 1` is omitted for a job with at

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use specs::unit::Timestamp;
 use specs::wire::client::{JobWhy, QueueWhy, SiteCost, SiteWhy};
+use specs::wire::failure::JobFailure;
 
 use super::job::JobDocument;
 use super::{Item, Listed, each, to_json};
@@ -14,6 +15,27 @@ document! {
         /// The reasons that apply before any site is considered, and the position in the queue.
         queue: Vec<QueueWhyDocument> = each(&why.queue),
         sites: Vec<SiteWhyDocument> = each(&why.sites),
+        /// Null unless the last attempt that has ended was a failure.
+        failure: Option<JobFailureDocument> = why.failure.as_ref().map(Into::into),
+    }
+}
+
+document! {
+    /// Why an attempt failed.
+    pub struct JobFailureDocument(failure: &JobFailure) {
+        /// The number of the attempt.
+        epoch: u32 = failure.epoch.0,
+        /// The site that ran it.
+        host: String = failure.host.to_string(),
+        /// Such as `exit`, `node`, `gpu` or `stalled`.
+        cause: Option<&'static str> = super::job::cause_text(failure.cause_number),
+        description: String = failure.description.clone(),
+        /// The node that was lost, has the faulty GPU, or ran `task`; null if unknown.
+        node: Option<String> = failure.node.as_ref().map(ToString::to_string),
+        /// The `RANK` of the first task that failed; null unless the job itself is at fault.
+        task: Option<u32> = failure.task,
+        /// The last lines of that task's standard error; empty if they cannot be read.
+        stderr: String = failure.stderr.clone(),
     }
 }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use federation_core::{
     CancelJob, CancelJobs, Command, Job, Outlines, Principal, Redaction, SetTimeLimit, State,
-    check_filter, count_states, is_purged, job_state, keep_old_limits, matches, queue_why, why,
+    check_filter, count_states, is_purged, job_state, keep_old_limits, last_failure, matches,
+    queue_why, why,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
@@ -22,6 +23,7 @@ use crate::access::audited;
 use crate::access::authenticate::check_unchanged;
 use crate::request::{ClientRequest, Encoded};
 use crate::service::listing::{self, JobPlace, matching};
+use crate::service::logs;
 use crate::service::lookup::{self, FoundJob};
 use crate::service::pages::{PageBudget, fill, place};
 use crate::shared::Shared;
@@ -290,8 +292,11 @@ pub(crate) async fn why_not(
     let state = shared.confirm().await?;
     let at = shared.env.clock.wall();
     let found = lookup::find(shared, request, &state, &args.text).await?;
-    // For an array, a queued element is the most informative.
-    let found = found.iter().find(|it| it.job.is_queued()).or(found.first());
+    // For an array, a queued element is the most informative, and then one that has failed.
+    let queued = found.iter().find(|it| it.job.is_queued());
+    let found = queued
+        .or_else(|| found.iter().find(|it| last_failure(&it.job).is_some()))
+        .or(found.first());
     let found = found.ok_or_else(|| Fault::new(FaultCode::NotFound, "the job is gone"))?;
     let job = found.job.as_ref();
     let (mut sites, mut queue) = shared.with_leader(|leader, now| {
@@ -306,5 +311,14 @@ pub(crate) async fn why_not(
     }
     let principal = request.principal()?;
     Redaction::new(&state, principal).why(&mut sites, &mut queue);
-    Ok(JobWhy { job: found_view(shared, principal, &state, found, job.spec()), sites, queue })
+    let mut failure = last_failure(job);
+    if let Some(failure) = &mut failure {
+        failure.stderr = logs::error_tail(shared, request, job, failure).await.unwrap_or_default();
+    }
+    Ok(JobWhy {
+        job: found_view(shared, principal, &state, found, job.spec()),
+        sites,
+        queue,
+        failure,
+    })
 }

@@ -8,15 +8,16 @@ use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, NodeId, SiteId};
 use specs::unit::Millis;
-use specs::wire::agent::{Ending, LogChunk, NodeLogs};
+use specs::wire::agent::{LogChunk, LogStream, NodeLogs};
 use specs::wire::client::JobLogs;
+use specs::wire::failure::JobFailure;
 use specs::wire::method::Method;
 use specs::wire::peer::PeerLogs;
 
 use crate::access::authenticate::check_unchanged;
 use crate::reachability::controller_calls::call_agent;
 use crate::reachability::peer_calls::call_peer;
-use crate::request::{ClientRequest, Encoded};
+use crate::request::{ClientRequest, Encoded, IntoBody};
 use crate::service::peer::calling_site;
 use crate::service::{lookup, output};
 use crate::shared::Shared;
@@ -25,6 +26,12 @@ use crate::shared::Shared;
 const MARGIN: Millis = Millis(3_000);
 /// The maximum duration of a long poll.
 const WAIT_MAX: Millis = Millis(20_000);
+/// The limits for the standard error in the explanation of a failure.
+const ERROR_LINES: u32 = 10;
+const ERROR_BYTES: usize = 4 << 10;
+/// The lines are read in chunks of this size. A progress bar makes a long line.
+const ERROR_READ_BYTES: u32 = 256 << 10;
+const ERROR_TIMEOUT: Millis = Millis(5_000);
 
 /// Reads output for a user of this site, from a local node or through the attempt's host.
 pub(crate) async fn for_client(
@@ -84,6 +91,43 @@ pub(crate) async fn for_client(
     }
 }
 
+/// The end of the failed task's standard error. None if it cannot be read soon.
+pub(crate) async fn error_tail(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+    job: &Job,
+    failure: &JobFailure,
+) -> Option<String> {
+    let spec = job.spec();
+    let rank = failure.task?;
+    let mut args = JobLogs {
+        job: job.id,
+        epoch: failure.epoch,
+        node_rank: rank.checked_div(spec.tasks_per_node)?,
+        task: rank.checked_rem(spec.tasks_per_node)?,
+        stream: if spec.merges_streams() { LogStream::Stdout } else { LogStream::Stderr },
+        offset: 0,
+        max_bytes: ERROR_READ_BYTES,
+        wait: Millis::ZERO,
+        tail_lines: ERROR_LINES,
+    };
+    let read = Box::pin(async {
+        let mut tail = Vec::new();
+        loop {
+            let encoded = for_client(shared, request, args.clone()).await.ok()?;
+            let chunk = LogChunk::decode(&encoded.into_body()).ok()?;
+            tail.extend_from_slice(&chunk.data.0);
+            tail.drain(..tail.len().saturating_sub(ERROR_BYTES));
+            if chunk.end || chunk.data.0.is_empty() {
+                return Some(String::from_utf8_lossy(&tail).into_owned());
+            }
+            args.offset = chunk.offset.saturating_add(chunk.data.0.len() as u64);
+            args.tail_lines = 0;
+        }
+    });
+    shared.env.timeout(ERROR_TIMEOUT, read).await.ok()?
+}
+
 /// The fault to return at once if the node or the host is suspected, instead of waiting for a
 /// timeout.
 fn silence(state: &State, host: &SiteId, node: &NodeId, waits: bool) -> Option<Fault> {
@@ -112,12 +156,11 @@ fn is_gone(state: &State, host: &SiteId, node: &NodeId, fault: &Fault) -> bool {
     is_silent || fault.code == FaultCode::NotFound
 }
 
-/// The default attempt: the one that exited, otherwise the last.
+/// The default attempt: the one with the job's result, otherwise the last.
 fn with_output(job: &Job) -> Option<&Attempt> {
-    let exited = job.attempts.iter().find(|attempt| {
-        attempt.outcome.as_ref().is_some_and(|outcome| outcome.ending == Ending::Exited)
-    });
-    exited.or_else(|| job.attempts.last())
+    let JobPhase::Ended(ended) = &job.phase else { return job.attempts.last() };
+    let decisive = job.attempts.iter().rfind(|it| it.outcome.as_ref() == Some(&ended.outcome));
+    decisive.or_else(|| job.attempts.last())
 }
 
 /// The fault for a job without the requested attempt: it has not started, or never will.

@@ -241,6 +241,7 @@ fn record_end(job: &mut Job, end: &AttemptEnd) {
 pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
     fx.insert(Effect::Plan);
     count_end(state, end, at);
+    retry::reset_after_checkpoint(state, end);
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     record_end(job, end);
     if let Some(kept) = job.kept.take() {
@@ -263,6 +264,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     let version = state.version;
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     job.losses += u32::from(is_loss);
+    job.own_failures += u32::from(is_loss && retry::is_own_failure(version, &end.outcome));
     if version >= ClusterVersion::ENDINGS && !preempted {
         retry::record_attempt(version, job, end, is_loss, at);
     }

@@ -13,8 +13,8 @@ use specs::wire::peer::GuestPhase;
 
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
+use super::{blame, job, metering, restart};
 use super::{engine_hooks, eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
-use super::{job, metering, restart};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
 use crate::state::charge::Charge;
@@ -106,6 +106,7 @@ pub(crate) fn start_here(
         parts: Vec::new(),
         stop: None,
         verdict: None,
+        events: None,
         first_port: 0,
         hosts: Vec::new(),
         pool_uid: uid_pool::for_job(state, &job.account()),
@@ -345,7 +346,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
         ended_at: lease.parts.iter().map(|part| part.ended_at).max().unwrap_or_default(),
     };
     let saved = lease.parts.iter().filter_map(|part| part.outcome.as_ref());
-    end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).max().unwrap_or_default();
+    end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).fold(lease.saved_at(), Ord::max);
     eviction::name_cause(lease, &mut end.outcome);
     peering::recall::name_cause(state, lease, &mut end.outcome);
     if lease.stop == Some(StopReason::Restart) {
@@ -355,6 +356,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     if lease.stop.is_none_or(|reason| reason == StopReason::Gang) {
         retry::imply_limit(state.version, lease.spec.time_limit, &mut end);
     }
+    blame::name_cause(state, lease, &mut end);
     end
 }
 

@@ -10,6 +10,8 @@
 //!   evicted             an operator      likewise, unless it ran and allows no retry
 //!   directory, user     unknown          likewise, but after several places the job is refused
 //!   node, lease         a loss           it costs a retry, unless `spec.retry.on` omits the cause
+//!   gpu                 a loss           as a node
+//!   stalled             a loss           it costs a retry
 //!   image, login        the job          the job is refused
 //!   inputs              the job          likewise
 //!   registry            no one           it is placed again after a pause, and loses no retry
@@ -20,7 +22,8 @@
 //! # Invariants
 //! * Below [`ClusterVersion::ENDINGS`] causes are ignored, every end but an exit is a loss, and
 //!   [`RetryState`] is never written.
-//! * Every job ends: each kind of retry has a limit, except for attempts that never started.
+//! * Every job without progress ends: each kind of retry has a limit, except for attempts that never
+//!   started. A new checkpoint restores the retries that losses have used.
 
 use alloc::boxed::Box;
 
@@ -210,6 +213,34 @@ pub(crate) fn last_state(outcome: &Outcome) -> JobState {
         Ending::Refused => JobState::Refused,
         Ending::Stopped if outcome.is_own() => JobState::Cancelled,
         Ending::Stopped | Ending::Fenced | Ending::Lost => JobState::Lost,
+    }
+}
+
+/// True for a failure whose retry no checkpoint restores.
+pub(crate) fn is_own_failure(version: ClusterVersion, outcome: &Outcome) -> bool {
+    let Some(cause) = outcome.cause().filter(|_| version >= ClusterVersion::REPAIRS) else {
+        return false;
+    };
+    matches!(cause, Cause::Exit | Cause::TimeLimit) || cause.is_exceeded_limit()
+}
+
+/// Forgets the job's earlier losses and their backoff, if the ended attempt has saved a checkpoint.
+pub(crate) fn reset_after_checkpoint(state: &mut State, end: &AttemptEnd) {
+    // A job that hangs at its start and saves on SIGTERM would otherwise restart for ever.
+    if state.version < ClusterVersion::REPAIRS || end.outcome.is_saved_after_stall {
+        return;
+    }
+    // A store may have the checkpoint of a node or a host that was lost before it reported the time.
+    let stored = state.job_files.get(&end.job).and_then(|files| files.checkpoints.last());
+    if end.outcome.saved_at == Timestamp::ZERO && stored.is_none_or(|it| it.epoch != end.epoch) {
+        return;
+    }
+    let is_own = is_own_failure(state.version, &end.outcome);
+    let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
+    job.losses = job.own_failures;
+    if let Some(tries) = job.tries.as_mut().filter(|_| !is_own) {
+        tries.in_a_row = 0;
+        tries.spared = 0;
     }
 }
 

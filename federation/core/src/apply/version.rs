@@ -123,6 +123,9 @@ impl Command {
             }
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,
+            Self::RecordGpuFault(_) | Self::RecordCheckpoint(_) | Self::StopStalledLease(_) => {
+                ClusterVersion::REPAIRS
+            }
             Self::RecordImage(_) | Self::SetRegistryLogin(_) => ClusterVersion::IMAGES,
             Self::RecallGuests(_)
             | Self::SetLendRule(_)

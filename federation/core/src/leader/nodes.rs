@@ -4,6 +4,7 @@
 pub(crate) mod attempt_updates;
 pub(crate) mod burn_in_permits;
 pub(crate) mod checkpoints;
+mod condition;
 mod drain_deadlines;
 mod failed_gangs;
 pub(crate) mod features;
@@ -13,6 +14,7 @@ pub(crate) mod isolation;
 pub(crate) mod maintenance;
 pub(crate) mod reclaim;
 pub(crate) mod report_interval;
+mod stalls;
 mod takeover;
 pub(crate) mod tracked_node;
 
@@ -44,6 +46,7 @@ use checkpoints::CheckpointTimes;
 use drain_deadlines::DrainDeadlines;
 use failed_gangs::FailedGangs;
 use report_interval::{idle_report_interval, is_settled, long_report_interval, packet_span};
+use stalls::Stalls;
 use tracked_node::{TrackedNode, TrackedNodes};
 
 /// A site with fewer nodes reclaims a node however few of the others are heard.
@@ -70,6 +73,7 @@ pub(crate) struct Nodes {
     checkpoints: CheckpointTimes,
     readings: LatestReadings,
     failed_gangs: FailedGangs,
+    stalls: Stalls,
     drain_deadlines: DrainDeadlines,
     /// Replaces the long report interval that follows from the site's size.
     fixed_interval: Option<Millis>,
@@ -81,7 +85,7 @@ pub(crate) struct Nodes {
 
 specs::collections! {
     Nodes: tracked, liveness, burn_ins, spared_gpus, outliers, checkpoints, readings, failed_gangs,
-    drain_deadlines
+    drain_deadlines, stalls
 }
 
 impl Nodes {
@@ -231,12 +235,10 @@ impl Nodes {
             tracked.quiet.handle_report(now, report.question, is_heard || is_first, span);
         }
 
-        let mut commands = Vec::new();
-        // Precedes the attempts that the node refused: their jobs must not be placed there again.
-        let trouble = health::trouble_update(state, report, at).filter(|_| !is_late);
-        commands.extend(trouble.map(Command::MarkNode));
-        // Precedes the attempts too: one report may have the image and the end of a short job.
-        commands.extend(images::updates(state, report).into_iter().map(Command::RecordImage));
+        let mut commands = before_attempts(state, report, at, is_late);
+        if report.incarnation > node.incarnation {
+            commands.extend(self.checkpoints.record_last(state, &report.node));
+        }
         let readings = self.readings.handle_report(clock, state, report, &attempts);
         if !attempts.is_empty() || !readings.is_empty() {
             commands.push(Command::RecordParts(RecordParts {
@@ -272,8 +274,10 @@ impl Nodes {
         if node.is_permanent() {
             self.outliers.handle_report(now, report);
         }
-        tracked.update(report, self.outliers.is_pending(&report.node));
+        tracked.update(now, report, self.outliers.is_pending(&report.node));
         self.checkpoints.handle_report(state, report);
+        commands.extend(self.checkpoints.record_first(state, &report.node));
+        self.stalls.handle_report(state, report);
         commands.extend(self.next_burn_in(now, state, report).map(Command::PermitBurnIns));
         match breaker::spared(node) {
             0 => self.spared_gpus.remove(&report.node),
@@ -371,6 +375,7 @@ impl Nodes {
             Some(until) => self.liveness.silent(until, |id| self.tracked.silent_since(id, reign)),
             None => Vec::new(),
         };
+        commands.extend(silent.iter().flat_map(|node| self.checkpoints.record_last(state, node)));
         commands.extend(self.suspicions(clock, state, &silent));
         let mut reclaims = Vec::new();
         for (node, suspicion) in self.liveness.suspected() {
@@ -433,6 +438,15 @@ impl Nodes {
             self.outliers.lacked_history_at().is_some_and(|at| clock.now.since(at) < interval)
                 && clock.reign_age() < CORDON_DELAY_MAX;
         clock.reign_age() >= CORDON_DELAY.plus(interval) && !awaits_history
+    }
+
+    /// Stops the attempts that have made no progress for as long as their jobs allow.
+    pub(crate) fn poll_stalls(&mut self, now: Instant, state: &State) -> Vec<Command> {
+        self.stalls
+            .poll(now, state, &self.tracked)
+            .into_iter()
+            .map(Command::StopStalledLease)
+            .collect()
     }
 
     /// The nodes from which jobs must be evicted now.
@@ -512,4 +526,21 @@ impl Nodes {
     pub(crate) fn violations(&mut self, state: &State, reign: Instant) -> Vec<String> {
         self.liveness.violations(&state.nodes, reign, |id| self.tracked.silent_since(id, reign))
     }
+}
+
+/// The commands that must precede the starts and ends in a report.
+fn before_attempts(
+    state: &State,
+    report: &NodeReport,
+    at: Timestamp,
+    is_late: bool,
+) -> Vec<Command> {
+    let mut commands = Vec::new();
+    // The jobs that the node has refused must not be placed there again.
+    let trouble = health::trouble_update(state, report, at).filter(|_| !is_late);
+    commands.extend(trouble.map(Command::MarkNode));
+    // One report may have the image, a GPU's fault and the end of a short job.
+    commands.extend(images::updates(state, report).into_iter().map(Command::RecordImage));
+    commands.extend(health::gpu_faults(state, report).into_iter().map(Command::RecordGpuFault));
+    commands
 }

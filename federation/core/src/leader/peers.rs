@@ -24,6 +24,7 @@ use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::{BilledAttempt, GuestUsage};
 use specs::wire::agent::{LeaseValidity, ValidityKind};
+use specs::wire::failure::AttemptCondition;
 use specs::wire::peer::{
     ClassCapacity, Demand, GuestPhase, PeerOrders, PeerReport, ProofKey, ShownProof,
 };
@@ -331,10 +332,13 @@ impl Peers {
             let Some(proof) = nodes.proof(&key.node, key.index) else { continue };
             report.proofs.extend(peer_proofs::shown(state, home, &key, proof, clock.at));
         }
-        for guest in report.guests.iter_mut().filter(|it| it.phase == GuestPhase::Admitted) {
+        for guest in report.guests.iter_mut().filter(|it| it.phase != GuestPhase::Ended) {
             let key = GuestKey { home: home.clone(), job: guest.job, epoch: guest.epoch };
             let lease = state.guests.get(&key).and_then(|it| state.leases.get(&it.lease?));
-            guest.pull = lease.and_then(|lease| nodes.pull_progress(lease));
+            let Some(lease) = lease else { continue };
+            guest.pull = nodes.pull_progress(lease).filter(|_| guest.phase == GuestPhase::Admitted);
+            let condition = nodes.condition(clock.now, state, lease);
+            guest.condition = (condition != AttemptCondition::default()).then(|| condition.into());
         }
         sized_classes::fold(state.version, &mut report);
         tracked.record_sent(clock.now, &report);

@@ -12,6 +12,7 @@ use specs::signals::{ClassForecast, SiteCosts};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::{BilledAttempt, Budget, TaggedRecord, UsageTags};
 use specs::wire::agent::Checkpoint;
+use specs::wire::failure::AttemptCondition;
 use specs::wire::image::{ContainerSupport, PullProgress};
 use specs::wire::node::NodeFinding;
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
@@ -282,6 +283,32 @@ impl Leader {
             JobPhase::Loaned(loan) => self.host_status(&loan.peer)?.pulls.get(&job.id).copied(),
             JobPhase::Queued(_) | JobPhase::Ended(_) => None,
         }
+    }
+
+    /// The problems of a placed job, here or at a peer.
+    pub(crate) fn condition(
+        &self,
+        now: Instant,
+        state: &State,
+        job: &Job,
+    ) -> Option<AttemptCondition> {
+        match &job.phase {
+            JobPhase::Leased(leased) => {
+                Some(self.nodes.condition(now, state, state.leases.get(&leased.lease)?))
+            }
+            JobPhase::Loaned(loan) => {
+                self.host_status(&loan.peer)?.conditions.get(&(job.id, job.epoch)).cloned()
+            }
+            JobPhase::Queued(_) | JobPhase::Ended(_) => None,
+        }
+    }
+
+    /// How long the job's tasks have made no progress, here or at a peer.
+    pub(crate) fn task_silence(&self, now: Instant, state: &State, job: &Job) -> Option<Millis> {
+        if let JobPhase::Leased(leased) = &job.phase {
+            return self.nodes.task_silence(now, state.leases.get(&leased.lease)?);
+        }
+        Some(self.condition(now, state, job)?.silence).filter(|span| *span > Millis::ZERO)
     }
 
     /// The capacity index, updated to the state.

@@ -44,7 +44,7 @@ specs::message! {
         7 => phase: JobPhase,
         /// The epoch of the last attempt; zero before the first. Invariant: only grows.
         8 => epoch: Epoch,
-        /// Attempts that were lost.
+        /// The retries that it has used. A checkpoint lowers this to `own_failures`.
         9 => losses: u32,
         10 => cancel: bool,
         /// The late result of an earlier attempt. It becomes the job's result once the current
@@ -65,6 +65,8 @@ specs::message! {
         80 => service: Option<Box<ServiceRecord>>,
         /// Its submitter's Unix name at the admission. The job may outlive that user.
         140 => unix_name: Option<Box<UnixName>>,
+        /// How many of `losses` the job itself has caused. Zero below [`ClusterVersion::REPAIRS`].
+        210 => own_failures: u32,
         /// None until a job that has run is placed again, and below [`ClusterVersion::REPAIRS`].
         220 => goodput: Option<Box<GoodputRecord>>,
     }
@@ -192,6 +194,7 @@ impl Job {
             phase: JobPhase::Queued(Queued {}),
             epoch: Epoch(0),
             losses: 0,
+            own_failures: 0,
             cancel: false,
             kept: None,
             attempts: Vec::new(),

@@ -50,6 +50,31 @@ specs::message! {
         120 => terms: Option<Box<GuestTerms>>,
         /// Present for a job with files.
         130 => files: Option<Box<StartFiles>>,
+        /// Absent below [`ClusterVersion::REPAIRS`].
+        210 => events: Option<Box<LeaseEvents>>,
+    }
+
+    /// The events during an attempt that decide how its end counts.
+    #[derive(Default)]
+    pub struct LeaseEvents {
+        1 => gpu_fault: Option<FaultyGpu>,
+        2 => stall: Option<Stall>,
+        /// Its first checkpoint, or the last one that a lost node has reported. Zero for none.
+        3 => saved_at: Timestamp,
+    }
+
+    /// The first GPU of a lease that had a hardware fault.
+    pub struct FaultyGpu {
+        1 => node: NodeId,
+        2 => index: GpuIndex,
+        3 => why: String,
+    }
+
+    /// The record that a lease was stopped for lack of progress.
+    #[derive(Copy)]
+    pub struct Stall {
+        1 => limit: Millis,
+        2 => had_checkpoint: bool,
     }
 
     /// The part of a lease that one node runs.
@@ -107,6 +132,19 @@ impl Lease {
     #[must_use]
     pub fn part(&self, node: &NodeId) -> Option<&NodeAllocation> {
         self.parts.iter().find(|part| &part.node == node)
+    }
+
+    pub(crate) fn gpu_fault(&self) -> Option<&FaultyGpu> {
+        self.events.as_ref()?.gpu_fault.as_ref()
+    }
+
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        self.events.as_ref()?.stall
+    }
+
+    /// See [`LeaseEvents::saved_at`].
+    pub(crate) fn saved_at(&self) -> Timestamp {
+        self.events.as_ref().map_or(Timestamp::ZERO, |events| events.saved_at)
     }
 
     /// True for the node with rank 0.

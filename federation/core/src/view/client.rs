@@ -85,7 +85,7 @@ fn is_pulling(state: &State, job: &Job) -> bool {
     }
 }
 
-fn in_words(outcome: &Outcome) -> String {
+pub(super) fn in_words(outcome: &Outcome) -> String {
     let ending: Cow<'_, str> = match outcome.ending {
         Ending::Exited if outcome.signal != 0 => {
             alloc::format!("ended by signal {}", outcome.signal).into()
@@ -199,7 +199,7 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
             let silent = state.peers.get(&loan.peer).is_some_and(|peer| peer.suspicion.is_some());
             if silent { alloc::format!("{} is unreachable", loan.peer) } else { String::new() }
         }
-        JobPhase::Ended(ended) if ended.outcome.cause().is_some_and(Cause::is_exceeded_limit) => {
+        JobPhase::Ended(ended) if ended.outcome.cause().is_some_and(explains_exit) => {
             in_words(&ended.outcome)
         }
         JobPhase::Ended(ended) if ended.outcome.lacks_output => {
@@ -218,8 +218,13 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     }
 }
 
+/// True if an exit code alone would hide the cause.
+fn explains_exit(cause: Cause) -> bool {
+    cause.is_exceeded_limit() || matches!(cause, Cause::Gpu | Cause::Stalled)
+}
+
 /// How the job ended, or else its last attempt.
-fn last_outcome(job: &Job) -> Option<&Outcome> {
+pub(super) fn last_outcome(job: &Job) -> Option<&Outcome> {
     match &job.phase {
         JobPhase::Ended(ended) => Some(&ended.outcome),
         JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => {
@@ -306,6 +311,7 @@ pub fn job_view_of(
         preemptions: job.preemptions,
         preempted: job.victims.iter().flat_map(|record| record.jobs.iter().copied()).collect(),
         due: spec.due(job.submitted_at),
+        silence: leader.and_then(|(leader, now)| leader.task_silence(now, state, job)),
         further: 0,
         endpoint: endpoint(state, job),
         pull: is_pulling(state, job).then(|| {

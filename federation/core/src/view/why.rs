@@ -7,6 +7,7 @@
 mod blocking_leases;
 mod cpu_shortage;
 mod engines;
+pub(crate) mod failure;
 mod files;
 mod home_site;
 mod images;
@@ -82,7 +83,7 @@ fn never_at_peer(state: &State, leader: &Leader, spec: &JobSpec, peer: &Peer) ->
 }
 
 /// For each site, why the job does not run there now. For a job that is already placed, lists only
-/// its silent nodes or its silent host.
+/// its problems.
 #[must_use]
 pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
     let Some(site) = &state.site else { return Vec::new() };

@@ -7,6 +7,7 @@ mod audit;
 mod burn_in;
 mod engines;
 mod enrolment;
+mod failures;
 mod files;
 mod gangs;
 mod gpu_health;

@@ -45,6 +45,7 @@ class Executor(concurrent.futures.Executor):
         cpus: int | None = None,
         memory: str | None = None,
         time: str | None = None,
+        progress_within: str | None = None,
         image: str | None = None,
         python: str = "python3",
         env: Mapping[str, str] | None = None,
@@ -58,6 +59,7 @@ class Executor(concurrent.futures.Executor):
         fields = {
             "resources": {"gpus": {"count": gpus, "model": model}, "cpus": cpus, "memory": memory},
             "time": {"limit": time},
+            "progress": {"within": progress_within},
             "run": {"command": [python, RUNNER], "image": image, "env": env},
             "outputs": [RESULT, *([outputs] if isinstance(outputs, str) else outputs)],
         }

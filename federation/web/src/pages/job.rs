@@ -52,6 +52,7 @@ struct JobPage<'a> {
     cancel: Option<Action>,
     why: Vec<WaitReason>,
     error_output: String,
+    failed_task: u32,
     content: JobContent,
     spec: String,
 }
@@ -182,6 +183,7 @@ impl<'a> JobPage<'a> {
             cancel: None,
             why: Vec::new(),
             error_output: String::new(),
+            failed_task: job_logs::failed_task(view),
             content,
             spec: job_file_text(&shown.spec, EnvValues::Hidden),
         }

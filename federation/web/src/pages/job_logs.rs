@@ -4,6 +4,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use federation_client::{Client, ClientResult};
 use specs::id::{Epoch, JobId};
+use specs::released::first_exit::first_in;
 use specs::unit::Millis;
 use specs::wire::agent::{LogChunk, LogStream};
 use specs::wire::client::{JobLogs, JobView};
@@ -22,9 +23,21 @@ const LOG_CHUNK_BYTES: u32 = 128 << 10;
 /// Ends the search for the end of an output, whatever a peer answers.
 const SEARCH_STEP_MAX: u64 = 1 << 40;
 
-/// The last lines of the first task's stderr; empty if they cannot be read.
+/// The rank of the task that failed first, or else 0.
+pub(super) fn failed_task(view: &JobView) -> u32 {
+    view.attempts.last().and_then(|attempt| first_in(&attempt.outcome)).unwrap_or(0)
+}
+
+/// The last lines of that task's stderr; empty if they cannot be read.
 pub(super) async fn error_output(request: &mut PageRequest, view: &JobView) -> String {
-    let query = JobLogs { tail_lines: ERROR_LINES, ..log_query(view.id, LogStream::Stderr) };
+    let rank = failed_task(view);
+    let tasks = view.spec.tasks_per_node.max(1);
+    let query = JobLogs {
+        node_rank: rank / tasks,
+        task: rank % tasks,
+        tail_lines: ERROR_LINES,
+        ..log_query(view.id, LogStream::Stderr)
+    };
     let mut client = request.client().clone().within(ERROR_OUTPUT_SPAN);
     let chunk = read(&mut client, query).await;
     chunk.map(|it| plain_output(&it.data.0)).unwrap_or_default()

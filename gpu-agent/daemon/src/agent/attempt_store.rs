@@ -1,12 +1,12 @@
 //! The agent's background work on the files of attempts: it indexes, uploads, syncs and deletes
-//! them, and scans their checkpoints. Nothing here blocks on the disk.
+//! them, and scans them for activity. Nothing here blocks on the disk.
 
 use fabric_quic::env::Env;
 use specs::id::{LeaseId, SiteId};
 use specs::unit::{Instant, Timestamp};
-use specs::wire::agent::Checkpoint;
+use specs::wire::failure::GpuFault;
 
-use crate::attempt::checkpoints::Checkpoints;
+use crate::attempt::activity::ActivityScanner;
 use crate::attempt::cleanup::Cleaner;
 use crate::attempt::files::Attempts;
 use crate::attempt::job_files::JobFiles;
@@ -19,7 +19,7 @@ use crate::output::upload::Uploader;
 
 pub(super) struct AttemptStore {
     files: Attempts,
-    checkpoints: Checkpoints,
+    pub(super) scanner: ActivityScanner,
     log_index: LogIndex,
     uploads: Uploader,
     /// Ended attempts whose standard error may still get a line about their last checkpoint.
@@ -30,7 +30,7 @@ pub(super) struct AttemptStore {
     pub(super) job_files: JobFiles,
 }
 
-specs::collections!(AttemptStore: checkpoints, log_index, open_logs, unreported, job_files);
+specs::collections!(AttemptStore: scanner, log_index, open_logs, unreported, job_files);
 
 impl AttemptStore {
     /// `unreported` are the attempts that ended under earlier processes and are not reported yet.
@@ -45,7 +45,7 @@ impl AttemptStore {
     ) -> Self {
         Self {
             files,
-            checkpoints: Checkpoints::default(),
+            scanner: ActivityScanner::default(),
             log_index,
             uploads,
             open_logs: Vec::new(),
@@ -126,13 +126,19 @@ impl AttemptStore {
         self.sweeper.handle_timeout(now, wall, &self.files, &self.log_index, metrics);
     }
 
-    pub(super) fn scan_checkpoints(&mut self, now: Instant, leases: impl Iterator<Item = LeaseId>) {
-        self.checkpoints.scan(now, &self.files, leases);
+    /// See [`ActivityScanner::scan`].
+    pub(super) fn scan(&mut self, env: &Env, started: impl Iterator<Item = (LeaseId, Timestamp)>) {
+        self.scanner.scan(env.clock.now(), env.clock.wall(), &self.files, started);
     }
 
-    /// The result of the last completed scan.
-    pub(super) fn checkpoints(&self) -> Vec<Checkpoint> {
-        self.checkpoints.latest()
+    /// Stores the fault for the agent's next process.
+    pub(super) fn add_gpu_fault(&self, env: &Env, fault: GpuFault) {
+        let files = self.files.clone();
+        env.spawn(async move {
+            if let Err(error) = files.write_gpu_fault(&fault).await {
+                tracing::debug!(lease = %fault.lease, %error, "cannot store a GPU's fault");
+            }
+        });
     }
 
     /// Waits until the output of all attempts that ended under this process is uploaded.

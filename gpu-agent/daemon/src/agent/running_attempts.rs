@@ -183,10 +183,6 @@ impl RunningAttempts {
         self.attempts.values().map(|attempt| attempt.grace).max().unwrap_or_default()
     }
 
-    pub(super) fn leases(&self) -> impl Iterator<Item = LeaseId> {
-        self.attempts.keys().copied()
-    }
-
     pub(super) async fn release_if_empty(&self) {
         self.engine.stop_idle_supervisors().await;
         if self.is_empty() {

@@ -104,7 +104,10 @@ impl Agent {
             GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics);
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
-        let runner = resume(env, runner, &files, &takeover.adopted);
+        let mut runner = resume(env, runner, &files, &takeover.adopted);
+        if gpu_health.is_monitoring() {
+            monitor_gpus(env, &mut runner, &files, &takeover.adopted);
+        }
         adopt(takeover.adopted, &log_index, &mut running);
 
         let uploads = Uploader::start(env, &files, node.name(), &link);
@@ -205,6 +208,19 @@ fn resume(
     // sequence numbers of all earlier processes.
     let sequence = HeartbeatSeq(env.clock.now().0);
     runner.resumed(sequence, adopted.iter().map(AdoptedSupervisor::attempt))
+}
+
+/// Continues to attribute GPU faults to the attempts of earlier processes.
+fn monitor_gpus(env: &Env, runner: &mut Runner, files: &Attempts, adopted: &[AdoptedSupervisor]) {
+    for AdoptedSupervisor { lease, attendance, .. } in adopted {
+        runner.gpu_faults().add(*lease, &attendance.gpus, files.gpu_fault(*lease));
+    }
+    for lease in runner.ended().collect::<Vec<_>>() {
+        let Some(record) = files.record(lease) else { continue };
+        let Some(exit) = files.exit(lease) else { continue };
+        runner.gpu_faults().add(lease, &record.gpus, files.gpu_fault(lease));
+        runner.gpu_faults().handle_end(env.clock.now(), lease, &exit.outcome);
+    }
 }
 
 fn log_start(

@@ -6,6 +6,8 @@
 //!                   /work         the default working directory, which the job may empty
 //!                   /checkpoint   touched by the job when it has saved a checkpoint
 //!                   /last-checkpoint   that file of an isolated attempt, after its end
+//!                   /progress     touched by the job when it has made progress
+//!                   /gpu-fault    the first hardware fault of its GPUs
 //!                   /supervisor   the socket by which the agent's next process adopts the attempt
 //!                   /sessions     the socket by which the agent opens sessions
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
@@ -34,9 +36,10 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
 use specs::codec::Message;
-use specs::id::{Epoch, Incarnation, JobId, LeaseId, SiteId};
+use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, SiteId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{AttemptPhase, AttemptReport, Ending, LogStream, Outcome};
+use specs::wire::failure::GpuFault;
 
 use crate::attempt::directory_tree;
 use crate::attempt::protocol::{Assignment, ExitRecord};
@@ -73,6 +76,8 @@ pub(crate) const WORK: &str = "work";
 const CHECKPOINT: &str = "checkpoint";
 const LAST_CHECKPOINT: &str = "last-checkpoint";
 const PRIVATE_CHECKPOINT: &str = "private/saved/checkpoint";
+const PROGRESS: &str = "progress";
+const GPU_FAULT: &str = "gpu-fault";
 pub(crate) const PRIVATE: &str = "private";
 pub(crate) const PRIVATE_TMP: &str = "private/tmp";
 pub(crate) const PRIVATE_VAR_TMP: &str = "private/var-tmp";
@@ -95,6 +100,8 @@ specs::message! {
         7 => home: SiteId,
         /// The number of nodes of the whole attempt; zero from an earlier release.
         8 => nodes: u32,
+        /// Empty from an earlier release.
+        9 => gpus: Vec<GpuIndex>,
     }
 
     /// How an attempt's container sees its work folder.
@@ -163,6 +170,25 @@ impl Attempts {
             fs::rename(announcement, self.path(lease).join(LAST_CHECKPOINT))?;
         }
         directory_tree::remove(&self.private(lease))
+    }
+
+    /// The file that a job touches when it has made progress. Only the job creates it.
+    pub(crate) fn progress(&self, lease: LeaseId) -> PathBuf {
+        self.path(lease).join(PROGRESS)
+    }
+
+    /// The same for an isolated attempt.
+    pub(crate) fn private_progress(&self, lease: LeaseId) -> PathBuf {
+        self.path(lease).join(PRIVATE_CHECKPOINTS).join(PROGRESS)
+    }
+
+    pub(crate) fn gpu_fault(&self, lease: LeaseId) -> Option<GpuFault> {
+        let bytes = fs::read(self.path(lease).join(GPU_FAULT)).ok()?;
+        GpuFault::decode(&bytes).ok().filter(|fault| fault.lease == lease)
+    }
+
+    pub(crate) async fn write_gpu_fault(&self, fault: &GpuFault) -> io::Result<()> {
+        tokio::fs::write(self.path(fault.lease).join(GPU_FAULT), fault.encode()).await
     }
 
     pub(crate) fn staging_directory(&self) -> PathBuf {
@@ -263,6 +289,7 @@ impl Attempts {
             created_at: at,
             home: assignment.home.clone(),
             nodes: assignment.launch.spec.nodes,
+            gpus: assignment.launch.gpus.clone(),
         };
         let staged = match assignment.launch.spec.files {
             // This replaces the empty work folder.
@@ -589,6 +616,7 @@ mod tests {
         let now = Timestamp(RETENTION_SPAN.0 * 2);
         fs::create_dir_all(attempts.path(lease)).unwrap();
         let record = AttemptRecord {
+            gpus: Vec::new(),
             lease,
             job: JobId(1),
             epoch: Epoch(1),

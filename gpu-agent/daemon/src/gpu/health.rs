@@ -173,6 +173,11 @@ impl GpuHealthTask {
         self.health.is_out_of_service(gpu)
     }
 
+    /// False for declared GPUs, which have no driver.
+    pub(crate) fn is_monitoring(&self) -> bool {
+        !self.tasks.gpus.is_empty()
+    }
+
     pub(crate) fn is_resetting(&self) -> bool {
         self.health.is_resetting()
     }
@@ -202,6 +207,10 @@ impl GpuHealthTask {
                 if self.recent_events.handle_event(now, gpu, event, source) {
                     let submitter = self.submitters.get(&gpu).cloned().unwrap_or_default();
                     self.handle_evidence(now, gpu, Evidence::Event { event, submitter });
+                    // The next process must not read the event again, and blame a later attempt.
+                    if event.is_hardware_fault() {
+                        self.store_state(now);
+                    }
                 }
             }
             HealthUpdate::BurntIn(number, burn_in, result) => {

@@ -10,6 +10,7 @@ use crate::id::{Epoch, JobId, NodeId, RequestId, Revision, SiteId};
 use crate::job::JobSpec;
 use crate::unit::{MicroEuro, Millis, Timestamp};
 use crate::wire::agent::{JobEndpoint, LogStream};
+use crate::wire::failure::JobFailure;
 use crate::wire::image::{PullProgress, ResolvedImage};
 use crate::wire::listing::{JobFilter, Page, StateCount};
 
@@ -223,6 +224,8 @@ crate::message! {
         61 => pull: Option<PullProgress>,
         /// Why the job's host admits no sessions; usually empty.
         62 => session_obstacle: String,
+        /// How long its running tasks have made no progress. Absent if that is unknown.
+        210 => silence: Option<Millis>,
     }
 
     pub struct JobLogs {
@@ -279,6 +282,8 @@ crate::message! {
         2 => sites: Vec<SiteWhy>,
         /// The reasons that apply before any site is considered, and the position in the queue.
         3 => queue: Vec<QueueWhy>,
+        /// Present if the last attempt that has ended was a failure.
+        210 => failure: Option<JobFailure>,
     }
 
     /// A reason why a job waits in the queue.

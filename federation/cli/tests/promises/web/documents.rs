@@ -33,7 +33,9 @@ const ROUTES: &str = "
 
 fn without_ages(mut value: Value) -> Value {
     if let Some(object) = value.as_object_mut() {
-        object.retain(|key, _| !["revision", "heard_ms", "remote_age_ms"].contains(&key.as_str()));
+        object.retain(|key, _| {
+            !["revision", "heard_ms", "remote_age_ms", "silent_ms"].contains(&key.as_str())
+        });
         object.values_mut().for_each(|inner| *inner = without_ages(inner.take()));
     }
     value.as_array_mut().into_iter().flatten().for_each(|it| *it = without_ages(it.take()));

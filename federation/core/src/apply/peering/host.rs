@@ -510,6 +510,7 @@ fn admit(
                 parts: Vec::new(),
                 stop: None,
                 verdict: None,
+                events: None,
                 first_port: 0,
                 hosts: Vec::new(),
                 pool_uid: uid_pool::for_guest(state, home, body),

@@ -1,13 +1,17 @@
 //! The times of attempts' last checkpoints, which show how much work a preemption would lose.
 //!
-//! Agents report them once a second. They are not in the log.
+//! Agents report them once a second. The log has only the first of each attempt, and the last one
+//! of a node that may be lost.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use specs::id::{LeaseId, NodeId};
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
 
+use crate::command::{Command, RecordCheckpoint};
 use crate::state::{Lease, State};
 
 /// The checkpoint times by node and lease. A node without checkpoints has no entry.
@@ -30,6 +34,27 @@ impl CheckpointTimes {
         } else {
             self.0.insert(report.node.clone(), times);
         }
+    }
+
+    /// Records the node's checkpoints for the leases that have none in the log.
+    pub(super) fn record_first(&self, state: &State, node: &NodeId) -> Vec<Command> {
+        self.record(state, node, |lease| lease.saved_at() == Timestamp::ZERO)
+    }
+
+    /// Records the last checkpoints of a node that may never report the ends of its attempts.
+    pub(super) fn record_last(&self, state: &State, node: &NodeId) -> Vec<Command> {
+        self.record(state, node, |_| true)
+    }
+
+    fn record(&self, state: &State, node: &NodeId, selects: fn(&Lease) -> bool) -> Vec<Command> {
+        let times = self.0.get(node).filter(|_| state.version >= ClusterVersion::REPAIRS);
+        let mut commands = Vec::new();
+        for (&lease, &saved_at) in times.into_iter().flatten() {
+            if state.leases.get(&lease).is_some_and(|it| it.saved_at() < saved_at && selects(it)) {
+                commands.push(Command::RecordCheckpoint(RecordCheckpoint { lease, saved_at }));
+            }
+        }
+        commands
     }
 
     pub(super) fn forget(&mut self, node: &NodeId) {

@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use specs::id::{LeaseId, NodeId};
-use specs::unit::{Instant, Timestamp};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Cause, Ending, Outcome};
 
@@ -15,9 +15,20 @@ use super::tracked_node::TrackedNodes;
 use crate::leader::clock::LeaderClock;
 use crate::state::{Lease, NodeAllocation, State, StopReason};
 
-/// For each lease with a deferred error, when that error was first reported.
+/// The nodes of a deferred gang are visited again after a millisecond for each this many nodes.
+/// All of them repeat their errors, so a visit for each report would take quadratic time.
+const NODES_PER_MILLI: u64 = 16;
+
+/// The leases with a deferred error.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FailedGangs(BTreeMap<LeaseId, Instant>);
+pub(super) struct FailedGangs(BTreeMap<LeaseId, DeferredError>);
+
+#[derive(Debug, Clone, Copy)]
+struct DeferredError {
+    /// When it was first reported.
+    since: Instant,
+    next_visit: Instant,
+}
 
 specs::collections!(FailedGangs: 0);
 
@@ -48,11 +59,22 @@ impl FailedGangs {
             if !is_error || lease.verdict.is_some() {
                 return true;
             }
+            // The end of the lease names these causes.
+            let is_stopped_for_other_reason =
+                lease.stop.is_some_and(|it| it != StopReason::Unsound);
+            if lease.stall().is_some()
+                || (lease.gpu_fault().is_some() && !is_stopped_for_other_reason)
+            {
+                return true;
+            }
             if is_evicted_gang(lease) {
                 outcome.cause_number = Cause::Evicted.number();
                 outcome.detail =
                     format!("a task on {node} failed while its gang was being stopped");
                 return true;
+            }
+            if self.0.get(&attempt.lease).is_some_and(|it| clock.now < it.next_visit) {
+                return false;
             }
             let others = lease.parts.iter().filter(|part| part.node != *node);
             if let Some(lost) = others.clone().find(|it| was_lost(state, it, attempt.ended_at)) {
@@ -62,7 +84,9 @@ impl FailedGangs {
             if lease.stop.is_some() {
                 return true;
             }
-            let since = *self.0.entry(attempt.lease).or_insert(clock.now);
+            let first = DeferredError { since: clock.now, next_visit: clock.now };
+            let deferred = self.0.entry(attempt.lease).or_insert(first);
+            let since = deferred.since;
             let mut running = others.filter(|part| part.outcome.is_none()).map(|part| &part.node);
             if running.clone().all(|other| tracked.last_report_at(other, clock.reign) > since) {
                 return true;
@@ -71,7 +95,11 @@ impl FailedGangs {
                 state.nodes.get(*other).is_none_or(|other| other.suspicion.is_some())
                     || clock.now.since(tracked.last_contact_at(other, first_report_due)) >= timeout
             });
-            let Some(silent) = silent else { return false };
+            let Some(silent) = silent else {
+                let pause = Millis(u64::from(lease.spec.nodes) / NODES_PER_MILLI);
+                deferred.next_visit = clock.now.after(pause);
+                return false;
+            };
             blame(outcome, silent, node);
             true
         });

@@ -8,11 +8,12 @@ use specs::released::reason::UNPROVEN;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeReport, TROUBLE_BYTES_MAX};
+use specs::wire::failure::{GpuFault, truncate_description};
 
 use super::burn_in_permits;
 use crate::apply;
 use crate::apply::health::condition;
-use crate::command::{MarkNode, RecordHealth};
+use crate::command::{MarkNode, RecordGpuFault, RecordHealth};
 use crate::rules::health::{SINCE, trust};
 use crate::state::{Gpu, GpuCondition, State};
 
@@ -46,6 +47,29 @@ pub(super) fn gpu_update(
     let incarnation = report.incarnation;
     let has_changed = !gpus.is_empty() || !ended.is_empty() || !proven.is_empty();
     has_changed.then_some(RecordHealth { node, incarnation, gpus, ended, at, proven })
+}
+
+/// The faults of attempts' GPUs that the log does not have yet. A quarantine counts too: it may come
+/// from counters, or from an agent that attributes no faults.
+pub(super) fn gpu_faults(state: &State, report: &NodeReport) -> Vec<RecordGpuFault> {
+    let health = report.health.iter().map(|gpu| &gpu.health);
+    let quarantined =
+        health.filter(|gpu| apply::health::ends_attempts(gpu.state)).flat_map(|gpu| {
+            report.attempts.iter().map(|it| GpuFault {
+                lease: it.lease,
+                gpu: gpu.index,
+                why: gpu.why.clone(),
+            })
+        });
+    let mut commands: Vec<RecordGpuFault> = Vec::new();
+    for mut fault in report.gpu_faults.iter().cloned().chain(quarantined) {
+        let is_first = commands.iter().all(|it| it.fault.lease != fault.lease);
+        if is_first && apply::blame::is_new_fault(state, &report.node, &fault) {
+            fault.why = truncate_description(&fault.why);
+            commands.push(RecordGpuFault { node: report.node.clone(), fault });
+        }
+    }
+    commands
 }
 
 /// True if that condition is recorded. Whether the GPU was spared is ignored: the site decides it.

@@ -12,6 +12,7 @@ use specs::gpu::{BurnInResult, GpuReport, SignedProof};
 use specs::id::{GpuIndex, Incarnation, LeaseId, NodeId, SiteId};
 use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
+use specs::wire::failure::AttemptActivity;
 use specs::wire::image::ContainerSupport;
 use specs::wire::node::{FINDINGS_MAX, NodeFinding};
 
@@ -88,6 +89,9 @@ pub(crate) struct TrackedNode {
     pub awaiting_output: Vec<SiteId>,
     /// The progress of the pulls on the node.
     pub downloaded_bytes: BTreeMap<LeaseId, u64>,
+    pub activity: Vec<AttemptActivity>,
+    /// When `activity` arrived.
+    pub activity_at: Instant,
 }
 
 impl TrackedNode {
@@ -113,7 +117,9 @@ impl TrackedNode {
     }
 
     /// Stores the contents of the node's latest report.
-    pub(super) fn update(&mut self, report: &NodeReport, keeps_details: bool) {
+    pub(super) fn update(&mut self, now: Instant, report: &NodeReport, keeps_details: bool) {
+        self.activity.clone_from(&report.activity);
+        self.activity_at = now;
         let gpus = &report.health;
         self.abilities = Some(AgentAbilities::of(report));
         self.burn_ins.retain(|index, _| gpus.iter().any(|gpu| gpu.health.index == *index));

@@ -8,6 +8,7 @@ use specs::id::{JobId, Revision, SiteId};
 use specs::signals::{PRICES_MAX, SiteCosts};
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::version::ClusterVersion;
+use specs::wire::agent::Cause;
 use specs::wire::peer::{
     Demand, GrantReport, GuestReport, PeerOrders, PeerReport, ProofKey, REPORTED_ATTRIBUTES_MAX,
     ShownProof, Slot,
@@ -182,6 +183,9 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         class.attributes = Vec::new();
         class.reports_attributes = false;
     }
+    let conditions = report.guests.iter().filter_map(|guest| {
+        Some(((guest.job, guest.epoch), guest.condition.as_ref()?.truncated()))
+    });
     PeerStatus {
         capacity,
         signals,
@@ -194,6 +198,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         stage: report.stage,
         failing: report.failing.iter().copied().collect(),
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
+        conditions: conditions.collect(),
         has_engines: uses_engines && (offered > 0 || !report.requests.is_empty()),
         requests: requests.map(|request| (request.job, request.clone())).collect(),
         at: now,
@@ -206,11 +211,16 @@ fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
     let mut updates: Vec<GuestReport> = unrecorded.cloned().collect();
     for guest in &mut updates {
         guest.pull = None;
+        guest.condition = None;
+        guest.has_gpu_fault &= state.version >= ClusterVersion::REPAIRS;
         guest.is_recalled &= state.version >= ClusterVersion::RECALLS;
         guest.has_fixed_work_folder &= state.version >= ClusterVersion::STORES;
         guest.image.take_if(|it| state.version < ClusterVersion::IMAGES || !it.is_well_formed());
         if let Some(outcome) = &mut guest.outcome {
             outcome.cut_to(state.version);
+            if guest.has_gpu_fault {
+                outcome.cause_number = Cause::Gpu.number();
+            }
         }
     }
     updates

@@ -10,7 +10,7 @@ use specs::job::packed::PackedSpec;
 use specs::unit::GpuCount;
 use specs::usage::LoanBilling;
 use specs::version::ClusterVersion;
-use specs::wire::agent::{DesiredState, NodeFacts};
+use specs::wire::agent::{Cause, DesiredState, NodeFacts, Outcome};
 use specs::wire::parts::SnapshotOrder;
 use specs::wire::peer::{
     ClassCapacity, Demand, GrantReport, GuestReport, LoanBody, LoanOrder, Loans, PeerOrders,
@@ -51,7 +51,12 @@ pub(super) fn report(
         job: guest.key.job,
         epoch: guest.key.epoch,
         phase: guest.phase,
-        outcome: guest.outcome.clone(),
+        outcome: guest
+            .outcome
+            .clone()
+            .map(|it| if is_gpu_fault(&it) { it.by(Cause::Node) } else { it }),
+        has_gpu_fault: guest.outcome.as_ref().is_some_and(is_gpu_fault),
+        condition: None,
         started_at: guest.started_at,
         ended_at: guest.ended_at,
         nodes: guest.nodes.clone(),
@@ -97,6 +102,10 @@ pub(super) fn report(
         allows_sessions: sessions::allows_guests(state),
         usage: None,
     })
+}
+
+fn is_gpu_fault(outcome: &Outcome) -> bool {
+    outcome.cause() == Some(Cause::Gpu)
 }
 
 fn grant_report(state: &State, grant: &Grant) -> GrantReport {

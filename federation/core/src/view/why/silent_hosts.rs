@@ -1,4 +1,4 @@
-//! Explains a placed job whose host site or node is silent, and when it would be restarted.
+//! Explains a placed job whose host site or node is silent, or whose attempt is failing.
 
 use alloc::format;
 use alloc::string::String;
@@ -9,14 +9,14 @@ use specs::released::reason::TIME;
 use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::SiteWhy;
+use specs::wire::failure::SilentNode;
 
 use super::messages::{Reason, span};
 use crate::leader::Leader;
-use crate::leader::nodes::reclaim;
 use crate::state::{Job, JobPhase, State};
 
-/// The maximum number of silent nodes of a gang that are listed.
-const NAMED_MAX: usize = 8;
+/// A shorter time without progress is not mentioned.
+const SILENCE_MIN: Millis = Millis(60_000);
 
 pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
     let terms = state.longest_terms();
@@ -29,30 +29,44 @@ pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Ve
                 return alloc::vec![left_by_force(job, left).at(&loan.peer)];
             }
             if state.peers.get(&loan.peer).is_none_or(|peer| peer.suspicion.is_none()) {
-                return Vec::new();
+                return problems(state, leader, now, job);
             }
             let reason = Reason::new(describe("the site", silence), remedy(job, silence, timeout));
             alloc::vec![reason.at(&loan.peer)]
         }
-        JobPhase::Leased(leased) => {
-            let Some(own) = state.own() else { return Vec::new() };
-            let Some(lease) = state.leases.get(&leased.lease) else { return Vec::new() };
-            let nodes = lease.parts.iter().filter_map(|part| state.nodes.get(&part.node));
-            let timeout = terms.suspect_node_after.plus(reclaim::after(state, lease));
-            let mut answers = Vec::new();
-            for node in nodes.filter(|node| node.suspicion.is_some()).take(NAMED_MAX) {
-                let silence = leader.node_silence(now, &node.id);
-                let mut constraint = describe(&format!("its node {}", node.id), silence);
-                // The trouble that the node reported last explains its silence.
-                if let Some(trouble) = &node.trouble {
-                    constraint += &format!(": {}", trouble.why);
-                }
-                answers.push(Reason::new(constraint, remedy(job, silence, timeout)).at(own));
-            }
-            answers
-        }
+        JobPhase::Leased(_) => problems(state, leader, now, job),
         JobPhase::Queued(_) | JobPhase::Ended(_) => Vec::new(),
     }
+}
+
+fn problems(state: &State, leader: &Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
+    let Some(attempt) = job.attempts.last() else { return Vec::new() };
+    let Some(condition) = leader.condition(now, state, job) else { return Vec::new() };
+    let mut reasons = Vec::new();
+    for SilentNode { node, silence, timeout } in condition.silent_nodes {
+        let mut constraint = describe(&format!("its node {node}"), silence);
+        let own_node = state.nodes.get(&node).filter(|_| state.is_own(&attempt.host));
+        // The trouble that the node reported last explains its silence.
+        if let Some(trouble) = own_node.and_then(|node| node.trouble.as_ref()) {
+            constraint += &format!(": {}", trouble.why);
+        }
+        reasons.push(Reason::new(constraint, remedy(job, silence, timeout)));
+    }
+    if !condition.problem.is_empty() {
+        let next = format!("{TIME}: spec.retry applies once all its tasks have ended");
+        reasons.push(Reason::new(condition.problem, next));
+    }
+    if condition.silence >= SILENCE_MIN {
+        let change = match job.spec().progress {
+            Some(_) => "progress; otherwise it is stopped, as spec.progress says",
+            None => "if it hangs, `federation job restart`; --progress-within automates that",
+        };
+        reasons.push(Reason::new(
+            format!("its tasks have been silent for {}", span(condition.silence)),
+            change,
+        ));
+    }
+    reasons.into_iter().map(|reason| reason.at(&attempt.host)).collect()
 }
 
 /// Names the job's host site or its first node that is silent.

@@ -17,6 +17,7 @@ use specs::job::files::WORK_FOLDER;
 
 use super::launcher_files::LauncherFiles;
 use super::slurm_variables;
+use crate::attempt::activity::PROGRESS_VARIABLE;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::container::Container;
@@ -325,6 +326,11 @@ impl Environment<'_> {
             None => self.attempts.checkpoint(assignment.lease),
         };
         variables.set_path(checkpoints::FILE_VARIABLE, checkpoint);
+        let progress = match self.sandbox {
+            Some(_) => self.attempts.private_progress(assignment.lease),
+            None => self.attempts.progress(assignment.lease),
+        };
+        variables.set_path(PROGRESS_VARIABLE, progress);
         if let Some(plan) = &assignment.isolation {
             variables.set("SPILLWAY_CPUS", plan.limits.cpu_milli.div_ceil(1_000));
             variables.set("SPILLWAY_MEMORY_MIB", plan.limits.memory_mib);

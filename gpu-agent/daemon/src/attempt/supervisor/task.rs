@@ -11,7 +11,7 @@ use fabric_quic::env::Env;
 use rustix::fs::{Access, access};
 use rustix::process::Pid;
 use specs::id::LeaseId;
-use specs::job::{JobSpec, host_list};
+use specs::job::host_list;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use crate::attempt::files::Attempts;
@@ -123,7 +123,7 @@ pub(super) fn prepare(
             stdout = pipes.add(stdout).map_err(no_pipes)?;
             stderr = pipes.add(stderr).map_err(no_pipes)?;
         }
-        if merges_streams(spec) {
+        if spec.merges_streams() {
             stderr = stdout.try_clone().map_err(no_pipes)?;
         }
         tasks.push(Task {
@@ -173,12 +173,6 @@ pub(super) fn create_directory(
         }
         Refusal::new(Cause::Disk, format!("cannot make the attempt's directory: {error}"))
     })
-}
-
-/// True if both streams of a batch script go to one file, where their order must be kept.
-fn merges_streams(spec: &JobSpec) -> bool {
-    let files = &spec.output_files;
-    spec.script.is_some() && (files.stderr.is_empty() || files.stderr == files.stdout)
 }
 
 fn no_pipes(error: io::Error) -> Refusal {

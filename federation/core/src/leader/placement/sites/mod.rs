@@ -28,13 +28,14 @@ use core::cell::{OnceCell, RefCell};
 use core::cmp::Reverse;
 
 use specs::fault::Fault;
-use specs::id::{DataName, GpuClass, JobId, SiteId};
+use specs::id::{DataName, Epoch, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
 use specs::signals::{ClassForecast, SiteCosts, Weights};
 use specs::site::{Notice, PeeringStage};
 use specs::unit::{GpuCount, Instant, MicroEuro, Millis, Timestamp};
 use specs::wire::agent::Ending;
 use specs::wire::engine::GuestRequest;
+use specs::wire::failure::AttemptCondition;
 use specs::wire::image::PullProgress;
 use specs::wire::peer::{ClassCapacity, LendingPause};
 
@@ -72,6 +73,7 @@ pub(crate) struct PeerStatus {
     pub failing: BTreeSet<JobId>,
     /// The progress of the guests that pull their images there.
     pub pulls: BTreeMap<JobId, PullProgress>,
+    pub conditions: BTreeMap<(JobId, Epoch), AttemptCondition>,
     /// The host has engines that may request nodes for this site's jobs.
     pub has_engines: bool,
     pub requests: BTreeMap<JobId, GuestRequest>,

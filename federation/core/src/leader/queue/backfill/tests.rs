@@ -69,6 +69,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 parts: Vec::new(),
                 stop: None,
                 verdict: None,
+                events: None,
                 first_port: 0,
                 pool_uid: 0,
                 hosts: Vec::new(),

@@ -1,0 +1,85 @@
+//! Signs that an attempt fails: faults of its GPUs, a lack of progress, and silent nodes.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::id::{Epoch, GpuIndex, LeaseId, NodeId, SiteId};
+use crate::unit::Millis;
+
+/// Most silent nodes that an [`AttemptCondition`] lists.
+pub const SILENT_NODES_MAX: usize = 8;
+/// Longest description of a fault.
+const DESCRIPTION_BYTES_MAX: usize = 384;
+
+crate::message! {
+    /// The first hardware fault on the GPUs of an attempt on one node.
+    pub struct GpuFault {
+        1 => lease: LeaseId,
+        2 => gpu: GpuIndex,
+        /// For display.
+        3 => why: String,
+    }
+
+    /// How long ago the tasks of an attempt on one node were last active. None means never.
+    #[derive(Copy)]
+    pub struct AttemptActivity {
+        1 => lease: LeaseId,
+        2 => since_start: Millis,
+        3 => since_output: Option<Millis>,
+        /// The last touch of the progress file.
+        4 => since_touch: Option<Millis>,
+        5 => since_checkpoint: Option<Millis>,
+    }
+
+    /// A suspected node of an attempt.
+    pub struct SilentNode {
+        1 => node: NodeId,
+        /// None if it has not reported to the current leader.
+        2 => silence: Option<Millis>,
+        /// The silence after which the attempt is given up.
+        3 => timeout: Millis,
+    }
+
+    /// What the leader of an attempt's host knows of its problems. For display only.
+    #[derive(Default)]
+    pub struct AttemptCondition {
+        1 => silent_nodes: Vec<SilentNode>,
+        /// A GPU's fault, a stall or a failed task; usually empty.
+        2 => problem: String,
+        /// How long its tasks have made no progress; zero if unknown.
+        3 => silence: Millis,
+    }
+
+    /// Why an attempt failed.
+    pub struct JobFailure {
+        1 => epoch: Epoch,
+        2 => host: SiteId,
+        /// The number of a [`Cause`](crate::wire::agent::Cause).
+        3 => cause_number: u32,
+        4 => description: String,
+        /// The node that was lost, has the faulty GPU, or ran `task`.
+        5 => node: Option<NodeId>,
+        /// The `RANK` of the first task that failed, if the job itself is at fault.
+        6 => task: Option<u32>,
+        /// The last lines of that task's standard error; empty if they cannot be read.
+        7 => stderr: String,
+    }
+}
+
+impl AttemptCondition {
+    /// A copy within the limits for a peer's lists and texts.
+    #[must_use]
+    pub fn truncated(&self) -> Self {
+        Self {
+            silent_nodes: self.silent_nodes.iter().take(SILENT_NODES_MAX).cloned().collect(),
+            problem: truncate_description(&self.problem),
+            silence: self.silence,
+        }
+    }
+}
+
+/// Limits the size of a description from an agent or a peer.
+#[must_use]
+pub fn truncate_description(text: &str) -> String {
+    text[..text.floor_char_boundary(DESCRIPTION_BYTES_MAX)].into()
+}
