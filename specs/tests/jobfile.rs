@@ -787,6 +787,7 @@ fn inputs_outputs_and_checkpoint_are_parsed() {
     let expected = FileSpec {
         uploads: vec![upload],
         job_inputs: vec![job_input],
+        continues: Vec::new(),
         outputs: vec!["results".into(), "logs/train.txt".into()],
         checkpoint: Some(CheckpointSpec {
             path: "ckpt".into(),

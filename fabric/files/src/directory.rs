@@ -9,14 +9,15 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use fabric_daemon::beside;
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT};
 use rustix::io::Errno;
 use specs::fault::{Fault, FaultCode};
 use tokio::sync::Semaphore;
 
-use crate::manifest::{Entry, MODE_BITS};
+use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::path;
 
 /// Small files cost system calls and little else, so each thread takes at least this many.
@@ -221,6 +222,30 @@ impl Directory {
             Ok(()) | Err(_) => {}
         }
         Ok(rustix::fs::symlinkat(os(&link.target.0), parent, os(path::name(path)))?)
+    }
+
+    /// Gives the directories and links among the entries their times. Call this last: a new entry
+    /// changes the time of its directory.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    pub fn set_times(&self, entries: &[Entry]) -> Result<(), Fault> {
+        let timed = entries.iter().filter(|it| it.modified != 0 && !it.path.0.is_empty());
+        for entry in timed.filter(|entry| entry.kind != EntryKind::File) {
+            self.set_time(entry).map_err(|it| io_fault("set the time of", &entry.path.0, &it))?;
+        }
+        Ok(())
+    }
+
+    fn set_time(&self, entry: &Entry) -> io::Result<()> {
+        let modified = Timespec::try_from(Duration::from_nanos(entry.modified));
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+            last_modification: modified.map_err(io::Error::other)?,
+        };
+        let parent = self.open_parent(&entry.path.0)?;
+        let name = os(path::name(&entry.path.0));
+        Ok(rustix::fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     pub(crate) fn read_link(&self, path: &[u8]) -> io::Result<Vec<u8>> {

@@ -19,6 +19,7 @@ pub mod block;
 pub mod directory;
 pub mod fetch;
 pub mod manifest;
+pub mod marks;
 pub mod pack;
 pub mod path;
 pub mod protocol;

@@ -51,8 +51,8 @@ specs::message! {
         5 => digest: Option<Digest>,
         /// Empty unless it is a link.
         6 => target: Blob,
-        /// When a file was modified, in nanoseconds since 1970. Zero in an upload, which depends on
-        /// content alone.
+        /// When it was modified, in nanoseconds since 1970. Zero in an upload, which depends on
+        /// content alone, and for the directories and links of earlier releases.
         7 => modified: u64,
     }
 

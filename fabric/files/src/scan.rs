@@ -250,7 +250,7 @@ fn entry_of(path: &[u8], status: &Statx) -> Option<Entry> {
         bytes: if is_file { status.stx_size } else { 0 },
         digest: None,
         target: Blob::default(),
-        modified: if is_file { nanos(status.stx_mtime) } else { 0 },
+        modified: nanos(status.stx_mtime).max(1),
     })
 }
 

@@ -1,12 +1,14 @@
 //! Joins the parts that the nodes of a gang have sent, and selects a path from them.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::collections::BTreeMap;
 
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
+use specs::wire::parts::EarlierOutputs;
 
 use crate::manifest::{Entry, EntryKind};
+use crate::marks::{Deletions, MARKS, Origin};
 use crate::pack::starts;
 use crate::path;
 
@@ -17,11 +19,13 @@ pub struct PartListing<'a> {
     pub entries: &'a [Entry],
 }
 
-/// What happens if two parts have different entries with one path.
+/// What happens if two nodes have written different entries with one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnConflict {
     Fail,
     KeepFirst,
+    /// Keeps the entry of the part at this position, or else the first.
+    KeepOwn(usize),
 }
 
 #[derive(Debug, Clone)]
@@ -30,6 +34,8 @@ pub struct SelectedEntry {
     pub entry: Entry,
     /// The position of its part.
     pub part: usize,
+    /// Another node has its own, different entry at this path.
+    pub is_private: bool,
     /// The offset of a file in the content of its part.
     pub(crate) start: u64,
 }
@@ -42,6 +48,16 @@ pub struct Selection {
     pub skipped_links: Vec<Vec<u8>>,
 }
 
+/// An entry of one part, which competes with those of the same path.
+struct Candidate<'a> {
+    entry: &'a Entry,
+    /// Its path below the selected one.
+    rest: &'a [u8],
+    part: usize,
+    start: u64,
+    origin: Origin,
+}
+
 impl Selection {
     /// The path `from` in the union of the parts. It has no entries if no part has the path.
     ///
@@ -52,37 +68,41 @@ impl Selection {
         from: &[u8],
         on_conflict: OnConflict,
     ) -> Result<Self, Fault> {
+        Self::with_earlier(parts, None, from, on_conflict)
+    }
+
+    /// As [`Selection::of`], where the last parts are those of `earlier`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn with_earlier(
+        parts: &[PartListing<'_>],
+        earlier: Option<&EarlierOutputs>,
+        from: &[u8],
+        on_conflict: OnConflict,
+    ) -> Result<Self, Fault> {
         let mut selected: BTreeMap<&[u8], SelectedEntry> = BTreeMap::new();
-        let mut skipped_links = BTreeSet::new();
-        for (part, listing) in parts.iter().enumerate() {
-            let starts = starts(listing.entries.iter().map(|entry| entry.bytes));
-            for (entry, start) in listing.entries.iter().zip(starts) {
-                let Some(rest) = path::below(&entry.path.0, from) else { continue };
-                // Its directory may have lost a conflict with a file or a link.
-                if !rest.is_empty() && !is_directory(&selected, path::parent(rest), from) {
-                    continue;
-                }
-                let Some(moved) = relative_entry(entry, rest, from) else {
-                    skipped_links.insert(entry.path.0.clone());
-                    continue;
-                };
-                match selected.entry(rest) {
-                    btree_map::Entry::Vacant(place) => {
-                        place.insert(SelectedEntry { entry: moved, part, start });
-                    }
-                    btree_map::Entry::Occupied(first) => {
-                        if on_conflict == OnConflict::Fail && !is_same(&first.get().entry, &moved) {
-                            return Err(conflict(
-                                entry,
-                                parts[first.get().part].node,
-                                listing.node,
-                            ));
-                        }
-                    }
-                }
+        let mut skipped_links = Vec::new();
+        for rivals in candidates(parts, earlier, from).chunk_by(|one, other| one.rest == other.rest)
+        {
+            let rest = rivals[0].rest;
+            // Its directory may have lost a conflict with a file or a link.
+            if !rest.is_empty() && !is_directory(&selected, path::parent(rest), from) {
+                continue;
             }
+            let chosen = choose(parts, rivals, on_conflict)?;
+            let Some(mut entry) = relative_entry(chosen.entry, rest, from) else {
+                skipped_links.push(chosen.entry.path.0.clone());
+                continue;
+            };
+            if entry.kind == EntryKind::Directory {
+                entry.modified =
+                    rivals.iter().map(|it| it.entry.modified).max().unwrap_or_default();
+            }
+            let is_private = rivals.iter().any(|it| it.rivals(chosen));
+            let Candidate { part, start, .. } = *chosen;
+            selected.insert(rest, SelectedEntry { entry, part, is_private, start });
         }
-        let skipped_links = skipped_links.into_iter().collect();
         Ok(Self { entries: selected.into_values().collect(), skipped_links })
     }
 
@@ -91,6 +111,91 @@ impl Selection {
     pub fn is_file(&self) -> bool {
         let first = self.entries.first().map(|first| &first.entry);
         first.is_some_and(|entry| entry.path.0.is_empty() && entry.kind == EntryKind::File)
+    }
+}
+
+/// The entries of each part, without those that another part deletes or replaces.
+#[must_use]
+pub fn current_entries<'a>(
+    parts: &[PartListing<'a>],
+    earlier: Option<&EarlierOutputs>,
+) -> Vec<Vec<&'a Entry>> {
+    let mut by_part = vec![Vec::new(); parts.len()];
+    for rivals in candidates(parts, earlier, b"").chunk_by(|one, other| one.rest == other.rest) {
+        for current in rivals.iter().filter(|it| it.is_own() || it.part == rivals[0].part) {
+            by_part[current.part].push(current.entry);
+        }
+    }
+    by_part
+}
+
+impl Candidate<'_> {
+    /// False for a copy that a node was only given, like all others.
+    fn is_own(&self) -> bool {
+        matches!(self.origin, Origin::Written | Origin::Private)
+    }
+
+    fn rivals(&self, other: &Self) -> bool {
+        self.is_own() && !is_same(self.entry, other.entry)
+    }
+}
+
+/// Ordered by path, then by origin, and then by part.
+fn candidates<'a>(
+    parts: &[PartListing<'a>],
+    earlier: Option<&EarlierOutputs>,
+    from: &[u8],
+) -> Vec<Candidate<'a>> {
+    let current = parts.len().saturating_sub(earlier.map_or(0, |it| it.parts.len()));
+    let checkpoint = earlier.and_then(|it| it.checkpoint_path.as_deref());
+    let deletions = Deletions::of(parts[..current].iter().map(|listing| listing.entries));
+    let mut all = Vec::new();
+    for (part, PartListing { entries, .. }) in parts.iter().enumerate() {
+        let origins = if part < current {
+            deletions.origins(entries)
+        } else {
+            entries.iter().map(|entry| earlier_origin(entry, checkpoint)).collect()
+        };
+        let starts = starts(entries.iter().map(|entry| entry.bytes));
+        for ((entry, start), origin) in entries.iter().zip(starts).zip(origins) {
+            if let Some(origin) = origin
+                && let Some(rest) = path::below(&entry.path.0, from)
+                && path::below(&entry.path.0, MARKS).is_none()
+            {
+                all.push(Candidate { entry, rest, part, start, origin });
+            }
+        }
+    }
+    all.sort_by_key(|candidate| (candidate.rest, candidate.origin));
+    all
+}
+
+/// Paths inside the checkpoint follow the checkpoint, so what a later attempt deletes stays deleted.
+fn earlier_origin(entry: &Entry, checkpoint: Option<&str>) -> Option<Origin> {
+    let inside = checkpoint.and_then(|it| path::below(&entry.path.0, it.as_bytes()));
+    inside.is_none().then_some(Origin::EarlierAttempt)
+}
+
+/// Of equal entries every node gets the first, so that all see the same time.
+fn choose<'a, 'b>(
+    parts: &[PartListing<'_>],
+    rivals: &'a [Candidate<'b>],
+    on_conflict: OnConflict,
+) -> Result<&'a Candidate<'b>, Fault> {
+    let first = &rivals[0];
+    let mut others = rivals.iter().filter(|it| it.rivals(first));
+    match on_conflict {
+        OnConflict::KeepFirst => Ok(first),
+        OnConflict::KeepOwn(own) => {
+            let own = rivals.iter().find(|it| it.part == own && it.is_own());
+            Ok(own.filter(|_| others.next().is_some()).unwrap_or(first))
+        }
+        OnConflict::Fail => match others.find(|it| it.origin == Origin::Written) {
+            Some(other) => {
+                Err(conflict(first.entry, parts[first.part].node, parts[other.part].node))
+            }
+            None => Ok(first),
+        },
     }
 }
 

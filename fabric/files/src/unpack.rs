@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
+use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Digest;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
@@ -108,7 +109,12 @@ pub async fn unpack(
     mode: UnpackMode,
 ) -> Result<usize, Fault> {
     let to = to.to_vec();
-    let selected = selection.entries.iter().filter(|it| it.entry.kind == EntryKind::File).count();
+    let entries = selection.entries.iter().map(|selected| &selected.entry);
+    let structure: Vec<Entry> = entries
+        .filter(|entry| entry.kind != EntryKind::File)
+        .map(|entry| Entry { path: Blob(path::join(&to, &entry.path.0)), ..entry.clone() })
+        .collect();
+    let selected = selection.entries.len() - structure.len();
     let files = directory.run(move |it| create_structure(it, selection.entries, &to, mode)).await?;
     let unchanged = selected - files.len();
     let mut by_part = vec![Vec::new(); parts.len()];
@@ -119,6 +125,11 @@ pub async fn unpack(
         let shares = files.chunks(files.len().div_ceil(threads_for(files.len())));
         let writes = shares.map(|share| unpack_files(part, share.to_vec(), directory, mode));
         join_all(writes).await.into_iter().collect::<Result<(), Fault>>()?;
+    }
+    let timed = directory.run(move |directory| directory.set_times(&structure)).await;
+    // An existing directory may belong to another user.
+    if mode == UnpackMode::Fresh {
+        timed?;
     }
     Ok(unchanged)
 }
@@ -175,7 +186,7 @@ fn destination_fault(action: &str, path: &[u8], error: &io::Error) -> Fault {
 fn keep_existing(directory: &Directory, entry: &Entry) -> bool {
     let Ok(file) = directory.open_file(&entry.path.0) else { return false };
     let Ok(metadata) = file.metadata() else { return false };
-    if metadata.len() != entry.bytes || !has_digest(&file, entry) {
+    if metadata.len() != entry.bytes || digest_of(&file).ok() != entry.digest {
         return false;
     }
     if metadata.mode() & MODE_BITS == entry.mode {
@@ -185,10 +196,12 @@ fn keep_existing(directory: &Directory, entry: &Entry) -> bool {
     metadata.nlink() == 1 && file.set_permissions(Permissions::from_mode(entry.mode)).is_ok()
 }
 
-fn has_digest(file: &File, entry: &Entry) -> bool {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(file).is_ok()
-        && entry.digest == Some(Digest(*hasher.finalize().as_bytes()))
+/// The digest of a file's content, as its entry has it.
+///
+/// # Errors
+/// Any error of the system.
+pub fn digest_of(file: &File) -> io::Result<Digest> {
+    Ok(Digest(*blake3::Hasher::new().update_reader(file)?.finalize().as_bytes()))
 }
 
 /// `files` are ordered by their offsets.

@@ -309,7 +309,7 @@ impl Leader {
         let mut report = self.peers.begin_report(state, home, capacity)?;
         report.signals = self.own_signals(state);
         report.lending_pauses = lend::pauses(state, self.at);
-        report.files = self.peer_files(state, home);
+        report.files = self.peer_files(now, state, home);
         report.engine_capacity = engines::offers::capacity(state, home);
         report.requests = self.engines().guest_requests(state, home);
         let free = self.indexes.free_for_peers(state);

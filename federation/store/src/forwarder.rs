@@ -24,7 +24,7 @@ use crate::store::Store;
 use crate::transfers::send_to_site;
 
 const RETRY: Backoff = Backoff { base: Millis(100), cap: Millis(3_000) };
-/// Most parts in flight to one home.
+/// Most results in flight to one home, and most other parts.
 const CONCURRENT_MAX: usize = 32;
 
 pub(crate) struct Forwarder {
@@ -38,7 +38,7 @@ specs::collections!(Forwarder: state.lock());
 struct Outbox {
     last_number: u64,
     queues: BTreeMap<Sender, Queue>,
-    permits: BTreeMap<SiteId, Arc<Semaphore>>,
+    permits: BTreeMap<SiteId, Arc<Permits>>,
 }
 
 specs::collections!(Outbox: queues, permits);
@@ -49,6 +49,18 @@ struct Sender {
     job: JobId,
     epoch: Epoch,
     node: NodeId,
+}
+
+/// A restart waits for checkpoints and ends, so these never wait for results.
+struct Permits {
+    results: Semaphore,
+    others: Semaphore,
+}
+
+impl Default for Permits {
+    fn default() -> Self {
+        Self { results: Semaphore::new(CONCURRENT_MAX), others: Semaphore::new(CONCURRENT_MAX) }
+    }
 }
 
 /// A task sends the first part for as long as the queue exists.
@@ -122,16 +134,12 @@ impl Forwarder {
     }
 
     async fn run_queue(self: Arc<Self>, sender: Sender) {
-        let permits = self
-            .state
-            .lock()
-            .permits
-            .entry(sender.home.clone())
-            .or_insert_with(|| Arc::new(Semaphore::new(CONCURRENT_MAX)))
-            .clone();
+        let permits = self.state.lock().permits.entry(sender.home.clone()).or_default().clone();
         let mut failures = 0;
         while let Some(queued) = self.first(&sender) {
-            let permit = permits.acquire().await;
+            let is_result = queued.part.kind == PartKind::Result;
+            let of_kind = if is_result { &permits.results } else { &permits.others };
+            let permit = of_kind.acquire().await;
             let sent = self.send(&queued.part).await;
             drop(permit);
             match sent {
@@ -226,6 +234,7 @@ impl Forwarder {
                 home: sender.home.clone(),
                 job: sender.job,
                 epoch: sender.epoch,
+                lacks_checkpoint: parts.clone().all(|part| part.kind != PartKind::Checkpoint),
                 bytes: parts.filter_map(|part| part.folder.as_ref()).map(|it| it.bytes).sum(),
                 obstacle: queue
                     .obstacle

@@ -93,6 +93,9 @@ crate::message! {
         2 => job_inputs: Vec<JobInput>,
         3 => outputs: Vec<String>,
         4 => checkpoint: Option<CheckpointSpec>,
+        /// For each element of the array, the ended job whose last checkpoint it starts from. Empty
+        /// unless it comes from `job rerun --resume`.
+        200 => continues: Vec<JobId>,
     }
 }
 
@@ -153,7 +156,7 @@ impl FileSpec {
         if count > PATHS_MAX {
             return Err(format!("{count} entries are more than {PATHS_MAX}"));
         }
-        if self.source_jobs().count() > SOURCE_JOBS_MAX {
+        if self.source_jobs().count().max(self.continues.len()) > SOURCE_JOBS_MAX {
             return Err(format!("names more than {SOURCE_JOBS_MAX} jobs"));
         }
         for upload in &self.uploads {

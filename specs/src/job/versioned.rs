@@ -253,6 +253,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.progress.is_some(),
         reset: |spec| spec.progress = None,
     },
+    VersionedField {
+        name: "`job rerun --resume`",
+        since: ClusterVersion::REPAIRS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.continues.is_empty()),
+        reset: |spec| spec.files.iter_mut().for_each(|files| files.continues.clear()),
+    },
 ];
 
 impl JobSpec {

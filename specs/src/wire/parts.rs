@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::id::{AccountId, Epoch, JobId, KeyId, LeaseId, NodeId, Revision, SiteId, StoreId};
-use crate::job::files::Folder;
+use crate::job::files::{Digest, Folder};
 use crate::unit::Timestamp;
 
 /// Longest label of a checkpoint, in bytes.
@@ -57,6 +57,10 @@ crate::message! {
         12 => has_exited: bool,
         /// The request that a snapshot answers.
         13 => request: Revision,
+        /// The digest of the paths of a result's files outside the checkpoint. Without it, the home
+        /// keeps the result only if the attempt's end counts: it has no such files, or its tasks
+        /// were killed without notice.
+        200 => kept_names: Option<Digest>,
     }
 
     /// Files of an attempt that a node or a store holds, and that are not at their home yet.
@@ -69,6 +73,8 @@ crate::message! {
         5 => obstacle: String,
         /// The obstacle is a full store or a quota.
         6 => waits_for_space: bool,
+        /// No checkpoint is among them, so no restart waits for them.
+        200 => lacks_checkpoint: bool,
     }
 
     /// Where a store is reached.
@@ -92,11 +98,21 @@ crate::message! {
         2 => folder: Folder,
     }
 
+    /// The outputs of a job's interrupted attempts. They fill the paths that its results lack.
+    pub struct EarlierOutputs {
+        /// The latest attempt first.
+        1 => parts: Vec<NodeFolder>,
+        /// Their files at this path do not count.
+        2 => checkpoint_path: Option<String>,
+    }
+
     /// An input of an attempt: the path `from` in the union of the parts, placed at `to`.
     pub struct InputFiles {
         1 => parts: Vec<NodeFolder>,
         2 => from: String,
         3 => to: String,
+        /// Absent below `ClusterVersion::REPAIRS`.
+        200 => earlier: Option<EarlierOutputs>,
     }
 
     /// The files that an attempt starts with. A node may read only these.
@@ -130,6 +146,8 @@ crate::message! {
         1 => stores: Vec<StoreAddress>,
         /// What its reachable nodes and stores hold for the recipient.
         2 => pending: Vec<PendingFiles>,
+        /// No living node and no store can hold more than that.
+        200 => is_complete: bool,
     }
 
     /// A home's request for a copy of the outputs of a running guest.
@@ -148,10 +166,17 @@ impl fmt::Display for StoreAddress {
     }
 }
 
+impl InputFiles {
+    /// Its parts, and then those of earlier attempts.
+    pub fn all_parts(&self) -> impl Iterator<Item = &NodeFolder> {
+        self.parts.iter().chain(self.earlier.iter().flat_map(|earlier| &earlier.parts))
+    }
+}
+
 impl StartFiles {
     /// All folders that it names.
     pub fn folders(&self) -> impl Iterator<Item = &Folder> {
-        let parts = self.inputs.iter().flat_map(|input| &input.parts);
+        let parts = self.inputs.iter().flat_map(InputFiles::all_parts);
         parts.map(|part| &part.folder).chain(&self.checkpoint)
     }
 
@@ -181,6 +206,7 @@ impl Part {
             is_incomplete: false,
             has_exited: false,
             request: Revision(0),
+            kept_names: None,
         }
     }
 

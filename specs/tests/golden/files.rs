@@ -13,8 +13,8 @@ use specs::wire::client::{
     StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare, UploadTarget,
 };
 use specs::wire::parts::{
-    FileOrders, InputFiles, NodeFolder, Part, PartKind, PeerFiles, PendingFiles, SendingAttempt,
-    SnapshotOrder, StartFiles, StoreAddress,
+    EarlierOutputs, FileOrders, InputFiles, NodeFolder, Part, PartKind, PeerFiles, PendingFiles,
+    SendingAttempt, SnapshotOrder, StartFiles, StoreAddress,
 };
 use specs::wire::store::{
     AccessGranted, AccessQuery, FolderAccess, InventoryPage, SiteStores, StoreCaller, StoreOrders,
@@ -58,6 +58,7 @@ fn parts() -> Vec<Sample> {
         sample(&address()),
         sample(&node_folder(1)),
         sample(&input_files()),
+        sample(&earlier_outputs()),
         sample(&start_files()),
         sample(&SENDING),
         sample(&file_orders()),
@@ -196,6 +197,7 @@ pub(crate) fn file_spec() -> FileSpec {
         job_inputs: vec![job_input()],
         outputs: vec!["results".to_owned()],
         checkpoint: Some(checkpoint_spec()),
+        continues: vec![job()],
     }
 }
 
@@ -213,6 +215,7 @@ fn part() -> Part {
         note: "`results/pipe` is a socket, a pipe or a device".to_owned(),
         is_incomplete: true,
         has_exited: true,
+        kept_names: Some(Digest([9; 32])),
         request: Revision(93),
     }
 }
@@ -225,6 +228,7 @@ pub(crate) fn pending() -> PendingFiles {
         bytes: 300_000_000,
         obstacle: "the store is full".to_owned(),
         waits_for_space: true,
+        lacks_checkpoint: true,
     }
 }
 
@@ -247,8 +251,17 @@ fn node_folder(digest_byte: u8) -> NodeFolder {
     NodeFolder { node: Some(node("g01")), folder: folder(digest_byte) }
 }
 
+fn earlier_outputs() -> EarlierOutputs {
+    EarlierOutputs { parts: vec![node_folder(6)], checkpoint_path: Some("ckpt".to_owned()) }
+}
+
 fn input_files() -> InputFiles {
-    InputFiles { parts: vec![node_folder(1)], from: "shards".to_owned(), to: "data".to_owned() }
+    InputFiles {
+        parts: vec![node_folder(1)],
+        from: "shards".to_owned(),
+        to: "data".to_owned(),
+        earlier: Some(earlier_outputs()),
+    }
 }
 
 pub(crate) fn start_files() -> StartFiles {
@@ -260,7 +273,7 @@ pub(crate) fn file_orders() -> FileOrders {
 }
 
 pub(crate) fn peer_files() -> PeerFiles {
-    PeerFiles { stores: vec![address()], pending: vec![pending()] }
+    PeerFiles { stores: vec![address()], pending: vec![pending()], is_complete: true }
 }
 
 pub(crate) fn snapshot_order() -> SnapshotOrder {
@@ -365,6 +378,7 @@ fn files_view() -> JobFilesView {
         snapshot_note: "`results` does not exist".to_owned(),
         last_discard: Some(discard()),
         down_stores: vec![address()],
+        earlier: Some(earlier_outputs()),
     }
 }
 

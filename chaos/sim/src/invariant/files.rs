@@ -25,6 +25,7 @@ pub(crate) fn on_commit(
         return found;
     }
     let after = world.sites[site].log.latest().clone();
+    checkpoints::note_dead_nodes(world, site, &after);
     if let Command::RecordFolder(command) = &*entry.command {
         if let Reply::Refused(fault) = &entry.reply {
             results::note_refusal(world, before, &command.write, fault);

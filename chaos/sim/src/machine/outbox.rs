@@ -165,7 +165,11 @@ impl World {
             self.append_part(at, lease, PartKind::End, |_| {});
         }
         if has_result {
-            self.append_part(at, lease, PartKind::Result, |it| it.has_exited = outcome.is_own());
+            self.append_part(at, lease, PartKind::Result, |part| {
+                part.has_exited = outcome.is_own();
+                part.kept_names =
+                    part.folder.as_ref().map(|it| it.id.digest).filter(|_| !is_killed);
+            });
         }
     }
 

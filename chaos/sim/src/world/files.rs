@@ -202,7 +202,16 @@ impl Backlog {
         let Part { home, job, epoch, .. } = self.parts.first()?.clone();
         let bytes = self.parts.iter().filter_map(|it| it.folder.as_ref()).map(|it| it.bytes).sum();
         let obstacle = String::new();
-        Some(PendingFiles { home, job, epoch, bytes, obstacle, waits_for_space: false })
+        let lacks_checkpoint = self.parts.iter().all(|part| part.kind != PartKind::Checkpoint);
+        Some(PendingFiles {
+            home,
+            job,
+            epoch,
+            bytes,
+            obstacle,
+            waits_for_space: false,
+            lacks_checkpoint,
+        })
     }
 
     pub(crate) fn has_only_ends(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The union of the parts of a gang, and paths in it.
 
 use fabric_files::manifest::Entry;
+use fabric_files::marks::{self, MarkKind};
 use fabric_files::select::{OnConflict, PartListing, Selection};
 use specs::fault::{Fault, FaultCode};
 use specs::id::NodeId;
@@ -75,4 +76,46 @@ fn link_that_returns_to_the_selected_path_stays_a_link() {
     let entries = [directory("out"), link("out/latest", "../out/step-3")];
     let selection = select(&[&entries], "out", OnConflict::Fail).unwrap();
     assert_eq!(lines(&selection), ["0:/", "0:latest -> step-3"]);
+}
+
+fn marked(mut entries: Vec<Entry>, kind: MarkKind, paths: &[&str], label: &str) -> Vec<Entry> {
+    marks::add(&mut entries, paths.iter().map(|it| kind.entry(it.as_bytes(), label)).collect());
+    entries
+}
+
+#[test]
+fn a_written_file_replaces_a_restored_one_on_every_node() {
+    let restored = marked(vec![file("latest", "1")], MarkKind::Restored, &["latest"], "");
+    for rule in [OnConflict::Fail, OnConflict::KeepOwn(0), OnConflict::KeepOwn(1)] {
+        assert_eq!(
+            lines(&select(&[&restored, &[file("latest", "2")]], "", rule).unwrap()),
+            ["1:latest"]
+        );
+    }
+}
+
+#[test]
+fn a_deletion_removes_the_restored_entries_of_other_nodes_but_no_written_ones() {
+    let deleting = marked(Vec::new(), MarkKind::Deleted, &["a", "b"], "");
+    let entries = vec![
+        directory("a"),
+        file("a/old", ""),
+        directory("b"),
+        file("b/new", ""),
+        file("b/old", ""),
+    ];
+    let other = marked(entries, MarkKind::Restored, &["a", "a/old", "b", "b/old"], "");
+    assert_eq!(
+        lines(&select(&[&deleting, &other], "", OnConflict::Fail).unwrap()),
+        ["1:b/", "1:b/new"]
+    );
+}
+
+#[test]
+fn the_deletion_of_a_saved_folder_holds_only_for_the_same_label() {
+    let deleting = marked(Vec::new(), MarkKind::Deleted, &["a"], "100");
+    for (label, left) in [("100", 0), ("200", 2)] {
+        let other = marked(vec![directory("a"), file("a/1", "")], MarkKind::Saved, &["a"], label);
+        assert_eq!(select(&[&deleting, &other], "", OnConflict::Fail).unwrap().entries.len(), left);
+    }
 }

@@ -49,10 +49,16 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
         let logs = if it.logs.is_empty() { "" } else { ", logs " };
         format!("{}, keep {}{sharded}{logs}{}", it.path, it.keep, it.logs.join(" "))
     });
+    let continued = match files.continues.as_slice() {
+        [] => String::new(),
+        [job] => job.to_string(),
+        [first, others @ ..] => format!("{first} and {} more", others.len()),
+    };
     let rows = [
         ("Inputs", uploads.chain(results).collect::<Vec<_>>().join("\n")),
         ("Outputs", outputs.join(", ")),
         ("Checkpoint", checkpoint.unwrap_or_default()),
+        ("Continues", continued),
     ];
     rows.into_iter().filter(|(_, text)| !text.is_empty()).collect()
 }
@@ -61,11 +67,11 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
 pub fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     if !matches!(view.result_state, ResultState::Absent | ResultState::Expected) {
-        let size = if view.results.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", size(&view.results))
-        };
+        let last = Some(size(&view.results)).filter(|_| !view.results.is_empty());
+        let earlier =
+            view.earlier.iter().map(|it| format!("of earlier attempts {}", size(&it.parts)));
+        let sizes = Vec::from_iter(last.into_iter().chain(earlier)).join("; ");
+        let size = if sizes.is_empty() { sizes } else { format!(" ({sizes})") };
         let state = view.result_state.as_str().replace('-', " ");
         rows.push(("Results", format!("{state}{size}{}", after_colon(&view.result_note))));
     }
@@ -134,6 +140,8 @@ document! {
         /// `absent`, `expected`, `in-transit`, `waits-for-space`, `at-home`, `lost` or `gone`.
         results: &'static str = view.result_state.as_str(),
         result_bytes: u64 = bytes(&view.results),
+        /// The stored outputs of interrupted attempts.
+        earlier_output_bytes: u64 = view.earlier.as_ref().map_or(0, |it| bytes(&it.parts)),
         /// What the results wait for, or what is missing from them.
         result_note: String = view.result_note.clone(),
         /// Complete checkpoints, the newest last.

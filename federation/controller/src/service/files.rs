@@ -9,7 +9,7 @@ use federation_core::{
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
 use specs::job::JobSpec;
-use specs::job::files::{JobInput, SourceJob, is_within, shown};
+use specs::job::files::{FileSpec, JobInput, SOURCE_JOBS_MAX, SourceJob, is_within, shown};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -45,12 +45,24 @@ pub(super) async fn resolve_inputs(
         let known = record.jobs.as_slice().iter().find_map(|job| state.jobs.get(job));
         return Ok(known.map_or(spec.clone(), |job| as_resolved_before(&spec, job)));
     }
+    let count = files.continues.len();
+    if count > SOURCE_JOBS_MAX || (count > 0 && count != spec.array as usize) {
+        let message =
+            format!("a resumed array keeps its size, and has at most {SOURCE_JOBS_MAX} elements");
+        return Err(Fault::new(FaultCode::InvalidArgument, message)
+            .with_hint("resume some of its elements, as in `job rerun --resume 'sweep[3-9]'`"));
+    }
     let resolved = Arc::make_mut(&mut spec);
     for input in &mut files.job_inputs {
         let found = lookup::find(shared, request, state, &input.job).await;
         let found =
             found.map_err(|it| Fault { message: format!("spec.inputs: {}", it.message), ..it })?;
         add_sources(state, input, &found, resolved)?;
+    }
+    for source in &files.continues {
+        for found in lookup::find(shared, request, state, &source.to_string()).await? {
+            check_continued(state, &found.job, &files, resolved)?;
+        }
     }
     resolved.files = Some(files);
     check_store_started(shared, state)?;
@@ -65,10 +77,38 @@ fn as_resolved_before(spec: &JobSpec, job: &Job) -> Arc<JobSpec> {
     let resolved = known.files.iter().flat_map(|files| &files.job_inputs);
     for (input, before) in spec.files.iter_mut().flat_map(|it| &mut it.job_inputs).zip(resolved) {
         input.sources.clone_from(&before.sources);
+    }
+    if spec.files.as_ref().is_some_and(|it| !it.job_inputs.is_empty() || !it.continues.is_empty()) {
         spec.placement = known.placement.clone();
         spec.data.clone_from(&known.data);
     }
     Arc::new(spec)
+}
+
+/// Checks that the job can start from the checkpoint of `source`, and adds that job's restrictions.
+fn check_continued(
+    state: &State,
+    source: &Job,
+    files: &FileSpec,
+    spec: &mut JobSpec,
+) -> Result<(), Fault> {
+    let id = source.id;
+    if !source.has_ended() {
+        return Err(Fault::new(FaultCode::Conflict, format!("{id} has not ended"))
+            .with_hint(format!("wait for it, or use `federation job restart {id}`")));
+    }
+    let saved = source.spec.files().and_then(|files| files.checkpoint);
+    if saved.zip(files.checkpoint.as_ref()).is_none_or(|(old, new)| old.path != new.path) {
+        let message = format!("a job that continues {id} needs the same `spec.checkpoint.path`");
+        return Err(Fault::new(FaultCode::InvalidArgument, message));
+    }
+    if !inherit_residency(state, &source.spec(), spec) {
+        let message = format!(
+            "data residency forbids the checkpoint of {id} at every site where this job may run"
+        );
+        return Err(Fault::new(FaultCode::Unplaceable, message));
+    }
+    Ok(())
 }
 
 fn add_sources(
@@ -167,7 +207,8 @@ fn page_of(
         }
         let view = shared.with_leader(|leader, now| job_files_view(state, leader, now, job))?;
         let checkpoints: usize = view.checkpoints.iter().map(|it| it.parts.len()).sum();
-        items += 1 + view.uploads.len() + view.results.len() + view.snapshot.len() + checkpoints;
+        items +=
+            1 + view.uploads.len() + view.all_results().count() + view.snapshot.len() + checkpoints;
         page.jobs.push(view);
     }
     Ok(page)

@@ -131,7 +131,8 @@ fn check_unread(state: &State, account: &AccountId) -> Result<(), Fault> {
     let mut admissions = BTreeSet::new();
     for job in state.jobs.values().filter(|job| !job.has_ended() && admissions.insert(job.order)) {
         let files = job.spec.files().unwrap_or_default();
-        let mut sources = files.source_jobs().filter_map(|id| state.job_files.get(&id));
+        let sources = files.source_jobs().chain(files.continues.iter().copied());
+        let mut sources = sources.filter_map(|id| state.job_files.get(&id));
         let reads_data =
             !data_sets.is_empty() && job.spec().data.iter().any(|it| data_sets.contains(&it.name));
         if reads_data || sources.any(|source| source.account.is_within(account)) {

@@ -1,13 +1,15 @@
 //! The records of stores, of the folders in them, and of the files of jobs. File content is never
 //! in the state. All of this is absent below `ClusterVersion::FILES`.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{AccountId, Epoch, KeyId, NodeId, Revision, StoreId};
+use specs::id::{AccountId, Epoch, JobId, KeyId, NodeId, Revision, StoreId};
 use specs::job::files::{Digest, FolderId};
 use specs::unit::Timestamp;
 use specs::wire::client::{DiscardedCheckpoint, StoreOwner};
+use specs::wire::parts::Part;
 
 use super::table::{Index, Table};
 
@@ -60,6 +62,25 @@ specs::message! {
         2 => parts: Vec<StoredPart>,
     }
 
+    /// The outputs of a job's interrupted attempts.
+    #[derive(Default)]
+    pub struct KeptOutputs {
+        /// The latest attempt first, and then by rank.
+        1 => parts: Vec<KeptPart>,
+        2 => checkpoint_path: Option<String>,
+        /// That path is inside an output.
+        3 => contains_checkpoint: bool,
+        /// A part was dropped at the limit.
+        4 => is_incomplete: bool,
+    }
+
+    pub struct KeptPart {
+        1 => epoch: Epoch,
+        /// See [`Part::kept_names`].
+        2 => names: Digest,
+        3 => part: StoredPart,
+    }
+
     /// The files that a job has sent home. The record outlives an archived job while it has folders.
     pub struct JobFiles {
         1 => account: AccountId,
@@ -87,6 +108,11 @@ specs::message! {
         /// The checkpoint's path, once a stop or a signal has ended the job. Its results may have
         /// half a save there. Absent below `ClusterVersion::STORES`.
         14 => interrupted_path: Option<String>,
+        /// Absent below `ClusterVersion::REPAIRS`.
+        200 => earlier: Option<Box<KeptOutputs>>,
+        /// The job whose last checkpoint it starts from, until it has its own. Absent below
+        /// `ClusterVersion::REPAIRS`.
+        201 => continues: Option<JobId>,
     }
 
     /// What a job waits for. A queued job with such a record is not in the planner's queue.
@@ -126,6 +152,8 @@ impl JobFiles {
             provisional: Vec::new(),
             last_discard: None,
             interrupted_path: None,
+            earlier: None,
+            continues: None,
         }
     }
 
@@ -134,19 +162,48 @@ impl JobFiles {
         count as u64 >= u64::from(self.nodes)
     }
 
+    /// True unless the end of that attempt, or of one before it, counts.
+    pub(crate) fn is_earlier(&self, epoch: Epoch) -> bool {
+        self.result_epoch == Epoch(0) || epoch < self.result_epoch
+    }
+
+    /// True if each node of the attempt whose end counts has sent its result, or no end counts.
+    pub(crate) fn has_last_results(&self) -> bool {
+        self.result_epoch == Epoch(0) || self.is_all_nodes(self.results.len())
+    }
+
+    pub(crate) fn earlier_parts(&self) -> impl Iterator<Item = &StoredPart> {
+        self.earlier.iter().flat_map(|kept| &kept.parts).map(|kept| &kept.part)
+    }
+
     /// The digests of all folders that it refers to.
     pub(crate) fn digests(&self) -> impl Iterator<Item = Digest> {
         self.needed_digests().chain(self.provisional_digests())
     }
 
+    /// The digests of its provisional results, and of the outputs of interrupted attempts.
     pub(crate) fn provisional_digests(&self) -> impl Iterator<Item = Digest> {
-        self.provisional.iter().flat_map(|it| &it.parts).filter_map(|part| part.digest)
+        let provisional = self.provisional.iter().flat_map(|it| &it.parts);
+        provisional.chain(self.earlier_parts()).filter_map(|part| part.digest)
     }
 
     /// The digests of its checkpoints, its results and its snapshot.
     pub(crate) fn needed_digests(&self) -> impl Iterator<Item = Digest> {
         let checkpoints = self.checkpoints.iter().chain(&self.partial).flat_map(|it| &it.parts);
         checkpoints.chain(&self.results).chain(&self.snapshot).filter_map(|part| part.digest)
+    }
+}
+
+impl StoredPart {
+    pub(crate) fn of(part: &Part) -> Self {
+        Self {
+            node: part.node.clone(),
+            rank: part.rank,
+            digest: part.folder.as_ref().map(|folder| folder.id.digest),
+            saved_at: part.saved_at,
+            note: part.note.clone(),
+            is_incomplete: part.is_incomplete,
+        }
     }
 }
 

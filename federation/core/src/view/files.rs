@@ -12,8 +12,9 @@ use specs::wire::parts::PendingFiles;
 
 use super::stores::{down_stores, orphaned_holder};
 use crate::leader::Leader;
+use crate::rules::files::earlier_outputs;
 use crate::rules::files::inputs::node_folders;
-use crate::rules::files::parts::{former_host, result_state};
+use crate::rules::files::parts::{folder_of, former_host, result_state};
 use crate::state::{Job, JobFiles, State, StoredPart};
 
 /// Most notes of nodes that one view repeats.
@@ -33,7 +34,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     if result_state == ResultState::InTransit && pending.is_some_and(|it| it.waits_for_space) {
         result_state = ResultState::WaitsForSpace;
     }
-    let mut results = node_folders(state, job.id, record, &record.results);
+    let mut results = earlier_outputs::last_results(state, job.id, record);
     let mut result_note = result_note(state, job, record, result_state, pending);
     if result_state == ResultState::InTransit && pending.is_none_or(|it| it.obstacle.is_empty()) {
         result_note += &route_text(state, leader, job, record.result_epoch);
@@ -68,11 +69,13 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         checkpoints: checkpoints.collect(),
         checkpoint_note: checkpoint_note(record, &obstacle),
         snapshot: node_folders(state, job.id, record, snapshot),
-        awaits_checkpoint: job.has_ended() && current.is_some_and(|it| !it.waits_for_space),
+        awaits_checkpoint: job.has_ended()
+            && current.is_some_and(|it| !it.waits_for_space && !it.lacks_checkpoint),
         awaits_snapshot: is_requested && !has_snapshot,
         snapshot_note: if has_snapshot { notes(snapshot) } else { obstacle },
         last_discard: record.last_discard.clone(),
         down_stores: down_stores(state, leader, job),
+        earlier: earlier_outputs::stored(state, job.id, record),
     }
 }
 
@@ -99,6 +102,7 @@ fn result_note(
     pending: Option<&PendingFiles>,
 ) -> String {
     match result_state {
+        ResultState::InTransit if record.has_last_results() => "those of earlier attempts".into(),
         ResultState::InTransit | ResultState::WaitsForSpace => {
             holder_text(job, record.result_epoch, pending)
         }
@@ -114,9 +118,24 @@ fn result_note(
         ResultState::Gone if record.is_deleted => "they were deleted".into(),
         ResultState::Gone => "they were evicted, or their store has lost them".into(),
         ResultState::Absent | ResultState::Expected | ResultState::AtHome | ResultState::Lost => {
-            notes(&record.results)
+            stored_note(state, job, record)
         }
     }
+}
+
+/// What the stored results lack.
+fn stored_note(state: &State, job: &Job, record: &JobFiles) -> String {
+    let of_last = notes(&record.results);
+    let Some(kept) = &record.earlier else { return of_last };
+    let mut texts = Vec::new();
+    if !of_last.is_empty() {
+        texts.push(format!("in the last attempt, {of_last}"));
+    }
+    let mut parts = record.earlier_parts();
+    if kept.is_incomplete || parts.any(|part| folder_of(state, job.id, record, part).is_none()) {
+        texts.push("some outputs of earlier attempts were evicted".into());
+    }
+    texts.join("; ")
 }
 
 /// Where the files of an attempt are, and what they wait for.

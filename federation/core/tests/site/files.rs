@@ -2,6 +2,8 @@
 
 mod access;
 mod built_in;
+mod dead_nodes;
+mod earlier_outputs;
 mod goodput;
 mod guests;
 mod lab;

@@ -15,7 +15,10 @@ mod collector;
 mod copy;
 pub(crate) mod download;
 mod history;
+mod mappings;
 mod outbox;
+mod restored;
+mod saved_folders;
 mod sender;
 mod watcher;
 

@@ -9,7 +9,7 @@ use crate::id::{AccountId, ControllerId, Epoch, JobId, Revision, StoreId};
 use crate::job::files::Folder;
 use crate::job::{JobSpec, PlacementSpec};
 use crate::unit::{Millis, Timestamp};
-use crate::wire::parts::{NodeFolder, StoreAddress};
+use crate::wire::parts::{EarlierOutputs, NodeFolder, StoreAddress};
 use crate::wire::store::StoreSpace;
 
 crate::enumeration! {
@@ -178,6 +178,7 @@ crate::message! {
         13 => last_discard: Option<DiscardedCheckpoint>,
         /// The stores that the job's files are in or wait for, if none of them is up.
         14 => down_stores: Vec<StoreAddress>,
+        200 => earlier: Option<EarlierOutputs>,
     }
 
     pub struct JobFilesViews {
@@ -198,6 +199,11 @@ crate::message! {
 }
 
 impl JobFilesView {
+    /// The results, and then the outputs of earlier attempts.
+    pub fn all_results(&self) -> impl Iterator<Item = &NodeFolder> + Clone {
+        self.results.iter().chain(self.earlier.iter().flat_map(|earlier| &earlier.parts))
+    }
+
     /// True if files that a user waits for are on their way.
     #[must_use]
     pub fn is_in_transit(&self) -> bool {

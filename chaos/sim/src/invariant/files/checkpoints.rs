@@ -1,6 +1,7 @@
 //! Every attempt starts from the last complete checkpoint that its home had recorded at its
 //! placement. After a stop with notice that is the one saved then, unless its holders were silent
-//! for a loan term. A home records checkpoints only of the latest attempt.
+//! for a loan term, or a node was suspected while it had it.
+//! A home records checkpoints only of the latest attempt.
 
 use std::collections::BTreeSet;
 
@@ -63,6 +64,18 @@ pub(crate) fn on_report(world: &mut World, at: CtlRef, pending: &[PendingFiles])
         if let Some(truth) = world.files.oracle.attempts.get_mut(&(it.job, it.epoch)) {
             note_silence(truth, world.now, world.knobs.terms.loan_term);
         }
+    }
+}
+
+/// Nothing waits for long for the files of a node that its site takes for dead.
+pub(super) fn note_dead_nodes(world: &mut World, site: usize, state: &State) {
+    let dead = world.files.nodes.keys().filter(|at| {
+        at.site == site
+            && state.nodes.get(&world.node(**at).id).is_none_or(|it| it.suspicion.is_some())
+    });
+    let held: Vec<PendingFiles> = dead.flat_map(|at| world.pending_files(*at)).collect();
+    for it in held.iter().filter(|it| !it.lacks_checkpoint) {
+        world.files.oracle.attempts.entry((it.job, it.epoch)).or_default().was_silent = true;
     }
 }
 

@@ -1,7 +1,7 @@
 //! The results of a job are those of the attempt whose end counts. Late files of other attempts
-//! never appear, and the home refuses no result of that attempt.
+//! never replace them. The home refuses no result of that attempt, or of a stopped one before it.
 
-use federation_core::{Job, JobFiles, JobPhase, State};
+use federation_core::{Attempt, Job, JobFiles, JobPhase, State};
 use specs::fault::{Fault, FaultCode};
 use specs::id::Epoch;
 use specs::version::ClusterVersion;
@@ -16,6 +16,7 @@ use crate::world::coverage::Mark;
 
 const OF_LAST_ATTEMPT: &str = "files: results are those of the attempt whose end counts";
 const NOT_REFUSED: &str = "files: the results of the attempt whose end counts are accepted";
+const NOT_DROPPED: &str = "files: the outputs of an attempt that was stopped with notice are kept";
 const LEAVES_HOLDER: &str = "files: the result of an attempt that has ended leaves its holder";
 
 pub(crate) fn note_refusal(world: &mut World, state: &State, write: &WriteRequest, fault: &Fault) {
@@ -26,10 +27,23 @@ pub(crate) fn note_refusal(world: &mut World, state: &State, write: &WriteReques
     world.note(|_| format!("refused: {fault}: {part:?}"));
     let Some(job) = state.jobs.get(&part.job) else { return };
     world.coverage.add(Mark::LatePartsRefused, u64::from(part.epoch < job.epoch));
+    if state.version >= ClusterVersion::REPAIRS
+        && part.kept_names.is_some()
+        && !job.has_ended()
+        && job.kept.is_none()
+        && attempt_of(job, part.epoch).is_some_and(was_stopped)
+    {
+        world.violate(NOT_DROPPED, format!("{fault}: {part:?}"));
+    }
     if part.kind == PartKind::Result && !is_given_up_by_host(state, job, part) {
         let truth = world.files.oracle.attempts.entry((part.job, part.epoch)).or_default();
         truth.refusal = Some(format!("{fault}: {part:?}"));
     }
+}
+
+fn was_stopped(attempt: &Attempt) -> bool {
+    attempt.started_at.0 > 0
+        && attempt.outcome.as_ref().is_some_and(|it| it.ending == Ending::Stopped)
 }
 
 /// A result waits at its holder only while its attempt is open.

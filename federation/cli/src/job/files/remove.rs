@@ -19,7 +19,10 @@ pub(super) async fn run(app: &App, jobs: Vec<String>) -> Outcome<()> {
         client.call(rpc::FilesRemove, &JobSelector { text: text.clone() }).await?;
         let after = read(&mut client, &text).await?.jobs;
         note(&format!("the files of {text} are deleted"));
-        note_sum("results", before.iter().flat_map(|job| &job.results).map(|part| &part.folder));
+        note_sum(
+            "results",
+            before.iter().flat_map(JobFilesView::all_results).map(|part| &part.folder),
+        );
         let checkpoints = before.iter().flat_map(|job| &job.checkpoints);
         note_sum("checkpoints", checkpoints.flat_map(|it| &it.parts).map(|part| &part.folder));
         note_sum("uploads", uploads(&before).iter().filter(|it| !uploads(&after).contains(it)));

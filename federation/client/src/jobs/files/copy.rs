@@ -59,6 +59,7 @@ struct CopySource {
 enum SourceKind {
     Results,
     CurrentOutputs,
+    EarlierOutputs,
     LastCheckpoint,
     EarlierCheckpoint,
 }
@@ -68,6 +69,7 @@ impl std::fmt::Display for SourceKind {
         f.write_str(match self {
             Self::Results => "the results",
             Self::CurrentOutputs => "the current outputs",
+            Self::EarlierOutputs => "the outputs of earlier attempts",
             Self::LastCheckpoint => "the last checkpoint",
             Self::EarlierCheckpoint => "an earlier checkpoint",
         })
@@ -188,10 +190,14 @@ impl Copier {
         }
         let is_checkpoint =
             matches!(source.what, SourceKind::LastCheckpoint | SourceKind::EarlierCheckpoint);
+        let mut earlier = view.earlier.clone().filter(|_| !is_checkpoint);
         if let Some(node) = &self.node {
+            if let Some(earlier) = &mut earlier {
+                earlier.parts.retain(|part| part.node.as_ref() == Some(node));
+            }
             source.parts.retain(|part| part.node.as_ref() == Some(node));
         }
-        let parts = OpenParts::open(stores, &source.parts).await?;
+        let parts = OpenParts::with_earlier(stores, &source.parts, earlier).await?;
         let mut selection = parts.select(&self.path, OnConflict::Fail)?;
         // A checkpoint's files may be open to all users of the job's container.
         let entries = selection.entries.iter_mut().map(|selected| &mut selected.entry);
@@ -291,6 +297,12 @@ impl Copier {
                 what: SourceKind::CurrentOutputs,
                 note,
             });
+        }
+        let is_inside = self.checkpoint.as_ref().is_some_and(|it| is_within(&self.path, it));
+        let is_current = has_results || view.result_state == ResultState::Expected;
+        if self.is_output && is_current && !is_inside && view.earlier.is_some() {
+            let note = view.snapshot_note.clone();
+            return Ok(CopySource { parts: Vec::new(), what: SourceKind::EarlierOutputs, note });
         }
         // A checkpoint does not stand in for the outputs around it.
         let wants_checkpoint =

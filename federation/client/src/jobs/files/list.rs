@@ -2,12 +2,13 @@
 
 use fabric_files::manifest::EntryKind;
 use fabric_files::path;
+use fabric_files::select::current_entries;
 use specs::id::Revision;
 use specs::job::files::FileSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobFilesView, ResultState};
-use specs::wire::parts::NodeFolder;
+use specs::wire::parts::{EarlierOutputs, NodeFolder};
 
 use super::store_access::StoreAccess;
 use super::{FEATURE, OpenParts, stores_to_read};
@@ -56,9 +57,9 @@ pub async fn read(
         for checkpoint in &view.checkpoints {
             let row =
                 StoredFile { kind: "checkpoint", saved_at: checkpoint.saved_at, ..row.clone() };
-            listing.add_files(&checkpoint.parts, &row).await?;
+            listing.add_files(&checkpoint.parts, None, &row).await?;
         }
-        listing.add_files(&view.results, &row).await?;
+        listing.add_files(&view.results, view.earlier.clone(), &row).await?;
         if !view.result_note.is_empty() && view.result_state != ResultState::Expected {
             client.note(&results_text(view, &row.name));
         }
@@ -86,7 +87,7 @@ impl Listing {
             };
             let row = StoredFile { path: upload.to.clone(), ..row.clone() };
             if lists_files && upload.file_name.is_empty() {
-                self.add_files(&[NodeFolder { node: None, folder }], &row).await?;
+                self.add_files(&[NodeFolder { node: None, folder }], None, &row).await?;
             } else {
                 self.rows.push(StoredFile { bytes: folder.bytes, files: folder.files, ..row });
             }
@@ -95,11 +96,19 @@ impl Listing {
     }
 
     /// Adds a copy of `row` for each file, below the path of `row`.
-    async fn add_files(&mut self, parts: &[NodeFolder], row: &StoredFile) -> ClientResult<()> {
-        let opened = OpenParts::open(&self.access.stores, parts);
+    async fn add_files(
+        &mut self,
+        parts: &[NodeFolder],
+        earlier: Option<EarlierOutputs>,
+        row: &StoredFile,
+    ) -> ClientResult<()> {
+        let opened = OpenParts::with_earlier(&self.access.stores, parts, earlier);
         let opened = self.access.run(async { Ok(opened.await?) }).await?;
-        for (part, folder) in parts.iter().zip(&opened.folders) {
-            for entry in folder.entries.iter().filter(|entry| entry.kind != EntryKind::Directory) {
+        let listings = opened.listings();
+        for (part, entries) in
+            opened.parts.iter().zip(current_entries(&listings, opened.earlier.as_ref()))
+        {
+            for entry in entries.iter().filter(|entry| entry.kind != EntryKind::Directory) {
                 let path = path::join(row.path.as_bytes(), &entry.path.0);
                 let path = String::from_utf8_lossy(&path).into_owned();
                 self.rows.push(StoredFile {

@@ -18,7 +18,7 @@ use specs::job::JobFeature;
 use specs::unit::Millis;
 use specs::wire::client::{JobFilesQuery, JobFilesViews, JobView};
 use specs::wire::method::rpc;
-use specs::wire::parts::{NodeFolder, StoreAddress};
+use specs::wire::parts::{EarlierOutputs, NodeFolder, StoreAddress};
 
 use crate::{Client, ClientResult};
 
@@ -56,23 +56,38 @@ fn stores_to_read(views: &JobFilesViews) -> Vec<StoreAddress> {
 struct OpenParts {
     parts: Vec<NodeFolder>,
     folders: Vec<RemoteFolder>,
+    /// Its parts are the last ones.
+    earlier: Option<EarlierOutputs>,
 }
 
 impl OpenParts {
     async fn open(stores: &Stores, parts: &[NodeFolder]) -> Result<Self, Fault> {
-        let folders = try_join_all(parts.iter().map(|part| stores.open(&part.folder))).await?;
-        Ok(Self { parts: parts.to_vec(), folders })
+        Self::with_earlier(stores, parts, None).await
     }
 
-    fn select(&self, path: &str, on_conflict: OnConflict) -> Result<Selection, Fault> {
+    async fn with_earlier(
+        stores: &Stores,
+        parts: &[NodeFolder],
+        earlier: Option<EarlierOutputs>,
+    ) -> Result<Self, Fault> {
+        let parts = [parts, earlier.as_ref().map_or(&[], |it| &it.parts)].concat();
+        let folders = try_join_all(parts.iter().map(|part| stores.open(&part.folder))).await?;
+        Ok(Self { parts, folders, earlier })
+    }
+
+    fn listings(&self) -> Vec<PartListing<'_>> {
         let listings = self.parts.iter().zip(&self.folders);
-        let listings: Vec<PartListing<'_>> = listings
+        listings
             .map(|(part, folder)| PartListing {
                 node: part.node.as_ref(),
                 entries: &folder.entries,
             })
-            .collect();
-        Selection::of(&listings, path.as_bytes(), on_conflict)
+            .collect()
+    }
+
+    fn select(&self, path: &str, on_conflict: OnConflict) -> Result<Selection, Fault> {
+        let listings = self.listings();
+        Selection::with_earlier(&listings, self.earlier.as_ref(), path.as_bytes(), on_conflict)
             .map_err(|fault| fault.with_hint("copy the files of one node: `job cp --node NODE`"))
     }
 }

@@ -48,7 +48,8 @@ pub(super) fn insert(
 /// Protects the job's results as if they had arrived at that time.
 pub(super) fn protect_results(state: &mut State, job: JobId, at: Timestamp) {
     let Some(record) = state.job_files.get(&job) else { return };
-    let folders = record.results.iter().filter_map(|part| folder_of(state, job, record, part));
+    let parts = record.results.iter().chain(record.earlier_parts());
+    let folders = parts.filter_map(|part| folder_of(state, job, record, part));
     for folder in folders.collect::<Vec<_>>() {
         if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
             stored.keep_until = Timestamp(at.0.saturating_add(RESULT_KEPT.0));
@@ -167,7 +168,7 @@ pub(crate) fn evict(state: &mut State, command: &EvictFolders) -> Reply {
 pub(crate) fn delete_of_jobs(state: &mut State, command: &DeleteJobFiles) -> Reply {
     let in_use = FoldersInUse::of(state);
     if let Some(job) = command.jobs.iter().find(|job| in_use.contains_job(**job)) {
-        let message = format!("{job} has not ended, or a job that has not ended reads its results");
+        let message = format!("{job} has not ended, or a job that has not ended reads its files");
         let fault = Fault::new(FaultCode::Conflict, message);
         return Reply::Refused(fault.with_hint("wait for that job, or cancel it"));
     }

@@ -9,10 +9,11 @@ use specs::version::ClusterVersion;
 use specs::wire::client::DiscardedCheckpoint;
 use specs::wire::parts::{Part, PartKind};
 
-use super::{folders, waits};
+use super::{earlier_outputs, folders, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
-use crate::rules::files::parts::{check, check_restored, is_covered};
+use crate::rules::files::earlier_outputs::is_kept;
+use crate::rules::files::parts::{check, check_restored, is_covered, may_become_final};
 use crate::rules::files::space::{self, RESULT_KEPT, UPLOAD_KEPT};
 use crate::state::{
     ATTEMPTS_MAX, JobFiles, JobPhase, ProvisionalResults, State, StoredCheckpoint, StoredPart,
@@ -47,6 +48,7 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         add_part(state, part);
         folders::collect_garbage(state, part.job);
         waits::handle_part(state, fx, part.job);
+        earlier_outputs::protect(state, part.job, *at);
     }
     Reply::Done
 }
@@ -77,7 +79,11 @@ fn check_record(state: &State, command: &RecordFolder) -> Result<(), Fault> {
 
 fn add_part(state: &mut State, part: &Part) {
     let Some(job) = state.agreed.jobs.get(&part.job) else { return };
-    let keep = job.spec.files().and_then(|files| files.checkpoint).map_or(0, |it| it.keep);
+    let Some(record) = state.job_files.get(&part.job) else { return };
+    let files = job.spec.files().unwrap_or_default();
+    let keep = files.checkpoint.as_ref().map_or(0, |it| it.keep);
+    let is_kept = is_kept(state, job, record, part);
+    let may_become_final = may_become_final(state, job, record, part);
     // A node may still be reading the checkpoint that the attempt starts from.
     let is_starting = job.attempts.last().is_some_and(|attempt| {
         attempt.started_at == Timestamp(0) && attempt.outcome.is_none() && attempt.nodes.len() > 1
@@ -89,6 +95,12 @@ fn add_part(state: &mut State, part: &Part) {
         PartKind::Discarded => add_discard(record, part, version),
         PartKind::End if record.ended_nodes.contains(&part.node) => {}
         PartKind::End => record.ended_nodes.push(part.node.clone()),
+        PartKind::Result if is_kept => {
+            earlier_outputs::add(record, &files, part);
+            if may_become_final {
+                add_provisional(record, part);
+            }
+        }
         PartKind::Result if part.epoch != record.result_epoch => add_provisional(record, part),
         PartKind::Result => {
             put(&mut record.results, part);
@@ -147,21 +159,14 @@ fn add_checkpoint(record: &mut JobFiles, part: &Part) {
         !older.parts.iter().any(|it| checkpoint.covers(older.epoch, it.rank, it.saved_at))
     });
     record.checkpoints.push(checkpoint);
+    record.continues = None;
     record.discarded = String::new();
 }
 
 /// Adds the part, or replaces that of the same node.
 fn put(parts: &mut Vec<StoredPart>, part: &Part) {
     parts.retain(|known| known.node != part.node);
-    let stored = StoredPart {
-        node: part.node.clone(),
-        rank: part.rank,
-        digest: part.folder.as_ref().map(|folder| folder.id.digest),
-        saved_at: part.saved_at,
-        note: part.note.clone(),
-        is_incomplete: part.is_incomplete,
-    };
-    parts.insert(parts.partition_point(|known| known.rank <= part.rank), stored);
+    parts.insert(parts.partition_point(|known| known.rank <= part.rank), StoredPart::of(part));
 }
 
 pub(crate) fn request_snapshots(

@@ -18,11 +18,13 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 use specs::wire::parts::StartFiles;
 
+use super::earlier_outputs;
 use super::folders::{await_inputs, block, collect_garbage, protect_results};
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
+use crate::rules::files::earlier_outputs::are_possible;
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, State};
@@ -38,8 +40,9 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
         }
     }
     let is_ready = readiness(state, files) == Readiness::Ready;
-    for id in &command.jobs {
-        state.agreed.job_files.insert(*id, record.clone());
+    for (index, id) in command.jobs.iter().enumerate() {
+        let continues = files.continues.get(index).copied();
+        state.agreed.job_files.insert(*id, JobFiles { continues, ..record.clone() });
         if !is_ready {
             block(state, *id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
         }
@@ -69,18 +72,26 @@ pub(crate) fn record_work_folder(state: &State, job: &mut Job) {
     }
 }
 
-/// Call this after the job was queued again. A node that was lost is not waited for.
+/// Call this after the job was queued again. The leader ends a wait for nodes that are dead.
 pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
     let Some(record) = state.job_files.get(&end.job) else { return };
     let files = state.jobs.get(&end.job).and_then(|job| job.spec.files());
     let is_lost = end.outcome.ending == Ending::Lost && end.outcome.cause() != Some(Cause::Evicted);
     let may_have_saved = files.is_some_and(|files| files.checkpoint.is_some())
         && end.started_at != Timestamp(0)
-        && !is_lost;
+        && (!is_lost || may_have_survivors(state, end));
     if may_have_saved && !record.is_all_nodes(record.ended_nodes.len()) {
         block(state, end.job, FileWait { kind: FileWaitKind::Checkpoint, epoch: end.epoch });
     }
     await_inputs(state, end.job);
+}
+
+/// True if other nodes of a lost gang may still send a checkpoint.
+fn may_have_survivors(state: &State, end: &AttemptEnd) -> bool {
+    let attempt = state.jobs.get(&end.job).and_then(|job| job.attempt(end.epoch));
+    let Some(gang) = attempt.filter(|attempt| attempt.nodes.len() > 1) else { return false };
+    let is_heard = state.peers.get(&gang.host).is_some_and(|peer| peer.suspicion.is_none());
+    state.version >= ClusterVersion::REPAIRS && (is_heard || state.is_own(&gang.host))
 }
 
 /// Records the attempt whose end counts. The first one stays.
@@ -94,6 +105,10 @@ pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd, at: Timestamp)
         && record.result_epoch == Epoch(0)
     {
         record.result_epoch = end.epoch;
+        if let Some(kept) = &mut record.earlier {
+            kept.parts.retain(|it| it.epoch < end.epoch);
+            collect_garbage(state, end.job);
+        }
         settle_provisional(state, end.job, at);
     }
 }
@@ -118,6 +133,11 @@ fn settle_provisional(state: &mut State, id: JobId, at: Timestamp) {
 pub(crate) fn handle_job_end(state: &mut State, id: JobId, at: Timestamp) {
     settle_provisional(state, id, at);
     await_results(state, id);
+    if let Some(record) = state.job_files.get(&id).filter(|it| are_possible(state, id, it)) {
+        let wait = FileWait { kind: FileWaitKind::Results, epoch: record.result_epoch };
+        state.agreed.file_waits.insert(id, wait);
+    }
+    earlier_outputs::protect(state, id, at);
     if state.version < ClusterVersion::STORES || !state.job_files.contains(&id) {
         return;
     }
@@ -137,7 +157,7 @@ fn has_ended_itself(job: &Job) -> bool {
 fn await_results(state: &mut State, id: JobId) {
     let Some(record) = state.job_files.get(&id) else { return };
     let epoch = record.result_epoch;
-    if epoch == Epoch(0) || record.is_all_nodes(record.results.len()) {
+    if record.has_last_results() {
         state.agreed.file_waits.remove(&id);
     } else {
         state.agreed.file_waits.insert(id, FileWait { kind: FileWaitKind::Results, epoch });
@@ -177,6 +197,8 @@ pub(super) fn handle_part(state: &mut State, fx: &mut Effects, id: JobId) {
     let arrived = match wait.kind {
         FileWaitKind::Inputs => return,
         FileWaitKind::Checkpoint => record.ended_nodes.len(),
+        // Only the leader knows whether outputs of earlier attempts are in transit.
+        FileWaitKind::Results if are_possible(state, id, record) => return,
         FileWaitKind::Results => record.results.len(),
     };
     if record.is_all_nodes(arrived) {
@@ -206,6 +228,7 @@ pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &EndFileWaits) -
             end_job(state, fx, *job, JobState::Refused, outcome, command.at);
         } else {
             release(state, fx, *job);
+            earlier_outputs::protect(state, *job, command.at);
         }
     }
     Reply::Done

@@ -1,12 +1,13 @@
 //! Files that are not at their home yet. Their holders repeat this in each report, and a home stops
-//! waiting for files that no holder has reported for a loan term.
+//! waiting for files that no holder has reported for a loan term. It stops waiting for a checkpoint
+//! sooner if it knows that no living holder has one.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
-use specs::wire::agent::NodeReport;
+use specs::wire::agent::{Cause, Ending, NodeReport};
 use specs::wire::parts::{PENDING_MAX, PeerFiles, PendingFiles, STORES_MAX, StoreAddress};
 use specs::wire::peer::{PeerOrders, PeerReport};
 
@@ -14,17 +15,25 @@ use crate::command::{EndFileWaits, JobFileWait};
 use crate::leader::clock::LeaderClock;
 use crate::rules::files::inputs::{Readiness, readiness};
 use crate::rules::files::parts::former_host;
-use crate::state::{FileWait, FileWaitKind, State};
+use crate::state::{Attempt, FileWait, FileWaitKind, JobFiles, State};
 
 /// Most waits that one command ends.
 const ENDED_MAX: usize = 5_000;
 /// A report of pending files describes the present for this long.
 const CURRENT_FOR: Millis = Millis(10_000);
+/// A suspected node counts as dead after this long without a report. An agent restarts sooner.
+pub(super) const HOLDER_SILENCE: Millis = Millis(15_000);
+/// A part that moves from a node to a store may be in the reports of neither for this long.
+pub(super) const HANDOVER: Millis = Millis(2_000);
+/// After the loss of a node, a host that cannot tell what it holds is waited for this long.
+const UNCERTAIN_WAIT: Millis = Millis(10_000);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FilesInTransit {
     /// By the last report of each node that has any.
-    nodes: BTreeMap<NodeId, Vec<PendingFiles>>,
+    nodes: BTreeMap<NodeId, HeldFiles>,
+    /// As a home: by the last report of each host.
+    hosts: BTreeMap<SiteId, HeldFiles>,
     peer_stores: BTreeMap<SiteId, Vec<StoreAddress>>,
     /// As a host: the snapshots that each home requests.
     snapshots: BTreeMap<SiteId, BTreeMap<JobId, Revision>>,
@@ -32,9 +41,18 @@ pub(crate) struct FilesInTransit {
     sightings: BTreeMap<(JobId, Epoch), Sighting>,
     /// When this leader first saw each wait.
     waits: BTreeMap<JobId, WaitTimer>,
+    polled_at: Instant,
 }
 
-specs::collections!(FilesInTransit: nodes, peer_stores, snapshots, sightings, waits);
+specs::collections!(FilesInTransit: nodes, hosts, peer_stores, snapshots, sightings, waits);
+
+#[derive(Debug, Clone)]
+struct HeldFiles {
+    at: Instant,
+    pending: Vec<PendingFiles>,
+    /// See [`PeerFiles::is_complete`].
+    is_complete: bool,
+}
 
 #[derive(Debug, Clone)]
 struct Sighting {
@@ -46,6 +64,8 @@ struct Sighting {
 struct WaitTimer {
     wait: FileWait,
     since: Instant,
+    /// When a living holder last had a checkpoint or earlier outputs that the job waits for.
+    held_at: Option<Instant>,
 }
 
 impl FilesInTransit {
@@ -58,17 +78,20 @@ impl FilesInTransit {
         if let Some(own) = state.own() {
             self.sight(now, state, own, &pending);
         }
-        self.nodes.insert(report.node.clone(), pending);
+        self.nodes.insert(report.node.clone(), HeldFiles { at: now, pending, is_complete: true });
     }
 
     pub(crate) fn handle_peer_report(&mut self, now: Instant, state: &State, report: &PeerReport) {
-        let Some(PeerFiles { stores, pending }) = &report.files else {
+        let Some(PeerFiles { stores, pending, is_complete }) = &report.files else {
             self.peer_stores.remove(&report.host);
             return;
         };
         let stores = stores.iter().take(STORES_MAX).cloned();
         self.peer_stores.insert(report.host.clone(), stores.collect());
         self.sight(now, state, &report.host, pending);
+        let pending = pending.iter().take(PENDING_MAX).cloned().collect();
+        let held = HeldFiles { at: now, pending, is_complete: *is_complete };
+        self.hosts.insert(report.host.clone(), held);
     }
 
     pub(crate) fn handle_peer_orders(&mut self, orders: &PeerOrders) {
@@ -96,12 +119,15 @@ impl FilesInTransit {
     /// The waits that are over.
     pub(crate) fn poll(&mut self, clock: LeaderClock, state: &State) -> Option<EndFileWaits> {
         let now = clock.now;
+        self.polled_at = now;
         let loan_term = state.terms().loan_term;
         self.snapshots.retain(|home, _| state.peers.contains(home));
         self.nodes.retain(|node, _| state.nodes.contains(node));
+        self.hosts.retain(|peer, _| state.peers.contains(peer));
         self.peer_stores.retain(|peer, _| state.peers.contains(peer));
         self.sightings.retain(|_, sighting| now.since(sighting.at) < loan_term);
         self.waits.retain(|job, timer| state.file_waits.get(job) == Some(&timer.wait));
+        let held = self.held_jobs(now, state);
         // The elements of an array share their inputs.
         let mut decided: BTreeMap<Revision, bool> = BTreeMap::new();
         let mut waits = Vec::new();
@@ -113,16 +139,57 @@ impl FilesInTransit {
                     !matches!(readiness(state, &files), Readiness::Awaits(_))
                 })
             } else {
-                let timer = self.waits.entry(*id).or_insert(WaitTimer { wait: *wait, since: now });
+                let new = WaitTimer { wait: *wait, since: now, held_at: None };
+                let timer = self.waits.entry(*id).or_insert(new);
+                timer.held_at = held.contains(id).then_some(now).or(timer.held_at);
+                let timer = *timer;
                 let is_silent = now.since(timer.since) >= loan_term
-                    && !self.sightings.contains_key(&(*id, wait.epoch));
-                is_silent || former_host(state, *id, wait.epoch).is_some()
+                    && !self.sightings.contains_key(&(*id, wait.epoch))
+                    && !held.contains(id);
+                is_silent
+                    || former_host(state, *id, wait.epoch).is_some()
+                    || self.has_nothing_left(clock, state, *id, timer)
             };
             if is_over && waits.len() < ENDED_MAX {
                 waits.push(JobFileWait { job: *id, wait: *wait });
             }
         }
         (!waits.is_empty()).then_some(EndFileWaits { waits, at: clock.at })
+    }
+
+    /// The jobs that wait for a checkpoint or for earlier outputs that a living holder has.
+    fn held_jobs(&self, now: Instant, state: &State) -> BTreeSet<JobId> {
+        let Some(own) = state.own() else { return BTreeSet::new() };
+        let here = self.on_nodes(state).filter(|it| is_awaited(state, own, it));
+        let hosts = self.hosts.iter().filter(|(_, held)| now.since(held.at) < CURRENT_FOR);
+        let there = hosts.flat_map(|(host, held)| {
+            held.pending.iter().filter(move |it| is_awaited(state, host, it))
+        });
+        here.chain(there).map(|pending| pending.job).collect()
+    }
+
+    /// True if what the job still lacks does not exist, or is on dead nodes.
+    fn has_nothing_left(
+        &self,
+        clock: LeaderClock,
+        state: &State,
+        id: JobId,
+        timer: WaitTimer,
+    ) -> bool {
+        if timer.wait.kind == FileWaitKind::Results {
+            return state.job_files.get(&id).is_some_and(JobFiles::has_last_results)
+                && clock.now.since(timer.held_at.unwrap_or(clock.reign)) >= HANDOVER;
+        }
+        let attempt = state.jobs.get(&id).and_then(|job| job.attempt(timer.wait.epoch));
+        let Some(attempt) = attempt else { return false };
+        let known_at = if state.is_own(&attempt.host) {
+            (clock.reign_age() >= HOLDER_SILENCE).then_some(clock.now)
+        } else {
+            self.hosts.get(&attempt.host).filter(|held| held.is_complete).map(|held| held.at)
+        };
+        let quiet_since = timer.held_at.unwrap_or(timer.since);
+        known_at.is_some_and(|at| at >= quiet_since.after(HANDOVER))
+            || (has_lost_node(attempt) && clock.now.since(quiet_since) >= UNCERTAIN_WAIT)
     }
 
     /// What the holders of an attempt's files have reported in the last seconds.
@@ -137,19 +204,19 @@ impl FilesInTransit {
     }
 
     pub(crate) fn on_node(&self, node: &NodeId) -> &[PendingFiles] {
-        self.nodes.get(node).map_or(&[], Vec::as_slice)
+        self.nodes.get(node).map_or(&[], |held| &held.pending)
     }
 
-    /// What the nodes that are not suspected hold.
+    /// What the living nodes hold.
     pub(crate) fn on_nodes<'a>(
         &'a self,
         state: &'a State,
     ) -> impl Iterator<Item = &'a PendingFiles> {
-        let reachable = self
-            .nodes
-            .iter()
-            .filter(|(id, _)| state.nodes.get(*id).is_some_and(|node| node.suspicion.is_none()));
-        reachable.flat_map(|(_, pending)| pending)
+        let living = self.nodes.iter().filter(move |(id, held)| {
+            let is_recent = self.polled_at < held.at.after(HOLDER_SILENCE);
+            state.nodes.get(*id).is_some_and(|node| node.suspicion.is_none() || is_recent)
+        });
+        living.flat_map(|(_, held)| &held.pending)
     }
 
     pub(crate) fn stores_of(&self, peer: &SiteId) -> Option<&[StoreAddress]> {
@@ -175,4 +242,23 @@ impl FilesInTransit {
         };
         request.unwrap_or_default()
     }
+}
+
+/// True if the files, which `host` reports, are a checkpoint or earlier outputs that a job waits for.
+fn is_awaited(state: &State, host: &SiteId, pending: &PendingFiles) -> bool {
+    let Some(wait) = state.file_waits.get(&pending.job) else { return false };
+    let attempt = state.jobs.get(&pending.job).and_then(|job| job.attempt(pending.epoch));
+    let attempt = attempt.filter(|it| it.host == *host && state.is_own(&pending.home));
+    let Some(attempt) = attempt else { return false };
+    match wait.kind {
+        FileWaitKind::Inputs => false,
+        FileWaitKind::Checkpoint if pending.waits_for_space && has_lost_node(attempt) => false,
+        FileWaitKind::Checkpoint => pending.epoch == wait.epoch && !pending.lacks_checkpoint,
+        FileWaitKind::Results => pending.epoch != wait.epoch && !pending.waits_for_space,
+    }
+}
+
+fn has_lost_node(attempt: &Attempt) -> bool {
+    let outcome = attempt.outcome.as_ref();
+    outcome.is_some_and(|it| it.ending == Ending::Lost || it.cause() == Some(Cause::Node))
 }

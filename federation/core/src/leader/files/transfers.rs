@@ -14,6 +14,7 @@ use specs::wire::parts::{
 use specs::wire::peer::GuestPhase;
 use specs::wire::store::{SiteStores, StoreOrders, StoreReport, TransferOrder};
 
+use super::pending::{HANDOVER, HOLDER_SILENCE};
 use crate::apply::address::own_addresses;
 use crate::apply::era::era;
 use crate::command::Command;
@@ -159,11 +160,32 @@ impl Leader {
         has_files.then(|| FileOrders { stores: self.store_addresses(state), attempts })
     }
 
-    pub(in crate::leader) fn peer_files(&self, state: &State, home: &SiteId) -> Option<PeerFiles> {
+    pub(in crate::leader) fn peer_files(
+        &self,
+        now: Instant,
+        state: &State,
+        home: &SiteId,
+    ) -> Option<PeerFiles> {
         let mut stores = self.store_addresses(state);
         stores.iter_mut().for_each(|store| store.shared_dir.clear());
-        let pending = self.files.pending_for(state, home).take(PENDING_MAX).cloned().collect();
-        (state.version >= ClusterVersion::FILES).then_some(PeerFiles { stores, pending })
+        let pending =
+            Vec::from_iter(self.files.pending_for(state, home).take(PENDING_MAX).cloned());
+        let is_complete = pending.len() < PENDING_MAX && self.has_heard_holders(now, state);
+        (state.version >= ClusterVersion::FILES).then_some(PeerFiles {
+            stores,
+            pending,
+            is_complete,
+        })
+    }
+
+    /// True if all living nodes have had the time to report, and each store has just reported or is
+    /// given up.
+    fn has_heard_holders(&self, now: Instant, state: &State) -> bool {
+        let mut silences = state.stores.keys().map(|name| {
+            now.since(self.files.stores.get(name).map_or(self.reign, |store| store.heard_at))
+        });
+        now.since(self.reign) >= HOLDER_SILENCE
+            && silences.all(|it| it.0 < HANDOVER.0 / 2 || it >= state.terms().loan_term)
     }
 }
 

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId};
-use specs::job::files::{FileSpec, JobInput, is_within};
+use specs::job::files::{FileSpec, Folder, JobInput, is_within};
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, PlacementSpec, checkpoint_logs};
 use specs::wire::client::ResultState;
 use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
+use super::earlier_outputs;
 use super::parts::{folder_of, result_state};
 use crate::rules::residency;
 use crate::state::{Job, JobFiles, State, StoredPart};
@@ -86,6 +87,15 @@ pub(crate) fn check_admission(
             return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint));
         }
     }
+    if let Some(first) = files.continues.first()
+        && files.continues.iter().all(|job| last_checkpoint(state, *job).is_empty())
+    {
+        return Err(Fault::new(FaultCode::NotFound, format!("{first} has no stored checkpoint"))
+            .with_hint(
+                "it saved none, or its files were deleted or evicted; a \
+                 plain rerun starts from the beginning",
+            ));
+    }
     match readiness(state, files) {
         Readiness::Ready | Readiness::Awaits(_) => Ok(()),
         Readiness::Missing(why) => {
@@ -109,27 +119,40 @@ pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
             parts: Vec::from_iter(parts),
             from: upload.file_name,
             to: upload.to,
+            earlier: None,
         });
     }
     for input in &files.job_inputs {
         add_results(state, input, &mut inputs);
     }
-    let parts = record.checkpoints.last().into_iter().flat_map(|checkpoint| &checkpoint.parts);
-    let checkpoint = parts.filter_map(|part| folder_of(state, job.id, record, part)).collect();
+    let checkpoint = last_checkpoint(state, record.continues.unwrap_or(job.id));
     Some(StartFiles { account: record.account.clone(), inputs, checkpoint })
+}
+
+fn last_checkpoint(state: &State, job: JobId) -> Vec<Folder> {
+    let Some(record) = state.job_files.get(&job) else { return Vec::new() };
+    let parts = record.checkpoints.last().into_iter().flat_map(|checkpoint| &checkpoint.parts);
+    parts.filter_map(|part| folder_of(state, job, record, part)).collect()
 }
 
 fn add_results(state: &State, input: &JobInput, inputs: &mut Vec<InputFiles>) {
     for source in &input.sources {
-        let record = state.job_files.get(&source.job);
-        let parts = checkpoint_at(state, source.job, &input.from)
-            .or_else(|| record.map(|it| node_folders(state, source.job, it, &it.results)));
+        let checkpoint = checkpoint_at(state, source.job, &input.from);
+        let record = state.job_files.get(&source.job).filter(|_| checkpoint.is_none());
+        let earlier = record.and_then(|it| earlier_outputs::stored(state, source.job, it));
+        let parts =
+            checkpoint.or(record.map(|it| earlier_outputs::last_results(state, source.job, it)));
         let to = match source.array_index {
             Some(index) if input.to.is_empty() => format!("{index}"),
             Some(index) => format!("{}/{index}", input.to),
             None => input.to.clone(),
         };
-        inputs.push(InputFiles { parts: parts.unwrap_or_default(), from: input.from.clone(), to });
+        inputs.push(InputFiles {
+            parts: parts.unwrap_or_default(),
+            from: input.from.clone(),
+            to,
+            earlier,
+        });
     }
 }
 

@@ -3,7 +3,8 @@
 //! # Invariants
 //! * A checkpoint is accepted only from the job's latest attempt, and never replaces a newer one.
 //! * The results of a job are those of the attempt whose end counts. Those of an attempt that was
-//!   given up as lost are stored as provisional, because its end may still arrive.
+//!   given up as lost are stored as provisional, because its end may still arrive. Those of
+//!   interrupted attempts only fill the paths that the results lack.
 
 use alloc::format;
 
@@ -16,6 +17,7 @@ use specs::wire::agent::Ending;
 use specs::wire::client::ResultState;
 use specs::wire::parts::{Part, PartKind};
 
+use super::earlier_outputs;
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
 /// Checks a part that a node of `host` has sent.
@@ -120,16 +122,23 @@ fn check_result(
     record: &JobFiles,
     part: &Part,
 ) -> Result<(), Fault> {
-    if record.result_epoch == part.epoch {
+    if record.result_epoch == part.epoch || earlier_outputs::is_kept(state, job, record, part) {
         return Ok(());
     }
-    if !may_count(state, attempt, part) || job.has_ended() || record.result_epoch != Epoch(0) {
+    if !may_become_final(state, job, record, part) {
         return Err(unneeded("the end of this attempt does not count"));
     }
     if attempt.outcome.is_some() && state.version >= ClusterVersion::STORES {
         return Ok(());
     }
     Err(Fault::new(FaultCode::Busy, "the home does not have the attempt's end yet"))
+}
+
+/// True if the end of the part's attempt may still become the job's.
+pub(crate) fn may_become_final(state: &State, job: &Job, record: &JobFiles, part: &Part) -> bool {
+    job.attempt(part.epoch).is_some_and(|attempt| may_count(state, attempt, part))
+        && !job.has_ended()
+        && record.result_epoch == Epoch(0)
 }
 
 /// True if the attempt has no end yet, or was given up as lost and its true end may still arrive.
@@ -158,11 +167,12 @@ pub(crate) fn result_state(state: &State, job: JobId) -> ResultState {
     if state.jobs.get(&job).is_some_and(|job| !job.has_ended()) {
         return ResultState::Expected;
     }
-    if record.result_epoch == Epoch(0) {
-        return ResultState::Absent;
-    }
     if state.file_waits.contains(&job) {
         return ResultState::InTransit;
+    }
+    if record.result_epoch == Epoch(0) {
+        let has_earlier = earlier_outputs::stored(state, job, record).is_some();
+        return if has_earlier { ResultState::AtHome } else { ResultState::Absent };
     }
     let mut stored = record.results.iter().filter(|part| part.digest.is_some());
     if record.is_deleted || stored.any(|part| folder_of(state, job, record, part).is_none()) {

@@ -10,7 +10,7 @@ use specs::job::files::{Folder, FolderId, size_text};
 use specs::unit::{Millis, Timestamp};
 
 use super::parts::id_of;
-use crate::state::{State, StoredFolder};
+use crate::state::{JobFiles, State, StoredFolder};
 
 /// How long a result is protected after it has arrived.
 pub(crate) const RESULT_KEPT: Millis = Millis(30 * 86_400_000);
@@ -36,7 +36,8 @@ pub struct SpaceShortage<'a> {
 pub(crate) struct FoldersInUse {
     uploads: BTreeSet<FolderId>,
     jobs: BTreeSet<JobId>,
-    /// Provisional results of those jobs. They must not take the space of a checkpoint.
+    /// Provisional results and earlier outputs of those jobs. They must not take the space of a
+    /// checkpoint.
     provisional: BTreeSet<FolderId>,
 }
 
@@ -48,6 +49,7 @@ impl FoldersInUse {
         let mut admissions = BTreeSet::new();
         for job in jobs.filter(|job| !job.has_ended()) {
             in_use.jobs.insert(job.id);
+            in_use.jobs.extend(state.job_files.get(&job.id).and_then(|it| it.continues));
             in_use.provisional.extend(provisional_folders(state, job.id));
             // The elements of an array share their spec.
             if admissions.insert(job.order)
@@ -134,7 +136,7 @@ fn oldest(
     let in_use = FoldersInUse::of(state);
     let folders = state.folders.iter().filter(|(id, folder)| helps(id, folder));
     let mut candidates: Vec<_> = folders.filter(|(id, it)| !in_use.protects(id, it, at)).collect();
-    candidates.sort_by_key(|(_, folder)| folder.used_at);
+    candidates.sort_by_cached_key(|(id, folder)| (is_awaited_output(state, id), folder.used_at));
     let mut freed = 0_u64;
     let last = candidates.iter().position(|(_, folder)| {
         freed = freed.saturating_add(folder.bytes.max(1));
@@ -142,6 +144,15 @@ fn oldest(
     })?;
     let selected = candidates.into_iter().take(EVICTED_MAX.min(last + 1));
     Some(selected.map(|(id, _)| id.clone()).collect())
+}
+
+/// True for the outputs of an interrupted attempt, until the job's results are complete. They are
+/// evicted last.
+fn is_awaited_output(state: &State, id: &FolderId) -> bool {
+    let Some(job) = id.job.and_then(|job| state.jobs.get(&job)) else { return false };
+    let mut parts = state.job_files.get(&job.id).into_iter().flat_map(JobFiles::earlier_parts);
+    (!job.has_ended() || state.file_waits.contains(&job.id))
+        && parts.any(|part| part.digest == Some(id.digest))
 }
 
 /// By how much a new folder would exceed the limit of an account.

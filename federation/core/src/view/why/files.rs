@@ -26,7 +26,10 @@ pub(super) fn wait(state: &State, leader: &Leader, now: Instant, job: &Job) -> O
         let holder = holder_text(job, wait.epoch, in_transit.of_attempt(now, job.id, wait.epoch));
         return Some(QueueWhy {
             constraint: format!("the files of its last checkpoint are not at home yet ({holder})"),
-            change: format!("their arrival, or {} without a report", span(state.terms().loan_term)),
+            change: format!(
+                "their arrival, the loss of their node, or {} without a report",
+                span(state.terms().loan_term)
+            ),
         });
     }
     let Readiness::Awaits(source) = readiness(state, &job.spec.files()?) else { return None };

@@ -48,6 +48,12 @@ pub(super) fn site(name: &str) -> Site {
     site
 }
 
+pub(super) fn repairing_site() -> Site {
+    let mut site = site_of_version("berlin", ClusterVersion::REPAIRS);
+    site.start_store("s1", 1);
+    site
+}
+
 /// Berlin and its host, at which job 1 runs. Berlin's own nodes are busy with job 100.
 pub(super) struct Loan {
     pub(super) home: Site,

@@ -10,7 +10,7 @@ use specs::wire::store::StoreReport;
 use super::lab::{reading, site, store_report, trainer};
 use crate::common::Site;
 
-fn pending_for(home: &str) -> PendingFiles {
+pub(super) fn pending_for(home: &str) -> PendingFiles {
     PendingFiles {
         home: home.parse().unwrap(),
         job: JobId(1),
@@ -18,10 +18,11 @@ fn pending_for(home: &str) -> PendingFiles {
         bytes: 100,
         obstacle: String::new(),
         waits_for_space: false,
+        lacks_checkpoint: false,
     }
 }
 
-fn report_from_node(site: &mut Site, pending: PendingFiles) {
+pub(super) fn report_from_node(site: &mut Site, pending: PendingFiles) {
     let mut report = site.next_report("n1", 1, 8, Vec::new());
     report.pending_files = vec![pending];
     site.deliver(&report);

@@ -1,14 +1,15 @@
 //! Copies a checkpoint as it was when the job announced it, or finds out that it is not there any
 //! more. The job does not wait for the copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
 
 use fabric_files::directory::Directory;
 use fabric_files::manifest::{Entry, EntryKind};
-use fabric_files::path;
 use fabric_files::scan::{Scan, ScannedEntry, SkipReason};
+use fabric_files::{marks, path};
+use parking_lot::Mutex;
 use specs::id::LeaseId;
 use specs::job::checkpoint_logs;
 use specs::job::files::CheckpointSpec;
@@ -16,12 +17,15 @@ use specs::wire::parts::LABEL_BYTES_MAX;
 
 use super::copy::{Copied, await_truncation, copy_entry, modified, skipped_note};
 use super::history::{AnnouncedFiles, Damage};
+use super::mappings::find_unflushed;
+use super::restored::RestoredFiles;
+use super::saved_folders::SavedFolders;
 use super::watcher::CheckpointWatcher;
 use crate::attempt::files::Attempts;
 
-/// The modification time of the restored shards of other nodes, in nanoseconds since 1970. A node
-/// does not send such files again.
-pub(super) const FOREIGN_SHARD_TIME: u64 = 1_000_000_000;
+/// The time that earlier releases give the restored shards of other nodes, in nanoseconds since
+/// 1970. An adopted attempt may have such files.
+const FOREIGN_SHARD_TIME: u64 = 1_000_000_000;
 
 /// The state of the file that a job touches.
 #[derive(Debug, Clone)]
@@ -71,7 +75,12 @@ pub(super) struct AnnouncedCheckpoint {
     pub(super) spec: CheckpointSpec,
     /// See [`Announcement::touched`].
     pub(super) touched: u64,
+    /// Empty unless it is a shard.
+    pub(super) label: String,
+    pub(super) rank: u32,
     pub(super) known: AnnouncedFiles,
+    pub(super) restored: RestoredFiles,
+    pub(super) saved: Arc<Mutex<SavedFolders>>,
     pub(super) watcher: Option<Arc<CheckpointWatcher>>,
 }
 
@@ -83,7 +92,26 @@ pub(super) struct CopiedCheckpoint {
 }
 
 impl AnnouncedCheckpoint {
-    /// Blocks on the disk.
+    /// Call this before the copy, with the agent's rights. Blocks on the disk.
+    ///
+    /// # Errors
+    /// Why the checkpoint is discarded.
+    pub(super) fn check_mappings(&self, work: &Directory) -> Result<(), String> {
+        let roots = std::slice::from_ref(&self.spec.path);
+        let entries = Scan::of_roots(work, roots).map_err(|fault| fault.message)?.into_entries();
+        let mut later: BTreeSet<&[u8]> = BTreeSet::new();
+        let announced = entries.iter().filter(|entry| {
+            let is_later = self.is_new(entry) || later.contains(path::parent(&entry.path.0));
+            if is_later {
+                later.insert(&entry.path.0);
+            }
+            !is_later && entry.bytes > 0 && !self.is_log(entry)
+        });
+        let unflushed = find_unflushed(work, announced, self.watcher.as_deref());
+        unflushed.map_or(Ok(()), |entry| Err(Damage::Mapped(entry.path.0.clone()).to_string()))
+    }
+
+    /// None if it is the checkpoint that was restored. Blocks on the disk.
     ///
     /// # Errors
     /// Why the checkpoint is discarded.
@@ -91,7 +119,7 @@ impl AnnouncedCheckpoint {
         &self,
         work: &Directory,
         to: &Directory,
-    ) -> Result<CopiedCheckpoint, String> {
+    ) -> Result<Option<CopiedCheckpoint>, String> {
         let roots = std::slice::from_ref(&self.spec.path);
         let mut scan = Scan::of_roots(work, roots).map_err(|fault| fault.message)?;
         scan.skipped.retain(|skipped| {
@@ -103,12 +131,12 @@ impl AnnouncedCheckpoint {
                 await_truncation(work, entry);
             }
         }
-        let mut selected = self.select(&scan)?;
+        let selected = self.as_announced(work, &self.select(&scan)?);
+        let Some(mut entries) = self.entries_to_send(work, selected)? else { return Ok(None) };
         // Logs come last: any other file may be overwritten while they are copied.
-        selected.sort_by_cached_key(|scanned| self.is_log(&scanned.entry));
+        entries.sort_by_cached_key(|entry| self.is_log(entry));
         let mut bytes = 0;
-        for scanned in selected {
-            let entry = &with_restorable_mode(work, scanned);
+        for entry in &entries {
             let path = &entry.path.0;
             let copied = copy_entry(work, to, entry)
                 .map_err(|error| format!("cannot copy `{}`: {error}", path::display(path)))?;
@@ -120,7 +148,66 @@ impl AnnouncedCheckpoint {
                 Copied::Missing => return Err(Damage::Deleted(path.clone()).to_string()),
             }
         }
-        Ok(CopiedCheckpoint { bytes, note: skipped_note(&scan.skipped) })
+        to.set_times(&entries).map_err(|fault| fault.message)?;
+        Ok(Some(CopiedCheckpoint { bytes, note: skipped_note(&scan.skipped) }))
+    }
+
+    /// A directory that has changed since the announcement gets the time of its newest entry.
+    /// Otherwise an old checkpoint that is being deleted would look like the latest.
+    fn as_announced(&self, work: &Directory, selected: &[&ScannedEntry]) -> Vec<ScannedEntry> {
+        let mut newest: BTreeMap<&[u8], u64> = BTreeMap::new();
+        let mut entries = Vec::new();
+        for scanned in selected.iter().rev() {
+            let path = scanned.entry.path.0.as_slice();
+            let mut entry = with_restorable_mode(work, scanned);
+            if entry.kind == EntryKind::Directory
+                && scanned.changed.min(entry.modified) > self.touched
+            {
+                entry.modified =
+                    newest.get(path).copied().or(scanned.created).unwrap_or(self.touched);
+            }
+            if !self.is_log(&entry) {
+                let of_parent = newest.entry(path::parent(path)).or_default();
+                *of_parent = entry.modified.max(*of_parent);
+            }
+            entries.push(ScannedEntry { entry, ..**scanned });
+        }
+        entries.reverse();
+        entries
+    }
+
+    fn entries_to_send(
+        &self,
+        work: &Directory,
+        mut selected: Vec<ScannedEntry>,
+    ) -> Result<Option<Vec<Entry>>, String> {
+        let restored = &self.restored;
+        if self.spec.is_sharded {
+            if !restored.is_gang {
+                selected.retain(|it| {
+                    it.entry.kind != EntryKind::File || it.entry.modified != FOREIGN_SHARD_TIME
+                });
+            }
+            let of_folders = self.saved.lock().handle_shard(&self.label, &selected);
+            let mut entries = restored.share(work, std::slice::from_ref(&self.spec.path), selected);
+            marks::add(&mut entries, of_folders);
+            return Ok(Some(entries));
+        }
+        let compared = restored.compare(work, selected);
+        if restored.equals(&compared) {
+            return Ok(None);
+        }
+        let files = compared.iter().filter(|it| it.entry.kind != EntryKind::Directory);
+        let mut state = files.filter(|it| !self.is_log(&it.entry)).peekable();
+        // Another node may have saved a later step.
+        if restored.is_gang && state.peek().is_some() && state.all(|it| it.restored.is_some()) {
+            return Err(format!(
+                "`{}` had only restored files and logs on this node; announce a checkpoint on the \
+                 node that writes it",
+                self.spec.path
+            ));
+        }
+        Ok(Some(compared.into_iter().map(|it| it.entry).collect()))
     }
 
     /// The entries that the checkpoint had when it was announced, and its logs.
@@ -152,7 +239,6 @@ impl AnnouncedCheckpoint {
             }
             selected.push(scanned);
         }
-        selected.retain(|it| !spec.is_sharded || it.entry.modified != FOREIGN_SHARD_TIME);
         // A node of a gang need not have a shard.
         if !spec.is_sharded {
             self.check_content(scan, &selected)?;
@@ -160,13 +246,15 @@ impl AnnouncedCheckpoint {
         Ok(selected)
     }
 
-    /// Logs alone do not replace a checkpoint that had other files.
+    /// Logs alone do not replace a checkpoint that had other files, or that of a gang's first node.
     fn check_content(&self, scan: &Scan, selected: &[&ScannedEntry]) -> Result<(), String> {
         let mut files =
             selected.iter().map(|it| &it.entry).filter(|it| it.kind != EntryKind::Directory);
         let content = if files.clone().next().is_none() {
             "no files"
-        } else if self.known.follows_files && files.all(|entry| self.is_log(entry)) {
+        } else if (self.known.follows_files || self.rank > 0)
+            && files.all(|entry| self.is_log(entry))
+        {
             "only logs"
         } else {
             return Ok(());

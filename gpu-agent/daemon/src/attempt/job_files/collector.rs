@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault, run_blocking};
 use fabric_files::scan::{Scan, SkipReason, Skipped};
+use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::id::Revision;
 use specs::job::files::CheckpointSpec;
 use specs::unit::{Millis, Timestamp};
-use specs::wire::agent::Cause;
+use specs::wire::agent::{Cause, Ending};
 use specs::wire::parts::{Part, PartKind, short_note};
 use tokio::sync::watch;
 
@@ -18,6 +19,8 @@ use super::checkpoint::{AnnouncedCheckpoint, Announcement, CopiedCheckpoint};
 use super::copy::{copy_entry, create_for, open_work_folder, owner_of, skipped_note};
 use super::history::AnnouncedFiles;
 use super::outbox::{NewPart, Outbox};
+use super::restored::RestoredFiles;
+use super::saved_folders::SavedFolders;
 use crate::attempt::directory_tree;
 use crate::attempt::protocol::ExitRecord;
 
@@ -39,6 +42,7 @@ pub(super) struct Collector {
     orders: watch::Receiver<CollectorOrders>,
     /// The announcements that the watcher had seen at the last checkpoint.
     announcements: u64,
+    saved: Arc<Mutex<SavedFolders>>,
 }
 
 impl Collector {
@@ -47,7 +51,7 @@ impl Collector {
         outbox: Arc<Outbox>,
         orders: watch::Receiver<CollectorOrders>,
     ) -> Self {
-        Self { context, outbox, orders, announcements: 0 }
+        Self { context, outbox, orders, announcements: 0, saved: Arc::default() }
     }
 
     /// Returns when the outbox is closed. `is_adopted` if an earlier process has started the attempt.
@@ -94,7 +98,8 @@ impl Collector {
             known = AnnouncedFiles::default();
         }
         let new = match self.copy_checkpoint(spec, &announcement, known).await {
-            Ok(new) => NewPart { part: Part { saved_at, ..new.part }, ..new },
+            Ok(None) => return self.outbox.add(Vec::new(), |it| it.touched = touched).await,
+            Ok(Some(new)) => NewPart { part: Part { saved_at, ..new.part }, ..new },
             Err(why) => {
                 self.outbox.report_discard(&why).await;
                 self.remove_next_copy().await;
@@ -130,27 +135,42 @@ impl Collector {
         spec: &CheckpointSpec,
         announcement: &Announcement,
         known: AnnouncedFiles,
-    ) -> Result<NewPart, String> {
+    ) -> Result<Option<NewPart>, String> {
         let label = if spec.is_sharded { announcement.label()? } else { String::new() };
         let watcher = self.outbox.watcher().clone();
+        let rank = self.outbox.record().rank;
         let checkpoint = AnnouncedCheckpoint {
             spec: spec.clone(),
             touched: announcement.touched,
+            label: label.clone(),
+            rank,
             known,
+            restored: self.outbox.restored().await.map_err(|fault| fault.message)?,
+            saved: self.saved.clone(),
             watcher,
         };
+        let path = self.context.attempts.work(self.outbox.lease());
+        let checked = run_blocking(move || {
+            let work = Directory::open(&path).map_err(no_work_folder)?;
+            Ok(checkpoint.check_mappings(&work).map(|()| checkpoint))
+        });
+        let checkpoint = checked.await.map_err(|fault| fault.message)??;
         let copied = self.copy_with(move |work, to| {
             checkpoint.copy(work, to).map_err(|why| Fault::new(FaultCode::Conflict, why))
         });
-        let CopiedCheckpoint { bytes, note } = copied.await.map_err(|fault| fault.message)?;
+        let copied = copied.await.map_err(|fault| fault.message)?;
+        let Some(CopiedCheckpoint { bytes, note }) = copied else { return Ok(None) };
         let part = Part { label, note: short_note(&note), ..self.part(PartKind::Checkpoint) };
-        Ok(NewPart { part, bytes: Some(bytes) })
+        Ok(Some(NewPart { part, bytes: Some(bytes) }))
     }
 
     async fn collect_snapshot(&self, request: Revision) {
         let outputs = self.outbox.record().outputs.clone();
         let part = Part { request, ..self.part(PartKind::Snapshot) };
-        let copied = self.copy_with(move |work, to| copy_outputs(&outputs, part, work, to)).await;
+        let restored = self.outbox.restored().await;
+        let copied = self
+            .copy_with(move |work, to| copy_outputs(&outputs, &restored?, part, work, to))
+            .await;
         let new = match copied {
             Ok(new) => new,
             Err(fault) => {
@@ -196,6 +216,9 @@ impl Collector {
         let exit = found.await.unwrap_or_default();
         // Without a launch, an attempt that has run here has sent its parts under an earlier process.
         let is_unknown = record.account.is_none() && exit.is_none();
+        let ending = exit.as_ref().map(|exit| exit.outcome.ending);
+        self.outbox.record().has_whole_outputs =
+            matches!(ending, Some(Ending::Exited | Ending::Stopped)) && !self.outbox.has_rebooted;
         let mut parts = Vec::new();
         if is_unknown || record.checkpoint.is_some() {
             parts.push(NewPart { part: self.part(PartKind::End), bytes: None });
@@ -240,22 +263,25 @@ impl Collector {
 /// Copies each file as it is at that moment.
 fn copy_outputs(
     outputs: &[String],
+    restored: &RestoredFiles,
     mut part: Part,
     work: &Directory,
     to: &Directory,
 ) -> Result<NewPart, Fault> {
     let Scan { entries, mut skipped, .. } = Scan::of_roots(work, outputs)?;
     let mut bytes = 0;
-    for entry in entries.into_iter().map(|scanned| scanned.entry) {
-        match copy_entry(work, to, &entry) {
+    let entries = restored.share(work, outputs, entries);
+    for entry in &entries {
+        match copy_entry(work, to, entry) {
             Ok(_) => bytes += entry.bytes,
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let reason = SkipReason::Unreadable(error.to_string());
-                skipped.push(Skipped { path: entry.path.0, reason });
+                skipped.push(Skipped { path: entry.path.0.clone(), reason });
             }
             Err(error) => return Err(io_fault("copy", &entry.path.0, &error)),
         }
     }
+    to.set_times(&entries)?;
     part.note = short_note(&skipped_note(&skipped));
     Ok(NewPart { part, bytes: Some(bytes) })
 }

@@ -96,7 +96,8 @@ fn copy_file(source: &File, to: &Directory, entry: &Entry) -> io::Result<Copied>
     }
     set_modified(&target, entry)?;
     let metadata = source.metadata()?;
-    let is_unchanged = metadata.len() == entry.bytes && modified(&metadata) == entry.modified;
+    let is_unchanged =
+        metadata.len() == entry.bytes && modified(&metadata).max(1) == entry.modified;
     Ok(if is_unchanged { Copied::Unchanged } else { Copied::Changed })
 }
 

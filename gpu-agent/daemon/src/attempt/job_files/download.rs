@@ -1,11 +1,12 @@
 //! Fills the work folder of an attempt with its inputs and its checkpoint, before it starts.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault, run_blocking};
 use fabric_files::fetch::RemoteFolder;
 use fabric_files::path;
-use fabric_files::select::{OnConflict, PartListing, Selection};
+use fabric_files::select::{OnConflict, PartListing, SelectedEntry, Selection};
 use fabric_files::unpack::{UnpackMode, unpack};
 use futures::future::try_join_all;
 use specs::fault::{Fault, FaultCode};
@@ -16,9 +17,9 @@ use specs::wire::parts::{InputFiles, StartFiles};
 use tokio::sync::watch;
 
 use super::FileContext;
-use super::checkpoint::FOREIGN_SHARD_TIME;
 use super::copy::create_for;
 use super::outbox::Outbox;
+use super::restored::{GangPosition, RestoredFiles};
 use crate::attempt::isolation::user::JobUser;
 use crate::attempt::mount_wait::interruption;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
@@ -80,8 +81,10 @@ impl Download {
             let unpacked = self.unpack_input(input, restored.as_deref(), &directory).await;
             unpacked.map_err(|it| refusal(&format!("the input `{}`", shown(&input.to)), &it))?;
         }
-        let rank = assignment.launch.node_rank as usize;
-        let unpacked = self.unpack_checkpoint(&files.checkpoint, rank, &directory).await;
+        let launch = &assignment.launch;
+        let position =
+            GangPosition { rank: launch.node_rank as usize, nodes: launch.spec.nodes as usize };
+        let unpacked = self.unpack_checkpoint(&files.checkpoint, position, &directory).await;
         unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
         self.outbox.watch_checkpoints(Some(directory), assignment.isolation.is_some()).await;
         Ok(())
@@ -108,15 +111,21 @@ impl Download {
         restored: Option<&str>,
         directory: &Directory,
     ) -> Result<(), Fault> {
-        let parts = self.open_all(input.parts.iter().map(|part| &part.folder)).await?;
-        let listings = input.parts.iter().zip(&parts);
+        let named = Vec::from_iter(input.all_parts().cloned());
+        let parts = self.open_all(named.iter().map(|part| &part.folder)).await?;
+        let listings = named.iter().zip(&parts);
         let listings: Vec<PartListing<'_>> = listings
             .map(|(part, remote)| PartListing {
                 node: part.node.as_ref(),
                 entries: &remote.entries,
             })
             .collect();
-        let mut selection = Selection::of(&listings, input.from.as_bytes(), OnConflict::Fail)?;
+        let mut selection = Selection::with_earlier(
+            &listings,
+            input.earlier.as_ref(),
+            input.from.as_bytes(),
+            OnConflict::Fail,
+        )?;
         let to = input.to.as_bytes();
         if selection.entries.is_empty() && !input.from.is_empty() {
             let message = format!("the job's results have no `{}`", input.from);
@@ -133,25 +142,29 @@ impl Download {
         Ok(())
     }
 
-    /// Every node gets all shards. Of two files with one path, it gets its own.
+    /// Every node gets all shards. Of two files that were written at one path, it gets its own.
     async fn unpack_checkpoint(
         &self,
         folders: &[Folder],
-        rank: usize,
+        position: GangPosition,
         directory: &Directory,
     ) -> Result<(), Fault> {
-        let mut parts = self.open_all(folders.iter()).await?;
-        if rank < parts.len() {
-            parts[..=rank].rotate_right(1);
+        let Some(spec) = self.outbox.record().checkpoint.clone() else { return Ok(()) };
+        // In a gang, an input at the checkpoint's path counts as restored too.
+        if folders.is_empty() && position.nodes == 1 {
+            return Ok(());
         }
+        let parts = self.open_all(folders.iter()).await?;
         let listings: Vec<PartListing<'_>> =
             parts.iter().map(|part| PartListing { node: None, entries: &part.entries }).collect();
-        let mut selection = Selection::of(&listings, b"", OnConflict::KeepFirst)?;
-        for foreign in selection.entries.iter_mut().filter(|selected| selected.part > 0) {
-            foreign.entry.modified = FOREIGN_SHARD_TIME;
-        }
+        let mut selection = Selection::of(&listings, b"", OnConflict::KeepOwn(position.rank))?;
+        infer_times(&mut selection.entries);
+        let unpacked = selection.entries.clone();
         unpack(&parts, selection, directory, b"", UnpackMode::Fresh).await?;
-        Ok(())
+        let restored =
+            directory.run(move |it| RestoredFiles::scan(it, spec.path, &unpacked, position));
+        let saved = self.outbox.save_restored(restored.await?).await;
+        saved.map_err(|error| io_fault("record the files of", b"", &error))
     }
 
     async fn open_all(
@@ -160,6 +173,18 @@ impl Download {
     ) -> Result<Vec<RemoteFolder>, Fault> {
         let opening: Vec<_> = folders.map(|folder| self.context.stores.open(folder)).collect();
         try_join_all(opening).await
+    }
+}
+
+/// Agents of earlier releases send no times of directories. Each gets that of its newest entry.
+fn infer_times(entries: &mut [SelectedEntry]) {
+    let mut newest: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
+    for SelectedEntry { entry, .. } in entries.iter_mut().rev() {
+        if entry.modified == 0 {
+            entry.modified = newest.get(&entry.path.0).copied().unwrap_or_default();
+        }
+        let of_parent = newest.entry(path::parent(&entry.path.0).to_vec()).or_default();
+        *of_parent = entry.modified.max(*of_parent);
     }
 }
 

@@ -48,6 +48,7 @@ struct DirectoryHistory {
 pub(super) enum Damage {
     Changed(Vec<u8>),
     Deleted(Vec<u8>),
+    Mapped(Vec<u8>),
 }
 
 /// What is known of the checkpoint that was announced last. The default knows nothing.
@@ -213,6 +214,12 @@ impl std::fmt::Display for Damage {
                 f,
                 "`{}` changed after the checkpoint was announced; give each checkpoint new file \
                  names, and list logs in `spec.checkpoint.logs`",
+                path::display(path)
+            ),
+            Self::Mapped(path) => write!(
+                f,
+                "`{}` may have changed through a memory mapping after the checkpoint was \
+                 announced; close the mapping first, or save a copy of the file",
                 path::display(path)
             ),
             Self::Deleted(path) => write!(

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   outbox/<lease>/record     the attempt, and its waiting parts in order
+//!                 /restored   what it found at its checkpoint's path
 //!                 /<number>/  the copied files of a checkpoint or a snapshot
 //! ```
 //!
@@ -32,6 +33,7 @@ use specs::wire::agent::Launch;
 use specs::wire::parts::{Part, PartKind, PendingFiles, short_note};
 use tokio::sync::Notify;
 
+use super::restored::RestoredFiles;
 use super::watcher::{CheckpointWatcher, WatchedPaths};
 use crate::attempt::directory_tree;
 use crate::attempt::files::{Attempts, leases_in};
@@ -40,6 +42,7 @@ use crate::data_dir::agent_lifetime::boot_id;
 use crate::data_dir::atomic_file;
 
 const RECORD: &str = "record";
+const RESTORED: &str = "restored";
 /// A part that waits for this long is synced.
 const SYNC_DELAY: Millis = Millis(2_000);
 const POWER_LOSS_NOTE: &str = "its node restarted before the files were synced";
@@ -70,6 +73,8 @@ specs::message! {
         15 => boot_id: String,
         /// The work folder has files that could not be sent, and stays as long as the job's output.
         16 => keeps_work_folder: bool,
+        /// The tasks have exited or were stopped with notice, and no power loss has followed.
+        200 => has_whole_outputs: bool,
     }
 
     pub struct WaitingPart {
@@ -101,6 +106,7 @@ impl OutboxRecord {
             synced_number: 0,
             boot_id: boot_id(),
             keeps_work_folder: false,
+            has_whole_outputs: false,
         }
     }
 
@@ -138,6 +144,7 @@ impl OutboxRecord {
             waiting.part.note = POWER_LOSS_NOTE.into();
             if waiting.part.kind == PartKind::Result {
                 waiting.part.is_incomplete = true;
+                self.has_whole_outputs = false;
             } else {
                 waiting.drop_files(POWER_LOSS_NOTE);
             }
@@ -306,6 +313,24 @@ impl Outbox {
         written.await?
     }
 
+    /// Call this after [`Outbox::save`], and before the job starts.
+    pub(super) async fn save_restored(&self, restored: RestoredFiles) -> io::Result<()> {
+        let path = self.attempts.outbox(self.lease).join(RESTORED);
+        beside::run("outbox", move || atomic_file::replace(&path, &restored.encode())).await?
+    }
+
+    pub(super) async fn restored(&self) -> Result<RestoredFiles, Fault> {
+        let path = self.attempts.outbox(self.lease).join(RESTORED);
+        let read = beside::run("outbox", move || match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(RestoredFiles::default()),
+            bytes => RestoredFiles::decode(&bytes?).map_err(io::Error::other),
+        });
+        read.await.flatten().map_err(|error| {
+            let message = format!("cannot read the list of restored files: {error}");
+            Fault::new(FaultCode::Internal, message)
+        })
+    }
+
     /// After a failure the parts are still sent, unless this process ends first.
     pub(super) async fn save_or_warn(&self) {
         if let Err(error) = self.save().await {
@@ -385,6 +410,8 @@ impl Outbox {
             bytes: record.parts.iter().map(|waiting| waiting.bytes).sum(),
             obstacle: obstacle.as_ref().map(|it| short_note(&it.message)).unwrap_or_default(),
             waits_for_space: obstacle.as_ref().is_some_and(|it| it.code == FaultCode::DiskFull),
+            lacks_checkpoint: !awaits_parts
+                && record.parts.iter().all(|it| it.part.kind != PartKind::Checkpoint),
         })
     }
 

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault};
+use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::pack::PackedFolder;
 use fabric_files::protocol::is_refusal;
 use fabric_files::scan::{Scan, SkipReason, Skipped};
 use fabric_files::send::{Delivery, FolderSource, Progress};
+use fabric_files::{block, path};
 use fabric_quic::backoff::Backoff;
 use specs::fault::{Fault, FaultCode};
-use specs::job::files::{Digest, FolderId};
+use specs::job::files::{CheckpointSpec, Digest, FolderId};
 use specs::unit::Millis;
 use specs::wire::parts::{Part, PartKind, short_note};
 use specs::wire::store::WriteRequest;
@@ -17,6 +19,7 @@ use specs::wire::store::WriteRequest;
 use super::FileContext;
 use super::copy::{open_work_folder, skipped_note};
 use super::outbox::{Outbox, WaitingPart};
+use super::restored::RestoredFiles;
 
 const RETRY: Backoff = Backoff { base: Millis(25), cap: Millis(2_000) };
 
@@ -30,6 +33,11 @@ struct PackedPart {
     number: u64,
     part: Part,
     source: Option<Arc<dyn FolderSource>>,
+}
+
+struct ListedFiles {
+    entries: Vec<Entry>,
+    skipped: Vec<Skipped>,
 }
 
 impl Sender {
@@ -128,14 +136,19 @@ impl Sender {
             (Directory::open(&self.outbox.copy_path(waiting.number)), vec![String::new()])
         };
         let directory = directory.map_err(|error| io_fault("open", b"", &error))?;
-        let packed = directory.run(move |directory| {
-            let mut scan = Scan::of_roots(directory, &roots)?;
-            let mut skipped = std::mem::take(&mut scan.skipped);
-            let mut packed = PackedFolder::of(directory, &scan.into_entries())?;
-            packed.skipped.append(&mut skipped);
-            Ok(packed)
+        let is_result = part.kind == PartKind::Result;
+        let restored =
+            if is_result { self.outbox.restored().await? } else { RestoredFiles::default() };
+        let listed = directory.run(move |directory| {
+            let Scan { entries, skipped, .. } = Scan::of_roots(directory, &roots)?;
+            Ok(ListedFiles { entries: restored.share(directory, &roots, entries), skipped })
         });
-        let packed = packed.await?;
+        let ListedFiles { entries, skipped } = listed.await?;
+        if is_result && record.has_whole_outputs {
+            part.kept_names = names_outside(&entries, record.checkpoint.as_ref());
+        }
+        let mut packed = directory.run(move |it| PackedFolder::of(it, &entries)).await?;
+        packed.skipped.extend(skipped);
         add_skipped(&mut part, &packed.skipped)?;
         let owner = FolderId {
             home: record.home,
@@ -155,6 +168,16 @@ impl Sender {
         };
         self.context.stores.send_once(&delivery).await
     }
+}
+
+/// See [`Part::kept_names`].
+fn names_outside(entries: &[Entry], checkpoint: Option<&CheckpointSpec>) -> Option<Digest> {
+    let files = entries.iter().filter(|entry| entry.kind != EntryKind::Directory);
+    let names: Vec<&[u8]> = files
+        .map(|entry| entry.path.0.as_slice())
+        .filter(|name| checkpoint.is_none_or(|it| path::below(name, it.path.as_bytes()).is_none()))
+        .collect();
+    (!names.is_empty()).then(|| block::digest(&names.join(&0)))
 }
 
 /// A checkpoint is complete or absent. Other parts state what they lack.

@@ -22,6 +22,7 @@ use specs::job::files::CheckpointSpec;
 
 use super::checkpoint::is_log;
 use super::history::{AnnouncedFiles, Damage, History, keys_below};
+use super::mappings::{FileWriters, WriterHistory};
 
 /// Most directories that one attempt watches. All attempts of a node share the kernel's limit.
 const WATCHES_MAX: usize = 4_096;
@@ -61,6 +62,7 @@ struct Watches {
     inotify: Arc<OwnedFd>,
     paths: WatchedPaths,
     history: History,
+    writers: FileWriters,
     announcement_watch: Option<i32>,
     by_path: BTreeMap<Vec<u8>, i32>,
     by_descriptor: BTreeMap<i32, Vec<u8>>,
@@ -78,6 +80,7 @@ impl CheckpointWatcher {
             inotify: inotify.clone(),
             paths,
             history: History::new(),
+            writers: FileWriters::default(),
             announcement_watch: None,
             by_path: BTreeMap::new(),
             by_descriptor: BTreeMap::new(),
@@ -113,6 +116,16 @@ impl CheckpointWatcher {
         let mut watches = self.shared.watches.lock();
         watches.read_events();
         watches.history.damage_in(announced.generation)
+    }
+
+    /// What is known of a file's writers up to this moment. Remembers that it `is_mapped`.
+    pub(super) fn writers_of(&self, path: &[u8], is_mapped: bool) -> WriterHistory {
+        let mut watches = self.shared.watches.lock();
+        watches.read_events();
+        if is_mapped {
+            watches.writers.handle_mapping(path);
+        }
+        watches.writers.of(path)
     }
 }
 
@@ -187,6 +200,7 @@ impl Watches {
         }
         if Some(descriptor) == self.announcement_watch {
             if self.paths.announcement.file_name().is_some_and(|it| it.as_encoded_bytes() == name) {
+                self.writers.handle_announcement(&self.paths.work);
                 self.history.handle_announcement();
             }
             return;
@@ -200,9 +214,13 @@ impl Watches {
             } else if kind.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
                 self.add_tree(path);
             }
+        } else if kind.contains(ReadFlags::CLOSE_WRITE) {
+            self.writers.handle_close(&path);
         } else if self.follows_file(&path) && is_gone {
+            self.writers.handle_deletion(&path);
             self.history.handle_deletion(&path);
         } else if self.follows_file(&path) {
+            self.writers.handle_write(&path);
             self.history.handle_write(&path);
         }
         self.check_size();
@@ -239,6 +257,7 @@ impl Watches {
         let handle = self.paths.work.open_directory(path)?;
         let flags = WatchFlags::CREATE
             | WatchFlags::MODIFY
+            | WatchFlags::CLOSE_WRITE
             | WatchFlags::DELETE
             | WatchFlags::MOVE
             | WatchFlags::EXCL_UNLINK;
@@ -262,6 +281,7 @@ impl Watches {
             {
                 unlisted.push(child);
             } else if self.follows_file(&child) {
+                self.writers.handle_write(&child);
                 self.history.handle_write(&child);
             }
         }
@@ -277,6 +297,7 @@ impl Watches {
     }
 
     fn remove_watches(&mut self, folder: &[u8]) {
+        self.writers.handle_deletion(folder);
         for path in keys_below(&self.by_path, folder) {
             self.unsettled.remove(&path);
             let Some(descriptor) = self.by_path.remove(&path) else { continue };

@@ -78,7 +78,11 @@ impl Job {
         AnnouncedCheckpoint {
             spec: self.spec.clone(),
             touched: modified(&self.root.path().join("touch").metadata().unwrap()),
+            label: String::new(),
+            rank: 0,
             known: self.known(),
+            restored: RestoredFiles::default(),
+            saved: Arc::default(),
             watcher: self.watcher.clone(),
         }
     }
@@ -277,4 +281,18 @@ fn logs_alone_are_a_checkpoint_unless_an_earlier_one_had_other_files() {
         job.save(&[]);
         assert!(job.copy().ends_with("leads outside, to `../runs/2`"), "{}", job.copy());
     }
+}
+
+#[test]
+fn an_old_folder_that_is_being_deleted_does_not_become_the_newest() {
+    let job = Job::restored(&["old/model", "old/optimizer"]);
+    std::thread::sleep(TICK);
+    job.save(&["new/model"]);
+    std::thread::sleep(TICK);
+    job.remove("old/model");
+    let target = tempfile::tempdir().unwrap();
+    job.announced().copy(&job.work(), &Directory::open(target.path()).unwrap()).unwrap();
+    let [old, new] =
+        ["ckpt/old", "ckpt/new"].map(|it| modified(&target.path().join(it).metadata().unwrap()));
+    assert!(old < new);
 }

@@ -1,0 +1,110 @@
+//! A restart waits for the checkpoints of living nodes, and for nothing else.
+
+use federation_core::{Command, SuspectNode};
+use specs::id::{Incarnation, JobId};
+use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::parts::PendingFiles;
+use specs::wire::store::StoreReport;
+
+use super::lab::{Loan, repairing_site, store_report, trainer};
+use super::waits::{pending_for, report_from_node};
+use crate::common::Site;
+
+fn endings() -> [Outcome; 4] {
+    [
+        Outcome::of(Ending::Lost, ""),
+        Outcome::exited(1, 0).by(Cause::Node),
+        Outcome::of(Ending::Stopped, "").by(Cause::Gpu),
+        Outcome::of(Ending::Stopped, "").by(Cause::Evicted),
+    ]
+}
+
+/// Lets the seconds pass, and tells whether job 1 still waits for files.
+pub(super) fn waits_after(site: &mut Site, seconds: u32) -> bool {
+    for _ in 0..seconds {
+        site.advance(Millis(1_000));
+        site.report_store("s1", &store_report());
+        site.poll();
+    }
+    site.state.file_waits.contains(&JobId(1))
+}
+
+/// The gang has ended, and `n1` has reported a checkpoint. `n2` never sends its end.
+fn ended_gang(outcome: &Outcome) -> Site {
+    let mut site = repairing_site();
+    site.run(1, trainer(2));
+    waits_after(&mut site, 20);
+    site.end(1, Millis(1_000), outcome);
+    report_from_node(&mut site, pending_for("berlin"));
+    site
+}
+
+#[test]
+fn a_gang_waits_for_the_checkpoint_of_a_survivor_but_not_for_its_outputs_or_a_dead_node() {
+    for outcome in endings() {
+        let mut site = ended_gang(&outcome);
+        assert!(waits_after(&mut site, 30), "{outcome:?}");
+        report_from_node(
+            &mut site,
+            PendingFiles { lacks_checkpoint: true, ..pending_for("berlin") },
+        );
+        assert!(!waits_after(&mut site, 3), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_node_that_dies_with_a_checkpoint_gets_the_time_of_an_agents_restart() {
+    for outcome in endings() {
+        let mut site = ended_gang(&outcome);
+        let node = "n1".parse().unwrap();
+        site.apply(Command::SuspectNode(SuspectNode {
+            node,
+            incarnation: Incarnation(1),
+            at: None,
+        }));
+        assert!(waits_after(&mut site, 14), "{outcome:?}");
+        assert!(!waits_after(&mut site, 4), "{outcome:?}");
+    }
+}
+
+/// `report` is that of the host's store; none if it is down.
+fn guest_waits_after(loan: &mut Loan, seconds: u32, report: Option<&StoreReport>) -> bool {
+    for _ in 0..seconds {
+        loan.host.advance(Millis(1_000));
+        if let Some(report) = report {
+            loan.host.report_store("s1", report);
+        }
+        loan.host.poll();
+        loan.host.report_to(&mut loan.home);
+        waits_after(&mut loan.home, 1);
+    }
+    waits_after(&mut loan.home, 0)
+}
+
+fn ended_guest(outcome: Outcome) -> Loan {
+    let mut loan = Loan::running(trainer(2));
+    loan.home.raise_to(ClusterVersion::REPAIRS);
+    loan.host.raise_to(ClusterVersion::REPAIRS);
+    guest_waits_after(&mut loan, 20, Some(&store_report()));
+    loan.host.end_guest(1, outcome);
+    loan
+}
+
+#[test]
+fn a_spilled_gang_waits_only_while_its_host_has_a_checkpoint() {
+    for outcome in endings() {
+        let mut loan = ended_guest(outcome.clone());
+        let holding = StoreReport { pending: vec![pending_for("berlin")], ..store_report() };
+        assert!(guest_waits_after(&mut loan, 30, Some(&holding)), "{outcome:?}");
+        assert!(!guest_waits_after(&mut loan, 4, Some(&store_report())), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_silent_store_of_the_host_delays_a_stopped_gang_but_hardly_one_that_lost_a_node() {
+    let [lost, .., stopped] = endings();
+    assert!(guest_waits_after(&mut ended_guest(stopped), 30, None));
+    assert!(!guest_waits_after(&mut ended_guest(lost), 12, None));
+}
