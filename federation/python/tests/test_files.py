@@ -146,3 +146,18 @@ def test_a_bad_archive_writes_nothing_outside(tmp_path: Path, members: list[tupl
         extract(iter([data.getvalue()]), tmp_path / "copy")
     assert os.listdir(tmp_path) == ["copy"]
     assert not (tmp_path / "copy/link").is_symlink()
+
+
+def test_a_rerun_resumes_or_mentions_the_checkpoint(
+    home: Site, proxied: spillway.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    command = "echo step >>ckpt; wc -l <ckpt; touch $SPILLWAY_CHECKPOINT_FILE"
+    job = proxied.submit(shell_job(command, checkpoint={"path": "ckpt"})).wait()
+    resumed = job.rerun(resume=True, request_id="resumed")
+    assert job.rerun(resume=True, request_id="resumed").id == resumed.id
+    assert list(resumed.wait().logs()) == ["2"]
+    assert list(job.rerun().wait().logs()) == ["1"]
+    assert f"--resume {job.id}" in caplog.text
+    home.run("job", "files", "rm", job.id)
+    with pytest.raises(spillway.SpillwayError, match="no stored checkpoint"):
+        job.rerun(resume=True)

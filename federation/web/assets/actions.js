@@ -1,7 +1,10 @@
 // The dialogs that confirm an action, and send it to the HTTP API.
 
-import { errorNote, find, post } from "./dom.js";
+import { errorNote, find, newKey, post } from "./dom.js";
 import { refresh } from "./live.js";
+
+/** A rerun that is confirmed again after a lost answer creates no second job. */
+let key = newKey();
 
 export function startActions() {
   document.addEventListener("click", ({ target }) => {
@@ -26,6 +29,7 @@ export function startActions() {
 function open(dialog) {
   showCommand(find(dialog, "form", HTMLFormElement));
   find(dialog, "[data-error]", HTMLElement).replaceChildren();
+  key = newKey();
   dialog.showModal();
 }
 
@@ -50,8 +54,8 @@ async function send(form) {
   const button = find(form, "button.primary", HTMLButtonElement);
   button.disabled = true;
   const body = JSON.stringify(Object.fromEntries(fields(form)));
-  const options = { body, headers: { "content-type": "application/json" } };
-  const { error } = await post(form.action, options, "It is safe to confirm again.");
+  const options = { body, headers: { "content-type": "application/json", "idempotency-key": key } };
+  const { error, document: answer } = await post(form.action, options, "It is safe to confirm again.");
   button.disabled = false;
   if (error) {
     find(form, "[data-error]", HTMLElement).replaceChildren(errorNote(error));
@@ -62,6 +66,10 @@ async function send(form) {
   const dialog = form.closest("dialog");
   const holder = dialog?.parentElement;
   dialog?.close();
+  if (answer.kind === "JobSubmitted") {
+    location.assign(`/jobs/${answer.jobs[0]}`);
+    return;
+  }
   await refresh();
   // The opposite action has replaced the button that had the focus.
   if (document.activeElement === document.body) holder?.querySelector("button")?.focus();

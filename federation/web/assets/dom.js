@@ -64,3 +64,8 @@ export async function post(url, options, lostHint) {
     return { error: { message: "Not connected: the server does not answer.", hint: lostHint } };
   }
 }
+
+/** An idempotency key. */
+export function newKey() {
+  return `page-${[...crypto.getRandomValues(new Uint32Array(4))].map((it) => it.toString(16)).join("")}`;
+}

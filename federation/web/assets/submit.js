@@ -1,6 +1,6 @@
 // The editor of job files: its examples, "Check" and "Submit".
 
-import { create, errorNote, find, post, prose } from "./dom.js";
+import { create, errorNote, find, newKey, post, prose } from "./dom.js";
 
 /** @typedef {{site?: string, constraint: string, change: string}} Reason */
 
@@ -27,10 +27,6 @@ export function start(form) {
     event.preventDefault();
     send(form, editor, event.submitter?.getAttribute("value") !== "submit");
   });
-}
-
-function newKey() {
-  return `page-${[...crypto.getRandomValues(new Uint32Array(4))].map((it) => it.toString(16)).join("")}`;
 }
 
 /**

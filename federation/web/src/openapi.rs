@@ -80,6 +80,8 @@ fn operation(generator: &mut SchemaGenerator, route: &Route) -> Value {
         json!({ "operationId": route.id, "summary": route.summary, "responses": responses });
     if route.body == RouteBody::JobFile {
         operation["requestBody"] = job_file_body();
+    }
+    if matches!(route.answer, RouteAnswer::Submission | RouteAnswer::NewJob) {
         parameters
             .push(header("Idempotency-Key", "A request with a known key submits nothing new."));
     }
@@ -158,16 +160,20 @@ fn successes(generator: &mut SchemaGenerator, answer: &RouteAnswer) -> Value {
                 "Job",
                 json!({ "type": "object", "required": ["metadata", "spec", "status"], "properties": status }),
             );
-            let submitted =
-                with_kind("JobSubmitted", schema::<SubmissionDocument>(generator).into());
             return json!({
                 "200": { "description": "The result of a dry run: the job file, and where it could run.", "content": json_content(checked) },
-                "201": { "description": "The job is submitted.", "content": json_content(submitted) },
+                "201": submitted(generator),
             });
         }
+        RouteAnswer::NewJob => return json!({ "201": submitted(generator) }),
         RouteAnswer::Stream(types) => types.iter().map(|name| (*name, json!({}))).collect(),
     };
     json!({ "200": { "description": "Success.", "content": content } })
+}
+
+fn submitted(generator: &mut SchemaGenerator) -> Value {
+    let document = with_kind("JobSubmitted", schema::<SubmissionDocument>(generator).into());
+    json!({ "description": "The job is submitted.", "content": json_content(document) })
 }
 
 fn json_content(schema: Value) -> Value {

@@ -22,7 +22,8 @@ const READS: &str = "job ls --all, job ls --archived, job ls --all --stale, job 
     upgrade status, doctor, job check --account visio plain.sh";
 /// The commands that name a job.
 const LOOKUPS: &str = "job show {}, job show {} --env, job state {}, job logs {}, job why {}, job wait {}, \
-    job usage {}, job files ls {}, job cp {} copy, job rerun {}, job cancel {}, job files rm {}, job run --after {} plain.sh";
+    job usage {}, job files ls {}, job cp {} copy, job rerun {}, job rerun --resume {}, \
+    job cancel {}, job files rm {}, job run --after {} plain.sh";
 
 fn write(world: &World, name: &str, text: &str) {
     fs::create_dir_all(world.path(name).parent().unwrap()).unwrap();

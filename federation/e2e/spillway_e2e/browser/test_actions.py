@@ -1,8 +1,8 @@
-"""The dialogs of a node's page."""
+"""The dialogs of the pages of nodes and jobs."""
 
 from playwright.sync_api import Locator, Page, expect
 
-from spillway_e2e.browser.sites import WebServer
+from spillway_e2e.browser.sites import WebServer, run_job
 from spillway_e2e.browser.visitor import Visitor
 from spillway_e2e.harness import Site
 
@@ -38,6 +38,19 @@ def test_a_node_is_drained_and_resumed_by_keyboard(admin: Visitor, site: Site) -
     confirm_by_keyboard(page, "federation node resume n1")
     expect(page.locator("h1")).to_contain_text("n1 is in service")
     assert site.node_states()["n1"] == "ready"
+
+
+def test_an_ended_job_is_resumed_from_its_checkpoint(admin: Visitor, site: Site) -> None:
+    script = "echo >>ckpt; echo step $(wc -l <ckpt); touch $SPILLWAY_CHECKPOINT_FILE"
+    job = run_job(site, "saver", script, "--checkpoint=ckpt", "--account=staff")
+    site.run("job", "wait", job)
+    page = admin.visit(f"/jobs/{job}")
+    page.get_by_role("button", name="Run again").click()
+    expect(page.get_by_role("dialog")).to_contain_text("To continue from the last checkpoint")
+    page.get_by_role("button", name="Back").click()
+    page.get_by_role("button", name="Resume job").click()
+    confirm_by_keyboard(page, f"federation job rerun --resume {job}")
+    expect(page.locator("#log-streams")).to_contain_text("step 2")
 
 
 def withheld_gpus(site: Site) -> list[str]:

@@ -11,6 +11,7 @@ from ._errors import JobError, SpillwayError, UnavailableError
 from ._logs import LogReader
 from ._retry import FOREVER, pauses
 from ._states import has_ended, outcome, results_state
+from ._submit import new_id, rerun
 
 AnyJob = TypeVar("AnyJob", bound="Job")
 
@@ -95,6 +96,13 @@ class Job:
     def why(self) -> Document:
         """The document of `job why`: `queue` and `sites` list what keeps the job waiting."""
         return self._connection.json("GET", f"{job_path(self._single_id())}/why")
+
+    def rerun(self, *, resume: bool = False, request_id: str | None = None) -> "Job":
+        """Submits the job again, and returns the new one. With `resume`, it starts from this job's last checkpoint."""
+        if 1 < len(self.elements) < self.elements[0].document["array"]:
+            raise ValueError("this is a part of an array; call `rerun` on each of its `elements`")
+        jobs = [Job(self._connection, id) for id in rerun(self._connection, self.id, resume, request_id or new_id())]
+        return jobs[0] if len(jobs) == 1 else JobArray(self._connection, jobs)
 
     def logs(
         self,

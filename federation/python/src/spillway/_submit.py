@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import IO, Any
 
-from ._connection import TRANSFER_SECONDS, Connection, StrPath
+from ._connection import TRANSFER_SECONDS, Connection, StrPath, job_path
 from ._errors import UnavailableError
 from ._retry import LOG
 
@@ -29,15 +29,24 @@ def submit(
     else:
         name = Path(job).name
         text = Path(job).read_bytes()
-    headers = {"Idempotency-Key": request_id}
+    headers = {}
     body: dict[str, Any]
     if archive is None:
         headers["Content-Type"] = MEDIA_TYPES.get(Path(name).suffix.lower(), "application/yaml")
         body = {"content": text}
     else:
         body = {"files": {"job": (name, text), "upload": ("upload.tar", archive, "application/x-tar")}}
+    return _post(connection, "/jobs", request_id, headers, **body)
+
+
+def rerun(connection: Connection, job: str, resume: bool, request_id: str) -> list[str]:
+    return _post(connection, f"{job_path(job)}/rerun", request_id, {}, params={"resume": resume})
+
+
+def _post(connection: Connection, path: str, request_id: str, headers: dict[str, str], **options: Any) -> list[str]:
+    headers = {**headers, "Idempotency-Key": request_id}
     try:
-        answer = connection.json("POST", "/jobs", headers=headers, read_seconds=TRANSFER_SECONDS, **body)
+        answer = connection.json("POST", path, headers=headers, read_seconds=TRANSFER_SECONDS, **options)
     except UnavailableError as error:
         raise UnavailableError(f"{error}; the job may have been submitted, with the request id {request_id}") from error
     for warning in answer.get("warnings") or []:

@@ -89,7 +89,7 @@ pub(crate) async fn submit(request: &mut ApiRequest) -> ApiResult<Response> {
     outcome.map_err(|error| error.without(&folder))
 }
 
-fn idempotency_key(request: &ApiRequest) -> ApiResult<RequestId> {
+pub(super) fn idempotency_key(request: &ApiRequest) -> ApiResult<RequestId> {
     let Some(value) = request.headers.get("idempotency-key") else {
         return Ok(submit::new_request_id(&request.session.client)?);
     };
@@ -106,7 +106,7 @@ async fn answer(
     let warnings = Arc::new(Warnings::default());
     let mut spec = read_job(submission, &warnings)?;
     let uploads = scan(&spec, submission.archive.as_ref(), warnings.clone()).await?;
-    let mut warnings = std::mem::take(&mut *warnings.0.lock());
+    let warnings = std::mem::take(&mut *warnings.0.lock());
     let Some(key) = key else {
         let checked = submit::check(&mut request.session.client, &spec).await?;
         if let Some(refusal) = checked.refusal {
@@ -124,6 +124,16 @@ async fn answer(
     } else {
         submit::prepare(&mut request.session.client, vec![&mut spec], uploads, None).await?;
     }
+    submit_spec(request, key, spec, warnings).await
+}
+
+/// Submits a job whose uploads are stored.
+pub(super) async fn submit_spec(
+    request: &mut ApiRequest,
+    key: &RequestId,
+    spec: JobSpec,
+    mut warnings: Vec<String>,
+) -> ApiResult<Response> {
     let done = submit::submit(&mut request.session.client, key, spec).await.map_err(|error| {
         if error.code() != FaultCode::OutcomeUnknown {
             return error;

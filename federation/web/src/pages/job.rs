@@ -51,6 +51,7 @@ struct JobPage<'a> {
     restart: Option<Action>,
     cancel: Option<Action>,
     why: Vec<WaitReason>,
+    reruns: Vec<Action>,
     error_output: String,
     failed_task: u32,
     content: JobContent,
@@ -96,6 +97,8 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         Some(files) => Some(Box::pin(FileSection::read(request, view, files)).await),
         None => None,
     };
+    let can_resume = files.as_ref().is_some_and(|section| section.has_checkpoint)
+        || shown.spec.files.as_ref().is_some_and(|files| !files.continues.is_empty());
     let single = SingleJob {
         timeline: Timeline::new(view, request.now),
         attempts: attempt_rows(view),
@@ -106,6 +109,12 @@ pub(super) async fn show(request: &mut PageRequest) -> ApiResult<PageAnswer> {
     page.badge = Some(job_badge(view));
     if view.state == JobState::Running && request.may_call(Method::JobRestart) {
         page.restart = Some(Action::restart(view, &name));
+    }
+    if view.state.is_terminal()
+        && !shown.spec.launch.is_interactive
+        && request.may_call(Method::JobSubmit)
+    {
+        page.reruns = Action::reruns(view.id, &name, can_resume);
     }
     if !view.state.is_terminal() && !view.cancel_requested && request.may_call(Method::JobCancel) {
         page.cancel = Some(Action::cancel(&view.id.to_string(), &name, None));
@@ -182,6 +191,7 @@ impl<'a> JobPage<'a> {
             restart: None,
             cancel: None,
             why: Vec::new(),
+            reruns: Vec::new(),
             error_output: String::new(),
             failed_task: job_logs::failed_task(view),
             content,

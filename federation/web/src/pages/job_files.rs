@@ -30,7 +30,7 @@ pub(super) struct FileSection {
     states: Vec<(&'static str, String)>,
     listing: FileListing,
     has_results: bool,
-    has_checkpoint: bool,
+    pub(super) has_checkpoint: bool,
     /// The job runs, and the user may request a copy of its outputs.
     has_snapshot: bool,
     error: Option<ErrorNote>,
@@ -79,7 +79,7 @@ impl FileSection {
         let views = files::read(request.client(), &job.id.to_string()).await?;
         let Some(view) = views.jobs.first() else { return Ok(()) };
         self.states = state_rows(view);
-        self.has_results = !view.results.is_empty();
+        self.has_results = view.all_results().next().is_some();
         self.has_checkpoint = !view.checkpoints.is_empty();
         if self.has_results {
             self.listing = listing(request, view).await?;

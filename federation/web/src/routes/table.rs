@@ -18,7 +18,7 @@ use federation_client::documents::why::JobWhyDocument;
 use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::api::{events, files, jobs, site, submit};
+use crate::api::{events, files, jobs, rerun, site, submit};
 use crate::error::ApiResult;
 use crate::request::ApiRequest;
 
@@ -64,6 +64,8 @@ pub(crate) enum RouteAnswer {
     List(&'static str, SchemaOf),
     JobOrArray,
     Submission,
+    /// A submission without a dry run.
+    NewJob,
     /// Its possible media types.
     Stream(&'static [&'static str]),
 }
@@ -132,6 +134,16 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::JobFile,
         answer: RouteAnswer::Submission,
         handler: |request| Box::pin(submit::submit(request)),
+    },
+    Route {
+        id: "rerunJob",
+        method: Method::POST,
+        path: "/jobs/{job}/rerun",
+        summary: "Submit a job or an array again, as `job rerun`",
+        query: &[parameter("resume", ParameterKind::Flag, "Continue from its last checkpoint.")],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::NewJob,
+        handler: |request| Box::pin(rerun::rerun(request)),
     },
     Route {
         id: "getJob",

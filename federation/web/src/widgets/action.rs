@@ -2,7 +2,7 @@
 
 use askama::Template;
 use askama::filters::HtmlSafe;
-use specs::id::NodeId;
+use specs::id::{JobId, NodeId};
 use specs::wire::client::{GpuView, JobView};
 
 use super::text::counted;
@@ -76,6 +76,33 @@ impl Action {
             route: format!("/api/v1/jobs/{id}/restart?epoch={epoch}"),
             reason: None,
         }
+    }
+
+    /// The ways to submit an ended job again.
+    pub(crate) fn reruns(job: JobId, name: &str, has_checkpoint: bool) -> Vec<Self> {
+        let mut rerun = Self {
+            id: "rerun".into(),
+            label: "Run again",
+            question: format!("Run {name} again?"),
+            effect: "A new job with the same spec starts from the beginning.".into(),
+            command: format!("federation job rerun {job}"),
+            route: format!("/api/v1/jobs/{job}/rerun"),
+            reason: None,
+        };
+        if !has_checkpoint {
+            return vec![rerun];
+        }
+        rerun.effect += " To continue from the last checkpoint, choose “Resume job” instead.";
+        let resume = Self {
+            id: "resume".into(),
+            label: "Resume job",
+            question: format!("Resume {name}?"),
+            effect: "A new job with the same spec starts from the last checkpoint.".into(),
+            command: format!("federation job rerun --resume {job}"),
+            route: format!("/api/v1/jobs/{job}/rerun?resume=true"),
+            reason: None,
+        };
+        vec![resume, rerun]
     }
 
     pub(crate) fn resume(node: &NodeId) -> Self {

@@ -5,6 +5,7 @@ mod built_in_store;
 mod checkpoints;
 mod guest_inputs;
 mod restarts;
+mod restores;
 mod results;
 mod stores;
 mod work_folder;
