@@ -67,6 +67,7 @@ SUITES = {
     "trainers": isolated(Kind.UNITTEST, "trainers.test_trainers", TRAINERS),
     "checkpoints": isolated(Kind.UNITTEST, "trainers.test_checkpoints", TRAINERS),
     "recalls": isolated(Kind.UNITTEST, "trainers.test_recalls", TRAINERS),
+    "recovery": isolated(Kind.UNITTEST, "trainers.test_recovery", TRAINERS),
     "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
     "bench-container-start": Suite(
