@@ -11,7 +11,7 @@ use crate::rules::fits;
 
 /// A node that could run one rank of the gang.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Candidate<'a> {
+pub(crate) struct RankCandidate<'a> {
     pub node: &'a NodeId,
     pub facts: Option<&'a NodeFacts>,
     /// Zero if the rank could start now. Lower is better.
@@ -21,18 +21,18 @@ pub(crate) struct Candidate<'a> {
 }
 
 /// A hall, and a rack or domain in it.
-type Place<'a> = (&'a str, &'a str);
+type TopologyPlace<'a> = (&'a str, &'a str);
 
-impl<'a> Candidate<'a> {
-    fn place(&self, level: TopologyLevel) -> Option<Place<'a>> {
+impl<'a> RankCandidate<'a> {
+    fn place(&self, level: TopologyLevel) -> Option<TopologyPlace<'a>> {
         fits::place_of(self.facts?, level)
     }
 }
 
 /// Fills the empty ranks with the best spares. A rank stays empty if no spare suits it.
 pub(crate) fn fill<'a>(
-    ranks: &mut [Option<Candidate<'a>>],
-    mut spares: Vec<Candidate<'a>>,
+    ranks: &mut [Option<RankCandidate<'a>>],
+    mut spares: Vec<RankCandidate<'a>>,
     together: Option<&Colocation>,
 ) {
     spares.sort_by_key(|spare| (spare.delay, spare.lacking_gpus, spare.node));
@@ -60,9 +60,9 @@ pub(crate) fn fill<'a>(
 }
 
 fn fill_in_order<'a>(
-    ranks: &mut [Option<Candidate<'a>>],
-    spares: &mut Vec<Candidate<'a>>,
-    is_suitable: impl Fn(&Candidate<'a>) -> bool,
+    ranks: &mut [Option<RankCandidate<'a>>],
+    spares: &mut Vec<RankCandidate<'a>>,
+    is_suitable: impl Fn(&RankCandidate<'a>) -> bool,
 ) {
     let empty = ranks.iter_mut().filter(|rank| rank.is_none());
     for (rank, spare) in empty.zip(spares.extract_if(.., |spare| is_suitable(spare))) {
@@ -72,12 +72,12 @@ fn fill_in_order<'a>(
 
 /// The place in which a colocated group is complete first. Only a better one replaces its own.
 fn soonest_place<'a>(
-    group: &[Option<Candidate<'a>>],
-    spares: &[Candidate<'a>],
+    group: &[Option<RankCandidate<'a>>],
+    spares: &[RankCandidate<'a>],
     level: TopologyLevel,
-    current: Option<Place<'a>>,
-) -> Option<Place<'a>> {
-    let mut delays: BTreeMap<Place<'a>, Vec<u64>> = BTreeMap::new();
+    current: Option<TopologyPlace<'a>>,
+) -> Option<TopologyPlace<'a>> {
+    let mut delays: BTreeMap<TopologyPlace<'a>, Vec<u64>> = BTreeMap::new();
     for candidate in group.iter().flatten().chain(spares) {
         if let Some(place) = candidate.place(level) {
             delays.entry(place).or_default().push(candidate.delay);

@@ -8,7 +8,7 @@ use specs::id::{GpuClass, JobId, LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 
-use crate::leader::placement::replacements::Candidate;
+use crate::leader::placement::replacements::RankCandidate;
 use crate::rules;
 use crate::state::{Gpu, Node, State};
 
@@ -96,7 +96,7 @@ pub(crate) struct RepairClaim {
 
 impl RepairClaim {
     /// Records the node of each rank. Delays are in milliseconds.
-    pub(crate) fn assign(&mut self, ranks: &[Option<Candidate<'_>>]) {
+    pub(crate) fn assign(&mut self, ranks: &[Option<RankCandidate<'_>>]) {
         for ((node, candidate), rank) in self.nodes.iter_mut().zip(ranks).zip(0..) {
             let delay = candidate.map_or(u64::MAX, |candidate| candidate.delay);
             self.wait_max = self.wait_max.max(Millis(delay));

@@ -9,7 +9,7 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::{Demand, RepairDemand};
 
 use crate::leader::placement::capacity::plan_view::PlanView;
-use crate::leader::placement::replacements::{Candidate, fill};
+use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::rules::lend::count;
 use crate::rules::{fits, proofs, recall, resources};
 use crate::state::cpu_memory::CpuMemory;
@@ -37,11 +37,11 @@ impl<'a> ReplacementSearch<'a> {
         repair: &'a RepairDemand,
         taken: &BTreeSet<&NodeId>,
         capacity: &PlanView<'_>,
-    ) -> Vec<Candidate<'a>> {
+    ) -> Vec<RankCandidate<'a>> {
         let mut ranks = Vec::new();
         for kept in repair.ranks() {
             let facts = kept.and_then(|id| self.state.nodes.get(id)).map(|node| &*node.facts);
-            ranks.push(kept.map(|node| Candidate { node, facts, delay: 0, lacking_gpus: 0 }));
+            ranks.push(kept.map(|node| RankCandidate { node, facts, delay: 0, lacking_gpus: 0 }));
         }
         let others = self.state.nodes.values().filter(|node| !taken.contains(&node.id));
         let spares = others.filter_map(|node| self.candidate(node, capacity));
@@ -49,7 +49,7 @@ impl<'a> ReplacementSearch<'a> {
         ranks.into_iter().flatten().filter(|it| !taken.contains(it.node)).collect()
     }
 
-    fn candidate(&self, node: &'a Node, capacity: &PlanView<'_>) -> Option<Candidate<'a>> {
+    fn candidate(&self, node: &'a Node, capacity: &PlanView<'_>) -> Option<RankCandidate<'a>> {
         let fit = node.gpus.iter().filter(|gpu| gpu.info.class == *self.class && gpu.is_fit());
         let granted = fit.clone().filter(|gpu| {
             let grant = gpu.grant.and_then(|id| self.state.grants.get(&id));
@@ -63,7 +63,7 @@ impl<'a> ReplacementSearch<'a> {
             return None;
         }
         let wanted = self.gpus.minus(count(granted.filter(|gpu| !gpu.is_leased()).count()));
-        Some(Candidate {
+        Some(RankCandidate {
             node: &node.id,
             facts: Some(&node.facts),
             delay: wanted.minus(free).0.into(),

@@ -7,7 +7,7 @@ use specs::id::{AccountId, NodeId};
 use specs::unit::{Instant, Millis};
 
 use super::ClaimRound;
-use crate::leader::placement::replacements::{Candidate, fill};
+use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::leader::queue::backfill::node_scan::{NodeScan, UntestedGpus};
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::lend::count;
@@ -94,7 +94,7 @@ impl SpareSearch {
 
 impl<'a> NodeCheck<'a> {
     /// Proofs expire during a long run, so a node survives although its GPUs need a burn-in.
-    fn survivor(&mut self, claim: &RepairClaim, id: &NodeId) -> Option<Candidate<'a>> {
+    fn survivor(&mut self, claim: &RepairClaim, id: &NodeId) -> Option<RankCandidate<'a>> {
         let node = self.round.state.nodes.get(id)?;
         self.candidate(claim, node, UntestedGpus::Fit).filter(|it| it.delay == 0)
     }
@@ -104,7 +104,7 @@ impl<'a> NodeCheck<'a> {
         claim: &RepairClaim,
         node: &'a Node,
         untested: UntestedGpus,
-    ) -> Option<Candidate<'a>> {
+    ) -> Option<RankCandidate<'a>> {
         let state = self.round.state;
         let at = self.round.clock.at;
         let mut reservations = reservation::of_node(state, &node.id);
@@ -114,7 +114,7 @@ impl<'a> NodeCheck<'a> {
             return None;
         }
         let ready_at = *self.scan.ready_times(state, at, node, untested).get(&claim.class)?;
-        Some(Candidate {
+        Some(RankCandidate {
             node: &node.id,
             facts: Some(&node.facts),
             delay: ready_at.saturating_sub(at.0),

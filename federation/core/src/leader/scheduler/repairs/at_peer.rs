@@ -14,7 +14,7 @@ use crate::apply::preemption::{PreemptionCase, VICTIMS_MAX};
 use crate::command::{AttemptKey, PreemptJobs};
 use crate::leader::peers::Peers;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
-use crate::leader::placement::replacements::{Candidate, fill};
+use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::leader::placement::sites::GRANT_AWAITED;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::recall::lost_gpu_millis;
@@ -114,9 +114,10 @@ pub(crate) fn preempt_loans(
 /// The claim's nodes that are ready keep their ranks. The best other candidates take the rest.
 fn choose<'a>(
     claim: &RepairClaim,
-    candidates: impl Iterator<Item = Candidate<'a>>,
-) -> Vec<Option<Candidate<'a>>> {
-    let mut spares: BTreeMap<&NodeId, Candidate<'a>> = candidates.map(|it| (it.node, it)).collect();
+    candidates: impl Iterator<Item = RankCandidate<'a>>,
+) -> Vec<Option<RankCandidate<'a>>> {
+    let mut spares: BTreeMap<&NodeId, RankCandidate<'a>> =
+        candidates.map(|it| (it.node, it)).collect();
     let mut ranks = Vec::new();
     for id in &claim.nodes {
         let is_ready = spares.get(id).is_some_and(|candidate| candidate.delay == 0);
@@ -139,11 +140,11 @@ impl<'a> GrantedNodes<'a> {
     }
 
     /// The node, with the time until enough of its occupants have ended.
-    fn by_time(&self, claim: &RepairClaim, node: &'a NodeId) -> Option<Candidate<'a>> {
+    fn by_time(&self, claim: &RepairClaim, node: &'a NodeId) -> Option<RankCandidate<'a>> {
         let blocking = self.blocking(claim, node, |it| Some(it.remaining().0))?;
         let delay = blocking.last().map_or(0, |last| last.remaining().0.max(1));
         let lacking_gpus = blocking.iter().map(|it| it.spec.gpus_per_node.0).sum();
-        Some(Candidate { node, facts: self.borrowed.facts(node), delay, lacking_gpus })
+        Some(RankCandidate { node, facts: self.borrowed.facts(node), delay, lacking_gpus })
     }
 
     /// The node, with the work that its victims lose.
@@ -152,10 +153,10 @@ impl<'a> GrantedNodes<'a> {
         claim: &RepairClaim,
         node: &'a NodeId,
         case: &PreemptionCase<'_>,
-    ) -> Option<Candidate<'a>> {
+    ) -> Option<RankCandidate<'a>> {
         let victims = self.victims(claim, node, case)?;
         let delay = victims.iter().map(|it| it.lost_gpu_millis).fold(0, u64::saturating_add);
-        Some(Candidate { node, facts: self.borrowed.facts(node), delay, lacking_gpus: 0 })
+        Some(RankCandidate { node, facts: self.borrowed.facts(node), delay, lacking_gpus: 0 })
     }
 
     fn victims(
