@@ -47,6 +47,7 @@ mod script_number;
 mod service;
 pub(crate) mod site;
 mod sized_classes;
+mod stall;
 mod terms;
 mod time_limit;
 pub(crate) mod uid_pool;
@@ -134,7 +135,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordIsolation(it) => isolation::record(state, fx, it),
         Command::RecordGpuFault(it) => blame::record_gpu_fault(state, it),
         Command::RecordCheckpoint(it) => blame::record_checkpoint(state, it),
-        Command::StopStalledLease(it) => blame::stop_stalled(state, fx, it),
+        Command::StopStalledLease(it) => stall::stop(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),
         Command::SetRegistryLogin(it) => registry::set_login(state, fx, it),
         Command::RecallGuests(it) => peering::recall::recall(state, fx, it),

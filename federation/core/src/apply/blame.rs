@@ -15,9 +15,8 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::failure::GpuFault;
 
 use super::attempt_end::AttemptEnd;
-use super::effect::{Effect, Effects};
-use super::{gang_driver, job};
-use crate::command::{RecordCheckpoint, RecordGpuFault, Reply, StopStalledLease};
+use super::gang_driver;
+use crate::command::{RecordCheckpoint, RecordGpuFault, Reply};
 use crate::state::{FaultyGpu, Lease, Stall, State, StopReason};
 
 const NO_LEASE: Reply = Reply::NoOp("there is no such lease");
@@ -51,22 +50,6 @@ pub(crate) fn record_checkpoint(state: &mut State, command: &RecordCheckpoint) -
     }
     let Some(lease) = state.agreed.leases.get_mut(&command.lease) else { return NO_LEASE };
     lease.events.get_or_insert_default().saved_at = command.saved_at;
-    Reply::Done
-}
-
-pub(crate) fn stop_stalled(
-    state: &mut State,
-    fx: &mut Effects,
-    command: &StopStalledLease,
-) -> Reply {
-    let Some(lease) = state.agreed.leases.get_mut(&command.lease) else { return NO_LEASE };
-    if lease.stop.is_some() || lease.spec.progress.is_none() {
-        return Reply::NoOp("the lease is being stopped, or need not make progress");
-    }
-    let stall = Stall { limit: command.limit, had_checkpoint: lease.saved_at() > Timestamp::ZERO };
-    lease.events.get_or_insert_default().stall = Some(stall);
-    job::stop_lease(state, fx, command.lease, StopReason::Stalled);
-    fx.insert(Effect::Plan);
     Reply::Done
 }
 
@@ -110,11 +93,14 @@ fn is_unexplained(lease: &Lease, outcome: &Outcome) -> bool {
 /// only choose among errors here.
 fn name_first_failure(lease: &Lease, outcome: &mut Outcome) {
     let failed = lease.parts.iter().filter(|part| {
-        let error = part.outcome.as_ref().filter(|it| it.cause() == Some(Cause::Exit));
+        let error = part.outcome.as_ref().filter(|it| {
+            it.cause().is_some_and(|cause| cause == Cause::Exit || cause.is_exceeded_limit())
+        });
         error.is_some_and(|it| !gang_driver::is_worker_exit(lease, &part.node, it))
     });
     let first = failed.min_by_key(|part| (part.ended_at, part.outcome != lease.verdict));
     let Some(first) = first.and_then(|part| part.outcome.as_ref()) else { return };
+    outcome.cause_number = first.cause_number;
     outcome.exit_code = first.exit_code;
     outcome.signal = first.signal;
     outcome.detail.clone_from(&first.detail);

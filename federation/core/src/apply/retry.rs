@@ -226,13 +226,7 @@ pub(crate) fn is_own_failure(version: ClusterVersion, outcome: &Outcome) -> bool
 
 /// Forgets the job's earlier losses and their backoff, if the ended attempt has saved a checkpoint.
 pub(crate) fn reset_after_checkpoint(state: &mut State, end: &AttemptEnd) {
-    // A job that hangs at its start and saves on SIGTERM would otherwise restart for ever.
-    if state.version < ClusterVersion::REPAIRS || end.outcome.is_saved_after_stall {
-        return;
-    }
-    // A store may have the checkpoint of a node or a host that was lost before it reported the time.
-    let stored = state.job_files.get(&end.job).and_then(|files| files.checkpoints.last());
-    if end.outcome.saved_at == Timestamp::ZERO && stored.is_none_or(|it| it.epoch != end.epoch) {
+    if state.version < ClusterVersion::REPAIRS || !has_new_checkpoint(state, end) {
         return;
     }
     let is_own = is_own_failure(state.version, &end.outcome);
@@ -242,6 +236,25 @@ pub(crate) fn reset_after_checkpoint(state: &mut State, end: &AttemptEnd) {
         tries.in_a_row = 0;
         tries.spared = 0;
     }
+}
+
+fn has_new_checkpoint(state: &State, end: &AttemptEnd) -> bool {
+    // A job that hangs at its start and saves on SIGTERM would otherwise restart for ever.
+    if end.outcome.is_saved_after_stall {
+        return false;
+    }
+    let Some(job) = state.jobs.get(&end.job) else { return false };
+    let has_announced = end.outcome.saved_at > Timestamp::ZERO;
+    if job.spec.files().is_none_or(|files| files.checkpoint.is_none()) {
+        return has_announced;
+    }
+    let stored = state.job_files.get(&end.job).and_then(|files| files.checkpoints.last());
+    let stored_epoch = stored.map(|checkpoint| checkpoint.epoch);
+    // The announced files may still be on their way, unless earlier ones have never arrived.
+    let unstored = job.attempts.iter().filter(|attempt| Some(attempt.epoch) > stored_epoch);
+    let is_credible =
+        unstored.filter_map(|it| it.outcome.as_ref()).all(|it| it.saved_at == Timestamp::ZERO);
+    stored_epoch == Some(end.epoch) || (has_announced && is_credible)
 }
 
 /// Updates the backoff and the exclusions after an attempt that will be retried.

@@ -163,6 +163,30 @@ fn a_late_error_with_a_gpu_fault_does_not_end_the_job() {
 }
 
 #[test]
+fn the_error_of_a_rank_that_was_cut_off_does_not_end_its_gang() {
+    for seconds in [10, 40] {
+        let mut site = with_job(gang(2, 2));
+        silence_n1(&mut site, seconds);
+        send(&mut site, "n2", stopped(), plain);
+        send(&mut site, "n1", exit(1), plain);
+        assert_eq!(result(&site), (JobState::Queued, Some(Cause::Node)));
+    }
+}
+
+#[test]
+fn the_deferred_errors_of_a_large_gang_are_all_recorded() {
+    let mut site = Site::builder("berlin").version(ClusterVersion::REPAIRS).build();
+    let nodes: Vec<String> = (0..64).map(|rank| format!("n{rank}")).collect();
+    nodes.iter().for_each(|node| site.start_agent(node, 2));
+    site.submit(1, gang(64, 2));
+    site.poll();
+    for node in nodes.iter().cycle().take(3 * 64) {
+        send(&mut site, node, exit(1), plain);
+    }
+    assert_eq!(result(&site), (JobState::Finished, Some(Cause::Exit)));
+}
+
+#[test]
 fn a_home_of_either_version_retries_a_gpu_fault_at_its_host() {
     for (version, cause) in
         [(ClusterVersion::USAGE, Cause::Node), (ClusterVersion::REPAIRS, Cause::Gpu)]

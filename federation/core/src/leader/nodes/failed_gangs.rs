@@ -54,6 +54,11 @@ impl FailedGangs {
         let timeout = state.terms().suspect_node_after;
         updates.retain_mut(|attempt| {
             let Some(outcome) = &mut attempt.outcome else { return true };
+            if outcome.cause() == Some(Cause::Exit) && was_cut_off(state, attempt.lease, node) {
+                outcome.cause_number = Cause::Node.number();
+                outcome.detail = format!("a task on {node} failed while that node was cut off");
+                return true;
+            }
             let Some(lease) = state.leases.get(&attempt.lease) else { return true };
             let is_error = outcome.ending == Ending::Exited && !outcome.is_success();
             if !is_error || lease.verdict.is_some() {
@@ -104,6 +109,20 @@ impl FailedGangs {
             true
         });
     }
+}
+
+/// True if the node returns from a silence in which it may have lost its gang. The other tasks may
+/// only have hung, and its error must not end the attempt that has replaced them.
+fn was_cut_off(state: &State, lease: LeaseId, node: &NodeId) -> bool {
+    let lease = state.leases.get(&lease).or_else(|| state.lapsed.get(&lease));
+    let Some(lease) = lease.filter(|lease| lease.parts.len() > 1) else { return false };
+    if state.version < ClusterVersion::REPAIRS {
+        return false;
+    }
+    if lease.stop.is_some() && lease.part(node).is_some_and(NodeAllocation::is_lost) {
+        return true;
+    }
+    !is_evicted_gang(lease) && state.nodes.get(node).is_some_and(|node| node.suspicion.is_some())
 }
 
 /// True if the site is stopping a gang of several nodes to run it again elsewhere or later.

@@ -3,6 +3,8 @@
 use federation_core::history_sample;
 use specs::id::{Epoch, JobId};
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::agent::{Ending, Outcome};
 use specs::wire::client::{ResultState, series};
 use specs::wire::parts::PendingFiles;
 use specs::wire::store::StoreReport;
@@ -70,4 +72,24 @@ fn a_job_that_waits_for_files_counts_once_in_the_length_of_the_queue() {
     site.poll();
     assert!(site.state.file_waits.contains(&JobId(2)));
     assert_eq!(history_sample(&site.state)[series::QUEUED_JOBS], 1);
+}
+
+#[test]
+fn checkpoints_that_never_arrive_restore_no_retries() {
+    let mut site = site("berlin");
+    site.raise_to(ClusterVersion::REPAIRS);
+    site.run(1, trainer(1));
+    for losses in 1..=3 {
+        site.end(
+            1,
+            Millis(10),
+            &Outcome { saved_at: site.wall(), ..Outcome::of(Ending::Lost, "") },
+        );
+        assert_eq!(site.state.jobs.get(&JobId(1)).unwrap().losses, losses);
+        for _ in 0..4 {
+            site.advance(site.state.terms().loan_term);
+            site.report_store("s1", &store_report());
+            site.poll();
+        }
+    }
 }
