@@ -172,3 +172,15 @@ fn two_gangs_on_the_same_nodes_share_one_replacement() {
         assert_eq!(lab.nodes(2), ["n2", "n1"]);
     }
 }
+
+#[test]
+fn an_exclusive_gang_preempts_for_a_whole_node() {
+    for mut lab in at_both_sites(3) {
+        let mut spec = gang(2, 8);
+        spec.needs.0.exclusive = true;
+        lab.start(GANG, spec);
+        lab.start(100, sweep(3));
+        lab.lose("n0");
+        assert_eq!(lab.nodes(GANG), ["n2", "n1"]);
+    }
+}

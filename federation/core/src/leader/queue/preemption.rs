@@ -222,7 +222,7 @@ fn candidates<'a>(
         if plan.spilling_soon.contains(id)
             || plan.recalling.contains(id)
             || plan.repairs.iter().any(|claim| claim.job == *id && claim.peer.is_some())
-            || !supports_preemption(&spec.needs)
+            || !supports_preemption(&spec.needs, state.repairs.contains(id))
         {
             continue;
         }
@@ -251,10 +251,10 @@ fn has_guarantees(state: &State) -> bool {
 
 /// True if the search can predict which nodes will fit after a preemption. It never frees GPU
 /// fractions, does not search for several colocated groups, and cannot know which proofs will still
-/// be valid.
-pub(crate) fn supports_preemption(needs: &NodeRequirements) -> bool {
+/// be valid. It clears exclusive nodes only for a repair.
+pub(crate) fn supports_preemption(needs: &NodeRequirements, is_repair: bool) -> bool {
     let together = needs.together.as_ref().filter(|it| it.required);
-    let is_of_whole_gpus = needs.gpu_milli == 0 && !needs.exclusive;
+    let is_of_whole_gpus = needs.gpu_milli == 0 && (!needs.exclusive || is_repair);
     is_of_whole_gpus && needs.proof.is_none() && together.is_none_or(|it| it.group_nodes == 0)
 }
 

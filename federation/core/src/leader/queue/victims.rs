@@ -95,6 +95,13 @@ struct NodeOccupancy<'a> {
     cpu_jobs: CpuMemory,
 }
 
+impl NodeOccupancy<'_> {
+    /// True if a job with that many GPUs would be alone on the node.
+    fn is_filled_by(&self, gpus: u32) -> bool {
+        self.record.gpus.len() == gpus as usize && self.cpu_jobs == CpuMemory::default()
+    }
+}
+
 /// The nodes on which jobs may start, and the jobs that could be preempted there.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VictimSearch<'a> {
@@ -280,6 +287,7 @@ impl<'a> VictimSearch<'a> {
             (goal.may_use_held || !node.is_held)
                 && !goal.excluded.contains(&node.record.id)
                 && !goal.claimed.contains(&node.record.id)
+                && (!goal.spec.needs.exclusive || node.is_filled_by(goal.gpus))
                 && fits::has_attributes(&goal.spec.needs, &node.record.facts)
         });
         let together = goal.spec.needs.together.as_ref().filter(|it| it.required && goal.nodes > 1);

@@ -157,7 +157,8 @@ impl<'a> RecallSearch<'a> {
     /// Recalls guests for a job that also has to preempt jobs of this site. The preemption follows
     /// once the guests have left. Returns false if no search was made.
     pub(super) fn serve_with_preemptions(&mut self, request: Request<'_>) -> bool {
-        if self.guests.is_empty() || !supports_preemption(&request.pending.spec.needs) {
+        let is_repair = self.state.repairs.contains(&request.job.id);
+        if self.guests.is_empty() || !supports_preemption(&request.pending.spec.needs, is_repair) {
             return false;
         }
         let preemptible = self.preemptible(request);
