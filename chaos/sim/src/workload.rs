@@ -196,6 +196,9 @@ impl World {
 
     pub(crate) fn client_submits(&mut self, site: usize) {
         let mut spec = self.draw_spec(site);
+        if self.knobs.has_many_gangs && self.rng_work.chance(500) {
+            spec = repairs::plain_gang(&mut self.rng_work, &spec);
+        }
         if self.has_cpu_jobs(site) {
             cpu_jobs::draw(&mut self.rng_cpu_jobs, &mut spec);
             // Plans in flight must be checked against the new limit.

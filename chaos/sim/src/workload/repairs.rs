@@ -1,6 +1,10 @@
 //! Sites that repair their gangs.
 
+use std::collections::BTreeMap;
+
 use federation_core::{Command, SetRepairPolicy};
+use specs::job::JobSpec;
+use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
 
 use crate::world::World;
@@ -11,6 +15,7 @@ impl World {
     /// Some of the first site's peers keep an earlier version.
     pub(crate) fn enable_repairs(&mut self, seed: u64) {
         let mut rng = Rng::of(seed, "repairs");
+        self.oracle.run_times = Some(BTreeMap::new());
         for site in 0..self.sites.len() {
             if site > 0 && rng.chance(150) {
                 continue;
@@ -20,5 +25,18 @@ impl World {
             self.append_directly(site, Command::SetRepairPolicy(policy));
         }
         self.plan_restarts();
+    }
+}
+
+/// A gang of the job's account and priority that may run anywhere.
+pub(super) fn plain_gang(rng: &mut Rng, job: &JobSpec) -> JobSpec {
+    JobSpec {
+        nodes: 2,
+        gpus_per_node: GpuCount(rng.small(1, 2)),
+        account: job.account.clone(),
+        priority: job.priority,
+        grace: job.grace,
+        retries: job.retries,
+        ..JobSpec::sample()
     }
 }

@@ -136,6 +136,8 @@ pub(crate) struct Knobs {
     pub(crate) has_files: bool,
     /// Most sites have an engine.
     pub(crate) has_engines: bool,
+    /// Half of the jobs are gangs that fit on most nodes.
+    pub(crate) has_many_gangs: bool,
     /// The interval between the checkpoints of a job with files.
     pub(crate) save_every: Millis,
     /// How long leaders allow a job to be passed over.
@@ -241,6 +243,7 @@ impl Knobs {
             has_recalls: draw_recalls(seed),
             has_files: draw_files(seed),
             has_engines: false,
+            has_many_gangs: false,
             save_every: Millis(Rng::of(seed, "checkpoints").range(500, 4_000)),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
@@ -331,6 +334,9 @@ impl Knobs {
     /// Machines fail often enough that gangs lose nodes.
     pub(crate) fn enable_repairs(&mut self) {
         self.records_causes = true;
+        self.has_many_gangs = true;
+        self.is_spilling = true;
+        self.busy_permille = 850;
         if !self.is_tight {
             self.faults[place_of(FaultKind::Reboot)] = 4_000;
         }
