@@ -23,7 +23,6 @@ pub mod marks;
 pub mod pack;
 pub mod path;
 pub mod protocol;
-mod resume;
 pub mod scan;
 pub mod select;
 pub mod send;

@@ -1,5 +1,7 @@
 //! Writes selected entries of remote folders into a directory.
 
+mod resume;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -17,9 +19,9 @@ use crate::directory::{Directory, io_fault, threads_for};
 use crate::fetch::RemoteFolder;
 use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::path;
-use crate::resume::{ContentBlocks, open_partial, partial_path};
 use crate::select::{SelectedEntry, Selection};
 use crate::send::BYTES_IN_FLIGHT;
+use resume::{ContentBlocks, open_partial, partial_path};
 
 /// The mode of the directories above the destination.
 const PARENT_MODE: u32 = 0o755;
