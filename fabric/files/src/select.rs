@@ -176,7 +176,7 @@ fn earlier_origin(entry: &Entry, checkpoint: Option<&str>) -> Option<Origin> {
     inside.is_none().then_some(Origin::EarlierAttempt)
 }
 
-/// Of equal entries every node gets the first, so that all see the same time.
+/// Every node gets the first of equal entries, so that all see the same time.
 fn choose<'a, 'b>(
     parts: &[PartListing<'_>],
     rivals: &'a [Candidate<'b>],

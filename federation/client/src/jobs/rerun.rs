@@ -9,16 +9,14 @@ use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::output_files::placeholders;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::client::JobView;
+use specs::wire::client::{JobFilesQuery, JobFilesView, JobView};
+use specs::wire::method::rpc;
 
-use super::files::notices::FileNotices;
-use super::files::results::settled;
 use super::show::ShownJobs;
 use crate::documents::job;
 use crate::{Client, ClientError, ClientResult};
 
-/// How long a checkpoint in transit is waited for while its store is down.
-const STORE_PATIENCE: Millis = Millis(60_000);
+const POLL_SPAN: Millis = Millis(1_000);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RerunStart {
@@ -90,12 +88,8 @@ async fn checkpoint_sources(
     let files = shown.spec.files.as_ref().filter(|files| files.checkpoint.is_some());
     let Some(files) = files else { return Ok(sources) };
     for mut view in super::files::read(client, text).await?.jobs {
-        if view.awaits_checkpoint
-            && start == RerunStart::Checkpoint
-            && let Some(job) = shown.views.jobs.iter().find(|job| job.id == view.job)
-        {
-            let mut notices = FileNotices::new(client);
-            view = settled(client, job, &mut notices, Some(STORE_PATIENCE)).await?.view;
+        if view.awaits_checkpoint && start == RerunStart::Checkpoint {
+            view = await_checkpoint(client, view).await?;
         }
         if !view.checkpoints.is_empty() || view.awaits_checkpoint {
             sources.insert(view.job, view.job);
@@ -106,6 +100,26 @@ async fn checkpoint_sources(
         }
     }
     Ok(sources)
+}
+
+/// Does not wait for the results of a node that is dead.
+async fn await_checkpoint(
+    client: &mut Client,
+    mut view: JobFilesView,
+) -> ClientResult<JobFilesView> {
+    let id = view.job;
+    client.note(&format!("waiting for the last checkpoint of {id}"));
+    let query = JobFilesQuery { text: id.to_string(), first_index: 0, wait: POLL_SPAN };
+    while view.awaits_checkpoint {
+        if let Some(store) = view.down_stores.first() {
+            let message = format!("the last checkpoint of {id} waits for {store}, which is down");
+            return Err(ClientError::new(FaultCode::Unreachable, message)
+                .with_hint("see `federation store ls`, and repeat the command"));
+        }
+        let next = client.poll(rpc::FilesList, &query, POLL_SPAN).await?.jobs.pop();
+        view = next.ok_or_else(|| ClientError::internal("the answer names no job"))?;
+    }
+    Ok(view)
 }
 
 async fn has_checkpoint(client: &mut Client, job: JobId) -> ClientResult<bool> {

@@ -69,8 +69,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         checkpoints: checkpoints.collect(),
         checkpoint_note: checkpoint_note(record, &obstacle),
         snapshot: node_folders(state, job.id, record, snapshot),
-        awaits_checkpoint: job.has_ended()
-            && current.is_some_and(|it| !it.waits_for_space && !it.lacks_checkpoint),
+        awaits_checkpoint: job.has_ended() && current.is_some_and(|it| !it.waits_for_space),
         awaits_snapshot: is_requested && !has_snapshot,
         snapshot_note: if has_snapshot { notes(snapshot) } else { obstacle },
         last_discard: record.last_discard.clone(),

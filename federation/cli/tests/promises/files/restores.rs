@@ -178,7 +178,7 @@ state[:1] = b"3"
 }
 
 #[test]
-fn a_gang_restarts_from_what_its_survivor_saved_without_waiting_for_its_dead_node() {
+fn a_gang_restarts_from_its_survivors_checkpoint_without_waiting_for_its_dead_node() {
     let world = World::new();
     let extra = &["--node-lease=10s", "--loan-term=1h"];
     let mut site =
@@ -237,7 +237,7 @@ fn each_element_of_an_archived_array_continues_from_its_own_checkpoint() {
     site.start_controllers();
     let script = "test -e ckpt && exec cat ckpt; test $SPILLWAY_ARRAY_INDEX = 0 && exit\n\
                   echo $SPILLWAY_ARRAY_INDEX >ckpt; touch $SPILLWAY_CHECKPOINT_FILE";
-    submit(&site, "sweep", script, "checkpoint: {path: ckpt}, array: 3");
+    submit(&site, "sweep", script, "checkpoint: {path: ckpt}, array: {count: 3}");
     site.run(&["job", "wait", "sweep"]).success();
     await_that("it is archived", PATIENCE, || {
         // The job that ended last stays in the state.

@@ -14,7 +14,7 @@ use crate::state::{Job, JobFiles, State, StoredPart};
 /// Most parts of a job. The oldest is dropped first.
 const PARTS_MAX: usize = 4_096;
 
-/// Of the parts of one rank with the same file names, only the latest stays.
+/// A part replaces an earlier one with the same rank and the same file names.
 pub(super) fn add(record: &mut JobFiles, files: &FileSpec, part: &Part) {
     let kept = record.earlier.get_or_insert_default();
     if let Some(checkpoint) = &files.checkpoint {
