@@ -39,7 +39,7 @@ pub(crate) mod remove_node;
 mod rename_node;
 pub(crate) mod repair;
 pub(crate) mod reservation;
-pub(crate) mod restart;
+mod restart;
 pub(crate) mod restore;
 mod retry;
 pub(crate) mod rollback;

@@ -41,7 +41,6 @@ pub use apply::effect::{Effect, JournalRecord, JournalRecords};
 pub use apply::invariant::{Violation, check};
 pub use apply::preemption::{PREEMPTIONS_MAX, SPARED_FOR};
 pub use apply::remove_node::{in_use, waits_there};
-pub use apply::restart::check_restart;
 pub use apply::restore::{RestorePlan, RestoreSummary, reign, restore};
 pub use apply::site::check_role;
 pub use apply::version::{KNOWN, raised_by};
@@ -112,6 +111,7 @@ pub use rules::health::asks_for_proofs;
 pub use rules::metering::batches::current_batch;
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
+pub use rules::restart::check_restart;
 pub use rules::sessions::{
     SessionPlace, authorize_session, check_session_user, locate_session, node_rank_of,
 };

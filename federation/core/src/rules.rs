@@ -22,6 +22,7 @@ pub(crate) mod repair;
 pub(crate) mod reservation;
 pub(crate) mod residency;
 pub(crate) mod resources;
+pub(crate) mod restart;
 pub(crate) mod sessions;
 pub(crate) mod sso;
 pub(crate) mod suggestions;

@@ -13,7 +13,7 @@ use specs::wire::peer::GuestPhase;
 
 use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
-use super::{blame, job, metering, restart};
+use super::{blame, job, metering};
 use super::{engine_hooks, eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
 use crate::rules::{self, fits};
@@ -350,7 +350,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     eviction::name_cause(lease, &mut end.outcome);
     peering::recall::name_cause(state, lease, &mut end.outcome);
     if lease.stop == Some(StopReason::Restart) {
-        restart::name_cause(lease.parts.len(), &mut end.outcome);
+        rules::restart::name_cause(lease.parts.len(), &mut end.outcome);
     }
     // A gang is also stopped when one of its parts reaches the time limit.
     if lease.stop.is_none_or(|reason| reason == StopReason::Gang) {

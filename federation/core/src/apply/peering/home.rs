@@ -219,7 +219,7 @@ fn record_guest(
         yielding::excuse_gang_failure(attempt, &mut end);
         super::stages::name_cause(attempt, stop, &mut end.outcome);
         if attempt.is_restarted {
-            apply::restart::name_cause(attempt.nodes.len(), &mut end.outcome);
+            rules::restart::name_cause(attempt.nodes.len(), &mut end.outcome);
         }
     }
     if stop.is_none() {
