@@ -349,14 +349,14 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
     end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).fold(lease.saved_at(), Ord::max);
     eviction::name_cause(lease, &mut end.outcome);
     peering::recall::name_cause(state, lease, &mut end.outcome);
-    if lease.stop == Some(StopReason::Restart) {
-        rules::restart::name_cause(lease.parts.len(), &mut end.outcome);
-    }
     // A gang is also stopped when one of its parts reaches the time limit.
     if lease.stop.is_none_or(|reason| reason == StopReason::Gang) {
         retry::imply_limit(state.version, lease.spec.time_limit, &mut end);
     }
     blame::name_cause(state, lease, &mut end);
+    if lease.stop == Some(StopReason::Restart) {
+        rules::restart::name_cause(lease.parts.len(), &mut end.outcome);
+    }
     end
 }
 
