@@ -28,5 +28,5 @@ fn a_restarted_guest_continues_once_from_the_checkpoint_that_it_saved_then() {
     assert_eq!(usage["goodput"]["losses"][0]["cause"], "restarted", "{usage}");
     assert!(usage["goodput"]["kept_ms"].as_u64().unwrap() > 0, "{usage}");
     let audit = home.run_with_retries(&["audit", "ls", "-o", "json"]);
-    assert_eq!(audit.matches("restarted_attempt").count(), 1, "{audit}");
+    assert_eq!(audit.matches(r#""restarted_attempt": null"#).count(), 1, "{audit}");
 }
