@@ -132,6 +132,10 @@ pub(super) fn stop_current(state: &mut State, fx: &mut Effects, id: JobId, reaso
 /// Marks a lease as to be stopped; the first reason stays.
 pub(crate) fn stop_lease(state: &mut State, fx: &mut Effects, id: LeaseId, reason: StopReason) {
     let Some(lease) = state.agreed.leases.get_mut(&id) else { return };
+    // Otherwise each part that ends would wake all other nodes of its gang again.
+    if lease.stop.is_some() && state.agreed.version >= ClusterVersion::REPAIRS {
+        return;
+    }
     lease.stop.get_or_insert(reason);
     for part in lease.parts.iter().filter(|part| part.outcome.is_none()) {
         fx.insert(Effect::SyncNode(part.node.clone()));
