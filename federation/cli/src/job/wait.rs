@@ -8,6 +8,7 @@ use specs::fault::FaultCode;
 use specs::id::JobId;
 use specs::released::reason;
 use specs::unit::Instant;
+use specs::wire::agent::Cause;
 use specs::wire::client::{JobState, JobView};
 use specs::wire::method::Method;
 
@@ -130,6 +131,14 @@ fn exit_code_of(job: &JobView) -> u8 {
         }
         (JobState::Cancelled, _) => {
             note_foreign_exit_code(&format!("{name} was cancelled{because}"))
+        }
+        (JobState::Lost, _)
+            if matches!(
+                Cause::from_number(job.cause_number),
+                Some(Cause::Gpu | Cause::Stalled)
+            ) =>
+        {
+            note_foreign_exit_code(&format!("{name} failed, and has no retry left{because}"));
         }
         (JobState::Lost, _) => {
             note_foreign_exit_code(&format!(
