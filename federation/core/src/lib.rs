@@ -140,7 +140,9 @@ pub use state::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
     StoredPart,
 };
-pub use state::{FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason};
+pub use state::{
+    FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason, Repair,
+};
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
