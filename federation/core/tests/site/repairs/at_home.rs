@@ -3,6 +3,7 @@
 use federation_core::{Command, CreateReservation, Reply};
 use specs::job::{JobSpec, OnPartition};
 use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::wire::agent::NodeFacts;
 
 use super::lab::{GANG, Lab, SOON, long_job, sweep};
 use crate::common::gang;
@@ -89,4 +90,15 @@ fn a_gang_that_waits_out_a_partition_does_not_hold_a_spare_for_ever() {
     lab.start(2, long_job(8));
     lab.run(Millis(930_000));
     assert_eq!(lab.nodes(2), ["n2"]);
+}
+
+#[test]
+fn two_claims_on_a_node_with_room_for_one_do_not_block_each_other() {
+    let mut lab = Lab::at_home(2);
+    lab.start(GANG, gang(2, 4));
+    lab.start(2, gang(2, 4));
+    lab.lose("n0");
+    lab.host.register("n0", 2, "b200", 7, NodeFacts::default());
+    lab.run(SOON);
+    assert_eq!(lab.host.holding([GANG, 2]), [GANG]);
 }

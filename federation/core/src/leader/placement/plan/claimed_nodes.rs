@@ -63,7 +63,9 @@ impl Planner<'_, '_> {
         usable: &[JobId],
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
         if claim.missing.is_empty() {
-            self.hold_claims_except(usable);
+            // Two claims can share a node that has room for only one. The first complete one gets it.
+            self.full.clear();
+            self.capacity.release_claims();
             self.capacity.hide(self.state.nodes.keys().filter(|id| !claim.held.contains(id)));
             if let Some((class, parts)) = self.place_in_pools(request, key) {
                 return Some((class, keep_ranks(parts, &claim.nodes, |part| &part.node)));
