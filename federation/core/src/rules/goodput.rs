@@ -33,7 +33,7 @@ pub fn job_goodput(state: &State, job: &Job, at: Timestamp) -> Goodput {
             return record.sums;
         } else {
             let stored = stored_checkpoint(state, job, attempt).unwrap_or_default();
-            record.add_interrupted(attempt, reported_checkpoint(attempt).max(stored));
+            record.add_interrupted(job, attempt, reported_checkpoint(attempt).max(stored));
         }
     }
     match &job.phase {
@@ -55,7 +55,7 @@ pub(crate) fn record_at_placement(state: &State, job: &Job) -> Option<Box<Goodpu
     for attempt in job.attempts.iter().filter(|attempt| attempt.epoch > recorded) {
         // The next attempt starts from the stored checkpoint, whatever this one has reported.
         let stored = stored_checkpoint(state, job, attempt).filter(|_| attempt.epoch == last);
-        record.add_interrupted(attempt, stored.unwrap_or(reported_checkpoint(attempt)));
+        record.add_interrupted(job, attempt, stored.unwrap_or(reported_checkpoint(attempt)));
     }
     record.epoch = last;
     (record.until != Timestamp::ZERO).then_some(record)
@@ -79,11 +79,11 @@ impl GoodputRecord {
         self.sums.kept = self.sums.kept.plus(kept);
     }
 
-    fn add_interrupted(&mut self, attempt: &Attempt, saved_at: Timestamp) {
+    fn add_interrupted(&mut self, job: &Job, attempt: &Attempt, saved_at: Timestamp) {
         if attempt.started_at == Timestamp::ZERO {
             return;
         }
-        self.add_kept(attempt, saved_at.min(attempt.ended_at));
+        self.add_kept(attempt, saved_at.min(end_of_work(job, attempt)));
         let unsaved = self.advance(attempt.ended_at);
         let cause = cause_name(attempt).into();
         self.sums.add_loss(GoodputLoss { cause, attempts: 1, unsaved, waiting: Millis::ZERO });
@@ -95,6 +95,14 @@ impl GoodputRecord {
         self.until = self.until.max(at);
         span
     }
+}
+
+/// A stalled attempt may save when it is stopped, but has done no work for a while.
+fn end_of_work(job: &Job, attempt: &Attempt) -> Timestamp {
+    if attempt.outcome.as_ref().and_then(Outcome::cause) != Some(Cause::Stalled) {
+        return attempt.ended_at;
+    }
+    attempt.ended_at.before(job.spec().progress.map_or(Millis::ZERO, |progress| progress.within))
 }
 
 fn has_succeeded(attempt: &Attempt) -> bool {

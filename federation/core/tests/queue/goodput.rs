@@ -1,11 +1,13 @@
 //! The goodput of jobs, and their losses by cause.
 
-use federation_core::{Job, State, job_goodput};
+use federation_core::{Job, PackedSpec, State, job_goodput};
 use specs::codec::Message;
+use specs::job::JobSpec;
+use specs::job::progress::ProgressPolicy;
 use specs::unit::{Millis, Timestamp};
 use specs::usage::{Goodput, GoodputLoss};
 use specs::version::ClusterVersion;
-use specs::wire::agent::{Ending, Outcome};
+use specs::wire::agent::{Cause, Ending, Outcome};
 
 use crate::common::{Site, gang, job};
 use crate::queue::displacement::record;
@@ -93,6 +95,19 @@ fn a_checkpoint_time_outside_its_attempt_adds_no_time() {
         site.end(1, SECOND, &Outcome { saved_at, ..Outcome::exited(1, 0) });
         assert_eq!((goodput(&site, 1).kept, goodput(&site, 1).elapsed()), (kept, SECOND));
     }
+}
+
+#[test]
+fn a_stall_is_lost_although_the_job_saves_after_it() {
+    let within = SECOND.times(30);
+    let progress = Some(ProgressPolicy { within, start_within: within, ignores_output: false });
+    let mut site = running(ClusterVersion::REPAIRS, gang(1, 8));
+    site.advance(SECOND.times(100));
+    let outcome = Outcome { saved_at: site.wall(), ..stopped().by(Cause::Stalled) };
+    site.end(1, SECOND.times(100), &outcome);
+    let spec = PackedSpec::from(&JobSpec { progress, ..gang(1, 8) });
+    let job = Job { spec, ..record(&site, 1).clone() };
+    assert_eq!(job_goodput(&site.state, &job, site.wall()).losses, [loss("stalled", 1, 30, 0)]);
 }
 
 #[test]
