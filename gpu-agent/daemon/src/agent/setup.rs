@@ -105,9 +105,7 @@ impl Agent {
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let mut runner = resume(env, runner, &files, &takeover.adopted);
-        if gpu_health.is_monitoring() {
-            monitor_gpus(env, &mut runner, &files, &takeover.adopted);
-        }
+        monitor_gpus(env, &gpu_health, &mut runner, &files, &takeover.adopted);
         adopt(takeover.adopted, &log_index, &mut running);
 
         let uploads = Uploader::start(env, &files, node.name(), &link);
@@ -211,7 +209,16 @@ fn resume(
 }
 
 /// Continues to attribute GPU faults to the attempts of earlier processes.
-fn monitor_gpus(env: &Env, runner: &mut Runner, files: &Attempts, adopted: &[AdoptedSupervisor]) {
+fn monitor_gpus(
+    env: &Env,
+    health: &GpuHealthTask,
+    runner: &mut Runner,
+    files: &Attempts,
+    adopted: &[AdoptedSupervisor],
+) {
+    if !health.is_monitoring() {
+        return;
+    }
     for AdoptedSupervisor { lease, attendance, .. } in adopted {
         runner.gpu_faults().add(*lease, &attendance.gpus, files.gpu_fault(*lease));
     }
