@@ -541,7 +541,7 @@ specs::message! {
         /// Guests whose time limit has changed since they were lent. Never below
         /// [`ClusterVersion::ENDINGS`].
         20 => limits: Vec<AttemptLimit>,
-        /// Those of `stop` that their users restart. Empty below [`ClusterVersion::REPAIRS`].
+        /// The attempts in `stop` that users restart. Empty below [`ClusterVersion::REPAIRS`].
         220 => restart: Vec<AttemptKey>,
     }
 
