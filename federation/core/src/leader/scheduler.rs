@@ -129,7 +129,7 @@ impl Scheduler {
         // First, so that a job prefers the nodes that exist for it.
         let requested = self.engines.review(clock, state, nodes, peers, commands);
         self.preemption.review(at, state);
-        self.repairs.review(clock, state, peers, self.preemption.claims());
+        self.repairs.review(clock, state, peers, &self.files, self.preemption.claims());
         self.call_backs.review(now, at, state);
         let barred = BarredNodes {
             jobs: &self.pending_jobs,

@@ -85,7 +85,8 @@ impl RecallPlanner {
         for id in plan.waiting.iter().take(JOBS_MAX).chain(cpu_jobs.iter().take(JOBS_MAX)) {
             let Some(job) = state.jobs.get(id) else { continue };
             let Some(pending) = plan.pending_jobs.get(*id) else { continue };
-            if !fits::may_be_here(state, &pending.spec) {
+            let has_claim_at_peer = inputs.repair_of(*id).is_some_and(|claim| claim.peer.is_some());
+            if !fits::may_be_here(state, &pending.spec) || has_claim_at_peer {
                 continue;
             }
             let request = Request { job, pending };

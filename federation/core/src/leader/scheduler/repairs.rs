@@ -15,14 +15,16 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use specs::id::{Epoch, JobId, LeaseId, NodeId};
-use specs::unit::{Instant, Millis};
+use specs::unit::{Instant, Millis, Timestamp};
 
 use self::at_home::SpareSearch;
 pub(super) use self::at_peer::preempt_loans;
 use crate::apply::repair::placed_class;
 use crate::leader::clock::LeaderClock;
 use crate::leader::peers::Peers;
+use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
+use crate::rules::files::inputs::start_files;
 use crate::rules::quota;
 use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing};
 use crate::state::charge::Charge;
@@ -34,6 +36,8 @@ const UNMET_TERM_MIN: Millis = Millis(60_000);
 const UNMET_TERM_MAX: Millis = Millis(300_000);
 /// The term of a claim whose nodes are all free by then.
 const TERM_MAX: Millis = Millis(900_000);
+/// A term begins after the transfer of the checkpoint and the backoff, but no later than this.
+const POSTPONED_MAX: Millis = Millis(3_600_000);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct RepairPlanner {
@@ -54,6 +58,8 @@ struct TrackedRepair {
     epoch: Epoch,
     is_queued: bool,
     since: Instant,
+    /// The time from the end of the attempt to the beginning of the term.
+    postponed: Millis,
     spares: SpareSearch,
 }
 
@@ -86,13 +92,14 @@ impl RepairPlanner {
         clock: LeaderClock,
         state: &State,
         peers: &Peers,
+        files: &FileLocations,
         preemptions: &[PendingPreemption],
     ) {
         if state.version < SINCE {
             return;
         }
         let changed = self.follow(state);
-        let mut later = self.track(clock, state, peers);
+        let mut later = self.track(clock, state, peers, files);
         let mut claims = Vec::new();
         while let Some(mut claim) = later.pop() {
             let Some(job) = state.jobs.get(&claim.job) else { continue };
@@ -131,7 +138,13 @@ impl RepairPlanner {
     }
 
     /// Updates the timers. Returns the claims on the nodes of failed attempts, the first one last.
-    fn track(&mut self, clock: LeaderClock, state: &State, peers: &Peers) -> Vec<RepairClaim> {
+    fn track(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        peers: &Peers,
+        files: &FileLocations,
+    ) -> Vec<RepairClaim> {
         let leased =
             self.failing.iter().filter_map(|id| state.jobs.get(&state.leases.get(id)?.job));
         let recorded = state.repairs.keys().filter_map(|id| state.jobs.get(id));
@@ -144,9 +157,25 @@ impl RepairPlanner {
             let known = before.remove(&job.id);
             let same = known.filter(|it| it.epoch == epoch && it.is_queued == is_queued);
             let spares = SpareSearch::default();
-            let tracked =
-                same.unwrap_or(TrackedRepair { epoch, is_queued, since: clock.now, spares });
-            if tracked.age(clock, state, job) < TERM_MAX {
+            let new = TrackedRepair {
+                epoch,
+                is_queued,
+                since: clock.now,
+                postponed: Millis::ZERO,
+                spares,
+            };
+            let mut tracked = same.unwrap_or(new);
+            let age = tracked.age(clock, state, job);
+            let is_recent = age.plus(tracked.postponed) < POSTPONED_MAX.plus(TERM_MAX);
+            let progress = if is_queued && is_recent {
+                preparation(state, files, job, clock.at)
+            } else {
+                Preparation::Done
+            };
+            if progress == Preparation::Ongoing {
+                tracked.postponed = tracked.postponed.plus(age).min(POSTPONED_MAX);
+            }
+            if tracked.age(clock, state, job) < TERM_MAX && progress != Preparation::Impossible {
                 claims.extend(initial_claim(state, job));
             }
             self.tracked.insert(job.id, tracked);
@@ -159,17 +188,43 @@ impl RepairPlanner {
 }
 
 impl TrackedRepair {
-    /// The time since the attempt has ended, or should have. A job that waits out partitions can
-    /// have a silent node for ever.
+    /// The time since the term began. That is when the attempt should have ended, if it has not: a
+    /// job that waits out partitions can have a silent node for ever.
     fn age(&self, clock: LeaderClock, state: &State, job: &Job) -> Millis {
         let elapsed = clock.now.since(self.since);
         match state.repairs.get(&job.id).filter(|_| self.is_queued) {
-            Some(repair) => elapsed.max(clock.at.since(repair.failed_at)),
+            Some(repair) => elapsed.max(clock.at.since(repair.failed_at)).minus(self.postponed),
             None => {
                 elapsed.minus(state.longest_terms().release_node_after().plus(job.spec().grace))
             }
         }
     }
+}
+
+/// The steps before the next attempt that need no nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Preparation {
+    Ongoing,
+    Done,
+    /// The host has too little space for the job's files.
+    Impossible,
+}
+
+fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -> Preparation {
+    let started = job.attempts.last().filter(|attempt| attempt.started_at != Timestamp::ZERO);
+    let Some(host) = started.map(|attempt| &attempt.host) else { return Preparation::Done };
+    if state.is_blocked(job) || job.rests(at) > Millis::ZERO {
+        return Preparation::Ongoing;
+    }
+    let inputs = (!state.is_own(host)).then(|| start_files(state, job)).flatten();
+    let Some(inputs) = inputs else { return Preparation::Done };
+    if files.exceeded_limit(&inputs, host).is_some() {
+        return Preparation::Impossible;
+    }
+    let is_in_transit = !files.are_staged(&inputs, host)
+        && files.obstacle(&inputs, host).is_none()
+        && files.are_at_home(state, job);
+    if is_in_transit { Preparation::Ongoing } else { Preparation::Done }
 }
 
 /// A claim on all nodes of the job's last attempt. None if the job could not use them.

@@ -69,6 +69,18 @@ fn a_node_that_dies_with_a_checkpoint_gets_the_time_of_an_agents_restart() {
     }
 }
 
+#[test]
+fn a_gang_keeps_its_claim_during_a_long_upload() {
+    let mut site = ended_gang(&Outcome::of(Ending::Lost, ""));
+    site.apply(Command::SuspectNode(SuspectNode {
+        node: "n2".parse().unwrap(),
+        incarnation: Incarnation(1),
+        at: None,
+    }));
+    assert!(waits_after(&mut site, 1_000));
+    assert!(site.leader.repairing().eq([JobId(1)]));
+}
+
 /// `report` is that of the host's store; none if it is down.
 fn guest_waits_after(loan: &mut Loan, seconds: u32, report: Option<&StoreReport>) -> bool {
     for _ in 0..seconds {
