@@ -83,7 +83,7 @@ pub(super) fn name_cause(state: &State, lease: &Lease, end: &mut AttemptEnd) {
 /// True for the error of a task, and for a stop that a failure has caused.
 fn is_unexplained(lease: &Lease, outcome: &Outcome) -> bool {
     if let Some(cause) = outcome.cause() {
-        return cause == Cause::Exit;
+        return cause == Cause::Exit || (cause.is_exceeded_limit() && lease.gpu_fault().is_some());
     }
     outcome.ending == Ending::Stopped
         && matches!(lease.stop, Some(StopReason::Unsound | StopReason::Stalled))
