@@ -11,7 +11,7 @@ use super::folders::protect_results;
 use crate::state::files::KeptPart;
 use crate::state::{Job, JobFiles, State, StoredPart};
 
-/// Most parts of a job. The oldest is dropped first.
+/// Most parts of a job. The oldest of the highest rank is dropped first: rank 0 usually has the model.
 const PARTS_MAX: usize = 4_096;
 
 /// A part replaces an earlier one with the same rank and the same file names.
@@ -29,8 +29,14 @@ pub(super) fn add(record: &mut JobFiles, files: &FileSpec, part: &Part) {
         None => kept.parts.push(new),
     }
     kept.parts.sort_by_key(|it| (Reverse(it.epoch), it.part.rank));
-    kept.is_incomplete |= kept.parts.len() > PARTS_MAX;
-    kept.parts.truncate(PARTS_MAX);
+    if kept.parts.len() <= PARTS_MAX {
+        return;
+    }
+    let ranks = kept.parts.iter().map(|it| it.part.rank).enumerate();
+    if let Some((position, _)) = ranks.max_by_key(|(_, rank)| *rank) {
+        kept.parts.remove(position);
+    }
+    kept.is_incomplete = true;
 }
 
 /// Protects them like results, once the job needs no further space.
