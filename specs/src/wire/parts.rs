@@ -61,6 +61,8 @@ crate::message! {
         /// keeps the result only if the attempt's end counts: it has no such files, or its tasks
         /// were killed without notice.
         200 => kept_names: Option<Digest>,
+        /// A checkpoint has only restored files and logs, so it is no progress.
+        201 => is_unchanged: bool,
     }
 
     /// Files of an attempt that a node or a store holds, and that are not at their home yet.
@@ -207,6 +209,7 @@ impl Part {
             has_exited: false,
             request: Revision(0),
             kept_names: None,
+            is_unchanged: false,
         }
     }
 

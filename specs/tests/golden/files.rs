@@ -216,6 +216,7 @@ fn part() -> Part {
         is_incomplete: true,
         has_exited: true,
         kept_names: Some(Digest([9; 32])),
+        is_unchanged: true,
         request: Revision(93),
     }
 }

@@ -249,7 +249,8 @@ fn has_new_checkpoint(state: &State, end: &AttemptEnd) -> bool {
         return has_announced;
     }
     let stored = state.job_files.get(&end.job).and_then(|files| files.checkpoints.last());
-    let stored_epoch = stored.map(|checkpoint| checkpoint.epoch);
+    let written = stored.filter(|it| it.parts.iter().any(|part| !part.is_unchanged));
+    let stored_epoch = written.map(|checkpoint| checkpoint.epoch);
     // The announced files may still be on their way, unless earlier ones have never arrived.
     let unstored = job.attempts.iter().filter(|attempt| Some(attempt.epoch) > stored_epoch);
     let is_credible =

@@ -47,6 +47,8 @@ specs::message! {
         4 => saved_at: Timestamp,
         5 => note: String,
         6 => is_incomplete: bool,
+        /// Never below `ClusterVersion::REPAIRS`.
+        201 => is_unchanged: bool,
     }
 
     pub struct StoredCheckpoint {
@@ -203,6 +205,7 @@ impl StoredPart {
             saved_at: part.saved_at,
             note: part.note.clone(),
             is_incomplete: part.is_incomplete,
+            is_unchanged: part.is_unchanged,
         }
     }
 }

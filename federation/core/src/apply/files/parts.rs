@@ -45,7 +45,8 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         folders::insert(state, store, folder, *at, kept);
     }
     if let Some(part) = &write.part {
-        add_part(state, part);
+        let is_unchanged = part.is_unchanged && state.version >= ClusterVersion::REPAIRS;
+        add_part(state, &Part { is_unchanged, ..part.clone() });
         folders::collect_garbage(state, part.job);
         waits::handle_part(state, fx, part.job);
         earlier_outputs::protect(state, part.job, *at);

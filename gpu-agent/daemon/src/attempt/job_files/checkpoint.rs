@@ -86,6 +86,7 @@ pub(super) struct AnnouncedCheckpoint {
 
 /// A complete copy.
 pub(super) struct CopiedCheckpoint {
+    pub(super) is_unchanged: bool,
     pub(super) bytes: u64,
     /// What was left out.
     pub(super) note: String,
@@ -132,7 +133,10 @@ impl AnnouncedCheckpoint {
             }
         }
         let selected = self.as_announced(work, &self.select(&scan)?);
-        let Some(mut entries) = self.entries_to_send(work, selected)? else { return Ok(None) };
+        let is_unchanged = self.has_only_restored_state(work, &selected);
+        let Some(mut entries) = self.entries_to_send(work, selected, is_unchanged)? else {
+            return Ok(None);
+        };
         // Logs come last: any other file may be overwritten while they are copied.
         entries.sort_by_cached_key(|entry| self.is_log(entry));
         let mut bytes = 0;
@@ -149,7 +153,7 @@ impl AnnouncedCheckpoint {
             }
         }
         to.set_times(&entries).map_err(|fault| fault.message)?;
-        Ok(Some(CopiedCheckpoint { bytes, note: skipped_note(&scan.skipped) }))
+        Ok(Some(CopiedCheckpoint { is_unchanged, bytes, note: skipped_note(&scan.skipped) }))
     }
 
     /// A directory that has changed since the announcement gets the time of its newest entry.
@@ -176,10 +180,19 @@ impl AnnouncedCheckpoint {
         entries
     }
 
+    /// True if it has files other than logs, and the job has written none of them.
+    fn has_only_restored_state(&self, work: &Directory, selected: &[ScannedEntry]) -> bool {
+        let compared = self.restored.compare(work, selected.to_vec());
+        let files = compared.iter().filter(|it| it.entry.kind != EntryKind::Directory);
+        let mut state = files.filter(|it| !self.is_log(&it.entry)).peekable();
+        state.peek().is_some() && state.all(|it| it.restored.is_some())
+    }
+
     fn entries_to_send(
         &self,
         work: &Directory,
         mut selected: Vec<ScannedEntry>,
+        is_unchanged: bool,
     ) -> Result<Option<Vec<Entry>>, String> {
         let restored = &self.restored;
         if self.spec.is_sharded {
@@ -197,10 +210,8 @@ impl AnnouncedCheckpoint {
         if restored.equals(&compared) {
             return Ok(None);
         }
-        let files = compared.iter().filter(|it| it.entry.kind != EntryKind::Directory);
-        let mut state = files.filter(|it| !self.is_log(&it.entry)).peekable();
         // Another node may have saved a later step.
-        if restored.is_gang && state.peek().is_some() && state.all(|it| it.restored.is_some()) {
+        if restored.is_gang && is_unchanged {
             return Err(format!(
                 "`{}` had only restored files and logs on this node; announce a checkpoint on the \
                  node that writes it",

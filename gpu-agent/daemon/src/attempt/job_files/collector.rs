@@ -159,8 +159,13 @@ impl Collector {
             checkpoint.copy(work, to).map_err(|why| Fault::new(FaultCode::Conflict, why))
         });
         let copied = copied.await.map_err(|fault| fault.message)?;
-        let Some(CopiedCheckpoint { bytes, note }) = copied else { return Ok(None) };
-        let part = Part { label, note: short_note(&note), ..self.part(PartKind::Checkpoint) };
+        let Some(CopiedCheckpoint { is_unchanged, bytes, note }) = copied else { return Ok(None) };
+        let part = Part {
+            label,
+            is_unchanged,
+            note: short_note(&note),
+            ..self.part(PartKind::Checkpoint)
+        };
         Ok(Some(NewPart { part, bytes: Some(bytes) }))
     }
 
