@@ -53,10 +53,18 @@ pub(crate) struct Peers {
     unsent_loans: UnsentLoans,
     /// Since when each borrowed grant has had no loans. Waiting for proofs delays the start of this
     /// timer but does not restart it, because flapping GPUs need new proofs each time.
-    idle_since: BTreeMap<BorrowedGrantKey, Instant>,
+    idle_since: BTreeMap<BorrowedGrantKey, IdleTimer>,
 }
 
 specs::collections!(Peers: tracked, unsent_loans, idle_since; each tracked);
+
+#[derive(Debug, Clone, Copy)]
+struct IdleTimer {
+    since: Instant,
+    /// The most verified proofs that the grant has had. A higher number restarts the timer: the
+    /// proofs of thousands of GPUs take longer than it runs.
+    proofs: usize,
+}
 
 /// One peer in its two roles.
 #[derive(Debug, Clone, Default)]
@@ -262,8 +270,13 @@ impl Peers {
             .collect();
         self.idle_since.retain(|key, _| idle.contains_key(key));
         for (key, is_recalled) in idle {
-            let since = *self.idle_since.entry(key.clone()).or_insert(now);
-            let is_due = is_recalled || now.since(since) >= grant_idle;
+            let proofs = state.held.get(&key).map_or(0, |grant| grant.proofs.len());
+            let restarted = IdleTimer { since: now, proofs };
+            let timer = self.idle_since.entry(key.clone()).or_insert(restarted);
+            if proofs > timer.proofs {
+                *timer = restarted;
+            }
+            let is_due = is_recalled || now.since(timer.since) >= grant_idle;
             // Loans on other grants may use the CPU and memory that this one carries.
             if is_due && !resources::is_drawn(state, &key) {
                 let command = ReturnGrant { peer: key.host, grant: key.grant };

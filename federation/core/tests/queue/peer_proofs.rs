@@ -462,3 +462,23 @@ fn a_grant_is_not_idle_while_its_proofs_are_expected() {
     }
     assert!(held_seconds > idle_seconds + 1, "{held_seconds}");
 }
+
+#[test]
+fn a_grant_is_kept_while_its_proofs_arrive_slowly() {
+    let (mut berlin, mut giga) = sites(NEW, NEW);
+    berlin.submit(2, job("acme", 2, 2));
+    while giga.state.grants.is_empty() {
+        rounds(&mut berlin, &mut giga, 1, |_| {});
+    }
+    // The idle timer starts before the first proof is requested.
+    let granted = asks(&mut giga, &mut berlin);
+    berlin.receive(&granted);
+    berlin.poll();
+    for _ in 0..4 {
+        rounds(&mut berlin, &mut giga, 2, |report| report.proofs.truncate(1));
+        berlin.now += 25_000;
+        giga.now += 25_000;
+    }
+    assert_eq!(berlin.holding([2]), [2]);
+    assert_eq!(giga.state.last_grant.0, 1);
+}
