@@ -270,7 +270,7 @@ impl Scheduler {
             capacity.hold_claims(state, inputs.repairs_at_home());
         }
         for claim in inputs.repairs.iter().filter(|claim| plan.waiting.contains(&claim.job)) {
-            let loans = repairs::preempt_loans(state, claim, &inputs.repairs, inputs.at);
+            let loans = repairs::preempt_loans(state, claim, &inputs.repairs, sites, inputs.at);
             commands.extend(loans.map(Command::PreemptLoans));
         }
 

@@ -15,7 +15,7 @@ use crate::command::{AttemptKey, PreemptJobs};
 use crate::leader::peers::Peers;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::replacements::{RankCandidate, fill};
-use crate::leader::placement::sites::GRANT_AWAITED;
+use crate::leader::placement::sites::{GRANT_AWAITED, Sites};
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::recall::lost_gpu_millis;
 use crate::rules::repair::{PreemptionBalance, remaining_run};
@@ -71,12 +71,16 @@ pub(crate) fn preempt_loans(
     state: &State,
     claim: &RepairClaim,
     claims: &[RepairClaim],
+    sites: &Sites<'_>,
     at: Timestamp,
 ) -> Option<PreemptJobs> {
     let peer = claim.peer.as_ref().filter(|_| !claim.missing.is_empty())?;
     let job = state.jobs.get(&claim.job)?;
     // The host may be about to grant a free node.
-    if at.since(state.repairs.get(&job.id)?.failed_at) < GRANT_AWAITED {
+    let mut capacity = sites.status(peer)?.capacity.iter();
+    let has_room =
+        capacity.any(|it| it.class == claim.class && it.free >= claim.spec.gpus_per_node);
+    if has_room && at.since(state.repairs.get(&job.id)?.failed_at) < GRANT_AWAITED {
         return None;
     }
     let mut case = PreemptionCase::at_peer(state, job, &claim.class, at)?;
