@@ -455,8 +455,7 @@ impl World {
             }
             Operation::Quota => {
                 // Not retried either.
-                let state = self.sites[site].log.latest().clone();
-                let command = accounts::change(&mut self.rng_queue, &state);
+                let command = accounts::change(&mut self.rng_queue, state);
                 self.propose_at_leader(site, command);
                 None
             }

@@ -111,9 +111,7 @@ impl Agent {
         let uploads = Uploader::start(env, &files, node.name(), &link);
         let now = env.clock.now();
         let mut self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
-        if has_fixed_user {
-            self_test.schedule.request(ProbeTarget { is_isolated: true, ..ProbeTarget::default() });
-        }
+        probe_fixed_user(&mut self_test, has_fixed_user);
         let ended = runner.ended();
         let agent = Self {
             env: env.clone(),
@@ -206,6 +204,12 @@ fn resume(
     // sequence numbers of all earlier processes.
     let sequence = HeartbeatSeq(env.clock.now().0);
     runner.resumed(sequence, adopted.iter().map(AdoptedSupervisor::attempt))
+}
+
+fn probe_fixed_user(self_test: &mut SelfTest, has_fixed_user: bool) {
+    if has_fixed_user {
+        self_test.schedule.request(ProbeTarget { is_isolated: true, ..ProbeTarget::default() });
+    }
 }
 
 /// Continues to attribute GPU faults to the attempts of earlier processes.
