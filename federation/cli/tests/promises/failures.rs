@@ -82,3 +82,12 @@ fn a_job_that_saves_only_when_its_stall_is_stopped_runs_out_of_retries() {
         site.run(&["job", "show", &id]).out.contains("silent for")
     });
 }
+
+#[test]
+fn a_new_site_preempts_for_repairs_until_its_operator_turns_that_off() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    assert_eq!(site.json(&["site", "set"])["repair_preemption"], true);
+    assert_eq!(site.json(&["site", "set", "--repair-preemption=off"])["repair_preemption"], false);
+    assert_eq!(site.json(&["site", "set", "--repair-preemption=on"])["repair_preemption"], true);
+}

@@ -244,7 +244,11 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
 fn is_read_of_settings(request: &ClientRequest) -> bool {
     request.method == Method::SiteSet
         && SiteSetRequest::decode(&request.body).is_ok_and(|it| {
-            it.terms == TermsChange::default() && it.lend.is_none() && it.isolation.is_empty()
+            let SiteSetRequest { terms, lend, isolation, repair_preemption } = it;
+            terms == TermsChange::default()
+                && lend.is_none()
+                && isolation.is_empty()
+                && repair_preemption.is_none()
         })
 }
 
