@@ -81,6 +81,19 @@ fn a_claim_survives_a_change_of_leader_and_ends_if_it_is_not_met() {
 }
 
 #[test]
+fn a_claim_ends_if_its_replacement_is_busy_for_hours() {
+    for mut lab in at_both_sites(3) {
+        lab.start(GANG, gang(2, 8));
+        lab.start(2, JobSpec { preemptible: Some(false), ..long_job(8) });
+        lab.start(100, sweep(8));
+        lab.lose("n0");
+        assert!(!lab.why(GANG).contains("; then"), "{}", lab.why(GANG));
+        lab.run(Millis(60_000));
+        assert_eq!(lab.nodes(100), ["n1"]);
+    }
+}
+
+#[test]
 fn a_cancel_ends_the_claim() {
     for mut lab in at_both_sites(2) {
         lab.start(GANG, gang(2, 8));

@@ -168,6 +168,9 @@ impl<'a> DryRun<'a> {
 
 /// The jobs before `job` for which nodes are held or being cleared, and kept from it.
 fn holders_before(state: &State, inputs: &FairShareInputs, job: &Job) -> Vec<JobId> {
+    if inputs.repair_of(job.id).is_some() {
+        return Vec::new();
+    }
     if !job.spec.is_cpu_only() {
         return inputs.gpu_holders().take_while(|holder| *holder != job.id).collect();
     }

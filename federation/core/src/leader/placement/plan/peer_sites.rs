@@ -15,6 +15,7 @@ use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::sites::{GRANT_AWAITED, REFUSAL_AVOIDED, SiteScores, Sites};
+use crate::leader::queue::backfill::PATIENCE;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::lease_ends::{FreeSoon, SPILL_DELAY};
 use crate::rules::{engines, fits};
@@ -147,8 +148,10 @@ impl<'a> PeerPlanner<'a> {
         if let Some((class, loan)) = self.draw_loan(request, key, &timer.scores, expired_for) {
             return PeerDecision::Loan(class, loan);
         }
+        // The nodes of a claim that has ended go to other jobs first.
+        let hold_after = if self.state.repairs.contains(&job.id) { PATIENCE } else { HOLD_AFTER };
         // Once per distinct request: this walks all borrowed GPUs.
-        if expired_for >= HOLD_AFTER
+        if expired_for >= hold_after
             && self.inputs.repair_of(job.id).is_none()
             && self.hold_tried.insert(key.clone())
         {
