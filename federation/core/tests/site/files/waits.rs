@@ -2,6 +2,7 @@
 
 use federation_core::history_sample;
 use specs::id::{Epoch, JobId};
+use specs::job::JobFeature;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Outcome};
@@ -27,6 +28,7 @@ pub(super) fn pending_for(home: &str) -> PendingFiles {
 pub(super) fn report_from_node(site: &mut Site, pending: PendingFiles) {
     let mut report = site.next_report("n1", 1, 8, Vec::new());
     report.pending_files = vec![pending];
+    report.features = vec![JobFeature::Files.as_str().to_owned()];
     site.deliver(&report);
 }
 
