@@ -178,14 +178,13 @@ impl Leader {
         })
     }
 
-    /// True if all living nodes have had the time to report, and each store has just reported or is
-    /// given up.
+    /// True if all living nodes have had the time to report, and each store has just reported.
+    /// Only the home decides when to give up on a silent store.
     fn has_heard_holders(&self, now: Instant, state: &State) -> bool {
         let mut silences = state.stores.keys().map(|name| {
             now.since(self.files.stores.get(name).map_or(self.reign, |store| store.heard_at))
         });
-        now.since(self.reign) >= HOLDER_SILENCE
-            && silences.all(|it| it.0 < HANDOVER.0 / 2 || it >= state.terms().loan_term)
+        now.since(self.reign) >= HOLDER_SILENCE && silences.all(|it| it.0 < HANDOVER.0 / 2)
     }
 }
 
