@@ -60,6 +60,9 @@ pub(crate) fn on_report(world: &mut World, at: CtlRef, pending: &[PendingFiles])
     if !world.is_true_leader(at) {
         return;
     }
+    if !pending.is_empty() {
+        world.note(|world| format!("{} hears of {pending:?}", world.sites[at.site].name));
+    }
     for it in pending.iter().filter(|it| it.home == world.sites[at.site].name) {
         if let Some(truth) = world.files.oracle.attempts.get_mut(&(it.job, it.epoch)) {
             note_silence(truth, world.now, world.knobs.terms.loan_term);
