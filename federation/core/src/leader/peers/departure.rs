@@ -77,6 +77,7 @@ impl DepartureTimers {
             && now.since(host.silent_since(reign)) >= silence_max;
         let is_drained = state.loans_to(peer).next().is_none()
             && state.guests_of(peer).next().is_none()
+            && !awaits_files(state, peer)
             && !has_unsent;
         // Without a stage, only a working link lets the peer deliver its last output.
         let is_counting = is_drained && (peer_stage.is_some() || !is_silent);
@@ -114,4 +115,11 @@ impl DepartureTimers {
     fn is_drained_for(&self, now: Instant, span: Millis) -> bool {
         self.drained_since.is_some_and(|since| now.since(since) >= span)
     }
+}
+
+/// True while a job waits for files from the peer. A host cannot report those of a silent store.
+fn awaits_files(state: &State, peer: &SiteId) -> bool {
+    let waits = state.file_waits.iter();
+    let mut attempts = waits.filter_map(|(id, wait)| state.jobs.get(id)?.attempt(wait.epoch));
+    attempts.any(|attempt| attempt.host == *peer)
 }
