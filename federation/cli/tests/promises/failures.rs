@@ -16,23 +16,25 @@ fn wait(site: &Site<'_>, id: &str) -> i32 {
     site.run(&["job", "wait", id, "--timeout=2m"]).code
 }
 
+/// Writes the Xid to the kernel log in the first attempt. Later attempts succeed.
+fn xid_script(log: &str, xid: u32) -> String {
+    let line = format!("6,1,2,-;NVRM: Xid (PCI:0000:01:00): {xid}, pid=1");
+    format!("test $SPILLWAY_EPOCH = 1 || exit 0\necho '{line}' >>{log}")
+}
+
 #[test]
 fn a_hardware_xid_is_retried_and_that_of_a_program_is_not() {
     let world = World::new();
     let mut node = Emulated::with(&world, "[[gpu]]\nmemory_kib = 128\nsms = 3\n");
     node.await_gpu(0, "healthy", BURN_IN_MAX);
     let log = world.text("kernel.log");
-    let raise = |xid: u32| {
-        format!(
-            "test $SPILLWAY_EPOCH = 1 || exit 0\necho '6,1,2,-;NVRM: Xid (PCI:0000:01:00): {xid}, pid=1' >>{log}"
-        )
-    };
-    let id = submit(&node.site, &[], &format!("{}; exit 1", raise(13)));
+    let id = submit(&node.site, &[], &format!("{}; exit 1", xid_script(&log, 13)));
     assert_eq!(wait(&node.site, &id), 1);
 
     // The fault survives the agent that has seen it.
     let go = world.text("go");
-    let script = format!("{}; until test -e {go}; do sleep 0.1; done; exit 1", raise(94));
+    let script =
+        format!("{}; until test -e {go}; do sleep 0.1; done; exit 1", xid_script(&log, 94));
     let id = submit(&node.site, &[], &script);
     await_that("it has a fault", PATIENCE, || {
         node.site.run(&["job", "why", &id]).out.contains("Xid 94")
@@ -43,7 +45,7 @@ fn a_hardware_xid_is_retried_and_that_of_a_program_is_not() {
     node.agent.start();
     assert_eq!(wait(&node.site, &id), 0);
 
-    let id = submit(&node.site, &[], &format!("{}; exit 1", raise(79)));
+    let id = submit(&node.site, &[], &format!("{}; exit 1", xid_script(&log, 79)));
     await_that("it is blamed on the GPU", PATIENCE, || node.site.job(&id)["cause"] == "gpu");
     assert_eq!(node.site.job(&id)["state"], "queued");
     let why = node.site.run(&["job", "why", &id]).err;

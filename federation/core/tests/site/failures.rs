@@ -214,19 +214,17 @@ fn a_home_names_the_silent_node_of_its_host_and_then_the_lost_one() {
     assert_eq!(last_failure(the_job(&berlin)).unwrap().node.unwrap().as_str(), "n1");
 }
 
+fn task_failure(rank: i32, ended_at: Timestamp) -> AttemptReport {
+    let detail = format!("task {rank} ended first");
+    AttemptReport { ended_at, ..ended(1, Outcome { detail, ..Outcome::exited(1 + rank, 0) }) }
+}
+
 #[test]
 fn the_first_failed_task_is_named_although_another_reports_first() {
     let mut site = with_job(gang(2, 2));
-    let failed = |rank: i32, at| {
-        let detail = format!("task {rank} ended first");
-        AttemptReport {
-            ended_at: Timestamp(at),
-            ..ended(1, Outcome { detail, ..Outcome::exited(1 + rank, 0) })
-        }
-    };
     for _ in 0..2 {
-        send(&mut site, "n1", failed(0, 5_100), plain);
-        send(&mut site, "n2", failed(1, 5_000), plain);
+        send(&mut site, "n1", task_failure(0, Timestamp(5_100)), plain);
+        send(&mut site, "n2", task_failure(1, Timestamp(5_000)), plain);
     }
     let failure = last_failure(the_job(&site)).unwrap();
     assert_eq!(failure.task, Some(1));
