@@ -73,6 +73,9 @@ impl ClusterVersion {
     /// Repairs of gangs, faults of GPUs, stalls, restarts and goodput:
     /// `specs/decisions/0073-repairs.md`.
     pub const REPAIRS: Self = Self(24);
+    /// Two copies of each folder, logs in stores, and restores that keep newer results:
+    /// `specs/decisions/0074-copies.md`.
+    pub const COPIES: Self = Self(25);
 
     #[must_use]
     pub fn next(self) -> Self {
