@@ -165,6 +165,7 @@ pub struct Runner {
     findings: Vec<NodeFinding>,
     awaiting_output: Vec<SiteId>,
     pending_files: Vec<PendingFiles>,
+    retains_files: bool,
     /// The images of the attempts that the site has not allowed to start yet.
     images: BTreeMap<LeaseId, ImageStatus>,
     last_question: HeartbeatSeq,
@@ -228,6 +229,7 @@ impl Runner {
             findings: Vec::new(),
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),
+            retains_files: false,
             images: BTreeMap::new(),
             last_question: HeartbeatSeq(0),
             asked: BTreeMap::new(),
@@ -457,6 +459,7 @@ impl Runner {
             findings: self.findings.clone(),
             awaiting_output: self.awaiting_output.clone(),
             pending_files: self.pending_files.clone(),
+            retains_files: self.retains_files,
             images: self.images.values().cloned().collect(),
             engine: None,
             has_left: false,
@@ -485,6 +488,11 @@ impl Runner {
     /// Sets the attempts whose files the node has yet to send.
     pub fn set_pending_files(&mut self, pending: Vec<PendingFiles>) {
         self.pending_files = pending;
+    }
+
+    /// Sets whether the node has files that it may have to send again.
+    pub fn set_retains_files(&mut self, retains_files: bool) {
+        self.retains_files = retains_files;
     }
 
     /// Sets whether the node can run containers. By default it cannot.

@@ -197,6 +197,8 @@ crate::message! {
         30 => awaiting_output: Vec<SiteId>,
         /// The attempts whose files no store has yet.
         31 => pending_files: Vec<PendingFiles>,
+        /// It retains files that it may have to send again, so it needs the list of stores.
+        300 => retains_files: bool,
         /// The problems that the agent's last check of its machine found.
         32 => findings: Vec<NodeFinding>,
         /// Present in the reports of an engine.
@@ -419,6 +421,7 @@ impl NodeReport {
             images: Vec::new(),
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),
+            retains_files: false,
             engine: None,
             has_left: false,
             readings: Vec::new(),

@@ -124,6 +124,9 @@ crate::message! {
         2 => inputs: Vec<InputFiles>,
         /// The parts of the last complete checkpoint, by rank.
         3 => checkpoint: Vec<Folder>,
+        /// A line for the attempt's standard error, if a newer checkpoint was lost. Empty below
+        /// `ClusterVersion::COPIES`.
+        300 => loss_notice: String,
     }
 
     /// An attempt on a node that sends files home.

@@ -7,12 +7,26 @@ use alloc::vec::Vec;
 use super::parts::{Part, PendingFiles, StoreAddress};
 use crate::codec::Blob;
 use crate::fault::Fault;
-use crate::id::{KeyId, Revision, SiteId};
+use crate::id::{KeyId, Revision, SiteId, StoreId};
 use crate::job::PlacementSpec;
 use crate::job::files::{Folder, FolderId};
 
 /// Most folders in one page of an inventory, and in one order to delete.
 pub const PAGE_FOLDERS_MAX: usize = 2_000;
+
+crate::enumeration! {
+    /// How many copies a home has of a folder that was sent to it.
+    pub enum CopyState {
+        /// No store that is up has it. The sender sends it again.
+        1 => Missing = "missing",
+        /// The second copy is being made. The sender waits for it.
+        2 => Copying = "copying",
+        /// The second copy is delayed. The sender continues, and keeps its files if it can.
+        3 => Single = "single",
+        /// It has two copies, or the home has no store or no space for a second one.
+        4 => Complete = "complete",
+    }
+}
 
 crate::message! {
     /// The folders of the store's own site in a range of ids.
@@ -33,6 +47,8 @@ crate::message! {
         2 => to: SiteId,
         /// The policy of the job that needs it. The receiver checks it.
         3 => placement: Option<PlacementSpec>,
+        /// The receiver within the store's own site. Stores of earlier releases choose one.
+        300 => store: Option<StoreId>,
     }
 
     pub struct TransferStatus {
@@ -73,6 +89,8 @@ crate::message! {
         8 => pending: Vec<PendingFiles>,
         /// None from earlier releases.
         9 => space: Option<StoreSpace>,
+        /// The boot id of its machine; empty if it is unknown.
+        300 => boot_id: String,
     }
 
     /// A site and its stores that are up.
@@ -127,6 +145,17 @@ crate::message! {
         1 => evicted: Vec<FolderId>,
         /// Present if the caller may read only the folder's list of files.
         2 => content_refusal: Option<Fault>,
+    }
+
+    /// Asks what has become of a caller's write.
+    pub struct CopyQuery {
+        1 => caller: StoreCaller,
+        2 => write: WriteRequest,
+    }
+
+    #[derive(Copy)]
+    pub struct FolderCopies {
+        1 => state: CopyState,
     }
 
     /// Asks the leader to record what a store has synced.

@@ -63,6 +63,7 @@ pub(crate) fn all() -> Vec<Sample> {
             newest: ClusterVersion(3),
         }),
         sample(&client::ControllerAdded {
+            needs_store: true,
             id: ControllerId(3),
             certificate: Blob(vec![0x30, 2]),
             ca: Blob(vec![0x30, 3]),

@@ -9,16 +9,17 @@ use specs::job::files::{
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
     BuiltInStoreEnrol, CheckpointView, DiscardedCheckpoint, JobFilesQuery, JobFilesView,
-    JobFilesViews, ResultState, SoleFiles, StorageLimit, StoreEnrol, StoreEnrolled, StoreOwner,
-    StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare, UploadTarget,
+    JobFilesViews, ResultState, SingleCopies, SoleFiles, StorageLimit, StoreEnrol, StoreEnrolled,
+    StoreOwner, StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare, UploadTarget,
 };
 use specs::wire::parts::{
     EarlierOutputs, FileOrders, InputFiles, NodeFolder, Part, PartKind, PeerFiles, PendingFiles,
     SendingAttempt, SnapshotOrder, StartFiles, StoreAddress,
 };
 use specs::wire::store::{
-    AccessGranted, AccessQuery, FolderAccess, InventoryPage, SiteStores, StoreCaller, StoreOrders,
-    StoreRecord, StoreReport, StoreSpace, TransferOrder, TransferStatus, WriteRequest,
+    AccessGranted, AccessQuery, CopyQuery, CopyState, FolderAccess, FolderCopies, InventoryPage,
+    SiteStores, StoreCaller, StoreOrders, StoreRecord, StoreReport, StoreSpace, TransferOrder,
+    TransferStatus, WriteRequest,
 };
 
 use super::values::{account, job, node, placement, site, spec};
@@ -82,6 +83,7 @@ fn stores() -> Vec<Sample> {
             transfers: vec![transfer_status()],
             pending: vec![pending()],
             space: Some(SPACE),
+            boot_id: "4f1c".to_owned(),
         }),
         sample(&SPACE),
         sample(&site_stores()),
@@ -106,6 +108,8 @@ fn stores() -> Vec<Sample> {
             evicted: vec![folder_id(3)],
             content_refusal: Some(Fault::new(FaultCode::Forbidden, "no")),
         }),
+        sample(&CopyQuery { caller: caller(), write: write_request() }),
+        sample(&FolderCopies { state: CopyState::Copying }),
         sample(&StoreRecord { caller: Some(caller()), write: write_request() }),
     ]
 }
@@ -117,6 +121,7 @@ fn clients() -> Vec<Sample> {
             certificate: Blob(vec![3, 4]),
             controllers: vec!["c1.berlin:7000".to_owned()],
         }),
+        sample(&single_copies()),
         sample(&StoreRemove { name: store_name(), force: true, undo: true }),
         sample(&StoreRemoved {
             is_done: true,
@@ -138,6 +143,7 @@ fn clients() -> Vec<Sample> {
         sample(&StoreViews { revision: Revision(96), stores: vec![store_view()] }),
         sample(&UploadPrepare { spec: spec() }),
         sample(&UploadTarget {
+            awaits_copies: true,
             account: account(),
             stores: vec![address()],
             placement: placement(),
@@ -266,7 +272,12 @@ fn input_files() -> InputFiles {
 }
 
 pub(crate) fn start_files() -> StartFiles {
-    StartFiles { account: account(), inputs: vec![input_files()], checkpoint: vec![folder(2)] }
+    StartFiles {
+        account: account(),
+        inputs: vec![input_files()],
+        checkpoint: vec![folder(2)],
+        loss_notice: "it was lost".to_owned(),
+    }
 }
 
 pub(crate) fn file_orders() -> FileOrders {
@@ -291,7 +302,12 @@ fn page() -> InventoryPage {
 }
 
 fn transfer_order() -> TransferOrder {
-    TransferOrder { folder: folder(1), to: site("giga"), placement: Some(placement()) }
+    TransferOrder {
+        folder: folder(1),
+        to: site("giga"),
+        placement: Some(placement()),
+        store: Some(store_name()),
+    }
 }
 
 fn transfer_status() -> TransferStatus {
@@ -330,6 +346,7 @@ fn store_view() -> StoreView {
         is_standby: true,
         space: Some(SPACE),
         is_full: true,
+        single_copies: Some(single_copies()),
     }
 }
 
@@ -378,6 +395,7 @@ fn files_view() -> JobFilesView {
         awaits_checkpoint: true,
         snapshot_note: "`results` does not exist".to_owned(),
         last_discard: Some(discard()),
+        lost_checkpoint: Some(discard()),
         down_stores: vec![address()],
         earlier: Some(earlier_outputs()),
     }
@@ -391,4 +409,8 @@ fn both_kinds_of_folder_access_keep_their_numbers() {
     let write = sample(&FolderAccess::Write(Box::new(write_request())));
     let request = sample(&write_request());
     assert_eq!(super::fields(&write.bytes).unwrap(), [(2 << 3 | 2, request.bytes)]);
+}
+
+fn single_copies() -> SingleCopies {
+    SingleCopies { folders: 2, bytes: 9_000, obstacle: "no other store is up".to_owned() }
 }

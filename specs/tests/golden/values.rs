@@ -534,6 +534,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             images: vec![images::status()],
             awaiting_output: vec![site("berlin")],
             pending_files: vec![files::pending()],
+            retains_files: true,
             engine: Some(Box::new(engines::report())),
             has_left: true,
             gpu_faults: vec![super::failures::gpu_fault()],

@@ -153,6 +153,8 @@ crate::message! {
         7 => sole_files: Option<SoleFiles>,
         /// The leader's `controller.toml` without comments. Empty from earlier releases.
         8 => leader_config: String,
+        /// The site has a built-in store and keeps two copies, so the new controller gets one too.
+        300 => needs_store: bool,
     }
 
     pub struct ControllerRemove {

@@ -3,10 +3,11 @@
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 
 use crate::codec::Blob;
 use crate::id::{AccountId, ControllerId, Epoch, JobId, Revision, StoreId};
-use crate::job::files::Folder;
+use crate::job::files::{Folder, size_text};
 use crate::job::{JobSpec, PlacementSpec};
 use crate::unit::{Millis, Timestamp};
 use crate::wire::parts::{EarlierOutputs, NodeFolder, StoreAddress};
@@ -109,6 +110,16 @@ crate::message! {
         /// The store takes new files, but little of it is free or evictable. False from a leader of
         /// an earlier release.
         10 => is_full: bool,
+        /// Its files that lack a second copy; none if there are none, or if the site keeps only one.
+        300 => single_copies: Option<SingleCopies>,
+    }
+
+    #[derive(Default)]
+    pub struct SingleCopies {
+        1 => folders: u64,
+        2 => bytes: u64,
+        /// Why they are not being copied; empty if they are.
+        3 => obstacle: String,
     }
 
     pub struct StoreViews {
@@ -127,6 +138,8 @@ crate::message! {
         2 => stores: Vec<StoreAddress>,
         /// The job's policy, with the restrictions of its inputs.
         3 => placement: PlacementSpec,
+        /// The site has several stores, so the sender waits for the second copy.
+        300 => awaits_copies: bool,
     }
 
     pub struct JobFilesQuery {
@@ -179,6 +192,8 @@ crate::message! {
         /// The stores that the job's files are in or wait for, if none of them is up.
         14 => down_stores: Vec<StoreAddress>,
         200 => earlier: Option<EarlierOutputs>,
+        /// A checkpoint that was the newest when its last copy was lost.
+        300 => lost_checkpoint: Option<DiscardedCheckpoint>,
     }
 
     pub struct JobFilesViews {
@@ -195,6 +210,13 @@ crate::message! {
     pub struct StorageLimit {
         /// None removes the limit.
         1 => max_bytes: Option<u64>,
+    }
+}
+
+impl fmt::Display for SingleCopies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = if self.obstacle.is_empty() { "they are being copied" } else { &self.obstacle };
+        write!(f, "{} of files without a second copy: {why}", size_text(self.bytes))
     }
 }
 
