@@ -290,7 +290,7 @@ struct StoreGauge {
     value: fn(&StoreView) -> Option<u64>,
 }
 
-const STORE_GAUGES: [StoreGauge; 9] = [
+const STORE_GAUGES: [StoreGauge; 11] = [
     StoreGauge {
         name: "spillway_store_up",
         help: "1 while the store reports",
@@ -305,6 +305,16 @@ const STORE_GAUGES: [StoreGauge; 9] = [
         name: "spillway_store_full",
         help: "1 while the store takes new files, but little of it is free or evictable",
         value: |it| Some(it.is_full.into()),
+    },
+    StoreGauge {
+        name: "spillway_store_single_copy_folders",
+        help: "Its folders that lack a second copy in a store that is up",
+        value: |it| Some(it.single_copies.as_ref().map_or(0, |copies| copies.folders)),
+    },
+    StoreGauge {
+        name: "spillway_store_copying_blocked",
+        help: "1 while some of those folders cannot be copied",
+        value: |it| Some(it.single_copies.iter().any(|copies| !copies.obstacle.is_empty()).into()),
     },
     StoreGauge {
         name: "spillway_store_max_bytes",
@@ -345,6 +355,7 @@ fn stores(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result
     };
     let at = shared.env.clock.wall();
     mark_full_stores(state, &mut views, at);
+    federation_core::mark_single_copies(state, &mut views, at);
     for StoreGauge { name, help, value } in STORE_GAUGES {
         let values = views.iter().filter_map(|it| Some(([it.store.name.to_string()], value(it)?)));
         gauges.many(name, &format!("{help}; on the leader only."), ["store"], values)?;

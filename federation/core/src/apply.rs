@@ -149,6 +149,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::UpdateStore(it) => files::stores::update(state, fx, it),
         Command::RemoveStore(it) => files::stores::remove(state, fx, it),
         Command::RecordFolder(it) => files::parts::record(state, fx, it),
+        Command::DropCopies(it) => files::copies::drop_copies(state, it),
         Command::LoseFolders(it) => files::folders::lose(state, fx, it),
         Command::EvictFolders(it) => files::folders::evict(state, it),
         Command::DeleteJobFiles(it) => files::folders::delete_of_jobs(state, it),

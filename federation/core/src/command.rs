@@ -846,6 +846,7 @@ specs::choice! {
         187 => EndFileWaits(EndFileWaits),
         188 => RequestSnapshots(RequestSnapshots),
         189 => SetStorageLimit(SetStorageLimit),
+        300 => DropCopies(DropCopies),
         190 => SetSso(SetSso),
         191 => SignIn(SignIn),
         192 => EndSession(EndSession),

@@ -75,8 +75,9 @@ pub use command::{
 };
 pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
 pub use command::{
-    DeleteJobFiles, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders, RecordFolder,
-    RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore, WriteOrigin,
+    DeleteJobFiles, DropCopies, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders,
+    RecordFolder, RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore,
+    WriteOrigin,
 };
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{
@@ -103,6 +104,7 @@ pub use rules::access::{
 pub use rules::account::{check_not_revived, is_purged};
 pub use rules::data_sets::default_data_owner;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
+pub use rules::files::copies::select_dropped_copies;
 pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
 pub use rules::files::space::{SpaceShortage, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
@@ -150,6 +152,7 @@ pub use view::client::{
     job_view_of, limits_view, loan_views, matches, node_view, node_views, resolve_jobs,
     resolve_jobs_for, site_capacity, site_views,
 };
+pub use view::copies::{last_live_copies, mark_single_copies};
 pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};

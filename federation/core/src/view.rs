@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod client;
+pub(crate) mod copies;
 mod deadline;
 mod dependency;
 mod engine;

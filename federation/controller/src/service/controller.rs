@@ -155,6 +155,8 @@ pub(crate) async fn add(
         site: shared.site.clone(),
         controllers: state.controllers.values().map(|it| it.address.clone()).collect(),
         sole_files: store.map(|name| sole_files(&state, name)),
+        needs_store: state.version >= ClusterVersion::COPIES
+            && state.stores.values().any(|store| store.owner.is_some()),
         leader_config: read_config_table(&shared.local.dir).unwrap_or_default().to_string(),
     })
 }

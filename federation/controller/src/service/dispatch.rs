@@ -123,6 +123,7 @@ pub(super) async fn dispatch(
         StoreRemove(body) => stores::remove(shared, request, body).await,
         StoreReport(body) => store_requests::report(shared, request, body).await,
         StoreAccess(body) => store_requests::access(shared, request, body).await,
+        StoreCopies(body) => store_requests::copies(shared, body).await,
         StoreRecord(body) => store_requests::record(shared, request, body).await,
         StoreSession(body) => sessions::open(shared, request, body).await,
         StoreSessionCheck(body) => sessions::check(shared, body).await,
@@ -170,6 +171,7 @@ pub(super) async fn dispatch(
         | Method::RaftTail | Method::RaftArchive | Method::RaftVerify | Method::OutputKeep
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
+        | Method::FolderCheck
         | Method::FolderCommit | Method::FolderHold | Method::Forward | Method::SessionOpen
         | Method::SessionEnter | Method::NodeDialStore | Method::UsageFetch => {
             Err(not_for_us(request.method))

@@ -164,7 +164,7 @@ pub(crate) async fn prepare_upload(
     }
     let account = spec.account.clone().unwrap_or_else(|| account_of(&request.user()));
     let placement = upload_placement(&state, &PackedSpec::from(&*spec));
-    Ok(UploadTarget { account, stores, placement })
+    Ok(UploadTarget { account, stores, placement, awaits_copies: state.stores.len() > 1 })
 }
 
 pub(crate) async fn list(

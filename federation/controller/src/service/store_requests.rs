@@ -5,16 +5,17 @@ use std::net::{IpAddr, SocketAddr};
 use fabric_quic::identity::Identity;
 use federation_core::{
     Command, EvictFolders, FolderCaller, KeyCheck, RecordFolder, SpaceShortage, State, WriteOrigin,
-    authenticate, check_list, check_node_key, check_read, check_write, select_evictions,
-    takes_new_files,
+    authenticate, check_list, check_node_key, check_read, check_write, select_dropped_copies,
+    select_evictions,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{KeyId, SiteId, StoreId};
+use specs::job::files::FolderId;
 use specs::wire::client::Empty;
 use specs::wire::revocation::{HeldList, Revoked};
 use specs::wire::store::{
-    AccessGranted, AccessQuery, FolderAccess, StoreCaller, StoreOrders, StoreRecord, StoreReport,
-    WriteRequest,
+    AccessGranted, AccessQuery, CopyQuery, FolderAccess, FolderCopies, StoreCaller, StoreOrders,
+    StoreRecord, StoreReport,
 };
 
 use super::stores::invalid;
@@ -70,27 +71,62 @@ pub(crate) async fn access(
     let FolderAccess::Write(write) = &access else {
         return Ok(AccessGranted { evicted: Vec::new(), content_refusal });
     };
-    check_takes_files(&state, store, write)?;
-    let is_counted = matches!(origin, Some(WriteOrigin::Upload | WriteOrigin::Attempt));
-    let folder = write.folder.as_ref().filter(|_| is_counted);
-    let at = shared.env.clock.wall();
-    let mut evicted =
-        select_evictions(&state, SpaceShortage { store, bytes: short_bytes, folder }, at)?;
-    if !evicted.is_empty() {
-        shared
-            .propose(Command::EvictFolders(EvictFolders { folders: evicted.clone(), at }))
-            .await?;
-        let state = shared.group.state();
-        evicted.retain(|id| !state.folders.contains(id));
+    if write.folder.is_some()
+        && !shared.with_leader(|leader, _| leader.takes_new_files(&state, store))?
+    {
+        check_takes_copy(&state, store, origin)?;
     }
-    Ok(AccessGranted { evicted, content_refusal })
+    let folder = write.folder.as_ref().filter(|_| origin.is_some());
+    let evicted = make_room(shared, &state, SpaceShortage { store, bytes: short_bytes, folder });
+    Ok(AccessGranted { evicted: evicted.await?, content_refusal })
 }
 
-fn check_takes_files(state: &State, name: &StoreId, write: &WriteRequest) -> Result<(), Fault> {
-    if write.folder.is_none() || takes_new_files(state, name) {
+/// Returns the folders that the store has to delete. It asks again if they are not enough.
+async fn make_room(
+    shared: &Shared,
+    state: &State,
+    shortage: SpaceShortage<'_>,
+) -> Result<Vec<FolderId>, Fault> {
+    let at = shared.env.clock.wall();
+    let up = shared.with_leader(|leader, _| leader.store_addresses(state))?;
+    let dropped = select_dropped_copies(state, shortage, &up, at);
+    let mut folders = match &dropped {
+        Some(dropped) => dropped.folders.clone(),
+        None => select_evictions(state, shortage, at)?,
+    };
+    if folders.is_empty() {
+        return Ok(folders);
+    }
+    let eviction = Command::EvictFolders(EvictFolders { folders: folders.clone(), at });
+    shared.propose(dropped.map_or(eviction, Command::DropCopies)).await?;
+    let state = shared.group.state();
+    folders.retain(|id| state.folders.get(id).is_none_or(|it| !it.stores.contains(shortage.store)));
+    Ok(folders)
+}
+
+/// Tells a sender how many copies its folder has. This site's log has none of another home's.
+pub(crate) async fn copies(
+    shared: &Shared,
+    CopyQuery { caller, write }: CopyQuery,
+) -> Result<FolderCopies, Fault> {
+    let state = shared.confirm().await?;
+    check_write(&state, &identify(shared, &state, &caller)?, &write)?;
+    let folder = write.folder.ok_or_else(|| invalid("the write has no folder"))?;
+    let copies =
+        shared.with_leader(|leader, now| leader.handle_copy_query(now, &state, &folder.id));
+    Ok(FolderCopies { state: copies? })
+}
+
+/// A store on standby takes only copies from the site's other stores.
+fn check_takes_copy(
+    state: &State,
+    name: &StoreId,
+    origin: Option<WriteOrigin>,
+) -> Result<(), Fault> {
+    let is_draining = state.stores.get(name).is_none_or(|store| store.is_draining);
+    if origin == Some(WriteOrigin::Copy) && !is_draining {
         return Ok(());
     }
-    let is_draining = state.stores.get(name).is_none_or(|store| store.is_draining);
     let why = if is_draining { "is being removed" } else { "is on standby" };
     Err(Fault::new(FaultCode::Unreachable, format!("the store {name} {why}")))
 }

@@ -6,7 +6,7 @@ use fabric_quic::identity::Identity;
 use fabric_quic::pki::key_facts;
 use federation_core::{
     Command, EnrolStore, RemoveStore, State, StoreRemoval, UpdateStore, built_in_store,
-    mark_full_stores, own_addresses, sole_files, sole_folders, store_views,
+    last_live_copies, mark_full_stores, mark_single_copies, own_addresses, sole_files, store_views,
 };
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -14,8 +14,8 @@ use specs::id::{ControllerId, StoreId};
 use specs::job::files::size_text;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    BuiltInStoreEnrol, SoleFiles, StoreEnrol, StoreEnrolled, StoreOwner, StoreRemove, StoreRemoved,
-    StoreViews,
+    BuiltInStoreEnrol, SingleCopies, SoleFiles, StoreEnrol, StoreEnrolled, StoreOwner, StoreRemove,
+    StoreRemoved, StoreViews,
 };
 
 use crate::access::audited;
@@ -93,6 +93,7 @@ pub(crate) async fn list(shared: &Shared) -> Result<StoreViews, Fault> {
     check_store_started(shared, &state)?;
     let mut stores = shared.with_leader(|leader, now| store_views(&state, leader, now))?;
     mark_full_stores(&state, &mut stores, shared.env.clock.wall());
+    mark_single_copies(&state, &mut stores, shared.env.clock.wall());
     Ok(StoreViews { revision: state.revision, stores })
 }
 
@@ -108,8 +109,8 @@ pub(crate) async fn remove(
         let fault = Fault::new(FaultCode::NotFound, format!("there is no store {name}"));
         return Err(fault.with_hint("see `federation store ls`"));
     };
-    let sole_bytes = sole_folders(&state, &name).map(|(_, folder)| folder.bytes).sum();
-    let sole = sole_folders(&state, &name).count() as u64;
+    let SingleCopies { folders: sole, bytes: sole_bytes, .. } =
+        last_live_copies(&state, &views, &name);
     let has_target = state.stores.iter().any(|(other, it)| *other != name && !it.is_draining);
     let is_draining = state.stores.get(&name).is_some_and(|store| store.is_draining);
     if sole > 0 && !has_target && !force && !undo {
@@ -136,12 +137,22 @@ pub(crate) async fn remove(
         format!("{} is down; start it, or give up its files with --force", view.store)
     } else if sole == 0 && view.pending > 0 {
         "it has files of guests that are not at their homes yet".to_owned()
+    } else if sole > 0 && views.iter().all(|it| it.store.name == name || !it.is_up) {
+        "no other store is up".to_owned()
     } else {
-        shared.with_leader(|leader, _| leader.move_obstacle(&state, &name))?
+        shared.with_leader(|leader, _| leader.copy_obstacle(&name))?
     };
     let is_done = !shared.group.state().stores.contains(&name);
-    let lost = (is_done && sole > 0).then(|| sole_files(&state, &name));
-    Ok(StoreRemoved { is_done, sole_bytes, sole_folders: sole, obstacle, lost, is_down: !is_heard })
+    // A store that is down may return with its copies.
+    let lost = is_done.then(|| sole_files(&state, &name));
+    Ok(StoreRemoved {
+        is_done,
+        sole_bytes: lost.as_ref().map_or(sole_bytes, |lost| lost.bytes),
+        sole_folders: lost.as_ref().map_or(sole, |lost| lost.folders),
+        obstacle,
+        lost: lost.filter(|lost| lost.folders > 0),
+        is_down: !is_heard,
+    })
 }
 
 /// Removes the built-in store of a controller that is about to be removed. Returns the files that
@@ -160,6 +171,13 @@ pub(super) async fn remove_built_in(
     if !is_forced && files.folders > 0 {
         let what = format!("{} of files that no other store has", size_text(files.bytes));
         return Err(holds_files(name, controller, &what));
+    }
+    if !is_forced && last_live_copies(&state, &views, name).folders > 0 {
+        return Err(holds_files(
+            name,
+            controller,
+            "files whose other copy is in a store that is down",
+        ));
     }
     if !is_forced && has_guest_files {
         return Err(holds_files(

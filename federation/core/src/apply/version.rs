@@ -134,6 +134,7 @@ impl Command {
             | Self::SetYieldingHomes(_)
             | Self::WithdrawJobs(_)
             | Self::RemovePeer(_) => ClusterVersion::RECALLS,
+            Self::DropCopies(_) => ClusterVersion::COPIES,
             Self::EnrolStore(command) if command.owner.is_some() => ClusterVersion::STORES,
             Self::EnrolStore(_)
             | Self::UpdateStore(_)

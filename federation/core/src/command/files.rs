@@ -71,6 +71,14 @@ specs::message! {
         3 => as_of: Revision,
     }
 
+    /// Removes a store's copies of those folders that one of `keepers` has too. Since
+    /// `ClusterVersion::COPIES`.
+    pub struct DropCopies {
+        1 => store: StoreId,
+        2 => folders: Vec<FolderId>,
+        3 => keepers: Vec<StoreId>,
+    }
+
     /// Removes those of the folders that are not protected.
     pub struct EvictFolders {
         1 => folders: Vec<FolderId>,

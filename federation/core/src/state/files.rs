@@ -115,6 +115,15 @@ specs::message! {
         /// The job whose last checkpoint it starts from, until it has its own. Absent below
         /// `ClusterVersion::REPAIRS`.
         201 => continues: Option<JobId>,
+        /// Absent below `ClusterVersion::COPIES`.
+        300 => lost: Option<Box<LostCheckpoint>>,
+    }
+
+    /// A checkpoint that was the job's newest when its last copy was lost.
+    pub struct LostCheckpoint {
+        1 => checkpoint: DiscardedCheckpoint,
+        /// An attempt has begun without it. Until then, the next checkpoint makes up for the loss.
+        2 => is_final: bool,
     }
 
     /// What a job waits for. A queued job with such a record is not in the planner's queue.
@@ -156,6 +165,7 @@ impl JobFiles {
             interrupted_path: None,
             earlier: None,
             continues: None,
+            lost: None,
         }
     }
 
@@ -189,7 +199,7 @@ impl JobFiles {
         provisional.chain(self.earlier_parts()).filter_map(|part| part.digest)
     }
 
-    /// The digests of its checkpoints, its results and its snapshot.
+    /// The digests of its checkpoints, its results and its snapshot, the oldest checkpoint first.
     pub(crate) fn needed_digests(&self) -> impl Iterator<Item = Digest> {
         let checkpoints = self.checkpoints.iter().chain(&self.partial).flat_map(|it| &it.parts);
         checkpoints.chain(&self.results).chain(&self.snapshot).filter_map(|part| part.digest)
@@ -211,6 +221,11 @@ impl StoredPart {
 }
 
 impl StoredCheckpoint {
+    /// When its last part was saved.
+    pub(crate) fn saved_at(&self) -> Timestamp {
+        self.parts.iter().map(|part| part.saved_at).max().unwrap_or_default()
+    }
+
     /// True if it is at least as new as what that node saved then. Times of one node are compared,
     /// unless a checkpoint that is not sharded came from another node.
     pub(crate) fn covers(&self, epoch: Epoch, rank: u32, saved_at: Timestamp) -> bool {

@@ -47,7 +47,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     let checkpoints = record.checkpoints.iter().map(|checkpoint| CheckpointView {
         epoch: checkpoint.epoch,
         label: checkpoint.label.clone(),
-        saved_at: checkpoint.parts.iter().map(|part| part.saved_at).max().unwrap_or_default(),
+        saved_at: checkpoint.saved_at(),
         parts: node_folders(state, job.id, record, &checkpoint.parts),
         note: notes(&checkpoint.parts),
     });
@@ -59,6 +59,8 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     let is_requested = is_running && record.snapshot_request != Revision(0);
     let has_snapshot = is_requested && record.is_all_nodes(record.snapshot.len());
     let snapshot = if has_snapshot { record.snapshot.as_slice() } else { &[] };
+    let source = state.job_files.get(&record.continues.unwrap_or(job.id));
+    let lost = source.and_then(|source| source.lost.as_ref());
     JobFilesView {
         job: job.id,
         array_index: job.array_index,
@@ -73,6 +75,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         awaits_snapshot: is_requested && !has_snapshot,
         snapshot_note: if has_snapshot { notes(snapshot) } else { obstacle },
         last_discard: record.last_discard.clone(),
+        lost_checkpoint: lost.map(|lost| lost.checkpoint.clone()),
         down_stores: down_stores(state, leader, job),
         earlier: earlier_outputs::stored(state, job.id, record),
     }

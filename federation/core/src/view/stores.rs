@@ -8,14 +8,14 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, JobId, StoreId};
 use specs::job::files::{FolderId, size_text};
 use specs::unit::{Instant, Timestamp};
-use specs::wire::client::{SoleFiles, StoreView};
+use specs::wire::client::{SingleCopies, SoleFiles, StoreView};
 use specs::wire::parts::{NodeFolder, StoreAddress};
 
 use crate::leader::Leader;
 use crate::rules::files::inputs::start_files;
 use crate::rules::files::parts::id_of;
 use crate::rules::files::space::evictable_bytes;
-use crate::rules::files::stores::{is_orphaned, is_standby, sole_folders};
+use crate::rules::files::stores::{is_orphaned, sole_folders};
 use crate::state::{Job, State, StoredFolder};
 
 /// Most entries in a list of files.
@@ -23,7 +23,8 @@ const ENTRIES_MAX: usize = 1_000;
 /// A store is full if less than this share of it is free or evictable.
 const FULL_BELOW_PERCENT: u64 = 10;
 
-/// The stores as they have reported to the leader. [`mark_full_stores`] sets `is_full`.
+/// The stores as they have reported to the leader. [`mark_full_stores`] sets `is_full`, and
+/// `mark_single_copies` completes `single_copies`.
 #[must_use]
 pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreView> {
     let stores = &leader.files().stores;
@@ -37,9 +38,14 @@ pub fn store_views(state: &State, leader: &Leader, now: Instant) -> Vec<StoreVie
             heard: tracked.map(|it| now.since(it.heard_at)),
             pending: tracked.map_or(0, |it| it.pending.len() as u64),
             owner: store.owner.clone(),
-            is_standby: !store.is_draining && is_standby(state, store),
+            is_standby: !store.is_draining && !stores.takes_new_files(state, name),
             space: tracked.and_then(|it| it.space),
             is_full: false,
+            single_copies: Some(SingleCopies {
+                obstacle: leader.copy_obstacle(name),
+                ..SingleCopies::default()
+            })
+            .filter(|it| !it.obstacle.is_empty()),
         })
     });
     views.collect()

@@ -2,6 +2,7 @@
 
 mod access;
 mod built_in;
+mod copies;
 mod dead_nodes;
 mod earlier_outputs;
 mod goodput;

@@ -126,6 +126,7 @@ pub(super) fn remove_copies(state: &mut State, store: &StoreId, ids: &[FolderId]
     if lost.is_empty() {
         return;
     }
+    super::copies::record_losses(state, store, &lost);
     remove_all(state, &lost);
     for job in state.job_files.keys().copied().collect::<Vec<_>>() {
         await_inputs(state, job);

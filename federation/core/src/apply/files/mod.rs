@@ -1,5 +1,6 @@
 //! Stores, folders and the files of jobs in the log. See decision 0063.
 
+pub(super) mod copies;
 mod earlier_outputs;
 pub(super) mod folders;
 pub(super) mod parts;

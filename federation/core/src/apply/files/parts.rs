@@ -4,12 +4,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::unit::{Millis, Timestamp};
+use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::DiscardedCheckpoint;
 use specs::wire::parts::{Part, PartKind};
 
-use super::{earlier_outputs, folders, waits};
+use super::{copies, earlier_outputs, folders, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
 use crate::rules::files::earlier_outputs::is_kept;
@@ -31,6 +31,7 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
     let is_copy = matches!(origin, WriteOrigin::Copy | WriteOrigin::Restore)
         && write.folder.as_ref().is_some_and(|it| folders::add_copy(state, store, &it.id));
     if is_copy && *origin == WriteOrigin::Copy {
+        write.folder.iter().for_each(|folder| copies::handle_copy(state, &folder.id));
         return Reply::Done;
     }
     if let Err(fault) = check_record(state, command) {
@@ -82,13 +83,8 @@ fn add_part(state: &mut State, part: &Part) {
     let Some(job) = state.agreed.jobs.get(&part.job) else { return };
     let Some(record) = state.job_files.get(&part.job) else { return };
     let files = job.spec.files().unwrap_or_default();
-    let keep = files.checkpoint.as_ref().map_or(0, |it| it.keep);
     let is_kept = is_kept(state, job, record, part);
     let may_become_final = may_become_final(state, job, record, part);
-    // A node may still be reading the checkpoint that the attempt starts from.
-    let is_starting = job.attempts.last().is_some_and(|attempt| {
-        attempt.started_at == Timestamp(0) && attempt.outcome.is_none() && attempt.nodes.len() > 1
-    });
     let version = state.version;
     let Some(record) = state.agreed.job_files.get_mut(&part.job) else { return };
     match part.kind {
@@ -109,10 +105,7 @@ fn add_part(state: &mut State, part: &Part) {
         }
         PartKind::Snapshot => put(&mut record.snapshot, part),
     }
-    if !is_starting {
-        let surplus = record.checkpoints.len().saturating_sub(keep as usize);
-        record.checkpoints.drain(..surplus);
-    }
+    copies::trim_checkpoints(state, part.job);
 }
 
 fn add_discard(record: &mut JobFiles, part: &Part, version: ClusterVersion) {
@@ -158,6 +151,10 @@ fn add_checkpoint(record: &mut JobFiles, part: &Part) {
     }
     record.partial.retain(|older| {
         !older.parts.iter().any(|it| checkpoint.covers(older.epoch, it.rank, it.saved_at))
+    });
+    record.lost.take_if(|lost| {
+        let is_newer = checkpoint.epoch > lost.checkpoint.epoch;
+        !lost.is_final && (is_newer || checkpoint.saved_at() >= lost.checkpoint.saved_at)
     });
     record.checkpoints.push(checkpoint);
     record.continues = None;

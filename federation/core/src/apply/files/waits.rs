@@ -53,6 +53,7 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
 pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<StartFiles>> {
     let files = start_files(state, job)?;
     let record = state.agreed.job_files.get_mut(&job.id)?;
+    record.lost.iter_mut().for_each(|lost| lost.is_final = true);
     record.partial.clear();
     record.ended_nodes.clear();
     record.snapshot.clear();

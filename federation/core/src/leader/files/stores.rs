@@ -1,12 +1,14 @@
 //! The stores of this site: which are up, and which folders each has to delete.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
 use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
+use specs::version::ClusterVersion;
 use specs::wire::parts::{PendingFiles, StoreAddress};
 use specs::wire::store::{
     InventoryPage, PAGE_FOLDERS_MAX, StoreReport, StoreSpace, TransferStatus,
@@ -15,12 +17,13 @@ use specs::wire::store::{
 use crate::apply::era::era;
 use crate::command::{Command, LoseFolders, UpdateStore};
 use crate::leader::placement::file_locations::FileLocations;
+use crate::rules::files::copies::takes_copies;
 use crate::rules::files::stores::takes_new_files;
 use crate::state::table::Table;
 use crate::state::{State, StoredFolder};
 
 /// A store is down after this long without a report.
-const SILENCE_MAX: Millis = Millis(5_000);
+pub(super) const SILENCE_MAX: Millis = Millis(5_000);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrackedStores {
@@ -35,6 +38,9 @@ specs::collections!(TrackedStores: tracked; each tracked);
 pub(crate) struct TrackedStore {
     pub heard_at: Instant,
     pub is_up: bool,
+    /// False after a restore, until it has recorded what it holds.
+    pub is_in_era: bool,
+    pub boot_id: String,
     pub used_bytes: u64,
     pub space: Option<StoreSpace>,
     pub transfers: Vec<TransferStatus>,
@@ -60,6 +66,8 @@ impl TrackedStores {
         tracked.heard_at = now;
         tracked.is_up = true;
         tracked.used_bytes = report.used_bytes;
+        tracked.is_in_era = is_in_era(state, report);
+        tracked.boot_id.clone_from(&report.boot_id);
         tracked.space = report.space;
         tracked.transfers.clone_from(&report.transfers);
         tracked.pending.clone_from(&report.pending);
@@ -102,8 +110,10 @@ impl TrackedStores {
 
     fn follow(&mut self, state: &State) {
         let changes = state.folders.changes(self.seen.get_or_insert_with(|| state.folders.clone()));
-        for id in changes.keys.iter().filter(|id| !state.folders.contains(*id)) {
-            for name in changes.before.get(id).into_iter().flat_map(|folder| &folder.stores) {
+        for id in &changes.keys {
+            let holders = state.folders.get(id).map_or(&[][..], |folder| &folder.stores);
+            let before = changes.before.get(id).into_iter().flat_map(|folder| &folder.stores);
+            for name in before.filter(|name| !holders.contains(name)) {
                 if let Some(tracked) = self.tracked.get_mut(name).filter(|it| it.is_up) {
                     tracked.removed.insert(id.clone());
                 }
@@ -144,6 +154,14 @@ impl TrackedStores {
         writable
     }
 
+    /// A store on standby takes over while no separate store is up.
+    pub(crate) fn takes_new_files(&self, state: &State, name: &StoreId) -> bool {
+        takes_new_files(state, name)
+            || (state.version >= ClusterVersion::COPIES
+                && takes_copies(state, name)
+                && !self.up().any(|(other, _)| takes_new_files(state, other)))
+    }
+
     pub(crate) fn is_up(&self, name: &StoreId) -> bool {
         self.tracked.get(name).is_some_and(|tracked| tracked.is_up)
     }
@@ -156,7 +174,7 @@ impl TrackedStores {
             address: store.address.clone(),
             key: store.key,
             shared_dir: store.shared_dir.clone(),
-            is_read_only: !takes_new_files(state, name),
+            is_read_only: !self.takes_new_files(state, name),
             guest_bytes_max: space.map(|space| space.guest_bytes_max),
         })
     }

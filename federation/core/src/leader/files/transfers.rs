@@ -12,8 +12,9 @@ use specs::wire::parts::{
     FileOrders, PENDING_MAX, PeerFiles, PendingFiles, SendingAttempt, StoreAddress,
 };
 use specs::wire::peer::GuestPhase;
-use specs::wire::store::{SiteStores, StoreOrders, StoreReport, TransferOrder};
+use specs::wire::store::{CopyState, SiteStores, StoreOrders, StoreReport, TransferOrder};
 
+use super::copy_targets::CopyTargets;
 use super::pending::{HANDOVER, HOLDER_SILENCE};
 use crate::apply::address::own_addresses;
 use crate::apply::era::era;
@@ -22,12 +23,8 @@ use crate::leader::Leader;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::scheduler::Staging;
 use crate::rules::files::inputs::{start_files, upload_placement};
-use crate::rules::files::stores::sole_folders;
 use crate::rules::fits;
 use crate::state::{Job, State};
-
-/// Most folders that a draining store moves at a time.
-const MOVED_MAX: usize = 64;
 
 /// The result of a store's report.
 #[derive(Debug)]
@@ -48,7 +45,12 @@ impl Leader {
         report: &StoreReport,
     ) -> StoreNews {
         self.follow_era(now, state);
-        let commands = self.files.stores.handle_report(now, state, name, report);
+        let mut commands = self.files.stores.handle_report(now, state, name, report);
+        // Otherwise the state may have copies that the store has lost.
+        if commands.is_empty() && !self.rollback.is_rolled_back(state) {
+            let site = CopyTargets::new(state, &self.files.stores, self.reign, now);
+            commands = self.files.replication.poll(&site, self.at);
+        }
         let needs_plan = self.scheduler.set_file_locations(self.files.locations());
         StoreNews { commands, needs_plan }
     }
@@ -74,7 +76,7 @@ impl Leader {
         let mut siblings = self.store_addresses(state);
         siblings.retain(|store| store.name != *name);
         let mut transfers = self.copies_to_peers(now, state, name);
-        transfers.extend(moves(state, name));
+        transfers.extend(self.files.replication.orders(state, name));
         Some(StoreOrders {
             revision: state.revision,
             era: era(state.revision.0),
@@ -98,12 +100,22 @@ impl Leader {
         self.files.stores.writable(state)
     }
 
-    /// Why a draining store could not move a folder; usually empty.
+    /// False for a store that is unknown, on standby, or being removed.
     #[must_use]
-    pub fn move_obstacle(&self, state: &State, name: &StoreId) -> alloc::string::String {
-        let transfers = self.files.stores.get(name).into_iter().flat_map(|store| &store.transfers);
-        let mut failed = transfers.filter(|it| state.is_own(&it.to) && !it.obstacle.is_empty());
-        failed.next().map(|transfer| transfer.obstacle.clone()).unwrap_or_default()
+    pub fn takes_new_files(&self, state: &State, name: &StoreId) -> bool {
+        self.files.stores.takes_new_files(state, name)
+    }
+
+    /// Why the store could not copy a folder to another store of the site; usually empty.
+    #[must_use]
+    pub fn copy_obstacle(&self, name: &StoreId) -> alloc::string::String {
+        self.files.replication.obstacle(name)
+    }
+
+    /// Answers a sender that may write the folder, and asks how many copies it has.
+    pub fn handle_copy_query(&mut self, now: Instant, state: &State, id: &FolderId) -> CopyState {
+        let site = CopyTargets::new(state, &self.files.stores, self.reign, now);
+        self.files.replication.handle_query(&site, id)
     }
 
     /// The number of attempts whose files wait on the node.
@@ -146,7 +158,7 @@ impl Leader {
         if state.version < ClusterVersion::FILES {
             return None;
         }
-        let mut has_files = !report.pending_files.is_empty();
+        let mut has_files = report.retains_files || !report.pending_files.is_empty();
         let mut attempts = Vec::new();
         for lease in state.leases_of(&report.node) {
             let Some(files) = &lease.spec.files else { continue };
@@ -231,20 +243,9 @@ impl Copies<'_> {
                     folder: folder.clone(),
                     to: peer.clone(),
                     placement,
+                    store: None,
                 });
             }
         }
     }
-}
-
-/// The next folders that a draining store has to move to another store of the site.
-fn moves(state: &State, name: &StoreId) -> Vec<TransferOrder> {
-    let is_draining = state.stores.get(name).is_some_and(|store| store.is_draining);
-    let Some(own) = state.own().filter(|_| is_draining) else { return Vec::new() };
-    let orders = sole_folders(state, name).take(MOVED_MAX).map(|(id, stored)| TransferOrder {
-        folder: Folder { id: id.clone(), bytes: stored.bytes, files: stored.files },
-        to: own.clone(),
-        placement: None,
-    });
-    orders.collect()
 }

@@ -158,6 +158,9 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
     if state.version < ClusterVersion::REPAIRS {
         body.files.iter_mut().flat_map(|it| &mut it.inputs).for_each(|it| it.earlier = None);
     }
+    if state.version < ClusterVersion::COPIES {
+        body.files.iter_mut().for_each(|it| it.loss_notice.clear());
+    }
     if state.version < ClusterVersion::RECALLS {
         body.notice = None;
     }

@@ -10,6 +10,7 @@ use specs::wire::parts::StartFiles;
 use specs::wire::store::TransferStatus;
 
 use crate::rules::files::inputs::start_files;
+use crate::rules::files::stores::takes_new_files;
 use crate::state::{Job, State};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,9 +24,13 @@ pub(crate) struct FileLocations {
 }
 
 impl FileLocations {
-    /// The store that sends the folder: the first that has it and is up.
+    /// The store that sends the folder: the first that has it and is up. The uploads of an account
+    /// all arrive in one store, so half of them leave from the store with their second copy.
     pub(crate) fn holder<'a>(&self, state: &'a State, id: &FolderId) -> Option<&'a StoreId> {
-        state.folders.get(id)?.stores.iter().find(|name| self.stores.contains(name))
+        let mut up = state.folders.get(id)?.stores.iter().filter(|name| self.stores.contains(name));
+        let first = up.next();
+        let uses_second = id.job.is_none() && id.digest.0[0] % 2 == 1;
+        up.find(|name| uses_second && takes_new_files(state, name)).or(first)
     }
 
     /// True if the job has no files, or if the stores that have them are up.

@@ -12,6 +12,7 @@ use specs::job::{JobSpec, PlacementSpec, checkpoint_logs};
 use specs::wire::client::ResultState;
 use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
+use super::copies::loss_notice;
 use super::earlier_outputs;
 use super::parts::{folder_of, result_state};
 use crate::rules::residency;
@@ -126,7 +127,8 @@ pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
         add_results(state, input, &mut inputs);
     }
     let checkpoint = last_checkpoint(state, record.continues.unwrap_or(job.id));
-    Some(StartFiles { account: record.account.clone(), inputs, checkpoint })
+    let loss_notice = loss_notice(state, record.continues.unwrap_or(job.id));
+    Some(StartFiles { account: record.account.clone(), inputs, checkpoint, loss_notice })
 }
 
 fn last_checkpoint(state: &State, job: JobId) -> Vec<Folder> {

@@ -8,9 +8,11 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId, StoreId};
 use specs::job::files::{Folder, FolderId, size_text};
 use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
 
+use super::copies::surplus_checkpoints;
 use super::parts::id_of;
-use crate::state::{JobFiles, State, StoredFolder};
+use crate::state::{Job, JobFiles, State, StoredFolder};
 
 /// How long a result is protected after it has arrived.
 pub(crate) const RESULT_KEPT: Millis = Millis(30 * 86_400_000);
@@ -19,7 +21,7 @@ pub(crate) const UPLOAD_KEPT: Millis = Millis(600_000);
 /// Most folders of a site. Each takes about 250 bytes of each controller's memory.
 const FOLDERS_MAX: usize = 1_000_000;
 /// Most folders of one eviction.
-const EVICTED_MAX: usize = 5_000;
+pub(super) const EVICTED_MAX: usize = 5_000;
 
 /// What a write lacks.
 #[derive(Debug, Clone, Copy)]
@@ -27,17 +29,17 @@ pub struct SpaceShortage<'a> {
     pub store: &'a StoreId,
     /// The space that the store lacks.
     pub bytes: u64,
-    /// The folder, if it counts for an account of this site.
+    /// The folder, if this site is its home.
     pub folder: Option<&'a Folder>,
 }
 
 /// The folders that active jobs have or read.
-#[derive(Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct FoldersInUse {
     uploads: BTreeSet<FolderId>,
     jobs: BTreeSet<JobId>,
-    /// Provisional results and earlier outputs of those jobs. They must not take the space of a
-    /// checkpoint.
+    /// Provisional results, earlier outputs and surplus checkpoints of those jobs. They must not
+    /// take the space of a checkpoint.
     provisional: BTreeSet<FolderId>,
 }
 
@@ -50,7 +52,7 @@ impl FoldersInUse {
         for job in jobs.filter(|job| !job.has_ended()) {
             in_use.jobs.insert(job.id);
             in_use.jobs.extend(state.job_files.get(&job.id).and_then(|it| it.continues));
-            in_use.provisional.extend(provisional_folders(state, job.id));
+            in_use.provisional.extend(provisional_folders(state, job));
             // The elements of an array share their spec.
             if admissions.insert(job.order)
                 && let Some(files) = job.spec.files()
@@ -77,12 +79,18 @@ impl FoldersInUse {
     }
 }
 
-/// The folders that are provisional results of the job, and nothing else.
-fn provisional_folders(state: &State, job: JobId) -> Vec<FolderId> {
-    let Some(record) = state.job_files.get(&job) else { return Vec::new() };
-    let digests = record.provisional_digests();
-    let unneeded = digests.filter(|digest| record.needed_digests().all(|it| it != *digest));
-    unneeded.filter_map(|digest| id_of(state, job, record, digest)).collect()
+/// The folders that are provisional results or surplus checkpoints of the job, and nothing else.
+fn provisional_folders(state: &State, job: &Job) -> Vec<FolderId> {
+    let Some(record) = state.job_files.get(&job.id) else { return Vec::new() };
+    let has_copies = state.version >= ClusterVersion::COPIES;
+    let surplus = if has_copies { surplus_checkpoints(job, record) } else { 0 };
+    let parts = record.checkpoints.iter().take(surplus).flat_map(|it| &it.parts);
+    let of_surplus = parts.filter_map(|part| part.digest);
+    let mut digests: BTreeSet<_> = of_surplus.clone().chain(record.provisional_digests()).collect();
+    for needed in record.needed_digests().skip(of_surplus.count()) {
+        digests.remove(&needed);
+    }
+    digests.into_iter().filter_map(|digest| id_of(state, job.id, record, digest)).collect()
 }
 
 /// The folders to evict for a write, the least recently used first. Empty if nothing is lacking.

@@ -193,6 +193,7 @@ pub(super) fn store_report() -> StoreReport {
         transfers: Vec::new(),
         pending: Vec::new(),
         space: None,
+        boot_id: String::new(),
     }
 }
 
