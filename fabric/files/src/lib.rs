@@ -16,6 +16,7 @@
 pub mod activity;
 pub mod backlog;
 pub mod block;
+pub mod copies;
 pub mod directory;
 pub mod fetch;
 pub mod manifest;

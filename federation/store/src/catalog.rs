@@ -49,6 +49,13 @@ pub(crate) struct HeldFolder {
     pub(crate) keep_until: Instant,
 }
 
+impl HeldFolder {
+    pub(crate) fn record(&self) -> FolderRecord {
+        let manifest = Blob(self.manifest.encode());
+        FolderRecord { folder: self.folder.clone(), manifest, parts: self.parts.clone() }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BlockKey {
     pub(crate) scope: Digest,
@@ -308,11 +315,17 @@ impl Catalog {
         true
     }
 
-    fn remove(&mut self, id: &FolderId) {
-        let Some(held) = self.folders.remove(id) else { return };
+    /// Removes the folder, and leaves its blocks as the rest of a write.
+    fn remove_record(&mut self, id: &FolderId, now: Instant) -> Option<HeldFolder> {
+        let held = self.folders.remove(id)?;
         self.guest_inputs.remove(id);
         self.trash.extend(self.directory.discard(&record_path(id)));
-        self.release(id, &held.manifest, Instant::ZERO);
+        self.release(id, &held.manifest, now);
+        Some(held)
+    }
+
+    fn remove(&mut self, id: &FolderId) {
+        let Some(held) = self.remove_record(id, Instant::ZERO) else { return };
         let scope = scope_of(id);
         for block in held.manifest.blocks() {
             self.remove_orphan(BlockKey { scope, digest: block.digest });
@@ -334,8 +347,9 @@ impl Catalog {
         }
     }
 
-    /// Removes a damaged block and all folders that have it.
-    pub(crate) fn remove_damaged(&mut self, id: &FolderId, block: BlockRef) {
+    /// Removes a damaged block and all folders that have it. Their other blocks stay, so the
+    /// repair sends only this one, and succeeds even if the other copy is damaged elsewhere.
+    pub(crate) fn remove_damaged(&mut self, id: &FolderId, block: BlockRef, now: Instant) {
         let key = BlockKey { scope: scope_of(id), digest: block.digest };
         let first = FolderId { digest: Digest::default(), ..id.clone() };
         let in_scope = self.folders.range(first..).take_while(|(id, _)| scope_of(id) == key.scope);
@@ -343,10 +357,10 @@ impl Catalog {
         for id in damaged.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             tracing::error!(
                 folder = %id.digest, block = %block.digest,
-                "a block is damaged; deleting its folder, whose files are lost unless another \
-                 store has them"
+                "a block is damaged; its folder is copied again if another store has it, and is \
+                 lost otherwise"
             );
-            self.remove(&id);
+            self.remove_record(&id, now);
         }
         self.remove_orphan(key);
         if let Some(known) = self.blocks.get_mut(&key).filter(|known| known.is_stored) {
@@ -395,6 +409,12 @@ impl Catalog {
         for key in old.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.remove_orphan(key);
         }
+    }
+
+    /// One of the folders, chosen by a random number.
+    pub(crate) fn pick(&self, random: u64) -> Option<FolderId> {
+        let position = random.checked_rem(self.folders.len() as u64)?;
+        self.folders.keys().nth(usize::try_from(position).ok()?).cloned()
     }
 
     /// The next folders of a home.

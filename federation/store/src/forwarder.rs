@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fabric_files::backlog::superseded;
+use fabric_files::copies::{RESENDS_MAX, await_second_copy, check_copies};
 use fabric_files::directory::run_blocking;
 use fabric_files::protocol::is_refusal;
 use fabric_files::send::Progress;
@@ -16,7 +17,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId, NodeId, SiteId};
 use specs::unit::Millis;
 use specs::wire::parts::{PENDING_MAX, Part, PartKind, PendingFiles, short_note};
-use specs::wire::store::WriteRequest;
+use specs::wire::store::{CopyState, WriteRequest};
 use tokio::sync::Semaphore;
 
 use crate::disk::OUTBOX;
@@ -49,6 +50,12 @@ struct Sender {
     job: JobId,
     epoch: Epoch,
     node: NodeId,
+}
+
+impl Sender {
+    fn of(part: &Part) -> Self {
+        Self { home: part.home.clone(), job: part.job, epoch: part.epoch, node: part.node.clone() }
+    }
 }
 
 /// A restart waits for checkpoints and ends, so these never wait for results.
@@ -116,11 +123,10 @@ impl Forwarder {
     }
 
     fn enqueue(self: &Arc<Self>, queued: QueuedPart) {
-        let Part { home, job, epoch, node, folder, .. } = queued.part.clone();
-        if let Some(folder) = folder {
+        if let Some(folder) = &queued.part.folder {
             self.store.catalog().pin(&folder.id);
         }
-        let sender = Sender { home, job, epoch, node };
+        let sender = Sender::of(&queued.part);
         let mut state = self.state.lock();
         let queue = state.queues.entry(sender.clone()).or_default();
         queue.parts.push(queued);
@@ -136,12 +142,18 @@ impl Forwarder {
     async fn run_queue(self: Arc<Self>, sender: Sender) {
         let permits = self.state.lock().permits.entry(sender.home.clone()).or_default().clone();
         let mut failures = 0;
+        let mut losses = 0;
         while let Some(queued) = self.first(&sender) {
             let is_result = queued.part.kind == PartKind::Result;
             let of_kind = if is_result { &permits.results } else { &permits.others };
             let permit = of_kind.acquire().await;
-            let sent = self.send(&queued.part).await;
+            let mut sent = self.send(&queued.part).await;
             drop(permit);
+            if sent.is_ok() && losses < RESENDS_MAX && self.awaits_copy(&queued.part) {
+                sent =
+                    await_second_copy(&self.store.env, || self.check_awaited(&queued.part)).await;
+                losses += u32::from(sent.is_err());
+            }
             match sent {
                 Err(fault) if !is_refusal(&fault) => {
                     self.note_obstacle(&sender, fault);
@@ -150,6 +162,7 @@ impl Forwarder {
                 }
                 sent => {
                     failures = 0;
+                    losses = 0;
                     if let Err(fault) = &sent {
                         tracing::info!(job = %sender.job, kind = %queued.part.kind, %fault, "its home refuses a part");
                     }
@@ -184,6 +197,48 @@ impl Forwarder {
         .await
     }
 
+    /// True if the part stays first in its queue until its home has two copies. A restart waits for
+    /// the end, so the end waits for no copy.
+    fn awaits_copy(&self, part: &Part) -> bool {
+        let is_awaited = part.kind == PartKind::Result
+            || (part.kind == PartKind::Checkpoint
+                && !self.has_queued(part, |it| it.kind == PartKind::End));
+        is_awaited && self.store.link.stores_of(&part.home).is_some_and(|stores| stores.len() > 1)
+    }
+
+    async fn check_awaited(&self, part: &Part) -> Result<CopyState, Fault> {
+        let state = self.check_at_home(part).await;
+        if self.awaits_copy(part) || state == Ok(CopyState::Missing) {
+            state
+        } else {
+            Ok(CopyState::Single)
+        }
+    }
+
+    /// Answers the node that has sent the part.
+    pub(crate) async fn check(&self, part: &Part) -> Result<CopyState, Fault> {
+        if self.has_queued(part, |it| it.kind == part.kind && it.folder == part.folder) {
+            return Ok(CopyState::Single);
+        }
+        self.check_at_home(part).await
+    }
+
+    async fn check_at_home(&self, part: &Part) -> Result<CopyState, Fault> {
+        let Store { env, link, .. } = &*self.store;
+        let home = &part.home;
+        let write = WriteRequest::of_part(part.clone());
+        let stores = link.stores_of(home).unwrap_or_default();
+        check_copies(env, &write, home, stores, |it| async move { link.connect(home, &it).await })
+            .await
+    }
+
+    /// True if the queue of the part's sender has a part that matches.
+    fn has_queued(&self, part: &Part, matches: impl Fn(&Part) -> bool) -> bool {
+        let state = self.state.lock();
+        let queue = state.queues.get(&Sender::of(part));
+        queue.is_some_and(|queue| queue.parts.iter().any(|queued| matches(&queued.part)))
+    }
+
     fn first(&self, sender: &Sender) -> Option<QueuedPart> {
         self.state.lock().queues.get(sender)?.parts.first().cloned()
     }
@@ -203,6 +258,10 @@ impl Forwarder {
         let Some(queue) = state.queues.get_mut(sender) else { return };
         let is_stuck = fault.code == FaultCode::DiskFull;
         queue.obstacle = Some(fault);
+        // A checkpoint that was sent again may be behind the end that waits for it.
+        queue
+            .parts
+            .sort_by_key(|queued| matches!(queued.part.kind, PartKind::End | PartKind::Result));
         let all: Vec<&Part> = queue.parts.iter().map(|queued| &queued.part).collect();
         if let Some(position) = superseded(&all).filter(|_| is_stuck) {
             self.discard(&queue.parts.remove(position), false);

@@ -25,6 +25,7 @@ mod guest_inputs;
 mod link;
 mod relay;
 mod reporter;
+mod scrub;
 mod service;
 mod sessions;
 mod space;

@@ -23,7 +23,7 @@ use crate::transfers::Transfers;
 
 /// A transfer that the leader orders begins within this time.
 const REPORT_INTERVAL: Millis = Millis(100);
-/// A site without peers orders only moves to its other stores.
+/// A site without peers orders only copies to its other stores.
 const REPORT_INTERVAL_WITHOUT_PEERS: Millis = Millis(500);
 const PAGE_INTERVAL: Millis = Millis(1_000);
 const EXPIRY_INTERVAL: Millis = Millis(60_000);
@@ -41,6 +41,7 @@ pub(crate) struct Reporter {
     /// See [`StoreReport::address`].
     pub(crate) address: String,
     pub(crate) shared_dir: String,
+    pub(crate) boot_id: String,
 }
 
 /// What a reporter carries from one report to the next.
@@ -108,6 +109,7 @@ impl Reporter {
             max_bytes: store.limits.max_bytes,
             used_bytes,
             shared_dir: self.shared_dir.clone(),
+            boot_id: self.boot_id.clone(),
             era: cursor.settings.era,
             page: self.next_page(cursor),
             transfers: self.transfers.statuses(),

@@ -23,7 +23,8 @@ use specs::unit::Millis;
 use specs::wire::client::Empty;
 use specs::wire::method::{Method, rpc};
 use specs::wire::store::{
-    AccessGranted, AccessQuery, FolderAccess, StoreCaller, StoreRecord, WriteRequest,
+    AccessGranted, AccessQuery, CopyQuery, FolderAccess, FolderCopies, StoreCaller, StoreRecord,
+    WriteRequest,
 };
 
 use crate::disk::BLOCKS;
@@ -133,6 +134,7 @@ impl Handler {
                 self.store.report_due.notify_one();
                 Ok(Vec::new())
             }
+            Method::FolderCheck => Ok(self.check(connection, request.decode()?).await?.encode()),
             Method::FolderHold => Ok(self.hold(&request.caller, request.decode()?).encode()),
             method => Err(Fault::new(
                 FaultCode::Unimplemented,
@@ -270,7 +272,9 @@ impl Handler {
     /// Has the leader record a write of this site.
     async fn record(&self, session: Arc<WriteSession>) -> Result<(), Fault> {
         let store = self.store.clone();
-        let mut unsettled = Unsettled { session: Some(session.clone()), store: &self.store };
+        let id = session.write.folder.as_ref().map(|folder| folder.id.clone());
+        store.recording.lock().extend(id.clone());
+        let mut recording = Recording { id, is_settled: false, store: &self.store };
         let record =
             StoreRecord { caller: Some(session.caller.clone()), write: session.write.clone() };
         let answer: Result<Empty, Fault> = store.link.call_leader(rpc::StoreRecord, &record).await;
@@ -280,9 +284,7 @@ impl Handler {
             FaultCode::NotLeader,
             FaultCode::Unreachable,
         ];
-        if !answer.as_ref().is_err_and(|fault| unknown.contains(&fault.code)) {
-            unsettled.session = None;
-        }
+        recording.is_settled = !answer.as_ref().is_err_and(|fault| unknown.contains(&fault.code));
         answer.map_err(for_caller)?;
         if session.write.folder.is_none() || session.write.part.is_none() {
             return Ok(());
@@ -295,6 +297,21 @@ impl Handler {
             )
         })
         .await
+    }
+
+    /// Tells a sender how many copies its folder has. The leader checks the sender's rights.
+    async fn check(
+        &self,
+        connection: &Connection,
+        write: WriteRequest,
+    ) -> Result<FolderCopies, Fault> {
+        let query = CopyQuery { caller: caller_of(connection)?, write };
+        let copies =
+            self.store.link.call_leader(rpc::StoreCopies, &query).await.map_err(for_caller)?;
+        match query.write.part.filter(|part| part.home != self.store.site) {
+            Some(part) => Ok(FolderCopies { state: self.forwarder.check(&part).await? }),
+            None => Ok(copies),
+        }
     }
 
     /// Keeps the folders of the calling store's site, and answers with those that are here.
@@ -342,19 +359,21 @@ impl Handler {
     }
 }
 
-/// Keeps the session's folder when it is dropped, also if the request is cancelled.
-struct Unsettled<'a> {
-    session: Option<Arc<WriteSession>>,
+/// A folder that the leader is asked to record. It is kept if the outcome stays unknown, also if the
+/// request is cancelled.
+struct Recording<'a> {
+    id: Option<FolderId>,
+    is_settled: bool,
     store: &'a Store,
 }
 
-impl Drop for Unsettled<'_> {
+impl Drop for Recording<'_> {
     fn drop(&mut self) {
-        if let Some(folder) =
-            self.session.as_ref().and_then(|session| session.write.folder.as_ref())
-        {
+        let Some(id) = &self.id else { return };
+        self.store.recording.lock().remove(id);
+        if !self.is_settled {
             let now = self.store.now();
-            self.store.catalog().touch(&folder.id, now, now.after(UNSETTLED_SPAN));
+            self.store.catalog().touch(id, now, now.after(UNSETTLED_SPAN));
         }
     }
 }

@@ -32,6 +32,8 @@ use crate::transfers::Transfers;
 pub const PORT_DEFAULT: u16 = 7180;
 /// After a start nothing is deleted for this long. The last process may have a record in flight.
 const SETTLE_SPAN: Millis = Millis(15_000);
+/// Containers on one machine share it. Clones of one disk do not.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const RENEWAL_INTERVAL: Millis = Millis(60_000);
 const ENROLMENT_PAUSE: Millis = Millis(2_000);
 
@@ -79,6 +81,7 @@ pub async fn serve(
         directory: directory.clone(),
         catalog: Mutex::new(catalog),
         record_writer: Mutex::default(),
+        recording: Mutex::default(),
         offer_turn: tokio::sync::Mutex::default(),
         report_due: Notify::new(),
     });
@@ -87,6 +90,7 @@ pub async fn serve(
         transfers: Arc::new(Transfers::new(store.clone())),
         sessions: Arc::new(Sessions::default()),
         address: advertised(options, endpoint.local_address()),
+        boot_id: std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_owned(),
         shared_dir: if options.is_shared {
             directory.path().display().to_string()
         } else {
@@ -120,6 +124,7 @@ pub async fn serve(
         outcome = Box::pin(reporting) => outcome,
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
         () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
+        () = Box::pin(crate::scrub::run(&store)) => Ok(()),
         () = Box::pin(relay.run()) => Ok(()),
         () = shutdown => Ok(()),
     };

@@ -1,5 +1,6 @@
 //! The state that the parts of a store share, and its operations on folders.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use fabric_files::protocol::{block_path, scope_of};
 use fabric_files::send::FolderSource;
 use fabric_quic::env::Env;
 use parking_lot::{Mutex, MutexGuard};
-use specs::codec::{Blob, Message};
+use rustix::io::Errno;
+use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::job::files::{Folder, FolderId, size_text};
@@ -19,7 +21,7 @@ use specs::wire::parts::Part;
 use specs::wire::store::StoreSpace;
 use tokio::sync::Notify;
 
-use crate::catalog::{Catalog, FolderRecord, HeldFolder};
+use crate::catalog::{Catalog, HeldFolder};
 use crate::disk::{FOLDERS, StoreDirectory, disk_fault};
 use crate::link::Link;
 use crate::space::{DiskSpace, SpaceLimits};
@@ -32,6 +34,8 @@ pub(crate) struct Store {
     pub(crate) catalog: Mutex<Catalog>,
     /// Held while the record of a folder is rewritten.
     pub(crate) record_writer: Mutex<()>,
+    /// The folders that the log may have already, and whose parts are not saved here yet.
+    pub(crate) recording: Mutex<BTreeSet<FolderId>>,
     /// Held while space is reserved for a write.
     pub(crate) offer_turn: tokio::sync::Mutex<()>,
     pub(crate) link: Link,
@@ -39,7 +43,7 @@ pub(crate) struct Store {
     pub(crate) report_due: Notify,
 }
 
-specs::collections!(Store: catalog.lock(), link);
+specs::collections!(Store: catalog.lock(), recording.lock(), link);
 
 /// A folder of this store, as the source of a transfer.
 pub(crate) struct StoredSource {
@@ -106,7 +110,7 @@ impl Store {
     pub(crate) fn read_block(&self, id: &FolderId, block: BlockRef) -> Result<Vec<u8>, Fault> {
         let path = block_path(scope_of(id), block.digest);
         let encoded = match self.directory.read(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error) if !self.is_lost(&error) => {
                 return Err(disk_fault("read", &path, &error));
             }
             read => read.unwrap_or_default(),
@@ -116,9 +120,21 @@ impl Store {
         }
         // A manifest may state a wrong size for a sound block that other folders have too.
         if !fabric_files::block::has_digest(&encoded, block.digest) {
-            self.catalog().remove_damaged(id, block);
+            self.catalog().remove_damaged(id, block, self.now());
         }
         Err(Fault::new(FaultCode::Unreachable, "the store has lost a block of the folder"))
+    }
+
+    /// True if a block is gone, or is on a bad sector. An error of the whole disk may pass, and a
+    /// site's only store keeps what an operator may still recover.
+    fn is_lost(&self, error: &io::Error) -> bool {
+        let is_bad_sector = Errno::from_io_error(error) == Some(Errno::IO)
+            && self.link.stores_of(&self.site).is_some_and(|siblings| !siblings.is_empty())
+            && self
+                .directory
+                .write_temporary(&[0])
+                .is_ok_and(|it| std::fs::remove_file(it).is_ok());
+        is_bad_sector || error.kind() == io::ErrorKind::NotFound
     }
 
     /// Writes the record of a folder whose blocks are synced, with `part` in addition to its parts.
@@ -147,10 +163,7 @@ impl Store {
             held.parts.retain(|known| known.kind != part.kind || known.rank != part.rank);
             held.parts.push(part.clone());
         }
-        let manifest = Blob(held.manifest.encode());
-        let record =
-            FolderRecord { folder: held.folder.clone(), manifest, parts: held.parts.clone() };
-        let temporary = self.directory.write_temporary(&record.encode())?;
+        let temporary = self.directory.write_temporary(&held.record().encode())?;
         self.catalog().install_folder(held, &temporary)?;
         self.directory.sync_folder(Path::new(FOLDERS))
     }

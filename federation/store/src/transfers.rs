@@ -1,4 +1,4 @@
-//! Carries out the leader's transfer orders: copies of inputs to hosts, and moves to other stores of
+//! Carries out the leader's transfer orders: copies of inputs to hosts, and copies to other stores of
 //! this site.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use fabric_quic::backoff::Backoff;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
-use specs::id::SiteId;
+use specs::id::{SiteId, StoreId};
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
@@ -25,6 +25,7 @@ const RETRY: Backoff = Backoff { base: Millis(250), cap: Millis(3_000) };
 const CONCURRENT_MAX: usize = 8;
 /// A host's confirmation that it has a folder counts for this long. It keeps the folder longer.
 const CONFIRMED_FOR: Millis = Millis(10_000);
+const RECORD_PAUSE: Millis = Millis(5);
 const HOLD_TIMEOUT: Millis = Millis(4_000);
 const CHECK_INTERVAL: Millis = Millis(1_000);
 /// The first blocks of a folder are small, and say nothing about the speed of the link.
@@ -85,9 +86,7 @@ impl Transfers {
                 running: BTreeMap::new(),
             });
             let known = site.running.get(&order.folder.id);
-            if known
-                .is_none_or(|known| known.transfer.order != *order && !known.transfer.is_sound())
-            {
+            if known.is_none_or(|known| known.transfer.is_replaced_by(order)) {
                 site.running
                     .insert(order.folder.id.clone(), self.start(order, site.permits.clone()));
             }
@@ -193,19 +192,41 @@ impl Transfer {
         }
     }
 
-    /// A move takes the folder's parts along, so that the other store has them after a restore.
+    /// A copy within the site takes the folder's parts along, so that both stores have them after a
+    /// restore.
     async fn send(&self, store: &Arc<Store>) -> Result<(), Fault> {
-        let TransferOrder { folder, to, placement } = self.order.clone();
+        let TransferOrder { folder, to, placement, .. } = self.order.clone();
         let mut write = WriteRequest { folder: Some(folder), part: None, placement };
+        while to == store.site && store.recording.lock().contains(&self.order.folder.id) {
+            store.env.sleep(RECORD_PAUSE).await;
+        }
         let mut parts = store.source(&self.order.folder.id)?.held.parts;
         parts.retain(|_| to == store.site);
         loop {
             write.part = parts.pop();
-            send_to_site(store, &to, &write, &self.progress).await?;
+            match &self.order.store {
+                Some(name) => self.send_to_sibling(store, name, &write).await?,
+                None => send_to_site(store, &to, &write, &self.progress).await?,
+            }
             if parts.is_empty() {
                 return Ok(());
             }
         }
+    }
+
+    async fn send_to_sibling(
+        &self,
+        store: &Arc<Store>,
+        name: &StoreId,
+        write: &WriteRequest,
+    ) -> Result<(), Fault> {
+        let siblings = store.link.stores_of(&store.site).unwrap_or_default();
+        let Some(sibling) = siblings.iter().find(|sibling| sibling.name == *name) else {
+            return Err(Fault::new(FaultCode::Unreachable, format!("the store {name} is down")));
+        };
+        let source = Arc::new(store.source(&self.order.folder.id)?);
+        let connection = store.link.connect(&store.site, sibling).await?;
+        Delivery { write, source: Some(source), progress: &self.progress }.send(&connection).await
     }
 
     fn confirm(&self, at: Instant) {
@@ -214,9 +235,10 @@ impl Transfer {
         state.obstacle = None;
     }
 
-    /// True unless its last try has failed.
-    fn is_sound(&self) -> bool {
-        self.state.lock().obstacle.is_none()
+    /// Another policy replaces it only if its last try has failed.
+    fn is_replaced_by(&self, order: &TransferOrder) -> bool {
+        self.order.store != order.store
+            || (self.order != *order && self.state.lock().obstacle.is_some())
     }
 
     fn status(&self, now: Instant) -> TransferStatus {
