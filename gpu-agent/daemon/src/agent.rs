@@ -302,6 +302,7 @@ impl Agent {
         self.runner.set_findings(self.checks.findings().to_vec());
         self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_pending_files(self.store.job_files.pending());
+        self.runner.set_retains_files(self.store.job_files.retains_files());
         self.runner.set_trouble(self.trouble(now));
         let report = self.runner.ask(now).encode();
         self.reporter.send(&self.env, now, report);
@@ -584,6 +585,7 @@ impl Agent {
     async fn send_final_report(&mut self, has_left: bool) {
         self.runner.set_trouble(self.trouble(self.env.clock.now()));
         self.runner.set_pending_files(self.store.job_files.pending());
+        self.runner.set_retains_files(self.store.job_files.retains_files());
         let link = self.reporter.link();
         let is_received = async {
             for _ in 0..link.len().max(1) {

@@ -18,6 +18,7 @@ mod history;
 mod mappings;
 mod outbox;
 mod restored;
+mod retention;
 mod saved_folders;
 mod sender;
 mod watcher;
@@ -126,7 +127,11 @@ impl JobFiles {
         // An attempt is tracked while it is known, so that its parts are sent only once.
         self.attempts.retain(|lease, it| ended.contains(lease) || !it.outbox.is_finished());
         let Some(stores) = &orders.stores else { return };
-        self.addresses.send_replace(stores.clone());
+        // Receivers are woken when a store comes or goes, and not when its free space changes.
+        self.addresses.send_if_modified(|known| {
+            let before = std::mem::replace(known, stores.clone());
+            before.iter().map(|it| it.key).ne(stores.iter().map(|it| it.key))
+        });
         for (lease, order) in &orders.attempts {
             // The other nodes of its gang may have started, and their home waits for all.
             if ended.contains(lease) && !self.attempts.contains_key(lease) {
@@ -155,7 +160,12 @@ impl JobFiles {
         record.add_output_logs(launch, &self.context.node);
         let outbox = self.track(Outbox::new(&self.context.attempts, lease, record), false);
         // The supervisor does not need the list, which may be longer than its messages.
-        Some(Download::new(self.context.clone(), outbox, launch.files.take()))
+        let files = launch.files.clone();
+        if let Some(files) = &mut launch.files {
+            files.inputs = Vec::new();
+            files.checkpoint = Vec::new();
+        }
+        Some(Download::new(self.context.clone(), outbox, files))
     }
 
     /// Call this when no process of the attempt is left.
@@ -176,6 +186,11 @@ impl JobFiles {
     /// The attempts whose files no store has yet.
     pub(crate) fn pending(&self) -> Vec<PendingFiles> {
         self.attempts.values().filter_map(TrackedAttempt::pending).take(PENDING_MAX).collect()
+    }
+
+    /// True if the node may have to send files again.
+    pub(crate) fn retains_files(&self) -> bool {
+        self.attempts.values().any(|tracked| !tracked.outbox.record().retained.is_empty())
     }
 
     /// True if a leaving agent should wait, because files are being sent or synced.

@@ -236,6 +236,13 @@ impl Supervisor {
             let _ =
                 task::LogNote::general(UNCONFIRMED_IMAGE).write(attempts, self.assignment.lease);
         }
+        if let Some(files) =
+            self.assignment.launch.files.as_ref().filter(|it| !it.loss_notice.is_empty())
+        {
+            // `job show` has the same information.
+            let _ =
+                task::LogNote::general(&files.loss_notice).write(attempts, self.assignment.lease);
+        }
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
         self.receive(attempt);

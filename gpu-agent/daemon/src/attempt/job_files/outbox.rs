@@ -1,4 +1,4 @@
-//! The parts of one attempt that no store has yet.
+//! The parts of one attempt that no store has yet, and those that it may have to send again.
 //!
 //! ```text
 //!   outbox/<lease>/record     the attempt, and its waiting parts in order
@@ -75,14 +75,18 @@ specs::message! {
         16 => keeps_work_folder: bool,
         /// The tasks have exited or were stopped with notice, and no power loss has followed.
         200 => has_whole_outputs: bool,
+        /// The last checkpoint and the result that a store has taken, while their files are here.
+        300 => retained: Vec<WaitingPart>,
     }
 
     pub struct WaitingPart {
         1 => number: u64,
-        /// Without its folder, which is computed when it is sent.
+        /// Without its folder, unless a store has taken it before.
         2 => part: Part,
         3 => has_files: bool,
         4 => bytes: u64,
+        /// How often its home has lost it.
+        300 => losses: u32,
     }
 }
 
@@ -107,6 +111,7 @@ impl OutboxRecord {
             boot_id: boot_id(),
             keeps_work_folder: false,
             has_whole_outputs: false,
+            retained: Vec::new(),
         }
     }
 
@@ -140,7 +145,8 @@ impl OutboxRecord {
     /// Marks the parts whose files a power loss may have damaged.
     fn handle_reboot(&mut self) {
         let unsynced = self.parts.iter_mut().filter(|it| it.number > self.synced_number);
-        for waiting in unsynced.filter(|waiting| waiting.has_files) {
+        // A part that is sent again is verified against its digest.
+        for waiting in unsynced.filter(|waiting| waiting.has_files && waiting.losses == 0) {
             waiting.part.note = POWER_LOSS_NOTE.into();
             if waiting.part.kind == PartKind::Result {
                 waiting.part.is_incomplete = true;
@@ -160,6 +166,7 @@ impl WaitingPart {
     /// Turns it into the notice that its files are lost.
     pub(super) fn drop_files(&mut self, why: &str) {
         self.has_files = false;
+        self.part.folder = None;
         self.bytes = 0;
         self.part.note = short_note(why);
         self.part.is_incomplete = true;
@@ -180,6 +187,8 @@ pub(super) struct Outbox {
     /// The machine has restarted while the work folder was being written.
     pub(super) has_rebooted: bool,
     is_finished: AtomicBool,
+    /// This site is making the second copy of a retained part.
+    pub(super) awaits_copy: AtomicBool,
     /// Follows the checkpoint's path, from before the job's start until the outbox is closed.
     watcher: Mutex<Option<Arc<CheckpointWatcher>>>,
     /// A part was added, or the record was closed.
@@ -198,6 +207,7 @@ impl Outbox {
             obstacle: Mutex::default(),
             writer: tokio::sync::Mutex::default(),
             is_finished: AtomicBool::new(false),
+            awaits_copy: AtomicBool::new(false),
             watcher: Mutex::default(),
             sendable: Notify::new(),
             sync_due: Notify::new(),
@@ -355,6 +365,7 @@ impl Outbox {
                     part,
                     has_files,
                     bytes: bytes.unwrap_or(0),
+                    losses: 0,
                 });
             }
             change(&mut record);
@@ -386,11 +397,11 @@ impl Outbox {
         }
     }
 
-    fn set_obstacle(&self, fault: Option<Fault>) {
+    pub(super) fn set_obstacle(&self, fault: Option<Fault>) {
         *self.obstacle.lock() = fault;
     }
 
-    async fn remove_copy(&self, number: Option<u64>) {
+    pub(super) async fn remove_copy(&self, number: Option<u64>) {
         let Some(path) = number.map(|number| self.copy_path(number)) else { return };
         // What is left is deleted with the outbox.
         let _ = beside::run("outbox", move || directory_tree::remove(&path)).await;
@@ -399,7 +410,10 @@ impl Outbox {
     pub(super) fn pending(&self, has_ended: bool) -> Option<PendingFiles> {
         let record = self.record();
         let awaits_parts = has_ended && !record.is_closed && record.may_send();
-        if record.parts.is_empty() && !awaits_parts {
+        let awaits_copy = record.is_closed
+            && !record.retained.is_empty()
+            && self.awaits_copy.load(Ordering::Relaxed);
+        if record.parts.is_empty() && !awaits_parts && !awaits_copy {
             return None;
         }
         let obstacle = self.obstacle.lock();

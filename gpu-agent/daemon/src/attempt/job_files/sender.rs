@@ -20,6 +20,7 @@ use super::FileContext;
 use super::copy::{open_work_folder, skipped_note};
 use super::outbox::{Outbox, WaitingPart};
 use super::restored::RestoredFiles;
+use super::retention::Retention;
 
 const RETRY: Backoff = Backoff { base: Millis(25), cap: Millis(2_000) };
 
@@ -45,12 +46,14 @@ impl Sender {
         Self { context, outbox }
     }
 
-    /// Returns when the outbox is closed and empty.
+    /// Returns when the outbox is closed and empty, and retains nothing.
     pub(super) async fn run(self) {
         let env = &self.context.env;
         let mut last: Option<PackedPart> = None;
         let mut failures = 0;
-        while let Some(waiting) = self.first().await {
+        let mut retention = Retention::new(self.context.clone(), self.outbox.clone());
+        while let Some(waiting) = retention.next_part().await {
+            let sent_before = waiting.part.folder.clone();
             let is_result = waiting.has_files && waiting.part.kind != PartKind::Checkpoint;
             let permits = &self.context.result_permits;
             let permit = if is_result { permits.acquire().await.ok() } else { None };
@@ -58,6 +61,11 @@ impl Sender {
                 Some(packed) => packed,
                 None => self.pack(waiting).await,
             };
+            // Files that have changed since, as after a power loss, must not replace the part.
+            if sent_before.is_some() && sent_before != packed.part.folder {
+                self.outbox.remove_first().await;
+                continue;
+            }
             let sent = self.send_to_any(&packed).await;
             drop(permit);
             match sent {
@@ -70,22 +78,13 @@ impl Sender {
                 }
                 sent => {
                     failures = 0;
-                    self.handle_answer(&packed.part, sent);
-                    self.outbox.remove_first().await;
+                    self.handle_answer(&packed.part, sent.clone());
+                    match sent {
+                        Ok(()) => retention.handle_sent(packed.part).await,
+                        Err(_) => self.outbox.remove_first().await,
+                    }
                 }
             }
-        }
-    }
-
-    async fn first(&self) -> Option<WaitingPart> {
-        loop {
-            {
-                let record = self.outbox.record();
-                if record.is_closed || !record.parts.is_empty() {
-                    return record.parts.first().cloned();
-                }
-            }
-            self.outbox.sendable.notified().await;
         }
     }
 
@@ -117,7 +116,7 @@ impl Sender {
         match self.pack_files(&waiting).await {
             Ok(packed) => packed,
             Err(fault) => {
-                if waiting.part.kind == PartKind::Checkpoint {
+                if waiting.part.kind == PartKind::Checkpoint && waiting.losses == 0 {
                     self.outbox.report_discard(&fault.message).await;
                 }
                 waiting.drop_files(&fault.message);
