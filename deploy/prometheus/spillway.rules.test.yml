@@ -395,7 +395,16 @@ tests:
       - {series: 'spillway_store_available_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "50x20"}
       - {series: 'spillway_store_evictable_bytes{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
       - {series: 'spillway_store_full{job="c", site="berlin", instance="b1", store="standby"}', values: "0x20"}
+      - {series: 'spillway_store_copying_blocked{job="c", site="berlin", instance="b1", store="full"}', values: "1x20"}
+      - {series: 'spillway_store_copying_blocked{job="c", site="berlin", instance="b1", store="cache"}', values: "0x7 1x2 0x9"}
     alert_rule_test:
+      - alertname: SpillwayFilesNotReplicated
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, site: berlin, store: full}
+            exp_annotations:
+              summary: "The store full of berlin has the only copy of some files"
+              manual: specs/manual/operate/alerts.md#spillwayfilesnotreplicated
       - alertname: SpillwayStoreFull
         eval_time: 9m
         exp_alerts:
@@ -411,5 +420,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, site: berlin, store: standby}
             exp_annotations:
-              summary: "The store standby of berlin does not report: jobs wait for its files"
+              summary: "The store standby of berlin does not report: jobs wait for files that only it has"
               manual: specs/manual/operate/alerts.md#spillwaystoresilent

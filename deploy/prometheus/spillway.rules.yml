@@ -250,8 +250,16 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The store {{ $labels.store }} of {{ $labels.site }} does not report: jobs wait for its files"
+          summary: "The store {{ $labels.store }} of {{ $labels.site }} does not report: jobs wait for files that only it has"
           manual: specs/manual/operate/alerts.md#spillwaystoresilent
+
+      - alert: SpillwayFilesNotReplicated
+        expr: max by (site, store) (spillway_store_copying_blocked) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store {{ $labels.store }} of {{ $labels.site }} has the only copy of some files"
+          manual: specs/manual/operate/alerts.md#spillwayfilesnotreplicated
 
       - alert: SpillwayStoreFull
         expr: max by (site, store) (spillway_store_full) == 1

@@ -300,7 +300,7 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     args.store.check(app.env(), &adopter)?;
     let mut adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store(|_| false))?;
     if let Some(adoption) = &mut adoption {
-        args.store.inherit(adoption, |default| old.store(listen, &address, default));
+        args.store.inherit(&mut adoption.settings, |default| old.store(listen, &address, default));
     }
     let store = adoption.as_ref().and_then(|adoption| adoption.settings.as_ref());
     let staged = pending.stage(app.env(), store).map_err(refused)?;

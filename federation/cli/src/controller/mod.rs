@@ -34,7 +34,9 @@ use crate::context::{self, Config};
 use crate::error::{Failure, Outcome, refused};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output, note};
-use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_lost};
+use crate::store::setup::{
+    Adopter, Adoption, AdoptionArgs, BuiltInStoreArgs, note_address, note_lost,
+};
 use args::Listen;
 use old_settings::{OldSettings, OldSettingsArgs};
 use status::{Survey, survey};
@@ -52,13 +54,12 @@ pub(crate) fn how_to_run(dir: &Path) -> String {
 
 pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
     match command {
-        ControllerCommand::Add { listen, format, settings } => {
-            add(app, listen, settings.read()?, None, app.output(format)).await
+        ControllerCommand::Add { listen, format, settings, store } => {
+            add(app, listen, settings.read()?, None, store.into(), app.output(format)).await
         }
         ControllerCommand::Ls(format) => list(app, app.output(format)).await,
         ControllerCommand::Replace { id, listen, format, settings, store } => {
-            add(app, listen, settings.read()?, Some(Replaced { id, store }), app.output(format))
-                .await
+            add(app, listen, settings.read()?, Some(id), store, app.output(format)).await
         }
         ControllerCommand::Remove { id, force } => remove(app, id, force).await,
         ControllerCommand::Transfer { id, format } => transfer(app, id, app.output(format)).await,
@@ -75,20 +76,15 @@ async fn list(app: &App, output: Output) -> Outcome<()> {
     output.as_of(stale).list(&rows, Some(revision))
 }
 
-/// The dead controller whose place a new one takes.
-struct Replaced {
-    id: ControllerId,
-    store: AdoptionArgs,
-}
-
+/// `replaces` is the dead controller whose place the new one takes.
 async fn add(
     app: &App,
     listen: Listen,
     mut settings: OldSettings,
-    old: Option<Replaced>,
+    replaces: Option<ControllerId>,
+    store_args: AdoptionArgs,
     output: Output,
 ) -> Outcome<()> {
-    let replaces = old.as_ref().map(|old| old.id);
     let Listen { listen, advertise, metrics, dir } = listen;
     let dir = absolute(&dir)?;
     let env = app.env();
@@ -99,32 +95,28 @@ async fn add(
     let ca = client.ca().to_vec();
     let adopter =
         Adopter { dir: &dir, listen, ca: &ca, old_dir: None, restore: None, is_forced: false };
-    old.as_ref().map_or(Ok(()), |old| old.store.check(env, &adopter))?;
+    store_args.check(env, &adopter)?;
     let Registered { added, key } = register(&mut client, &dir, listen, &address, replaces).await?;
     client.close().await;
-    let mut adoption = match &old {
-        Some(old) => {
-            old.store.adopt(env, &adopter, added.sole_files.clone()).map_err(|failure| {
-                failure.with_hint(format!(
-                    "correct that, and repeat the same command; for another directory, first run \
-                 `federation controller remove {}`",
-                    added.id
-                ))
-            })?
-        }
-        None => None,
-    };
-    if let Some((old, adoption)) = old.as_ref().zip(adoption.as_mut()) {
-        if let Some(source) = &adoption.source {
-            settings = settings.or_near(source);
-        }
-        old.store.inherit(adoption, |default| settings.store(listen, &address, default));
+    let adoption = added.sole_files.clone().map(|old| store_args.adopt(env, &adopter, Some(old)));
+    let mut adoption = adoption.unwrap_or(Ok(None)).map_err(|failure| {
+        failure.with_hint(format!(
+            "correct that, and repeat the same command; for another directory, first run \
+             `federation controller remove {}`",
+            added.id
+        ))
+    })?;
+    if let Some(source) = adoption.as_ref().and_then(|adoption| adoption.source.as_ref()) {
+        settings = settings.or_near(source);
     }
+    let mut empty_store = store_args.new_store(env, listen, added.needs_store)?;
+    let store = adoption.as_mut().map_or(&mut empty_store, |adoption| &mut adoption.settings);
+    store_args.inherit(store, |default| settings.store(listen, &address, default));
     let options = MemberOptions {
         listen,
         advertise: advertise.map(str::to_owned),
         metrics: metrics.or_else(|| settings.metrics(listen)),
-        store: adoption.as_ref().and_then(|adoption| adoption.settings.clone()),
+        store: store.clone(),
         tables: settings.tables(),
     };
     federation_controller::write_member(env, &dir, &options, &added, key)
@@ -148,6 +140,8 @@ async fn add(
     }
     if let Some(adoption) = &adoption {
         adoption.note(listen, &address);
+    } else if let Some(store) = &options.store {
+        note_address(store, listen, &address);
     }
     output::line(&added.id.to_string(), "\n")
 }
@@ -322,6 +316,8 @@ pub(crate) enum ControllerCommand {
         format: FormatArgs,
         #[command(flatten)]
         settings: OldSettingsArgs,
+        #[command(flatten)]
+        store: BuiltInStoreArgs,
     },
     /// List the controllers and their status
     #[command(visible_alias = "list")]

@@ -62,6 +62,13 @@ pub(crate) async fn run(app: &App, command: StoreCommand) -> Outcome<()> {
             client.require_version(ClusterVersion::FILES, FEATURE).await?;
             let views = client.call(rpc::StoreList, &Empty {}).await?;
             let stale = client.close().await;
+            for view in &views.stores {
+                if let Some(copies) =
+                    view.single_copies.as_ref().filter(|it| !it.obstacle.is_empty())
+                {
+                    note(&format!("warning: {} has {copies}", view.store.name));
+                }
+            }
             app.output(format).as_of(stale).list(&views.stores, Some(views.revision))
         }
         StoreCommand::Rm(StoreRemoveArgs { name, force, undo }) => {
@@ -138,7 +145,7 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     let stores = views.map(|views| views.stores).unwrap_or_default();
     let mut findings = Findings::of("site");
     for view in stores.iter().filter(|view| !view.is_up) {
-        let advice = "jobs wait for its files: start it, or see its log";
+        let advice = "jobs wait for files that only it has: start it, or see its log";
         findings.warn("store", format!("{} is down", view.store), advice);
     }
     for view in stores.iter().filter(|view| view.is_full) {
@@ -148,6 +155,20 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     }
     if findings.found.is_empty() && !stores.is_empty() {
         findings.ok("stores", "all report");
+    }
+    if stores.len() == 1 {
+        findings.ok("copies", "each file has one copy; a second store would keep another");
+    }
+    for view in &stores {
+        let Some(copies) = &view.single_copies else { continue };
+        let text = format!("{} has {copies}", view.store);
+        if copies.obstacle.is_empty() {
+            findings.ok("copies", text);
+            continue;
+        }
+        let advice =
+            "they would be lost with it: start or add another store, or give one more space";
+        findings.warn("copies", text, advice);
     }
     findings.found
 }

@@ -1,4 +1,4 @@
-//! Sets up the built-in store of a new controller, for `init`, `restore` and `controller replace`.
+//! Sets up the built-in store of a new controller, and adopts the store of an old one.
 
 use std::cmp::Reverse;
 use std::io::ErrorKind;
@@ -113,7 +113,24 @@ fn free_port(env: &Env, controller: SocketAddr) -> Outcome<StoreListen> {
     Ok(StoreListen { ip: None, port })
 }
 
+impl From<BuiltInStoreArgs> for AdoptionArgs {
+    fn from(store: BuiltInStoreArgs) -> Self {
+        Self { store, store_dir: None }
+    }
+}
+
 impl AdoptionArgs {
+    /// The settings of an empty store, if the site or a flag asks for one.
+    pub(crate) fn new_store(
+        &self,
+        env: &Env,
+        controller: SocketAddr,
+        is_needed: bool,
+    ) -> Outcome<Option<BuiltInStoreConfig>> {
+        let is_named = self.store.store_listen.is_some() || self.store.store_advertise.is_some();
+        Ok(self.store.settings(env, controller)?.filter(|_| is_needed || is_named))
+    }
+
     /// Refuses a `--store-dir` that is no store of this site, before anything is changed.
     pub(crate) fn check(&self, env: &Env, adopter: &Adopter<'_>) -> Outcome<()> {
         self.store.settings(env, adopter.listen)?;
@@ -129,13 +146,13 @@ impl AdoptionArgs {
         adopter.check_stopped(&path, &identity)
     }
 
-    /// Completes the settings of the adopted store with those of the old one. Flags take precedence.
+    /// Completes the settings of a store with those of an old one. Flags take precedence.
     pub(crate) fn inherit(
         &self,
-        adoption: &mut Adoption,
+        settings: &mut Option<BuiltInStoreConfig>,
         old: impl FnOnce(StoreListen) -> BuiltInStoreConfig,
     ) {
-        let Some(settings) = &mut adoption.settings else { return };
+        let Some(settings) = settings else { return };
         let mut inherited = old(settings.listen);
         if self.store.store_listen.is_some() {
             inherited.listen = settings.listen;

@@ -83,6 +83,12 @@ pub fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
             rows.push(("Not in checkpoint", note.clone()));
         }
     }
+    if let Some(DiscardedCheckpoint { epoch, saved_at, reason }) = &view.lost_checkpoint {
+        rows.push((
+            "Checkpoint lost",
+            format!("{} of attempt {epoch}: {reason}", moment(*saved_at)),
+        ));
+    }
     if !view.checkpoint_note.is_empty() {
         rows.push(("Checkpoint not stored", view.checkpoint_note.clone()));
     }
@@ -150,6 +156,8 @@ document! {
         checkpoint_note: String = view.checkpoint_note.clone(),
         /// The last checkpoint that was discarded, even if a later one has arrived.
         last_discard: Option<DiscardDocument> = view.last_discard.as_ref().map(Into::into),
+        /// A checkpoint that was the newest when its last copy was lost.
+        lost_checkpoint: Option<DiscardDocument> = view.lost_checkpoint.as_ref().map(Into::into),
     }
 }
 

@@ -31,6 +31,7 @@ impl Listed for StoreView {
         "LAST SEEN",
         "FREE",
         "GUESTS",
+        "ONE COPY",
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
@@ -46,6 +47,7 @@ impl Listed for StoreView {
             Item::of(heard(self.heard)),
             Item::maybe(self.space.map(|space| size_text(space.available_bytes))),
             Item::maybe(self.space.map(|space| size_text(space.guest_bytes))),
+            Item::maybe(self.single_copies.as_ref().map(|it| size_text(it.bytes))),
         ]
     }
 
@@ -54,6 +56,7 @@ impl Listed for StoreView {
     }
 
     fn json(&self) -> Value {
+        let single = self.single_copies.clone().unwrap_or_default();
         json!({
             "name": self.store.name.as_str(),
             "state": state_word(self),
@@ -66,6 +69,9 @@ impl Listed for StoreView {
             "available_bytes": self.space.map(|space| space.available_bytes),
             "guest_bytes": self.space.map(|space| space.guest_bytes),
             "guest_max_bytes": self.space.map(|space| space.guest_bytes_max),
+            "single_copy_folders": single.folders,
+            "single_copy_bytes": single.bytes,
+            "copy_obstacle": single.obstacle,
             "controller": self.owner.as_ref().map(|owner| owner.controller.to_string()),
         })
     }

@@ -110,6 +110,9 @@ impl AttentionList {
                 "see `federation store ls`",
             );
         }
+        if let Some(copies) = &view.single_copies {
+            self.add(badge("faulty", "one copy"), name.clone(), String::new(), &copies.to_string());
+        }
         if view.is_full {
             let reason =
                 format!("{} used, little is free or evictable", size_text(view.used_bytes));

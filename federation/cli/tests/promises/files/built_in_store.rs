@@ -1,4 +1,4 @@
-//! The store that the founding controller runs.
+//! The stores that controllers run.
 
 use std::fs;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
+use super::copies::await_copies;
 use super::{await_store, fetch, folder_with, job_file, start_store, submit, write_random};
 use crate::promises::harness::cluster::{
     CommandResult, Controller, FEDERATION, PATIENCE, SHORT_TERMS, Site, SitePlan, World,
@@ -47,9 +48,10 @@ fn new_sites_take_uploads_and_exchange_files_without_a_further_command() {
     home.run(&["node", "drain", "b1"]).success();
     assert_eq!(round_trip(&home, "there"), "there");
     assert_eq!(home.job("there")["attempts"][0]["host"], "giga");
-    let [store] = home.list(&["store", "ls"]).try_into().unwrap();
-    assert!(store["name"] == "built-in" && store["controller"] == "c1", "{store}");
-    assert_eq!(descendants(home.controllers[1].daemon.pid()), [0; 0]);
+    await_store(&home, "built-in-c2");
+    let [first, second] = home.list(&["store", "ls"]).try_into().unwrap();
+    assert!(first["name"] == "built-in" && first["controller"] == "c1", "{first}");
+    assert_eq!(second["controller"], "c2");
 }
 
 #[test]
@@ -159,12 +161,16 @@ fn the_store_gives_way_to_a_separate_one_and_stays_off_after_its_removal() {
     site.run(&["store", "enroll", "--name=idle", "--dir", &world.text("idle")]).success();
     assert_eq!(round_trip(&site, "meanwhile"), "meanwhile");
     site.run_with_retries(&["store", "rm", "idle"]);
-    let _separate = start_store(&site, "separate", "1Gi");
+    let mut separate = start_store(&site, "separate", "1Gi");
     let before = site.list(&["store", "ls"])[0].clone();
     assert_eq!(round_trip(&site, "later"), "later");
+    await_copies(&site);
     let after = site.list(&["store", "ls"])[0].clone();
-    assert!(after["state"] == "standby" && after["used_bytes"] == before["used_bytes"], "{after}");
-    assert_eq!(fetch(&site, "early:out"), "early");
+    assert!(after["state"] == "standby" && after["used_bytes"] != before["used_bytes"], "{after}");
+    separate.kill();
+    assert_eq!(fetch(&site, "later:out"), "later");
+    assert_eq!(round_trip(&site, "alone"), "alone");
+    separate.start();
 
     site.run_with_retries(&["store", "rm", "built-in"]);
     let marker = Path::new(&site.controllers[0].dir).join("store-removed");
@@ -236,6 +242,10 @@ fn restore_adopts_the_store_or_lists_the_lost_files() {
 fn replace_adopts_the_store_and_remove_needs_force_while_it_holds_files() {
     let world = World::new();
     let mut site = world.site(SitePlan { controllers: 3, ..plan("berlin") });
+    for name in ["built-in-c2", "built-in-c3"] {
+        await_store(&site, name);
+        site.run_with_retries(&["store", "rm", name]);
+    }
     round_trip(&site, "train");
     site.run(&["controller", "remove", "c1"]).refused(5, "conflict");
     site.controllers[0].daemon.kill();

@@ -3,6 +3,7 @@
 mod access;
 mod built_in_store;
 mod checkpoints;
+mod copies;
 mod guest_inputs;
 mod restarts;
 mod restores;

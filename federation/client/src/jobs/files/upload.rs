@@ -5,6 +5,7 @@ use std::path::{self, Path};
 use std::sync::Arc;
 
 use fabric_files::block::disable_huge_pages;
+use fabric_files::copies::await_second_copy;
 use fabric_files::pack::PackedFolder;
 use fabric_files::path::below;
 use fabric_files::send::{Delivery, Progress};
@@ -181,13 +182,33 @@ async fn upload_folder(
     let write = WriteRequest { folder: Some(folder.clone()), part: None, placement };
     let progress = Progress::new(folder.bytes);
     let delivery = Delivery { write: &write, source: Some(source), progress: &progress };
-    let mut sending = Box::pin(access.run(async { Ok(access.stores.send(&delivery).await?) }));
+    let mut sending = Box::pin(access.run(deliver(access, target, &delivery)));
     loop {
         if let Ok(sent) = client.env().timeout(PROGRESS_INTERVAL, &mut sending).await {
             return sent.map(|()| folder);
         }
+        if progress.missing() == 0 && target.awaits_copies {
+            client.note("waiting for the second copy of the upload");
+            continue;
+        }
         let left = size_text(progress.missing());
         client.note(&format!("{left} of {} are left to upload", size_text(folder.bytes)));
+    }
+}
+
+/// Nobody has the files after the command has ended, so it waits for their second copy.
+async fn deliver(
+    access: &StoreAccess,
+    target: &UploadTarget,
+    delivery: &Delivery<'_>,
+) -> ClientResult<()> {
+    let stores = &access.stores;
+    loop {
+        stores.send(delivery).await?;
+        let copied = await_second_copy(access.client.env(), || stores.check_copies(delivery.write));
+        if !target.awaits_copies || copied.await.is_ok() {
+            return Ok(());
+        }
     }
 }
 
