@@ -3,6 +3,7 @@
 
 pub(crate) mod clock;
 mod controller;
+mod copies;
 mod gpu_health;
 mod images;
 mod leader;

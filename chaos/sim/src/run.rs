@@ -15,8 +15,8 @@ use crate::world::{Duty, Event, Violation, World, setup};
 
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
-/// One in this many seeds also runs each variant: engines, usage records, overloaded leaders.
-/// Twice as many run the one with repairs.
+/// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
+/// stores. Twice as many run the one with repairs.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -69,7 +69,23 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && matches!(seed % VARIANT_EVERY, 3 | 4) {
         run.append(run_repairs(seed, with_trace));
     }
+    if run.violation.is_none() && seed % VARIANT_EVERY == 5 {
+        run.append(run_copies(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with two copies of each folder, and stores that lose their disks.
+#[must_use]
+pub fn run_copies(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs.records_causes = true;
+    world.knobs.has_files = true;
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
+    world.enable_copies();
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with leaders that are overloaded from time to time.

@@ -18,6 +18,14 @@ pub(crate) struct FileOracle {
     pub(crate) attempts: BTreeMap<(JobId, Epoch), AttemptTruth>,
     /// The shards that a home has recorded, by checkpoint and rank.
     pub(super) recorded: BTreeMap<JobId, BTreeMap<FolderOrigin, BTreeMap<u32, Digest>>>,
+    /// The sites that keep two copies.
+    pub(crate) replicating: BTreeSet<usize>,
+    /// The sites at which a store has lost its disk.
+    pub(super) damaged: BTreeSet<usize>,
+    /// The folders whose senders were told that they have two copies.
+    pub(super) confirmed: BTreeSet<FolderId>,
+    /// The jobs that have had a checkpoint with two copies.
+    pub(super) protected_jobs: BTreeSet<JobId>,
     /// The folders that were ever in a store of each site.
     pub(super) arrived: BTreeSet<(usize, FolderId)>,
 }

@@ -1,6 +1,7 @@
 //! The promises about the files of jobs, and the ground truth that they use. Source: decision 0063.
 
 pub(crate) mod checkpoints;
+pub(crate) mod copies;
 pub(crate) mod locations;
 pub(crate) mod results;
 
@@ -26,6 +27,7 @@ pub(crate) fn on_commit(
     }
     let after = world.sites[site].log.latest().clone();
     checkpoints::note_dead_nodes(world, site, &after);
+    copies::on_commit(world, site, &entry.command, before);
     if let Command::RecordFolder(command) = &*entry.command {
         if let Reply::Refused(fault) = &entry.reply {
             results::note_refusal(world, before, &command.write, fault);

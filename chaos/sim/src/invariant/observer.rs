@@ -343,6 +343,7 @@ impl World {
             | Command::RemoveStore(_)
             | Command::RecordFolder(_)
             | Command::LoseFolders(_)
+            | Command::DropCopies(_)
             | Command::EvictFolders(_)
             | Command::DeleteJobFiles(_)
             | Command::EndFileWaits(_)

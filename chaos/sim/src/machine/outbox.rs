@@ -52,6 +52,8 @@ impl World {
             launch,
             launched_at: self.now,
             outbox: Backlog::default(),
+            retained: Vec::new(),
+            resends: 0,
             step: 0,
             saved_at: Timestamp(0),
         }
@@ -80,7 +82,11 @@ impl World {
         self.files.nodes.get(&at)?.attempts.get(&lease)
     }
 
-    fn files_of_mut(&mut self, at: NodeRef, lease: LeaseId) -> Option<&mut AttemptFiles> {
+    pub(super) fn files_of_mut(
+        &mut self,
+        at: NodeRef,
+        lease: LeaseId,
+    ) -> Option<&mut AttemptFiles> {
         self.files.nodes.get_mut(&at)?.attempts.get_mut(&lease)
     }
 

@@ -47,7 +47,7 @@ impl World {
         }
         let orders = self.files.stores[store].orders.iter().flat_map(|it| &it.transfers);
         for order in orders.cloned().collect::<Vec<_>>() {
-            self.copy_to_peer(store, order);
+            self.copy_folder(store, order);
         }
         let backlogs = self.files.stores[store].outbox.values();
         for part in backlogs.filter_map(|it| it.parts.first().cloned()).collect::<Vec<_>>() {
@@ -94,6 +94,8 @@ impl World {
             transfers: transfers.collect(),
             pending: backlogs.filter_map(|backlog| backlog.pending()).collect(),
             space: None,
+            // The first two stores of a site share a machine.
+            boot_id: (store.name.as_str() < "s2").to_string(),
         }
     }
 
@@ -157,19 +159,22 @@ impl World {
     }
 }
 
-/// Transfers to other sites.
+/// Transfers to other stores.
 impl World {
-    fn copy_to_peer(&mut self, store: usize, order: TransferOrder) {
+    fn copy_folder(&mut self, store: usize, order: TransferOrder) {
         let own = &self.files.stores[store];
         if self.confirmed_within(own, &order, Millis(CONFIRMED_FOR.0 / 2))
             || !own.folders.contains_key(&order.folder.id)
         {
             return;
         }
-        let TransferOrder { folder, to, placement } = order;
+        let TransferOrder { folder, to, placement, store: sibling } = order;
         let purpose = Purpose::Copy { store, to: to.clone(), folder: folder.id.clone() };
         let write = WriteRequest { folder: Some(folder), part: None, placement };
-        self.write_to_site(store, &to, purpose, &write);
+        let sibling = self.files.stores_of(own.site).find(|it| Some(&it.name) == sibling.as_ref());
+        let Some(sibling) = sibling else { return self.write_to_site(store, &to, purpose, &write) };
+        let call = Call { from: own.machine, to: sibling.machine, sent_at: self.now, purpose };
+        self.call(call, Method::FolderBegin, &write);
     }
 
     fn forward(&mut self, store: usize, part: Part) {

@@ -117,9 +117,8 @@ fn identify(state: &State, caller: &StoreCaller) -> Result<FolderCaller, Fault> 
         Identity::Agent { node, .. } => {
             state.nodes.contains(&node).then_some(FolderCaller::Node(node))
         }
-        Identity::Store { site, .. } => {
-            state.peers.contains(&site).then_some(FolderCaller::Store(site))
-        }
+        Identity::Store { site, .. } => (state.is_own(&site) || state.peers.contains(&site))
+            .then_some(FolderCaller::Store(site)),
         Identity::Controller { .. } | Identity::Anonymous => None,
     };
     found.ok_or_else(|| Fault::new(FaultCode::TokenInvalid, "the site does not accept the key"))

@@ -19,6 +19,7 @@ use specs::wire::method::Method;
 use specs::wire::store::WriteRequest;
 
 use super::accounts;
+use crate::invariant::files::copies;
 use crate::world::coverage::Mark;
 use crate::world::files::{Call, FileEvent, PendingUpload, Purpose, Store};
 use crate::world::network::MachineId;
@@ -32,7 +33,8 @@ const RECENT_JOBS: usize = 8;
 /// Stores.
 impl World {
     pub(crate) fn add_stores(&mut self, site: usize, count: u64) {
-        for number in 0..count {
+        for _ in 0..count {
+            let number = self.files.stores_of(site).count();
             let index = self.files.stores.len();
             let name: StoreId = names::name(&format!("s{number}"));
             let identity =
@@ -139,6 +141,7 @@ impl World {
             let oldest = files.attempts.values().filter_map(|it| it.outbox.parts.first());
             left.extend(oldest.map(|part| format!("{} holds {part:?}", self.node_name(*at))));
         }
+        left.extend(copies::left_over(self));
         left
     }
 }

@@ -40,6 +40,8 @@ pub(crate) enum FileEvent {
     },
     Fault,
     Restart(usize),
+    /// A store of this site loses its disk.
+    DiskLoss(usize),
 }
 
 #[derive(Debug, Clone)]
@@ -108,6 +110,10 @@ pub(crate) struct AttemptFiles {
     /// The folders that the node has yet to read.
     pub(crate) missing: BTreeSet<FolderId>,
     pub(crate) outbox: Backlog,
+    /// The last checkpoint and the result that a store has taken.
+    pub(crate) retained: Vec<Part>,
+    /// How often it has queued one of them again.
+    pub(crate) resends: u32,
     /// The last periodic checkpoint.
     pub(crate) step: u64,
     pub(crate) saved_at: Timestamp,
@@ -191,6 +197,11 @@ impl Backlog {
         (alike.len() >= waiting_max).then(|| self.parts.remove(alike[0]))
     }
 
+    /// A checkpoint that was sent again may be behind the end that waits for it.
+    pub(crate) fn put_checkpoints_first(&mut self) {
+        self.parts.sort_by_key(|part| matches!(part.kind, PartKind::End | PartKind::Result));
+    }
+
     /// Removes the oldest part if it is that one.
     pub(crate) fn finish(&mut self, part: &Part) {
         if self.parts.first() == Some(part) {
@@ -233,6 +244,7 @@ impl World {
                 self.finish_call(id, Err(Fault::new(FaultCode::Timeout, "no answer")));
             }
             FileEvent::Received { session, generation } => self.seal(*session, generation),
+            FileEvent::DiskLoss(site) => self.lose_disk(site),
             FileEvent::Fault => self.disturb_store(),
             FileEvent::Restart(store) => self.files.stores[store].is_up = true,
         }
@@ -245,6 +257,7 @@ impl World {
         }
         for at in self.files.nodes.keys().copied().collect::<Vec<_>>() {
             self.save_periodically(at);
+            self.check_retained(at);
             self.transfer_files(at);
         }
         self.send_uploads();
@@ -294,14 +307,24 @@ impl World {
                 self.files.stores[store].refused.insert((to, folder));
             }
             Purpose::Send { at, lease, part } if is_final(&answer) => {
+                if answer.is_ok() {
+                    self.retain_part(at, lease, &part);
+                }
                 self.finish_send(at, lease, &part);
             }
             Purpose::Read { at, lease, folder } if answer.is_ok() => {
                 self.finish_read(at, lease, &folder);
             }
-            Purpose::Upload(folder) if answer.is_ok() => self.finish_upload(&folder),
-            Purpose::Forward { .. }
-            | Purpose::Copy { .. }
+            Purpose::Upload(folder) if answer.is_ok() && !self.awaits_upload(&folder) => {
+                self.finish_upload(&folder)
+            }
+            Purpose::Forward { store, .. } => {
+                self.files.stores[store]
+                    .outbox
+                    .values_mut()
+                    .for_each(Backlog::put_checkpoints_first);
+            }
+            Purpose::Copy { .. }
             | Purpose::Send { .. }
             | Purpose::Read { .. }
             | Purpose::Upload(_) => {}

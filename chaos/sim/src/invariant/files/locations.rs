@@ -50,6 +50,9 @@ pub(super) fn on_loan(world: &mut World, job: &Job, loan: &Loan) -> BrokenProper
 
 /// A node waits for the folders of an attempt.
 pub(crate) fn on_wait(world: &World, at: NodeRef, attempt: &AttemptFiles) -> BrokenProperties {
+    if world.files.oracle.damaged.contains(&at.site) {
+        return Vec::new();
+    }
     let known = &attempt.known;
     let job = world.site_index(&known.home).and_then(|it| world.sites[it].log.job(&known.job));
     let is_open =
