@@ -413,6 +413,8 @@ fn priority(method: Method) -> i32 {
         Method::PeerOutput,
         Method::OutputKeep,
         Method::OutputRead,
+        Method::OutputList,
+        Method::OutputFetch,
         Method::AuditFetch,
         Method::UsageFetch,
     ];

@@ -44,6 +44,8 @@ pub fn class_of(method: Method) -> &'static str {
         Method::PeerOutput,
         Method::OutputKeep,
         Method::OutputRead,
+        Method::OutputList,
+        Method::OutputFetch,
         Method::AuditFetch,
         Method::UsageFetch,
     ];

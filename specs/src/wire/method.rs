@@ -176,7 +176,7 @@ methods! {
     102 JobList "job.list" (JobList -> JobViews) Client Read Reads Stale 0x1_0000 10_000 FIRST;
     103 JobShow "job.show" (JobLookup -> JobViews) Client Read Reads Stale 4_096 10_000 FIRST;
     104 JobWait "job.wait" (JobWait -> JobView) Client Read Reads Leader 4_096 35_000 FIRST;
-    105 JobLogs "job.logs" (JobLogs -> LogChunk) Client Read Reads Leader 4_096 35_000 FIRST;
+    105 JobLogs "job.logs" (JobLogs -> LogAnswer) Client Read Reads Leader 4_096 35_000 FIRST;
     106 JobWhy "job.why" (JobSelector -> JobWhy) Client Read Reads Leader 4_096 10_000 FIRST;
     107 JobSet "job.set" (JobSet -> JobsSet) Client ManageJobs Changes Leader 4_096 10_000 FIRST;
     108 NodeRemove "node.remove" (NodeRemove -> NodeRemoved)
@@ -390,6 +390,8 @@ methods! {
     // A short report is a `fabric_core::short_report::ShortRequest`.
     205 NodeShortReport "node.short-report" (untyped)
         Agent Internal Changes Leader 0x10_4000 5_000 FIRST;
+    220 NodeLogStatus "node.log-status" (LogStatusQuery -> LogStatus)
+        Agent Internal Reads Leader 4_096 10_000 COPIES;
     210 NodeNudge "node.nudge" (Wakeup -> Wakeup) Node Internal Reads Direct 64 2_000 FIRST;
     211 NodeLogs "node.logs" (NodeLogs -> LogChunk) Node Internal Reads Direct 4_096 35_000 FIRST;
     212 NodeDialStore "node.dial-store" (StoreAddress -> StoreDialed)
@@ -407,6 +409,8 @@ methods! {
         Peer Internal Changes Leader 0xf0_0000 10_000 FIRST;
     306 PeerShortReport "peer.short-report" (untyped)
         Peer Internal Changes Leader 0x100_4000 5_000 FIRST;
+    320 PeerLogStatus "peer.log-status" (LogStatusQuery -> LogStatus)
+        Peer Internal Reads Leader 4_096 5_000 COPIES;
     // The site's own Raft group; the bodies belong to the controller.
     400 RaftAppend "raft.append" (untyped) Raft Internal Changes Direct 0x200_0000 5_000 FIRST;
     401 RaftVote "raft.vote" (untyped) Raft Internal Changes Direct 0x1_0000 2_000 FIRST;
@@ -426,6 +430,10 @@ methods! {
     415 AuditFetch "audit.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000 FIRST;
     416 MemberCheck "member.check" (untyped) Raft Internal Reads Direct 4_096 2_000 FIRST;
     417 UsageFetch "usage.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000 USAGE;
+    420 OutputList "output.list" (TailListQuery -> TailNames)
+        Raft Internal Reads Direct 4_096 10_000 COPIES;
+    421 OutputFetch "output.fetch" (TailFetch -> TailPage)
+        Raft Internal Reads Direct 4_096 10_000 COPIES;
     // Holders of a token. `wire::join`.
     500 JoinRedeem "join.redeem" (JoinRequest -> JoinAccept)
         Token Internal Changes Leader 0x1_0000 15_000 FIRST;

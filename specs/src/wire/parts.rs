@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::output::LogSegment;
 use crate::id::{AccountId, Epoch, JobId, KeyId, LeaseId, NodeId, Revision, SiteId, StoreId};
 use crate::job::files::{Digest, Folder};
 use crate::unit::Timestamp;
@@ -31,6 +32,8 @@ crate::enumeration! {
         4 => Result = "result",
         /// A copy of the outputs of a running attempt.
         5 => Snapshot = "snapshot",
+        /// A segment of the tasks' output. It never waits in an outbox. Since `ClusterVersion::COPIES`.
+        320 => Log = "log",
     }
 }
 
@@ -63,6 +66,8 @@ crate::message! {
         200 => kept_names: Option<Digest>,
         /// A checkpoint has only restored files and logs, so it is no progress.
         201 => is_unchanged: bool,
+        /// Present for a log.
+        320 => segment: Option<LogSegment>,
     }
 
     /// Files of an attempt that a node or a store holds, and that are not at their home yet.
@@ -213,6 +218,7 @@ impl Part {
             request: Revision(0),
             kept_names: None,
             is_unchanged: false,
+            segment: None,
         }
     }
 
@@ -227,6 +233,10 @@ impl Part {
             PartKind::Checkpoint => self.folder.is_some(),
             PartKind::Discarded | PartKind::End => self.folder.is_none(),
             PartKind::Result | PartKind::Snapshot => true,
+            PartKind::Log => {
+                let described = self.segment.as_ref().zip(self.folder.as_ref());
+                described.is_some_and(|(segment, folder)| segment.describes(folder))
+            }
         };
         is_own
             && fits_kind

@@ -4,7 +4,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::parts::{Part, PendingFiles, StoreAddress};
+use super::parts::{Part, PartKind, PendingFiles, StoreAddress};
 use crate::codec::Blob;
 use crate::fault::Fault;
 use crate::id::{KeyId, Revision, SiteId, StoreId};
@@ -174,6 +174,12 @@ crate::choice! {
 }
 
 impl WriteRequest {
+    /// Its part, if that is a segment of a log.
+    #[must_use]
+    pub fn log_part(&self) -> Option<&Part> {
+        self.part.as_ref().filter(|part| part.kind == PartKind::Log)
+    }
+
     /// The request for a part and its folder.
     #[must_use]
     pub fn of_part(part: Part) -> Self {

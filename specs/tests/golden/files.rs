@@ -166,7 +166,7 @@ fn folder_id(digest_byte: u8) -> FolderId {
     FolderId { home: site("berlin"), account: account(), job: Some(job()), digest }
 }
 
-fn folder(digest_byte: u8) -> Folder {
+pub(crate) fn folder(digest_byte: u8) -> Folder {
     Folder { id: folder_id(digest_byte), bytes: 200_000_000, files: 50_000 }
 }
 
@@ -223,6 +223,7 @@ fn part() -> Part {
         has_exited: true,
         kept_names: Some(Digest([9; 32])),
         is_unchanged: true,
+        segment: Some(super::output::segment()),
         request: Revision(93),
     }
 }

@@ -681,17 +681,6 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
         }),
         sample(&attempt_view()),
         sample(&job_view()),
-        sample(&client::JobLogs {
-            job: job(),
-            epoch: Epoch(2),
-            node_rank: 1,
-            task: 6,
-            stream: LogStream::Stdout,
-            offset: 128,
-            max_bytes: 8_192,
-            wait: Millis(1_000),
-            tail_lines: 20,
-        }),
         sample(&site_why()),
         sample(&client::JobWhy {
             job: job_view(),

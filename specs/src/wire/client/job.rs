@@ -240,6 +240,8 @@ crate::message! {
         8 => wait: Millis,
         /// As in [`NodeLogs`](crate::wire::agent::NodeLogs).
         9 => tail_lines: u32,
+        /// The answer may refer the caller to a store.
+        320 => reads_stores: bool,
     }
 
     /// Why a job is not running at one site.
