@@ -106,7 +106,10 @@ pub use rules::data_sets::default_data_owner;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
 pub use rules::files::copies::select_dropped_copies;
 pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
-pub use rules::files::space::{SpaceShortage, evictable_bytes, select_evictions};
+pub use rules::files::logs::{check_keeps_output, log_status};
+pub use rules::files::space::{
+    SpaceShortage, evictable_bytes, select_evictions, select_evictions_for_log,
+};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
@@ -121,6 +124,7 @@ pub use rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
 };
 pub use specs::job::packed::PackedSpec;
+pub use state::LogKey;
 pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
@@ -157,6 +161,7 @@ pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
+pub use view::logs::StoredStream;
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::purge::rehearse_purge;
 pub use view::quota::{no_quota, quota_views};

@@ -13,6 +13,7 @@ mod job;
 mod lease;
 pub(crate) mod lease_spec;
 mod lending;
+pub(crate) mod logs;
 pub(crate) mod maintenance;
 pub(crate) mod metering;
 mod node;
@@ -75,6 +76,8 @@ pub use job::{Attempt, GoodputRecord, Job, JobPhase, Loan};
 pub(crate) use lease::{FaultyGpu, LAPSED_MAX, Stall};
 pub use lease::{Lease, NodeAllocation, StopReason};
 pub use lending::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
+pub use logs::LogKey;
+pub(crate) use logs::NodeLog;
 pub use maintenance::DrainNote;
 pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};
 pub(crate) use node::{RecordedProof, Share};
@@ -212,6 +215,10 @@ specs::message! {
         231 => repairs_preempt_equal_priority: bool,
         /// The last silent node with jobs was fenced before its lease expired.
         232 => uses_fencing: bool,
+        /// Empty below [`ClusterVersion::COPIES`], like the next field.
+        320 => logs: Table<LogKey, NodeLog>,
+        /// The jobs whose output a user has deleted, and the revision of that.
+        321 => deleted_logs: Index<JobId, Revision>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -224,7 +231,8 @@ specs::collections! {
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
-    unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs
+    unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
+    deleted_logs
 }
 
 /// Agreed state with the indexes derived from it.
@@ -337,6 +345,8 @@ impl Default for State {
             folders: Table::default(),
             job_files: Table::default(),
             file_waits: Table::default(),
+            logs: Table::default(),
+            deleted_logs: Index::default(),
             storage_limits: Index::default(),
             purges: Index::default(),
             sso: OrDefault::default(),

@@ -10,6 +10,7 @@ pub(crate) mod files;
 pub(crate) mod isolation;
 pub(crate) mod job_overview;
 pub(crate) mod lending;
+pub(crate) mod logs;
 mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;

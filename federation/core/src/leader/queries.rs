@@ -379,6 +379,15 @@ impl Leader {
         guests.filter_map(|it| Some(Checkpoint { lease: it.id, at: times.of(it)? })).collect()
     }
 
+    /// True if the node has just reported output of ended attempts that is not at its home yet.
+    #[must_use]
+    pub fn is_sending_output(&self, now: Instant, node: &NodeId) -> bool {
+        const REPORT_AGE_MAX: Millis = Millis(5_000);
+        self.nodes.get(node).is_some_and(|it| {
+            !it.awaiting_output.is_empty() && now.since(it.activity_at) < REPORT_AGE_MAX
+        })
+    }
+
     /// The number of nodes that have output for the home.
     pub(crate) fn awaiting_output(&self, state: &State, home: &SiteId) -> usize {
         self.nodes.awaiting_output(state, home)

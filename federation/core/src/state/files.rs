@@ -11,6 +11,7 @@ use specs::unit::Timestamp;
 use specs::wire::client::{DiscardedCheckpoint, StoreOwner};
 use specs::wire::parts::Part;
 
+use super::LogKey;
 use super::table::{Index, Table};
 
 specs::message! {
@@ -36,6 +37,8 @@ specs::message! {
         5 => used_at: Timestamp,
         /// It is not evicted before this time.
         6 => keep_until: Timestamp,
+        /// Present for a segment of a log.
+        320 => log: Option<LogKey>,
     }
 
     /// What one node has sent.

@@ -218,6 +218,8 @@ tables! {
     177 => budgets: Plain,
     178 => spent_budgets: Plain,
     230 => repairs: Plain,
+    320 => logs: Plain,
+    321 => deleted_logs: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

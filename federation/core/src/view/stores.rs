@@ -80,6 +80,7 @@ fn is_full(view: &StoreView, evictable: u64) -> bool {
 enum Entry<'a> {
     Results(JobId),
     Checkpoints(JobId),
+    Logs(JobId),
     Uploads(&'a AccountId),
 }
 
@@ -133,6 +134,7 @@ fn describe_folders<'a>(
         let what = match entry {
             Entry::Results(job) => format!("results of {}", job_text(state, job)),
             Entry::Checkpoints(job) => format!("checkpoints of {}", job_text(state, job)),
+            Entry::Logs(job) => format!("logs of {}", job_text(state, job)),
             Entry::Uploads(account) => format!("uploads of the account {account}"),
         };
         format!("{what}: {}", size_text(bytes))
@@ -141,6 +143,9 @@ fn describe_folders<'a>(
 
 fn entry_of<'a>(state: &State, id: &'a FolderId) -> Entry<'a> {
     let Some(job) = id.job else { return Entry::Uploads(&id.account) };
+    if state.folders.get(id).is_some_and(|folder| folder.log.is_some()) {
+        return Entry::Logs(job);
+    }
     let record = state.job_files.get(&job);
     let checkpoints = record.into_iter().flat_map(|it| it.checkpoints.iter().chain(&it.partial));
     let mut parts = checkpoints.flat_map(|checkpoint| &checkpoint.parts);

@@ -9,6 +9,7 @@ mod goodput;
 mod guests;
 mod lab;
 mod late_results;
+mod logs;
 mod purge;
 mod residency;
 mod restore;

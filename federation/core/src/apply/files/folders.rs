@@ -9,6 +9,7 @@ use specs::id::{AccountId, Epoch, JobId, StoreId};
 use specs::job::files::{Digest, Folder, FolderId};
 use specs::unit::{Millis, Timestamp};
 
+use super::logs;
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{DeleteJobFiles, EvictFolders, LoseFolders, Reply, SetStorageLimit};
 use crate::rules::files::inputs::{Readiness, readiness};
@@ -36,6 +37,7 @@ pub(super) fn insert(
             recorded_in: state.revision,
             used_at: at,
             keep_until: Timestamp(0),
+            log: None,
         };
         state.agreed.folders.insert(folder.id.clone(), stored);
     }
@@ -68,7 +70,7 @@ pub(super) fn add_copy(state: &mut State, store: &StoreId, id: &FolderId) -> boo
     true
 }
 
-fn remove(state: &mut State, id: &FolderId) {
+pub(super) fn remove(state: &mut State, id: &FolderId) {
     let Some(folder) = state.agreed.folders.take(id) else { return };
     count_bytes(&mut state.stored_bytes, &id.account, |sum| sum.saturating_sub(folder.bytes));
 }
@@ -77,12 +79,14 @@ fn folders_of(state: &State, job: JobId, record: &JobFiles) -> Vec<FolderId> {
     let first = id_of(state, job, record, Digest([0; 32]));
     let last = id_of(state, job, record, Digest([u8::MAX; 32]));
     let Some((first, last)) = first.zip(last) else { return Vec::new() };
-    state.folders.range(first..=last).map(|(id, _)| id.clone()).collect()
+    let files = state.folders.range(first..=last).filter(|(_, folder)| folder.log.is_none());
+    files.map(|(id, _)| id.clone()).collect()
 }
 
 /// Removes the job's checkpoints that lack a folder, and then its folders that nothing refers to.
 /// The record of an archived job is removed with its last folder.
 pub(crate) fn collect_garbage(state: &mut State, job: JobId) {
+    logs::collect_garbage(state, job);
     let Some(mut record) = state.job_files.get(&job).cloned() else { return };
     let before = record.clone();
     for list in [&mut record.checkpoints, &mut record.partial] {
@@ -161,6 +165,7 @@ pub(crate) fn evict(state: &mut State, command: &EvictFolders) -> Reply {
     let in_use = FoldersInUse::of(state);
     let mut ids = command.folders.clone();
     ids.retain(|id| state.folders.get(id).is_some_and(|it| !in_use.protects(id, it, command.at)));
+    logs::evict(state, &ids);
     remove_all(state, &ids);
     Reply::Done
 }
@@ -168,13 +173,15 @@ pub(crate) fn evict(state: &mut State, command: &EvictFolders) -> Reply {
 /// All or nothing.
 pub(crate) fn delete_of_jobs(state: &mut State, command: &DeleteJobFiles) -> Reply {
     let in_use = FoldersInUse::of(state);
-    if let Some(job) = command.jobs.iter().find(|job| in_use.contains_job(**job)) {
+    let mut jobs = command.jobs.iter();
+    if let Some(job) = jobs.find(|job| in_use.contains_job(**job) || logs::is_open(state, **job)) {
         let message = format!("{job} has not ended, or a job that has not ended reads its files");
         let fault = Fault::new(FaultCode::Conflict, message);
         return Reply::Refused(fault.with_hint("wait for that job, or cancel it"));
     }
     for job in &command.jobs {
         delete_of_job(state, *job);
+        logs::delete_of_job(state, *job);
     }
     for id in command.uploads.iter().filter(|id| id.job.is_none() && !in_use.contains(id)) {
         remove(state, id);
@@ -200,6 +207,7 @@ pub(crate) fn delete_of_account(state: &mut State, account: &AccountId) -> bool 
     let uploads = state.folders.keys().filter(|id| id.account.is_within(account));
     let uploads: Vec<FolderId> = uploads.cloned().collect();
     remove_all(state, &uploads);
+    logs::delete_of_account(state, account);
     state.agreed.storage_limits.remove(account) || !uploads.is_empty()
 }
 

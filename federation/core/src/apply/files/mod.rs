@@ -3,6 +3,7 @@
 pub(super) mod copies;
 mod earlier_outputs;
 pub(super) mod folders;
+pub(super) mod logs;
 pub(super) mod parts;
 pub(super) mod stores;
 pub(super) mod waits;

@@ -9,7 +9,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::DiscardedCheckpoint;
 use specs::wire::parts::{Part, PartKind};
 
-use super::{copies, earlier_outputs, folders, waits};
+use super::{copies, earlier_outputs, folders, logs, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
 use crate::rules::files::earlier_outputs::is_kept;
@@ -30,12 +30,19 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
     // These only add a copy if the log has the folder, whatever became of its part.
     let is_copy = matches!(origin, WriteOrigin::Copy | WriteOrigin::Restore)
         && write.folder.as_ref().is_some_and(|it| folders::add_copy(state, store, &it.id));
+    if let Some(folder) = write.folder.as_ref().filter(|_| is_copy) {
+        logs::remove_covered(state, &folder.id);
+    }
     if is_copy && *origin == WriteOrigin::Copy {
         write.folder.iter().for_each(|folder| copies::handle_copy(state, &folder.id));
         return Reply::Done;
     }
     if let Err(fault) = check_record(state, command) {
         return if is_copy { Reply::Done } else { Reply::Refused(fault) };
+    }
+    if let Some(part) = write.log_part() {
+        logs::add(state, store, part, *at);
+        return Reply::Done;
     }
     if let Some(folder) = write.folder.as_ref().filter(|_| !is_copy) {
         let kept = match &write.part {
@@ -104,6 +111,7 @@ fn add_part(state: &mut State, part: &Part) {
             record.snapshot.clear();
         }
         PartKind::Snapshot => put(&mut record.snapshot, part),
+        PartKind::Log => {}
     }
     copies::trim_checkpoints(state, part.job);
 }

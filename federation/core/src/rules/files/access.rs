@@ -32,7 +32,8 @@ pub enum FolderCaller {
 /// `forbidden`, also for a folder that does not exist.
 pub fn check_read(state: &State, caller: &FolderCaller, id: &FolderId) -> Result<(), Fault> {
     if let FolderCaller::User(principal) = caller {
-        principal.authorize(Method::FilesSnapshot)?;
+        let is_log = state.folders.get(id).is_some_and(|folder| folder.log.is_some());
+        principal.authorize(if is_log { Method::JobLogs } else { Method::FilesSnapshot })?;
     }
     check_list(state, caller, id)
 }

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod copies;
 pub(crate) mod earlier_outputs;
 pub(crate) mod inputs;
+pub(crate) mod logs;
 pub(crate) mod parts;
 pub(crate) mod space;
 pub(crate) mod stores;

@@ -17,7 +17,7 @@ use specs::wire::agent::Ending;
 use specs::wire::client::ResultState;
 use specs::wire::parts::{Part, PartKind};
 
-use super::earlier_outputs;
+use super::{earlier_outputs, logs};
 use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 
 /// Checks a part that a node of `host` has sent.
@@ -26,6 +26,9 @@ use crate::state::{Attempt, Job, JobFiles, State, StoredPart};
 /// `busy` if it is too early to decide, `conflict` if the part is not needed, and `forbidden` if the
 /// sender has no such attempt.
 pub(crate) fn check(state: &State, host: &SiteId, part: &Part) -> Result<(), Fault> {
+    if part.kind == PartKind::Log {
+        return logs::check(state, Some(host), part).map(drop);
+    }
     let (job, record) = find(state, part)?;
     let attempt = job.attempt(part.epoch).filter(|attempt| attempt.host == *host);
     let Some(attempt) = attempt.filter(|attempt| has_node(attempt, part)) else {
@@ -40,7 +43,7 @@ pub(crate) fn check(state: &State, host: &SiteId, part: &Part) -> Result<(), Fau
         PartKind::Checkpoint => check_checkpoint(job, record, part),
         // A node sends its parts in order, but two stores of a host may reorder them.
         PartKind::End if !state.is_own(host) => check_end(state, job, record, part),
-        PartKind::End | PartKind::Discarded => Ok(()),
+        PartKind::End | PartKind::Discarded | PartKind::Log => Ok(()),
         PartKind::Result => check_result(state, job, attempt, record, part),
         PartKind::Snapshot if part.request == record.snapshot_request && !job.has_ended() => Ok(()),
         PartKind::Snapshot => Err(unneeded("the snapshot is not requested any more")),
@@ -49,13 +52,18 @@ pub(crate) fn check(state: &State, host: &SiteId, part: &Part) -> Result<(), Fau
 
 /// Checks a part that this site accepted before it was restored. Its attempt may be unknown.
 pub(crate) fn check_restored(state: &State, part: &Part) -> Result<(), Fault> {
+    if part.kind == PartKind::Log {
+        return logs::check(state, None, part).map(drop);
+    }
     let (job, record) = find(state, part)?;
     match part.kind {
         PartKind::Checkpoint => check_checkpoint(job, record, part),
         PartKind::Result if part.epoch == record.result_epoch => Ok(()),
-        PartKind::Result | PartKind::Discarded | PartKind::End | PartKind::Snapshot => {
-            Err(unneeded("the restored site does not know its attempt"))
-        }
+        PartKind::Result
+        | PartKind::Discarded
+        | PartKind::End
+        | PartKind::Snapshot
+        | PartKind::Log => Err(unneeded("the restored site does not know its attempt")),
     }
 }
 

@@ -11,6 +11,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 use super::copies::surplus_checkpoints;
+use super::logs;
 use super::parts::id_of;
 use crate::state::{Job, JobFiles, State, StoredFolder};
 
@@ -74,8 +75,9 @@ impl FoldersInUse {
         self.jobs.contains(&job)
     }
 
+    /// A log yields to all other files.
     pub(crate) fn protects(&self, id: &FolderId, folder: &StoredFolder, at: Timestamp) -> bool {
-        at < folder.keep_until || self.contains(id)
+        at < folder.keep_until || (self.contains(id) && folder.log.is_none())
     }
 }
 
@@ -122,6 +124,43 @@ pub fn select_evictions(
     })
 }
 
+/// As [`select_evictions`], for a segment of a log. It replaces only expired folders.
+///
+/// # Errors
+/// `disk-full`.
+pub fn select_evictions_for_log(
+    state: &State,
+    shortage: SpaceShortage<'_>,
+    at: Timestamp,
+) -> Result<Vec<FolderId>, Fault> {
+    let new = shortage.folder.filter(|folder| !state.folders.contains(&folder.id));
+    if let Some(excess) = new.and_then(|folder| excess(state, folder)) {
+        let selected = oldest(state, at, excess.bytes, |id, folder| {
+            id.account.is_within(&excess.account) && is_expired(state, id, folder, at)
+        });
+        return selected.ok_or_else(|| excess.fault());
+    }
+    let selected = if new.is_some() && state.folders.len() >= FOLDERS_MAX {
+        oldest(state, at, 1, |id, folder| is_expired(state, id, folder, at))
+    } else if shortage.bytes > 0 {
+        oldest(state, at, shortage.bytes, |id, folder| {
+            folder.stores.contains(shortage.store) && is_expired(state, id, folder, at)
+        })
+    } else {
+        Some(Vec::new())
+    };
+    selected.ok_or_else(|| no_space(&format!("the store {} has no space for logs", shortage.store)))
+}
+
+/// True if an unprotected folder is worth less than a recent log.
+fn is_expired(state: &State, id: &FolderId, folder: &StoredFolder, at: Timestamp) -> bool {
+    if let Some(key) = folder.log {
+        return logs::is_expired(state, key, at);
+    }
+    id.job.is_none()
+        || (at.minus(folder.used_at).0 >= RESULT_KEPT.0 && !is_awaited_output(state, id))
+}
+
 /// The size of the folders in each store that are not protected.
 #[must_use]
 pub fn evictable_bytes(state: &State, at: Timestamp) -> BTreeMap<&StoreId, u64> {
@@ -145,6 +184,11 @@ fn oldest(
     let folders = state.folders.iter().filter(|(id, folder)| helps(id, folder));
     let mut candidates: Vec<_> = folders.filter(|(id, it)| !in_use.protects(id, it, at)).collect();
     candidates.sort_by_cached_key(|(id, folder)| (is_awaited_output(state, id), folder.used_at));
+    if candidates.iter().any(|(_, folder)| folder.log.is_some()) {
+        // Recent logs come after expired folders, and before the other files of jobs.
+        candidates
+            .sort_by_cached_key(|(id, it)| (!is_expired(state, id, it, at), it.log.is_none()));
+    }
     let mut freed = 0_u64;
     let last = candidates.iter().position(|(_, folder)| {
         freed = freed.saturating_add(folder.bytes.max(1));
