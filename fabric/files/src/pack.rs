@@ -3,6 +3,8 @@
 //! Small files share a block. Where a block ends depends on the file there and not on the files
 //! before it, so a change of one file changes one or two blocks.
 
+pub mod segment;
+
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;

@@ -1,5 +1,7 @@
 //! Answers users, agents and other stores. See `fabric_files::protocol`.
 
+mod logs;
+
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
@@ -33,6 +35,7 @@ use crate::link::caller_of;
 use crate::relay::Relay;
 use crate::sessions::{ReadSession, Sessions, WriteSession};
 use crate::store::Store;
+use logs::LogIntake;
 
 /// How long a folder of another home is kept after that home has last named it.
 const HOLD_SPAN: Millis = Millis(30_000);
@@ -50,6 +53,7 @@ struct Handler {
     forwarder: Arc<Forwarder>,
     sessions: Arc<Sessions>,
     relay: Arc<Relay>,
+    logs: LogIntake,
 }
 
 impl StoreService {
@@ -60,7 +64,13 @@ impl StoreService {
         sessions: Arc<Sessions>,
         relay: Arc<Relay>,
     ) {
-        let _ = self.handler.set(Handler { store, forwarder, sessions, relay });
+        let _ = self.handler.set(Handler {
+            store,
+            forwarder,
+            sessions,
+            relay,
+            logs: LogIntake::default(),
+        });
     }
 }
 
@@ -174,7 +184,8 @@ impl Handler {
                 .store
                 .explain(Fault::new(FaultCode::DiskFull, message).with_hint(hint)));
         }
-        let session = WriteSession::new(&self.store, caller, write);
+        let mut session = WriteSession::new(&self.store, caller, write);
+        session.log_permit = self.logs.admit(&session.write)?;
         if session.manifest().is_ok() {
             session.check_guest_limit()?;
         }
@@ -259,6 +270,9 @@ impl Handler {
         let home = write.part.as_ref().map(|part| &part.home).or(id.map(|id| &id.home));
         if home == Some(&store.site) {
             return self.record(session).await;
+        }
+        if write.log_part().is_some() {
+            return Box::pin(logs::pass_on(&store, session)).await;
         }
         if let Some(part) = &write.part {
             return self.forwarder.add(part.clone()).await;

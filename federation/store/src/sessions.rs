@@ -12,6 +12,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::job::files::Folder;
 use specs::unit::{Instant, Millis};
 use specs::wire::store::{StoreCaller, WriteRequest};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::store::{Store, StoredSource};
 
@@ -33,6 +34,8 @@ pub(crate) struct WriteSession {
     pub(crate) caller: StoreCaller,
     pub(crate) write: WriteRequest,
     manifest: OnceLock<Arc<Manifest>>,
+    /// Held by a segment of a log.
+    pub(crate) log_permit: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Clone)]
@@ -74,7 +77,13 @@ impl ReadSession {
 
 impl WriteSession {
     pub(crate) fn new(store: &Arc<Store>, caller: StoreCaller, write: WriteRequest) -> Self {
-        let session = Self { store: store.clone(), caller, write, manifest: OnceLock::new() };
+        let session = Self {
+            store: store.clone(),
+            caller,
+            write,
+            manifest: OnceLock::new(),
+            log_permit: None,
+        };
         if let Some(folder) = &session.write.folder {
             store.catalog().pin(&folder.id);
             let held =
