@@ -189,11 +189,6 @@ impl<M: Message> Encoded<M> {
     pub(crate) fn new(message: M) -> Self {
         Self(message.into_body(), PhantomData)
     }
-
-    /// The answer of another process. It is not decoded, so fields of later releases stay.
-    pub(crate) fn relayed(bytes: Bytes) -> Self {
-        Self(bytes, PhantomData)
-    }
 }
 
 /// An answer of type `M`, plain or [`Encoded`].

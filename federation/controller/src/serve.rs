@@ -46,7 +46,7 @@ use crate::reachability::connections::Connections;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
 use crate::reachability::wakeup_queue::WakeupQueue;
 use crate::reachability::{advertised_address, agent_redial, departures, removal_check};
-use crate::service::{ControllerService, output};
+use crate::service::{ControllerService, output, output_copies};
 use crate::shared::{LocalInfo, Shared};
 use crate::timings::Timings;
 use crate::usage::reader::UsageReader;
@@ -262,6 +262,8 @@ fn start_membership(shared: &Arc<Shared>, data_dir: &DataDir, old_address: Optio
 fn start_maintenance(shared: &Arc<Shared>, started: Config) -> Reload {
     let env = &shared.env;
     env.spawn(file_system::sample_free_space(shared.clone()));
+    env.spawn(output_copies::fetch_missing(shared.clone()));
+    env.spawn(output_copies::follow_deletions(shared.clone()));
     env.spawn(output::sweep_periodically(shared.clone()));
     env.spawn(history::sample_periodically(shared.clone()));
     env.spawn(removal_check::watch(shared.clone()));

@@ -5,6 +5,7 @@ pub(crate) mod burn_in_details;
 pub(crate) mod config_file;
 pub(crate) mod doctor;
 pub(crate) mod file_system;
+mod growing_tails;
 pub(crate) mod layout;
 pub(crate) mod log_owner;
 pub(crate) mod staging;

@@ -1,33 +1,39 @@
 //! The tails of task output. The controllers of a job's home store them next to the log, not in it.
 //!
 //! ```text
-//!   attempt ends ─▶ agent ─▶ a controller of its site ─▶ one of the job's home ─▶ a majority there
+//!   agent ─▶ a controller of its site ─▶ one of the job's home ─▶ a majority there
 //!   `job logs` ─▶ the node; if that is unreachable or has no output ─▶ any controller with a copy
 //! ```
 //!
-//! Each message of an agent becomes one file, `outputs/<job>.<epoch>.<node>.<first>`, which holds
-//! an [`OutputTail`]. Files are deleted after a week, or oldest first when there are too many. No
-//! file is written if the log may soon need the space.
+//! A running attempt has the file `outputs/<job>.<epoch>.<node>.running`. After its end, each message
+//! of its agent becomes one file, `outputs/<job>.<epoch>.<node>.<first>`, which holds an
+//! [`OutputTail`]. Files are deleted after 30 days, or oldest first when there are too many. No file
+//! is written if the log may soon need the space.
 
+use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use fabric_quic::atomic_file::{self, DEFAULT_MODE, Flush};
 use parking_lot::Mutex;
 use specs::codec::{Blob, Message};
 use specs::id::{Epoch, JobId, NodeId};
 use specs::unit::Millis;
-use specs::wire::agent::{LogChunk, LogStream};
-use specs::wire::output::{OutputPiece, OutputTail};
+use specs::wire::agent::LogChunk;
+use specs::wire::output::{
+    OutputPiece, OutputTail, PIECE_BYTES_MAX, TailFetch, TailPage, stream_index,
+};
 use specs::wire::peer::PeerLogs;
 use tokio::sync::Semaphore;
 
-/// How long output is retained, as on its node.
-const RETENTION: Millis = Millis(7 * 24 * 3_600_000);
+use super::growing_tails::{self, GrowingTails};
+
+/// How long output is retained, as results are.
+const RETENTION: Millis = Millis(30 * 24 * 3_600_000);
 /// The limits of the stored bytes and files on one controller.
 const TOTAL_BYTES_MAX: u64 = 4 << 30;
 const FILES_MAX: usize = 200_000;
@@ -38,6 +44,7 @@ const FILE_BYTES: u64 = 4_096;
 /// The limit of concurrent writes.
 const INTAKE_MAX: usize = 16;
 const DRAFT_ENDING: &str = "tmp";
+const RUNNING_ENDING: &str = "running";
 
 /// The task output that this controller stores.
 #[derive(Debug)]
@@ -46,6 +53,7 @@ pub(crate) struct TaskOutputs {
     /// The bytes found by the last sweep, plus those written since.
     used: AtomicU64,
     drafts: AtomicU64,
+    growing: GrowingTails,
     /// Bounds the controller's memory when all jobs of a site end at once.
     pub(crate) intake: Semaphore,
     /// Held during a sweep.
@@ -59,15 +67,6 @@ struct StoredFile {
     bytes: u64,
 }
 
-/// The index of a stream among all streams of an attempt on one node.
-fn stream_index(task: u32, stream: LogStream) -> u64 {
-    u64::from(task) * 2 + u64::from(stream == LogStream::Stderr)
-}
-
-fn end_of(piece: &OutputPiece) -> u64 {
-    piece.offset + u64::try_from(piece.data.0.len()).unwrap_or(0)
-}
-
 impl TaskOutputs {
     /// Opens the store in a data directory.
     pub(crate) fn below(dir: &Path) -> Self {
@@ -75,13 +74,14 @@ impl TaskOutputs {
             dir: dir.join("outputs"),
             used: AtomicU64::new(0),
             drafts: AtomicU64::new(0),
+            growing: GrowingTails::default(),
             intake: Semaphore::new(INTAKE_MAX),
             sweeping: Mutex::new(()),
         }
     }
 
-    fn path(&self, job: JobId, epoch: Epoch, node: &NodeId, first: u64) -> PathBuf {
-        self.dir.join(format!("{job}.{}.{node}.{first}", epoch.0))
+    fn path(&self, job: JobId, epoch: Epoch, node: &NodeId, ending: impl Display) -> PathBuf {
+        self.dir.join(format!("{job}.{}.{node}.{ending}", epoch.0))
     }
 
     /// Stores the pieces of one message. `free` is the free space of the disk, in bytes.
@@ -92,22 +92,89 @@ impl TaskOutputs {
         if free.is_some_and(|free| free < FREE_BYTES_MIN) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let Some(first) = tail.pieces.first() else { return Ok(()) };
         fs::create_dir_all(&self.dir)?;
-        let path =
-            self.path(tail.job, tail.epoch, &tail.node, stream_index(first.task, first.stream));
-        if read(&path).is_some_and(|known| is_longer(&known, tail)) {
-            // The node has lost output since the first message, for example in a power loss.
-            return Ok(());
-        }
-        let bytes = tail.encode();
-        atomic_file::replace(&path, &self.draft(), DEFAULT_MODE, Flush::Nothing, &bytes)?;
-        let written = FILE_BYTES + u64::try_from(bytes.len()).unwrap_or(0);
+        let written = if !tail.pieces.is_empty() {
+            self.keep_ends(tail)?
+        } else if !tail.additions.is_empty() {
+            self.growing.append(&self.path_of(tail), tail)?
+        } else {
+            0
+        };
         if self.used.fetch_add(written, Ordering::Relaxed) > TOTAL_BYTES_MAX {
             // The file is stored even if the sweep fails.
             let _ = self.sweep();
         }
         Ok(())
+    }
+
+    fn path_of(&self, tail: &OutputTail) -> PathBuf {
+        match tail.pieces.first() {
+            Some(first) => self.path(tail.job, tail.epoch, &tail.node, first.stream_index()),
+            None => self.path(tail.job, tail.epoch, &tail.node, RUNNING_ENDING),
+        }
+    }
+
+    /// Returns the space that it has used.
+    fn keep_ends(&self, tail: &OutputTail) -> io::Result<u64> {
+        let path = self.path_of(tail);
+        if read(&path).is_some_and(|known| is_longer(&known, tail)) {
+            // The node has lost output since the first message, for example in a power loss.
+            return Ok(0);
+        }
+        let bytes = tail.encode();
+        atomic_file::replace(&path, &self.draft(), DEFAULT_MODE, Flush::Nothing, &bytes)?;
+        if tail.is_last {
+            self.growing.remove(&self.path(tail.job, tail.epoch, &tail.node, RUNNING_ENDING));
+        }
+        Ok(FILE_BYTES + bytes.len() as u64)
+    }
+
+    /// Stores output from another controller. It expires at the same time as there.
+    pub(crate) fn keep_copy(&self, page: &TailPage, free: Option<u64>) -> io::Result<()> {
+        self.keep(&page.tail, free)?;
+        let Ok(file) = fs::File::open(self.path_of(&page.tail)) else { return Ok(()) };
+        let now = file.metadata()?.modified()?;
+        file.set_modified(now.checked_sub(Duration::from_millis(page.age.0)).unwrap_or(now))
+    }
+
+    /// The names of all files, in order.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let mut names: Vec<String> = names.filter(|name| job_of(name).is_some()).collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// True if another controller's file of that name can add nothing.
+    pub(crate) fn has_complete(&self, name: &str) -> bool {
+        !name.ends_with(RUNNING_ENDING)
+            && fs::metadata(self.dir.join(name)).is_ok_and(|it| it.len() > 0)
+    }
+
+    pub(crate) fn remove(&self, name: &str) {
+        self.growing.remove(&self.dir.join(name));
+    }
+
+    /// Reads a file for another controller.
+    pub(crate) fn page(&self, request: &TailFetch) -> Option<TailPage> {
+        job_of(&request.name)?;
+        let path = self.dir.join(&request.name);
+        let age = fs::metadata(&path).ok()?.modified().ok()?.elapsed().unwrap_or_default();
+        let age = Millis(age.as_millis().try_into().ok()?);
+        if !request.name.ends_with(RUNNING_ENDING) {
+            return Some(TailPage { tail: read(&path)?, age, next_stream: None });
+        }
+        let mut tail = growing_tails::read(&path)?;
+        tail.additions.retain(|piece| piece.stream_index() >= request.first_stream);
+        let mut bytes = 0;
+        let last = tail.additions.iter().find(|piece| {
+            bytes += piece.data.0.len();
+            bytes > PIECE_BYTES_MAX
+        });
+        let next_stream = last.map(|piece| piece.stream_index() + 1);
+        tail.additions.retain(|piece| next_stream.is_none_or(|next| piece.stream_index() < next));
+        Some(TailPage { tail, age, next_stream })
     }
 
     fn draft(&self) -> PathBuf {
@@ -117,6 +184,27 @@ impl TaskOutputs {
 
     /// Answers a request as the node would; `None` if no output is stored.
     pub(crate) fn read(&self, request: &PeerLogs) -> Option<LogChunk> {
+        self.read_ended(request).or_else(|| self.read_running(request))
+    }
+
+    fn read_running(&self, request: &PeerLogs) -> Option<LogChunk> {
+        let tail = growing_tails::read(&self.path(
+            request.job,
+            request.epoch,
+            &request.node,
+            RUNNING_ENDING,
+        ))?;
+        let stream = stream_index(request.task, request.stream);
+        let mut pieces = tail.additions.iter().filter(|piece| piece.stream_index() == stream);
+        let piece = match request.tail_lines {
+            0 => pieces.find(|piece| piece.end() > request.offset),
+            _ => pieces.next_back(),
+        };
+        let empty = LogChunk { offset: request.offset, data: Blob::default(), end: false };
+        Some(piece.map_or(empty, |piece| LogChunk { end: false, ..part_of(piece, request) }))
+    }
+
+    fn read_ended(&self, request: &PeerLogs) -> Option<LogChunk> {
         let indexes = (0..=stream_index(request.task, request.stream)).rev();
         // Only the message with the nearest first index can contain the stream.
         let mut paths =
@@ -164,6 +252,14 @@ impl TaskOutputs {
     }
 }
 
+/// None if no tail file can have that name.
+pub(crate) fn job_of(name: &str) -> Option<JobId> {
+    if name.contains('/') || name.ends_with(DRAFT_ENDING) {
+        return None;
+    }
+    name.split_once('.')?.0.parse().ok()
+}
+
 fn read(path: &Path) -> Option<OutputTail> {
     OutputTail::decode(&fs::read(path).ok()?).ok()
 }
@@ -173,7 +269,7 @@ fn is_longer(stored: &OutputTail, received: &OutputTail) -> bool {
     received.pieces.iter().any(|new| {
         let mut same =
             stored.pieces.iter().filter(|old| old.task == new.task && old.stream == new.stream);
-        same.any(|old| end_of(old) > end_of(new))
+        same.any(|old| old.end() > new.end())
     })
 }
 
@@ -186,7 +282,7 @@ fn part_of(piece: &OutputPiece, request: &PeerLogs) -> LogChunk {
     };
     let rest = data.get(skipped..).unwrap_or_default();
     let len = rest.len().min(usize::try_from(request.max_bytes).unwrap_or(usize::MAX));
-    let offset = piece.offset + u64::try_from(data.len() - rest.len()).unwrap_or(0);
+    let offset = piece.offset.saturating_add((data.len() - rest.len()) as u64);
     LogChunk { offset, data: Blob(rest[..len].to_vec()), end: len == rest.len() }
 }
 
@@ -199,7 +295,7 @@ fn last_lines(data: &[u8], lines: u32) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use specs::id::Epoch;
+    use specs::wire::agent::LogStream;
 
     use super::*;
 
@@ -222,7 +318,7 @@ mod tests {
         let piece = OutputPiece { task: 0, stream: LogStream::Stdout, offset: 100, data };
         let epoch = Epoch(1);
         let node = "n1".parse().unwrap();
-        OutputTail { job: JobId(job), epoch, node, pieces: vec![piece] }
+        OutputTail { pieces: vec![piece], ..OutputTail::empty(JobId(job), epoch, node) }
     }
 
     #[test]
@@ -288,7 +384,7 @@ mod tests {
         let outputs = TaskOutputs::below(dir.path());
         for job in [7, 8, 9] {
             outputs.keep(&tail(job, &"x".repeat(1_000)), None).unwrap();
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
         }
         let is_there =
             |job| outputs.read(&PeerLogs { job: JobId(job), ..request(0, 99, 0) }).is_some();

@@ -13,8 +13,8 @@ use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
     agent, audit, backup, burn_in, controller, enrol, events, files, invitation, job, job_check,
-    job_status, lending, listing, login, logs, maintenance, output, overview, peer, peer_probe,
-    quota, registry, renew, reserve, restart, sessions, settings, signals, site, sso,
+    job_status, lending, listing, login, logs, maintenance, output, output_copies, overview, peer,
+    peer_probe, quota, registry, renew, reserve, restart, sessions, settings, signals, site, sso,
     store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
@@ -49,6 +49,8 @@ pub(super) async fn dispatch(
         PeerLogs(body) => logs::for_peer(shared, request, body).await,
         NodeOutput(body) => output::from_agent(shared, request, body).await,
         PeerOutput(body) => output::keep(shared, peer::calling_site(request)?, body).await,
+        NodeLogStatus(body) => output::status_for_agent(shared, request, body).await,
+        PeerLogStatus(body) => output::status(shared, peer::calling_site(request)?, body).await,
         PeerProbe(body) => peer_probe::answer_peer(shared, request, body).await,
         SiteProbe(body) => peer_probe::measure(shared, body).await,
         CertificateRenew(body) => renew::renew(shared, request, body).await,
@@ -90,7 +92,7 @@ pub(super) async fn dispatch(
         JobWait(body) => job::wait(shared, request, body).await,
         JobWhy(body) => job::why_not(shared, request, body).await,
         JobCheck(body) => job_check::check(shared, request, body).await,
-        JobLogs(body) => logs::for_client(shared, request, body).await,
+        JobLogs(body) => Box::pin(logs::for_client(shared, request, body)).await,
         JobExec(body) => sessions::stores_for(shared, request, body).await,
         JobPortForward(body) => sessions::stores_for(shared, request, body).await,
         NodeDrain(body) => site::drain(shared, request, body).await,
@@ -169,6 +171,7 @@ pub(super) async fn dispatch(
         | Method::NodeShortReport | Method::NodeNudge | Method::NodeLogs | Method::RaftAppend
         | Method::RaftVote | Method::RaftPreVote | Method::RaftSnapshot | Method::RaftTransfer
         | Method::RaftTail | Method::RaftArchive | Method::RaftVerify | Method::OutputKeep
+        | Method::OutputList | Method::OutputFetch
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
         | Method::FolderCheck
@@ -211,6 +214,8 @@ fn read(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes
 pub(super) async fn answer_member(shared: &Arc<Shared>, request: Request) -> Result<Bytes, Fault> {
     route!(request {
         OutputKeep(body) => output::store_locally(shared, body).await.map(|()| Empty {}),
+        OutputList(body) => output_copies::list(shared, body).await,
+        OutputFetch(body) => output_copies::page(shared, body).await,
         OutputRead(body) => output::read_locally(shared, body).await
             .ok_or_else(|| Fault::new(FaultCode::NotFound, "nothing was kept here")),
     } else {

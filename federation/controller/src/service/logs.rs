@@ -1,25 +1,27 @@
-//! Reads task output from the node that has it, at any site. Chunks have offsets, so that a reader
-//! can resume.
+//! Reads task output from the node that has it, at any site, or from what its home keeps. Chunks
+//! have offsets, so that a reader can resume.
 
 use std::sync::Arc;
 
-use federation_core::{Attempt, Job, JobPhase, State};
+use federation_core::{Attempt, Job, JobPhase, LogKey, State, StoredStream, check_keeps_output};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, NodeId, SiteId};
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{LogChunk, LogStream, NodeLogs};
 use specs::wire::client::JobLogs;
 use specs::wire::failure::JobFailure;
 use specs::wire::method::Method;
+use specs::wire::output::{LogAnswer, stream_index};
 use specs::wire::peer::PeerLogs;
 
 use crate::access::authenticate::check_unchanged;
 use crate::reachability::controller_calls::call_agent;
 use crate::reachability::peer_calls::call_peer;
-use crate::request::{ClientRequest, Encoded, IntoBody};
+use crate::request::{ClientRequest, decode};
+use crate::service::kept_log::KeptLog;
+use crate::service::lookup;
 use crate::service::peer::calling_site;
-use crate::service::{lookup, output};
 use crate::shared::Shared;
 
 /// The part of a long poll's deadline that is reserved for the answer.
@@ -38,10 +40,13 @@ pub(crate) async fn for_client(
     shared: &Arc<Shared>,
     request: &ClientRequest,
     args: JobLogs,
-) -> Result<Encoded<LogChunk>, Fault> {
+) -> Result<LogAnswer, Fault> {
     let state = shared.confirm().await?;
     let found = lookup::find_by_id(shared, request, &state, args.job).await?;
     let job = found.job.as_ref();
+    if state.deleted_logs.contains(&job.id) {
+        return Err(Fault::new(FaultCode::NotFound, "the job's output was deleted with its files"));
+    }
     let attempt = match args.epoch {
         Epoch(0) => with_output(job),
         epoch => job.attempts.iter().find(|attempt| attempt.epoch == epoch),
@@ -60,35 +65,76 @@ pub(crate) async fn for_client(
         wait,
         tail_lines: args.tail_lines,
     };
+    let key = LogKey { job: job.id, epoch: attempt.epoch, rank: args.node_rank };
+    let stored = StoredStream::of(&state, key, stream_index(args.task, args.stream));
+    let kept = KeptLog {
+        shared,
+        query: at_node(node, &query),
+        stored: stored.filter(|_| args.reads_stores),
+        stores: shared.with_leader(|leader, _| leader.store_addresses(&state))?,
+    };
+    if let Some(referral) = kept.bulk_referral() {
+        return Ok(referral);
+    }
     let output = if let Some(fault) = silence(&state, &attempt.host, node, args.wait > Millis::ZERO)
     {
         Err(fault)
     } else if state.is_own(&attempt.host) {
-        from_node(shared, node, &query).await.map(Encoded::new)
+        from_node(shared, node, &query).await
     } else {
-        let query = at_node(node, &query).encode();
-        call_peer(shared, &attempt.host, Method::PeerLogs, query, wait).await.map(Encoded::relayed)
+        let answer = call_peer(shared, &attempt.host, Method::PeerLogs, kept.query.encode(), wait);
+        answer.await.and_then(|answer| decode(&answer))
     };
     check_unchanged(shared, request)?;
+    let has_begun = attempt.outcome.is_some() || attempt.started_at != Timestamp(0);
     match output {
-        Err(fault) if attempt.outcome.is_some() => {
-            let is_gone = is_gone(&state, &attempt.host, node, &fault);
-            let stored = output::read(shared, at_node(node, &query)).await;
-            // If the stored tail starts too late, a node that is only briefly away may have more.
-            if let Some(chunk) = stored
-                && (is_gone || chunk.offset <= query.offset || query.tail_lines != 0)
-            {
-                return Ok(Encoded::new(chunk));
-            }
-            if !fault.hint.is_empty() {
-                return Err(fault);
-            }
-            let hint =
-                "no output is stored: the job wrote nothing, or the output was lost with its node";
-            Err(fault.with_hint(hint))
+        Ok(chunk) => Ok(kept.fill_gap(chunk)),
+        Err(fault) if has_begun && args.task < job.spec().tasks_per_node => {
+            let answer = without_node(&state, attempt, &kept, &args, &fault).await;
+            answer.ok_or_else(|| explain_absence(&state, job, attempt, fault))
         }
-        output => output,
+        Err(fault) => Err(fault),
     }
+}
+
+/// Answers from the home's copy after the node's `fault`. None if the reader should get that fault.
+async fn without_node(
+    state: &State,
+    attempt: &Attempt,
+    kept: &KeptLog<'_>,
+    args: &JobLogs,
+    fault: &Fault,
+) -> Option<LogAnswer> {
+    let answer = kept.read().await?;
+    let has_ended = attempt.outcome.is_some();
+    let is_gone = is_gone(state, &attempt.host, &kept.query.node, fault);
+    let is_final = has_ended && is_gone;
+    // A node that is only briefly away may have what the home lacks.
+    let awaits_node = !is_final && (has_ended || args.wait > Millis::ZERO);
+    let has_gap = args.tail_lines == 0 && answer.offset > args.offset;
+    if has_gap && (awaits_node || !is_gone) {
+        return None;
+    }
+    if answer.end || answer.stored.is_some() || !answer.data.0.is_empty() {
+        return Some(answer);
+    }
+    // A client of an earlier release would not show the note.
+    if awaits_node || !(is_final || args.reads_stores) {
+        return None;
+    }
+    Some(LogAnswer { end: is_final, note: fault.message.clone(), ..answer })
+}
+
+fn explain_absence(state: &State, job: &Job, attempt: &Attempt, fault: Fault) -> Fault {
+    if let Err(refusal) = check_keeps_output(state, job) {
+        return fault.with_hint(refusal.message);
+    }
+    if attempt.outcome.is_none() || !fault.hint.is_empty() {
+        return fault;
+    }
+    fault.with_hint(
+        "no output is stored: the job wrote nothing, or the output was lost with its node",
+    )
 }
 
 /// The end of the failed task's standard error. None if it cannot be read soon.
@@ -110,12 +156,12 @@ pub(crate) async fn error_tail(
         max_bytes: ERROR_READ_BYTES,
         wait: Millis::ZERO,
         tail_lines: ERROR_LINES,
+        reads_stores: false,
     };
     let read = Box::pin(async {
         let mut tail = Vec::new();
         loop {
-            let encoded = for_client(shared, request, args.clone()).await.ok()?;
-            let chunk = LogChunk::decode(&encoded.into_body()).ok()?;
+            let chunk = for_client(shared, request, args.clone()).await.ok()?;
             tail.extend_from_slice(&chunk.data.0);
             tail.drain(..tail.len().saturating_sub(ERROR_BYTES));
             if chunk.end || chunk.data.0.is_empty() {
@@ -164,7 +210,7 @@ fn with_output(job: &Job) -> Option<&Attempt> {
 }
 
 /// The fault for a job without the requested attempt: it has not started, or never will.
-fn nothing_yet(job: &Job, args: &JobLogs) -> Result<Encoded<LogChunk>, Fault> {
+fn nothing_yet(job: &Job, args: &JobLogs) -> Result<LogAnswer, Fault> {
     match job.phase {
         JobPhase::Queued(_) if args.epoch == Epoch(0) => {
             let fault = Fault::new(FaultCode::NotFound, "the job has not started yet");

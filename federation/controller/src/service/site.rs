@@ -177,6 +177,11 @@ pub(crate) async fn remove_node(
             format!("`federation node drain {node} --wait` first; with --force they are lost");
         return Err(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
+    if !force && shared.with_leader(|leader, now| leader.is_sending_output(now, &node))? {
+        let message = format!("{node} is still sending the output of ended jobs to their homes");
+        return Err(Fault::new(FaultCode::Busy, message)
+            .with_hint("repeat this later; with --force the rest of that output is lost"));
+    }
     let jobs = state.leases_of(&node).map(|lease| lease.job).collect();
     let removed = NodeRemoved { pending: String::new(), jobs, pending_files: pending };
     if let Some(removal) = removals::node_removal(shared, &state, &node) {

@@ -6,7 +6,7 @@ use fabric_quic::identity::Identity;
 use federation_core::{
     Command, EvictFolders, FolderCaller, KeyCheck, RecordFolder, SpaceShortage, State, WriteOrigin,
     authenticate, check_list, check_node_key, check_read, check_write, select_dropped_copies,
-    select_evictions,
+    select_evictions, select_evictions_for_log,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{KeyId, SiteId, StoreId};
@@ -15,7 +15,7 @@ use specs::wire::client::Empty;
 use specs::wire::revocation::{HeldList, Revoked};
 use specs::wire::store::{
     AccessGranted, AccessQuery, CopyQuery, FolderAccess, FolderCopies, StoreCaller, StoreOrders,
-    StoreRecord, StoreReport,
+    StoreRecord, StoreReport, WriteRequest,
 };
 
 use super::stores::invalid;
@@ -77,7 +77,8 @@ pub(crate) async fn access(
         check_takes_copy(&state, store, origin)?;
     }
     let folder = write.folder.as_ref().filter(|_| origin.is_some());
-    let evicted = make_room(shared, &state, SpaceShortage { store, bytes: short_bytes, folder });
+    let shortage = SpaceShortage { store, bytes: short_bytes, folder };
+    let evicted = make_room(shared, &state, write, shortage);
     Ok(AccessGranted { evicted: evicted.await?, content_refusal })
 }
 
@@ -85,13 +86,17 @@ pub(crate) async fn access(
 async fn make_room(
     shared: &Shared,
     state: &State,
+    write: &WriteRequest,
     shortage: SpaceShortage<'_>,
 ) -> Result<Vec<FolderId>, Fault> {
     let at = shared.env.clock.wall();
     let up = shared.with_leader(|leader, _| leader.store_addresses(state))?;
-    let dropped = select_dropped_copies(state, shortage, &up, at);
+    let known = shortage.folder.and_then(|folder| state.folders.get(&folder.id));
+    let is_log = write.log_part().is_some() || known.is_some_and(|folder| folder.log.is_some());
+    let dropped = if is_log { None } else { select_dropped_copies(state, shortage, &up, at) };
     let mut folders = match &dropped {
         Some(dropped) => dropped.folders.clone(),
+        None if is_log => select_evictions_for_log(state, shortage, at)?,
         None => select_evictions(state, shortage, at)?,
     };
     if folders.is_empty() {

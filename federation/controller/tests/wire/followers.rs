@@ -172,6 +172,7 @@ async fn an_agent_that_reaches_only_a_follower_gets_orders_and_is_reached() {
         max_bytes: 100,
         wait: Millis::ZERO,
         tail_lines: 0,
+        reads_stores: false,
     };
     let chunk = ask(&client, rpc::JobLogs, &question).await;
     assert_eq!(chunk.data.0, b"hello");

@@ -97,6 +97,7 @@ fn probes(job: JobId) -> Vec<Probe> {
         max_bytes: 100,
         wait: Millis::ZERO,
         tail_lines: 0,
+        reads_stores: false,
     };
     let restart = JobRestart { attempts: vec![JobAttempt { job, epoch: Epoch(1) }] };
     let mut probes = vec![
