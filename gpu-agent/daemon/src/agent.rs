@@ -58,7 +58,7 @@ pub(crate) const FAREWELL_SPAN: Millis = Millis(15_000);
 /// The time limit for reporting that the agent is being restarted.
 const RESTART_REPORT_SPAN: Millis = Millis(500);
 /// How long a leaving agent waits for pending uploads of output.
-const OUTPUT_SPAN: Millis = Millis(10_000);
+pub(crate) const OUTPUT_SPAN: Millis = Millis(60_000);
 
 pub(crate) struct Agent {
     env: Env,

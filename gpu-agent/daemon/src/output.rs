@@ -2,4 +2,7 @@
 
 pub(crate) mod disk_cleanup;
 pub(crate) mod logs;
+mod segments;
+mod streams;
+mod tails;
 pub(crate) mod upload;

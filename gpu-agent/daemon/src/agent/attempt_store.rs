@@ -30,7 +30,7 @@ pub(super) struct AttemptStore {
     pub(super) job_files: JobFiles,
 }
 
-specs::collections!(AttemptStore: scanner, log_index, open_logs, unreported, job_files);
+specs::collections!(AttemptStore: scanner, log_index, uploads, open_logs, unreported, job_files);
 
 impl AttemptStore {
     /// `unreported` are the attempts that ended under earlier processes and are not reported yet.
@@ -56,9 +56,10 @@ impl AttemptStore {
         }
     }
 
-    /// Makes the attempt's output readable.
-    pub(super) fn handle_start(&self, assignment: &Assignment) {
+    /// Makes the attempt's output readable, and begins to upload it.
+    pub(super) fn handle_start(&mut self, assignment: &Assignment) {
         self.log_index.begin(assignment);
+        self.uploads.handle_start(assignment);
     }
 
     /// See [`Uploader::awaiting_homes`].
@@ -78,8 +79,10 @@ impl AttemptStore {
             return self.open_logs.push(lease);
         }
         self.log_index.end(lease);
-        if !exit.is_silent {
-            self.uploads.send(lease);
+        if exit.is_silent {
+            self.uploads.cancel(lease);
+        } else {
+            self.uploads.handle_end(lease);
         }
     }
 
@@ -87,7 +90,7 @@ impl AttemptStore {
     pub(super) fn close_logs(&mut self) {
         for lease in self.open_logs.extract_if(.., |lease| !self.job_files.may_discard(*lease)) {
             self.log_index.end(lease);
-            self.uploads.send(lease);
+            self.uploads.handle_end(lease);
         }
     }
 
@@ -141,7 +144,7 @@ impl AttemptStore {
         });
     }
 
-    /// Waits until the output of all attempts that ended under this process is uploaded.
+    /// See [`Uploader::flush`].
     pub(super) async fn flush_uploads(&mut self) {
         self.close_logs();
         self.uploads.flush().await;

@@ -95,6 +95,7 @@ impl Agent {
         metrics.watch_certificate(credentials.clone());
         log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);
 
+        let uploads = Uploader::start(&endpoint, &config, &files, &adopted, &link);
         let job_files = JobFiles::load(&endpoint, &config, &files, &adopted, &wake)
             .map_err(error::disk("read", path))?;
 
@@ -108,7 +109,6 @@ impl Agent {
         monitor_gpus(env, &gpu_health, &mut runner, &files, &takeover.adopted);
         adopt(takeover.adopted, &log_index, &mut running);
 
-        let uploads = Uploader::start(env, &files, node.name(), &link);
         let now = env.clock.now();
         let mut self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
         probe_fixed_user(&mut self_test, has_fixed_user);

@@ -17,7 +17,7 @@
 //!                   /cgroups      the paths of its cgroups, until the agent has seen them removed
 //!                   /exit         the outcome; written once every process is gone
 //!                   /forgotten    the controllers have the outcome
-//!                   /sent         the controllers have the end of the output
+//!                   /sent         the job's home has the output
 //!   attempts/spare-<pid>          prepared by an idle supervisor; becomes its next attempt
 //!   staging/<lease>               the job's files while they are fetched; becomes `work`
 //!   outbox/<lease>                its files that no store has yet; the attempt stays meanwhile
@@ -404,7 +404,7 @@ impl Attempts {
         }
     }
 
-    /// Records that the job's home has stored the end of the attempt's output.
+    /// Records that the job's home has stored the attempt's output.
     pub(crate) fn mark_sent(&self, lease: LeaseId) -> io::Result<()> {
         File::create(self.path(lease).join(SENT)).map(drop)
     }
@@ -470,7 +470,7 @@ impl Attempts {
         Ok(sent.into_iter().chain(unsent).collect())
     }
 
-    /// True if the end of the attempt's output is still to be uploaded.
+    /// True if the attempt's output is still to be uploaded.
     pub(crate) fn needs_upload(&self, lease: LeaseId, now: Timestamp) -> bool {
         if self.is_sent(lease) {
             return false;

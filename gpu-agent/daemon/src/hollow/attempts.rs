@@ -170,7 +170,8 @@ impl HollowService {
             OutputPiece { task: 0, stream: LogStream::Stderr, offset: 0, data: Blob::default() },
         ];
         let KnownAttempt { home, job, epoch } = output.known.clone();
-        Some(NodeOutput { home, tail: OutputTail { job, epoch, node: self.node.clone(), pieces } })
+        let tail = OutputTail { pieces, ..OutputTail::empty(job, epoch, self.node.clone()) };
+        Some(NodeOutput { home, tail })
     }
 
     fn read_chunk(&self, query: &NodeLogs) -> Result<LogChunk, Fault> {

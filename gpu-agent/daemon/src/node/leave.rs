@@ -13,7 +13,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::job::GRACE_MAX;
 use specs::unit::Millis;
 
-use crate::agent::FAREWELL_SPAN;
+use crate::agent::{FAREWELL_SPAN, OUTPUT_SPAN};
 use crate::attempt::files::Attempts;
 use crate::attempt::job_files::LEAVE_SPAN;
 use crate::attempt::protocol::{
@@ -26,7 +26,7 @@ use crate::data_dir::config::Config;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_SPAN: Duration = Duration::from_secs(2);
 /// Longer than an agent takes to end its attempts and report that.
-const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + LEAVE_SPAN.0 + 10_000);
+const PATIENCE: Millis = Millis(GRACE_MAX.0 + FAREWELL_SPAN.0 + LEAVE_SPAN.0 + OUTPUT_SPAN.0);
 
 /// The configuration file of the packaged service.
 pub const PACKAGE_CONFIG: &str = "/etc/spillway/agent.toml";

@@ -1,273 +1,412 @@
-//! Uploads the end of each task's output to the job's home, so that it outlives this node.
+//! Uploads the output of tasks to the job's home while they run, so that it outlives this node. See
+//! decision 0047.
 //!
-//! The upload of an ended attempt is retried until a controller has stored it, also by the agent's
-//! next process, for at most a day. It does not delay the report of the attempt's end. An agent
-//! that leaves waits briefly for pending uploads.
+//! The upload of an ended attempt is retried for at most a day, also by the agent's next process. It
+//! does not delay the report of the attempt's end. An agent that leaves waits for pending uploads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use bytes::Bytes;
-use fabric_daemon::beside;
+use fabric_files::directory::run_pooled;
+use fabric_files::protocol::{call, is_refusal};
 use fabric_quic::backoff::Backoff;
-use fabric_quic::connection::CallError;
+use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
-use specs::codec::{Blob, Message};
+use fabric_quic::pool::Pool;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{LeaseId, NodeId, SiteId};
-use specs::unit::{Instant, Millis, Timestamp};
-use specs::wire::agent::LogStream;
-use specs::wire::method::Method;
-use specs::wire::output::{
-    JOB_BYTES_MAX, MESSAGE_BYTES_MAX, NodeOutput, OutputPiece, OutputTail, PIECE_BYTES_MAX,
-};
-use tokio::sync::{mpsc, watch};
+use specs::unit::{Instant, Millis};
+use specs::wire::method::{Rpc, rpc};
+use specs::wire::output::{LogStatus, LogStatusQuery};
+use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::attempt::files::{AttemptRecord, Attempts, SEND_SPAN};
+use super::segments::SegmentSender;
+use super::streams::Streams;
+use super::tails::TailSender;
+use crate::attempt::files::{AttemptRecord, Attempts};
+use crate::attempt::protocol::Assignment;
+use crate::data_dir::config::Config;
 use crate::error;
 use crate::link::Link;
-use crate::output::disk_cleanup::next_data;
 
-const RETRY: Backoff = Backoff { base: Millis(500), cap: Millis(600_000) };
-const CALL_SPAN: Millis = Millis(10_000);
+/// How often the output of running tasks is sent.
+const INTERVAL: Millis = Millis(5_000);
+/// If segments take longer, the tails are sent beside them.
+const SEGMENT_PATIENCE: Millis = Millis(2_000);
+/// The output of running tasks is in a store after this time, however short it is.
+const FLUSH_INTERVAL: Millis = Millis(6 * 3_600_000);
+/// The pause after a refusal by the stores, and between questions about second copies.
+const STORE_PAUSE: Millis = Millis(30_000);
+/// A shorter log of an ended attempt is only kept as tails, which needs no entry in the home's log.
+const STORED_BYTES_MIN: u64 = 64 << 10;
+/// After this many failures of the tails, the stores get all output.
+const TAIL_FAILURES_MAX: u32 = 2;
+/// For this many retries, an attempt counts as unsent while its segments lack a copy.
+const COPY_TRIES: u32 = 5;
+/// The same while no store answers: some minutes.
+const STORE_TRIES: u32 = 12;
+/// A leaving agent gives up after this long without progress.
+const STALL_SPAN: Millis = Millis(10_000);
+/// Most segments in memory, and most ended attempts whose tails are.
+const UPLOADS_IN_FLIGHT: usize = 4;
+const RETRY: Backoff = Backoff { base: Millis(250), cap: Millis(60_000) };
 
-/// Queues the output of ended attempts for upload.
-#[derive(Debug)]
+/// Runs one upload for each attempt.
 pub(crate) struct Uploader {
-    ended: mpsc::UnboundedSender<LeaseId>,
-    /// How many of the queued attempts are uploaded.
-    uploaded: watch::Receiver<usize>,
-    queued: usize,
-    unsent: watch::Receiver<BTreeMap<LeaseId, SiteId>>,
+    context: Arc<UploadContext>,
+    running: BTreeMap<LeaseId, RunningUpload>,
+}
+
+specs::collections!(Uploader: running);
+
+struct RunningUpload {
+    home: SiteId,
+    /// Dropping it cancels the upload.
+    end: oneshot::Sender<()>,
+}
+
+/// What all uploads share.
+pub(super) struct UploadContext {
+    env: Env,
+    attempts: Attempts,
+    link: Link,
+    pub(super) site: SiteId,
+    pub(super) node: NodeId,
+    /// Logs do not share connections with checkpoints and results.
+    pub(super) pool: Pool,
+    pub(super) segment_permits: Semaphore,
+    pub(super) end_permits: Semaphore,
+    /// Selects the controller.
+    failed_calls: AtomicU32,
+    /// The ended attempts whose homes still lack output that they would take.
+    unsent: watch::Sender<BTreeMap<LeaseId, SiteId>>,
 }
 
 impl Uploader {
-    /// Starts the upload task, which begins with the output that earlier processes did not upload.
-    pub(crate) fn start(env: &Env, attempts: &Attempts, node: &NodeId, link: &Link) -> Self {
-        let (ended, receiver) = mpsc::unbounded_channel();
-        let (done, uploaded) = watch::channel(0);
-        let attempts = Arc::new(attempts.clone());
-        let node = node.clone();
-        let link = link.clone();
-        let (homes, unsent) = watch::channel(BTreeMap::new());
-        let upload = Upload { env: env.clone(), attempts, node, link, homes };
-        env.spawn(upload.run(receiver, done));
-        Self { ended, uploaded, queued: 0, unsent }
+    /// Continues the uploads of earlier processes. Blocks on the disk.
+    pub(crate) fn start(
+        endpoint: &Endpoint,
+        config: &Config,
+        attempts: &Attempts,
+        adopted: &BTreeSet<LeaseId>,
+        link: &Link,
+    ) -> Self {
+        let context = UploadContext {
+            env: endpoint.env().clone(),
+            attempts: attempts.clone(),
+            link: link.clone(),
+            site: config.site.clone(),
+            node: config.node.clone(),
+            pool: Pool::new(endpoint.clone()),
+            segment_permits: Semaphore::new(UPLOADS_IN_FLIGHT),
+            end_permits: Semaphore::new(UPLOADS_IN_FLIGHT),
+            failed_calls: AtomicU32::new(0),
+            unsent: watch::Sender::default(),
+        };
+        let now = context.env.clock.wall();
+        let mut uploader = Self { context: Arc::new(context), running: BTreeMap::new() };
+        for AttemptRecord { lease, home, .. } in attempts.records().unwrap_or_default() {
+            if adopted.contains(&lease) {
+                uploader.spawn(lease, home, true);
+            } else if attempts.needs_upload(lease, now) {
+                uploader.spawn(lease, home, true);
+                uploader.handle_end(lease);
+            }
+        }
+        uploader
     }
 
-    /// The homes to which an upload has begun, and may still succeed.
+    pub(crate) fn handle_start(&mut self, assignment: &Assignment) {
+        let spec = &assignment.launch.spec;
+        let may_be_restricted = !spec.placement.residency.is_empty() || !spec.data.is_empty();
+        self.spawn(assignment.lease, assignment.home.clone(), may_be_restricted);
+    }
+
+    fn spawn(&mut self, lease: LeaseId, home: SiteId, may_be_restricted: bool) {
+        let (end, ended) = oneshot::channel();
+        let context = self.context.clone();
+        let needs_consent = may_be_restricted && home != context.site;
+        self.context.env.spawn(async move {
+            Box::pin(run(&context, lease, needs_consent, ended)).await;
+            context.settle(lease);
+        });
+        self.running.insert(lease, RunningUpload { home, end });
+    }
+
+    /// Call this when the attempt's output is complete.
+    pub(crate) fn handle_end(&mut self, lease: LeaseId) {
+        let Some(RunningUpload { home, end }) = self.running.remove(&lease) else { return };
+        self.context.unsent.send_modify(|unsent| drop(unsent.insert(lease, home)));
+        if end.send(()).is_err() {
+            self.context.settle(lease);
+        }
+    }
+
+    /// For an attempt that has ended without output.
+    pub(crate) fn cancel(&mut self, lease: LeaseId) {
+        self.running.remove(&lease);
+    }
+
+    /// The homes that still lack output of ended attempts, and may take it.
     pub(crate) fn awaiting_homes(&self) -> Vec<SiteId> {
-        let homes: BTreeSet<SiteId> = self.unsent.borrow().values().cloned().collect();
+        let homes: BTreeSet<SiteId> = self.context.unsent.borrow().values().cloned().collect();
         homes.into_iter().collect()
     }
 
-    /// Queues an attempt that has ended.
-    pub(crate) fn send(&mut self, lease: LeaseId) {
-        self.queued += 1;
-        // The receiver is gone once the agent has exited.
-        let _ = self.ended.send(lease);
-    }
-
-    /// True while a queued attempt is not uploaded.
     pub(crate) fn is_busy(&self) -> bool {
-        *self.uploaded.borrow() < self.queued
+        !self.context.unsent.borrow().is_empty()
     }
 
-    /// Waits until all queued attempts are uploaded.
-    pub(crate) async fn flush(&mut self) {
-        let queued = self.queued;
-        let _ = self.uploaded.wait_for(|uploaded| *uploaded >= queued).await;
+    /// Waits for the uploads of ended attempts while they make progress.
+    pub(crate) async fn flush(&self) {
+        let mut changes = self.context.unsent.subscribe();
+        while self.is_busy()
+            && self.context.env.timeout(STALL_SPAN, changes.changed()).await.is_ok()
+        {}
     }
+}
+
+impl UploadContext {
+    pub(super) async fn call<R: Rpc>(
+        &self,
+        _: R,
+        request: &R::Request,
+    ) -> Result<R::Answer, Fault> {
+        let failed = self.failed_calls.load(Ordering::Relaxed);
+        let connection = self.link.nth(failed).ok_or_else(error::not_connected)?;
+        let answer = call(&connection, R::METHOD, request).await;
+        if answer.as_ref().is_err_and(|fault| fault.code.is_retryable()) {
+            self.failed_calls.store(failed.wrapping_add(1), Ordering::Relaxed);
+        }
+        answer
+    }
+
+    pub(super) async fn log_status(&self, record: &AttemptRecord) -> Result<LogStatus, Fault> {
+        let AttemptRecord { job, epoch, .. } = *record;
+        let query =
+            LogStatusQuery { home: record.home.clone(), job, epoch, node: self.node.clone() };
+        self.call(rpc::NodeLogStatus, &query).await
+    }
+
+    /// Extends the wait of a leaving agent.
+    pub(super) fn record_progress(&self) {
+        self.unsent.send_modify(|_| {});
+    }
+
+    fn settle(&self, lease: LeaseId) {
+        self.unsent.send_if_modified(|unsent| unsent.remove(&lease).is_some());
+    }
+}
+
+async fn run(
+    context: &Arc<UploadContext>,
+    lease: LeaseId,
+    needs_consent: bool,
+    ended: oneshot::Receiver<()>,
+) {
+    let env = &context.env;
+    let mut upload = None;
+    let mut ended = std::pin::pin!(ended);
+    let mut due_at = env.clock.now().after(INTERVAL);
+    loop {
+        let end = env.timeout(due_at.since(env.clock.now()), &mut ended).await.ok();
+        if matches!(end, Some(Err(_))) {
+            return;
+        }
+        due_at = env.clock.now().after(INTERVAL);
+        if upload.is_none() {
+            upload = Upload::open(context, lease, needs_consent).await;
+        }
+        if end.is_some() {
+            break;
+        }
+        if let Some(upload) = &mut upload
+            && let Err(fault) = upload.send_running().await
+        {
+            tracing::debug!(%lease, %fault, "its output is not home yet");
+        }
+    }
+    if let Some(upload) = upload {
+        upload.finish().await;
+    }
+}
+
+/// Whether the job's data residency lets its home keep the output.
+#[derive(PartialEq)]
+enum Consent {
+    Unknown,
+    Given,
+    Refused,
 }
 
 struct Upload {
-    env: Env,
-    attempts: Arc<Attempts>,
-    node: NodeId,
-    link: Link,
-    homes: watch::Sender<BTreeMap<LeaseId, SiteId>>,
-}
-
-/// An attempt whose output is not uploaded yet.
-struct Pending {
-    due_at: Instant,
-    tries: u32,
-    /// False for an attempt that an earlier process left.
-    is_queued: bool,
+    context: Arc<UploadContext>,
+    streams: Arc<Streams>,
+    consent: Consent,
+    tails: TailSender,
+    segments: SegmentSender,
+    has_sent_ends: bool,
+    /// When the stores were last asked, and their fault.
+    asked_at: Instant,
+    store_fault: Option<FaultCode>,
+    flush_at: Instant,
 }
 
 impl Upload {
-    async fn run(self, mut ended: mpsc::UnboundedReceiver<LeaseId>, done: watch::Sender<usize>) {
-        let attempts = self.attempts.clone();
-        let now = self.env.clock.wall();
-        let unsent = beside::run("outputs", move || unsent(&attempts, now)).await;
-        let due_at = self.env.clock.now();
-        let mut all = BTreeMap::new();
-        for lease in unsent.unwrap_or_default() {
-            all.insert(lease, Pending { due_at, tries: 0, is_queued: false });
+    /// None while the attempt has no directory.
+    async fn open(
+        context: &Arc<UploadContext>,
+        lease: LeaseId,
+        needs_consent: bool,
+    ) -> Option<Self> {
+        let attempts = context.attempts.clone();
+        let streams = run_pooled(move || {
+            Ok(attempts.record(lease).map(|record| Streams { attempts, record }))
+        });
+        let streams = Arc::new(streams.await.ok()??);
+        let now = context.env.clock.now();
+        Some(Self {
+            context: context.clone(),
+            consent: if needs_consent { Consent::Unknown } else { Consent::Given },
+            tails: TailSender::new(context.clone(), streams.clone()),
+            segments: SegmentSender::new(context.clone(), streams.clone()),
+            streams,
+            has_sent_ends: false,
+            asked_at: now,
+            store_fault: None,
+            flush_at: now.after(FLUSH_INTERVAL),
+        })
+    }
+
+    /// The lengths of the streams; none if nothing is to be sent.
+    async fn sendable(&mut self) -> Result<Option<Vec<u64>>, Fault> {
+        let lengths = lengths_of(&self.streams).await?;
+        if lengths.iter().all(|len| *len == 0) {
+            return Ok(None);
         }
-        loop {
-            let next = all.iter().min_by_key(|(_, pending)| pending.due_at);
-            let next = next.map(|(lease, pending)| (*lease, pending.due_at));
-            let span = next.map_or(SEND_SPAN, |(_, at)| at.since(self.env.clock.now()));
-            tokio::select! {
-                biased;
-                lease = ended.recv() => {
-                    let Some(lease) = lease else { return };
-                    all.insert(lease, Pending { due_at, tries: 0, is_queued: true });
-                    continue;
-                }
-                () = self.env.sleep(span) => {}
-            }
-            let Some((lease, _)) = next else { continue };
-            let Some(mut pending) = all.remove(&lease) else { continue };
-            let sent = self.send(lease, pending.tries).await;
-            if sent.as_ref().err().is_none_or(is_refusal) {
-                self.homes.send_modify(|homes| drop(homes.remove(&lease)));
-            }
-            match sent {
-                Ok(()) => done.send_modify(|count| *count += usize::from(pending.is_queued)),
+        if self.consent == Consent::Unknown {
+            self.consent = match self.context.log_status(&self.streams.record).await {
+                Err(fault) if fault.code.is_retryable() => return Err(fault),
+                Err(fault) if fault.code == FaultCode::Forbidden => Consent::Refused,
+                Ok(_) | Err(_) => Consent::Given,
+            };
+        }
+        Ok((self.consent == Consent::Given).then_some(lengths))
+    }
+
+    async fn send_running(&mut self) -> Result<(), Fault> {
+        let Some(lengths) = self.sendable().await? else { return Ok(()) };
+        let env = self.context.env.clone();
+        if let Some(ends) = self.due_segments(&lengths) {
+            let sent = tokio::select! {
+                sent = self.segments.send(&ends) => sent,
+                never = send_tails_meanwhile(&env, &self.streams, &mut self.tails) => match never {},
+            };
+            self.asked_at = env.clock.now();
+            self.store_fault = sent.err().map(|fault| fault.code);
+            self.tails.skip_to(&self.segments.stored);
+        }
+        if self.segments.unsent_bytes(&lengths) == 0 {
+            self.flush_at = env.clock.now().after(FLUSH_INTERVAL);
+        }
+        self.tails.send_additions(&lengths).await
+    }
+
+    /// The offsets up to which the stores should have the output; none if they need not be asked.
+    fn due_segments(&self, lengths: &[u64]) -> Option<Vec<u64>> {
+        let now = self.context.env.clock.now();
+        let has_paused = now.since(self.asked_at) >= STORE_PAUSE;
+        if self.store_fault.is_some_and(|code| !is_brief(code)) && !has_paused {
+            return None;
+        }
+        let must_flush = now >= self.flush_at || self.tails.failures >= TAIL_FAILURES_MAX;
+        if must_flush || self.segments.is_due(lengths) {
+            return Some(lengths.to_vec());
+        }
+        (self.segments.awaits_copies && has_paused).then(|| self.segments.stored.clone())
+    }
+
+    /// Uploads the rest of an ended attempt's output, and marks it as sent.
+    async fn finish(mut self) {
+        let context = self.context.clone();
+        let env = &context.env;
+        let lease = self.streams.record.lease;
+        for tries in 0.. {
+            match self.send_ended().await {
+                Ok(()) if !self.segments.awaits_copies => break,
+                Ok(()) if tries < COPY_TRIES => {}
+                Ok(()) => context.settle(lease),
                 Err(fault) => {
                     tracing::debug!(%lease, %fault, "its output is not home yet");
-                    let delay = RETRY.delay(pending.tries, self.env.random_u64());
-                    pending.due_at = self.env.clock.now().after(delay);
-                    pending.tries += 1;
-                    all.insert(lease, pending);
+                    if !is_brief(fault.code) || (self.has_sent_ends && tries >= STORE_TRIES) {
+                        context.settle(lease);
+                    }
                 }
             }
-        }
-    }
-
-    /// Uploads the output of one attempt, and marks it as sent.
-    ///
-    /// # Errors
-    /// The upload should be retried.
-    async fn send(&self, lease: LeaseId, tries: u32) -> Result<(), Fault> {
-        let attempts = self.attempts.clone();
-        let now = self.env.clock.wall();
-        let read = beside::run("outputs", move || read(&attempts, lease, now)).await;
-        let Ok(Some((record, pieces))) = read else { return Ok(()) };
-        if pieces.is_empty() {
-            return Ok(());
-        }
-        self.homes.send_modify(|homes| drop(homes.insert(lease, record.home.clone())));
-        for pieces in in_messages(pieces) {
-            let AttemptRecord { job, epoch, ref home, .. } = record;
-            let tail = OutputTail { job, epoch, node: self.node.clone(), pieces };
-            let body = NodeOutput { home: home.clone(), tail }.encode();
-            let connection = self.link.nth(tries).ok_or_else(error::not_connected)?;
-            let sent =
-                connection.call(Method::NodeOutput, Bytes::from(body), Some(CALL_SPAN)).await;
-            match sent.map_err(CallError::into_fault) {
-                Ok(_) => {}
-                // Controllers of earlier releases do not store output.
-                Err(fault) if fault.code == FaultCode::Unimplemented => return Ok(()),
-                Err(fault) => return Err(fault),
+            env.sleep(RETRY.delay(tries, env.random_u64())).await;
+            let attempts = context.attempts.clone();
+            let now = env.clock.wall();
+            if run_pooled(move || Ok(attempts.needs_upload(lease, now))).await == Ok(false) {
+                return;
             }
         }
-        if let Err(error) = self.attempts.mark_sent(lease) {
+        if let Err(error) = context.attempts.mark_sent(lease) {
             tracing::debug!(%lease, %error, "its output is sent once more by the next process");
         }
-        Ok(())
     }
-}
 
-/// True if the home has answered that it does not take the output.
-fn is_refusal(fault: &Fault) -> bool {
-    [FaultCode::NotFound, FaultCode::Forbidden, FaultCode::InvalidArgument].contains(&fault.code)
-}
-
-/// Ended attempts whose output is still to be uploaded.
-fn unsent(attempts: &Attempts, now: Timestamp) -> Vec<LeaseId> {
-    let records = attempts.records().unwrap_or_default().into_iter().map(|it| it.lease);
-    records.filter(|lease| attempts.needs_upload(*lease, now)).collect()
-}
-
-/// The ends of all streams, or no pieces if all are empty. None if no upload is due any more.
-fn read(
-    attempts: &Attempts,
-    lease: LeaseId,
-    now: Timestamp,
-) -> Option<(AttemptRecord, Vec<OutputPiece>)> {
-    let record = attempts.record(lease).filter(|_| attempts.needs_upload(lease, now))?;
-    let streams = usize::try_from(record.tasks.saturating_mul(record.nodes.max(1))).ok()? * 2;
-    let share = (JOB_BYTES_MAX / streams.max(1)).min(PIECE_BYTES_MAX);
-    let mut pieces = Vec::new();
-    for task in 0..record.tasks {
-        for stream in [LogStream::Stdout, LogStream::Stderr] {
-            // An unreadable stream is skipped rather than waited for.
-            if let Ok((offset, data)) = end_of(&attempts.output(lease, task, stream), share) {
-                pieces.push(OutputPiece { task, stream, offset, data: Blob(data) });
+    async fn send_ended(&mut self) -> Result<(), Fault> {
+        let Some(lengths) = self.sendable().await? else { return Ok(()) };
+        let mut ends = Ok(());
+        if !self.has_sent_ends {
+            ends = self.tails.send_ends(&lengths).await;
+            self.has_sent_ends = ends.is_ok();
+        }
+        if self.has_sent_ends && lengths.iter().all(|len| *len <= self.streams.tail_bytes()) {
+            // The tails have all of it.
+            self.context.settle(self.streams.record.lease);
+        }
+        let needs_store = lengths.iter().sum::<u64>() >= STORED_BYTES_MIN
+            || self.segments.is_due(&lengths)
+            || self.segments.awaits_copies
+            || self.tails.failures >= TAIL_FAILURES_MAX;
+        if !needs_store {
+            return ends;
+        }
+        match self.segments.send(&lengths).await {
+            Err(fault) if is_refusal(&fault) || fault.code == FaultCode::Unimplemented => {
+                self.segments.awaits_copies = false;
+                ends
             }
+            sent => ends.and(sent),
         }
     }
-    if pieces.iter().all(|it| it.data.0.is_empty()) {
-        pieces.clear();
-    } else {
-        // A power loss that takes the record would take the output too. A disk on which this fails
-        // loses more than that.
-        let _ = attempts.sync(lease);
-    }
-    Some((record, pieces))
 }
 
-fn end_of(path: &std::path::Path, len_max: usize) -> io::Result<(u64, Vec<u8>)> {
-    let mut file = File::open(path)?;
-    let len = file.metadata()?.len();
-    if len == 0 {
-        return Ok((0, Vec::new()));
-    }
-    // Output that is reported to exist has to survive a power loss.
-    file.sync_data()?;
-    let len_max = u64::try_from(len_max).unwrap_or(u64::MAX);
-    // The beginning of a long output may be gone.
-    let offset = next_data(&file, len.saturating_sub(len_max), len);
-    file.seek(SeekFrom::Start(offset))?;
-    let mut data = Vec::new();
-    file.take(len_max).read_to_end(&mut data)?;
-    Ok((offset, data))
+/// True if the fault may pass without an operator.
+fn is_brief(code: FaultCode) -> bool {
+    code.is_retryable() && code != FaultCode::DiskFull
 }
 
-/// Packs the pieces into messages of at most [`MESSAGE_BYTES_MAX`].
-fn in_messages(pieces: Vec<OutputPiece>) -> Vec<Vec<OutputPiece>> {
-    let mut messages: Vec<(usize, Vec<OutputPiece>)> = Vec::new();
-    for piece in pieces {
-        let len = piece.data.0.len();
-        match messages.last_mut().filter(|(used, _)| used + len <= MESSAGE_BYTES_MAX) {
-            Some((used, message)) => {
-                *used += len;
-                message.push(piece);
-            }
-            None => messages.push((len, vec![piece])),
+async fn lengths_of(streams: &Arc<Streams>) -> Result<Vec<u64>, Fault> {
+    let streams = streams.clone();
+    run_pooled(move || Ok(streams.lengths())).await
+}
+
+/// Keeps the newest output flowing while a store is slow.
+async fn send_tails_meanwhile(
+    env: &Env,
+    streams: &Arc<Streams>,
+    tails: &mut TailSender,
+) -> Infallible {
+    env.sleep(SEGMENT_PATIENCE).await;
+    loop {
+        if let Ok(lengths) = lengths_of(streams).await {
+            // The next round repeats what fails.
+            let _ = tails.send_additions(&lengths).await;
         }
-    }
-    messages.into_iter().map(|(_, message)| message).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn end_of_long_output_is_sent_with_its_offset() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        assert_eq!(end_of(file.path(), 4).unwrap(), (0, vec![]));
-        std::fs::write(file.path(), b"abcdefg").unwrap();
-        assert_eq!(end_of(file.path(), 4).unwrap(), (3, b"defg".to_vec()));
-        assert_eq!(end_of(file.path(), 40).unwrap(), (0, b"abcdefg".to_vec()));
-    }
-
-    #[test]
-    fn messages_stay_within_the_size_limit() {
-        let piece = |task| OutputPiece {
-            task,
-            stream: LogStream::Stdout,
-            offset: 0,
-            data: Blob(vec![0; PIECE_BYTES_MAX]),
-        };
-        let messages = in_messages((0..5).map(piece).collect());
-        assert_eq!(messages.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
+        env.sleep(INTERVAL).await;
     }
 }

@@ -294,7 +294,7 @@ impl Service for Serve {
             if request.method == Method::NodeRelay {
                 return self.relay(&request);
             }
-            if request.method == Method::NodeRoutes {
+            if [Method::NodeRoutes, Method::NodeLogStatus].contains(&request.method) {
                 return Err(Fault::new(FaultCode::Unimplemented, "an earlier release"));
             }
             if request.method == Method::NodeOutput {
