@@ -8,7 +8,7 @@ mod request;
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use fabric_quic::connection::{CallError, CallOptions, Connection};
@@ -105,6 +105,8 @@ pub struct Client {
     caller: Option<Arc<GatewayCaller>>,
     /// Replaces `endpoint` for stores, which know no gateways.
     store_endpoint: Option<Endpoint>,
+    /// Shared by its clones, which read the streams of one log.
+    pub(crate) log_pool: Arc<OnceLock<Pool>>,
 }
 
 impl Client {
@@ -149,6 +151,7 @@ impl Client {
             observer: Arc::new(Unobserved),
             caller: None,
             store_endpoint: None,
+            log_pool: Arc::default(),
         }
     }
 
@@ -166,6 +169,7 @@ impl Client {
     /// Presents the certificate of `user` to stores.
     pub fn reach_stores_as(&mut self, user: &Self) {
         self.store_endpoint = Some(user.endpoint.clone());
+        self.log_pool = user.log_pool.clone();
     }
 
     /// Passes a message to the observer.

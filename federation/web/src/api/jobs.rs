@@ -103,11 +103,20 @@ pub(super) fn refuse_array(mut jobs: Vec<JobView>, text: &str) -> ApiResult<JobV
     })
 }
 
-impl LogWriter for BodyWriter {
+struct LogBody {
+    body: BodyWriter,
+    has_offset: bool,
+}
+
+impl LogWriter for LogBody {
     type Error = ApiError;
 
     async fn write(&mut self, _: Sink, data: Vec<u8>) -> ApiResult<()> {
-        self.send(data).await
+        self.body.send(data).await
+    }
+
+    fn accepts_gaps(&self) -> bool {
+        !self.has_offset
     }
 }
 
@@ -119,12 +128,16 @@ pub(crate) async fn logs(request: &mut ApiRequest) -> ApiResult<Response> {
     let follows = parameters.flag("follow")?;
     let view = refuse_array(jobs::show::select(&mut request.session.client, &text).await?, &text)?;
     selection.check(&view)?;
-    let mut client = request.session.own_client();
+    // A caller that cannot log in at the stores still reads from nodes.
+    let client = request.server.access.client_for_files(&request.session).await;
+    let mut client = client.unwrap_or_else(|_| request.session.own_client());
     let mut first_offset = None;
-    if !parameters.all("offset").is_empty() {
+    let has_offset = !parameters.all("offset").is_empty();
+    if has_offset {
         first_offset = first_kept(&request.session.client, &view, selection, epoch).await;
     }
-    let stream = BodyStream::spawn(&request.session.client, |mut writer| async move {
+    let stream = BodyStream::spawn(&request.session.client, |body| async move {
+        let mut writer = LogBody { body, has_offset };
         if !follows {
             return jobs::logs::read(&mut client, &mut writer, &view, selection, epoch).await;
         }
@@ -154,8 +167,7 @@ async fn first_kept(
     let source = Source { job: job.id, node_rank: rank / per_node, task: rank % per_node, stream };
     let mut client = client.clone().within(PROBE_SPAN);
     let epoch = epoch.unwrap_or(job.epoch);
-    let chunk = jobs::logs::fetch(&mut client, source, epoch, selection.offset, Millis::ZERO).await;
-    Some(chunk.ok()?.offset.max(selection.offset))
+    jobs::logs::first_kept(&mut client, source, epoch, selection.offset).await.ok()
 }
 
 fn log_selection(parameters: &Parameters) -> ApiResult<Selection> {

@@ -2,13 +2,15 @@
 
 use axum::http::header;
 use axum::response::IntoResponse;
+use federation_client::jobs::logs::stored;
 use federation_client::{Client, ClientResult};
 use specs::id::{Epoch, JobId};
 use specs::released::first_exit::first_in;
 use specs::unit::Millis;
-use specs::wire::agent::{LogChunk, LogStream};
+use specs::wire::agent::LogStream;
 use specs::wire::client::{JobLogs, JobView};
 use specs::wire::method::rpc;
+use specs::wire::output::LogAnswer;
 
 use super::request::{PageAnswer, PageRequest};
 use crate::error::ApiResult;
@@ -39,7 +41,7 @@ pub(super) async fn error_output(request: &mut PageRequest, view: &JobView) -> S
         ..log_query(view.id, LogStream::Stderr)
     };
     let mut client = request.client().clone().within(ERROR_OUTPUT_SPAN);
-    let chunk = read(&mut client, query).await;
+    let chunk = read(request, &mut client, query).await;
     chunk.map(|it| plain_output(&it.data.0)).unwrap_or_default()
 }
 
@@ -54,6 +56,7 @@ fn log_query(job: JobId, stream: LogStream) -> JobLogs {
         max_bytes: LOG_CHUNK_BYTES,
         wait: Millis::ZERO,
         tail_lines: 0,
+        reads_stores: true,
     }
 }
 
@@ -70,7 +73,8 @@ pub(super) async fn chunk(request: &mut PageRequest) -> ApiResult<PageAnswer> {
         tail_lines: if offset.is_some() { 0 } else { LOG_LINES },
         ..log_query(parameters.required("job")?, parameters.required("stream")?)
     };
-    let chunk = read(request.client(), query).await?;
+    let mut client = request.client().clone();
+    let chunk = read(request, &mut client, query).await?;
     let position = [("spillway-offset", chunk.offset), ("spillway-end", u64::from(chunk.end))];
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream"),
@@ -83,8 +87,12 @@ pub(super) async fn chunk(request: &mut PageRequest) -> ApiResult<PageAnswer> {
 
 /// Reads a chunk. Last lines that do not fit into one are cut at their beginning: a progress bar can
 /// write megabytes on one line.
-async fn read(client: &mut Client, query: JobLogs) -> ClientResult<LogChunk> {
-    let first = client.call(rpc::JobLogs, &query).await?;
+async fn read(
+    request: &mut PageRequest,
+    client: &mut Client,
+    query: JobLogs,
+) -> ApiResult<LogAnswer> {
+    let first = fetch(request, client, &query).await?;
     let chunk_bytes = u64::from(LOG_CHUNK_BYTES);
     if query.tail_lines == 0 || first.end || (first.data.0.len() as u64) < chunk_bytes {
         return Ok(first);
@@ -104,11 +112,24 @@ async fn read(client: &mut Client, query: JobLogs) -> ClientResult<LogChunk> {
         }
     }
     let offset = (known + step).saturating_sub(chunk_bytes).max(first.offset);
-    client.call(rpc::JobLogs, &JobLogs { offset, ..query }).await
+    fetch(request, client, &JobLogs { offset, ..query }).await
+}
+
+async fn fetch(
+    request: &mut PageRequest,
+    client: &mut Client,
+    query: &JobLogs,
+) -> ApiResult<LogAnswer> {
+    let answer = client.call(rpc::JobLogs, query).await?;
+    if answer.stored.is_none() {
+        return Ok(answer);
+    }
+    let mut client = request.server.access.client_for_files(&request.session).await?;
+    Ok(stored::resolve(&mut client, query, answer).await?)
 }
 
 async fn has_byte_at(client: &mut Client, query: &JobLogs, offset: u64) -> ClientResult<bool> {
     let chunk =
         client.call(rpc::JobLogs, &JobLogs { offset, max_bytes: 1, ..query.clone() }).await?;
-    Ok(chunk.offset >= offset && !chunk.data.0.is_empty())
+    Ok(chunk.offset >= offset && (chunk.stored.is_some() || !chunk.data.0.is_empty()))
 }

@@ -14,7 +14,7 @@ pub(crate) enum FilesCommand {
     /// List the uploads, the checkpoints and the results that are stored for a job
     #[command(visible_alias = "list")]
     Ls(list::FilesListArgs),
-    /// Delete the stored files of jobs that have ended; an upload stays while an active job needs it
+    /// Delete the stored files and logs of ended jobs; an upload stays while an active job needs it
     #[command(visible_alias = "remove")]
     Rm {
         /// Job names, ids or id prefixes; `sweep[3]` for an element of an array

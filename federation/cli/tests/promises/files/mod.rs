@@ -5,6 +5,7 @@ mod built_in_store;
 mod checkpoints;
 mod copies;
 mod guest_inputs;
+pub(crate) mod logs;
 mod restarts;
 mod restores;
 mod results;

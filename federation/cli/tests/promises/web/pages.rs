@@ -4,7 +4,8 @@ use serde_json::json;
 
 use super::browser::{Browser, Page};
 use super::{WebDaemon, token_of_new_user};
-use crate::promises::files::job_file;
+use crate::promises::files::logs::{printed_by, remove_node};
+use crate::promises::files::{job_file, start_store};
 use crate::promises::harness::cluster::{PATIENCE, Site, SitePlan, World};
 use crate::promises::harness::process::await_that;
 use crate::promises::harness::user::User;
@@ -207,4 +208,26 @@ fn a_personal_page_refuses_other_origins_keeps_markup_as_text_and_lists_jobs_in_
     assert_eq!(page_sizes(&mut browser, "/jobs?state=queued"), [100, 1]);
     assert_eq!(page_sizes(&mut browser, "/jobs?q=single"), [100]);
     assert_eq!(page_sizes(&mut browser, "/jobs?state=failed"), [1]);
+}
+
+#[test]
+fn a_viewer_reads_a_stored_log_on_the_page_and_through_the_api() {
+    let world = World::new();
+    let mut site = world.site(SitePlan::small("berlin"));
+    let _store = start_store(&site, "s1", "1Gi");
+    let web = WebDaemon::shared(&site, &[]);
+    let ada = User::add(&site, "ada", &["--role=submitter", "--account=acme"]);
+    let job = ada.run_line("job run -o name -- seq 500000").success();
+    let job = job.trim();
+    site.await_state(job, "finished", PATIENCE);
+    remove_node(&mut site, "b1");
+    let expected = printed_by("seq 500000");
+    let viewer = token_of_new_user(&site, "vic", &["--role=viewer", "--account=acme"]);
+    let path = format!("/jobs/{job}/logs?follow=true&epoch=1&offset=4");
+    assert!(web.caller(&viewer).send(&path, &[]).text(200) == expected[4..]);
+    let mut browser = Browser::with_token(&web, &viewer);
+    assert!(browser.get(&log_path(job)).text(200).ends_with("\n500000\n"));
+    assert!(browser.get(&(log_path(job) + "&offset=4")).text(200).starts_with("3\n4\n"));
+    let rival = token_of_new_user(&site, "zed", &["--role=viewer", "--account=zeta"]);
+    assert_eq!(web.caller(&rival).send(&path, &[]).status, 404);
 }

@@ -2,6 +2,7 @@
 
 pub mod follow;
 mod reader;
+pub mod stored;
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -9,9 +10,10 @@ use std::str::FromStr;
 use specs::fault::FaultCode;
 use specs::id::{Epoch, JobId};
 use specs::unit::Millis;
-use specs::wire::agent::{LogChunk, LogStream};
+use specs::wire::agent::LogStream;
 use specs::wire::client::{JobLogs, JobState, JobView};
 use specs::wire::method::rpc;
+use specs::wire::output::LogAnswer;
 
 use crate::documents::job;
 use crate::{Client, ClientError, ClientResult};
@@ -45,6 +47,11 @@ pub trait LogWriter: Send {
         sink: Sink,
         data: Vec<u8>,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// False if the receiver counts bytes to resume. Reading then fails at a gap inside a stream.
+    fn accepts_gaps(&self) -> bool {
+        true
+    }
 }
 
 /// The tasks whose output is read.
@@ -242,8 +249,21 @@ pub async fn fetch(
     epoch: Epoch,
     offset: u64,
     wait: Millis,
-) -> ClientResult<LogChunk> {
-    request_chunk(client, &chunk_request(source, epoch, offset, wait)).await
+) -> ClientResult<LogAnswer> {
+    let request = chunk_request(source, epoch, offset, wait);
+    let answer = request_chunk(client, &request).await?;
+    stored::resolve(client, &request, answer).await
+}
+
+/// The first offset from `offset` on at which a task's output still exists.
+pub async fn first_kept(
+    client: &mut Client,
+    source: Source,
+    epoch: Epoch,
+    offset: u64,
+) -> ClientResult<u64> {
+    let request = chunk_request(source, epoch, offset, Millis::ZERO);
+    Ok(request_chunk(client, &request).await?.offset.max(offset))
 }
 
 fn chunk_request(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> JobLogs {
@@ -258,10 +278,11 @@ fn chunk_request(source: Source, epoch: Epoch, offset: u64, wait: Millis) -> Job
         max_bytes: CHUNK_BYTES_MAX,
         wait,
         tail_lines: 0,
+        reads_stores: true,
     }
 }
 
-async fn request_chunk(client: &mut Client, request: &JobLogs) -> ClientResult<LogChunk> {
+async fn request_chunk(client: &mut Client, request: &JobLogs) -> ClientResult<LogAnswer> {
     request_chunk_with_slack(client, request, Millis::ZERO).await
 }
 
@@ -270,6 +291,6 @@ async fn request_chunk_with_slack(
     client: &mut Client,
     request: &JobLogs,
     slack: Millis,
-) -> ClientResult<LogChunk> {
+) -> ClientResult<LogAnswer> {
     client.poll(rpc::JobLogs, request, request.wait.plus(slack)).await
 }

@@ -5,10 +5,14 @@ use std::fmt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
+use specs::fault::FaultCode;
 use specs::id::Epoch;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::LogChunk;
+use specs::wire::client::JobLogs;
+use specs::wire::output::LogAnswer;
 
+use super::stored::{READ_BYTES_MAX, StoreReader};
 use super::{
     CHUNK_BYTES_MAX, LogWriter, Sink, Source, chunk_request, request_chunk,
     request_chunk_with_slack,
@@ -39,7 +43,7 @@ pub(crate) enum ReadStatus {
 /// Chunks that were requested and are not consumed yet, in order.
 #[derive(Default)]
 struct ReadAhead {
-    in_flight: FuturesOrdered<BoxFuture<'static, (Millis, ClientResult<LogChunk>)>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, (Millis, ClientResult<LogAnswer>)>>,
     /// The offset after the last requested chunk.
     offset: u64,
     /// The maximum number of requests in flight.
@@ -64,6 +68,9 @@ pub(crate) struct LogReader {
     /// Since when the stream has been unavailable after the end of its attempt.
     pub(super) missing_since: Option<Instant>,
     ahead: ReadAhead,
+    stores: StoreReader,
+    /// The last note of the site that was shown.
+    note: String,
 }
 
 /// The result of processing a chunk.
@@ -97,6 +104,8 @@ impl LogReader {
             pause: Millis::ZERO,
             missing_since: None,
             ahead: ReadAhead::default(),
+            stores: StoreReader::default(),
+            note: String::new(),
         }
     }
 
@@ -118,11 +127,37 @@ impl LogReader {
     ) -> ClientResult<LogChunk> {
         // With `--tail`, nothing is printed until the end of the existing output is known.
         let wait = if self.tail.is_some() { Millis::ZERO } else { wait };
-        if let (Some(lines), false) = (self.tail, self.has_begun) {
-            let mut request = chunk_request(self.source, epoch, self.offset, wait);
+        let mut request = chunk_request(self.source, epoch, self.offset, wait);
+        let answer = if let (Some(lines), false) = (self.tail, self.has_begun) {
             request.tail_lines = lines.max(1);
-            return request_chunk(client, &request).await;
+            request_chunk(client, &request).await?
+        } else {
+            let answer = self.next_answer(client, epoch, wait).await;
+            let is_next =
+                answer.as_ref().is_ok_and(|it| it.offset == self.offset && it.note.is_empty());
+            if self.stores.prefers_node && !is_next {
+                self.stores.prefers_node = false;
+                request_chunk(client, &request).await?
+            } else {
+                answer?
+            }
+        };
+        let request = JobLogs { max_bytes: READ_BYTES_MAX, ..request };
+        let LogAnswer { offset, data, end, note, .. } =
+            self.stores.resolve(client, &request, answer).await?;
+        if !note.is_empty() && note != self.note {
+            client.note(&format!("the end of {self} may be missing: {note}"));
+            self.note = note;
         }
+        Ok(LogChunk { offset, data, end })
+    }
+
+    async fn next_answer(
+        &mut self,
+        client: &Client,
+        epoch: Epoch,
+        wait: Millis,
+    ) -> ClientResult<LogAnswer> {
         self.read_ahead(client, epoch, wait);
         let Some((span, chunk)) = self.ahead.in_flight.next().await else {
             return Err(ClientError::usage("nothing was asked"));
@@ -154,7 +189,8 @@ impl LogReader {
             let is_alone = ahead.depth == 1;
             let wait = if is_alone { wait } else { Millis::ZERO };
             let patience = if is_alone { Millis::ZERO } else { AHEAD_PATIENCE };
-            let request = chunk_request(self.source, epoch, ahead.offset, wait);
+            let mut request = chunk_request(self.source, epoch, ahead.offset, wait);
+            request.reads_stores = !self.stores.prefers_node;
             ahead.offset = ahead.offset.saturating_add(CHUNK_BYTES_MAX.into());
             let mut client = client.clone();
             let chunk = async move {
@@ -174,6 +210,10 @@ impl LogReader {
         writer: &mut W,
         chunk: LogChunk,
     ) -> Result<ReadStatus, W::Error> {
+        if self.has_begun && chunk.offset > self.offset && !writer.accepts_gaps() {
+            let message = format!("{self} continues at offset {}", chunk.offset);
+            return Err(ClientError::new(FaultCode::Unreachable, message).into());
+        }
         let ChunkOutput { text, remark, more } = self.take(chunk);
         if let Some(remark) = remark {
             client.note(&remark);
@@ -259,7 +299,7 @@ impl LogReader {
     }
 }
 
-fn last_lines(text: &[u8], lines: u32) -> &[u8] {
+pub(super) fn last_lines(text: &[u8], lines: u32) -> &[u8] {
     let Some(before) = lines.checked_sub(1) else { return &[] };
     let before = usize::try_from(before).unwrap_or(usize::MAX);
     // A trailing newline ends the last line and does not begin another.
