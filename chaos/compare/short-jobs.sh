@@ -2,14 +2,23 @@
 # How many jobs a second that end at once: a real Slurm cluster, then a Spillway site, each with one controller and four nodes of
 # eight GPUs. All jobs wait while the nodes are closed; the time runs from when they open until none is left.
 #
-#   short-jobs.sh BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
+#   short-jobs.sh [--output] BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
+#
+# With --output, each job prints one line, and the Spillway site has its built-in store.
 set -euo pipefail
+options=()
+script='exit 0'
+if [[ ${1:-} == --output ]]; then
+    options=(--output)
+    script='echo done'
+    shift
+fi
 bin=$(realpath "$1")
 thousands=${2:-3}
 here=$(cd "$(dirname "$0")" && pwd)
 if [[ -z ${SHORT_JOBS:-} ]]; then
     # Whatever is started ends with this, and nobody else hears it.
-    SHORT_JOBS=1 exec unshare --net --pid --fork --kill-child --mount-proc "$here/short-jobs.sh" "$bin" "$thousands"
+    SHORT_JOBS=1 exec unshare --net --pid --fork --kill-child --mount-proc "$here/short-jobs.sh" "${options[@]}" "$bin" "$thousands"
 fi
 ip link set lo up
 # Names are looked up only where there is another address than that of the loopback.
@@ -32,11 +41,13 @@ measure_slurm() {
     start_accounting
     start_clusters
     at berlin scontrol update PartitionName=gpu State=DOWN
+    local output=/dev/null
+    if ((${#options[@]})); then output=$work/%j.out; fi
     # One by one, as tenants do; an array would be easier for both.
     export SLURM_CONF
     SLURM_CONF=$(config berlin)
     seq $((thousands * 1000)) | xargs -P 4 -I{} \
-        sbatch -Q --clusters=berlin -o /dev/null --gpus-per-node=1 --wrap 'exit 0' >/dev/null
+        sbatch -Q --clusters=berlin -o "$output" --gpus-per-node=1 --wrap "$script" >/dev/null
     local begun
     begun=$(date +%s%N)
     at berlin scontrol update PartitionName=gpu State=UP
@@ -51,7 +62,7 @@ measure_spillway() {
     local names=(n1 n2 n3 n4) node begun ended
     # The previous release has no built-in store.
     local flags=()
-    if [[ $("$bin/federation" init --help) == *--no-store* ]]; then flags=(--no-store); fi
+    if [[ ${#options[@]} == 0 && $("$bin/federation" init --help) == *--no-store* ]]; then flags=(--no-store); fi
     "$bin/federation" init "${flags[@]}" --site short --trust declared --run-as agent --listen 127.0.0.1:7801 --dir "$work/c1" >/dev/null 2>&1
     "$bin/federation" serve --dir "$work/c1" >"$work/c1.log" 2>&1 &
     until "$bin/federation" node ls >/dev/null 2>&1; do sleep 0.2; done
@@ -67,7 +78,7 @@ kind: Job
 metadata: {name: short}
 spec:
   resources: {gpus: {count: 1}}
-  run: {command: exit 0}
+  run: {command: $script}
 JOB
     seq $((thousands * 1000)) | xargs -P 4 -I{} "$bin/federation" job submit "$work/job.yaml" >/dev/null 2>&1
     begun=$(date +%s%N)
