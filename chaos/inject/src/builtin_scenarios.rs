@@ -47,6 +47,7 @@ const BUILTIN: &[(&str, &str)] = builtin! {
     "link-cut"
     "lossy-link"
     "lossy-site"
+    "machines-replaced"
     "mix"
     "new-nodes"
     "node-copied"

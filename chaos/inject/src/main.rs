@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::{fs, io};
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use chaos_scenario::history::History;
 use chaos_scenario::judge::{Breach, Checked, Verdict, judge};
 use chaos_scenario::scenario::{SCHEMA, Scenario};
@@ -96,16 +96,7 @@ enum ChaosCommand {
     Manual { dir: PathBuf },
     /// Write down that this job runs
     #[command(hide = true)]
-    Beat {
-        dir: PathBuf,
-        milliseconds: u64,
-        /// End with an error when another task of the attempt is gone
-        #[arg(long)]
-        together: bool,
-        /// Save a checkpoint at this interval, and continue from the last one
-        #[arg(long, value_name = "MILLISECONDS")]
-        checkpoints: Option<u64>,
-    },
+    Beat(heartbeat_job::BeatArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -232,8 +223,8 @@ fn dispatch(command: ChaosCommand) -> anyhow::Result<ExitCode> {
             report::line(&format!("{scenario} is right"))?;
             Ok(ExitCode::SUCCESS)
         }
-        ChaosCommand::Beat { dir, milliseconds, together, checkpoints } => {
-            let is_done = heartbeat_job::run(&dir, milliseconds, together, checkpoints)?;
+        ChaosCommand::Beat(args) => {
+            let is_done = heartbeat_job::run(args)?;
             Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
     }
@@ -266,6 +257,9 @@ fn once(name: &str, scenario: &Scenario, args: &RunArgs) -> anyhow::Result<Histo
 
 /// Runs the scenario in the simulator. Also returns a violation of the simulator's own properties.
 fn simulate(scenario: &Scenario, seed: u64) -> anyhow::Result<(History, Option<Checked>)> {
+    if let Some(nth) = scenario.load.iter().position(|load| load.files) {
+        bail!("load[{nth}]: the simulator has no `files` in scenarios: run it on processes");
+    }
     let timeline = scenario.timeline(seed);
     let (run, mut history) =
         chaos_sim::run_scenario(scenario, &timeline, seed).map_err(|why| anyhow!("{why}"))?;

@@ -134,16 +134,33 @@ impl Scenario {
         if let Some(only) = &load.only {
             self.site(place, only)?;
         }
+        if load.files {
+            self.check_files(place, load)?;
+        }
         // A job runs entirely at one site.
-        let mut allowed = self.sites.iter().filter(|(name, site)| {
-            load.only.as_ref().is_none_or(|it| it == *name) && (site.lends || load.site == **name)
-        });
+        let mut allowed = self.sites.iter().filter(|(name, site)| may_run(load, name, site));
         let fits = allowed.any(|(_, site)| site.gpus >= load.gpus && site.nodes >= load.nodes);
         if load.nodes == 0 || !fits {
             return Err(format!(
                 "{place}: no site that may run it has {} nodes with {} GPUs: other sites need `lends: true`",
                 load.nodes, load.gpus
             ));
+        }
+        Ok(())
+    }
+
+    fn check_files(&self, place: &str, load: &Load) -> Result<(), String> {
+        if load.nodes > 1 {
+            return Err(format!("{place}: a job with `files` has one node"));
+        }
+        for (name, site) in &self.sites {
+            let is_host = may_run(load, name, site);
+            if is_host && site.hollow {
+                return Err(format!("{place}: the hollow nodes of `{name}` have no `files`"));
+            }
+            if (is_host || *name == load.site) && !site.stores {
+                return Err(format!("{place}: `files` needs `stores: true` at `{name}`"));
+            }
         }
         Ok(())
     }
@@ -180,8 +197,8 @@ impl Scenario {
         }
         let Some(action) = fault.action() else {
             return Err(format!(
-                "{place}: say one of kill, stop, pause, freeze, powerOff, reinstall, copy, twin, rollBack, upgrade, \
-                 cut, link, disk, clock, gpu and newNodes"
+                "{place}: say one of kill, stop, pause, freeze, powerOff, reinstall, replace, copy, twin, rollBack, \
+                 upgrade, cut, link, disk, clock, gpu and newNodes"
             ));
         };
         self.check_hollow_fault(place, fault, action)?;
@@ -229,6 +246,16 @@ impl Scenario {
         if is_for_nodes && !matches!(target.which, Which::Node | Which::Nodes) {
             return Err(format!("{place}: only nodes are enrolled: write `{site}/node`"));
         }
+        if kind == MachineFault::Replace {
+            if matches!(target.which, Which::Node | Which::Nodes | Which::All) {
+                return Err(format!(
+                    "{place}: only controllers are replaced: write `{site}/controllers`"
+                ));
+            }
+            if self.site(place, site)?.controllers < 3 {
+                return Err(format!("{place}: `{site}` needs at least 3 controllers to lose one"));
+            }
+        }
         if kind == MachineFault::Copy && !matches!(target.which, Which::Node | Which::Follower) {
             return Err(format!(
                 "{place}: one machine is copied: write `{site}/node` or `{site}/follower`"
@@ -245,6 +272,10 @@ impl Scenario {
         }
         Ok(())
     }
+}
+
+fn may_run(load: &Load, name: &str, site: &SiteShape) -> bool {
+    load.only.as_ref().is_none_or(|only| only == name) && (site.lends || load.site == name)
 }
 
 fn hollow_site_supports(action: &FaultAction<'_>, target: &Target) -> bool {

@@ -47,6 +47,9 @@ pub struct Fault {
     /// The machine is installed anew and enrolled under its old name.
     #[serde(default)]
     pub reinstall: Option<Target>,
+    /// One controller after the other is lost with its disk and replaced. So is the node with the same number.
+    #[serde(default)]
+    pub replace: Option<Target>,
     /// A second machine runs from a copy of the first one's disk.
     #[serde(default)]
     pub copy: Option<Target>,
@@ -92,6 +95,7 @@ pub enum MachineFault {
     Freeze,
     PowerOff,
     Reinstall,
+    Replace,
     Copy,
     Twin,
     RollBack,
@@ -147,6 +151,7 @@ impl Fault {
                 | MachineFault::Freeze
                 | MachineFault::PowerOff => Vec::from([target.site.clone()]),
                 MachineFault::Reinstall
+                | MachineFault::Replace
                 | MachineFault::Copy
                 | MachineFault::Twin
                 | MachineFault::RollBack
@@ -185,6 +190,7 @@ impl MachineFault {
             Self::Freeze => "freeze",
             Self::PowerOff => "powerOff",
             Self::Reinstall => "reinstall",
+            Self::Replace => "replace",
             Self::Copy => "copy",
             Self::Twin => "twin",
             Self::RollBack => "rollBack",
@@ -224,6 +230,7 @@ impl Fault {
             freeze: None,
             power_off: None,
             reinstall: None,
+            replace: None,
             copy: None,
             twin: None,
             roll_back: None,
@@ -254,6 +261,7 @@ impl Fault {
             (MachineFault::Freeze, &self.freeze),
             (MachineFault::PowerOff, &self.power_off),
             (MachineFault::Reinstall, &self.reinstall),
+            (MachineFault::Replace, &self.replace),
             (MachineFault::Copy, &self.copy),
             (MachineFault::Twin, &self.twin),
             (MachineFault::RollBack, &self.roll_back),

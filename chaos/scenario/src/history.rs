@@ -47,6 +47,11 @@ pub struct History {
     /// The nodes that should be present at the end.
     #[serde(default)]
     pub nodes: Vec<NodeEnd>,
+    /// The jobs that have files.
+    #[serde(default)]
+    pub files: Vec<JobFiles>,
+    #[serde(default)]
+    pub lost_disks: Vec<LostDisk>,
     /// Why the run was ended early, if it was.
     #[serde(default)]
     pub stopped: Option<String>,
@@ -91,6 +96,8 @@ pub struct Submission {
     /// True if a fault is expected to destroy the job, so that its loss is no breach.
     #[serde(default)]
     pub may_be_lost: bool,
+    #[serde(default)]
+    pub has_files: bool,
 }
 
 /// The record that one task of an attempt wrote while it ran.
@@ -127,6 +134,35 @@ pub struct JobEnd {
     pub state: String,
     pub exit_code: Option<i64>,
     pub epoch: u64,
+}
+
+/// What a job wrote, and what its home returned of that after the last fault.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct JobFiles {
+    pub job: String,
+    pub upload_error: Option<String>,
+    pub result_error: Option<String>,
+    /// By epoch.
+    pub attempts: BTreeMap<u64, AttemptFiles>,
+}
+
+/// The checkpoints and the log of an attempt. A checkpoint is named by its milliseconds of work.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptFiles {
+    /// The checkpoint that it started with; 0 for none.
+    pub restored: u64,
+    pub saved: Vec<u64>,
+    /// When it printed each line.
+    pub printed: Vec<RunTime>,
+    /// How many lines the log has before the first missing or wrong one.
+    pub logged: usize,
+}
+
+/// A machine that was lost with its disk.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LostDisk {
+    pub machine: String,
+    pub at: RunTime,
 }
 
 /// True for any terminal job state.

@@ -4,6 +4,7 @@ mod attempts;
 mod bounds;
 mod counterexample;
 mod escrow;
+mod files;
 mod final_state;
 mod idle_capacity;
 mod linearizability;
@@ -32,7 +33,7 @@ pub enum Verdict {
 /// One promise, and the run's evidence for or against it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Checked {
-    /// As in the manual's list of promises; `bound` for a scenario's own.
+    /// As in the manual's list of promises; `files` for stored files; `bound` for a scenario's own.
     pub promise: &'static str,
     pub what: &'static str,
     /// How much evidence was examined.
@@ -90,6 +91,7 @@ pub fn judge(history: &History) -> Judgement {
     checks.extend(attempts::sound_gpus_stay(history));
     checks.extend(final_state::cancels_take_effect(history));
     checks.extend(final_state::nodes_are_back(history));
+    checks.extend(files::all(history));
     checks.extend(bounds::all(history));
     let mut missed: Vec<String> =
         history.faults.iter().filter_map(|it| why_missed(history, it)).collect();
@@ -337,6 +339,7 @@ mod tests {
             lends: true,
             emulated: false,
             hollow: false,
+            stores: false,
             quota: None,
         };
         for (site, node) in [("berlin", "n1"), ("giga", "n2")] {

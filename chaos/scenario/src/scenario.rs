@@ -84,6 +84,9 @@ pub struct SiteShape {
     /// Whether the nodes are hollow: one process plays them all, and simulates their jobs.
     #[serde(default)]
     pub hollow: bool,
+    /// Whether the controllers run built-in stores.
+    #[serde(default)]
+    pub stores: bool,
     /// GPUs that the jobs submitted here may use at all sites together.
     #[serde(default)]
     pub quota: Option<u32>,
@@ -155,6 +158,9 @@ pub struct Load {
     /// Each job saves a checkpoint this often, and its next attempt continues there. Not on live sites.
     #[serde(default)]
     pub checkpoints: Option<Span>,
+    /// Each job has an upload, a result and a log, which must all be kept. Its checkpoints go to the stores.
+    #[serde(default)]
+    pub files: bool,
 }
 
 fn one_node() -> u32 {
@@ -235,6 +241,8 @@ mod tests {
             (r#""cut": {"from": "a", "to": "b/every"}"#, "names no machines"),
             (r#""link": {"from": "a", "to": "b", "loss": 101}"#, "percentages"),
             (r#""reinstall": "b/leader""#, "write `b/node`"),
+            (r#""replace": "b/node""#, "write `b/controllers`"),
+            (r#""replace": "b/leader""#, "at least 3 controllers"),
             (r#""copy": "b/nodes""#, "one machine"),
             (r#""clock": {"target": "a/all", "jump": "soon"}"#, "write it as `+1h`"),
             (r#""gpu": {"target": "b/node", "fault": "lost"}"#, "emulated: true"),
@@ -306,6 +314,21 @@ mod tests {
         let mut odd = scenario(fault).unwrap();
         odd.sites.insert("two words".into(), odd.sites["a"]);
         assert!(odd.check().unwrap_err().contains("two words"));
+    }
+
+    #[test]
+    fn jobs_with_files_need_stores_and_one_real_node() {
+        let mut read = scenario(r#"{"at": "1s", "for": "2s", "kill": "a/all"}"#).unwrap();
+        read.load[0].files = true;
+        for site in ["a", "b"] {
+            assert!(read.check().unwrap_err().contains(&format!("`stores: true` at `{site}`")));
+            read.sites.get_mut(site).unwrap().stores = true;
+        }
+        assert_eq!(read.check(), Ok(()));
+        read.sites.get_mut("b").unwrap().hollow = true;
+        assert!(read.check().unwrap_err().contains("have no `files`"));
+        read.load[0].nodes = 2;
+        assert!(read.check().unwrap_err().contains("has one node"));
     }
 
     #[test]

@@ -130,6 +130,9 @@ pub(crate) fn run(
     if let Some(why) = timeline.iter().find_map(refusal) {
         bail!("{why}");
     }
+    if let Some(nth) = scenario.load.iter().position(|load| load.files) {
+        bail!("load[{nth}]: jobs on live sites have no `files`: run it on processes");
+    }
     let contexts = contexts(scenario, &args.context)?;
     let mut sites = LiveSites::new(find_programs(bin)?.federation, contexts);
     for site in scenario.sites.keys() {

@@ -46,6 +46,7 @@ const fn kind_of(fault: MachineFault) -> Option<HeldKind> {
         MachineFault::Freeze
         | MachineFault::PowerOff
         | MachineFault::Reinstall
+        | MachineFault::Replace
         | MachineFault::Copy
         | MachineFault::Twin
         | MachineFault::RollBack

@@ -11,7 +11,7 @@ use chaos_scenario::fault::{
     ClockFault, Cut, DiskFault, DiskTrouble, Fault, FaultAction, LinkFault, MachineFault, NewNodes,
     Side, Target, Which,
 };
-use chaos_scenario::history::{AttemptTrace, Injected, NodeEnd, RunTime};
+use chaos_scenario::history::{AttemptTrace, Injected, LostDisk, NodeEnd, RunTime};
 use federation_harness::Launch;
 use rustix::process::Signal;
 
@@ -32,7 +32,7 @@ pub(super) struct Impact {
     /// The names of the machines.
     pub(super) hit: Vec<String>,
     /// Why the fault may have had no relevant effect. Empty if it had one.
-    missed: &'static str,
+    pub(super) missed: &'static str,
 }
 
 /// The machines reserved for a fault, and why it may have no relevant effect.
@@ -83,7 +83,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn tag(&self, fault: &Fault) -> String {
+    pub(super) fn tag(&self, fault: &Fault) -> String {
         format!("{:>6.1} s  {fault}", Duration::from_millis(self.client.elapsed()).as_secs_f64())
     }
 
@@ -191,7 +191,10 @@ impl Run<'_> {
             MachineFault::PowerOff => {
                 self.strike(fault, target, |it| Ok(it.lose_power()), Machine::start)
             }
-            MachineFault::Reinstall => self.strike(fault, target, wipe, |it| self.enrol_again(it)),
+            MachineFault::Reinstall => {
+                self.strike(fault, target, |it| self.lose_disk(it), |it| self.enrol_again(it))
+            }
+            MachineFault::Replace => Ok(self.replace(fault, target)),
             MachineFault::RollBack => self.strike(fault, target, back_up, restore_backup),
             MachineFault::Copy => self.run_copy(fault, target),
             MachineFault::Twin => self.run_twin(fault, target),
@@ -217,19 +220,31 @@ impl Run<'_> {
         )
     }
 
+    /// Ends everything on a machine, and erases its disk. True if a process was running.
+    pub(super) fn lose_disk(&self, machine: &Machine) -> anyhow::Result<bool> {
+        let lost = LostDisk { machine: machine.name.clone(), at: self.client.elapsed() };
+        self.client.history.lock().lost_disks.push(lost);
+        wipe(machine)
+    }
+
     /// Enrols a reinstalled machine with a new token, under its previous name.
-    fn enrol_again(&self, machine: &Machine) -> anyhow::Result<()> {
+    pub(super) fn enrol_again(&self, machine: &Machine) -> anyhow::Result<()> {
         let Some(shape) = self.client.scenario.sites.get(&machine.site) else { return Ok(()) };
         let Machine { site, name, address, dir, .. } = machine;
-        let fresh = loop {
-            match self.world.agent(site, name, address, dir, *shape) {
-                Ok(fresh) => break fresh,
-                Err(why) if self.client.elapsed() > self.client.all_well_at => return Err(why),
-                Err(_) => thread::sleep(POLL_INTERVAL),
-            }
-        };
+        let fresh = self.retry_step(|| self.world.agent(site, name, address, dir, *shape))?;
         machine.launch.lock().args = fresh.args;
         machine.start()
+    }
+
+    /// Repeats a step until it succeeds, or until the time for recovery has passed.
+    pub(super) fn retry_step<T>(&self, step: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        loop {
+            let outcome = step();
+            if outcome.is_ok() || self.client.elapsed() > self.client.all_well_at {
+                return outcome;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Runs a second machine from a copy of the first one's disk.

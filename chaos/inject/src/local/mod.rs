@@ -6,6 +6,7 @@ mod gpu_faults;
 mod hollow;
 pub(crate) mod machine;
 pub(crate) mod network;
+mod replacement;
 pub(crate) mod run;
 pub(crate) mod sandbox;
 pub(crate) mod sites;

@@ -66,6 +66,7 @@ pub(crate) fn run(
     // Dropping a process kills it.
     run.new_agents.lock().clear();
     done?;
+    run.client.read_files()?;
     run.client.finish()
 }
 

@@ -60,15 +60,17 @@ pub(crate) struct RunWorld {
     settings: &'static str,
 }
 
-/// The sites whose faults need emulated disks or clocks.
+/// The sites whose faults need emulated disks, emulated clocks, or an operator who has logged in.
+#[derive(Default)]
 struct Needs {
     disks: BTreeSet<String>,
     clocks: BTreeSet<String>,
+    logins: BTreeSet<String>,
 }
 
 impl Needs {
     fn of(timeline: &[Fault]) -> Self {
-        let mut it = Self { disks: BTreeSet::new(), clocks: BTreeSet::new() };
+        let mut it = Self::default();
         for fault in timeline {
             match fault.action() {
                 Some(FaultAction::Disk(disk)) => it.disks.insert(disk.target.site.clone()),
@@ -76,6 +78,9 @@ impl Needs {
                     it.disks.insert(target.site.clone())
                 }
                 Some(FaultAction::Clock(clock)) => it.clocks.insert(clock.target.site.clone()),
+                Some(FaultAction::Machine(MachineFault::Replace, target)) => {
+                    it.logins.insert(target.site.clone())
+                }
                 _ => false,
             };
         }
@@ -103,6 +108,9 @@ impl RunWorld {
         }
         for (site, shape) in &scenario.sites {
             world.await_up(site, *shape)?;
+            if needs.logins.contains(site) {
+                world.log_in(site)?;
+            }
             if let Some(quota) = shape.quota {
                 world.ask(site, &["quota", "set", ACCOUNT, "--max", &quota.to_string()])?;
             }
@@ -172,12 +180,12 @@ impl RunWorld {
             if nth == 1 {
                 let lend: &[&str] = if shape.lends { &["--lend", "all=1000"] } else { &[] };
                 let init = self.site(site).init(&dir, &address);
-                init.args(&["--no-store"]).args(&terms).args(lend).run()?;
+                let store = (!shape.stores).then_some("--no-store");
+                init.args(store.as_slice()).args(&terms).args(lend).run()?;
             } else {
                 self.site(site).add_controller(&dir, &address).run()?;
             }
-            let mut file = File::options().append(true).open(dir.join("controller.toml"))?;
-            file.write_all(self.settings.as_bytes())?;
+            self.configure(&dir)?;
             let launch = self.operator(site).serve(&dir);
             let mut machine = Machine::new(site, &name, Role::Controller, address, dir, launch);
             machine.disk = disk;
@@ -199,6 +207,19 @@ impl RunWorld {
             machine.disk = disk;
             self.start(machine, needs)?;
         }
+        Ok(())
+    }
+
+    /// Adds the run's settings to a new controller's directory.
+    pub(super) fn configure(&self, dir: &Path) -> anyhow::Result<()> {
+        let mut file = File::options().append(true).open(dir.join("controller.toml"))?;
+        Ok(file.write_all(self.settings.as_bytes())?)
+    }
+
+    /// Replaces the context of `init`, whose credentials are on the first controller's disk.
+    fn log_in(&self, site: &str) -> anyhow::Result<()> {
+        let token = self.ask(site, &["user", "token", "admin"])?;
+        self.operator(site).federation(&["login", "-"]).input(&token).run()?;
         Ok(())
     }
 
@@ -264,9 +285,15 @@ impl RunWorld {
         self.await_that(&format!("{site} is up"), || self.is_up(site, shape))
     }
 
-    /// True if all controllers vote, and all nodes are ready.
+    /// True if all controllers vote, all nodes are ready, and all stores are up.
     pub(crate) fn is_up(&self, site: &str, shape: SiteShape) -> bool {
         let site = self.site(site);
+        if shape.stores {
+            let stores = site.list(&["store", "ls"]);
+            if stores.is_empty() || stores.iter().any(|store| store["state"] != "up") {
+                return false;
+            }
+        }
         let mut ready = site.ready_nodes();
         ready.retain(|node| !shape.emulated || node["gpus"] == shape.gpus);
         ready.len() >= shape.nodes as usize && site.voters() == shape.controllers as usize

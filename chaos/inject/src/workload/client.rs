@@ -9,7 +9,7 @@ use anyhow::Context;
 use chaos_scenario::fault::Fault;
 use chaos_scenario::history::{AttemptTrace, History, RunTime};
 use chaos_scenario::scenario::{Scenario, calm_at};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
 use crate::local::run::rules;
@@ -93,6 +93,8 @@ pub(crate) struct RunClient<'a> {
     /// By then everything must have healed.
     pub(crate) all_well_at: RunTime,
     pub(crate) history: Mutex<History>,
+    /// Each upload holds a read lock, so a fault can pause uploads.
+    pub(crate) uploads: RwLock<()>,
 }
 
 impl<'a> RunClient<'a> {
@@ -111,6 +113,7 @@ impl<'a> RunClient<'a> {
             start: now(),
             all_well_at: calm_at(timeline).0 + scenario.heals.0.0,
             history: Mutex::new(History { rules: rules(scenario), ..History::default() }),
+            uploads: RwLock::default(),
         }
     }
 

@@ -3,17 +3,34 @@
 use std::env;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
 use chaos_scenario::history::{AttemptTrace, RunTime};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::workload::task_files::{self, TaskFiles};
+
 const GAP: Duration = Duration::from_millis(10);
 /// A longer gap means that the task did not execute. A busy machine causes such gaps only rarely.
 const SILENCE_MILLIS: RunTime = 1_000;
 const END: &str = "end";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct BeatArgs {
+    dir: PathBuf,
+    milliseconds: u64,
+    /// End with an error when another task of the attempt is gone
+    #[arg(long)]
+    together: bool,
+    /// Save a checkpoint at this interval, and continue from the last one
+    #[arg(long, value_name = "MILLISECONDS")]
+    checkpoints: Option<u64>,
+    /// Verify the upload of this name, print a log, and write checkpoints and a result beside it
+    #[arg(long, value_name = "NAME")]
+    files: Option<String>,
+}
 
 /// Milliseconds since the machine started: one clock for all processes here.
 pub(crate) fn now() -> RunTime {
@@ -49,12 +66,14 @@ fn variable(name: &str) -> String {
 }
 
 /// Runs as a task of a job. With `together`, returns false early if another task has died.
-pub(crate) fn run(
-    dir: &Path,
-    milliseconds: u64,
-    together: bool,
-    checkpoints: Option<u64>,
-) -> anyhow::Result<bool> {
+pub(crate) fn run(args: BeatArgs) -> anyhow::Result<bool> {
+    let BeatArgs { dir, milliseconds, together, checkpoints, files } = args;
+    if let Some(name) = &files {
+        task_files::verify(Path::new(task_files::UPLOAD), name)?;
+        if env::var_os(task_files::VERIFY_ONLY).is_some() {
+            return Ok(true);
+        }
+    }
     let job = variable("SPILLWAY_JOB_ID");
     let epoch = variable("SPILLWAY_EPOCH");
     let node = variable("SPILLWAY_NODE");
@@ -67,7 +86,12 @@ pub(crate) fn run(
     let gpus = env::var("SPILLWAY_GPUS").unwrap_or_else(|_| variable("CUDA_VISIBLE_DEVICES"));
     writeln!(file, "{job} {epoch} {site} {node} {} {gpus}", machine())?;
     let checkpoint = dir.with_file_name(format!("checkpoint-{job}"));
-    let restored: u64 = fs::read_to_string(&checkpoint).map_or(Ok(0), |text| text.parse())?;
+    let journal = dir.with_file_name(task_files::journal_name(&job));
+    let mut files = files.map(|_| TaskFiles::open(&journal, &job, &epoch)).transpose()?;
+    let restored: u64 = match &mut files {
+        Some(files) => files.restore()?,
+        None => fs::read_to_string(&checkpoint).map_or(Ok(0), |text| text.parse())?,
+    };
     let interval = checkpoints.filter(|_| variable("RANK") == "0");
     let mut saved = restored;
     for nth in 1_u64.. {
@@ -75,14 +99,25 @@ pub(crate) fn run(
         writeln!(file, "{now}")?;
         let done = restored + now - begun;
         if done >= milliseconds {
+            if let Some(files) = &mut files {
+                files.finish(done)?;
+            }
             writeln!(file, "{END}")?;
             break;
         }
         if interval.is_some_and(|interval| done - saved >= interval) {
-            save(&checkpoint, done)?;
+            match &mut files {
+                Some(files) => files.save(saved, done)?,
+                None => save(&checkpoint, done)?,
+            }
+            // A fault of the node's disk must not end the job.
+            let _ = fs::write(variable("SPILLWAY_CHECKPOINT_FILE"), done.to_string());
             saved = done;
         }
-        if together && nth % 50 == 0 && is_one_gone(dir, &format!("{job}.{epoch}."))? {
+        if let Some(files) = files.as_mut().filter(|_| nth % 50 == 0) {
+            files.print("running", done)?;
+        }
+        if together && nth % 50 == 0 && is_one_gone(&dir, &format!("{job}.{epoch}."))? {
             return Ok(false);
         }
         thread::sleep(GAP);
@@ -90,14 +125,11 @@ pub(crate) fn run(
     Ok(true)
 }
 
-/// Stores the milliseconds of work that are done, and reports the checkpoint.
+/// Stores the milliseconds of work that are done in the run's folder.
 fn save(checkpoint: &Path, done: u64) -> anyhow::Result<()> {
     let draft = checkpoint.with_extension("draft");
     fs::write(&draft, done.to_string())?;
-    fs::rename(draft, checkpoint)?;
-    // A fault of the node's disk must not end the job.
-    let _ = fs::write(variable("SPILLWAY_CHECKPOINT_FILE"), done.to_string());
-    Ok(())
+    Ok(fs::rename(draft, checkpoint)?)
 }
 
 /// The records of all tasks so far. Times count from `start`, and earlier tasks are omitted.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::local::sites::ACCOUNT;
 use crate::workload::client::RunClient;
+use crate::workload::task_files::{CHECKPOINT, RESULT, UPLOAD, content};
 
 /// The label of a run's jobs. Its value is the run's name.
 pub(crate) const LABEL: &str = "chaos";
@@ -20,6 +21,7 @@ impl RunClient<'_> {
     fn job(&self, name: &str, load: &Load) -> anyhow::Result<Value> {
         let mut command = self.sites.beat(load.runs.0.0)?;
         command.extend(load.checkpoints.map(|every| format!("--checkpoints={}", every.0.0)));
+        command.extend(load.files.then(|| format!("--files={name}")));
         if load.falls_together {
             command.push("--together".into());
         }
@@ -33,6 +35,14 @@ impl RunClient<'_> {
             "replicas": {"nodes": load.nodes},
             "run": {"command": command},
         });
+        if load.files {
+            let upload = self.write(&format!("{name}.upload"), &content(name))?;
+            spec["inputs"] = json!([{"from": upload, "to": UPLOAD}]);
+            spec["outputs"] = json!([RESULT]);
+            if load.checkpoints.is_some() {
+                spec["checkpoint"] = json!({"path": CHECKPOINT});
+            }
+        }
         if let Some(saves) = load.saves {
             spec["time"] = json!({"grace": format!("{}ms", saves.0.0)});
         }
@@ -81,7 +91,10 @@ impl RunClient<'_> {
         let asked_at = self.elapsed();
         let args = ["job", "run", &file, "-o", "name", "--request-id", name];
         let job = loop {
-            match self.sites.ask(&load.site, &args) {
+            let upload = load.files.then(|| self.uploads.read());
+            let response = self.sites.ask(&load.site, &args);
+            drop(upload);
+            match response {
                 Ok(id) => break id.trim().to_owned(),
                 Err(why) if self.elapsed() >= asked_at.max(self.all_well_at) + PATIENCE_MILLIS => {
                     let why = format!("{} does not take {name}: {why}", load.site);
@@ -101,6 +114,7 @@ impl RunClient<'_> {
             gpus: load.gpus,
             nodes: load.nodes,
             may_be_lost: load.may_be_lost,
+            has_files: load.files,
             restarts_within: load.restarts_within.map(|span| span.0.0),
             starts_within: load.starts_within.map(|span| span.0.0),
         }))

@@ -4,3 +4,5 @@ pub(crate) mod client;
 pub(crate) mod heartbeat_job;
 pub(crate) mod load;
 pub(crate) mod site_queries;
+mod stored_files;
+mod task_files;
