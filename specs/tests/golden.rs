@@ -11,6 +11,7 @@ use std::{env, fs};
 use specs::codec::{DecodeError, Message};
 
 mod access;
+mod backups;
 mod controllers;
 mod engines;
 mod enrolment;

@@ -407,6 +407,7 @@ fn without_answer(sent: &AtomicBool, message: String) -> CallError {
 fn priority(method: Method) -> i32 {
     let large = [
         Method::PeerLogs,
+        Method::PeerBatches,
         Method::NodeLogs,
         Method::PeerProbe,
         Method::NodeOutput,

@@ -48,6 +48,7 @@ pub fn class_of(method: Method) -> &'static str {
         Method::OutputFetch,
         Method::AuditFetch,
         Method::UsageFetch,
+        Method::PeerBatches,
     ];
     match () {
         () if waits.contains(&method) => WAITS,

@@ -19,7 +19,7 @@ use crate::service::answer_or_forward;
 use crate::shared::Shared;
 
 /// Exists in the controller's directory once its store was removed from the site.
-const REMOVED_FILE: &str = "store-removed";
+pub const STORE_REMOVED_FILE: &str = "store-removed";
 
 /// The built-in store of a running controller.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct BuiltInStore {
 
 /// The settings of the store that the controller in `dir` has to run.
 pub(crate) fn to_run<'a>(dir: &Path, config: &'a Config) -> Option<&'a BuiltInStoreConfig> {
-    config.store.as_ref().filter(|_| !dir.join(REMOVED_FILE).exists())
+    config.store.as_ref().filter(|_| !dir.join(STORE_REMOVED_FILE).exists())
 }
 
 impl BuiltInStore {
@@ -82,7 +82,7 @@ impl BuiltInStore {
     pub fn mark_removed(&self) {
         let text = "The built-in store was removed. For a new one, delete `store` and this file.\n";
         if let Err(error) =
-            write_durably(&self.shared.local.dir.join(REMOVED_FILE), text.as_bytes())
+            write_durably(&self.shared.local.dir.join(STORE_REMOVED_FILE), text.as_bytes())
         {
             tracing::warn!(
                 %error,

@@ -94,12 +94,29 @@ async fn fetch(shared: Arc<Shared>, store: Arc<Journal>) {
             has_progressed |= fetch_range(&shared, &store, *range).await;
         }
         if !has_progressed {
+            if store.kind() == JournalKind::Usage && !wanted.is_empty() {
+                skip_unused_numbers(&shared, &store).await;
+            }
             shared
                 .env
                 .sleep(if wanted.is_empty() { FETCH_INTERVAL } else { FETCH_RETRY_DELAY })
                 .await;
         }
     }
+}
+
+/// No controller has the entries between a backup and its restore.
+async fn skip_unused_numbers(shared: &Shared, store: &Arc<Journal>) {
+    let restores = shared.group.inspect(|state| state.usage.restores.clone());
+    let skipping = store.off_thread(move |store| {
+        for restore in restores.iter().filter(|it| it.backup.is_some()) {
+            store
+                .skip(EntryRange { first: restore.last_in_backup + 1, last: restore.last_skipped });
+        }
+        Ok(())
+    });
+    // The next round repeats it.
+    let _ = skipping.await;
 }
 
 /// Returns true if fewer entries are wanted afterwards.

@@ -24,7 +24,7 @@ use crate::reachability::peer_calls::{call_peer, keep_linked};
 use crate::reachability::peer_reports::ReportSender;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::shared::{LeaderTerm, Shared};
-use crate::usage::signatures;
+use crate::usage::{batches, signatures};
 
 /// A reader of events that is further behind has to list again.
 const CHANGES_MAX: usize = 100_000;
@@ -254,6 +254,7 @@ async fn report_loops(shared: &Arc<Shared>, term: u64) {
                     // The sender is dropped when the term or the peering ends.
                     _ = stopped => {}
                     () = report_loop(&shared, term, &peer) => {}
+                    () = Box::pin(batches::fetch_loop(&shared, &peer)) => {}
                 }
             });
         }

@@ -41,8 +41,10 @@ mod timings;
 mod usage;
 
 pub use backup::file::{Backup, BackupMeta, BackupWriter, read_backup};
+pub use backup::folder::BackupFolder;
 pub use backup::restore::{PendingRestore, RestoreOptions, RestoredSite};
-pub use built_in_store::BuiltInStore;
+pub use backup::segments::{RecordCounts, Segment};
+pub use built_in_store::{BuiltInStore, STORE_REMOVED_FILE};
 pub use data_dir::config_file::read_config_table;
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, disk_space, examine};
 pub use data_dir::file_system::disk_name;

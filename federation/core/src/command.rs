@@ -867,6 +867,8 @@ specs::choice! {
         220 => RestartJob(RestartJob),
         230 => SetRepairPolicy(SetRepairPolicy),
         231 => PreemptLoans(PreemptJobs),
+        340 => RecoverUsage(RecoverUsage),
+        341 => DeleteRecovered(DeleteRecovered),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

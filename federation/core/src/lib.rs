@@ -71,7 +71,8 @@ pub use command::{
     SetIsolation, SetRegistryLogin,
 };
 pub use command::{
-    AnswerBatch, RecordTariff, ReviewMeters, SetBudget, SetSpentBudgets, SettleBatch,
+    AnswerBatch, DeleteRecovered, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
+    SetSpentBudgets, SettleBatch,
 };
 pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
 pub use command::{
@@ -114,6 +115,7 @@ pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
 pub use rules::metering::batches::current_batch;
+pub use rules::metering::gaps::{BatchFetch, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;
@@ -165,6 +167,7 @@ pub use view::logs::StoredStream;
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::purge::rehearse_purge;
 pub use view::quota::{no_quota, quota_views};
+pub use view::recovered::recovered_results;
 pub use view::redaction::Redaction;
 pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;

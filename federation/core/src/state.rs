@@ -21,6 +21,7 @@ mod peer;
 mod registry;
 mod repair;
 mod reservation;
+pub(crate) mod restore;
 pub(crate) mod retry;
 mod site;
 pub(crate) mod snapshot_chunk;
@@ -60,6 +61,7 @@ use maintenance::Reboot;
 use metering::{
     LoanKey, Meter, MonthlySpending, OutboxKey, Settlement, Tariff, UnbilledLoan, UsageHead,
 };
+use restore::{AttemptDay, BatchGap, LastRestore, RecoveredFolder, RestoredMeter};
 use table::{Index, Table};
 use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
@@ -219,6 +221,15 @@ specs::message! {
         320 => logs: Table<LogKey, NodeLog>,
         /// The jobs whose output a user has deleted, and the revision of that.
         321 => deleted_logs: Index<JobId, Revision>,
+        /// Absent below [`ClusterVersion::COPIES`], like the next four fields.
+        340 => last_restore: Option<LastRestore>,
+        341 => batch_gaps: Table<SiteId, BatchGap>,
+        /// Empty unless the site is recovering.
+        342 => restored_meters: Table<LeaseId, RestoredMeter>,
+        /// The usage from before a restore that is not final yet.
+        343 => restored_usage: Table<AttemptDay, TaggedRecord>,
+        /// Invariant: each key is in `folders`.
+        344 => recovered: Table<FolderId, RecoveredFolder>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -229,6 +240,7 @@ specs::collections! {
     AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
+    batch_gaps, restored_meters, restored_usage, recovered,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -363,6 +375,11 @@ impl Default for State {
             spending: Table::default(),
             budgets: Table::default(),
             spent_budgets: Index::default(),
+            last_restore: None,
+            batch_gaps: Table::default(),
+            restored_meters: Table::default(),
+            restored_usage: Table::default(),
+            recovered: Table::default(),
             repairs: Table::default(),
             repairs_preempt_equal_priority: false,
             uses_fencing: false,

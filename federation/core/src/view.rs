@@ -16,6 +16,7 @@ pub(crate) mod outage;
 pub(crate) mod progress;
 pub(crate) mod purge;
 pub(crate) mod quota;
+pub(crate) mod recovered;
 pub(crate) mod redaction;
 pub(crate) mod registry;
 pub(crate) mod reservation;

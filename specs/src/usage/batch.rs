@@ -29,6 +29,8 @@ crate::message! {
         2 => batch: Option<UsageBatch>,
         /// Empty in most reports.
         3 => running: Vec<GuestUsage>,
+        /// The host answers `peer.batches`. False from earlier releases.
+        340 => serves_batches: bool,
     }
 
     /// What a running guest has consumed since its last record.

@@ -235,6 +235,12 @@ methods! {
         Client Administer Reads Local 4_096 10_000 FIRST;
     142 BackupRead "backup.read" (BackupRead -> BackupPiece)
         Client Administer Reads Local 4_096 10_000 FIRST;
+    340 BackupRecords "backup.records" (BackupRecords -> RecordPage)
+        Client Administer Reads Local 4_096 30_000 COPIES;
+    341 RecoveredList "recovered.list" (RecoveredQuery -> RecoveredResults)
+        Client Administer Reads Leader 4_096 10_000 COPIES;
+    342 RecoveredRemove "recovered.remove" (RecoveredRemove -> Empty)
+        Client Administer Changes Leader 4_096 10_000 COPIES;
     150 UpgradeStatus "upgrade.status" (VersionList -> UpgradeStatus)
         Client Read Reads Leader 4_096 10_000 FIRST;
     151 UpgradeFinalize "upgrade.finalize" (UpgradeFinalize -> UpgradeFinalized)
@@ -407,6 +413,8 @@ methods! {
         Peer Internal Changes Local 0x30_0000 10_000 FIRST;
     305 PeerRevocations "peer.revocations" (HeldList -> Empty)
         Peer Internal Changes Leader 0xf0_0000 10_000 FIRST;
+    343 PeerBatches "peer.batches" (BatchQuery -> BatchPage)
+        Peer Internal Reads Leader 4_096 25_000 COPIES;
     306 PeerShortReport "peer.short-report" (untyped)
         Peer Internal Changes Leader 0x100_4000 5_000 FIRST;
     320 PeerLogStatus "peer.log-status" (LogStatusQuery -> LogStatus)

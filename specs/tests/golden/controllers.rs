@@ -42,6 +42,7 @@ pub(crate) fn all() -> Vec<Sample> {
             authority: Blob(vec![7; 32]),
             version: "0.1.0".to_owned(),
             heard: Some(Millis(60)),
+            records: vec![super::backups::RANGE],
         }),
         sample(&client::BackupRead { backup: 77, piece: 3, disk: "5ae0f8d2/2049".to_owned() }),
         sample(&client::BackupPiece { data: Blob(vec![9, 9]), last: true }),

@@ -12,7 +12,7 @@ use specs::site::{GuestPolicy, Trust};
 use specs::usage::RecordStatus;
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
-    AuditDefectKind, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind, NodeState,
+    AuditDefectKind, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind, NodeState, RecordLog,
     ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::AllocationPhase;
@@ -69,6 +69,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         SessionKind,
         RecordStatus,
         UsageView,
+        RecordLog,
         ResourceLimit,
         PartKind,
         ResultState,

@@ -5,7 +5,8 @@ use specs::id::{Epoch, JobId, LeaseId, Revision};
 use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::usage::*;
 use specs::wire::client::{
-    StatementPage, StatementQuery, UsageCursor, UsagePage, UsageQuery, UsageRow, UsageView,
+    BatchPage, BatchQuery, StatementPage, StatementQuery, UsageCursor, UsagePage, UsageQuery,
+    UsageRow, UsageView,
 };
 
 use super::{Sample, sample};
@@ -57,7 +58,7 @@ pub(crate) fn receipt() -> BatchReceipt {
 
 pub(crate) fn of_host() -> HostUsage {
     let batch = UsageBatch { receipt: receipt(), records: vec![record()] };
-    HostUsage { gpu_watts: 700, batch: Some(batch), running: vec![GUEST] }
+    HostUsage { gpu_watts: 700, batch: Some(batch), running: vec![GUEST], serves_batches: true }
 }
 
 fn record() -> UsageRecord {
@@ -160,13 +161,22 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             omitted: 2,
             unknown: Some("user ada".into()),
             goodput: Some(goodput()),
+            awaited_peers: vec!["giga".parse().unwrap()],
         }),
         sample(&goodput()),
         sample(&goodput().losses[0]),
         sample(&StatementQuery { peer: "giga".parse().unwrap(), month: PERIOD, cursor }),
+        sample(&BatchQuery { since: Timestamp(1), cursor }),
+        sample(&BatchPage {
+            unsettled: entry.records.clone(),
+            batches: vec![entry.clone()],
+            cursor,
+            missing: 1,
+        }),
         sample(&StatementPage {
             authorities: vec![Blob(vec![1])],
             batches: vec![entry],
+            awaited_peers: vec!["giga".parse().unwrap()],
             cursor,
             missing: 1,
         }),

@@ -41,6 +41,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(super::failures::all());
     all.extend(super::sessions::all());
     all.extend(super::usage::all());
+    all.extend(super::backups::all());
     all.extend(enrolment::all());
     all.extend(super::nodes::all());
     all.extend(settings::all());

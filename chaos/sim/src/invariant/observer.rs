@@ -318,6 +318,8 @@ impl World {
             | Command::RecordTariff(_)
             | Command::AnswerBatch(_)
             | Command::SettleBatch(_)
+            | Command::RecoverUsage(_)
+            | Command::DeleteRecovered(_)
             | Command::SetBudget(_)
             | Command::SetSpentBudgets(_)
             | Command::RecordEngine(_)

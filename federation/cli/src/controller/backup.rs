@@ -6,16 +6,19 @@ use clap::{Args, Subcommand};
 use federation_client::display::{self, moment, moment_ms};
 use federation_client::{Client, ClientResult, Target};
 use federation_controller::{
-    BackupMeta, BackupWriter, PendingRestore, RestoreOptions, RestoredSite, Staged, disk_name,
-    read_backup,
+    BackupFolder, BackupMeta, BackupWriter, PendingRestore, RecordCounts, RestoreOptions,
+    RestoredSite, Staged, disk_name, read_backup,
 };
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
+use specs::id::StoreId;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::client::{BackupOpen, BackupPiece, BackupRead, ControllerStatus, Empty};
 use specs::wire::method::rpc;
 
 use super::args::Listen;
+use super::backup_records::{self, RecordCopy};
 use super::old_settings::OldSettingsArgs;
 use super::{absolute, how_to_run};
 use crate::app::{App, unless_interrupted};
@@ -23,20 +26,31 @@ use crate::context::{self, Config, Context};
 use crate::error::{Failure, Outcome, note_change, refused};
 use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{self, note};
-use crate::store::setup::{Adopter, Adoption, AdoptionArgs};
+use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_address};
 
 /// How many times a backup is attempted if its controller becomes unavailable.
 const TRIES: u32 = 3;
 /// How long to wait for a response from a controller that the backup lists.
 const PROBE_SPAN: Millis = Millis(2_000);
-/// The file name suffix of backups in a directory.
-const SUFFIX: &str = ".spillway-backup";
-/// The length of the timestamp in the name of a backup.
-const TIME_LENGTH: usize = "2026-12-20T143000.000Z".len();
 /// A shorter interval is probably a typo, and would rotate out all older backups.
 const EVERY_MIN: Millis = Millis(1_000);
 /// How many backups `--every` keeps without `--keep`.
 const KEEP_DEFAULT: u32 = 28;
+
+/// Where a backup is written.
+struct Destination {
+    file: PathBuf,
+    replaces: bool,
+    /// None for a backup in a single file.
+    folder: Option<BackupFolder>,
+}
+
+struct WrittenBackup {
+    file: PathBuf,
+    meta: BackupMeta,
+    bytes: u64,
+    records: RecordCounts,
+}
 
 /// `federation backup`.
 pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
@@ -49,23 +63,23 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
     if let Some(every) = args.every {
         return repeat(app, &absolute(&file)?, every, args.keep.unwrap_or(KEEP_DEFAULT)).await;
     }
-    let mut file = absolute(&file)?;
-    if args.keep.is_some() {
-        file = dated_file(app, &file, &prepare_directory(app, &file)?);
-    }
-    BackupWriter::check(&file, args.force).map_err(refused)?;
-    let replaces = file.exists();
+    let file = absolute(&file)?;
+    let replaces = args.force && file.exists();
     let is_stale = app.global().stale;
-    let mut client = app.consistent_client()?;
-    let writing = write(&mut client, &file, is_stale, args.force);
-    let (meta, bytes) = unless_interrupted(Box::pin(writing), String::new).await?;
-    client.close().await;
+    let writing = async {
+        match args.keep {
+            Some(keep) => write_dated(app, &file, keep, is_stale).await,
+            None => {
+                write(app, &mut Destination { file, replaces: args.force, folder: None }, is_stale)
+                    .await
+            }
+        }
+    };
+    let WrittenBackup { file, meta, bytes, records } =
+        unless_interrupted(Box::pin(writing), String::new).await?;
     note_change();
     if replaces {
         note(&format!("the earlier {} is replaced", file.display()));
-    }
-    if let Some(keep) = args.keep {
-        remove_old(&file, meta.site.as_str(), keep);
     }
     let output = app.output(args.format);
     if output.format() == Format::Json {
@@ -73,12 +87,14 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
         if let Some(body) = body.as_object_mut() {
             body.insert("file".into(), file.display().to_string().into());
             body.insert("bytes".into(), bytes.into());
+            body.insert("records".into(), backup_records::json(&records));
         }
         return output.document("Backup", body);
     }
     let site = &meta.site;
     let revision = meta.revision;
     note(&format!("{site} at revision {revision}, {bytes} bytes, from {}", meta.controller));
+    note(&format!("it has {}", backup_records::text(&records)));
     if is_stale {
         note("the backup may be outdated: no leader confirmed it");
     }
@@ -86,10 +102,9 @@ pub(crate) async fn run(app: &App, args: BackupArgs) -> Outcome<()> {
         "the backup contains no keys: keep a copy of a controller's `authority` directory \
          elsewhere",
     );
-    note(
-        "the backup does not include archived jobs: copy a controller's `archive` directory as \
-         well",
-    );
+    if args.keep.is_some() {
+        note("the backups in a directory share their records: always copy the whole directory");
+    }
     output::line(&file.display().to_string(), "\n")
 }
 
@@ -101,15 +116,13 @@ async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> 
             display::span(EVERY_MIN)
         )));
     }
-    let site = prepare_directory(app, dir)?;
+    open_folder(app, dir)?;
     let work = async {
         loop {
             let begun = app.env().clock.now();
-            let file = dated_file(app, dir, &site);
-            match write_scheduled(app, &file).await {
-                Ok(bytes) => {
-                    note(&format!("{}: {bytes} bytes", file.display()));
-                    remove_old(&file, &site, keep);
+            match Box::pin(write_dated(app, dir, keep, false)).await {
+                Ok(WrittenBackup { file, bytes, .. }) => {
+                    note(&format!("{}: {bytes} bytes", file.display()))
                 }
                 // The next backup may succeed.
                 Err(failure) => note(&format!("no backup: {}", failure.message())),
@@ -121,69 +134,39 @@ async fn repeat(app: &App, dir: &Path, every: Millis, keep: u32) -> Outcome<()> 
     unless_interrupted(work, String::new).await
 }
 
-/// Creates a directory for backups, and returns the site's name: several sites may share the
-/// directory.
-fn prepare_directory(app: &App, dir: &Path) -> Outcome<String> {
+fn open_folder(app: &App, dir: &Path) -> Outcome<BackupFolder> {
     let site = app.target()?.credentials.identity().site().map(ToString::to_string);
-    fabric_daemon::private::create_dir(dir).map_err(|error| Failure::file("make", dir, &error))?;
-    Ok(site.unwrap_or_default())
+    BackupFolder::open(dir, &site.unwrap_or_default()).map_err(refused)
 }
 
-fn dated_file(app: &App, dir: &Path, site: &str) -> PathBuf {
-    let at = moment(app.env().clock.wall()).replace(':', "");
-    dir.join(format!("{site}-{at}{SUFFIX}"))
-}
-
-async fn write_scheduled(app: &App, file: &Path) -> Outcome<u64> {
-    BackupWriter::check(file, false).map_err(refused)?;
-    let mut client = app.consistent_client()?;
-    let written = Box::pin(write(&mut client, file, false, false)).await;
-    client.close().await;
-    written.map(|(_, bytes)| bytes)
-}
-
-/// True if a file is a backup of the site, by its name:
-/// `berlin-2026-12-20T143000.000Z.spillway-backup`.
-fn is_backup_of(name: &str, site: &str) -> bool {
-    let time =
-        name.strip_suffix(SUFFIX).and_then(|name| name.strip_prefix(site)?.strip_prefix('-'));
-    time.is_some_and(|time| time.len() == TIME_LENGTH && time.ends_with('Z'))
-}
-
-/// Removes all but the newest backups of the site. Files that are dated after `written` come from a
-/// wrong clock; they stay, and do not count.
-fn remove_old(written: &Path, site: &str, keep: u32) {
-    let Some(dir) = written.parent() else { return };
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let ours = entries.filter(|entry| is_backup_of(&entry.file_name().to_string_lossy(), site));
-    let mut all: Vec<PathBuf> =
-        ours.map(|entry| entry.path()).filter(|path| path.as_path() <= written).collect();
-    all.sort();
-    let old = all.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
-    for path in all.iter().take(old) {
-        match std::fs::remove_file(path) {
-            Ok(()) => note(&format!("deleted the old backup {}", path.display())),
-            Err(error) => note(&format!("cannot remove {}: {error}", path.display())),
-        }
+/// Writes a backup into a directory, and retains the newest there.
+async fn write_dated(app: &App, dir: &Path, keep: u32, is_stale: bool) -> Outcome<WrittenBackup> {
+    let folder = open_folder(app, dir)?;
+    let file = folder.dated_file(&moment(app.env().clock.wall()));
+    let mut destination = Destination { file, replaces: false, folder: Some(folder) };
+    let written = write(app, &mut destination, is_stale).await?;
+    for line in destination.folder.into_iter().flat_map(|it| it.prune(&written.file, keep as usize))
+    {
+        note(&line);
     }
+    Ok(written)
 }
 
-async fn write(
-    client: &mut Client,
-    file: &Path,
-    is_stale: bool,
-    replaces: bool,
-) -> Outcome<(BackupMeta, u64)> {
+async fn write(app: &App, destination: &mut Destination, is_stale: bool) -> Outcome<WrittenBackup> {
+    BackupWriter::check(&destination.file, destination.replaces).map_err(refused)?;
+    let mut client = app.consistent_client()?;
     let mut tries = 1;
-    loop {
-        match write_once(client, file, is_stale, replaces).await {
+    let written = loop {
+        match Box::pin(write_once(&mut client, destination, is_stale)).await {
             Err(failure) if tries < TRIES && is_gone(&failure) => {
                 note(&format!("restarting the backup: {}", failure.message()));
                 tries += 1;
             }
-            outcome => return outcome,
+            outcome => break outcome,
         }
-    }
+    };
+    client.close().await;
+    written.inspect(|written| backup_records::warn_if_incomplete(&written.records))
 }
 
 /// True if the controller no longer holds the state that was being read.
@@ -193,14 +176,15 @@ fn is_gone(failure: &Failure) -> bool {
 
 async fn write_once(
     client: &mut Client,
-    file: &Path,
+    destination: &mut Destination,
     is_stale: bool,
-    replaces: bool,
-) -> Outcome<(BackupMeta, u64)> {
+) -> Outcome<WrittenBackup> {
+    let Destination { file, replaces, folder } = destination;
+    let earlier = folder.as_ref().map(|folder| folder.segments_before(file)).unwrap_or_default();
     let request = BackupOpen { stale: is_stale };
     let opened = client.call(rpc::BackupOpen, &request).await?;
     let meta = BackupMeta::of(&opened, is_stale);
-    let mut writer = BackupWriter::create(file, &meta, replaces).map_err(refused)?;
+    let mut writer = BackupWriter::create(file, &meta, *replaces).map_err(refused)?;
     let disk = disk_name(file.parent().unwrap_or(file));
     for piece in 0.. {
         let request = BackupRead { backup: opened.backup, piece, disk: disk.clone() };
@@ -209,13 +193,27 @@ async fn write_once(
             break;
         }
         writer.push(&data.0).map_err(refused)?;
+        if piece == 0 {
+            let copy = RecordCopy {
+                client,
+                backup: opened.backup,
+                writer: &mut writer,
+                folder: folder.as_mut(),
+            };
+            copy.run(&meta.records, &earlier).await?;
+        }
     }
+    let records = writer.records().clone();
     let bytes = writer.finish().map_err(refused)?;
-    Ok((meta, bytes))
+    Ok(WrittenBackup { file: file.clone(), meta, bytes, records })
 }
 
 fn show(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
     let backup = read_backup(file).map_err(refused)?;
+    if let Some(error) = backup.unreadable {
+        return Err(refused(error));
+    }
+    backup_records::warn_if_incomplete(&backup.records);
     let meta = &backup.meta;
     let state = &backup.state;
     let running = state.jobs.values().filter(|job| !job.has_ended()).count();
@@ -233,6 +231,7 @@ fn show(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
             if let Some(body) = body.as_object_mut() {
                 body.insert("bytes".into(), backup.bytes.into());
                 body.insert("chunks".into(), backup.chunks.into());
+                body.insert("records".into(), backup_records::json(&backup.records));
                 for (name, count) in counts {
                     body.insert(name.to_lowercase().replace(' ', "_"), count.into());
                 }
@@ -250,6 +249,7 @@ fn show(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
                 ("Made by", format!("{from}, version {}", meta.version)),
                 ("Confirmed", vouched.to_owned()),
                 ("Intact", format!("yes: {} bytes in {} chunks", backup.bytes, backup.chunks)),
+                ("Records", backup_records::text(&backup.records)),
             ];
             lines.extend(counts.map(|(name, count)| (name, count.to_string())));
             output::pairs(&lines)
@@ -284,6 +284,8 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
         metrics: metrics.or_else(|| old.metrics(listen)),
         tables: old.tables(),
         authority: args.authority.clone(),
+        skips_unreadable_records: args.skip_unreadable_records,
+        finalizes: args.finalize,
     };
     let pending = PendingRestore::check(app.env(), options).map_err(refused)?;
     check_gone(app, &pending, args.force).await?;
@@ -298,50 +300,80 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
         is_forced: args.force,
     };
     args.store.check(app.env(), &adopter)?;
-    let mut adoption = args.store.adopt(app.env(), &adopter, pending.built_in_store(|_| false))?;
-    if let Some(adoption) = &mut adoption {
-        args.store.inherit(&mut adoption.settings, |default| old.store(listen, &address, default));
-    }
-    let store = adoption.as_ref().and_then(|adoption| adoption.settings.as_ref());
-    let staged = pending.stage(app.env(), store).map_err(refused)?;
+    let mut adoption =
+        args.store.adopt(app.env(), &adopter, args.store.restored_store(app.env(), &adopter))?;
+    let mut other_stores =
+        Vec::from_iter(pending.built_in_stores().into_iter().map(|(name, _)| name));
+    let mut empty_store = args.store.new_store(app.env(), listen, !other_stores.is_empty())?;
+    other_stores.retain(|name| adoption.as_ref().is_none_or(|it| it.lost.store != *name));
+    let store = adoption.as_mut().map_or(&mut empty_store, |adoption| &mut adoption.settings);
+    args.store.inherit(store, |default| old.store(listen, &address, default));
+    let staged = pending.stage(app.env(), store.as_ref()).map_err(refused)?;
     let done =
         if args.no_context { staged.commit().map_err(refused)? } else { commit(app, staged)? };
     note_change();
     old.note_differences(&dir, "");
+    warn_of_losses(&done);
     let output = app.output(args.format);
     if output.format() == Format::Json {
         let mut body = restored_json(&done, &dir);
         body["store"] = adoption.as_ref().map(Adoption::json).into();
         return output.document("Restored", body);
     }
-    let RestoredSite { site, controller, again, lost, guests, .. } = &done;
+    note_restored(&done);
+    if let Some(adoption) = &adoption {
+        adoption.note(listen, &done.address);
+    } else if let Some(store) = &empty_store {
+        note_address(store, listen, &done.address);
+    }
+    note_next_steps(&done, &dir, &pending_addresses, &other_stores);
+    output::line(&done.controller.to_string(), "\n")
+}
+
+fn warn_of_losses(done: &RestoredSite) {
+    backup_records::warn_if_incomplete(&done.records);
+    if (ClusterVersion::FILES..ClusterVersion::COPIES).contains(&done.version) {
+        note(&format!(
+            "warning: at site version {}, stores delete the results of jobs that are newer than \
+             the backup, and running attempts are not counted; to prevent that, do not start this \
+             controller, and restore into another directory with --finalize",
+            done.version
+        ));
+    }
+}
+
+fn note_restored(done: &RestoredSite) {
+    let RestoredSite { site, controller, again, lost, guests, .. } = done;
     note(&format!(
         "site {site} is restored to {}, with {controller} as its only controller; later changes \
          are lost",
         moment(done.at)
     ));
+    note(&format!("it has {}", backup_records::text(&done.records)));
     note(&format!(
         "{again} jobs are requeued, {lost} are marked as lost, {guests} jobs of peers were ended"
     ));
-    note(&revocation_note(&done));
-    if let Some(adoption) = &adoption {
-        adoption.note(listen, &done.address);
-    }
-    note_next_steps(&done, &dir, &pending_addresses);
-    output::line(&controller.to_string(), "\n")
+    note(&revocation_note(done));
 }
 
-fn note_next_steps(done: &RestoredSite, dir: &Path, old_addresses: &[String]) {
-    note(
-        "the old controllers must never run again: save their `archive`, `audit` and `usage`, \
-         remove their directories, then run",
-    );
+fn note_next_steps(
+    done: &RestoredSite,
+    dir: &Path,
+    old_addresses: &[String],
+    other_stores: &[StoreId],
+) {
+    note("the old controllers must never run again; start this one with");
     note(&format!("  {}", how_to_run(dir)));
     note("no job starts until all earlier leases and loans have expired; then add controllers");
-    note(
-        "backups do not include archived jobs: copy `archive` from an old controller's directory \
-         into this one",
-    );
+    for name in other_stores {
+        note(&format!(
+            "the store {name} is down: on its machine, add a controller with `--store-dir OLD_DIR`; \
+             if its disk is lost, run `federation store rm {name} --force`"
+        ));
+    }
+    if done.version >= ClusterVersion::COPIES {
+        note("`federation store recovered ls` lists the results of jobs that ran after the backup");
+    }
     if !old_addresses.contains(&done.address) {
         note(&format!(
             "agents know only the old addresses, and need a new token to find {}: run `federation \
@@ -384,8 +416,8 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
         return Ok(());
     }
     let hint = "if a majority of them runs, the site needs no restore; otherwise stop them \
-        permanently, and keep the `authority` and `archive` directories of one: the restored \
-        site needs them. --force restores anyway; nothing was changed";
+        permanently, and keep their directories: the restored site needs `authority` and \
+        `store`. --force restores anyway; nothing was changed";
     Err(Failure::new(FaultCode::Conflict, message).with_hint(hint))
 }
 
@@ -436,6 +468,7 @@ fn restored_json(done: &RestoredSite, dir: &Path) -> Value {
         "jobs_lost": done.lost,
         "guests_ended": done.guests,
         "revocation_list": done.revocation_list,
+        "records": backup_records::json(&done.records),
     })
 }
 
@@ -484,6 +517,12 @@ pub(crate) struct RestoreArgs {
     /// Restore even if the site's old controllers are still running
     #[arg(long)]
     pub(crate) force: bool,
+    /// Raise the backup of an earlier site version to this release's, like `upgrade finalize`
+    #[arg(long)]
+    pub(crate) finalize: bool,
+    /// Restore even if files in the directory `SITE.records` beside the backup are missing or damaged
+    #[arg(long)]
+    pub(crate) skip_unreadable_records: bool,
     /// Do not save an administrator's context in your configuration file
     #[arg(long)]
     pub(crate) no_context: bool,
@@ -493,40 +532,4 @@ pub(crate) struct RestoreArgs {
     pub(crate) settings: OldSettingsArgs,
     #[command(flatten)]
     pub(crate) store: AdoptionArgs,
-}
-
-#[cfg(test)]
-mod tests {
-    use specs::unit::Timestamp;
-
-    use super::*;
-
-    #[test]
-    fn a_file_dated_in_the_future_does_not_replace_the_new_backup() {
-        let dir = tempfile::tempdir().unwrap();
-        let files = ["2025", "2026", "2099"]
-            .map(|year| dir.path().join(format!("berlin-{year}-12-20T143000.000Z{SUFFIX}")));
-        for file in &files {
-            std::fs::write(file, "").unwrap();
-        }
-        remove_old(&files[1], "berlin", 1);
-        assert_eq!(files.map(|file| file.exists()), [false, true, true]);
-    }
-
-    #[test]
-    fn only_backups_of_the_same_site_are_rotated() {
-        let name = |site: &str| format!("{site}-2026-12-20T143000.000Z{SUFFIX}");
-        assert!(
-            is_backup_of(&name("berlin"), "berlin") && is_backup_of(&name("berlin-2"), "berlin-2")
-        );
-        assert!(
-            !is_backup_of(&name("berlin-2"), "berlin") && !is_backup_of(&name("giga"), "berlin")
-        );
-        assert!(
-            !is_backup_of("berlin-notes.spillway-backup", "berlin")
-                && !is_backup_of("berlin", "berlin")
-        );
-        let stamp = moment(Timestamp(1_797_777_000_000)).replace(':', "");
-        assert_eq!(stamp.len(), TIME_LENGTH, "{stamp}");
-    }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 pub(crate) mod backup;
+mod backup_records;
 pub(crate) mod doctor;
 pub(crate) mod init;
 mod old_settings;
@@ -34,9 +35,7 @@ use crate::context::{self, Config};
 use crate::error::{Failure, Outcome, refused};
 use crate::options::{Format, FormatArgs};
 use crate::output::{self, Output, note};
-use crate::store::setup::{
-    Adopter, Adoption, AdoptionArgs, BuiltInStoreArgs, note_address, note_lost,
-};
+use crate::store::setup::{Adopter, Adoption, AdoptionArgs, note_address, note_lost};
 use args::Listen;
 use old_settings::{OldSettings, OldSettingsArgs};
 use status::{Survey, survey};
@@ -55,7 +54,7 @@ pub(crate) fn how_to_run(dir: &Path) -> String {
 pub(crate) async fn run(app: &App, command: ControllerCommand) -> Outcome<()> {
     match command {
         ControllerCommand::Add { listen, format, settings, store } => {
-            add(app, listen, settings.read()?, None, store.into(), app.output(format)).await
+            add(app, listen, settings.read()?, None, store, app.output(format)).await
         }
         ControllerCommand::Ls(format) => list(app, app.output(format)).await,
         ControllerCommand::Replace { id, listen, format, settings, store } => {
@@ -98,8 +97,8 @@ async fn add(
     store_args.check(env, &adopter)?;
     let Registered { added, key } = register(&mut client, &dir, listen, &address, replaces).await?;
     client.close().await;
-    let adoption = added.sole_files.clone().map(|old| store_args.adopt(env, &adopter, Some(old)));
-    let mut adoption = adoption.unwrap_or(Ok(None)).map_err(|failure| {
+    let old = added.sole_files.clone().or_else(|| store_args.surviving_store(env, &adopter));
+    let mut adoption = store_args.adopt(env, &adopter, old).map_err(|failure| {
         failure.with_hint(format!(
             "correct that, and repeat the same command; for another directory, first run \
              `federation controller remove {}`",
@@ -317,7 +316,7 @@ pub(crate) enum ControllerCommand {
         #[command(flatten)]
         settings: OldSettingsArgs,
         #[command(flatten)]
-        store: BuiltInStoreArgs,
+        store: AdoptionArgs,
     },
     /// List the controllers and their status
     #[command(visible_alias = "list")]

@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fabric_quic::env::Env;
-use federation_controller::{BuiltInStoreConfig, PendingRestore, STORE_DIR, StoreListen};
+use federation_controller::{
+    BuiltInStoreConfig, PendingRestore, STORE_DIR, STORE_REMOVED_FILE, StoreListen,
+};
 use federation_store::{PORT_DEFAULT, StoreDirectory, StoredIdentity};
 use serde_json::{Value, json};
 use specs::fault::FaultCode;
+use specs::id::StoreId;
 use specs::job::files::size_text;
 use specs::wire::client::SoleFiles;
 
@@ -45,7 +48,7 @@ pub(crate) struct BuiltInStoreArgs {
 pub(crate) struct AdoptionArgs {
     #[command(flatten)]
     store: BuiltInStoreArgs,
-    /// The old controller's directory, or the `store` in it, if that is not at its old path
+    /// Adopt the store of a former controller: its directory, or the `store` in it
     #[arg(long, value_name = "DIR", conflicts_with = "no_store")]
     store_dir: Option<PathBuf>,
 }
@@ -68,7 +71,7 @@ pub(crate) struct Adopter<'a> {
 pub(crate) struct Adoption {
     pub(crate) settings: Option<BuiltInStoreConfig>,
     /// The files that the new controller's store lacks.
-    lost: SoleFiles,
+    pub(crate) lost: SoleFiles,
     /// None if its directory was not found.
     pub(crate) source: Option<PathBuf>,
 }
@@ -111,12 +114,6 @@ fn free_port(env: &Env, controller: SocketAddr) -> Outcome<StoreListen> {
             .with_hint("name one with --store-listen, or add --no-store")
     })?;
     Ok(StoreListen { ip: None, port })
-}
-
-impl From<BuiltInStoreArgs> for AdoptionArgs {
-    fn from(store: BuiltInStoreArgs) -> Self {
-        Self { store, store_dir: None }
-    }
 }
 
 impl AdoptionArgs {
@@ -176,8 +173,8 @@ impl AdoptionArgs {
         old: Option<SoleFiles>,
     ) -> Outcome<Option<Adoption>> {
         let Some(files) = old else {
-            if self.store_dir.is_some() || self.store.store_listen.is_some() {
-                note("note: the old controller had no built-in store, so this one gets none");
+            if self.store_dir.is_some() {
+                note("note: --store-dir has no built-in store of the site, so none is adopted");
             }
             return Ok(None);
         };
@@ -197,6 +194,41 @@ impl AdoptionArgs {
             directory.enrolment_request(env, files.store.clone())?;
         }
         Ok(Some(Adoption { settings, lost: files, source: None }))
+    }
+
+    /// The old store that a restored controller takes over: one on this machine, or else the site's
+    /// only one. It may be newer than the backup.
+    pub(crate) fn restored_store(&self, env: &Env, adopter: &Adopter<'_>) -> Option<SoleFiles> {
+        let restore = adopter.restore?;
+        let stores = restore.built_in_stores();
+        let mut recorded =
+            stores.iter().filter(|(name, path)| adopter.store_in(env, path).as_ref() == Some(name));
+        let recorded = recorded.next().or(stores.first().filter(|_| stores.len() == 1));
+        let beside_key =
+            adopter.old_dir.and_then(|dir| adopter.store_in(env, &dir.join(STORE_DIR)));
+        let name = self
+            .named_store(env, adopter)
+            .or(beside_key)
+            .or(recorded.map(|(name, _)| name.clone()))?;
+        restore.sole_files(&name, |_| false)
+    }
+
+    /// The store of a former controller that an added one takes over.
+    pub(crate) fn surviving_store(&self, env: &Env, adopter: &Adopter<'_>) -> Option<SoleFiles> {
+        let store = self.named_store(env, adopter)?;
+        Some(SoleFiles {
+            store,
+            bytes: 0,
+            folders: 0,
+            entries: Vec::new(),
+            further: 0,
+            owner: None,
+        })
+    }
+
+    /// The store in `--store-dir`, or in the new controller's directory.
+    fn named_store(&self, env: &Env, adopter: &Adopter<'_>) -> Option<StoreId> {
+        adopter.store_in(env, &self.given_dir().unwrap_or_else(|| adopter.dir.join(STORE_DIR)))
     }
 
     /// The copy that `--store-dir` names, or else the most complete and then the newest one.
@@ -229,11 +261,18 @@ impl AdoptionArgs {
 }
 
 impl Adopter<'_> {
+    /// None unless the directory has a store of this site that was not removed.
+    fn store_in(&self, env: &Env, path: &Path) -> Option<StoreId> {
+        let is_removed = path.with_file_name(STORE_REMOVED_FILE).exists();
+        let identity = StoredIdentity::read(env, path).filter(|_| !is_removed)?;
+        self.may_adopt(path, &identity).then_some(identity.name)
+    }
+
     /// The files that are not in that copy of the store, as far as that is known.
     fn lacking(&self, path: &Path, files: &SoleFiles) -> SoleFiles {
-        let known = self
-            .restore
-            .and_then(|restore| restore.built_in_store(|id| StoredIdentity::has_folder(path, id)));
+        let known = self.restore.and_then(|restore| {
+            restore.sole_files(&files.store, |id| StoredIdentity::has_folder(path, id))
+        });
         known.unwrap_or_else(|| SoleFiles {
             bytes: 0,
             folders: 0,

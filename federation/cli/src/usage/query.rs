@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use federation_client::Client;
 use specs::fault::FaultCode;
+use specs::id::SiteId;
 use specs::usage::{Goodput, TimeSpan};
 use specs::version::ClusterVersion;
 use specs::wire::client::{UsagePage, UsageQuery, UsageRow, UsageView};
@@ -16,8 +17,23 @@ pub(super) struct UsageRows {
     /// Ordered by name.
     pub(super) rows: Vec<UsageRow>,
     /// For [`check_complete`].
-    pub(super) missing: u64,
+    pub(super) missing: MissingUsage,
     pub(super) goodput: Option<Goodput>,
+}
+
+/// What the leader lacks.
+#[derive(Default)]
+pub(super) struct MissingUsage {
+    entries: u64,
+    /// The peers whose batches it has yet to fetch.
+    peers: Vec<String>,
+}
+
+impl MissingUsage {
+    pub(super) fn add_page(&mut self, missing: u64, awaited_peers: &[SiteId]) {
+        self.entries += missing.saturating_sub(awaited_peers.len() as u64);
+        self.peers.extend(awaited_peers.iter().map(ToString::to_string));
+    }
 }
 
 pub(super) fn unfiltered(period: TimeSpan, view: UsageView) -> UsageQuery {
@@ -45,18 +61,17 @@ pub(super) async fn connect(app: &App) -> Outcome<Client> {
     }
 }
 
-/// Returns the number of entries that the leader lacks.
 pub(super) async fn each_page(
     app: &App,
     mut query: UsageQuery,
     mut visit: impl FnMut(UsagePage) -> Outcome<()>,
-) -> Outcome<u64> {
+) -> Outcome<MissingUsage> {
     let mut client = connect(app).await?;
-    let mut missing = 0;
+    let mut missing = MissingUsage::default();
     loop {
         let page = client.call(rpc::UsageReport, &query).await?;
         query.cursor = page.cursor;
-        missing += page.missing;
+        missing.add_page(page.missing, &page.awaited_peers);
         visit(page)?;
         if query.cursor.is_none() {
             client.close().await;
@@ -89,15 +104,28 @@ pub(super) async fn rows(app: &App, query: UsageQuery) -> Outcome<UsageRows> {
 }
 
 /// Fails after the output was printed, so that no script takes it for complete.
-pub(super) fn check_complete(missing: u64) -> Outcome<()> {
-    if missing == 0 {
+pub(super) fn check_complete(MissingUsage { entries, peers }: MissingUsage) -> Outcome<()> {
+    if entries > 0 {
+        let message = format!(
+            "the output may be incomplete: the leader lacks {entries} of the journal's entries"
+        );
+        return Err(Failure::internal(message).with_hint(
+            "a new controller fetches them by itself; if a restored backup lacked them, copy the \
+             old `usage/*.log`; after damage, stop the controller, move its folder `usage` aside \
+             and start it",
+        ));
+    }
+    if peers.is_empty() {
         return Ok(());
     }
     let message = format!(
-        "the output may be incomplete: the leader lacks {missing} of the journal's entries"
+        "the output may be incomplete: this site was restored, and has not fetched the records \
+         that it has signed with {}",
+        peers.join(", ")
     );
-    Err(Failure::internal(message).with_hint(
-        "a new controller fetches them by itself; after a restore, copy the old `usage/*.log`; \
-         after damage, stop the controller, move its folder `usage` aside and start it",
-    ))
+    Err(Failure::internal(message).with_hint(format!(
+        "it fetches them by itself from site version {} on, if the peer is reachable and its \
+         release supports that version; the leader's log has the obstacle",
+        ClusterVersion::COPIES
+    )))
 }

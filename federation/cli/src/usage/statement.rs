@@ -38,11 +38,11 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
     let mut client = query::connect(app).await?;
     let mut query = StatementQuery { peer: args.peer, month: args.month, cursor: None };
     let mut batches = Vec::new();
-    let mut missing = 0;
+    let mut missing = query::MissingUsage::default();
     let authorities = loop {
         let page = client.call(rpc::UsageStatement, &query).await?;
         batches.extend(page.batches);
-        missing += page.missing;
+        missing.add_page(page.missing, &page.awaited_peers);
         query.cursor = page.cursor;
         if query.cursor.is_none() {
             break page.authorities;
@@ -56,7 +56,12 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
         note(&format!("note: the records of an earlier site named {} are left out", query.peer));
     }
     output::bytes(written.text.as_bytes())?;
-    query::check_complete(missing)
+    query::check_complete(missing)?;
+    if written.gaps > 0 {
+        return Err(Failure::internal("the statement is incomplete: an earlier batch is missing")
+            .with_hint(format!("ask the owner of {} for its statement", query.peer)));
+    }
+    Ok(())
 }
 
 pub(super) fn check(app: &App, file: &Path, output: Output) -> Outcome<()> {

@@ -15,7 +15,7 @@ const MANUAL: &str = include_str!("../../../../specs/manual/reference/permission
 const COMMANDS: &str = "
 audit.list | audit ls
 audit.verify | audit verify
-backup.open backup.read | backup {n}
+backup.open backup.read backup.records | backup {n}
 capacity.show | capacity
 controller.list controller.status | controller ls
 controller.transfer | controller transfer c1
@@ -68,6 +68,7 @@ reservation.list | reservation ls
 sso.set | sso map {n} --role viewer
 sso.show | sso show
 store.list | store ls
+recovered.list | store recovered ls
 store.enrol | store enroll --dir {n} --name {n}
 store.remove | store rm {n} --force | store enroll --dir {n} --name {n}
 upgrade.finalize | upgrade finalize
@@ -109,6 +110,9 @@ const WITHOUT_COMMAND: [&str; 10] = [
 
 /// These also depend on the job's submitter. The suite `sessions` tries them with each role.
 const OF_SESSIONS: [&str; 2] = ["job.exec", "job.port-forward"];
+
+/// Its command succeeds only at a restored site, where the suite `usage` runs it.
+const AFTER_RESTORE: &str = "recovered.remove";
 
 /// Which of the table's columns allow the method.
 fn allowed(method: &str) -> Vec<bool> {
@@ -168,6 +172,7 @@ fn every_method_of_the_manual_has_a_command() {
     let listed = COMMANDS.lines().filter_map(|line| line.split_once(" | "));
     let mut listed: Vec<&str> =
         listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).chain(OF_SESSIONS).collect();
+    listed.push(AFTER_RESTORE);
     listed.sort_unstable();
     let rows = MANUAL.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     assert_eq!(listed, rows.collect::<Vec<_>>());

@@ -40,6 +40,7 @@ pub mod link;
 pub mod node;
 pub mod probe;
 pub mod quota;
+pub mod recovered;
 pub mod registry;
 pub mod reservation;
 pub mod site;

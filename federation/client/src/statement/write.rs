@@ -1,5 +1,7 @@
 //! Writes a statement in an order on which both sites agree.
 
+use std::collections::BTreeSet;
+
 use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
 use specs::usage::{RecordStatus, TimeSpan, UsageEntry};
@@ -12,6 +14,8 @@ pub struct WrittenStatement {
     pub text: String,
     /// The batches that other keys have signed: those of an earlier site of the peer's name.
     pub foreign_batches: usize,
+    /// The batches whose predecessor is missing. The statement does not verify with any.
+    pub gaps: usize,
 }
 
 pub fn write(
@@ -32,6 +36,8 @@ pub fn write(
         line_of(&FrameLine::Statement { format: FORMAT, month: month_text(month), keys: texts });
     let mut records = 0;
     let mut foreign_batches = 0;
+    let mut written = BTreeSet::new();
+    let mut gaps = 0;
     for entry in batches {
         let all = entry.records.iter().map(|it| &it.record);
         let signed = entry.receipt.and_then(|receipt| SignedBatch::new(crypto, &receipt, all));
@@ -39,6 +45,11 @@ pub fn write(
             foreign_batches += 1;
             continue;
         };
+        if !written.insert((signed.host.clone(), signed.batch)) {
+            continue;
+        }
+        let has_previous = written.contains(&(signed.host.clone(), signed.previous));
+        gaps += usize::from(signed.previous != 0 && !has_previous);
         for tagged in entry.records.iter().filter(|it| it.status == RecordStatus::Countersigned) {
             text += &(record_line(&tagged.record) + "\n");
             records += 1;
@@ -46,7 +57,7 @@ pub fn write(
         text += &line_of(&FrameLine::Signatures(signed));
     }
     text += &line_of(&FrameLine::End { records, sha256: digest(crypto, &text) });
-    WrittenStatement { text, foreign_batches }
+    WrittenStatement { text, foreign_batches, gaps }
 }
 
 fn line_of(line: &FrameLine) -> String {

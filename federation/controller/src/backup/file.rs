@@ -1,4 +1,4 @@
-//! The backup file: a site's state, from which a new Raft group can be founded.
+//! The backup file: a site's state and records, from which a new Raft group can be founded.
 //!
 //! ```text
 //!  magic 8 | format u32 | meta length u32 | CRC32C of the 16 bytes before and of meta u32 | meta
@@ -6,6 +6,9 @@
 //!  end:    0 u32 | CRC32C of all frames u32 | frames u64 | CRC32C of the 16 bytes before u32
 //!                                                                       (numbers little-endian)
 //! ```
+//!
+//! The frames with [segments](super::segments) follow the first frame. Earlier releases read them as
+//! empty chunks, so they can still restore the state.
 //!
 //! The file is written under a temporary name, synced and then renamed, so it is complete or
 //! absent. It contains no key of the site, but all data that the site's users can see.
@@ -23,15 +26,19 @@ use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, Revision, SiteId};
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::wire::client::{BackupOpened, BackupPiece};
+use specs::wire::client::{BackupOpened, BackupPiece, RecordRange};
 use tokio::sync::mpsc;
 
+use super::segments::{RecordCounts, Segment, shared_dir};
 use crate::error::ControllerError;
 
 const MAGIC: &[u8; 8] = b"spwbkup\n";
 /// The file in the data directory that records the last complete backup: its time in milliseconds
 /// since 1970, and on the next line the disk that holds it.
 const LAST_FILE: &str = "backup-at";
+pub(super) const DRAFT_SUFFIX: &str = ".unfinished";
+/// The lowest number of a table of the state.
+const FIRST_TABLE: u32 = 3;
 /// The only format there is.
 const FORMAT: u32 = 1;
 const META_BYTES_MAX: u32 = 1 << 20;
@@ -58,6 +65,8 @@ specs::message! {
         6 => version: String,
         /// The state was read without confirming that it is the newest.
         7 => stale: bool,
+        /// See [`BackupOpened::records`].
+        340 => records: Vec<RecordRange>,
     }
 
     /// A chunk of state, as the core produces it.
@@ -65,6 +74,7 @@ specs::message! {
         1 => table: u32,
         2 => records: u32,
         3 => bytes: Blob,
+        340 => segment: Option<Segment>,
     }
 }
 
@@ -80,6 +90,7 @@ impl BackupMeta {
             authority: opened.authority.clone(),
             version: opened.version.clone(),
             stale,
+            records: opened.records.clone(),
         }
     }
 }
@@ -92,6 +103,10 @@ pub struct Backup {
     /// The size of the file.
     pub bytes: u64,
     pub chunks: u64,
+    /// The records that are readable.
+    pub records: RecordCounts,
+    /// The error of the first shared segment that is missing or damaged.
+    pub unreadable: Option<ControllerError>,
 }
 
 /// Writes a backup. If it is dropped before [`BackupWriter::finish`], it leaves no file.
@@ -102,6 +117,7 @@ pub struct BackupWriter {
     crc: u32,
     frames: u64,
     bytes: u64,
+    records: RecordCounts,
     replaces: bool,
     is_done: bool,
 }
@@ -115,7 +131,7 @@ impl BackupWriter {
         Self::check(path, replaces)?;
         let mut name = std::ffi::OsString::from(".");
         name.push(path.file_name().unwrap_or_default());
-        name.push(".unfinished");
+        name.push(DRAFT_SUFFIX);
         let draft = path.with_file_name(name);
         match fs::remove_file(&draft) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -133,9 +149,12 @@ impl BackupWriter {
             crc: 0,
             frames: 0,
             bytes: 0,
+            records: RecordCounts::new(&meta.records),
             replaces,
             is_done: false,
         };
+        // Nothing deletes drafts on a file system without locks.
+        let _ = writer.file.get_ref().try_lock();
         let meta = meta.encode();
         let length = u32::try_from(meta.len()).unwrap_or(u32::MAX);
         let mut head = MAGIC.to_vec();
@@ -198,6 +217,26 @@ impl BackupWriter {
         self.put(piece)
     }
 
+    /// Appends a segment. Call this only between the first piece and the second.
+    ///
+    /// # Errors
+    /// As [`BackupWriter::push`].
+    pub fn push_segment(&mut self, segment: Segment) -> Result<(), ControllerError> {
+        self.records.add(segment.range);
+        let frame = Frame {
+            table: FIRST_TABLE,
+            records: 0,
+            bytes: Blob::default(),
+            segment: Some(segment),
+        };
+        self.push(&frame.encode())
+    }
+
+    #[must_use]
+    pub fn records(&self) -> &RecordCounts {
+        &self.records
+    }
+
     /// Syncs the file and moves it to its final name. Returns its size.
     ///
     /// # Errors
@@ -257,9 +296,28 @@ struct BackupReader {
     file: BufReader<File>,
     path: PathBuf,
     at: u64,
+    /// The checksum and the number of the frames so far.
+    crc: u32,
+    frames: u64,
 }
 
 impl BackupReader {
+    fn open(path: &Path) -> Result<Self, ControllerError> {
+        let file = File::open(path).map_err(|error| {
+            let code = if error.kind() == io::ErrorKind::NotFound {
+                FaultCode::NotFound
+            } else {
+                FaultCode::Internal
+            };
+            ControllerError::new(code, format!("cannot read {}: {error}", path.display()))
+        })?;
+        Ok(Self { file: BufReader::new(file), path: path.to_owned(), at: 0, crc: 0, frames: 0 })
+    }
+
+    fn unknown(&self, why: impl ToString) -> ControllerError {
+        self.flawed(&Flaw::Content(why.to_string()))
+    }
+
     fn flawed(&self, flaw: &Flaw) -> ControllerError {
         let message = format!("{} is not a usable backup: {flaw}", self.path.display());
         let hint = match flaw {
@@ -316,55 +374,35 @@ impl BackupReader {
         if crc32c::crc32c_append(crc32c::crc32c(&head), &meta) != crc {
             return Err(self.flawed(&Flaw::Checksum(16)));
         }
-        BackupMeta::decode(&meta).map_err(|error| self.flawed(&Flaw::Content(error.to_string())))
+        BackupMeta::decode(&meta).map_err(|error| self.unknown(error))
     }
 
-    fn content(&mut self) -> Result<(State, u64), ControllerError> {
-        let mut builder = StateBuilder::new();
-        let mut running = 0;
-        let mut frames = 0u64;
-        loop {
-            let offset = self.at;
-            let length = self.u32()?;
-            let crc = self.u32()?;
-            if length == 0 {
-                self.end(crc, running, frames, offset)?;
-                let state = builder.finish();
-                let state =
-                    state.map_err(|error| self.flawed(&Flaw::Content(error.to_string())))?;
-                if !KNOWN.has(state.version) {
-                    let why = format!(
-                        "the site had version {}, and this program supports {KNOWN}",
-                        state.version
-                    );
-                    return Err(self.flawed(&Flaw::Content(why)));
-                }
-                return Ok((state, frames));
-            }
-            let data = self.bytes(length, FRAME_BYTES_MAX)?;
-            running = crc32c::crc32c_append(running, &data);
-            if crc != running {
-                return Err(self.flawed(&Flaw::Checksum(offset)));
-            }
-            frames += 1;
-            let frame = Frame::decode(&data)
-                .map_err(|error| self.flawed(&Flaw::Content(error.to_string())))?;
-            let table = u16::try_from(frame.table).unwrap_or(u16::MAX);
-            builder
-                .push(table, frame.records, &frame.bytes.0)
-                .map_err(|error| self.flawed(&Flaw::Content(error.to_string())))?;
+    /// None at the verified end of the file.
+    fn frame(&mut self) -> Result<Option<Frame>, ControllerError> {
+        let offset = self.at;
+        let length = self.u32()?;
+        let crc = self.u32()?;
+        if length == 0 {
+            return self.end(crc, offset).map(|()| None);
         }
+        let data = self.bytes(length, FRAME_BYTES_MAX)?;
+        self.crc = crc32c::crc32c_append(self.crc, &data);
+        if crc != self.crc {
+            return Err(self.flawed(&Flaw::Checksum(offset)));
+        }
+        self.frames += 1;
+        Frame::decode(&data).map(Some).map_err(|error| self.unknown(error))
     }
 
-    fn end(&mut self, crc: u32, running: u32, frames: u64, at: u64) -> Result<(), ControllerError> {
+    fn end(&mut self, crc: u32, at: u64) -> Result<(), ControllerError> {
         let mut frame_count = [0; 8];
         self.take(&mut frame_count)?;
         let mut end = 0u32.to_le_bytes().to_vec();
         end.extend_from_slice(&crc.to_le_bytes());
         end.extend_from_slice(&frame_count);
         if self.u32()? != crc32c::crc32c(&end)
-            || crc != running
-            || u64::from_le_bytes(frame_count) != frames
+            || crc != self.crc
+            || u64::from_le_bytes(frame_count) != self.frames
         {
             return Err(self.flawed(&Flaw::Checksum(at)));
         }
@@ -381,18 +419,60 @@ impl BackupReader {
 /// # Errors
 /// The file cannot be read, or is damaged or incomplete.
 pub fn read_backup(path: &Path) -> Result<Backup, ControllerError> {
-    let file = File::open(path).map_err(|error| {
-        let code = if error.kind() == io::ErrorKind::NotFound {
-            FaultCode::NotFound
-        } else {
-            FaultCode::Internal
-        };
-        ControllerError::new(code, format!("cannot read {}: {error}", path.display()))
-    })?;
-    let mut reader = BackupReader { file: BufReader::new(file), path: path.to_owned(), at: 0 };
+    let mut reader = BackupReader::open(path)?;
     let meta = reader.meta()?;
-    let (state, chunks) = reader.content()?;
-    Ok(Backup { meta, state, bytes: reader.at, chunks })
+    let shared_dir = shared_dir_of(path, &meta);
+    let mut builder = StateBuilder::new();
+    let mut records = RecordCounts::new(&meta.records);
+    let mut unreadable = None;
+    while let Some(frame) = reader.frame()? {
+        let table = u16::try_from(frame.table).unwrap_or(u16::MAX);
+        builder
+            .push(table, frame.records, &frame.bytes.0)
+            .map_err(|error| reader.unknown(error))?;
+        let Some(segment) = frame.segment else { continue };
+        match segment.read(&shared_dir) {
+            Ok(_) => records.add(segment.range),
+            Err(error) => unreadable = unreadable.or(Some(error)),
+        }
+    }
+    let state = builder.finish().map_err(|error| reader.unknown(error))?;
+    if !KNOWN.has(state.version) {
+        let version = state.version;
+        return Err(reader.unknown(format!(
+            "the site had version {version}, and this program supports {KNOWN}"
+        )));
+    }
+    Ok(Backup { meta, state, bytes: reader.at, chunks: reader.frames, records, unreadable })
+}
+
+/// The segments of a backup, one in memory at a time.
+pub(super) fn segments(
+    path: &Path,
+) -> Result<impl Iterator<Item = Result<Segment, ControllerError>>, ControllerError> {
+    let mut reader = BackupReader::open(path)?;
+    reader.meta()?;
+    reader.frame()?;
+    Ok(std::iter::from_fn(move || reader.frame().map(|frame| frame?.segment).transpose()))
+}
+
+pub(super) fn shared_segments(path: &Path) -> Result<Vec<Segment>, ControllerError> {
+    segments(path)?.filter(|segment| segment.as_ref().map_or(true, Segment::is_shared)).collect()
+}
+
+/// `path` may be a symbolic link to the backup.
+pub(super) fn shared_dir_of(path: &Path, meta: &BackupMeta) -> PathBuf {
+    let file = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    shared_dir(file.parent().unwrap_or(&file), meta.site.as_str())
+}
+
+/// True for a file that begins like a backup.
+pub(super) fn is_backup(path: &Path) -> io::Result<bool> {
+    let mut start = Vec::new();
+    if path.is_file() {
+        File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
+    }
+    Ok(start == MAGIC)
 }
 
 /// The states that a controller holds for readers.
@@ -471,6 +551,12 @@ impl Backups {
         Ok(())
     }
 
+    /// Keeps a backup open while its reader copies records.
+    pub(crate) fn touch(&self, number: u64, now: Instant) -> Result<(), Fault> {
+        self.open.lock().get_mut(&number).ok_or_else(gone)?.touched = now;
+        Ok(())
+    }
+
     /// Returns one piece. The state is released with the last one.
     pub(crate) async fn read(
         &self,
@@ -508,7 +594,8 @@ impl Backups {
 fn encode_pieces(state: &State, sender: &mpsc::Sender<Option<Vec<u8>>>) {
     for chunk in state.chunks() {
         let table = u32::from(chunk.table);
-        let frame = Frame { table, records: chunk.records, bytes: Blob(chunk.bytes) };
+        let frame =
+            Frame { table, records: chunk.records, bytes: Blob(chunk.bytes), segment: None };
         if sender.blocking_send(Some(frame.encode())).is_err() {
             // The reader is gone.
             return;

@@ -9,20 +9,21 @@ use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials};
 use federation_core::{
-    Command, MergeRevocations, RestorePlan, SetVersion, State, apply, built_in_store, restore,
+    Command, KNOWN, MergeRevocations, RestorePlan, SetVersion, State, apply, restore,
     sole_files_except,
 };
-use federation_raft::journal::store::{Journal, JournalKind};
+use federation_raft::RestoredLogs;
 use specs::fault::FaultCode;
-use specs::id::{ControllerId, Revision, SiteId};
+use specs::id::{ControllerId, Revision, SiteId, StoreId};
 use specs::job::files::FolderId;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
-use specs::wire::client::SoleFiles;
+use specs::wire::client::{RecordLog, SoleFiles};
 use specs::wire::revocation::RevocationUpdate;
 
 use crate::access::removals::stored_list;
-use crate::backup::file::{Backup, read_backup};
+use crate::backup::file::{Backup, read_backup, segments, shared_dir_of};
+use crate::backup::segments::RecordCounts;
 use crate::data_dir::layout::{
     address_of, admin_name, config_text, pki, request_id, save_first_credentials,
 };
@@ -42,6 +43,10 @@ pub struct RestoreOptions {
     pub authority: PathBuf,
     /// The tables of the new `controller.toml`, as TOML.
     pub tables: String,
+    /// Restore without the records whose shared files are missing or damaged.
+    pub skips_unreadable_records: bool,
+    /// Raise the backup's state to this program's site version first.
+    pub finalizes: bool,
 }
 
 /// A restore that has been checked and has changed nothing.
@@ -75,6 +80,8 @@ pub struct RestoredSite {
     pub revocation_list: Option<u64>,
     /// False if the site's version makes every context an administrator.
     pub has_users: bool,
+    pub version: ClusterVersion,
+    pub records: RecordCounts,
 }
 
 impl PendingRestore {
@@ -84,7 +91,11 @@ impl PendingRestore {
     /// The directory is in use, the backup is damaged, or the key belongs to another site.
     pub fn check(env: &Env, options: RestoreOptions) -> Result<Self, ControllerError> {
         let address = address_of(options.listen, options.advertise.as_deref())?;
-        let backup = read_backup(&options.file)?;
+        let mut backup = read_backup(&options.file)?;
+        if let Some(error) = backup.unreadable.take().filter(|_| !options.skips_unreadable_records)
+        {
+            return Err(error);
+        }
         let setup = Setup::claim(&options.dir)?;
         let authority = load_authority(env, &options.authority)?;
         let digest = env.crypto.sha256(authority.certificate());
@@ -130,12 +141,30 @@ impl PendingRestore {
         self.authority.certificate()
     }
 
-    /// The files that only the built-in store had at the time of the backup, without those that are
-    /// present. None if the site had no such store.
-    pub fn built_in_store(&self, is_present: impl Fn(&FolderId) -> bool) -> Option<SoleFiles> {
+    /// The built-in stores of the backup, with their directories. Those of its controllers come first.
+    #[must_use]
+    pub fn built_in_stores(&self) -> Vec<(StoreId, PathBuf)> {
         let state = &self.backup.state;
-        let name = state.controllers.keys().filter_map(|id| built_in_store(state, *id)).last()?;
-        Some(sole_files_except(state, name, is_present))
+        let stores =
+            state.stores.iter().filter_map(|(name, store)| Some((name, store.owner.as_ref()?)));
+        let mut stores: Vec<_> = stores.collect();
+        stores.sort_by_key(|(_, owner)| !state.controllers.contains(&owner.controller));
+        stores
+            .into_iter()
+            .map(|(name, owner)| (name.clone(), owner.directory.clone().into()))
+            .collect()
+    }
+
+    /// The files that only a built-in store had at the time of the backup, without those that are
+    /// present. None for a separate store.
+    pub fn sole_files(
+        &self,
+        name: &StoreId,
+        is_present: impl Fn(&FolderId) -> bool,
+    ) -> Option<SoleFiles> {
+        let state = &self.backup.state;
+        let is_separate = state.stores.get(name).is_some_and(|store| store.owner.is_none());
+        (!is_separate).then(|| sole_files_except(state, name, is_present))
     }
 
     /// Writes the directory, except for the final commit.
@@ -166,7 +195,11 @@ impl PendingRestore {
         let address = self.address.clone();
         let request = request_id(&format!("restore-{:032x}", env.random_u128()))?;
         let plan = RestorePlan { at: env.clock.wall(), address: address.clone(), request };
-        let (mut state, done) = restore(&self.backup.state, &plan);
+        let mut state = self.backup.state.clone();
+        if self.options.finalizes {
+            raise_version(&mut state, KNOWN.newest);
+        }
+        let (mut state, done) = restore(&state, &plan);
         let list =
             stored_list(env, &authority_dir(&self.options.authority), self.authority.certificate());
         let revocation_list = list.as_ref().map(|list| list.number);
@@ -176,14 +209,9 @@ impl PendingRestore {
         let id = done.controller;
         self.authority.save(&dir.join("authority")).map_err(|error| pki(&error))?;
         let admin = save_first_credentials(env, &self.authority, id, dir)?;
-        for kind in
-            [JournalKind::Audit, JournalKind::Usage].into_iter().filter(|it| it.newest(&state) > 0)
-        {
-            Journal::create_after(dir, kind, kind.newest(&state))
-                .map_err(|error| ControllerError::file("write", dir, error))?;
-        }
         federation_raft::found_with(env, dir, id, &address, &state)
             .map_err(|error| ControllerError::because("cannot write the restored state", &error))?;
+        self.write_records(&state)?;
         Ok(RestoredSite {
             site,
             controller: id,
@@ -197,7 +225,41 @@ impl PendingRestore {
             guests: done.guests,
             revocation_list,
             has_users: state.version >= ClusterVersion::USERS,
+            version: state.version,
+            records: self.backup.records.clone(),
         })
+    }
+
+    fn write_records(&self, state: &State) -> Result<(), ControllerError> {
+        let RestoreOptions { file, dir, skips_unreadable_records, .. } = &self.options;
+        let shared_dir = shared_dir_of(file, &self.backup.meta);
+        let mut logs = RestoredLogs::new(dir);
+        for segment in segments(file)? {
+            let segment = segment?;
+            let records = match segment.read(&shared_dir) {
+                Err(_) if *skips_unreadable_records => continue,
+                records => records?,
+            };
+            let log = segment.range.log;
+            for record in records.into_iter().filter(|it| it.number > self.dropped(log)) {
+                logs.push(log, record)
+                    .map_err(|error| ControllerError::file("write", dir, error))?;
+            }
+        }
+        // Further controllers stop asking for the usage entries that this one does not have.
+        let finished = logs.finish(state, |log| {
+            if log == RecordLog::Usage { state.usage.entries } else { self.dropped(log) }
+        });
+        finished.map_err(|error| ControllerError::file("write", dir, error))
+    }
+
+    /// The number after which the restored log begins.
+    fn dropped(&self, log: RecordLog) -> u64 {
+        match self.backup.meta.records.iter().find(|range| range.log == log) {
+            Some(range) => range.first.saturating_sub(1),
+            None if log == RecordLog::Audit => self.backup.state.access.audit_entries,
+            None => 0,
+        }
     }
 }
 
@@ -205,11 +267,16 @@ impl PendingRestore {
 fn merge_list(state: &mut State, list: RevocationUpdate, at: Timestamp) {
     // The list shows that the site was upgraded after the backup. Below this version, every revoked
     // key would be an administrator again.
-    for version in state.version.0 + 1..=ClusterVersion::USERS.0 {
-        apply(state, &Command::SetVersion(SetVersion { version: ClusterVersion(version) }));
-    }
+    raise_version(state, ClusterVersion::USERS);
     let RevocationUpdate { number, digest, entries, .. } = list;
-    apply(state, &Command::MergeRevocations(MergeRevocations { number, digest, entries, at }));
+    let merge = MergeRevocations { number, digest, entries, at };
+    apply(state, &Command::MergeRevocations(merge));
+}
+
+fn raise_version(state: &mut State, to: ClusterVersion) {
+    for version in (state.version.0 + 1..=to.0).map(ClusterVersion) {
+        apply(state, &Command::SetVersion(SetVersion { version }));
+    }
 }
 
 fn load_authority(env: &Env, dir: &Path) -> Result<Authority, ControllerError> {

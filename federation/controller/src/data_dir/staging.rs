@@ -14,6 +14,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use fabric_daemon::private;
+use federation_raft::is_restored_archive_file;
 use federation_wal::LOCK_FILE;
 use specs::fault::FaultCode;
 
@@ -168,11 +169,11 @@ fn is_disposable(name: &OsStr, has_marker: bool) -> bool {
     IGNORED.contains(&name) || (has_marker && (name == MARKER || PARTS.contains(&name)))
 }
 
-/// `restore` creates the archive empty. Files in it were copied there by an operator, and may be
-/// the only copy.
+/// True if an operator has copied files into the archive. They may be the only copy.
 fn has_archived_jobs(dir: &Path) -> bool {
-    let mut entries = fs::read_dir(dir.join(ARCHIVE)).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name() != LOCK_FILE)
+    let entries = fs::read_dir(dir.join(ARCHIVE)).into_iter().flatten().flatten();
+    let mut names = entries.map(|entry| entry.file_name());
+    names.any(|name| name != LOCK_FILE && !is_restored_archive_file(&name.to_string_lossy()))
 }
 
 fn remove_parts(dir: &Path) -> io::Result<()> {

@@ -142,6 +142,8 @@ pub(crate) async fn call_peer(
     let answer = call.make(&other_controllers(shared)).await;
     let clock = &shared.env.clock;
     match &answer {
+        // A peer of an earlier release lacks the method, although its link works.
+        Err(_) if method == Method::PeerBatches => {}
         Err(fault) if !is_final(fault) => {
             let why = fault.message.clone();
             call.link.faults.fail(peer, clock.now(), clock.wall(), FaultStep::Call, why);
@@ -280,7 +282,8 @@ impl<'a> Call<'a> {
             self.held.iter().map(|it| PeerConnection::of(it, class)).collect();
         let (groups, patience) = {
             let memory = self.link.memory.lock();
-            let is_bulk = [Method::PeerLogs, Method::PeerOutput].contains(&self.method);
+            let is_bulk =
+                [Method::PeerLogs, Method::PeerOutput, Method::PeerBatches].contains(&self.method);
             let least = if is_bulk { BULK_PATIENCE } else { PATIENCE_MIN };
             (memory.routes(&connections, &ids), memory.pace.patience().max(least))
         };

@@ -14,8 +14,8 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, audit, backup, burn_in, controller, enrol, events, files, invitation, job, job_check,
     job_status, lending, listing, login, logs, maintenance, output, output_copies, overview, peer,
-    peer_probe, quota, registry, renew, reserve, restart, sessions, settings, signals, site, sso,
-    store_requests, stores, submit, upgrade, usage, user,
+    peer_probe, quota, recovered, registry, renew, reserve, restart, sessions, settings, signals,
+    site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -151,6 +151,10 @@ pub(super) async fn dispatch(
         UpgradeRehearse(body) => upgrade::rehearse(shared, request, body).await,
         BackupOpen(body) => backup::open(shared, request, body).await,
         BackupRead(body) => backup::read(shared, body).await,
+        BackupRecords(body) => backup::records(shared, body).await,
+        RecoveredList(body) => recovered::list(shared, body).await,
+        RecoveredRemove(body) => recovered::remove(shared, request, body).await,
+        PeerBatches(body) => Box::pin(usage::batches_for_peer(shared, request, body)).await,
         StaleRead(body) => shared.run_long(|| stale(shared, request, body).map(Encoded::new)),
     } else {
         // A report that cannot be decoded raises an alarm, and orders have trailers.

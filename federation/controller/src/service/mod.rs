@@ -55,6 +55,7 @@ mod pages;
 mod peer;
 mod peer_probe;
 mod quota;
+mod recovered;
 mod registry;
 mod renew;
 mod request_tokens;

@@ -1,18 +1,21 @@
 //! Answers the pages of usage reports, exports and statements.
 
-use federation_core::{State, UsageSelection, job_goodput};
+use federation_core::{UsageSelection, awaited_peers, job_goodput, lacks_batches};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
-use specs::usage::{DAY, Goodput, TaggedRecord};
+use specs::usage::{DAY, Goodput, TaggedRecord, TimeSpan};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    StatementPage, StatementQuery, UsageCursor, UsagePage, UsageQuery, UsageView,
+    BatchPage, BatchQuery, StatementPage, StatementQuery, UsagePage, UsageQuery, UsageView,
 };
 
 use super::lookup;
+use super::peer::calling_site;
 use crate::journals::unreadable;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
+use crate::usage::batches;
+use crate::usage::reader::cursor_in;
 use crate::usage::signatures::authority_of;
 
 /// The provisional records of an export are one response.
@@ -30,8 +33,8 @@ pub(crate) async fn report(
     let cursor = cursor_in(&selection.state, selection.query.cursor);
     let journal = &shared.group.journals().usage;
     let period = selection.query.period;
-    let required = selection.state.usage.required_entries(period);
-    let page = shared.usage_reader.read(journal, cursor, period, required, move |page| {
+    let state = selection.state.clone();
+    let page = shared.usage_reader.read(journal, cursor, period, &state, move |page| {
         let cursor = page.next_cursor();
         let records = page.entries.into_iter().flat_map(|entry| entry.records).collect();
         UsagePage { cursor, missing: page.missing, ..page_of(&selection, records) }
@@ -75,13 +78,12 @@ fn first_page(shared: &Shared, selection: &UsageSelection) -> Result<UsagePage, 
         })
     })?;
     let mut page = page_of(selection, records);
-    let mut bytes = 0;
-    page.records.retain(|record| {
-        bytes += record.encode().len();
-        page.omitted += u64::from(bytes > PROVISIONAL_BYTES_MAX);
-        page.omitted == 0
-    });
+    page.omitted = truncate_to_response(&mut page.records);
+    let mut awaited_peers = awaited_peers(state, selection.query.period);
+    awaited_peers.retain(|_| selection.jobs.is_none());
     Ok(UsagePage {
+        missing: awaited_peers.len() as u64,
+        awaited_peers,
         cursor: Some(cursor_in(state, None)),
         unknown: selection.unknown(),
         goodput: selection.goodput.clone(),
@@ -100,11 +102,6 @@ fn page_of(selection: &UsageSelection, mut records: Vec<TaggedRecord>) -> UsageP
     UsagePage { rows: selection.rows(&records), ..UsagePage::default() }
 }
 
-fn cursor_in(state: &State, cursor: Option<UsageCursor>) -> UsageCursor {
-    let cursor = cursor.unwrap_or(UsageCursor { next: 1, last: u64::MAX });
-    UsageCursor { last: cursor.last.min(state.usage.entries), ..cursor }
-}
-
 pub(crate) async fn statement(
     shared: &Shared,
     query: StatementQuery,
@@ -118,20 +115,45 @@ pub(crate) async fn statement(
                 .with_hint("see `federation site ls`")
         })?;
     let authorities = vec![Blob(shared.authority.certificate().to_vec()), Blob(of_peer.to_vec())];
-    let journal = &shared.group.journals().usage;
-    let cursor = cursor_in(&state, cursor);
-    let required = state.usage.required_entries(month);
-    let page = shared.usage_reader.read(journal, cursor, month, required, move |mut page| {
-        page.entries.retain(|entry| {
-            let attempt = entry.records.first().map(|it| &it.record.attempt);
-            entry.receipt.is_some() && attempt.is_some_and(|it| it.home == peer || it.host == peer)
-        });
-        StatementPage {
-            authorities,
-            cursor: page.next_cursor(),
-            missing: page.missing,
-            batches: page.entries,
-        }
+    let page = batches::read(shared, &state, &peer, month, cursor).await?;
+    let is_awaited = cursor.is_none() && lacks_batches(&state, &peer, month);
+    Ok(StatementPage {
+        authorities,
+        batches: page.batches,
+        cursor: page.cursor,
+        missing: page.missing + u64::from(is_awaited),
+        awaited_peers: Vec::from_iter(is_awaited.then_some(peer)),
+    })
+}
+
+/// Answers a restored peer. It receives only records of its own loans and guests.
+pub(crate) async fn batches_for_peer(
+    shared: &Shared,
+    request: &ClientRequest,
+    BatchQuery { since, cursor }: BatchQuery,
+) -> Result<BatchPage, Fault> {
+    let peer = calling_site(request)?;
+    let state = shared.confirm().await?;
+    if !state.peers.contains(peer) {
+        return Err(Fault::new(FaultCode::Forbidden, format!("{peer} is not joined")));
+    }
+    if cursor.is_some() {
+        let period = TimeSpan { start: since, ..TimeSpan::ALWAYS };
+        return batches::read(shared, &state, peer, period, cursor).await;
+    }
+    let mut unsettled = shared
+        .run_long(|| shared.with_leader(|leader, now| leader.unsettled_usage(now, &state, peer)))?;
+    truncate_to_response(&mut unsettled);
+    Ok(BatchPage { unsettled, cursor: Some(cursor_in(&state, None)), ..BatchPage::default() })
+}
+
+/// Returns the number of records that do not fit into one response.
+fn truncate_to_response(records: &mut Vec<TaggedRecord>) -> u64 {
+    let count = records.len();
+    let mut bytes = 0;
+    records.retain(|record| {
+        bytes += record.encode().len();
+        bytes <= PROVISIONAL_BYTES_MAX
     });
-    page.await.map_err(|error| unreadable(&error))
+    (count - records.len()) as u64
 }

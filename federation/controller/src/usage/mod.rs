@@ -1,4 +1,5 @@
 //! Reads this controller's copy of the usage journal, and signs batches of records.
 
+pub(crate) mod batches;
 pub(crate) mod reader;
 pub(crate) mod signatures;

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{fs, io};
 
+use federation_core::State;
 use federation_raft::journal::segment::{self, Frames};
 use federation_raft::journal::store::Journal;
 use specs::unit::Millis;
@@ -46,16 +47,26 @@ impl UsageReader {
         journal: &Arc<Journal>,
         cursor: UsageCursor,
         period: TimeSpan,
-        required: Vec<Range<u64>>,
+        state: &State,
         finish: impl FnOnce(JournalPage) -> T + Send + 'static,
     ) -> io::Result<T> {
+        let head = state.usage.0.clone();
         let mut summaries = self.summaries.clone().lock_owned().await;
         journal
             .off_thread(move |journal| {
-                read_page(journal, &mut summaries, cursor, period, required).map(finish)
+                let required = head.required_entries(period);
+                let mut page = read_page(journal, &mut summaries, cursor, period, required)?;
+                page.entries.iter_mut().for_each(|entry| head.remove_duplicates(entry));
+                Ok(finish(page))
             })
             .await
     }
+}
+
+/// The cursor, or one for the whole journal. It ends with the state's last entry at the latest.
+pub(crate) fn cursor_in(state: &State, cursor: Option<UsageCursor>) -> UsageCursor {
+    let cursor = cursor.unwrap_or(UsageCursor { next: 1, last: u64::MAX });
+    UsageCursor { last: cursor.last.min(state.usage.entries), ..cursor }
 }
 
 fn read_page(

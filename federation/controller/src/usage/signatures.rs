@@ -7,7 +7,7 @@ use federation_core::{Command, State, current_batch};
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
-use specs::usage::UsageBatch;
+use specs::usage::{UsageBatch, UsageEntry};
 use specs::wire::peer::{PeerOrders, PeerReport};
 
 use crate::shared::Shared;
@@ -77,6 +77,22 @@ pub(crate) fn check_orders(shared: &Shared, state: &State, orders: &mut PeerOrde
              batch again"
         );
     }
+}
+
+/// Removes the batches that do not have the signatures of this site and the peer.
+pub(crate) fn check_fetched(
+    shared: &Shared,
+    state: &State,
+    peer: &SiteId,
+    batches: &mut Vec<UsageEntry>,
+) {
+    let crypto = &shared.env.crypto;
+    let keys = keys(shared, state, peer);
+    batches.retain(|entry| {
+        let records = entry.records.iter().map(|it| &it.record);
+        let signed = entry.receipt.as_ref().and_then(|it| SignedBatch::new(crypto, it, records));
+        signed.is_some_and(|it| it.is_signed_by_both(crypto, &keys))
+    });
 }
 
 fn keys(shared: &Shared, state: &State, peer: &SiteId) -> Vec<SiteKey> {

@@ -28,7 +28,7 @@ const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fenc
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
     upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \
-    store.enrol store.remove sso.set";
+    store.enrol store.remove sso.set backup.records recovered.list recovered.remove";
 
 /// No request decodes from these bytes, so a permitted call changes nothing.
 const MALFORMED: &[u8] = &[0xff];

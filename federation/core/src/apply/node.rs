@@ -225,6 +225,7 @@ pub(crate) fn mark(state: &mut State, fx: &mut Effects, command: &MarkNode) -> R
 /// An end is accepted from the part's incarnation or a later one; a start only from the part's own.
 pub(crate) fn record_parts(state: &mut State, fx: &mut Effects, command: &RecordParts) -> Reply {
     super::metering::leases::count(state, fx, command);
+    super::metering::restored::count(state, command);
     for report in &command.attempts {
         let lapsed = state.lapsed.get(&report.lease).and_then(|lease| lease.part(&command.node));
         if lapsed.is_some_and(|part| command.incarnation >= part.incarnation)

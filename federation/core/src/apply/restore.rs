@@ -27,7 +27,9 @@
 //! | such loans of `wait` jobs | leaves them open until their home cancels them |
 //! | reboots that were completed | cancels all reboots |
 //! | requests to engines | closes all, and numbers new ones in the new era |
-//! | entries of the usage journal | numbers new ones in the new era, so the old files can be kept |
+//! | entries of the usage journal | numbers new ones in the new era |
+//! | signed batches of usage records | fetches them from its peers |
+//! | results of unknown attempts | keeps them for administrators |
 //! | tokens that were used | drops all one-time tokens |
 //! | removed users, nodes and keys | admits no old user during the hold, and merges their lists |
 
@@ -44,6 +46,7 @@ use specs::wire::client::JobState;
 use super::effect::{Effect, Effects};
 use crate::command::{EndRecovery, Reply};
 use crate::state::metering::JournalRestore;
+use crate::state::restore::LastRestore;
 use crate::state::table::Table;
 use crate::state::{Controller, Ended, JobPhase, LAPSED_MAX, Queued, State};
 
@@ -104,6 +107,7 @@ impl RestoreRules {
 /// Turns the state of a backup into the initial state of a new group.
 #[must_use]
 pub fn restore(state: &State, plan: &RestorePlan) -> (State, RestoreSummary) {
+    let backup = (state.version >= ClusterVersion::COPIES).then_some(state.revision);
     let (mut state, summary) = restore_with(state, plan, RestoreRules::ALL);
     if state.version >= ClusterVersion::USAGE {
         let head = &mut state.agreed.usage.0;
@@ -112,6 +116,7 @@ pub fn restore(state: &State, plan: &RestorePlan) -> (State, RestoreSummary) {
             at: plan.at,
             last_in_backup: head.entries,
             last_skipped,
+            backup,
         });
         head.entries = last_skipped;
     }
@@ -143,6 +148,7 @@ pub(super) fn restore_after(
         lost: 0,
         guests: 0,
     };
+    begin_recovery(&mut state, plan.at, done.revision);
     end_guests(&mut state, &mut done, plan.at);
     let ended = reset_jobs(&mut state, &mut done, plan.at, rules);
     if rules.leases_are_dissolved {
@@ -192,6 +198,17 @@ pub(super) fn restore_after(
     (state, done)
 }
 
+/// Prepares the recovery of usage and results, while the state still has its leases.
+fn begin_recovery(state: &mut State, at: Timestamp, revision: Revision) {
+    if state.version < ClusterVersion::COPIES {
+        return;
+    }
+    let newest_job = state.jobs.last().map(|(id, _)| *id);
+    state.agreed.last_restore =
+        Some(LastRestore { at, revision, newest_job, accepts_results: true });
+    super::metering::restored::begin(state, at, revision);
+}
+
 pub(super) fn era_at(at: Timestamp) -> u64 {
     at.0 / ERA_MILLIS
 }
@@ -228,6 +245,7 @@ pub(crate) fn end_recovery(state: &mut State, fx: &mut Effects, command: &EndRec
         return Reply::NoOp("the site does not recover from that");
     }
     state.agreed.recovering = None;
+    super::metering::restored::finalize(state, fx);
     fx.insert(Effect::Plan);
     Reply::Done
 }

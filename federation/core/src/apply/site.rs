@@ -135,6 +135,7 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
     };
     super::peering::stages::handle_join(state, &mut peer);
     state.agreed.peers.insert(record.site.clone(), peer);
+    super::metering::restored::handle_join(state, &record.site);
     fx.insert(Effect::SyncTrust);
     fx.insert(Effect::SyncPeer(record.site.clone()));
     fx.insert(Effect::Plan);

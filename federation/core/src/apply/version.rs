@@ -158,6 +158,7 @@ impl Command {
             | Self::SettleBatch(_)
             | Self::SetBudget(_)
             | Self::SetSpentBudgets(_) => ClusterVersion::USAGE,
+            Self::RecoverUsage(_) | Self::DeleteRecovered(_) => ClusterVersion::COPIES,
             Self::RecordRefusals(_)
             | Self::AddUser(_)
             | Self::UpdateUser(_)
@@ -216,6 +217,9 @@ pub(crate) fn set(state: &mut State, command: &SetVersion) -> Reply {
     }
     if command.version == ClusterVersion::ISOLATION {
         uid_pool::begin(state);
+    }
+    if command.version == ClusterVersion::COPIES {
+        metering::restored::handle_upgrade(state);
     }
     if command.version == ClusterVersion::USAGE {
         metering::lifecycle::handle_upgrade(state);

@@ -103,6 +103,11 @@ specs::message! {
         2 => at: Timestamp,
     }
 
+    /// Deletes the recovered results of a job. Since `ClusterVersion::COPIES`.
+    pub struct DeleteRecovered {
+        1 => job: JobId,
+    }
+
     /// Requests a copy of the outputs of running jobs.
     pub struct RequestSnapshots {
         1 => jobs: Vec<JobId>,

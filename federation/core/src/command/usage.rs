@@ -1,11 +1,13 @@
-//! The commands for usage records and budgets. All since `ClusterVersion::USAGE`.
+//! The commands for usage records and budgets. Since `ClusterVersion::USAGE`.
 
 use alloc::vec::Vec;
 
 use specs::id::{AccountId, SiteId};
 use specs::signals::SiteCosts;
 use specs::unit::Timestamp;
-use specs::usage::{BatchReceipt, BudgetChange, UsageBatch};
+use specs::usage::{BatchReceipt, BudgetChange, TaggedRecord, UsageBatch, UsageEntry};
+
+use crate::state::restore::FetchStage;
 
 specs::message! {
     /// Begins to meter the attempts from before the upgrade, and closes the loans whose records are
@@ -35,6 +37,19 @@ specs::message! {
         1 => home: SiteId,
         2 => receipt: BatchReceipt,
         3 => at: Timestamp,
+    }
+
+    /// Stores what a restored site has fetched from a peer. Since `ClusterVersion::COPIES`.
+    pub struct RecoverUsage {
+        1 => peer: SiteId,
+        /// The step of the gap to which it applies.
+        2 => step: u64,
+        3 => unsettled: Vec<TaggedRecord>,
+        /// The shell has verified both signatures.
+        4 => batch: Option<UsageEntry>,
+        /// The gap's stage afterwards.
+        5 => stage: FetchStage,
+        6 => at: Timestamp,
     }
 
     pub struct SetBudget {

@@ -186,6 +186,11 @@ impl Peers {
         self.tracked.get(&attempt.host)?.usage.running(attempt)
     }
 
+    /// The time of the host's last report to this leader.
+    pub(crate) fn reported_at(&self, host: &SiteId) -> Option<Timestamp> {
+        self.tracked.get(host)?.usage.reported_at
+    }
+
     /// Returns the command that records the valid proofs, and the proofs that were refused.
     pub(crate) fn handle_proofs(
         &mut self,

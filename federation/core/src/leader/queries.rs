@@ -165,15 +165,25 @@ impl Leader {
         state: &State,
         selects: impl Fn(&BilledAttempt, &UsageTags) -> bool,
     ) -> Vec<TaggedRecord> {
-        let usage = ProvisionalUsage {
-            clock: self.clock(now),
-            state,
-            nodes: &self.nodes,
-            peers: &self.peers,
-        };
         let mut records = Vec::new();
-        usage.visit(selects, |record| records.push(record));
+        self.provisional_usage(now, state).visit(selects, |record| records.push(record));
         records
+    }
+
+    /// For a restored peer: the attempts with it that lack their last signed record.
+    #[must_use]
+    pub fn unsettled_usage(&self, now: Instant, state: &State, peer: &SiteId) -> Vec<TaggedRecord> {
+        self.provisional_usage(now, state).unsettled(peer)
+    }
+
+    /// The state with the readings that only this leader has.
+    #[must_use]
+    pub fn state_for_backup(&self, now: Instant, state: &State) -> State {
+        self.provisional_usage(now, state).counted_state()
+    }
+
+    fn provisional_usage<'a>(&'a self, now: Instant, state: &'a State) -> ProvisionalUsage<'a> {
+        ProvisionalUsage { clock: self.clock(now), state, nodes: &self.nodes, peers: &self.peers }
     }
 
     /// The account's own budget, with all that counts against it.

@@ -10,7 +10,7 @@ use specs::signals::Price;
 use specs::unit::Timestamp;
 use specs::usage::{
     BatchReceipt, BilledAttempt, Consumption, EnergyRates, MeterReading, Spending, TimeSpan,
-    UsageDispute, UsageTags,
+    UsageDispute, UsageEntry, UsageTags,
 };
 
 use super::access::ChainHash;
@@ -37,6 +37,9 @@ specs::message! {
         /// The newest entry at the time of the backup.
         2 => last_in_backup: u64,
         3 => last_skipped: u64,
+        /// The backup's revision. Absent below `ClusterVersion::COPIES`, where a restore recovers
+        /// no usage.
+        340 => backup: Option<Revision>,
     }
 
     /// The usage of a lease with GPUs.
@@ -153,6 +156,19 @@ impl LoanKey {
 }
 
 impl UsageHead {
+    /// Removes the records that a restore counts again. Only an entry that an operator has copied
+    /// from a lost controller has any.
+    pub fn remove_duplicates(&self, entry: &mut UsageEntry) {
+        let mut restores = self.restores.iter();
+        let skipped_by =
+            restores.find(|it| it.last_in_backup < entry.number && entry.number <= it.last_skipped);
+        let Some(backup) = skipped_by.and_then(|restore| restore.backup) else { return };
+        entry.records.retain(|it| {
+            it.record.attempt.home == it.record.attempt.host
+                && it.tags.as_ref().is_some_and(|tags| tags.admitted_in > backup)
+        });
+    }
+
     /// The numbers of the entries that certainly exist, and that may have records of the period.
     #[must_use]
     pub fn required_entries(&self, period: TimeSpan) -> Vec<Range<u64>> {

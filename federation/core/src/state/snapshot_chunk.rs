@@ -220,6 +220,10 @@ tables! {
     230 => repairs: Plain,
     320 => logs: Plain,
     321 => deleted_logs: Plain,
+    341 => batch_gaps: Plain,
+    342 => restored_meters: Plain,
+    343 => restored_usage: Plain,
+    344 => recovered: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -11,6 +11,7 @@ mod lab;
 mod late_results;
 mod logs;
 mod purge;
+mod recovered;
 mod residency;
 mod restore;
 mod space;

@@ -7,13 +7,14 @@ use std::sync::Weak;
 use fabric_quic::env::Env;
 use fabric_quic::pool::BULK;
 use federation_core::Job;
-use specs::codec::Message;
+use specs::codec::{Blob, Message};
 use specs::id::JobId;
 use specs::unit::Millis;
+use specs::wire::client::NumberedRecord;
 use specs::wire::method::Method;
 
 use super::ArchiveView;
-use super::serve::{LISTED_BYTES, PIECE_JOBS};
+use super::serve::{LISTED_BYTES, PIECE_BYTES, PIECE_JOBS};
 use super::store::ArchivedRecord;
 use crate::members::Member;
 use crate::node::{NodeInner, RaftNode};
@@ -151,6 +152,24 @@ impl RaftNode {
     #[must_use]
     pub fn unwritten_jobs(&self) -> usize {
         self.inner.own.archive.unwritten()
+    }
+
+    /// The first records in `from..=upto` that this member's archive has.
+    ///
+    /// # Errors
+    /// The archive of this member cannot be read.
+    pub async fn archived_records(&self, from: u64, upto: u64) -> io::Result<Vec<NumberedRecord>> {
+        let upto = upto.min(self.state().archived);
+        let found = self
+            .inner
+            .own
+            .archive
+            .off_thread(move |it| it.read(from.max(1), upto, PIECE_BYTES))
+            .await?;
+        Ok(found
+            .into_iter()
+            .map(|it| NumberedRecord { number: it.number, bytes: Blob(it.bytes) })
+            .collect())
     }
 
     /// An archived job, from this member or, if it lacks the job, from another.

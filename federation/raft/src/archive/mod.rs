@@ -14,7 +14,7 @@
 
 pub(crate) mod fetch;
 mod index;
-mod retention;
+pub(crate) mod retention;
 pub(crate) mod serve;
 pub(crate) mod store;
 

@@ -15,7 +15,7 @@ use std::io;
 
 use super::store::Store;
 
-const DROPPED: &str = ".dropped";
+pub(crate) const DROPPED: &str = ".dropped";
 
 /// The files of an archive, by the number with which a record's place refers to them. The first is
 /// 1.
@@ -139,6 +139,6 @@ impl Store {
     }
 }
 
-fn dropped_name(upto: u64) -> String {
+pub(crate) fn dropped_name(upto: u64) -> String {
     format!("{upto:010}{DROPPED}")
 }

@@ -14,7 +14,7 @@ pub(crate) const PIECE_JOBS: u64 = 1_000;
 /// The limit of bytes that one read for a listing returns.
 pub(crate) const LISTED_BYTES: usize = 4 << 20;
 /// An answer ends once it exceeds this many bytes.
-const PIECE_BYTES: usize = 1 << 20;
+pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 /// Answers another member.
 pub(crate) async fn answer(

@@ -26,7 +26,7 @@ use super::retention::{self, Files};
 
 const MARK: u32 = u32::from_le_bytes(*b"arch");
 const HEAD_BYTES: usize = 40;
-const SUFFIX: &str = ".archive";
+pub(crate) const SUFFIX: &str = ".archive";
 /// Size of a file, bytes: read as a whole at a start, and reserved ahead.
 pub(crate) const FILE_BYTES: u64 = 8 << 20;
 /// The longest record that is read back, bytes; no command is longer.
@@ -313,7 +313,7 @@ impl FrameHead {
     }
 }
 
-fn frame_of(record: &ArchivedRecord) -> io::Result<Vec<u8>> {
+pub(crate) fn frame_of(record: &ArchivedRecord) -> io::Result<Vec<u8>> {
     let length =
         u32::try_from(record.bytes.len()).ok().filter(|_| record.bytes.len() <= RECORD_MAX_BYTES);
     let length = length.ok_or_else(|| io::Error::other("a record is too long for the archive"))?;

@@ -49,6 +49,13 @@ pub struct Frames<'a, E> {
     entry: PhantomData<E>,
 }
 
+impl<'a, E> EntryFrame<'a, E> {
+    /// The encoded entry.
+    pub fn body(&self) -> &'a [u8] {
+        &self.bytes[LENGTH_BYTES..self.bytes.len() - HASH_BYTES]
+    }
+}
+
 impl<'a, E: Message> Frames<'a, E> {
     pub fn of(bytes: &'a [u8]) -> Self {
         Self { bytes, end: 0, entry: PhantomData }

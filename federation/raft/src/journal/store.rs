@@ -19,7 +19,7 @@ use crate::snapshot::Threads;
 
 const INDEX_FILE: &str = "index";
 /// A file is continued until it has this size.
-const SEGMENT_BYTES: u64 = 8 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 8 << 20;
 /// While the disk is full, the oldest audit entries beyond this size are dropped from memory.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
 
@@ -169,12 +169,6 @@ impl Journal {
         Arc::new(store)
     }
 
-    /// Creates the store of a restored site, whose log continues after the entry `last`.
-    pub fn create_after(data_dir: &Path, kind: JournalKind, last: u64) -> io::Result<()> {
-        let index = StoreIndex { dropped: last, stored: last, wanted: Vec::new() };
-        save_index(&data_dir.join(kind.name()), &index)
-    }
-
     pub fn kind(&self) -> JournalKind {
         self.kind
     }
@@ -276,6 +270,13 @@ impl Journal {
         };
         index.dropped = index.dropped.max(last.min(oldest.last));
         index.unwant(EntryRange { first: 0, last: index.dropped });
+        self.publish(&files, None);
+    }
+
+    /// Stops wanting numbers that a restore has skipped.
+    pub fn skip(&self, range: EntryRange) {
+        let mut files = self.files.lock();
+        files.index.unwant(range);
         self.publish(&files, None);
     }
 
@@ -414,7 +415,7 @@ impl SegmentFiles {
     }
 }
 
-fn save_index(dir: &Path, index: &StoreIndex) -> io::Result<()> {
+pub(crate) fn save_index(dir: &Path, index: &StoreIndex) -> io::Result<()> {
     replace(dir, &dir.join(INDEX_FILE), &index.encode())
 }
 

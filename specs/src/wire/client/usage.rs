@@ -58,6 +58,9 @@ crate::message! {
         6 => unknown: Option<String>,
         /// On the first page: the sum for the jobs of the query. None from earlier releases.
         220 => goodput: Option<Goodput>,
+        /// On the first page: the peers whose batches of the period a restore may have lost. Each
+        /// also counts in `missing`, for clients of earlier releases.
+        340 => awaited_peers: Vec<SiteId>,
     }
 
     pub struct StatementQuery {
@@ -69,6 +72,23 @@ crate::message! {
     pub struct StatementPage {
         /// The certificates of both sites' authorities, DER.
         1 => authorities: Vec<Blob>,
+        2 => batches: Vec<UsageEntry>,
+        /// As in [`UsagePage`], like the next fields.
+        3 => cursor: Option<UsageCursor>,
+        4 => missing: u64,
+        340 => awaited_peers: Vec<SiteId>,
+    }
+
+    /// A restored site requests the batches that it has signed with a peer.
+    pub struct BatchQuery {
+        1 => since: Timestamp,
+        2 => cursor: Option<UsageCursor>,
+    }
+
+    #[derive(Default)]
+    pub struct BatchPage {
+        /// On the first page: the attempts of both directions that lack their last signed record.
+        1 => unsettled: Vec<TaggedRecord>,
         2 => batches: Vec<UsageEntry>,
         /// As in [`UsagePage`], like the next field.
         3 => cursor: Option<UsageCursor>,

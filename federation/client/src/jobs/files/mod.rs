@@ -5,6 +5,7 @@ mod ignored;
 pub mod list;
 mod local;
 pub(crate) mod notices;
+pub mod recovered;
 pub mod results;
 mod store_access;
 mod tracked;

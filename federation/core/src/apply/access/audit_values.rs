@@ -132,6 +132,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         | Command::RestartJob(_)
         | Command::SetTimeLimit(_)
         | Command::DeleteJobFiles(_)
+        | Command::DeleteRecovered(_)
         | Command::RequestSnapshots(_) => {
             return jobs(super::changed_jobs(command));
         }

@@ -45,6 +45,7 @@ pub(crate) fn merge(state: &mut State, fx: &mut Effects, command: &MergeRevocati
             Revoked::Node(node) => remove_node(state, fx, node, command.at),
         }
     }
+    crate::apply::files::folders::delete_recovered_of_purged(state);
     Reply::Done
 }
 

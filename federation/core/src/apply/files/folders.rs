@@ -11,9 +11,12 @@ use specs::unit::{Millis, Timestamp};
 
 use super::logs;
 use crate::apply::effect::{Effect, Effects};
-use crate::command::{DeleteJobFiles, EvictFolders, LoseFolders, Reply, SetStorageLimit};
+use crate::command::{
+    DeleteJobFiles, DeleteRecovered, EvictFolders, LoseFolders, Reply, SetStorageLimit,
+};
 use crate::rules::files::inputs::{Readiness, readiness};
 use crate::rules::files::parts::{folder_of, id_of};
+use crate::rules::files::recovered::{is_of_revoked_account, is_only_recovered};
 use crate::rules::files::space::{FoldersInUse, RESULT_KEPT};
 use crate::state::files::count_bytes;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, State, StoredFolder};
@@ -71,6 +74,7 @@ pub(super) fn add_copy(state: &mut State, store: &StoreId, id: &FolderId) -> boo
 }
 
 pub(super) fn remove(state: &mut State, id: &FolderId) {
+    state.agreed.recovered.remove(id);
     let Some(folder) = state.agreed.folders.take(id) else { return };
     count_bytes(&mut state.stored_bytes, &id.account, |sum| sum.saturating_sub(folder.bytes));
 }
@@ -95,8 +99,9 @@ pub(crate) fn collect_garbage(state: &mut State, job: JobId) {
         });
     }
     let named: BTreeSet<Digest> = record.digests().collect();
-    let (kept, unnamed): (Vec<_>, Vec<_>) =
-        folders_of(state, job, &record).into_iter().partition(|id| named.contains(&id.digest));
+    let (kept, unnamed): (Vec<_>, Vec<_>) = folders_of(state, job, &record)
+        .into_iter()
+        .partition(|id| named.contains(&id.digest) || state.recovered.contains(id));
     for id in &unnamed {
         remove(state, id);
     }
@@ -193,8 +198,35 @@ fn delete_of_job(state: &mut State, job: JobId) {
     let Some(record) = state.agreed.job_files.get_mut(&job) else { return };
     let empty = JobFiles::new(record.account.clone(), record.nodes);
     *record = JobFiles { result_epoch: record.result_epoch, is_deleted: true, ..empty };
+    let record = record.clone();
+    for id in folders_of(state, job, &record) {
+        state.agreed.recovered.remove(&id);
+    }
     state.agreed.file_waits.remove(&job);
     collect_garbage(state, job);
+}
+
+pub(crate) fn delete_recovered(state: &mut State, command: &DeleteRecovered) -> Reply {
+    let ids = state.recovered.keys().filter(|id| id.job == Some(command.job)).cloned().collect();
+    remove_recovered(state, ids);
+    Reply::Done
+}
+
+/// Deletes the recovered results of the accounts whose purge a revocation list has revealed.
+pub(crate) fn delete_recovered_of_purged(state: &mut State) {
+    let ids =
+        state.recovered.keys().filter(|id| is_of_revoked_account(state, id)).cloned().collect();
+    remove_recovered(state, ids);
+}
+
+/// A folder that a later attempt has sent again stays with its job.
+fn remove_recovered(state: &mut State, ids: Vec<FolderId>) {
+    let (unnamed, named): (Vec<_>, Vec<_>) =
+        ids.into_iter().partition(|id| is_only_recovered(state, id));
+    for id in &named {
+        state.agreed.recovered.remove(id);
+    }
+    remove_all(state, &unnamed);
 }
 
 /// Deletes the files of an account without active jobs, so that a later account of the same name

@@ -5,5 +5,6 @@ mod earlier_outputs;
 pub(super) mod folders;
 pub(super) mod logs;
 pub(super) mod parts;
+mod recovered;
 pub(super) mod stores;
 pub(super) mod waits;

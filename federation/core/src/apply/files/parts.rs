@@ -38,7 +38,8 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
         return Reply::Done;
     }
     if let Err(fault) = check_record(state, command) {
-        return if is_copy { Reply::Done } else { Reply::Refused(fault) };
+        let is_recovered = super::recovered::record(state, command);
+        return if is_copy || is_recovered { Reply::Done } else { Reply::Refused(fault) };
     }
     if let Some(part) = write.log_part() {
         logs::add(state, store, part, *at);

@@ -1,12 +1,14 @@
 //! Exchanges batches of records. A host has one unanswered batch for each home.
 
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::SiteId;
 use specs::unit::Timestamp;
 use specs::usage::{
     BATCH_RECORDS_MAX, BatchReceipt, BilledAttempt, RecordStatus, TaggedRecord, UsageDispute,
+    UsageRecord, UsageTags,
 };
 
 use super::journal;
@@ -52,16 +54,30 @@ pub(crate) fn settle(state: &mut State, fx: &mut Effects, command: &SettleBatch)
         return Reply::NoOp("the batch is not the current one");
     }
     let records: Vec<_> = keys.iter().filter_map(|key| state.agreed.outbox.take(key)).collect();
-    if let Some(settlement) = state.agreed.settlements.get_mut(home) {
-        let months = &mut settlement.last_batches;
-        months.extend(records.first().map(|it| (it.record.month().start, receipt.number)));
-        if months.len() > MONTHS_MAX {
-            months.pop_first();
-        }
+    note_settled(state, home, &records, receipt.number);
+    if let Some(gap) = state.agreed.batch_gaps.get_mut(home) {
+        gap.first_lent.get_or_insert(receipt.number);
     }
     store(state, fx, home, records, receipt, *at);
     begin_batch(state, home);
     Reply::Done
+}
+
+/// At the host: the next batch of the month names the latest one.
+pub(super) fn note_settled(
+    state: &mut State,
+    home: &SiteId,
+    records: &[TaggedRecord],
+    number: u64,
+) {
+    let Some(first) = records.first() else { return };
+    let mut settlement = state.agreed.settlements.take(home).unwrap_or_default();
+    let last = settlement.last_batches.entry(first.record.month().start).or_default();
+    *last = number.max(*last);
+    if settlement.last_batches.len() > MONTHS_MAX {
+        settlement.last_batches.pop_first();
+    }
+    state.agreed.settlements.insert(home.clone(), settlement);
 }
 
 /// At the home.
@@ -76,30 +92,48 @@ pub(crate) fn answer(state: &mut State, fx: &mut Effects, command: &AnswerBatch)
     }
     let mut records = Vec::new();
     for (position, record) in (0..).zip(&batch.records) {
-        let key = LoanKey::of(&record.attempt);
-        let mut tags = None;
-        if let Some(loan) = state.agreed.unbilled.get_mut(&key).filter(|loan| loan.is_signed) {
-            loan.note_record(record, !disputes.contains_key(&position));
-            tags = Some(loan.tags.clone());
-            if record.is_last {
-                state.agreed.unbilled.remove(&key);
-            }
-        }
+        let tags = bill_loan(state, record, !disputes.contains_key(&position));
         records.push(TaggedRecord {
             record: record.clone(),
             tags,
             status: RecordStatus::Provisional,
         });
     }
-    let mut settlement = state.agreed.settlements.take(host).unwrap_or_default();
-    settlement.receipt = Some(batch.receipt.clone());
-    state.agreed.settlements.insert(host.clone(), settlement);
+    note_answered(state, host, &batch.receipt);
+    if let Some(gap) = state.agreed.batch_gaps.get_mut(host) {
+        gap.first_borrowed.get_or_insert(batch.receipt.number);
+    }
     store(state, fx, host, records, &batch.receipt, *at);
     Reply::Done
 }
 
+/// At the home: counts a record against its loan, and returns the loan's tags.
+pub(super) fn bill_loan(
+    state: &mut State,
+    record: &UsageRecord,
+    is_accepted: bool,
+) -> Option<Arc<UsageTags>> {
+    let key = LoanKey::of(&record.attempt);
+    let loan = state.agreed.unbilled.get_mut(&key).filter(|loan| loan.is_signed)?;
+    loan.note_record(record, is_accepted);
+    let tags = loan.tags.clone();
+    if record.is_last {
+        state.agreed.unbilled.remove(&key);
+    }
+    Some(tags)
+}
+
+/// At the home: keeps the answer to the latest batch.
+pub(super) fn note_answered(state: &mut State, host: &SiteId, receipt: &BatchReceipt) {
+    let mut settlement = state.agreed.settlements.take(host).unwrap_or_default();
+    if settlement.receipt.as_ref().is_none_or(|last| last.number <= receipt.number) {
+        settlement.receipt = Some(receipt.clone());
+    }
+    state.agreed.settlements.insert(host.clone(), settlement);
+}
+
 /// Appends an answered batch to the journal.
-fn store(
+pub(super) fn store(
     state: &mut State,
     fx: &mut Effects,
     peer: &SiteId,

@@ -4,8 +4,10 @@ use alloc::vec::Vec;
 
 use specs::id::SiteId;
 use specs::unit::Timestamp;
+use specs::usage::TimeSpan;
+use specs::version::ClusterVersion;
 
-use super::{journal, leases, loans, tariffs};
+use super::{journal, leases, loans, restored, tariffs};
 use crate::apply::effect::Effects;
 use crate::command::{Reply, ReviewMeters};
 use crate::rules::metering::batches::{outbox_for, overdue};
@@ -51,12 +53,16 @@ pub(crate) fn handle_departure(state: &mut State, fx: &mut Effects, peer: &SiteI
         state.agreed.outbox.remove(key);
         journal::append_unsigned(state, fx, record.clone());
     }
+    restored::handle_departure(state, fx, peer);
     state.agreed.tariffs.remove(peer);
 }
 
-/// Keeps what a rolled-back site had measured. Its homes may have answered since, so nothing is
-/// sent.
+/// Keeps what a rolled-back site had measured. Its homes may have answered since, so a site that
+/// cannot fetch their answers sends nothing.
 pub(crate) fn handle_rollback(state: &mut State, fx: &mut Effects) {
+    if state.version >= ClusterVersion::COPIES {
+        return restored::compare_all_batches(state);
+    }
     for record in core::mem::take(&mut state.agreed.outbox).values() {
         journal::append_unsigned(state, fx, record.clone());
     }
@@ -65,7 +71,7 @@ pub(crate) fn handle_rollback(state: &mut State, fx: &mut Effects) {
     }
 }
 
-/// The journal of the lost site may have records of these attempts, so the restored one makes none.
+/// Below `ClusterVersion::COPIES`, this drops the usage that has no final record.
 /// Hosts can still bill their loans, which have ended by `ended_at`.
 pub(crate) fn handle_restore(state: &mut State, ended_at: Timestamp) {
     state.agreed.meters = Table::default();
@@ -73,7 +79,9 @@ pub(crate) fn handle_restore(state: &mut State, ended_at: Timestamp) {
     for (key, loan) in core::mem::take(&mut state.agreed.unbilled).iter() {
         let mut loan = loan.clone();
         loan.ended_at.get_or_insert(ended_at);
-        loan.ran.end = loan.ran.start;
+        if state.version < ClusterVersion::COPIES || loan.ran.end == TimeSpan::ALWAYS.end {
+            loan.ran.end = loan.ran.start;
+        }
         state.agreed.unbilled.insert(key.clone(), loan);
     }
 }

@@ -12,8 +12,10 @@
 
 pub(super) mod batches;
 pub(super) mod budgets;
+pub(super) mod fetched;
 mod journal;
 pub(super) mod leases;
 pub(super) mod lifecycle;
 pub(super) mod loans;
+pub(super) mod restored;
 pub(super) mod tariffs;

@@ -17,12 +17,12 @@ use specs::wire::store::{CopyState, SiteStores, StoreOrders, StoreReport, Transf
 use super::copy_targets::CopyTargets;
 use super::pending::{HANDOVER, HOLDER_SILENCE};
 use crate::apply::address::own_addresses;
-use crate::apply::era::era;
 use crate::command::Command;
 use crate::leader::Leader;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::scheduler::Staging;
 use crate::rules::files::inputs::{start_files, upload_placement};
+use crate::rules::files::recovered::store_era;
 use crate::rules::fits;
 use crate::state::{Job, State};
 
@@ -79,7 +79,7 @@ impl Leader {
         transfers.extend(self.files.replication.orders(state, name));
         Some(StoreOrders {
             revision: state.revision,
-            era: era(state.revision.0),
+            era: store_era(state),
             controllers: own_addresses(state),
             siblings,
             peers,

@@ -14,7 +14,7 @@ use specs::wire::peer::{PeerOrders, PeerReport};
 use super::readings::LatestReadings;
 use crate::command::{AnswerBatch, Command, RecordTariff, SettleBatch};
 use crate::leader::clock::LeaderClock;
-use crate::rules::metering::{batches, tariffs};
+use crate::rules::metering::{batches, gaps, tariffs};
 use crate::state::State;
 use crate::state::metering::Tariff;
 
@@ -30,6 +30,8 @@ pub(crate) struct UsageExchange {
     running: BTreeMap<JobId, GuestUsage>,
     /// As a home: the revision at the host's first report to this leader.
     first_revision: Option<Revision>,
+    /// As a home: the time of the host's last report.
+    pub(crate) reported_at: Option<Timestamp>,
 }
 
 specs::collections!(UsageExchange: running);
@@ -64,7 +66,12 @@ impl UsageExchange {
             }
         }
         let batch = batches::current_batch(state, home);
-        Some(HostUsage { gpu_watts: tariffs::own_gpu_watts(state), batch, running })
+        Some(HostUsage {
+            gpu_watts: tariffs::own_gpu_watts(state),
+            batch,
+            running,
+            serves_batches: true,
+        })
     }
 
     /// As a home: returns the commands to commit before the report is answered.
@@ -77,11 +84,15 @@ impl UsageExchange {
         if state.version < ClusterVersion::USAGE {
             return Vec::new();
         }
+        self.reported_at = Some(at);
         let reign = *self.first_revision.get_or_insert(state.revision);
         let mut commands = Vec::from_iter(tariff_change(at, state, report));
         let Some(usage) = &report.usage else { return commands };
         if !usage.running.is_empty() || report.guests.is_empty() {
             self.running = usage.running.iter().map(|it| (it.job, *it)).collect();
+        }
+        if usage.serves_batches && gaps::awaits_loans(state, &report.host) {
+            return commands;
         }
         if let Some(batch) =
             usage.batch.as_ref().filter(|it| batches::is_new(state, &report.host, it))

@@ -1,14 +1,22 @@
 //! The records of usage that is not final yet.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
-use specs::usage::{BilledAttempt, RecordStatus, TaggedRecord, UsageRecord, UsageTags};
+use specs::id::SiteId;
+use specs::unit::Millis;
+use specs::usage::{
+    BilledAttempt, Consumption, Efficiency, RecordStatus, TaggedRecord, TimeSpan, UsageRecord,
+    UsageTags,
+};
 
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
 use crate::leader::peers::Peers;
+use crate::rules::metering::batches::last_heard;
 use crate::rules::metering::tariffs::record_of;
 use crate::state::State;
+use crate::state::metering::{MeteredDay, UnbilledLoan};
 
 pub(crate) struct ProvisionalUsage<'a> {
     pub clock: LeaderClock,
@@ -43,11 +51,60 @@ impl ProvisionalUsage<'_> {
                 visit(tagged(record_of(state, &loan.attempt, day, efficiency), &loan.tags));
             }
         }
-        for queued in state.outbox.values() {
+        for queued in state.outbox.values().chain(state.restored_usage.values()) {
             if queued.tags.as_ref().is_some_and(|tags| selects(&queued.record.attempt, tags)) {
-                visit(queued.clone());
+                visit(TaggedRecord { status: RecordStatus::Provisional, ..queued.clone() });
             }
         }
+    }
+
+    /// The attempts with a peer that lack their last signed record. As a host, this site states
+    /// their terms and their start. As a home, it states how long they ran.
+    pub(crate) fn unsettled(&self, peer: &SiteId) -> Vec<TaggedRecord> {
+        let Self { clock, state, peers, .. } = *self;
+        let mut records = Vec::new();
+        let restored = state.restored_meters.values().filter(|it| it.billed_until < clock.at);
+        let meters = state.meters.values().chain(restored.map(|it| &it.meter));
+        for meter in meters.filter(|it| it.is_signed && it.attempt.home == *peer) {
+            let period = TimeSpan::starting(meter.opened_at, Millis::ZERO);
+            let day = MeteredDay { period, consumption: Consumption::default() };
+            records.push(tagged(
+                record_of(state, &meter.attempt, day, Efficiency::default()),
+                &meter.tags,
+            ));
+        }
+        let queued = state.outbox.values().chain(state.restored_usage.values());
+        let signed = queued.filter(|it| it.status == RecordStatus::Provisional);
+        records.extend(signed.filter(|it| it.record.attempt.home == *peer).cloned());
+        // A batch that this site lacks may bill its loans.
+        if state.batch_gaps.contains(peer) {
+            return records;
+        }
+        let heard_at =
+            peers.reported_at(peer).unwrap_or_else(|| last_heard(&state.longest_terms(), clock.at));
+        for loan in state.unbilled.values().filter(|it| it.is_signed && it.attempt.host == *peer) {
+            for day in loan.estimate(heard_at, Consumption::default()) {
+                records.push(tagged(
+                    record_of(state, &loan.attempt, day, Efficiency::default()),
+                    &loan.tags,
+                ));
+            }
+        }
+        records
+    }
+
+    /// A copy of the state in which all attempts are counted until now.
+    pub(crate) fn counted_state(&self) -> State {
+        let Self { clock, state, nodes, .. } = *self;
+        let mut counted = state.clone();
+        for (id, meter) in state.meters.iter() {
+            counted.agreed.meters.insert(*id, nodes.readings().reported(clock, state, *id, meter));
+        }
+        for (key, loan) in state.unbilled.iter().filter(|(_, loan)| loan.ran.end > clock.at) {
+            let ran = TimeSpan { end: clock.at, ..loan.ran };
+            counted.agreed.unbilled.insert(key.clone(), UnbilledLoan { ran, ..loan.clone() });
+        }
+        counted
     }
 }
 

@@ -71,6 +71,7 @@ impl LatestReadings {
         if !readings.is_empty() {
             self.0.insert(report.node.clone(), NodeReadings { heard_at: clock.now, readings });
         }
+        due.extend(restored_readings(state, report, clock.at));
         due
     }
 
@@ -98,6 +99,25 @@ impl LatestReadings {
         self.0.remove(node);
     }
 
+    /// The meter with the last reading of each node.
+    pub(crate) fn reported(
+        &self,
+        clock: LeaderClock,
+        state: &State,
+        id: LeaseId,
+        meter: &Meter,
+    ) -> Meter {
+        let mut meter = meter.clone();
+        let parts = state.leases.get(&id).into_iter().flat_map(|lease| &lease.parts);
+        for (rank, part) in parts.enumerate().filter(|(_, part)| part.outcome.is_none()) {
+            let mut readings = self.0.get(&part.node).into_iter().flat_map(|node| &node.readings);
+            if let Some(reading) = readings.find(|it| it.lease == id) {
+                meter.count(rank, reading, clock.at);
+            }
+        }
+        meter
+    }
+
     /// The meter as it probably is now. A suspected node counts until it was last heard.
     pub(crate) fn current(
         &self,
@@ -123,6 +143,20 @@ impl LatestReadings {
         }
         meter
     }
+}
+
+/// The readings that add time to the attempts from before a restore.
+fn restored_readings(
+    state: &State,
+    report: &NodeReport,
+    at: Timestamp,
+) -> impl Iterator<Item = MeterReading> {
+    report.attempts.iter().filter_map(move |attempt| {
+        let restored = state.restored_meters.get(&attempt.lease)?;
+        let part = restored.meter.parts.get(*restored.ranks.get(&report.node)? as usize)?;
+        reading_of(report, attempt.lease, &restored.meter, at)
+            .filter(|it| it.ran > part.reading.ran)
+    })
 }
 
 /// The committed run time of the node's part of a lease, unless that part has ended.

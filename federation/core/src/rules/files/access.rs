@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::Part;
 use specs::wire::store::WriteRequest;
 
-use super::parts;
+use super::{parts, recovered};
 use crate::command::WriteOrigin;
 use crate::rules::access::Principal;
 use crate::rules::residency;
@@ -46,7 +46,9 @@ pub fn check_list(state: &State, caller: &FolderCaller, id: &FolderId) -> Result
     match caller {
         FolderCaller::User(principal) => {
             principal.authorize(Method::FilesList)?;
-            if principal.sees_account(&id.account) && state.folders.contains(id) {
+            let is_hidden = recovered::is_only_recovered(state, id)
+                && principal.authorize(Method::RecoveredList).is_err();
+            if principal.sees_account(&id.account) && state.folders.contains(id) && !is_hidden {
                 return Ok(());
             }
             Err(forbidden("the user's accounts have no such folder"))
@@ -91,7 +93,7 @@ pub fn check_write(
                 .ok_or_else(|| forbidden("the folder is gone"))
         }
         (FolderCaller::Store(peer), Some(part), _) if !state.is_own(peer) => {
-            parts::check(state, peer, part)?;
+            check_part(state, peer, part)?;
             Ok(Some(WriteOrigin::Attempt))
         }
         (FolderCaller::Store(peer), None, Some(id)) if id.home == *peer => {
@@ -123,12 +125,19 @@ fn check_node_part(state: &State, part: &Part) -> Result<Option<WriteOrigin>, Fa
         return Err(forbidden("a temporary node writes only the files of its attempt"));
     }
     if state.is_own(&part.home) {
-        parts::check(state, &part.home, part)?;
+        check_part(state, &part.home, part)?;
         return Ok(Some(WriteOrigin::Attempt));
     }
     // The home checks the attempt. This site may have forgotten a guest whose node was cut off.
     let is_peer = state.peers.contains(&part.home);
     is_peer.then_some(None).ok_or_else(|| forbidden(&format!("{} is not a peer", part.home)))
+}
+
+fn check_part(state: &State, host: &SiteId, part: &Part) -> Result<(), Fault> {
+    if recovered::was_in_transit(state, part) {
+        return Ok(());
+    }
+    parts::check(state, host, part)
 }
 
 fn check_inputs_of_peer(

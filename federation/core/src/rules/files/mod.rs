@@ -6,5 +6,6 @@ pub(crate) mod earlier_outputs;
 pub(crate) mod inputs;
 pub(crate) mod logs;
 pub(crate) mod parts;
+pub(crate) mod recovered;
 pub(crate) mod space;
 pub(crate) mod stores;

@@ -3,5 +3,6 @@
 pub(crate) mod attempts;
 pub(crate) mod batches;
 pub(crate) mod budgets;
+pub(crate) mod gaps;
 pub(crate) mod meter;
 pub(crate) mod tariffs;

@@ -28,7 +28,7 @@ fn site() -> Site {
 
 impl Site {
     /// Adds a user with a token that is limited to the role viewer.
-    fn add_user(&mut self, key: u128, role: UserRole, accounts: &[&str]) {
+    pub(super) fn add_user(&mut self, key: u128, role: UserRole, accounts: &[&str]) {
         let accounts = accounts.iter().copied().map(account).collect();
         let add = AddUser {
             user: format!("user-{key}").parse().unwrap(),
@@ -47,7 +47,7 @@ impl Site {
         assert_eq!(self.apply(Command::AddUser(add)), Reply::Done);
     }
 
-    fn principal(&self, key: u128) -> Option<Principal> {
+    pub(super) fn principal(&self, key: u128) -> Option<Principal> {
         authenticate(&self.state, KeyId(key), self.wall()).ok()
     }
 
@@ -76,7 +76,7 @@ impl Site {
         account
     }
 
-    fn purge(&mut self, name: &str, listed_in: Revision) -> Reply {
+    pub(super) fn purge(&mut self, name: &str, listed_in: Revision) -> Reply {
         self.apply(Command::RemoveAccount(RemoveAccount { account: account(name), listed_in }))
     }
 }

@@ -10,13 +10,13 @@ use specs::wire::store::{InventoryPage, StoreReport, WriteRequest};
 use super::lab::{part, site, store_report, trainer, upload};
 use crate::common::Site;
 
-fn restore_site(site: &mut Site) {
+pub(super) fn restore_site(site: &mut Site) {
     let request = "restore".parse().unwrap();
     let plan = RestorePlan { at: Timestamp(600_000), address: "berlin:1".into(), request };
     site.state = restore(&site.state, &plan).0;
 }
 
-fn record_again(site: &mut Site, part: &Part) -> Reply {
+pub(super) fn record_again(site: &mut Site, part: &Part) -> Reply {
     site.record("s1", WriteOrigin::Restore, WriteRequest::of_part(part.clone()))
 }
 

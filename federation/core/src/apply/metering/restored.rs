@@ -1,0 +1,158 @@
+//! Counts the attempts that ran when the site was lost. Since `ClusterVersion::COPIES`.
+//!
+//! ```text
+//!   meters and outbox of the backup ─┐
+//!   last readings of the nodes ──────┼─▶ restored usage ─▶ the recovery ends, and the home's
+//!   estimates of the homes ──────────┘                     batches are here ─▶ outbox, journal
+//! ```
+
+use alloc::vec::Vec;
+
+use specs::id::{Revision, SiteId};
+use specs::unit::{Millis, Timestamp};
+use specs::usage::{DAY, RecordStatus, TaggedRecord, UsageRecord};
+
+use super::{batches, journal};
+use crate::apply::effect::Effects;
+use crate::command::RecordParts;
+use crate::rules::metering::tariffs;
+use crate::state::State;
+use crate::state::restore::{AttemptDay, BatchGap, FetchStage, RestoredMeter};
+use crate::state::table::Table;
+
+/// A measurement is preferred to an estimate that exceeds it by no more than this.
+const ESTIMATE_TOLERANCE: Millis = Millis(2_000);
+
+/// Takes over the meters and the outbox of a backup. `revision` is the first of the restored site.
+pub(crate) fn begin(state: &mut State, at: Timestamp, revision: Revision) {
+    for peer in state.peers.keys().cloned().collect::<Vec<_>>() {
+        let since = earliest_unsettled(state, &peer).before(DAY);
+        let since = state.batch_gaps.get(&peer).map_or(since, |gap| gap.since.min(since));
+        let signs = tariffs::peer_gpu_watts(state, &peer).is_some();
+        let until = if signs { at } else { Timestamp(0) };
+        let gap = BatchGap { since, until, stage: FetchStage::Unsettled, ..whole_gap(revision) };
+        state.agreed.batch_gaps.insert(peer, gap);
+    }
+    for tagged in core::mem::take(&mut state.agreed.outbox).values() {
+        state.agreed.restored_usage.insert(AttemptDay::of(&tagged.record), tagged.clone());
+    }
+    for (id, meter) in core::mem::take(&mut state.agreed.meters).iter() {
+        let parts = state.leases.get(id).into_iter().flat_map(|lease| &lease.parts);
+        let running = parts.zip(0..).filter(|(part, _)| part.outcome.is_none());
+        let ranks = running.map(|(part, rank)| (part.node.clone(), rank)).collect();
+        let restored = RestoredMeter { meter: meter.clone(), ranks, billed_until: Timestamp(0) };
+        update_records(state, &restored);
+        state.agreed.restored_meters.insert(*id, restored);
+    }
+}
+
+/// No batch with the peer that is newer than the state has a record from before this time.
+fn earliest_unsettled(state: &State, peer: &SiteId) -> Timestamp {
+    let submitted = state.jobs.last().map(|(_, job)| job.submitted_at);
+    let settled = state.settlements.get(peer).and_then(|it| it.last_batches.keys().last().copied());
+    let before_backup = submitted.max(settled).unwrap_or_default();
+    let borrowed = state.unbilled.values().map(|loan| loan.placed_at);
+    let running = state.meters.values().map(|meter| meter.opened_at);
+    let queued = state.outbox.values().chain(state.restored_usage.values());
+    let queued = queued.map(|it| it.record.period.start);
+    borrowed.chain(running).chain(queued).fold(before_backup, Timestamp::min)
+}
+
+fn whole_gap(revision: Revision) -> BatchGap {
+    BatchGap {
+        since: Timestamp(0),
+        until: Timestamp(0),
+        stage: FetchStage::Batches,
+        step: revision.0,
+        first_lent: None,
+        first_borrowed: None,
+    }
+}
+
+/// For a site that does not know when its lost history began.
+pub(super) fn compare_all_batches(state: &mut State) {
+    let gap = whole_gap(state.revision);
+    state.agreed.batch_gaps = state.peers.keys().map(|peer| (peer.clone(), gap)).collect();
+}
+
+/// The restores at earlier versions have fetched nothing.
+pub(crate) fn handle_upgrade(state: &mut State) {
+    if !state.usage.restores.is_empty() {
+        compare_all_batches(state);
+    }
+}
+
+/// A restore may have lost an earlier peering with the site.
+pub(crate) fn handle_join(state: &mut State, peer: &SiteId) {
+    if state.last_restore.is_some() && !state.batch_gaps.contains(peer) {
+        let gap = whole_gap(state.revision);
+        state.agreed.batch_gaps.insert(peer.clone(), gap);
+    }
+}
+
+/// Counts a node's readings for the attempts of the backup.
+pub(crate) fn count(state: &mut State, command: &RecordParts) {
+    for reading in &command.readings {
+        let Some(restored) = state.agreed.restored_meters.get_mut(&reading.lease) else { continue };
+        let Some(rank) = restored.ranks.get(&command.node) else { continue };
+        restored.meter.count(*rank as usize, reading, command.at);
+        let restored = restored.clone();
+        update_records(state, &restored);
+    }
+}
+
+fn update_records(state: &mut State, restored: &RestoredMeter) {
+    let meter = &restored.meter;
+    let status = if meter.is_signed { RecordStatus::Provisional } else { RecordStatus::Unsigned };
+    for day in meter.days.iter().filter(|day| day.period.start >= restored.billed_until) {
+        let record = tariffs::record_of(state, &meter.attempt, *day, meter.efficiency());
+        let key = AttemptDay::of(&record);
+        if !state.restored_usage.get(&key).is_some_and(|known| exceeds(&known.record, &record)) {
+            let tags = Some(meter.tags.clone());
+            state.agreed.restored_usage.insert(key, TaggedRecord { record, tags, status });
+        }
+    }
+}
+
+/// True if the estimate has time that the measurement lacks.
+pub(super) fn exceeds(estimate: &UsageRecord, measured: &UsageRecord) -> bool {
+    let tolerance = ESTIMATE_TOLERANCE.0.saturating_mul(measured.attempt.gpu_milli);
+    estimate.gpu_micros > measured.gpu_micros.saturating_add(tolerance)
+}
+
+/// Makes the restored usage final, except for what a missing batch may bill already.
+pub(crate) fn finalize(state: &mut State, fx: &mut Effects) {
+    if state.recovering.is_some() {
+        return;
+    }
+    state.agreed.restored_meters = Table::default();
+    let all = state.restored_usage.clone();
+    for (key, tagged) in all.iter() {
+        let is_signed = tagged.status == RecordStatus::Provisional;
+        if is_signed && state.batch_gaps.contains(&key.home) {
+            continue;
+        }
+        state.agreed.restored_usage.remove(key);
+        let last_day = AttemptDay { day: Timestamp(u64::MAX), ..key.clone() };
+        let mut tagged = tagged.clone();
+        tagged.record.is_last = all.range(key.clone()..=last_day).nth(1).is_none();
+        if is_signed {
+            batches::enqueue(state, tagged);
+        } else {
+            journal::append_unsigned(state, fx, tagged);
+        }
+    }
+}
+
+/// A former peer signs nothing.
+pub(super) fn handle_departure(state: &mut State, fx: &mut Effects, peer: &SiteId) {
+    for (id, restored) in state.restored_meters.clone().iter() {
+        if restored.meter.attempt.home == *peer {
+            state.agreed.restored_meters.remove(id);
+        }
+    }
+    for (key, tagged) in state.restored_usage.clone().iter().filter(|(key, _)| key.home == *peer) {
+        state.agreed.restored_usage.remove(key);
+        journal::append_unsigned(state, fx, tagged.clone());
+    }
+}

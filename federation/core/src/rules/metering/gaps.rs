@@ -1,0 +1,136 @@
+//! Which signed batches a restored site lacks.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use specs::id::SiteId;
+use specs::unit::{Millis, Timestamp};
+use specs::usage::{BATCH_RECORDS_MAX, BilledAttempt, TimeSpan, UsageEntry};
+use specs::version::ClusterVersion;
+use specs::wire::client::BatchPage;
+
+use crate::command::{Command, RecoverUsage};
+use crate::state::State;
+use crate::state::restore::{BatchGap, FetchStage};
+
+/// One pass over a peer's batches. It is obsolete once one of its commands has not taken effect.
+#[derive(Debug, Clone)]
+pub struct BatchFetch {
+    own: SiteId,
+    peer: SiteId,
+    gap: BatchGap,
+    /// The batches in this site's journal.
+    stored: BTreeSet<BatchId>,
+    is_peer_incomplete: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct BatchId {
+    host: SiteId,
+    number: u64,
+}
+
+impl BatchFetch {
+    /// None if the site has nothing to fetch from the peer.
+    #[must_use]
+    pub fn new(state: &State, peer: &SiteId) -> Option<Self> {
+        Some(Self {
+            own: state.own()?.clone(),
+            peer: peer.clone(),
+            gap: *state.batch_gaps.get(peer)?,
+            stored: BTreeSet::new(),
+            is_peer_incomplete: false,
+        })
+    }
+
+    /// Only the batches with a record in this period are compared.
+    #[must_use]
+    pub fn period(&self) -> TimeSpan {
+        TimeSpan { start: self.gap.since, ..TimeSpan::ALWAYS }
+    }
+
+    /// Call this for this site's entries of the period, before the first page with batches.
+    pub fn handle_own_entry(&mut self, entry: &UsageEntry) {
+        self.stored.extend(self.id_of(entry));
+    }
+
+    /// Returns the commands to commit, in their order.
+    pub fn handle_page(&mut self, mut page: BatchPage, at: Timestamp) -> Vec<Command> {
+        let mut commands = Vec::new();
+        if self.gap.stage == FetchStage::Unsettled {
+            page.unsettled.retain(|it| self.is_shared(&it.record.attempt));
+            page.unsettled.sort_by_key(|it| it.record.period.start);
+            for records in page.unsettled.chunks(BATCH_RECORDS_MAX) {
+                commands.push(RecoverUsage { unsettled: records.to_vec(), ..self.next_step(at) });
+            }
+            self.gap.stage = FetchStage::Batches;
+            commands.push(self.next_step(at));
+        }
+        for batch in page.batches {
+            if self.id_of(&batch).is_some_and(|id| self.stored.insert(id)) {
+                commands.push(RecoverUsage { batch: Some(batch), ..self.next_step(at) });
+            }
+        }
+        self.is_peer_incomplete |= page.missing > 0;
+        if page.cursor.is_none() && !self.is_peer_incomplete {
+            commands.push(RecoverUsage { stage: FetchStage::Complete, ..self.next_step(at) });
+        }
+        commands.into_iter().map(Command::RecoverUsage).collect()
+    }
+
+    fn next_step(&mut self, at: Timestamp) -> RecoverUsage {
+        let BatchGap { step, stage, .. } = self.gap;
+        self.gap.step += 1;
+        RecoverUsage {
+            peer: self.peer.clone(),
+            step,
+            unsettled: Vec::new(),
+            batch: None,
+            stage,
+            at,
+        }
+    }
+
+    /// None unless the entry is a batch of the two sites in the period.
+    fn id_of(&self, entry: &UsageEntry) -> Option<BatchId> {
+        let attempt = &entry.records.first()?.record.attempt;
+        let number = entry.receipt.as_ref()?.number;
+        let is_in_period =
+            entry.records.iter().any(|it| self.period().contains(it.record.period.start));
+        (is_in_period && self.is_shared(attempt))
+            .then(|| BatchId { host: attempt.host.clone(), number })
+    }
+
+    fn is_shared(&self, BilledAttempt { home, host, .. }: &BilledAttempt) -> bool {
+        (*home == self.own && *host == self.peer) || (*home == self.peer && *host == self.own)
+    }
+}
+
+/// True if the entry is a batch that this site has signed with the peer.
+#[must_use]
+pub fn is_batch_with(entry: &UsageEntry, peer: &SiteId) -> bool {
+    let attempt = entry.records.first().map(|it| &it.record.attempt);
+    entry.receipt.is_some() && attempt.is_some_and(|it| it.home == *peer || it.host == *peer)
+}
+
+/// The peers whose batches of the period are still to be fetched.
+#[must_use]
+pub fn awaited_peers(state: &State, period: TimeSpan) -> Vec<SiteId> {
+    let gaps = state.batch_gaps.iter().filter(|(_, gap)| {
+        period.intersection(TimeSpan { start: gap.since, end: gap.until }).length() > Millis::ZERO
+    });
+    gaps.map(|(peer, _)| peer.clone()).collect()
+}
+
+/// True if a restore may have lost batches of the month that the peer has.
+#[must_use]
+pub fn lacks_batches(state: &State, peer: &SiteId, month: TimeSpan) -> bool {
+    let is_unfetched = state.version < ClusterVersion::COPIES || state.batch_gaps.contains(peer);
+    let was_restored = state.usage.restores.iter().any(|restore| month.contains(restore.at));
+    (is_unfetched && was_restored) || awaited_peers(state, month).contains(peer)
+}
+
+/// True until a restored home knows the loans that the host has yet to bill.
+pub(crate) fn awaits_loans(state: &State, host: &SiteId) -> bool {
+    state.batch_gaps.get(host).is_some_and(|gap| gap.stage == FetchStage::Unsettled)
+}
