@@ -21,12 +21,13 @@ mod network;
 mod peers;
 mod sign_on;
 mod site;
+mod usage;
 mod users;
 pub(crate) mod world;
 
 use specs::unit::{Instant, Millis, Timestamp};
 
-use crate::invariant::access::{convergence, rollback};
+use crate::invariant::access::{convergence, rollback, settlement};
 use crate::run::Run;
 use world::{AccessWorld, FAULTS_END, MAIN, PEER, REPORT_INTERVAL};
 
@@ -40,7 +41,15 @@ const RECOVERY_DEADLINE: Instant = Instant(FAULTS_END.0 + 300_000);
 /// Runs only the world of access control for one seed.
 #[must_use]
 pub fn run_access(seed: u64, with_trace: bool) -> Run {
-    let mut world = AccessWorld::new(seed, with_trace);
+    run_world(seed, AccessWorld::new(seed, with_trace))
+}
+
+/// Runs that world with sites that sign usage records, and recover them after a restore.
+pub(crate) fn run_restored_usage(seed: u64, with_trace: bool) -> Run {
+    run_world(seed, AccessWorld { has_usage: true, ..AccessWorld::new(seed, with_trace) })
+}
+
+fn run_world(seed: u64, mut world: AccessWorld) -> Run {
     world.found_sites();
     while world.violation.is_none() && !world.has_recovered() {
         world.tick();
@@ -81,6 +90,7 @@ impl AccessWorld {
                 self.report_to_home(site);
             }
         }
+        self.fetch_batches();
         self.deliver_due();
         self.violate_all(rollback::on_tick(self));
     }
@@ -89,7 +99,8 @@ impl AccessWorld {
         if self.now < NETWORK_CALM || !self.now.0.is_multiple_of(REPORT_INTERVAL.0) {
             return false;
         }
-        let pending = convergence::pending(self);
+        let mut pending = convergence::pending(self);
+        pending.extend(settlement::pending(self));
         if pending.is_empty() {
             self.check_final_state();
             return true;

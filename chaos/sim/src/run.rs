@@ -5,7 +5,7 @@ use chaos_scenario::history::History;
 use chaos_scenario::scenario::Scenario;
 use specs::unit::Millis;
 
-use crate::access::run_access;
+use crate::access::{run_access, run_restored_usage};
 use crate::machine::clock::Time;
 use crate::world::coverage::Coverage;
 use crate::world::knobs::Knobs;
@@ -98,14 +98,19 @@ pub fn run_overload(seed: u64, with_trace: bool) -> Run {
     finish(seed, world, events)
 }
 
-/// Runs the main world with usage records, across the end of a month.
+/// Runs the main world with usage records, across the end of a month, and then the world with
+/// restores.
 #[must_use]
 pub fn run_usage(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
     setup::populate(&mut world);
     world.enable_usage(seed);
     let events = run_events(&mut world);
-    finish(seed, world, events)
+    let mut run = finish(seed, world, events);
+    if run.violation.is_none() {
+        run.append(run_restored_usage(seed, with_trace));
+    }
+    run
 }
 
 /// Runs the main world with sites that repair their gangs.

@@ -69,6 +69,7 @@ impl AccessWorld {
             state: self.sites[MAIN].state.clone(),
             term: self.sites[MAIN].term,
             audit: self.audit.clone(),
+            usage: self.usage[MAIN].clone(),
             model: self.model.clone(),
             admin_key: self.admin_key,
         });
@@ -106,6 +107,7 @@ impl AccessWorld {
         let backup = self.backups[index].clone();
         self.wall = Timestamp(self.wall.0 + REPAIR_TIME.0);
         self.audit.clone_from(&backup.audit);
+        self.usage[MAIN].clone_from(&backup.usage);
         self.model.clone_from(&backup.model);
         self.admin_key = backup.admin_key;
         backup

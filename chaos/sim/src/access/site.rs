@@ -6,17 +6,20 @@ use federation_core::{
     AddPeer, Alarm, Command, FoundSite, JournalRecords, PeerRecord, RemoveNode, Reply, SetVersion,
     State, apply_with_journals,
 };
-use specs::codec::Blob;
+use specs::codec::{Blob, Message};
 use specs::fault::FaultCode;
 use specs::site::{LendRule, SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis};
+use specs::usage::UsageEntry;
 use specs::version::ClusterVersion;
 
 use super::world::proposal::{Commit, Origin, Proposal};
 use super::world::site::{LOAN_TERM, NODE_LEASE, SingleSite};
 use super::world::transit::Payload;
 use super::world::{AccessWorld, MAIN, PEER};
-use crate::invariant::access::{audit_chain, authorized, merges, revocations, rollback, sign_on};
+use crate::invariant::access::{
+    audit_chain, authorized, merges, revocations, rollback, settlement, sign_on,
+};
 use crate::invariant::agreed_state;
 use crate::world::coverage::Mark;
 use crate::world::names::{country, name, site_name};
@@ -27,8 +30,13 @@ const COMMIT_DELAY_MAX: Millis = Millis(300);
 
 impl AccessWorld {
     pub(super) fn found_sites(&mut self) {
-        let newest =
-            if self.sign_on.is_enabled { ClusterVersion::SIGN_ON } else { ClusterVersion::TENANTS };
+        let newest = if self.has_usage {
+            ClusterVersion::COPIES
+        } else if self.sign_on.is_enabled {
+            ClusterVersion::SIGN_ON
+        } else {
+            ClusterVersion::TENANTS
+        };
         for site in [MAIN, PEER] {
             self.sites.push(SingleSite::start(self.now, State::default(), 1));
             let found = FoundSite { spec: Arc::new(site_spec(site)), address: format!("{site}:1") };
@@ -99,6 +107,7 @@ impl AccessWorld {
         self.hash = (self.hash ^ after.revision.0 ^ self.now.0).wrapping_mul(0x0100_0000_01b3);
         self.note(|| format!("{} {} {command:?}: {reply:?}", site_name(site), after.revision));
         let commit = Commit { command, origin, reply: &reply, before: &before, after: &after };
+        self.usage[site].extend(records.usage.iter().flat_map(|it| UsageEntry::decode(&it.bytes)));
         self.start_enrolled_agents(site, &commit);
         if site != MAIN {
             return;
@@ -128,6 +137,7 @@ impl AccessWorld {
             self.model.learn(&self.losses, &known);
         }
         self.violate_all(revocations::check(self));
+        self.violate_all(settlement::at_the_end(self));
         self.violate_all(agreed_state::check(&self.sites[MAIN].state));
     }
 
@@ -146,6 +156,7 @@ impl AccessWorld {
                 Command::RevokeUserKey(_) => Mark::KeysRevoked,
                 Command::AdmitJobs(_) | Command::CancelJobs(_) => Mark::JobRequestsOfUsers,
                 Command::MergeRevocations(_) => Mark::ListsMerged,
+                Command::RecoverUsage(it) if it.batch.is_some() => Mark::BatchesFetched,
                 Command::RecoverFromRollback(_) => Mark::RollbacksNoticed,
                 Command::RevokeNode(it) if commit.before.leases_of(&it.node).next().is_some() => {
                     Mark::BusyNodesRevoked

@@ -17,6 +17,7 @@ use federation_core::{JournalRecord, KeyCheck, check_node_key};
 use specs::id::{JobId, KeyId};
 use specs::random::Rng;
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::usage::UsageEntry;
 use specs::wire::revocation::HeldList;
 
 use crate::invariant::BrokenProperties;
@@ -66,6 +67,9 @@ pub(crate) struct AccessWorld {
     pub(crate) peer_losses: KnownLosses,
     /// The main site's audit log.
     pub(crate) audit: Vec<JournalRecord>,
+    pub(crate) has_usage: bool,
+    /// The usage journal of each site.
+    pub(crate) usage: [Vec<UsageEntry>; 2],
     pub(crate) backups: Vec<Backup>,
     pub(crate) rollback: RollbackTruth,
     pub(crate) coverage: Coverage,
@@ -95,6 +99,8 @@ impl AccessWorld {
             losses: Vec::new(),
             peer_losses: KnownLosses::new(),
             audit: Vec::new(),
+            has_usage: false,
+            usage: Default::default(),
             backups: Vec::new(),
             rollback: RollbackTruth::default(),
             coverage: Coverage::default(),

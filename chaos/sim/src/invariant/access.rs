@@ -8,4 +8,5 @@ pub(crate) mod merges;
 pub(crate) mod one_copy;
 pub(crate) mod revocations;
 pub(crate) mod rollback;
+pub(crate) mod settlement;
 pub(crate) mod sign_on;

@@ -139,6 +139,7 @@ marks! {
     ListUpdatesAccepted = "list_updates_accepted",
     ListUpdatesRefused = "list_updates_refused",
     ListsMerged = "lists_merged",
+    BatchesFetched = "batches_fetched_after_restores",
     SitesRestored = "sites_restored_from_backups",
     ControllersRolledBack = "controllers_rolled_back",
     RollbacksNoticed = "rollbacks_noticed",

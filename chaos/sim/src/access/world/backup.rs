@@ -2,6 +2,7 @@
 
 use federation_core::{JournalRecord, State};
 use specs::id::KeyId;
+use specs::usage::UsageEntry;
 
 use super::model::AccessModel;
 
@@ -11,6 +12,7 @@ pub(crate) struct Backup {
     pub(crate) state: State,
     pub(crate) term: u64,
     pub(crate) audit: Vec<JournalRecord>,
+    pub(crate) usage: Vec<UsageEntry>,
     pub(crate) model: AccessModel,
     pub(crate) admin_key: KeyId,
 }

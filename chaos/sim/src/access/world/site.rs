@@ -1,8 +1,8 @@
 //! The state of a site with one controller, and the terms of its leases and loans.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
-use federation_core::{Leader, State, reign};
+use federation_core::{Command, Leader, State, reign};
 use specs::id::{NodeId, Revision};
 use specs::unit::{Instant, Millis};
 
@@ -19,6 +19,8 @@ pub(crate) struct SingleSite {
     pub(crate) unheard: BTreeSet<NodeId>,
     /// The commands of the leader's last poll are not committed yet.
     pub(crate) is_proposing: bool,
+    /// The commands of a fetch of batches that are not proposed yet.
+    pub(crate) fetched: VecDeque<Command>,
 }
 
 impl SingleSite {
@@ -30,6 +32,7 @@ impl SingleSite {
             started_with: state.revision,
             unheard: state.nodes.keys().cloned().collect(),
             is_proposing: false,
+            fetched: VecDeque::new(),
             state,
         }
     }

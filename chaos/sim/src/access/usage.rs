@@ -1,0 +1,43 @@
+//! The restored main site fetches signed batches from its peer, while reports and orders continue.
+
+use federation_core::{BatchFetch, Command, is_batch_with};
+use specs::wire::client::BatchPage;
+
+use super::world::transit::Holder;
+use super::world::{AccessWorld, MAIN, PEER};
+use crate::world::names::site_name;
+
+/// The chances in a tick, in thousandths. Some fetches begin only after the recovery.
+const STARTS: u64 = 10;
+const STEPS: u64 = 200;
+const FAILURES: u64 = 10;
+
+impl AccessWorld {
+    pub(super) fn fetch_batches(&mut self) {
+        let Some(fetch) = BatchFetch::new(&self.sites[MAIN].state, &site_name(PEER)) else {
+            return;
+        };
+        let is_cut = self.transit.cut_until.get(&Holder::Peer).is_some_and(|it| *it > self.now);
+        if self.sites[MAIN].fetched.is_empty() && !is_cut && self.rng.chance(STARTS) {
+            self.sites[MAIN].fetched = self.compare_journals(fetch).into();
+        }
+        if self.has_faults() && self.rng.chance(FAILURES) {
+            self.sites[MAIN].fetched.clear();
+        }
+        if self.rng.chance(STEPS)
+            && let Some(command) = self.sites[MAIN].fetched.pop_front()
+        {
+            // A repeated command must change nothing.
+            self.commit_now(MAIN, vec![command.clone(), command]);
+        }
+    }
+
+    fn compare_journals(&self, mut fetch: BatchFetch) -> Vec<Command> {
+        self.usage[MAIN].iter().for_each(|entry| fetch.handle_own_entry(entry));
+        let peer = &self.sites[PEER];
+        let unsettled = peer.leader.unsettled_usage(self.now, &peer.state, &site_name(MAIN));
+        let mut batches = self.usage[PEER].clone();
+        batches.retain(|entry| is_batch_with(entry, &site_name(MAIN)));
+        fetch.handle_page(BatchPage { unsettled, batches, ..BatchPage::default() }, self.wall)
+    }
+}
