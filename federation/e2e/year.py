@@ -209,7 +209,6 @@ class Year(Site):
         directory = self.directory / name
         backup = max((self.directory / "backups").iterdir(), key=lambda path: int(path.suffix[1:]))
         self.run("restore", str(backup), f"--authority={old[0].directory}", f"--dir={directory}", *self.addresses(name))
-        shutil.copytree(old[0].directory / "archive", directory / "archive", dirs_exist_ok=True)
         self.serve(name)
         for controller in old:
             shutil.rmtree(controller.directory)

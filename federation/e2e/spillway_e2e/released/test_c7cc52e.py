@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from spillway_e2e.harness import NODE_FLAGS, Daemon, Site, built_programs, free_addresses
+from spillway_e2e.usage.lab import THIS_MONTH, back_up, lose_controllers, report, restore, submit
 
 NEW = built_programs()
 OLD = Path(os.environ["RELEASED"])
@@ -27,6 +28,40 @@ class MixedTest(unittest.TestCase):
         replace(site, programs=OLD).run("init", f"--dir={site.directory}/c1", *flags, *free_addresses())
         site.serve("c1")
         return site
+
+
+class Backups(MixedTest):
+    def test_the_old_program_restores_the_state_from_a_new_backup(self) -> None:
+        site = self.found("berlin", OLD)
+        site.run("user", "add", "ada", "--role=viewer")
+        site.controllers.pop().stop()
+        site.programs = NEW
+        site.serve("c1")
+        backup = back_up(site)
+        site.programs = OLD
+        restore(site, backup, lose_controllers(site), "restored")
+        site.run("user", "show", "ada")
+
+    def test_a_site_from_an_old_backup_fetches_its_batches_once_the_peer_is_upgraded(self) -> None:
+        home = self.found("berlin", OLD)
+        host = self.found("giga", OLD)
+        host.add_node("n1", *NODE_FLAGS)
+        home.join(host)
+        backup = back_up(home)
+        submit(home, "true", "--wait")
+        home.wait_until("it is signed", lambda: not report(host, "--by=peer")["berlin"]["unsigned"])
+        expected = host.run("usage", "statement", "--peer=berlin", THIS_MONTH)
+        home.programs = NEW
+        printing = ["usage", "statement", "--peer=giga", THIS_MONTH]
+        for name, flags in [("kept", []), ("finalized", ["--finalize"])]:
+            restore(home, backup, lose_controllers(home), name, *flags)
+            self.assertIn("has not fetched", home.call(*printing).stderr)
+        self.assertEqual(replace(home, programs=OLD).call(*printing).returncode, 1)
+        host.controllers.pop().stop()
+        host.serve("c1", NEW)
+        home.wait_until("the batch is back", lambda: home.call(*printing).returncode == 0)
+        self.assertEqual(home.run(*printing), expected)
+        home.run("audit", "verify")
 
 
 class Rollbacks(MixedTest):

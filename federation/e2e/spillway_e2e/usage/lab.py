@@ -4,6 +4,7 @@ import csv
 import io
 import json
 import os
+import shutil
 import time
 import unittest
 from collections.abc import Mapping
@@ -41,12 +42,48 @@ def await_state(site: Site, job: str, state: str) -> None:
     site.wait_until(f"{job} is {state}", lambda: site.job(job)["state"] == state)
 
 
+def lose_controllers(site: Site) -> str:
+    """Kills all controllers. Only a copy of the key and the stores survive. Returns the first one's address."""
+    address = str(site.items("controller", "ls")[0]["address"])
+    shutil.copytree(site.controllers[0].directory / "authority", site.directory / "key", dirs_exist_ok=True)
+    while site.controllers:
+        controller = site.controllers.pop()
+        controller.stop()
+        for part in ["archive", "audit", "usage", "wal", "snapshots"]:
+            shutil.rmtree(controller.directory / part, ignore_errors=True)
+    return address
+
+
+def restore_command(site: Site, backup: str, address: str, name: str) -> list[str]:
+    place = [f"--listen={address}", f"--dir={site.directory / name}"]
+    return ["restore", backup, f"--authority={site.directory / 'key'}", *place]
+
+
+def restore(site: Site, backup: str, address: str, name: str, *flags: str) -> None:
+    site.run(*restore_command(site, backup, address, name), *flags)
+    site.serve(name)
+
+
+def back_up(site: Site, keep: int = 9) -> str:
+    return site.run("backup", str(site.directory / "backups"), f"--keep={keep}").strip()
+
+
 class UsageTest(unittest.TestCase):
     def found(self, name: str, environment: Mapping[str, str] = os.environ) -> Site:
         site = Site(name=name, patience_seconds=PATIENCE_S, environment=environment)
         site.flags = [f"--timeout={PATIENCE_S}s"]
         self.addCleanup(site.close)
         site.found("c1", *free_addresses(), "--no-store", "--run-as=agent", "--lend=all=64")
+        return site
+
+    def found_for_restores(self, name: str, *flags: str) -> Site:
+        """Its recovery is short, and it archives all ended jobs but three."""
+        settings = "[ended_jobs]\nkeep = 3\nmin_age_seconds = 0\n"
+        site = Site(name=name, patience_seconds=PATIENCE_S, controller_settings=settings)
+        site.flags = [f"--timeout={PATIENCE_S}s"]
+        self.addCleanup(site.close)
+        terms = ["--node-lease=15s", "--loan-term=20s"]
+        site.found("c1", *free_addresses(), "--run-as=agent", "--lend=all=64", *terms, *flags)
         return site
 
     def join(self, home: Site, host: Site, gpus: int = 2) -> None:
@@ -58,6 +95,7 @@ class UsageTest(unittest.TestCase):
         """Waits for all answers, and checks that both sites print the same valid statement."""
         flags = ["usage", "report", "--by=peer", month]
         sites = [home, host]
+        home.wait_until("the reports are complete", lambda: not any(site.call(*flags).returncode for site in sites))
         home.wait_until("all is signed", lambda: not any(it["unsigned"] for site in sites for it in site.items(*flags)))
         text = home.run("usage", "statement", f"--peer={host.name}", month)
         self.assertEqual(text, host.run("usage", "statement", f"--peer={home.name}", month))

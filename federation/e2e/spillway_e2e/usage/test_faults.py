@@ -90,17 +90,18 @@ class Faults(UsageTest):
         site = self.found("berlin")
         site.add_node("n1", *NODE_FLAGS)
         submit(site, "true", "--array=3", "--wait")
-        expected = report(site, "--by=job")
+        saved = report(site, "--by=job")
         backup = str(site.directory / "backup")
         site.run("backup", backup)
+        submit(site, "true", "--wait")
+        expected = report(site, "--by=job")
         address = site.items("controller", "ls")[0]["address"]
         old = site.controllers.pop()
         old.stop(signal.SIGTERM)
         new = site.directory / "restored"
         site.run("restore", backup, f"--authority={old.directory}", f"--listen={address}", f"--dir={new}", "--no-store")
         site.serve("restored")
-        self.assertEqual(site.call("usage", "report").returncode, 1)
-        self.assertEqual(report(site, "--month=2099-01"), {})
+        self.assertEqual(report(site, "--by=job"), saved)
 
         for file in (old.directory / "usage").glob("*.log"):
             shutil.copy(file, new / "usage")

@@ -1,0 +1,129 @@
+"""A backup, more jobs, the loss of all controllers, and a restore by the manual."""
+
+import shutil
+import time
+
+from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses
+from spillway_e2e.usage.lab import (
+    THIS_MONTH,
+    UsageTest,
+    await_state,
+    back_up,
+    lose_controllers,
+    report,
+    restore,
+    submit,
+    wait_script,
+)
+
+RUN_SECONDS = 4
+FIRST_ATTEMPT_RUNS = '[ "$SPILLWAY_EPOCH" != 1 ] || sleep 1000'
+
+
+def start(site: Site, script: str, *flags: str) -> str:
+    job = submit(site, script, *flags)
+    await_state(site, job, "running")
+    return job
+
+
+def recovered(site: Site) -> set[str]:
+    return {it["job"] for it in site.items("store", "recovered", "ls")}
+
+
+class Settlements(UsageTest):
+    def setUp(self) -> None:
+        self.home = self.found_for_restores("berlin", "--no-store")
+        self.host = self.found_for_restores("giga", "--no-store")
+        self.host.run("site", "costs", "set", "--price=36")
+        self.join(self.home, self.host, gpus=4)
+
+    def check_agreement(self) -> str:
+        statement = self.statement(self.home, self.host)
+        borrowed = report(self.home, "--by=peer")["giga"]
+        lent = report(self.host, "--by=peer")["berlin"]
+        for figure in ["gpu_hours", "cost_eur", "energy_kwh"]:
+            self.assertEqual(borrowed[figure], lent[figure])
+        self.assertEqual([borrowed["disputed"], lent["disputed"]], [0, 0])
+        for site in [self.home, self.host]:
+            site.run("audit", "verify")
+        return statement
+
+    def check_two_restores(self, site: Site, peer: Site) -> None:
+        home = self.home
+        gate = home.directory / "gate"
+        ended = [submit(home, "true", "--site=giga", "--wait"), start(home, wait_script(gate), "--site=giga")]
+        running = [start(home, FIRST_ATTEMPT_RUNS, "--site=giga")]
+        local = start(site, FIRST_ATTEMPT_RUNS, "--no-spill")
+        backup = back_up(site)
+        gate.touch()
+        ended.append(submit(home, "true", "--site=giga", "--wait"))
+        running.append(start(home, FIRST_ATTEMPT_RUNS, "--site=giga"))
+        printing = ["usage", "statement", f"--peer={peer.name}", THIS_MONTH]
+        site.wait_until("three records are signed", lambda: site.run(*printing).count('"record"') == 3)
+        time.sleep(2 * RUN_SECONDS)
+
+        restore(site, backup, lose_controllers(site), "once")
+        for job in [ended[1], running[0]]:
+            await_state(home, job, "finished")
+        await_state(site, local, "finished")
+        home.wait_until("all jobs have ended", lambda: not home.items("job", "ls"))
+        statement = self.check_agreement()
+        for job in ended + running:
+            self.assertEqual(statement.count(f'"job":"{job}","attempt":1,'), 1)
+        for owner, job in [(site, local), (home, running[0]), (home, running[1])]:
+            self.assertGreater(3600 * report(owner, "--by=job")[job]["gpu_hours"], RUN_SECONDS)
+
+        peer.controllers[0].stop()
+        restore(site, backup, lose_controllers(site), "twice")
+        incomplete = site.call(*printing)
+        self.assertEqual(incomplete.returncode, 1)
+        self.assertIn("has not fetched", incomplete.stderr)
+        peer.controllers[0].start()
+        site.wait_until("the batches are back", lambda: site.call(*printing).returncode == 0)
+        self.assertLessEqual(set(statement.splitlines()[:-1]), set(site.run(*printing).splitlines()))
+        submit(home, "true", "--site=giga", "--wait")
+        home.wait_until("all jobs have ended", lambda: not home.items("job", "ls"))
+        self.check_agreement()
+
+    def test_restored_home(self) -> None:
+        self.check_two_restores(self.home, self.host)
+
+    def test_restored_host(self) -> None:
+        self.check_two_restores(self.host, self.home)
+
+
+class Results(UsageTest):
+    def test_two_of_three_stores_bring_all_results_back(self) -> None:
+        site = self.found_for_restores("berlin")
+        for name in ["c2", "c3"]:
+            site.add_controller(name, *free_addresses())
+        site.add_node("n1", *NODE_FLAGS)
+        script = "printf $SPILLWAY_JOB_ID >out"
+        older = [submit(site, script, "--outputs=out", "--wait") for _ in range(4)]
+        backup = back_up(site)
+        newer = {submit(site, script, "--outputs=out", "--wait") for _ in range(4)}
+        site.wait_until("two copies", lambda: not any(it["single_copy_folders"] for it in site.items("store", "ls")))
+        gate = site.directory / "gate"
+        newer.add(start(site, f"{wait_script(gate)}; {script}; rm {gate}", "--outputs=out"))
+        address = lose_controllers(site)
+        gate.touch()
+        site.wait_until("a job ends without controllers", lambda: not gate.exists())
+        shutil.rmtree(site.directory / "c1")
+
+        for old, new in [(["c2", "c3"], ["d2", "d3"]), (["d3", "d2"], ["e3", "e2"])]:
+            if site.controllers:
+                lose_controllers(site)
+            restore(site, backup, address, new[0], f"--store-dir={site.directory / old[0]}")
+            site.add_controller(new[1], *free_addresses(), f"--store-dir={site.directory / old[1]}")
+            for name in old:
+                shutil.rmtree(site.directory / name)
+            site.wait_until("the results are listed", lambda: recovered(site) == newer)
+            for job in [*older, *newer]:
+                copy = site.directory / f"{new[0]}-{job}"
+                site.run(*(["job"] if job in older else ["store", "recovered"]), "cp", job, str(copy))
+                self.assertEqual((copy / "out").read_text(), job)
+
+        deleted = newer.pop()
+        site.run("store", "recovered", "rm", deleted)
+        self.assertEqual(recovered(site), newer)
+        self.assertIn("no recovered results", site.call("store", "recovered", "rm", deleted).stderr)
