@@ -126,7 +126,7 @@ test_backups() {
         journalctl -u spillway-backup" "set BACKUP_DIR"
     inside "printf 'BACKUP_DIR=/srv/backups\nBACKUP_KEEP=2\n' >>/etc/spillway/backup.env; systemctl reset-failed"
     expect "two of three backups are kept" 'for _ in 1 2 3; do systemctl start spillway-backup || exit; done
-        echo "$(ls /srv/backups | wc -l) files"' "2 files"
+        echo "$(ls /srv/backups/*.spillway-backup | wc -l) files"' "2 files"
     expect "all backups use one key" "federation user show admin -o json" '"key_count": 2'
     expect "doctor sees a backup on the controller's disk" "federation doctor" "is on the disk of c1"
     expect "the timer is scheduled" "systemctl enable --now spillway-backup.timer; systemctl list-timers" spillway-backup.service

@@ -32,6 +32,11 @@ controller:
   addresses: []
   # From 250ms, the default, to 5s. Raise it if slow volumes cause elections.
   electionTimeout: ""
+  backups:
+    # An existing claim with the mode ReadWriteMany. The first controller writes backups to it.
+    claim: ""
+    every: 6h
+    keep: 28
   service:
     type: ClusterIP
     annotations: {}

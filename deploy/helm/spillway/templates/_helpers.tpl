@@ -34,7 +34,7 @@ spec:
       {{- end }}
 {{- end }}
 
-{{/* A component's StatefulSet. It also takes `replicas`, `args`, `env`, `ports`, `probe`, and `account` if it calls the API. */}}
+{{/* A component's StatefulSet. It also takes `replicas`, `args`, `env`, `ports`, `probe`, a claim for `backups`, and `account` if it calls the API. */}}
 {{- define "spillway.statefulSet" -}}
 {{- $values := .root.Values -}}
 {{- $settings := get $values .name -}}
@@ -107,12 +107,18 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: chart, mountPath: /etc/spillway/chart}
+            {{- if .backups }}
+            - {name: backups, mountPath: /backups}
+            {{- end }}
             {{- if ne .name "controller" }}
             - {name: token, mountPath: /etc/spillway/bootstrap}
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: chart, configMap: {name: {{ $release }}-chart}}
+        {{- with .backups }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
+        {{- end }}
         {{- if ne .name "controller" }}
         # The pod waits until the first controller has created this Secret.
         - name: token

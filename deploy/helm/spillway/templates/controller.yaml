@@ -20,9 +20,14 @@
 {{- with .Values.controller.electionTimeout }}
 {{- $_ := set $env "SPILLWAY_ELECTION_TIMEOUT" . }}
 {{- end }}
+{{- $backups := .Values.controller.backups | default dict }}
+{{- if $backups.claim }}
+{{- $_ := set $env "BACKUP_EVERY" $backups.every }}
+{{- $_ := set $env "BACKUP_KEEP" $backups.keep }}
+{{- end }}
 {{- $ports := list (dict "name" "quic" "protocol" "UDP" "containerPort" 7101) (dict "name" "metrics" "containerPort" 7180) }}
 {{- $probe := dict "exec" (dict "command" (list "sh" "/etc/spillway/chart/controller" "is-ready")) }}
-{{ include "spillway.statefulSet" (merge (dict "replicas" 3 "account" true "env" $env "ports" $ports "probe" $probe) $this) }}
+{{ include "spillway.statefulSet" (merge (dict "replicas" 3 "account" true "env" $env "ports" $ports "probe" $probe "backups" $backups.claim) $this) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
