@@ -98,6 +98,12 @@ impl<'a> CopyTargets<'a> {
         all.filter(move |store| store.liveness <= worst)
     }
 
+    /// A restored log may name copies that were dropped after the backup.
+    pub(super) fn are_copies_confirmed(&self, folder: &StoredFolder) -> bool {
+        let mut holders = self.holders(folder, Liveness::Up).filter_map(|store| store.tracked);
+        self.state.last_restore.is_none() || holders.all(TrackedStore::has_full_inventory)
+    }
+
     /// Those of [`CopyTargets::holders`] that are not being removed.
     pub(super) fn keepers(&self, folder: &StoredFolder, worst: Liveness) -> Vec<StoreStatus<'a>> {
         self.holders(folder, worst).filter(|store| !store.record.is_draining).collect()

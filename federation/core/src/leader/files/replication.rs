@@ -265,7 +265,9 @@ impl Replication {
             return true;
         };
         if let Some(command) = trim(site, id, folder).filter(|_| has_copies) {
-            commands.push(command);
+            if site.are_copies_confirmed(folder) {
+                commands.push(command);
+            }
             self.sweep_later(site.now);
             return true;
         }

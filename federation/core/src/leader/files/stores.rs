@@ -40,6 +40,8 @@ pub(crate) struct TrackedStore {
     pub is_up: bool,
     /// False after a restore, until it has recorded what it holds.
     pub is_in_era: bool,
+    /// How often it has sent the last page of its inventory since then.
+    inventory_ends: u8,
     pub boot_id: String,
     pub used_bytes: u64,
     pub space: Option<StoreSpace>,
@@ -51,6 +53,13 @@ pub(crate) struct TrackedStore {
 }
 
 specs::collections!(TrackedStore: removed);
+
+impl TrackedStore {
+    /// True once this leader has compared its whole inventory with the log.
+    pub(super) fn has_full_inventory(&self) -> bool {
+        self.inventory_ends >= 2
+    }
+}
 
 impl TrackedStores {
     /// Returns the commands to commit before the report is answered.
@@ -67,6 +76,9 @@ impl TrackedStores {
         tracked.is_up = true;
         tracked.used_bytes = report.used_bytes;
         tracked.is_in_era = is_in_era(state, report);
+        let is_end = report.page.as_ref().is_some_and(|page| page.is_last);
+        let ends = tracked.inventory_ends.saturating_add(u8::from(is_end));
+        tracked.inventory_ends = if tracked.is_in_era { ends } else { 0 };
         tracked.boot_id.clone_from(&report.boot_id);
         tracked.space = report.space;
         tracked.transfers.clone_from(&report.transfers);

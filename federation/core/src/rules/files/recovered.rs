@@ -5,6 +5,7 @@ use specs::job::files::FolderId;
 use specs::wire::parts::{Part, PartKind};
 
 use crate::apply::era::era;
+use crate::apply::restore;
 use crate::rules::account::{identity_key, is_purged};
 use crate::state::State;
 
@@ -24,11 +25,12 @@ pub(crate) fn is_recoverable(state: &State, part: &Part) -> bool {
         && part.folder.as_ref().is_some_and(|folder| !was_purged(state, &folder.id))
 }
 
-/// True for the result of an unknown attempt that a node or a host had at the time of the restore.
+/// True for a result that a node or a host still had, if the restore has lost its attempt's end.
 pub(crate) fn was_in_transit(state: &State, part: &Part) -> bool {
+    let attempt = state.jobs.get(&part.job).and_then(|job| job.attempt(part.epoch));
     state.last_restore.is_some_and(|it| it.accepts_results)
         && part.has_exited
-        && state.jobs.get(&part.job).is_none_or(|job| job.attempt(part.epoch).is_none())
+        && attempt.is_none_or(|it| it.outcome == Some(restore::unknown()))
         && is_recoverable(state, part)
 }
 

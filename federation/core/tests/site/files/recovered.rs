@@ -5,6 +5,7 @@ use federation_core::{
     RestorePlan, check_list, list_update, restore,
 };
 use specs::id::Revision;
+use specs::job::{JobSpec, OnPartition};
 use specs::unit::Timestamp;
 use specs::usage::DAY;
 use specs::version::ClusterVersion;
@@ -112,4 +113,13 @@ fn stores_notice_a_second_restore_within_a_minute() {
         site.report_store("s1", &store_report()).era
     });
     assert_ne!(first, second);
+}
+
+#[test]
+fn a_job_that_the_restore_has_ended_as_lost_keeps_its_late_result() {
+    let mut site = site();
+    site.run(1, JobSpec { on_partition: OnPartition::Wait, ..trainer(1) });
+    restore_site(&mut site);
+    assert_eq!(site.send(&result(1)), Reply::Done);
+    assert_eq!(site.state.recovered.len(), 1);
 }
