@@ -794,6 +794,7 @@ fn inputs_outputs_and_checkpoint_are_parsed() {
             keep: 2,
             is_sharded: true,
             logs: Vec::new(),
+            own_restore: None,
         }),
     };
     assert_eq!(files, expected);
@@ -847,6 +848,25 @@ fn log_patterns_need_their_own_feature_and_version() {
     for pattern in ["'*'", "/var/log", "'../x'", "'a[0-9]'"] {
         let error = with(&format!("  checkpoint: {{path: ckpt, logs: {pattern}}}")).unwrap_err();
         assert!(error.to_string().contains("spec.checkpoint.logs"), "{error}");
+    }
+}
+
+#[test]
+fn restoring_the_own_shard_needs_shards_and_its_feature() {
+    let checkpoint = |fields: &str| with(&format!("  checkpoint: {{path: ckpt, {fields}}}"));
+    assert_eq!(checkpoint("restore: all").unwrap().since(), ClusterVersion::FILES);
+    let mut spec = checkpoint("sharded: true, restore: own").unwrap();
+    assert_eq!(spec.since(), ClusterVersion::COPIES);
+    spec.cut_to(ClusterVersion::REPAIRS);
+    assert!(spec.check().is_err());
+    for (fields, expected) in [
+        ("restore: own", "needs `sharded: true`"),
+        ("sharded: true, restore: mine", "spec.checkpoint.restore"),
+        ("sharded: true, common: a", "needs `restore: own`"),
+        ("sharded: true, restore: own, common: '*'", "spec.checkpoint.common"),
+    ] {
+        let error = checkpoint(fields).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_quic::connection::{CallError, Connection};
 use fabric_quic::pool::Pool;
@@ -25,6 +26,7 @@ use crate::manifest::{Entry, Manifest, read_listing};
 use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
+use crate::read_order::ReadOrder;
 use crate::send::{BLOCKS_IN_FLIGHT, Delivery, blocks_in_flight};
 
 const RETRY_PAUSE: Millis = Millis(500);
@@ -39,6 +41,7 @@ pub struct Stores {
     pub patience: Millis,
     /// Read the directory of a store directly if it is shared and mounted here.
     pub reads_in_place: bool,
+    pub read_order: Arc<ReadOrder>,
     pub activity: Arc<Activity>,
 }
 
@@ -46,6 +49,7 @@ pub struct Stores {
 pub struct RemoteFolder {
     stores: Stores,
     folder: Folder,
+    fetched_bytes: AtomicU64,
     session: Mutex<Option<ReadSession>>,
     pub(crate) manifest: Manifest,
     pub(crate) blocks_in_flight: usize,
@@ -72,6 +76,7 @@ impl Stores {
         let mut remote = RemoteFolder {
             stores: self.clone(),
             folder: folder.clone(),
+            fetched_bytes: AtomicU64::new(0),
             session,
             manifest,
             blocks_in_flight,
@@ -113,13 +118,17 @@ impl Stores {
     }
 
     async fn open_at_any(&self, folder: &Folder) -> Result<(ReadSession, Manifest), Fault> {
-        let addresses = self.addresses.borrow().clone();
+        let mut addresses = self.addresses.borrow().clone();
+        self.read_order.sort(self.pool.endpoint().env(), &mut addresses);
         let mut last = Fault::new(FaultCode::Unreachable, "no store that has the files is up");
         for store in &addresses {
             match self.open_at(store, folder).await {
                 Ok(opened) => return Ok(opened),
                 Err(fault) if fault.code == FaultCode::NotFound => {}
-                Err(fault) => last = fault,
+                Err(fault) => {
+                    self.read_order.handle_failure(self.now(), &store.name);
+                    last = fault;
+                }
             }
         }
         Err(last)
@@ -167,8 +176,14 @@ impl Stores {
 }
 
 impl RemoteFolder {
+    /// The size of the blocks that were requested so far, including those of the listing.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes.load(Ordering::Relaxed)
+    }
+
     /// The verified content of a block.
     pub(crate) async fn block(&self, position: u32, block: BlockRef) -> Result<Vec<u8>, Fault> {
+        self.fetched_bytes.fetch_add(block.bytes.into(), Ordering::Relaxed);
         self.stores.with_retries(|| self.try_block(position, block)).await
     }
 
@@ -194,6 +209,7 @@ impl RemoteFolder {
 
     async fn session(&self) -> Result<ReadSession, Fault> {
         let mut current = self.session.lock().await;
+        current.take_if(|session| session.connection.is_closed());
         if let Some(session) = current.as_ref().filter(|it| self.stores.now() < it.renew_at) {
             return Ok(session.clone());
         }

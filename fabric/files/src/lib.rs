@@ -24,6 +24,7 @@ pub mod marks;
 pub mod pack;
 pub mod path;
 pub mod protocol;
+pub mod read_order;
 pub mod scan;
 pub mod select;
 pub mod send;

@@ -40,6 +40,11 @@ pub(crate) fn blocks_in_flight(connection: &Connection) -> usize {
 pub trait FolderSource: Send + Sync + 'static {
     fn manifest(&self) -> &Manifest;
 
+    /// The rank of the node that wrote it, for a write that has no part.
+    fn rank(&self) -> u32 {
+        0
+    }
+
     /// The encoded block at a valid position. Blocks on the disk.
     ///
     /// # Errors
@@ -108,13 +113,16 @@ impl Delivery<'_> {
         Err(last)
     }
 
-    /// The parts of one job prefer the same store, and so do the uploads of one account. They can
-    /// then share blocks.
+    /// The ranks of a job prefer the stores in turn. The parts of one rank prefer the same store, and
+    /// so do the uploads of one account. They can then share blocks, and a shard that returns to its
+    /// host goes to the store that still has it.
     fn preference(&self) -> usize {
         let id = self.write.folder.as_ref().map(|folder| &folder.id);
         let job = self.write.part.as_ref().map(|part| part.job).or(id.and_then(|id| id.job));
         let owner = job.map(|job| job.to_string()).or(id.map(|id| id.account.to_string()));
-        usize::from(digest(owner.unwrap_or_default().as_bytes()).0[0])
+        let rank = self.write.part.as_ref().map(|part| part.rank);
+        let rank = rank.or(self.source.as_ref().map(|source| source.rank())).unwrap_or_default();
+        usize::from(digest(owner.unwrap_or_default().as_bytes()).0[0]) + rank as usize
     }
 
     /// Sends the blocks that the store lacks. Returns when it has synced the folder and, at the

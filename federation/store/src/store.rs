@@ -187,6 +187,10 @@ impl Store {
 }
 
 impl FolderSource for StoredSource {
+    fn rank(&self) -> u32 {
+        self.held.parts.last().map_or(0, |part| part.rank)
+    }
+
     fn manifest(&self) -> &Manifest {
         &self.held.manifest
     }

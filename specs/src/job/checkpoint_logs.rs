@@ -18,9 +18,13 @@ pub const PATTERN_BYTES_MAX: usize = 256;
 /// components anywhere in the path, so the pattern of a folder includes all files below it.
 #[must_use]
 pub fn is_log(path: &[u8], patterns: &[String]) -> bool {
+    matches(path, &DEFAULT_PATTERNS, patterns)
+}
+
+pub(super) fn matches(path: &[u8], defaults: &[&str], patterns: &[String]) -> bool {
     let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
     let file_name = names.last().copied().unwrap_or_default();
-    DEFAULT_PATTERNS.iter().any(|pattern| matches_name(pattern, file_name))
+    defaults.iter().any(|pattern| matches_name(pattern, file_name))
         || patterns.iter().any(|pattern| matches_path(pattern, &names))
 }
 

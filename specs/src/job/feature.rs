@@ -24,6 +24,7 @@ crate::enumeration! {
         11 => NamespaceObjects = "namespace-objects",
         12 => Interactive = "interactive",
         13 => Progress = "progress",
+        14 => OwnRestore = "own-restore",
     }
 }
 

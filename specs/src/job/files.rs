@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::checkpoint_logs;
 use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
 use crate::id::{AccountId, JobId, SiteId};
 
@@ -21,6 +22,8 @@ pub const KEEP_MAX: u32 = 100;
 pub const KEEP_DEFAULT: u32 = 1;
 /// The path of the work folder in every isolated attempt.
 pub const WORK_FOLDER: &str = "/run/spillway/work";
+/// The files that PyTorch, DeepSpeed and Megatron write on the first node, and read on all nodes.
+pub const COMMON_NAMES: [&str; 3] = [".metadata", "latest", "latest_checkpointed_iteration.txt"];
 
 /// A BLAKE3 digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -82,8 +85,17 @@ crate::message! {
         2 => keep: u32,
         /// Each node has a part of a checkpoint. Otherwise one node has all of it.
         3 => is_sharded: bool,
-        /// Patterns of further [logs](super::checkpoint_logs).
+        /// Patterns of further [logs](checkpoint_logs).
         4 => logs: Vec<String>,
+        /// Present for `restore: own`. Otherwise every node restores all shards.
+        360 => own_restore: Option<OwnRestore>,
+    }
+
+    /// Each node restores the shard of its rank, and the common files of the first shard.
+    #[derive(Default)]
+    pub struct OwnRestore {
+        /// Patterns of common files besides [`COMMON_NAMES`], with the syntax of those of logs.
+        1 => common: Vec<String>,
     }
 
     /// Paths are relative to the work folder, in the form that [`normalize`] returns.
@@ -106,7 +118,21 @@ pub struct FileSpecError {
     pub reason: String,
 }
 
+impl OwnRestore {
+    /// True if every node gets the first node's file at `path`, relative to the work folder.
+    #[must_use]
+    pub fn is_common(&self, path: &[u8]) -> bool {
+        checkpoint_logs::matches(path, &COMMON_NAMES, &self.common)
+    }
+}
+
 impl FileSpec {
+    /// True for `checkpoint.restore: own`.
+    #[must_use]
+    pub fn restores_own(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.own_restore.is_some())
+    }
+
     /// True if the job sends files home.
     #[must_use]
     pub fn sends_files(&self) -> bool {
@@ -141,8 +167,16 @@ impl FileSpec {
             let reason = format!("{} is not between 1 and {KEEP_MAX}", checkpoint.keep);
             return Err(FileSpecError { path: "spec.checkpoint.keep", reason });
         }
-        super::checkpoint_logs::check(&checkpoint.logs)
+        checkpoint_logs::check(&checkpoint.logs)
             .map_err(|reason| FileSpecError { path: "spec.checkpoint.logs", reason })?;
+        if let Some(own) = &checkpoint.own_restore {
+            if !checkpoint.is_sharded {
+                let reason = "`own` needs `sharded: true` (--checkpoint-sharded)".into();
+                return Err(FileSpecError { path: "spec.checkpoint.restore", reason });
+            }
+            checkpoint_logs::check(&own.common)
+                .map_err(|reason| FileSpecError { path: "spec.checkpoint.common", reason })?;
+        }
         let path = "spec.checkpoint.path";
         if checkpoint.path.is_empty() {
             let reason = "is the whole work folder; name a file or a folder in it".into();

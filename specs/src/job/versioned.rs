@@ -260,6 +260,16 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.continues.is_empty()),
         reset: |spec| spec.files.iter_mut().for_each(|files| files.continues.clear()),
     },
+    VersionedField {
+        name: "`spec.checkpoint.restore: own`",
+        since: ClusterVersion::COPIES,
+        kind: FieldKind::Feature(JobFeature::OwnRestore),
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| files.restores_own()),
+        reset: |spec| {
+            let checkpoints = spec.files.iter_mut().flat_map(|files| &mut files.checkpoint);
+            checkpoints.for_each(|checkpoint| checkpoint.own_restore = None);
+        },
+    },
 ];
 
 impl JobSpec {

@@ -152,7 +152,7 @@ fn launch_options(raw: &RawSpec) -> Result<LaunchOptions, JobFileError> {
 }
 
 /// The value of a field that takes one of a few words.
-fn keyword<'a>(
+pub(super) fn keyword<'a>(
     path: &str,
     written: Option<&'a str>,
     allowed: &[&str],

@@ -4,11 +4,14 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::convert::keyword;
 use super::error::{JobFileError, Path};
 use super::raw::{OneOrMany, RawCheckpoint, RawInput, RawSpec};
 use crate::job::JobSpec;
 use crate::job::dependency::{Condition, Dependency};
-use crate::job::files::{CheckpointSpec, FileSpec, JobInput, KEEP_DEFAULT, Upload, normalize};
+use crate::job::files::{
+    CheckpointSpec, FileSpec, JobInput, KEEP_DEFAULT, OwnRestore, Upload, normalize,
+};
 
 /// [`JobSpec::check`] checks the limits.
 pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError> {
@@ -51,17 +54,33 @@ fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), 
 }
 
 fn checkpoint(raw: &RawCheckpoint) -> Result<CheckpointSpec, JobFileError> {
-    let mut logs = Vec::new();
-    for (index, pattern) in entries(raw.logs.as_ref()).iter().enumerate() {
-        let path = Path::of("spec.checkpoint.logs").index(index);
-        logs.push(normalize(pattern).map_err(|reason| JobFileError::new(path, reason))?);
-    }
     Ok(CheckpointSpec {
         path: literal_path(&raw.path, Path::of("spec.checkpoint.path"))?,
         keep: raw.keep.map_or(KEEP_DEFAULT, |keep| u32::try_from(keep).unwrap_or(u32::MAX)),
         is_sharded: raw.sharded.unwrap_or(false),
-        logs,
+        logs: patterns(raw.logs.as_ref(), "spec.checkpoint.logs")?,
+        own_restore: own_restore(raw)?,
     })
+}
+
+fn own_restore(raw: &RawCheckpoint) -> Result<Option<OwnRestore>, JobFileError> {
+    let common = patterns(raw.common.as_ref(), "spec.checkpoint.common")?;
+    if keyword("spec.checkpoint.restore", raw.restore.as_deref(), &["all", "own"])? == Some("own") {
+        return Ok(Some(OwnRestore { common }));
+    }
+    if !common.is_empty() {
+        return Err(JobFileError::new(Path::of("spec.checkpoint.common"), "needs `restore: own`"));
+    }
+    Ok(None)
+}
+
+fn patterns(list: Option<&OneOrMany>, field: &str) -> Result<Vec<String>, JobFileError> {
+    let mut patterns = Vec::new();
+    for (index, pattern) in entries(list).iter().enumerate() {
+        let path = Path::of(field).index(index);
+        patterns.push(normalize(pattern).map_err(|reason| JobFileError::new(path, reason))?);
+    }
+    Ok(patterns)
 }
 
 /// A pattern would match nothing, and the job's results would be lost after it has run.

@@ -132,7 +132,7 @@ pub struct RawInput {
 }
 
 /// Where the job saves its checkpoints.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RawCheckpoint {
@@ -144,6 +144,12 @@ pub struct RawCheckpoint {
     /// True if each node saves a part. All nodes then write the same label, such as the step, to
     /// `$SPILLWAY_CHECKPOINT_FILE`.
     pub sharded: Option<bool>,
+    /// The shards that each node of the next attempt gets: `all` (the default), or only its `own`.
+    #[cfg_attr(test, schemars(extend("enum" = ["all", "own"])))]
+    pub restore: Option<String>,
+    /// With `restore: own`, patterns of the first node's files and folders that every node gets.
+    /// `.metadata`, `latest` and `latest_checkpointed_iteration.txt` need no entry.
+    pub common: Option<OneOrMany>,
     /// Patterns of files and folders in `path` that are copied as they are, even while the job
     /// writes to them. `*.log`, `*.csv`, `*.jsonl` and `*tfevents*` need no entry.
     pub logs: Option<OneOrMany>,

@@ -100,6 +100,7 @@ impl ContainerSupport {
             | JobFeature::OutputFiles
             | JobFeature::Files
             | JobFeature::CheckpointLogs
+            | JobFeature::OwnRestore
             | JobFeature::Progress
             | JobFeature::BatchScript
             | JobFeature::Interactive

@@ -127,7 +127,8 @@ crate::message! {
         /// The job's account at its home.
         1 => account: AccountId,
         2 => inputs: Vec<InputFiles>,
-        /// The parts of the last complete checkpoint, by rank.
+        /// The parts of the last complete checkpoint, by rank. With `restore: own`, a launch has
+        /// only those of [`StartFiles::with_own_shard`].
         3 => checkpoint: Vec<Folder>,
         /// A line for the attempt's standard error, if a newer checkpoint was lost. Empty below
         /// `ClusterVersion::COPIES`.
@@ -184,6 +185,19 @@ impl InputFiles {
 }
 
 impl StartFiles {
+    /// The same files with only the first shard and, last, the shard of `rank`.
+    #[must_use]
+    pub fn with_own_shard(&self, rank: usize) -> Self {
+        let first = self.checkpoint.first().filter(|_| rank > 0);
+        let checkpoint = first.into_iter().chain(self.checkpoint.get(rank)).cloned().collect();
+        Self {
+            account: self.account.clone(),
+            inputs: self.inputs.clone(),
+            checkpoint,
+            loss_notice: self.loss_notice.clone(),
+        }
+    }
+
     /// All folders that it names.
     pub fn folders(&self) -> impl Iterator<Item = &Folder> {
         let parts = self.inputs.iter().flat_map(InputFiles::all_parts);

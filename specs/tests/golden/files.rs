@@ -4,7 +4,7 @@ use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
 use specs::job::files::{
-    CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, SourceJob, Upload,
+    CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, OwnRestore, SourceJob, Upload,
 };
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{
@@ -48,6 +48,7 @@ fn jobs() -> Vec<Sample> {
         sample(&job_input()),
         sample(&SOURCE),
         sample(&checkpoint_spec()),
+        sample(&own_restore()),
         sample(&file_spec()),
     ]
 }
@@ -194,7 +195,12 @@ fn checkpoint_spec() -> CheckpointSpec {
         keep: 2,
         is_sharded: true,
         logs: vec!["*.out".to_owned()],
+        own_restore: Some(own_restore()),
     }
+}
+
+fn own_restore() -> OwnRestore {
+    OwnRestore { common: vec!["*.json".to_owned()] }
 }
 
 pub(crate) fn file_spec() -> FileSpec {

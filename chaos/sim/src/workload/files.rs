@@ -165,6 +165,7 @@ impl World {
         files.checkpoint = rng.chance(750).then(|| CheckpointSpec {
             path: "checkpoint".into(),
             logs: Vec::new(),
+            own_restore: None,
             keep: rng.small(1, 2),
             is_sharded: rng.chance(if spec.nodes > 1 { 600 } else { 100 }),
         });

@@ -79,6 +79,7 @@ impl TestStore {
             addresses: watch::channel(vec![address.clone()]).1,
             patience: Millis::ZERO,
             reads_in_place: false,
+            read_order: Arc::default(),
             activity: Arc::default(),
         };
         Self { _endpoint: endpoint, service, address, stores }

@@ -120,6 +120,12 @@ pub(crate) struct JobFlags {
     /// Files in the checkpoint's folder that may change at any time, besides `*.log`, `*.csv`, `*.jsonl` and `*tfevents*`; may be repeated
     #[arg(long, value_name = "PATTERN")]
     checkpoint_log: Vec<String>,
+    /// Each node saves a shard, and writes the same label to `$SPILLWAY_CHECKPOINT_FILE`
+    #[arg(long)]
+    checkpoint_sharded: bool,
+    /// The shards that each node of the next attempt gets [default: all]
+    #[arg(long, value_name = "SHARDS", value_parser = ["all", "own"])]
+    checkpoint_restore: Option<String>,
     /// Copy the standard output to this file on the node, or on a mount of the container; `%j` is the job's id, `%x` its name, `%a` the array index
     #[arg(long, value_name = "FILE")]
     stdout: Option<String>,
@@ -296,15 +302,24 @@ impl JobFlags {
         if !self.outputs.is_empty() {
             spec.outputs = Some(OneOrMany::Many(self.outputs.clone()));
         }
+        self.set_checkpoint(spec)
+    }
+
+    fn set_checkpoint(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
         if let Some(path) = &self.checkpoint {
-            let new = RawCheckpoint { path: String::new(), keep: None, sharded: None, logs: None };
-            spec.checkpoint.get_or_insert(new).path.clone_from(path);
+            spec.checkpoint.get_or_insert_default().path.clone_from(path);
         }
         if !self.checkpoint_log.is_empty() {
-            let needs_path =
-                JobFileError::new(Path::of("spec.checkpoint.logs"), "needs --checkpoint");
-            let checkpoint = spec.checkpoint.as_mut().ok_or(needs_path)?;
-            checkpoint.logs = Some(OneOrMany::Many(self.checkpoint_log.clone()));
+            let logs = OneOrMany::Many(self.checkpoint_log.clone());
+            checkpoint_of(spec, "logs")?.logs = Some(logs);
+        }
+        if self.checkpoint_sharded {
+            checkpoint_of(spec, "sharded")?.sharded = Some(true);
+        }
+        if let Some(restore) = &self.checkpoint_restore {
+            let checkpoint = checkpoint_of(spec, "restore")?;
+            checkpoint.restore = Some(restore.clone());
+            checkpoint.common.take_if(|_| restore == "all");
         }
         Ok(())
     }
@@ -373,6 +388,10 @@ impl JobFlags {
             "spec.outputs" => ("--outputs", !self.outputs.is_empty()),
             "spec.checkpoint.path" => ("--checkpoint", self.checkpoint.is_some()),
             "spec.checkpoint.logs" => ("--checkpoint-log", !self.checkpoint_log.is_empty()),
+            "spec.checkpoint.sharded" => ("--checkpoint-sharded", self.checkpoint_sharded),
+            "spec.checkpoint.restore" => {
+                ("--checkpoint-restore", self.checkpoint_restore.is_some())
+            }
             "spec.after" => ("--after", !self.after.is_empty()),
             "spec.slurm.partition" => ("--partition", self.partition.is_some()),
             "spec.reservation" => ("--reservation", self.reservation.is_some()),
@@ -380,6 +399,14 @@ impl JobFlags {
         };
         is_given.then(|| flag.to_owned())
     }
+}
+
+fn checkpoint_of<'a>(
+    spec: &'a mut RawSpec,
+    field: &str,
+) -> Result<&'a mut RawCheckpoint, JobFileError> {
+    let path = Path::of("spec.checkpoint").key(field);
+    spec.checkpoint.as_mut().ok_or(JobFileError::new(path, "needs --checkpoint"))
 }
 
 fn set<T>(field: &mut Option<T>, flag: Option<T>) {

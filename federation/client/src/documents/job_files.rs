@@ -35,6 +35,10 @@ pub(crate) fn export(files: &FileSpec, spec: &mut Value) {
         if !it.logs.is_empty() {
             spec["checkpoint"]["logs"] = it.logs.clone().into();
         }
+        if let Some(own) = &it.own_restore {
+            spec["checkpoint"]["restore"] = "own".into();
+            spec["checkpoint"]["common"] = own.common.clone().into();
+        }
     }
 }
 
@@ -46,8 +50,9 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
     let outputs: Vec<&str> = files.outputs.iter().map(|path| shown(path)).collect();
     let checkpoint = files.checkpoint.as_ref().map(|it| {
         let sharded = if it.is_sharded { ", sharded" } else { "" };
+        let own = if it.own_restore.is_some() { ", restore own" } else { "" };
         let logs = if it.logs.is_empty() { "" } else { ", logs " };
-        format!("{}, keep {}{sharded}{logs}{}", it.path, it.keep, it.logs.join(" "))
+        format!("{}, keep {}{sharded}{own}{logs}{}", it.path, it.keep, it.logs.join(" "))
     });
     let continued = match files.continues.as_slice() {
         [] => String::new(),

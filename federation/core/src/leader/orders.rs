@@ -174,6 +174,11 @@ impl AnswerBudget {
 fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Option<Launch> {
     let rank = lease.parts.iter().position(|part| part.node == node.id)?;
     let endpoint = endpoint_of(state, lease)?;
+    let files = if spec.files.as_ref().is_some_and(|files| files.restores_own()) {
+        lease.files.as_ref().map(|files| files.with_own_shard(rank).into())
+    } else {
+        lease.files.clone()
+    };
     Some(Launch {
         session_wait: if spec.launch.is_interactive {
             state.terms().node_lease
@@ -196,7 +201,7 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         pool_uid: lease.pool_uid,
         // The agent of a temporary node runs as the tenant, and pulls nothing.
         credential: credential(state, lease).filter(|_| !node.is_temporary()),
-        files: lease.files.clone(),
+        files,
     })
 }
 

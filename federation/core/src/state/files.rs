@@ -202,6 +202,12 @@ impl JobFiles {
         provisional.chain(self.earlier_parts()).filter_map(|part| part.digest)
     }
 
+    /// The number of parts of its checkpoints, its results and its snapshot.
+    pub(crate) fn needed_parts(&self) -> usize {
+        let shards = self.checkpoints.iter().chain(&self.partial).map(|it| it.parts.len());
+        shards.sum::<usize>() + self.results.len() + self.snapshot.len()
+    }
+
     /// The digests of its checkpoints, its results and its snapshot, the oldest checkpoint first.
     pub(crate) fn needed_digests(&self) -> impl Iterator<Item = Digest> {
         let checkpoints = self.checkpoints.iter().chain(&self.partial).flat_map(|it| &it.parts);
@@ -232,7 +238,8 @@ impl StoredCheckpoint {
     /// True if it is at least as new as what that node saved then. Times of one node are compared,
     /// unless a checkpoint that is not sharded came from another node.
     pub(crate) fn covers(&self, epoch: Epoch, rank: u32, saved_at: Timestamp) -> bool {
-        let own = self.parts.iter().find(|part| part.rank == rank);
+        let position = self.parts.partition_point(|part| part.rank < rank);
+        let own = self.parts.get(position).filter(|part| part.rank == rank);
         let part = own.or(self.parts.first().filter(|_| self.label.is_empty()));
         self.epoch > epoch
             || (self.epoch == epoch && part.is_some_and(|it| it.saved_at >= saved_at))

@@ -21,6 +21,7 @@
 //!   attempts/spare-<pid>          prepared by an idle supervisor; becomes its next attempt
 //!   staging/<lease>               the job's files while they are fetched; becomes `work`
 //!   outbox/<lease>                its files that no store has yet; the attempt stays meanwhile
+//!   file-cache/<lease>            its outbox and work folder, for the job's next attempt
 //! ```
 //!
 //! These files outlive the agent and its supervisors. A power loss may lose the last few seconds.
@@ -46,11 +47,11 @@ use crate::attempt::protocol::{Assignment, ExitRecord};
 use crate::attempt::socket_file;
 use crate::data_dir::atomic_file;
 
-/// The most attempts whose output is retained after the controllers have their outcome.
+/// The most attempts whose output is cache after the controllers have their outcome.
 const RETAINED_MAX: usize = 1_000;
 /// How long the upload of an attempt's output is retried.
 pub(crate) const SEND_SPAN: Millis = Millis(24 * 3_600_000);
-/// How long output is retained at most.
+/// How long output is cache at most.
 const RETENTION_SPAN: Millis = Millis(7 * 24 * 3_600_000);
 /// The space that is reserved for the exit record before anything runs.
 const EXIT_RECORD_BYTES: u16 = 4_096;
@@ -197,6 +198,10 @@ impl Attempts {
 
     pub(crate) fn staging(&self, lease: LeaseId) -> PathBuf {
         self.staging_directory().join(lease.to_string())
+    }
+
+    pub(crate) fn cache_directory(&self) -> PathBuf {
+        self.directory.with_file_name("file-cache")
     }
 
     pub(crate) fn outbox_directory(&self) -> PathBuf {

@@ -10,6 +10,7 @@
 //!   with the rights of root in that container.
 //! * An attempt is reported as pending from the report of its end until a store has all its parts.
 
+mod cache;
 mod checkpoint;
 mod collector;
 mod copy;
@@ -17,6 +18,7 @@ pub(crate) mod download;
 mod history;
 mod mappings;
 mod outbox;
+mod own_shard;
 mod restored;
 mod retention;
 mod saved_folders;
@@ -28,6 +30,7 @@ use std::io;
 use std::sync::Arc;
 
 use fabric_files::fetch::Stores;
+use fabric_files::read_order::ReadOrder;
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::pool::Pool;
@@ -41,6 +44,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
 use crate::data_dir::config::Config;
+use cache::FileCache;
 use collector::{Collector, CollectorOrders};
 use download::Download;
 use outbox::{Outbox, OutboxRecord};
@@ -69,6 +73,7 @@ struct FileContext {
     node: NodeId,
     attempts: Attempts,
     stores: Stores,
+    cache: Arc<FileCache>,
     result_permits: Arc<Semaphore>,
     /// Requests a report.
     wake: Arc<Notify>,
@@ -99,8 +104,10 @@ impl JobFiles {
                 addresses: receiver,
                 patience: DOWNLOAD_PATIENCE,
                 reads_in_place: true,
+                read_order: Arc::new(ReadOrder::random()),
                 activity: Arc::default(),
             },
+            cache: FileCache::start(endpoint.env(), attempts),
             result_permits: Arc::new(Semaphore::new(RESULTS_IN_FLIGHT)),
             wake: wake.clone(),
         };
@@ -215,6 +222,7 @@ impl JobFiles {
                 _ = futures::future::join(Box::pin(collector.run(is_adopted)), Box::pin(sender.run())) => {}
                 () = Box::pin(shared.sync_when_due(&context.env)) => {}
             }
+            context.cache.add(&shared).await;
             shared.finish().await;
             context.wake.notify_one();
         });

@@ -9,6 +9,7 @@ pub(crate) mod logs;
 mod restarts;
 mod restores;
 mod results;
+mod shards;
 mod stores;
 mod work_folder;
 

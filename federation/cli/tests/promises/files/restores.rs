@@ -26,7 +26,7 @@ fn restart(site: &Site<'_>, epoch: u32) {
 }
 
 /// Runs one step in each attempt. All but the last wait to be stopped.
-fn attempts(steps: &[&str]) -> String {
+pub(super) fn attempts(steps: &[&str]) -> String {
     let cases: String =
         (1..).zip(steps).map(|(epoch, step)| format!("{epoch}) {step};;\n")).collect();
     format!(
@@ -37,7 +37,7 @@ fn attempts(steps: &[&str]) -> String {
     )
 }
 
-fn run_attempts(site: &Site<'_>, steps: &[&str], fields: &str) {
+pub(super) fn run_attempts(site: &Site<'_>, steps: &[&str], fields: &str) {
     submit(site, "train", &attempts(steps), fields);
     for epoch in (1..).take(steps.len() - 1) {
         restart(site, epoch);

@@ -42,6 +42,7 @@ impl StoreAccess {
             // `run` ends the wait.
             patience: Millis(u64::MAX),
             reads_in_place: false,
+            read_order: Arc::default(),
             activity: Arc::default(),
         };
         let patience = timeout.unwrap_or(STORE_PATIENCE);

@@ -249,8 +249,13 @@ mod tests {
     use super::*;
 
     fn warnings(from: &Path, to: &str, output: &str) -> Vec<String> {
-        let checkpoint =
-            CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: false, logs: Vec::new() };
+        let checkpoint = CheckpointSpec {
+            path: "ckpt".into(),
+            keep: 1,
+            is_sharded: false,
+            logs: Vec::new(),
+            own_restore: None,
+        };
         let outputs = vec![output.to_owned()];
         let files = FileSpec { outputs, checkpoint: Some(checkpoint), ..FileSpec::default() };
         let upload =

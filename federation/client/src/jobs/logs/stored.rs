@@ -120,6 +120,7 @@ async fn read(client: &Client, stored: StoredOutput, max_bytes: u32) -> Result<V
         addresses: watch::channel(stored.stores).1,
         patience: STORE_PATIENCE,
         reads_in_place: false,
+        read_order: Arc::default(),
         activity: Arc::default(),
     };
     let folder = stores.open(&stored.folder).await?;

@@ -47,7 +47,10 @@ pub(super) fn trim_checkpoints(state: &mut State, id: JobId) -> bool {
         return false;
     }
     let wanted = wanted_copies(state);
-    let replicated = record.checkpoints.iter().rposition(|checkpoint| {
+    // Of two checkpoints, the first is the fallback anyway. Its shards need no lookup for each copy.
+    let unchecked = usize::from(record.checkpoints.len() == 2);
+    let replicated = (unchecked..record.checkpoints.len()).rfind(|position| {
+        let checkpoint = &record.checkpoints[*position];
         wanted == 1 || all_folders(state, id, checkpoint, |folder| folder.stores.len() >= wanted)
     });
     let kept = replicated.or(record.checkpoints.len().checked_sub(2));

@@ -55,12 +55,23 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
     }
     if let Some(part) = &write.part {
         let is_unchanged = part.is_unchanged && state.version >= ClusterVersion::REPAIRS;
+        let parts_before = state.job_files.get(&part.job).map_or(0, JobFiles::needed_parts);
         add_part(state, &Part { is_unchanged, ..part.clone() });
-        folders::collect_garbage(state, part.job);
+        if may_have_garbage(state, part, parts_before) {
+            folders::collect_garbage(state, part.job);
+        }
         waits::handle_part(state, fx, part.job);
         earlier_outputs::protect(state, part.job, *at);
     }
     Reply::Done
+}
+
+/// False if the part was added, and has displaced no other. A collection looks up every folder of
+/// the job, which a large gang cannot afford for each node.
+fn may_have_garbage(state: &State, part: &Part, parts_before: usize) -> bool {
+    let added = usize::from(!matches!(part.kind, PartKind::End | PartKind::Discarded));
+    state.version < ClusterVersion::COPIES
+        || state.job_files.get(&part.job).is_none_or(|it| it.needed_parts() != parts_before + added)
 }
 
 fn is_final_result(state: &State, part: &Part) -> bool {

@@ -181,6 +181,7 @@ fn remedy(feature: JobFeature) -> &'static str {
         | JobFeature::BatchScript
         | JobFeature::Interactive
         | JobFeature::CheckpointLogs
+        | JobFeature::OwnRestore
         | JobFeature::Progress
         | JobFeature::StartsOnFirst
         | JobFeature::EndsWithFirst

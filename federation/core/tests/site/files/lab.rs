@@ -129,8 +129,13 @@ pub(super) fn part(kind: PartKind, job: u128, rank: u32, digest: u8) -> Part {
 
 /// A job that fills its nodes, with outputs and checkpoints. Those of a gang are sharded.
 pub(super) fn trainer(nodes: u32) -> JobSpec {
-    let checkpoint =
-        CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: nodes > 1, logs: Vec::new() };
+    let checkpoint = CheckpointSpec {
+        path: "ckpt".into(),
+        keep: 1,
+        is_sharded: nodes > 1,
+        logs: Vec::new(),
+        own_restore: None,
+    };
     let outputs = vec!["results".into()];
     with_files(nodes, FileSpec { outputs, checkpoint: Some(checkpoint), ..FileSpec::default() })
 }

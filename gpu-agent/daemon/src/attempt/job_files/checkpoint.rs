@@ -203,7 +203,9 @@ impl AnnouncedCheckpoint {
             }
             let of_folders = self.saved.lock().handle_shard(&self.label, &selected);
             let mut entries = restored.share(work, std::slice::from_ref(&self.spec.path), selected);
-            marks::add(&mut entries, of_folders);
+            if !restored.restores_own {
+                marks::add(&mut entries, of_folders);
+            }
             return Ok(Some(entries));
         }
         let compared = restored.compare(work, selected);

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use fabric_files::directory::{Directory, io_fault, run_blocking};
 use fabric_files::fetch::RemoteFolder;
+use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::path;
 use fabric_files::select::{OnConflict, PartListing, SelectedEntry, Selection};
 use fabric_files::unpack::{UnpackMode, unpack};
 use futures::future::try_join_all;
+use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::{Folder, shown};
 use specs::unit::Millis;
@@ -17,8 +19,10 @@ use specs::wire::parts::{InputFiles, StartFiles};
 use tokio::sync::watch;
 
 use super::FileContext;
+use super::cache::EarlierFiles;
 use super::copy::create_for;
 use super::outbox::Outbox;
+use super::own_shard;
 use super::restored::{GangPosition, RestoredFiles};
 use crate::attempt::isolation::user::JobUser;
 use crate::attempt::mount_wait::interruption;
@@ -32,6 +36,13 @@ pub(crate) struct Download {
     context: FileContext,
     outbox: Arc<Outbox>,
     files: Option<Box<StartFiles>>,
+}
+
+/// A staging directory that is being filled.
+struct Staging {
+    directory: Directory,
+    earlier: EarlierFiles,
+    fetched_bytes: u64,
 }
 
 impl Download {
@@ -65,27 +76,48 @@ impl Download {
         }
     }
 
+    /// Cached files never take the space that an attempt needs.
     async fn stage(&self, assignment: &Assignment) -> Result<(), Refusal> {
+        let cache = &self.context.cache;
+        let can_free_space = !cache.is_empty();
+        match self.try_stage(assignment).await {
+            Err(refusal) if refusal.cause() == Some(Cause::Disk) && can_free_space => {
+                cache.clear().await;
+                self.try_stage(assignment).await
+            }
+            staged => staged,
+        }
+    }
+
+    async fn try_stage(&self, assignment: &Assignment) -> Result<(), Refusal> {
         let files = self.files.as_deref();
         let files = files.ok_or_else(|| Refusal::new(Cause::Store, "its lease names no files"))?;
         self.outbox.save().await.map_err(|error| {
             Refusal::new(Cause::Disk, format!("cannot create the attempt's outbox: {error}"))
         })?;
         let directory = self.create_directory(assignment).await?;
+        let record = self.outbox.record().clone();
+        let earlier = self.context.cache.find(record).await;
+        let mut staging = Staging { directory, earlier, fetched_bytes: 0 };
         let mut inputs: Vec<&InputFiles> = files.inputs.iter().collect();
         // An input replaces files of an input that contains it.
         inputs.sort_by_key(|input| input.to.len());
         let checkpoint = self.outbox.record().checkpoint.clone();
         let restored = checkpoint.filter(|_| !files.checkpoint.is_empty()).map(|it| it.path);
         for input in inputs {
-            let unpacked = self.unpack_input(input, restored.as_deref(), &directory).await;
+            let unpacked = self.unpack_input(input, restored.as_deref(), &mut staging).await;
             unpacked.map_err(|it| refusal(&format!("the input `{}`", shown(&input.to)), &it))?;
         }
         let launch = &assignment.launch;
         let position =
             GangPosition { rank: launch.node_rank as usize, nodes: launch.spec.nodes as usize };
-        let unpacked = self.unpack_checkpoint(&files.checkpoint, position, &directory).await;
+        let unpacked = self.unpack_checkpoint(&files.checkpoint, position, &mut staging).await;
         unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
+        let Staging { directory, earlier, fetched_bytes } = staging;
+        if !files.checkpoint.is_empty() {
+            tracing::info!(lease = %assignment.lease, fetched_bytes, "a checkpoint is restored");
+        }
+        self.context.cache.release(&self.context.env, earlier);
         self.outbox.watch_checkpoints(Some(directory), assignment.isolation.is_some()).await;
         Ok(())
     }
@@ -109,7 +141,7 @@ impl Download {
         &self,
         input: &InputFiles,
         restored: Option<&str>,
-        directory: &Directory,
+        staging: &mut Staging,
     ) -> Result<(), Fault> {
         let named = Vec::from_iter(input.all_parts().cloned());
         let parts = self.open_all(named.iter().map(|part| &part.folder)).await?;
@@ -138,31 +170,34 @@ impl Download {
         }
         let name = path::name(input.from.as_bytes());
         let to = if to.is_empty() && selection.is_file() { name } else { to };
-        unpack(&parts, selection, directory, to, UnpackMode::Fresh).await?;
-        Ok(())
+        staging.unpack(&parts, selection, to).await
     }
 
-    /// Every node gets all shards. Of two files that were written at one path, it gets its own.
+    /// Of two files that were written at one path, a node gets its own.
     async fn unpack_checkpoint(
         &self,
         folders: &[Folder],
         position: GangPosition,
-        directory: &Directory,
+        staging: &mut Staging,
     ) -> Result<(), Fault> {
         let Some(spec) = self.outbox.record().checkpoint.clone() else { return Ok(()) };
         // In a gang, an input at the checkpoint's path counts as restored too.
         if folders.is_empty() && position.nodes == 1 {
             return Ok(());
         }
-        let parts = self.open_all(folders.iter()).await?;
+        let mut parts = self.open_all(folders.iter()).await?;
         let listings: Vec<PartListing<'_>> =
             parts.iter().map(|part| PartListing { node: None, entries: &part.entries }).collect();
-        let mut selection = Selection::of(&listings, b"", OnConflict::KeepOwn(position.rank))?;
+        let mut selection = match &spec.own_restore {
+            Some(restore) => own_shard::select(&listings, restore)?,
+            None => Selection::of(&listings, b"", OnConflict::KeepOwn(position.rank))?,
+        };
         infer_times(&mut selection.entries);
         let unpacked = selection.entries.clone();
-        unpack(&parts, selection, directory, b"", UnpackMode::Fresh).await?;
+        begin_at(position.rank, &mut parts, &mut selection);
+        staging.unpack(&parts, selection, b"").await?;
         let restored =
-            directory.run(move |it| RestoredFiles::scan(it, spec.path, &unpacked, position));
+            staging.directory.run(move |it| RestoredFiles::scan(it, spec, &unpacked, position));
         let saved = self.outbox.save_restored(restored.await?).await;
         saved.map_err(|error| io_fault("record the files of", b"", &error))
     }
@@ -173,6 +208,53 @@ impl Download {
     ) -> Result<Vec<RemoteFolder>, Fault> {
         let opening: Vec<_> = folders.map(|folder| self.context.stores.open(folder)).collect();
         try_join_all(opening).await
+    }
+}
+
+impl Staging {
+    /// Fetches only the files that no earlier attempt has left.
+    async fn unpack(
+        &mut self,
+        parts: &[RemoteFolder],
+        mut selection: Selection,
+        to: &[u8],
+    ) -> Result<(), Fault> {
+        if !self.earlier.is_empty() {
+            selection = self.copy_earlier(selection, to).await?;
+            if selection.entries.is_empty() {
+                return Ok(());
+            }
+        }
+        unpack(parts, selection, &self.directory, to, UnpackMode::Fresh).await?;
+        self.fetched_bytes += parts.iter().map(RemoteFolder::fetched_bytes).sum::<u64>();
+        Ok(())
+    }
+
+    /// Returns the selection without the files that were copied.
+    async fn copy_earlier(&self, mut selection: Selection, to: &[u8]) -> Result<Selection, Fault> {
+        let entries = selection.entries.iter().filter(|it| it.entry.kind == EntryKind::Directory);
+        let directories = Selection { entries: entries.cloned().collect(), ..Selection::default() };
+        let top = if selection.is_file() { path::parent(to) } else { to };
+        unpack(&[], directories, &self.directory, top, UnpackMode::Fresh).await?;
+        let earlier = self.earlier.clone();
+        let to = to.to_vec();
+        let copied = self.directory.run(move |directory| {
+            selection.entries.retain(|SelectedEntry { entry, .. }| {
+                let placed = Entry { path: Blob(path::join(&to, &entry.path.0)), ..entry.clone() };
+                entry.kind != EntryKind::File || !earlier.copy(directory, &placed)
+            });
+            Ok(selection)
+        });
+        copied.await
+    }
+}
+
+/// Parts are fetched in order. If all nodes began with the first, only its stores would be busy.
+fn begin_at(rank: usize, parts: &mut [RemoteFolder], selection: &mut Selection) {
+    let Some(first) = rank.checked_rem(parts.len()) else { return };
+    parts.rotate_left(first);
+    for selected in &mut selection.entries {
+        selected.part = (selected.part + parts.len() - first) % parts.len();
     }
 }
 

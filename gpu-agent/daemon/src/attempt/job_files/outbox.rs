@@ -41,7 +41,7 @@ use crate::attempt::protocol::ExitRecord;
 use crate::data_dir::agent_lifetime::boot_id;
 use crate::data_dir::atomic_file;
 
-const RECORD: &str = "record";
+pub(super) const RECORD: &str = "record";
 const RESTORED: &str = "restored";
 /// A part that waits for this long is synced.
 const SYNC_DELAY: Millis = Millis(2_000);
@@ -77,6 +77,7 @@ specs::message! {
         200 => has_whole_outputs: bool,
         /// The last checkpoint and the result that a store has taken, while their files are here.
         300 => retained: Vec<WaitingPart>,
+        360 => is_gang: bool,
     }
 
     pub struct WaitingPart {
@@ -98,6 +99,7 @@ impl OutboxRecord {
             job: known.job,
             epoch: known.epoch,
             rank: launch.map_or(0, |launch| launch.node_rank),
+            is_gang: launch.is_some_and(|launch| launch.spec.nodes > 1),
             account: launch.and_then(|it| it.files.as_ref()).map(|files| files.account.clone()),
             outputs: files.map(|files| files.outputs.clone()).unwrap_or_default(),
             checkpoint: files.and_then(|files| files.checkpoint.clone()),

@@ -11,6 +11,7 @@ use fabric_files::scan::{Scan, ScannedEntry};
 use fabric_files::select::SelectedEntry;
 use fabric_files::unpack::digest_of;
 use specs::fault::Fault;
+use specs::job::files::CheckpointSpec;
 
 use super::mappings::is_in_memory;
 
@@ -21,6 +22,8 @@ specs::message! {
         /// Ordered by path.
         1 => entries: Vec<RestoredEntry>,
         2 => is_gang: bool,
+        /// The node has only its own shard, so what it deletes says nothing about the others.
+        360 => restores_own: bool,
     }
 
     pub struct RestoredEntry {
@@ -54,26 +57,36 @@ struct FileStamp {
 }
 
 impl RestoredFiles {
-    /// Lists `root` before the job starts. `unpacked` are the entries of its checkpoint.
+    /// Lists the checkpoint's path before the job starts. `unpacked` are the restored entries.
     pub(super) fn scan(
         work: &Directory,
-        root: String,
+        spec: CheckpointSpec,
         unpacked: &[SelectedEntry],
         position: GangPosition,
     ) -> Result<Self, Fault> {
         let has_times = work.open_directory(b"").is_ok_and(|top| !is_in_memory(top));
-        let entries = Scan::of_roots(work, &[root])?.entries.into_iter().map(|scanned| {
+        let restores_own = spec.own_restore.is_some();
+        let entries = Scan::of_roots(work, &[spec.path])?.entries.into_iter().map(|scanned| {
             let found = unpacked.binary_search_by(|it| it.entry.path.0.cmp(&scanned.entry.path.0));
             let source = found.ok().map(|index| &unpacked[index]);
+            let is_own = if let Some(own) = &spec.own_restore {
+                // The shard replaces an input at its path, so it has to contain that input. A copy
+                // of a common file would hide the first node's later versions.
+                let is_common = scanned.entry.kind != EntryKind::Directory
+                    && own.is_common(&scanned.entry.path.0);
+                position.rank == 0 || source.map_or(!is_common, |it| it.part > 0)
+            } else {
+                // A job may continue one that had more nodes.
+                source.map_or(0, |it| it.part) % position.nodes.max(1) == position.rank
+            };
             RestoredEntry {
                 entry: Entry { digest: source.and_then(|it| it.entry.digest), ..scanned.entry },
                 changed: if has_times { scanned.changed } else { 0 },
-                // A job may continue one that had more nodes.
-                is_own: source.map_or(0, |it| it.part) % position.nodes.max(1) == position.rank,
+                is_own,
                 is_private: source.is_some_and(|it| it.is_private),
             }
         });
-        Ok(Self { entries: entries.collect(), is_gang: position.nodes > 1 })
+        Ok(Self { entries: entries.collect(), is_gang: position.nodes > 1, restores_own })
     }
 
     /// Reads a file only if it has the size and time of a restored one, and its inode has changed.
@@ -121,7 +134,8 @@ impl RestoredFiles {
         if !self.is_gang || self.entries.is_empty() {
             return scanned.into_iter().map(|it| it.entry).collect();
         }
-        let mut new_marks = self.deletions(roots, &scanned);
+        let mut new_marks =
+            if self.restores_own { Vec::new() } else { self.deletions(roots, &scanned) };
         let mut parents = BTreeSet::new();
         let mut entries = Vec::new();
         for ComparedEntry { entry, restored } in self.compare(work, scanned).into_iter().rev() {

@@ -129,7 +129,8 @@ impl Retention {
                 Ok(Ok(CopyState::Copying)) => {
                     awaits_copy |= sent.part.home == self.context.stores.site
                 }
-                Ok(Ok(CopyState::Complete)) if is_closed => self.release(&sent).await,
+                Ok(Ok(CopyState::Complete)) if is_closed => self.forget(&sent).await,
+                Ok(Err(fault)) if is_refusal(&fault) && is_closed => self.forget(&sent).await,
                 Ok(Err(fault)) if is_refusal(&fault) => self.release(&sent).await,
                 Ok(Ok(CopyState::Single | CopyState::Complete) | Err(_)) | Err(_) => {}
             }
@@ -173,8 +174,13 @@ impl Retention {
     }
 
     async fn release(&self, sent: &WaitingPart) {
+        self.forget(sent).await;
+        self.outbox.remove_copy(Some(sent.number)).await;
+    }
+
+    /// Its copy stays in the outbox, for the [cache](super::cache).
+    async fn forget(&self, sent: &WaitingPart) {
         self.outbox.record().retained.retain(|it| it.number != sent.number);
         self.outbox.save_or_warn().await;
-        self.outbox.remove_copy(Some(sent.number)).await;
     }
 }

@@ -32,7 +32,13 @@ impl Job {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("work/ckpt")).unwrap();
         let logs = vec!["wandb".into()];
-        let spec = CheckpointSpec { path: "ckpt".into(), keep: 1, is_sharded: false, logs };
+        let spec = CheckpointSpec {
+            path: "ckpt".into(),
+            keep: 1,
+            is_sharded: false,
+            logs,
+            own_restore: None,
+        };
         Self { root, spec, watcher: None }
     }
 
