@@ -26,7 +26,12 @@ class MixedTest(unittest.TestCase):
         self.addCleanup(site.close)
         flags = [f"--site={name}", f"--trust={trust}", "--no-store", "--run-as=agent", "--lend=all=8"]
         replace(site, programs=OLD).run("init", f"--dir={site.directory}/c1", *flags, *free_addresses())
-        site.serve("c1")
+        # The first controller that leads decides the site's version.
+        site.serve("c1", OLD)
+        if programs != OLD:
+            site.wait_until("the site is founded", lambda: site.call("node", "ls").returncode == 0)
+            site.controllers.pop().stop(signal.SIGTERM)
+            site.serve("c1")
         return site
 
 
