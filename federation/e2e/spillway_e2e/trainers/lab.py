@@ -23,6 +23,8 @@ class Lab:
     def __init__(self, nodes: int, gpus: int, run_as: str = "pool", spare_machines: int = 0) -> None:
         if os.getppid() != 1:
             raise RuntimeError("start this with federation/e2e/run")
+        if run_as == "pool" and os.environ.get("TRAINERS", "").startswith(("/tmp/", "/var/tmp/")):
+            raise RuntimeError("isolated jobs do not see /tmp and /var/tmp; install TRAINERS elsewhere")
         self.temporary = tempfile.TemporaryDirectory(prefix="spillway-", ignore_cleanup_errors=True)
         self.directory = Path(self.temporary.name)
         self.directory.chmod(0o755)
