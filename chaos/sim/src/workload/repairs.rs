@@ -33,7 +33,8 @@ pub(super) fn plain_gang(rng: &mut Rng, job: &JobSpec) -> JobSpec {
     JobSpec {
         nodes: 2,
         gpus_per_node: GpuCount(rng.small(1, 2)),
-        account: job.account.clone(),
+        // The site may not know the account of a reservation, and would refuse the gang for ever.
+        account: job.account.clone().filter(|_| job.reservation.is_none()),
         priority: job.priority,
         grace: job.grace,
         retries: job.retries,
