@@ -48,6 +48,8 @@ struct TrackedRequest {
     running_since: Option<Instant>,
     /// Since when the home of a guest has not asked for it.
     unwanted_since: Option<Instant>,
+    /// When this leader first saw each node that had enrolled, but not reported.
+    enrolled_at: BTreeMap<NodeId, Instant>,
     /// The nodes whose agents have exited.
     left: BTreeSet<NodeId>,
     /// Whether each node had undelivered files at its last report.
@@ -113,9 +115,9 @@ impl Engines {
             return format!("the engine {engine} has requested nodes: {detail}");
         }
         let wanted = request.spec.shape.nodes;
-        let enrolled = state.nodes_of(request).count();
-        if enrolled < wanted as usize {
-            return format!("{detail}, and {enrolled} of its {wanted} nodes have joined the site");
+        let joined = state.nodes_of(request).filter(|node| node.source.is_some()).count();
+        if joined < wanted as usize {
+            return format!("{detail}, and {joined} of its {wanted} nodes have joined the site");
         }
         format!("{detail}, and its nodes are being checked")
     }

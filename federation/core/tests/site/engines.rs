@@ -217,6 +217,21 @@ fn an_allocation_without_its_agents_is_given_up_after_15_minutes() {
 }
 
 #[test]
+fn a_node_that_enrols_and_never_reports_fails_its_request() {
+    let mut site = site_with_engine("berlin");
+    site.submit(1, gang(1, 1));
+    site.poll();
+    site.engine_reports(&[(1, AllocationPhase::Running)]);
+    assert_eq!(site.enrol_temporary(1, 0, 1), Reply::Done);
+    assert_eq!(site.requested_jobs(), [1]);
+    assert!(site.why_text(1).contains("0 of its 1 nodes"), "{}", site.why_text(1));
+    site.advance(Millis(5 * 60_000));
+    site.engine_reports(&[(1, AllocationPhase::Running)]);
+    assert_eq!(site.requested_jobs(), []);
+    assert!(site.why_text(1).contains("never reported"), "{}", site.why_text(1));
+}
+
+#[test]
 fn each_name_enrols_once_and_only_while_the_request_is_open() {
     let mut site = site_with_engine("berlin");
     site.submit(1, gang(2, 1));

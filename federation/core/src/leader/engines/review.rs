@@ -26,6 +26,8 @@ use crate::state::{Gpu, GrantSlot, Job, Node, NodeRequest, State};
 const START_SPAN: Millis = Millis(15 * 60_000);
 /// The same with the full burn-in, which tests one GPU after the other.
 const PROVEN_START_SPAN: Millis = Millis(60 * 60_000);
+/// An enrolled node has a node lease for its first report, and at least this long.
+const FIRST_REPORT_SPAN_MIN: Millis = Millis(60_000);
 /// How long a home may omit an attempt from its demand, as it does after a change of leader.
 const UNWANTED_SPAN: Millis = Millis(10_000);
 /// How long released nodes may take to deliver their files, also across a cut.
@@ -180,6 +182,13 @@ impl Review<'_> {
         let lease = state.terms().node_lease;
         if let Some(node) = state.nodes_of(request).find(|node| self.silence(node) >= lease) {
             return Some(format!("the node {} has stopped reporting", node.id));
+        }
+        // Its agent may have died with a duplicate allocation, and no other can enrol in its name.
+        for node in state.nodes_of(request).filter(|node| node.source.is_none()) {
+            let enrolled_at = *tracked.enrolled_at.entry(node.id.clone()).or_insert(self.clock.now);
+            if self.clock.now.since(enrolled_at) >= lease.max(FIRST_REPORT_SPAN_MIN) {
+                return Some(format!("the node {} has enrolled, but never reported", node.id));
+            }
         }
         if state.nodes_of(request).count() < request.enrolled.len() {
             return Some("one of its nodes was removed".into());
