@@ -7,7 +7,7 @@
 # SPILLWAY_TRACES names the folder of the Philly trace. SPILLWAY_PROGRAMS names an existing build.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-readonly all=(two-sites large-site growth submissions short-jobs transfer spilling gpu-faults)
+readonly all=(two-sites large-site growth submissions short-jobs transfer throughput spilling gpu-faults)
 readonly bin=${SPILLWAY_PROGRAMS:-${CARGO_TARGET_DIR:-$PWD/target}/release}
 readonly trace=${SPILLWAY_TRACES:-}/philly_full_2vc_jobs.csv.gz
 
@@ -32,6 +32,7 @@ measure() {
     submissions) FEDERATION=$bin/federation cargo bench -q -p federation-controller --bench against_etcd ;;
     short-jobs) as_root chaos/compare/short-jobs.sh "$bin" ;;
     transfer) as_root federation/e2e/run "$bin" bench-file-transfer ;;
+    throughput) as_root federation/e2e/run "$bin" bench-throughput ;;
     spilling) spilling ;;
     gpu-faults) "$bin/plant-faults" --count 1050 --seed 11 ;;
     esac

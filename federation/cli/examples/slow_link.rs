@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// Packets are delivered in batches of this duration, which saves processor time.
 const SLEEP_MIN: Duration = Duration::from_micros(500);
-const PACKET_BYTES_MAX: usize = 2_048;
+const PACKET_BYTES_MAX: usize = 9_216;
 
 struct Packet {
     arrives_at: Instant,

@@ -1,10 +1,11 @@
-"""Two sites with stores, in two network namespaces, joined by a slow link."""
+"""Two sites with stores, in two network namespaces, joined by a link."""
 
 import fcntl
 import json
 import os
 import struct
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 from spillway_e2e.harness import REPOSITORY, Site
@@ -28,8 +29,17 @@ IFF_TUN_NO_PI = 0x1001
 PATIENCE_S = 900
 
 
+@dataclass(frozen=True)
+class Link:
+    # In each direction. A link without a delay is a veth pair, and has no rate limit.
+    delay_ms: int = DELAY_MS
+    mbit: int = MBIT
+    # It also applies within each site.
+    mtu: int = 1_500
+
+
 class LinkedSite(Site):
-    """Three controllers, a store and one node, in a network namespace."""
+    """Controllers, a store and one node, in a network namespace."""
 
     def __init__(self, name: str, address: str, programs: Path, directory: Path) -> None:
         super().__init__(name=name, programs=programs, directory=directory / name, flags=[f"--timeout={PATIENCE_S}s"])
@@ -40,25 +50,27 @@ class LinkedSite(Site):
         self.device = f"sw{os.getpid()}{name}"[:15]
         self.wrapper = ["nsenter", f"--net=/run/netns/{self.namespace}"]
 
-    def create_network(self) -> int:
+    def create_tun(self) -> int:
         """Returns the descriptor of the TUN device that leads to the other site."""
-        self.directory.mkdir()
         tun = os.open("/dev/net/tun", os.O_RDWR)
         fcntl.ioctl(tun, TUNSETIFF, struct.pack("16sH", self.device.encode(), IFF_TUN_NO_PI))
+        return tun
+
+    def create_network(self, mtu: int) -> None:
+        self.directory.mkdir()
         subprocess.run(["ip", "netns", "add", self.namespace], check=True)
         subprocess.run(["ip", "link", "set", self.device, "netns", self.namespace], check=True)
         for command in [
-            "link set lo up",
+            f"link set lo mtu {mtu} up",
             f"address add {self.address}/24 dev {self.device}",
-            f"link set {self.device} txqueuelen 5000 up",
+            f"link set {self.device} mtu {mtu} txqueuelen 5000 up",
         ]:
             subprocess.run(["ip", "-n", self.namespace, *command.split()], check=True)
         subprocess.run(self.inside("nft", "-f", "-"), input=COUNTER, text=True, check=True)
-        return tun
 
-    def start(self, *flags: str) -> None:
+    def start(self, controllers: int, *flags: str) -> None:
         self.found("c0", f"--listen={self.address}:{FIRST_PORT}", "--no-store", *flags)
-        for number in range(1, CONTROLLERS):
+        for number in range(1, controllers):
             self.add_controller(f"c{number}", f"--listen={self.address}:{FIRST_PORT + number}")
         self.add_node("n1")
         self.store = self.start_store("--max=100Gi")
@@ -99,19 +111,29 @@ class LinkedSites:
         self.host = LinkedSite("giga", "10.77.0.2", programs, directory)
         self.link: list[subprocess.Popen[bytes]] = []
 
-    def start(self, is_one_way: bool = False) -> None:
+    def start(self, is_one_way: bool = False, link: Link | None = None, controllers: int = CONTROLLERS) -> None:
         """With `is_one_way`, the host cannot dial the home."""
-        program = self.directory / "slow_link"
-        subprocess.run(["rustc", "-O", "--edition=2024", "-o", program, LINK_SOURCE], check=True)
-        devices = [self.home.create_network(), self.host.create_network()]
-        for source, target in [devices, reversed(devices)]:
-            command = ["nice", "-n", "-10", str(program), str(DELAY_MS), str(MBIT)]
-            self.link.append(subprocess.Popen(command, stdin=source, stdout=target))
+        link = link or Link()
+        self.create_link(link)
+        self.home.create_network(link.mtu)
+        self.host.create_network(link.mtu)
         if is_one_way:
             self.home.refuse_inbound()
-        self.home.start()
-        self.host.start("--lend=all=8")
+        self.home.start(controllers)
+        self.host.start(controllers, "--lend=all=8")
         self.home.join(self.host)
+
+    def create_link(self, link: Link) -> None:
+        if link.delay_ms == 0:
+            pair = f"ip link add {self.home.device} type veth peer name {self.host.device}"
+            subprocess.run(pair.split(), check=True)
+            return
+        program = self.directory / "slow_link"
+        subprocess.run(["rustc", "-O", "--edition=2024", "-o", program, LINK_SOURCE], check=True)
+        devices = [self.home.create_tun(), self.host.create_tun()]
+        for source, target in [devices, reversed(devices)]:
+            command = ["nice", "-n", "-10", str(program), str(link.delay_ms), str(link.mbit)]
+            self.link.append(subprocess.Popen(command, stdin=source, stdout=target))
 
     def controller_bytes(self) -> int:
         return self.home.controller_bytes() + self.host.controller_bytes()
