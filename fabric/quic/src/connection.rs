@@ -171,12 +171,26 @@ impl Connection {
         body: impl Into<Bytes>,
         options: CallOptions,
     ) -> Result<Bytes, CallError> {
-        let body = body.into();
-        check_request_len(method, body.len())?;
+        self.call_joined(method, &[], body.into(), options).await
+    }
+
+    /// As [`Connection::call_with`], for a request that is `prefix` followed by `body`. A large
+    /// body is not copied.
+    ///
+    /// # Errors
+    /// As [`Connection::call`].
+    pub async fn call_joined(
+        &self,
+        method: Method,
+        prefix: &[u8],
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<Bytes, CallError> {
+        check_request_len(method, prefix.len() + body.len())?;
         let deadline = bounded_deadline(method, options.deadline);
         let header = self.header(method, deadline, options, false);
         let sent = AtomicBool::new(false);
-        let exchange = self.exchange(method, header, body, &sent);
+        let exchange = self.exchange(method, header, prefix, body, &sent);
         match self.inner.env.timeout(deadline, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
@@ -211,6 +225,11 @@ impl Connection {
                 Err(CallError::Unreachable(message))
             }
         }
+    }
+
+    #[must_use]
+    pub fn env(&self) -> &Env {
+        &self.inner.env
     }
 
     /// The identity at the other end.
@@ -362,6 +381,7 @@ impl Connection {
         &self,
         method: Method,
         header: RequestHeader,
+        prefix: &[u8],
         body: Bytes,
         sent: &AtomicBool,
     ) -> Result<Bytes, CallError> {
@@ -372,7 +392,7 @@ impl Connection {
             .raw(encode_frame(FrameKind::Request, &header))
             .await
             .map_err(|error| CallError::Unreachable(self.why(&error)))?;
-        let written = writer.frames(FrameKind::Body, [body]).await;
+        let written = writer.prefixed_frames(FrameKind::Body, prefix, [body]).await;
         if let Err(error) = written {
             // A refusal stops the stream before it has been read to its end.
             return match reader.answer(FrameKind::Answer, RESPONSE_MAX).await {

@@ -25,7 +25,7 @@ use crate::endpoint::address_cache::Names;
 use crate::endpoint::tls::OwnCredentials;
 use crate::env::Env;
 use crate::pki::Credentials;
-use crate::pool::{SESSIONS, SPARSE};
+use crate::pool::SPARSE;
 use crate::service::Service;
 use crate::settings::{
     FAR_KEEP_ALIVE_SPAN, HANDSHAKE_SPAN, KEEP_ALIVE_SPAN, SPARSE_KEEP_ALIVE_SPAN, client_config,
@@ -220,8 +220,9 @@ impl Endpoint {
         let socket = env.sockets.bind(address).map_err(|error| bind_error(address, error))?;
         let local_address = socket.local_addr().map_err(|error| bind_error(address, error))?;
         let secret = config.credentials.as_ref().and_then(|it| it.lasting_secret(env));
+        let role = config.credentials.as_ref().map_or(Role::Anonymous, |it| it.identity().role());
         let quinn = quinn::Endpoint::new_with_abstract_socket(
-            endpoint_config(env, secret),
+            endpoint_config(env, secret, role),
             None,
             socket,
             env.runtime.clone(),
@@ -398,7 +399,8 @@ impl Endpoint {
         if is_of_both || own.is_ipv6() == address.is_ipv6() {
             return Ok(&self.inner.quinn);
         }
-        let other = self.inner.other.get_or_init(|| match bind_other(self.env(), address) {
+        let role = self.identity().role();
+        let other = self.inner.other.get_or_init(|| match bind_other(self.env(), address, role) {
             Ok(other) => Some(other),
             Err(error) => {
                 tracing::debug!(%address, %error, "no socket for addresses of this family");
@@ -434,7 +436,7 @@ impl Endpoint {
         let verifier = Verifier::of_server(crypto, shared.trust.clone(), expect);
         let refusal = verifier.refusal();
         let tls = tls::client(&shared.env, own, verifier).map_err(ConnectError::broken)?;
-        let config = client_config(tls, keep_alive, self.identity().role(), class == SESSIONS)
+        let config = client_config(tls, keep_alive, self.identity().role(), class)
             .map_err(ConnectError::broken)?;
         let connecting =
             self.dialer(address)?.connect_with(config, address, SERVER_NAME).map_err(|error| {
@@ -464,13 +466,13 @@ fn bind_error(address: SocketAddr, source: io::Error) -> BindError {
 }
 
 /// Binds an outgoing-only socket for the address family of `address`.
-fn bind_other(env: &Env, address: SocketAddr) -> io::Result<quinn::Endpoint> {
+fn bind_other(env: &Env, address: SocketAddr, role: Role) -> io::Result<quinn::Endpoint> {
     let any = match address {
         SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
     };
     let socket = env.sockets.bind(SocketAddr::new(any, 0))?;
-    let config = endpoint_config(env, None);
+    let config = endpoint_config(env, None, role);
     quinn::Endpoint::new_with_abstract_socket(config, None, socket, env.runtime.clone())
 }
 

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{AsyncUdpSocket, Runtime};
+use specs::fault::Fault;
 use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::crypto::Crypto;
+use crate::memory::TransferMemory;
 
 mod bulkhead;
 mod powered;
@@ -90,6 +92,7 @@ pub struct Env {
     pub random: Arc<dyn Random>,
     pub crypto: Arc<Crypto>,
     pub spawn: Arc<dyn Spawn>,
+    pub transfer_memory: TransferMemory,
 }
 
 impl Env {
@@ -98,6 +101,14 @@ impl Env {
     #[must_use]
     pub fn system() -> Self {
         system::env()
+    }
+
+    /// As [`Env::system`], with the memory limit that the process's environment sets.
+    ///
+    /// # Errors
+    /// That limit is not valid.
+    pub fn configured() -> Result<Self, Fault> {
+        Ok(Self { transfer_memory: system::transfer_memory()?, ..system::env() })
     }
 
     /// Starts a task.

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use fabric_core::identity::Role;
 use quinn::congestion::{ControllerFactory, CubicConfig};
-use quinn::{ClientConfig, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig, VarInt};
+use quinn::{
+    ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig,
+    VarInt,
+};
 use quinn_proto::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn_proto::{HashedConnectionIdGenerator, TimeSource};
 use specs::unit::Millis;
@@ -15,7 +18,9 @@ use specs::unit::Millis;
 use self::low_delay::LowDelayConfig;
 use crate::crypto::{AddressKey, ResetKey};
 use crate::env::{Clock, Env};
+use crate::memory::TransferMemory;
 use crate::pki::LEAF_LIFETIME;
+use crate::pool::{BULK, SESSIONS};
 
 /// The timeout of a handshake, from the first packet to the first response, in both directions.
 pub const HANDSHAKE_SPAN: Millis = Millis(3_000);
@@ -76,6 +81,11 @@ const WINDOW: u32 = 1 << 20;
 /// The receive window for a controller. It covers 1 Gbit/s at a round trip of 250 ms.
 const CONTROLLER_WINDOW: u32 = 32 << 20;
 const SEND_WINDOW: u64 = 32 << 20;
+/// The largest UDP payload of a transfer, for networks with jumbo frames. Quinn passes ten packets to
+/// the kernel at once, which takes at most 65,507 bytes.
+const JUMBO_PACKET_BYTES: u16 = 6_500;
+/// Congestion can look like a path that drops large packets. They are tried again after this long.
+const PACKET_SIZE_RETRY: Duration = Duration::from_secs(5);
 /// The default of 333 ms would put the first retransmission of a handshake a second away.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// 32 packets: a far path gets up to speed two round trips sooner than with the usual ten.
@@ -119,7 +129,16 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
         .allow_spin(false)
         .datagram_receive_buffer_size(is_sparse.then_some(DATAGRAM_BUFFER))
         .enable_segmentation_offload(true);
+    if role == Role::Store {
+        allow_jumbo_packets(&mut transport);
+    }
     transport
+}
+
+fn allow_jumbo_packets(transport: &mut TransportConfig) {
+    let mut discovery = MtuDiscoveryConfig::default();
+    discovery.upper_bound(JUMBO_PACKET_BYTES).black_hole_cooldown(PACKET_SIZE_RETRY);
+    transport.mtu_discovery_config(Some(discovery));
 }
 
 /// The configuration for an endpoint that holds thousands of connections. They do not search for a
@@ -140,9 +159,16 @@ pub(crate) fn widen(connection: &quinn::Connection) {
     connection.set_receive_window(VarInt::from_u32(CONTROLLER_WINDOW));
 }
 
+/// Raises flow control to the memory limit, so that the window of a transfer decides.
+pub(crate) fn widen_for_files(connection: &quinn::Connection, memory: &TransferMemory) {
+    let bytes = memory.limit_bytes().max(CONTROLLER_WINDOW.into());
+    connection.set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
+    connection.set_send_window(bytes);
+}
+
 /// `secret` stays the same over restarts, so that a restarted process can reset the connections that it
 /// has forgotten. Without a secret the keys are drawn at random.
-pub(crate) fn endpoint_config(env: &Env, secret: Option<[u8; 32]>) -> EndpointConfig {
+pub(crate) fn endpoint_config(env: &Env, secret: Option<[u8; 32]>, role: Role) -> EndpointConfig {
     let secret = secret.unwrap_or_else(|| env.random_bytes());
     let key = env.crypto.hmac(&secret, b"spillway stateless reset");
     let reset = ResetKey { crypto: env.crypto.clone(), key };
@@ -153,6 +179,9 @@ pub(crate) fn endpoint_config(env: &Env, secret: Option<[u8; 32]>) -> EndpointCo
         .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)))
         .min_reset_interval(RESET_INTERVAL)
         .rng_seed(Some(env.random_bytes()));
+    if role != Role::Controller {
+        config.max_udp_payload_size(JUMBO_PACKET_BYTES).expect("QUIC allows this size");
+    }
     config
 }
 
@@ -179,11 +208,14 @@ pub(crate) fn client_config(
     tls: rustls::ClientConfig,
     keep_alive: Millis,
     role: Role,
-    is_for_sessions: bool,
+    class: &str,
 ) -> Result<ClientConfig, NoInitialCipherSuite> {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
     let mut transport = transport(Some(keep_alive), role);
-    if is_for_sessions {
+    if class == BULK && role != Role::Controller {
+        allow_jumbo_packets(&mut transport);
+    }
+    if class == SESSIONS {
         transport.send_fairness(true);
     }
     if keep_alive == SPARSE_KEEP_ALIVE_SPAN || role == Role::Anonymous {

@@ -84,10 +84,11 @@ fn main() -> ExitCode {
             return ExitCode::from(failure.exit_code());
         }
     };
-    let config_home = env_path("XDG_CONFIG_HOME");
-    let app = App::new(Env::system(), global, terminal, config_home, env_path("HOME"));
-    let app = app.with_log(log.as_ref().map(Log::reopen));
-    match start(&app, command).map_err(|it| access::refusal::name_main_method(it, Cli::command())) {
+    let outcome = Env::configured().map_err(Failure::from).and_then(|env| {
+        let app = App::new(env, global, terminal, env_path("XDG_CONFIG_HOME"), env_path("HOME"));
+        start(&app.with_log(log.as_ref().map(Log::reopen)), command)
+    });
+    match outcome.map_err(|it| access::refusal::name_main_method(it, Cli::command())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             output::failure(&failure, terminal);

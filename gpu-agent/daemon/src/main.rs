@@ -353,7 +353,7 @@ fn command_line() -> Vec<OsString> {
 fn check(args: CheckArgs) -> Result<ExitCode, Fault> {
     let options = args.settings.without_missing_token().into_options()?;
     gpu_agent_daemon::check(&options)?;
-    let env = Env::system();
+    let env = Env::configured()?;
     let runtime = runtime()?;
     let checked = runtime.block_on(async {
         // A signal drops the check, which then removes its files.
@@ -409,6 +409,7 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
     // Supervisors handle an abort like any other exit of the agent.
     abort_on_panic();
     let options = args.settings.into_options()?;
+    let env = Env::configured()?;
     if args.check {
         let what = gpu_agent_daemon::check(&options)?;
         let written = writeln!(io::stdout(), "{what}");
@@ -419,7 +420,7 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
     let left = Arc::new(AtomicBool::new(false));
     let ended = runtime.block_on(async {
         let shutdown = shutdown(log.reopen(), left.clone())?;
-        Box::pin(gpu_agent_daemon::run(Env::system(), options, shutdown)).await
+        Box::pin(gpu_agent_daemon::run(env, options, shutdown)).await
     });
     // A hanging name lookup must not delay the exit.
     runtime.shutdown_background();

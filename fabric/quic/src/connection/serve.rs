@@ -32,11 +32,11 @@ use crate::endpoint::tls::OwnCredentials;
 use crate::env::Env;
 use crate::lane::{End, Lane};
 use crate::pki::certificate;
-use crate::pool::{SESSIONS, SPARSE};
+use crate::pool::{BULK, SESSIONS, SPARSE};
 use crate::service::{Request, Service};
 use crate::settings::{
     ANSWER_SPAN, OUTLIVED_SPAN, RECHECK_SPAN, REQUEST_SPAN, REQUESTS_MAX, SESSION_STREAMS_MAX,
-    SPARSE_RECHECK_SPAN, widen,
+    SPARSE_RECHECK_SPAN, widen, widen_for_files,
 };
 use crate::trust::{Changes, Trust, TrustStore};
 use crate::verify::{Usage, good_at, verify_chain};
@@ -205,6 +205,9 @@ fn up(
     } else if matches!(peer, Identity::User { .. }) {
         // At a crowded controller, every connection begins with the limit for agents.
         quinn.set_max_concurrent_bi_streams(REQUESTS_MAX.into());
+    }
+    if class == BULK && (is_store || matches!(peer, Identity::Store { .. })) {
+        widen_for_files(&quinn, &shared.env.transfer_memory);
     }
     if class == SESSIONS && matches!(peer, Identity::Store { .. }) {
         // Twice the limit, because closed streams are returned in batches.

@@ -10,8 +10,9 @@ use specs::fault::Fault;
 
 /// The initial allocation for a frame, whatever length its head claims.
 const READ_AHEAD: usize = 64 * 1024;
-/// A frame's buffer grows by at most this many times the bytes that have arrived.
-const GROWTH_FACTOR: usize = 16;
+/// A frame's buffer grows by at most this many times the bytes that have arrived. One step reaches
+/// the size of a block.
+const GROWTH_FACTOR: usize = 80;
 /// Contents up to this size are copied next to each other: a chunk costs more than the copy.
 const COPIED_MAX: usize = 8 * 1024;
 /// Code of a stream that is given up before its end.
@@ -140,12 +141,23 @@ impl Writer {
         kind: FrameKind,
         contents: impl IntoIterator<Item = Bytes>,
     ) -> Result<(), WriteError> {
+        self.prefixed_frames(kind, &[], contents).await
+    }
+
+    /// As [`Writer::frames`], with `prefix` at the start of each content.
+    pub(crate) async fn prefixed_frames(
+        &mut self,
+        kind: FrameKind,
+        prefix: &[u8],
+        contents: impl IntoIterator<Item = Bytes>,
+    ) -> Result<(), WriteError> {
         let mut chunks = Vec::new();
         let mut small = BytesMut::new();
         for content in contents {
-            let head = FrameHead { kind, len: content.len() };
+            let head = FrameHead { kind, len: prefix.len() + content.len() };
             // Limits are checked long before a length exceeds four bytes.
             small.extend_from_slice(&head.encode().unwrap_or_default());
+            small.extend_from_slice(prefix);
             if content.len() <= COPIED_MAX {
                 small.extend_from_slice(&content);
             } else {

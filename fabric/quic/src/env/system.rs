@@ -13,10 +13,12 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 use rustls::crypto::aws_lc_rs::{self, cipher_suite, kx_group};
 use rustls::crypto::{CryptoProvider, SecureRandom};
 use rustls::pki_types::PrivatePkcs8KeyDer;
+use specs::fault::Fault;
 use specs::unit::{Instant, Timestamp};
 
 use super::{BoxFuture, Clock, Env, Random, Sockets, Spawn};
 use crate::crypto::{Crypto, CryptoError, KeyFactory};
+use crate::memory::{TRANSFER_MEMORY_VARIABLE, TransferMemory};
 
 /// Makes a panic on any thread or task end the process, after its message, so that its supervisor starts
 /// it again. Otherwise the process would live on without one of its parts. For the main function of a
@@ -60,7 +62,12 @@ pub(super) fn env() -> Env {
         random: Arc::new(random),
         crypto: Arc::new(crypto),
         spawn: Arc::new(TokioSpawn),
+        transfer_memory: TransferMemory::default(),
     }
+}
+
+pub(super) fn transfer_memory() -> Result<TransferMemory, Fault> {
+    TransferMemory::parse(&std::env::var_os(TRANSFER_MEMORY_VARIABLE).unwrap_or_default())
 }
 
 fn provider() -> CryptoProvider {
