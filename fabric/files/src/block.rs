@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Digest;
 
@@ -50,6 +51,14 @@ impl BlockRef {
             )
         })
     }
+
+    /// As [`BlockRef::decode_block`]. Content that is not compressed shares the buffer.
+    pub(crate) fn decode_shared(&self, encoded: &Bytes) -> Result<Bytes, Fault> {
+        Ok(match self.decode_block(encoded)? {
+            Cow::Borrowed(content) => encoded.slice_ref(content),
+            Cow::Owned(content) => content.into(),
+        })
+    }
 }
 
 /// True if an encoded block has content with this digest, of any size.
@@ -71,12 +80,23 @@ fn content_of(encoded: &[u8], bytes_max: usize) -> Option<Cow<'_, [u8]>> {
 
 #[must_use]
 pub fn encode(content: &[u8]) -> Vec<u8> {
+    encode_compressed(content).unwrap_or_else(|| [&[PLAIN], content].concat())
+}
+
+/// Encodes the content that `fill` writes, without a copy.
+pub(crate) fn encode_with(
+    block: BlockRef,
+    fill: impl FnOnce(&mut [u8]) -> Result<(), Fault>,
+) -> Result<Vec<u8>, Fault> {
+    let mut plain = vec![PLAIN; 1 + block.bytes as usize];
+    fill(&mut plain[1..])?;
+    Ok(encode_compressed(&plain[1..]).unwrap_or(plain))
+}
+
+fn encode_compressed(content: &[u8]) -> Option<Vec<u8>> {
     let middle = &content[content.len().saturating_sub(SAMPLE_BYTES) / 2..];
-    let sample = &middle[..middle.len().min(SAMPLE_BYTES)];
-    match compress(sample).and_then(|_| compress(content)) {
-        Some(frame) => [&[ZSTD][..], &frame].concat(),
-        None => [&[PLAIN], content].concat(),
-    }
+    compress(&middle[..middle.len().min(SAMPLE_BYTES)])?;
+    Some([&[ZSTD][..], &compress(content)?].concat())
 }
 
 fn compress(bytes: &[u8]) -> Option<Vec<u8>> {

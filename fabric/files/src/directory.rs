@@ -276,7 +276,7 @@ pub(crate) fn threads_for(files: usize) -> usize {
     (files / FILES_PER_THREAD_MIN).min(processors()).min(THREADS_MAX)
 }
 
-fn processors() -> usize {
+pub(crate) fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 

@@ -1,13 +1,13 @@
 //! Reads folders from the stores of a site, and writes to them. A request that fails is repeated.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fabric_quic::connection::{CallError, Connection};
+use bytes::Bytes;
+use fabric_quic::connection::{CallError, Connection, PathFacts};
 use fabric_quic::pool::Pool;
 use futures::{StreamExt, TryStreamExt, stream};
 use specs::codec::Message;
@@ -17,7 +17,7 @@ use specs::job::files::Folder;
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, oneshot, watch};
 
 use crate::activity::Activity;
 use crate::block::{BLOCK_BYTES_MAX, BlockRef};
@@ -27,9 +27,11 @@ use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
 use crate::read_order::ReadOrder;
-use crate::send::{BLOCKS_IN_FLIGHT, Delivery, blocks_in_flight};
+use crate::send::Delivery;
+use crate::window::Window;
 
 const RETRY_PAUSE: Millis = Millis(500);
+const LISTING_BLOCKS_IN_FLIGHT: usize = 48;
 
 /// The stores of a site, for a caller of that site. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -52,7 +54,7 @@ pub struct RemoteFolder {
     fetched_bytes: AtomicU64,
     session: Mutex<Option<ReadSession>>,
     pub(crate) manifest: Manifest,
-    pub(crate) blocks_in_flight: usize,
+    path: PathFacts,
     pub entries: Vec<Entry>,
 }
 
@@ -71,7 +73,7 @@ impl Stores {
     /// No store provides it within the patience, or it is not valid.
     pub async fn open(&self, folder: &Folder) -> Result<RemoteFolder, Fault> {
         let (session, manifest) = self.with_retries(|| self.open_at_any(folder)).await?;
-        let blocks_in_flight = blocks_in_flight(&session.connection);
+        let path = session.connection.path();
         let session = Mutex::new(Some(session));
         let mut remote = RemoteFolder {
             stores: self.clone(),
@@ -79,15 +81,16 @@ impl Stores {
             fetched_bytes: AtomicU64::new(0),
             session,
             manifest,
-            blocks_in_flight,
+            path,
             entries: Vec::new(),
         };
         let blocks = stream::iter((0..).zip(remote.manifest.listing.clone()));
         let blocks = blocks.map(|(position, block)| remote.block(position, block));
-        let blocks: Vec<Vec<u8>> = blocks.buffered(BLOCKS_IN_FLIGHT).try_collect().await?;
+        let blocks: Vec<Bytes> = blocks.buffered(LISTING_BLOCKS_IN_FLIGHT).try_collect().await?;
         let folder = folder.clone();
         remote.entries =
-            run_blocking(move || read_listing(&folder, blocks.into_iter().map(Ok))).await?;
+            run_blocking(move || read_listing(&folder, blocks.into_iter().map(|it| Ok(it.into()))))
+                .await?;
         Ok(remote)
     }
 
@@ -181,13 +184,17 @@ impl RemoteFolder {
         self.fetched_bytes.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn window(&self) -> Window {
+        Window::new(self.stores.pool.endpoint().env(), self.path)
+    }
+
     /// The verified content of a block.
-    pub(crate) async fn block(&self, position: u32, block: BlockRef) -> Result<Vec<u8>, Fault> {
+    pub(crate) async fn block(&self, position: u32, block: BlockRef) -> Result<Bytes, Fault> {
         self.fetched_bytes.fetch_add(block.bytes.into(), Ordering::Relaxed);
         self.stores.with_retries(|| self.try_block(position, block)).await
     }
 
-    async fn try_block(&self, position: u32, block: BlockRef) -> Result<Vec<u8>, Fault> {
+    async fn try_block(&self, position: u32, block: BlockRef) -> Result<Bytes, Fault> {
         let session = self.session().await?;
         if let Some(directory) = &session.shared_dir {
             let path = directory.join(block_path(scope_of(&self.folder.id), block.digest));
@@ -196,10 +203,8 @@ impl RemoteFolder {
             }
         }
         let request = BlockRequest { session: session.id, position }.encode();
-        match session.connection.call(Method::BlockGet, request, None).await {
-            Ok(encoded) => {
-                run_pooled(move || block.decode_block(&encoded).map(Cow::into_owned)).await
-            }
+        match get_block(&session.connection, request).await {
+            Ok(encoded) => run_pooled(move || block.decode_shared(&encoded)).await,
             Err(error) => {
                 self.session.lock().await.take_if(|current| current.id == session.id);
                 Err(CallError::into_fault(error))
@@ -218,8 +223,22 @@ impl RemoteFolder {
     }
 }
 
-fn read_in_place(path: &Path, block: BlockRef) -> Option<Vec<u8>> {
+/// Receives in a task, which runs on the connection's thread. The main thread of a command would be
+/// woken for every few packets.
+async fn get_block(connection: &Connection, request: Vec<u8>) -> Result<Bytes, CallError> {
+    let (mut sender, receiver) = oneshot::channel();
+    let caller = connection.clone();
+    connection.env().spawn(async move {
+        tokio::select! {
+            answer = caller.call(Method::BlockGet, request, None) => drop(sender.send(answer)),
+            () = sender.closed() => {}
+        }
+    });
+    receiver.await.unwrap_or_else(|_| Err(CallError::Unreachable("the process ends".into())))
+}
+
+fn read_in_place(path: &Path, block: BlockRef) -> Option<Bytes> {
     let mut encoded = Vec::with_capacity(block.bytes as usize + 1);
     File::open(path).ok()?.take(BLOCK_BYTES_MAX as u64 + 1).read_to_end(&mut encoded).ok()?;
-    block.decode_block(&encoded).ok().map(Cow::into_owned)
+    block.decode_shared(&encoded.into()).ok()
 }

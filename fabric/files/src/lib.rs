@@ -29,3 +29,4 @@ pub mod scan;
 pub mod select;
 pub mod send;
 pub mod unpack;
+mod window;

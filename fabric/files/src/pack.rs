@@ -3,10 +3,11 @@
 //! Small files share a block. Where a block ends depends on the file there and not on the files
 //! before it, so a change of one file changes one or two blocks.
 
+mod large_file;
 pub mod segment;
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::panic::resume_unwind;
 use std::thread;
@@ -96,12 +97,14 @@ impl PackedFolder {
         }
     }
 
-    fn read_content(&self, start: u64, block: BlockRef) -> Result<Vec<u8>, Fault> {
-        let mut content = vec![0; block.bytes as usize];
-        let end = start + u64::from(block.bytes);
-        let first = self.files.partition_point(|file| file.start + file.bytes <= start);
-        let mut rest = content.as_mut_slice();
-        for file in self.files[first..].iter().take_while(|file| file.start < end) {
+    /// The files from the one that has the byte at `start`.
+    fn files_from(&self, start: u64) -> &[PackedFile] {
+        &self.files[self.files.partition_point(|file| file.start + file.bytes <= start)..]
+    }
+
+    fn read_content(&self, start: u64, mut rest: &mut [u8]) -> Result<(), Fault> {
+        let end = start + rest.len() as u64;
+        for file in self.files_from(start).iter().take_while(|file| file.start < end) {
             let offset = start.saturating_sub(file.start);
             let len = usize::try_from(file.bytes - offset).unwrap_or(usize::MAX).min(rest.len());
             let (piece, after) = rest.split_at_mut(len);
@@ -110,11 +113,7 @@ impl PackedFolder {
             read.map_err(|error| read_fault(&file.path, &error))?;
             rest = after;
         }
-        if BlockRef::of(&content) != block {
-            let path = self.files.get(first).map_or(&[][..], |file| &file.path);
-            return Err(changed(&format!("`{}` or a file after it", path::display(path))));
-        }
-        Ok(content)
+        Ok(())
     }
 }
 
@@ -124,12 +123,25 @@ impl FolderSource for PackedFolder {
     }
 
     fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
+        let encoded = self.read_unverified(position)?;
+        if let Some(index) = (position as usize).checked_sub(self.listing.len())
+            && self.manifest.content[index].decode_block(&encoded).is_err()
+        {
+            let first = self.files_from(self.block_starts[index]).first();
+            let path = first.map_or(&[][..], |file| &file.path);
+            return Err(changed(&format!("`{}` or a file after it", path::display(path))));
+        }
+        Ok(encoded)
+    }
+
+    fn read_unverified(&self, position: u32) -> Result<Vec<u8>, Fault> {
         let Some(index) = (position as usize).checked_sub(self.listing.len()) else {
             return Ok(block::encode(&self.listing[position as usize]));
         };
         let start = self.block_starts[index];
-        let block = self.manifest.content[index];
-        Ok(block::encode(&self.directory.with_own_rights(|_| self.read_content(start, block))?))
+        block::encode_with(self.manifest.content[index], |content| {
+            self.directory.with_own_rights(|_| self.read_content(start, content))
+        })
     }
 }
 
@@ -167,7 +179,7 @@ fn hash(directory: &Directory, entries: &[Entry]) -> Result<HashedEntries, Fault
     for mut entry in entries.iter().cloned() {
         if entry.kind == EntryKind::File {
             match directory.open_file(&entry.path.0) {
-                Ok(file) => entry.digest = Some(cutter.add_file(file, &entry)?),
+                Ok(file) => entry.digest = Some(cutter.add_file(&file, &entry)?),
                 Err(error) => {
                     skipped.push(Skipped { path: entry.path.0, reason: reason_of(&error) });
                     continue;
@@ -185,32 +197,36 @@ fn ends_block(entry: &Entry) -> bool {
 }
 
 impl BlockCutter {
-    fn add_file(&mut self, mut file: File, entry: &Entry) -> Result<Digest, Fault> {
+    fn add_file(&mut self, file: &File, entry: &Entry) -> Result<Digest, Fault> {
         let path = &entry.path.0;
         let is_large = entry.bytes >= SHARED_BLOCK_BYTES;
         if is_large || self.open.len() as u64 + entry.bytes > BLOCK_BYTES_MAX as u64 {
             self.cut();
         }
-        let mut hasher = blake3::Hasher::new();
-        let mut left = entry.bytes;
-        while left > 0 {
-            let len = usize::try_from(left).unwrap_or(usize::MAX).min(BLOCK_BYTES_MAX);
-            let begin = self.open.len();
-            self.open.resize(begin + len, 0);
-            file.read_exact(&mut self.open[begin..]).map_err(|error| read_fault(path, &error))?;
-            hasher.update(&self.open[begin..]);
-            left -= len as u64;
-            if is_large {
-                self.cut();
-            }
-        }
-        if file.read(&mut [0]).map_err(|error| read_fault(path, &error))? > 0 {
+        let digest = self.add_content(file, entry.bytes).map_err(|it| read_fault(path, &it))?;
+        if file.read_at(&mut [0], entry.bytes).map_err(|error| read_fault(path, &error))? > 0 {
             return Err(changed(&format!("`{}`", path::display(path))));
         }
         if ends_block(entry) {
             self.cut();
         }
-        Ok(Digest(*hasher.finalize().as_bytes()))
+        Ok(digest)
+    }
+
+    fn add_content(&mut self, file: &File, bytes: u64) -> io::Result<Digest> {
+        let Some(len) = usize::try_from(bytes).ok().filter(|len| *len <= BLOCK_BYTES_MAX) else {
+            return large_file::hash(file, bytes, &mut self.blocks);
+        };
+        let begin = self.open.len();
+        self.open.resize(begin + len, 0);
+        file.read_exact_at(&mut self.open[begin..], 0)?;
+        let content = BlockRef::of(&self.open[begin..]);
+        if bytes >= SHARED_BLOCK_BYTES {
+            // The file is the whole block.
+            self.blocks.push(content);
+            self.open.clear();
+        }
+        Ok(content.digest)
     }
 
     fn cut(&mut self) {

@@ -10,10 +10,11 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use fabric_quic::connection::{CallError, Connection};
 use fabric_quic::pool::{BULK, Pool};
 use fabric_quic::verify::Expect;
-use specs::codec::{Blob, Message};
+use specs::codec::{Blob, DecodeError, Message, Reader, Value, Wire, put_encoded};
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::job::files::{Digest, FolderId};
@@ -54,12 +55,20 @@ specs::message! {
     /// Answers an offer. The store has reserved space for these blocks.
     pub struct MissingBlocks {
         1 => positions: Vec<u32>,
+        /// As in [`BlockStored`].
+        2 => window_bytes: Option<u64>,
     }
 
     pub struct BlockPut {
         1 => session: u64,
         2 => position: u32,
         3 => encoded: Blob,
+    }
+
+    /// Answers `block.put`.
+    pub struct BlockStored {
+        /// The most that the sender may have in flight. Earlier releases name no limit.
+        1 => window_bytes: Option<u64>,
     }
 
     pub struct FolderCommit {
@@ -69,6 +78,38 @@ specs::message! {
     /// From a home: the folders that a host's store is to keep. In the answer: those that it has.
     pub struct HeldFolders {
         1 => folders: Vec<FolderId>,
+    }
+}
+
+/// The fields of a `BlockPut` before its block are those of a [`BlockRequest`]. These functions write
+/// and read the message without a copy of the block.
+impl BlockPut {
+    const ENCODED_TAG: u32 = 3;
+
+    /// The bytes of the message that precede the block.
+    #[must_use]
+    pub fn prefix(target: &BlockRequest, encoded: &[u8]) -> Vec<u8> {
+        let mut prefix = target.encode();
+        put_encoded(&[], Self::ENCODED_TAG, &mut prefix);
+        // Replaces the length of the empty field.
+        prefix.pop();
+        (encoded.len() as u64).put(&mut prefix);
+        prefix
+    }
+
+    /// The encoded block in a message.
+    ///
+    /// # Errors
+    /// The bytes are not a message.
+    pub fn block_in(message: &Bytes) -> Result<Bytes, DecodeError> {
+        let mut reader = Reader::new(message);
+        while let Some((tag, wire)) = reader.field()? {
+            if tag == Self::ENCODED_TAG && wire == Wire::Bytes {
+                return Ok(message.slice_ref(reader.bytes()?));
+            }
+            reader.skip(wire)?;
+        }
+        Ok(Bytes::new())
     }
 }
 

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fabric_quic::connection::{CallError, Connection};
-use futures::{StreamExt, TryStreamExt, stream};
+use fabric_quic::connection::{CallError, CallOptions, Connection};
+use fabric_quic::env::BoxFuture;
+use fabric_quic::memory::ReservedMemory;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
@@ -12,29 +14,18 @@ use specs::wire::client::Empty;
 use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
 use specs::wire::store::WriteRequest;
-use tokio::sync::Semaphore;
 
 use crate::block::{BlockRef, digest};
 use crate::directory::run_pooled;
 use crate::manifest::Manifest;
 use crate::protocol::{
-    BlockPut, FolderCommit, FolderOffer, MissingBlocks, WriteBegun, call, is_refusal,
+    BlockPut, BlockRequest, BlockStored, FolderCommit, FolderOffer, MissingBlocks, WriteBegun,
+    call, is_refusal,
 };
+use crate::window::{BLOCKS_IN_FLIGHT_MAX, Window};
 
-/// Most blocks in flight for one folder. Each has a stream of its own.
-pub(crate) const BLOCKS_IN_FLIGHT: usize = 48;
-/// Most bytes in flight for one folder. At most this much is sent again after an interruption.
-pub(crate) const BYTES_IN_FLIGHT: usize = 24 << 20;
-
-/// Most blocks in flight within a data centre. More would only wait in memory.
-const NEAR_BLOCKS_IN_FLIGHT: usize = 8;
-const NEAR_ROUND_TRIP_MICROS: u64 = 10_000;
-
-/// The number of blocks that keep the connection busy.
-pub(crate) fn blocks_in_flight(connection: &Connection) -> usize {
-    let is_near = connection.path().round_trip_micros < NEAR_ROUND_TRIP_MICROS;
-    if is_near { NEAR_BLOCKS_IN_FLIGHT } else { BLOCKS_IN_FLIGHT }
-}
+/// Uploads from this size on are spread over the stores of a site.
+const SPREAD_BYTES_MIN: u64 = 64 << 20;
 
 /// A folder whose blocks can be read.
 pub trait FolderSource: Send + Sync + 'static {
@@ -50,6 +41,14 @@ pub trait FolderSource: Send + Sync + 'static {
     /// # Errors
     /// It cannot be read, or has changed.
     fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault>;
+
+    /// As [`FolderSource::read_block`], but it may leave the check of the digest to the receiver.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    fn read_unverified(&self, position: u32) -> Result<Vec<u8>, Fault> {
+        self.read_block(position)
+    }
 }
 
 /// The progress of a transfer, in bytes of content.
@@ -97,7 +96,8 @@ impl Delivery<'_> {
         connect: impl Fn(StoreAddress) -> F,
     ) -> Result<(), Fault> {
         stores.retain(|store| !store.is_read_only);
-        let first = self.preference().checked_rem(stores.len()).unwrap_or_default();
+        let preference = self.preference_by_content().unwrap_or_else(|| self.preference());
+        let first = preference.checked_rem(stores.len()).unwrap_or_default();
         stores.rotate_left(first);
         let mut last = Fault::new(FaultCode::Unreachable, format!("no store of {site} is up"));
         for store in stores {
@@ -125,6 +125,18 @@ impl Delivery<'_> {
         usize::from(digest(owner.unwrap_or_default().as_bytes()).0[0]) + rank as usize
     }
 
+    /// A large upload prefers a store by its lowest block digest (MinHash). A changed folder
+    /// then goes to the store of its last version, with a probability of at least their overlap.
+    fn preference_by_content(&self) -> Option<usize> {
+        let folder = self.write.folder.as_ref()?;
+        if folder.id.job.is_some() || folder.bytes < SPREAD_BYTES_MIN {
+            return None;
+        }
+        let blocks = &self.source.as_ref()?.manifest().content;
+        let lowest = blocks.iter().map(|block| block.digest).min()?;
+        lowest.0.last().copied().map(usize::from)
+    }
+
     /// Sends the blocks that the store lacks. Returns when it has synced the folder and, at the
     /// folder's home, when the site's log has it.
     ///
@@ -135,7 +147,7 @@ impl Delivery<'_> {
         let WriteBegun { session, needs_content } =
             call(connection, Method::FolderBegin, self.write).await?;
         if let Some(source) = self.source.clone().filter(|_| needs_content) {
-            let window = Semaphore::new(BYTES_IN_FLIGHT);
+            let window = Window::new(connection.env(), connection.path());
             BlockSender { connection, session, source, window, progress }.put_missing().await?;
         }
         progress.missing.store(0, Ordering::Relaxed);
@@ -148,36 +160,65 @@ struct BlockSender<'a> {
     connection: &'a Connection,
     session: u64,
     source: Arc<dyn FolderSource>,
-    window: Semaphore,
+    window: Window,
     progress: &'a Progress,
+}
+
+struct FailedPut {
+    position: u32,
+    fault: Fault,
 }
 
 impl BlockSender<'_> {
     async fn put_missing(&self) -> Result<(), Fault> {
         let manifest = self.source.manifest();
         let offer = FolderOffer { session: self.session, manifest: Blob(manifest.encode()) };
-        let MissingBlocks { positions } =
+        let MissingBlocks { positions, window_bytes } =
             call(self.connection, Method::FolderOffer, &offer).await?;
+        self.window.limit_to(window_bytes);
         let blocks: Option<Vec<_>> = positions.iter().map(|it| manifest.block(*it)).collect();
         let blocks = blocks.ok_or_else(|| {
             Fault::new(FaultCode::Internal, "the store asks for an unknown block")
         })?;
         let missing = blocks.iter().map(|block| u64::from(block.bytes)).sum();
         self.progress.missing.store(missing, Ordering::Relaxed);
-        let puts = stream::iter(positions.into_iter().zip(blocks));
-        let puts = puts.map(|(position, block)| self.put(position, block));
-        puts.buffer_unordered(blocks_in_flight(self.connection)).try_collect().await
+        let sent = self.put_all(positions, blocks).await;
+        let Err(FailedPut { position, fault }) = sent else { return Ok(()) };
+        // If a file has changed, only the source can name it.
+        let source = self.source.clone();
+        run_pooled(move || source.read_block(position)).await?;
+        Err(fault)
     }
 
-    async fn put(&self, position: u32, block: BlockRef) -> Result<(), Fault> {
-        let _permit = self.window.acquire_many(block.bytes).await;
+    fn put_all(
+        &self,
+        positions: Vec<u32>,
+        blocks: Vec<BlockRef>,
+    ) -> BoxFuture<'_, Result<(), FailedPut>> {
+        let puts =
+            stream::iter(positions.into_iter().zip(blocks)).then(move |(position, block)| {
+                self.window.reserve(block).map(move |memory| {
+                    let put = self.put(position, block, memory);
+                    put.map_err(move |fault| FailedPut { position, fault })
+                })
+            });
+        puts.buffer_unordered(BLOCKS_IN_FLIGHT_MAX).try_collect::<()>().boxed()
+    }
+
+    async fn put(
+        &self,
+        position: u32,
+        block: BlockRef,
+        _memory: ReservedMemory,
+    ) -> Result<(), Fault> {
         let source = self.source.clone();
-        let session = self.session;
-        let request = run_pooled(move || {
-            Ok(BlockPut { session, position, encoded: Blob(source.read_block(position)?) }.encode())
-        });
-        let sent = self.connection.call(Method::BlockPut, request.await?, None).await;
-        sent.map_err(CallError::into_fault)?;
+        let encoded = run_pooled(move || source.read_unverified(position)).await?;
+        let prefix = BlockPut::prefix(&BlockRequest { session: self.session, position }, &encoded);
+        let options = CallOptions::default();
+        let sent = self.connection.call_joined(Method::BlockPut, &prefix, encoded.into(), options);
+        let answer = sent.await.map_err(CallError::into_fault)?;
+        self.window.limit_to(BlockStored::decode(&answer).ok().and_then(|it| it.window_bytes));
+        self.window.record_delivery(block);
         self.progress.missing.fetch_sub(block.bytes.into(), Ordering::Relaxed);
         self.progress.sent.fetch_add(block.bytes.into(), Ordering::Relaxed);
         Ok(())

@@ -8,25 +8,27 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
+use fabric_quic::memory::ReservedMemory;
 use futures::future::join_all;
-use futures::{StreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, stream};
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Digest;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 
+use crate::block::BLOCK_BYTES_MAX;
 use crate::directory::{Directory, io_fault, threads_for};
 use crate::fetch::RemoteFolder;
 use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::path;
 use crate::select::{SelectedEntry, Selection};
-use crate::send::BYTES_IN_FLIGHT;
+use crate::window::{BLOCKS_IN_FLIGHT_MAX, Window};
 use resume::{ContentBlocks, open_partial, partial_path};
 
 /// The mode of the directories above the destination.
 const PARENT_MODE: u32 = 0o755;
-/// Blocks that wait for the disk.
-const QUEUE_BLOCKS: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnpackMode {
@@ -40,7 +42,13 @@ pub enum UnpackMode {
 /// Consecutive content of a part.
 struct FetchedBlock {
     start: u64,
-    content: Vec<u8>,
+    content: Bytes,
+}
+
+/// A block that waits for the disk. It still counts against the window.
+struct QueuedBlock {
+    block: FetchedBlock,
+    _memory: ReservedMemory,
 }
 
 /// A file whose content has to be fetched.
@@ -82,13 +90,12 @@ impl BlockCache {
         let CachedPart { starts, block } =
             self.parts.entry(file.part).or_insert_with(|| CachedPart {
                 starts: ContentBlocks::of(&part.manifest).starts,
-                block: FetchedBlock { start: u64::MAX, content: Vec::new() },
+                block: FetchedBlock { start: u64::MAX, content: Bytes::new() },
             });
         let begin = file.start + offset;
         let index = starts.partition_point(|start| *start <= begin) - 1;
         if block.start != starts[index] {
-            *block =
-                fetch_block(part, index, starts[index], &Semaphore::new(BYTES_IN_FLIGHT)).await?.0;
+            *block = fetch_block(part, index, starts[index]).await?;
         }
         let skipped = usize::try_from(begin - block.start).unwrap_or(usize::MAX);
         let wanted = usize::try_from(file.entry.bytes - offset).unwrap_or(usize::MAX);
@@ -233,20 +240,17 @@ async fn unpack_files(
             needed.extend(first..starts.partition_point(|start| *start < end));
         }
     }
-    let (sender, receiver) = mpsc::channel(QUEUE_BLOCKS);
+    let (sender, receiver) = mpsc::unbounded_channel();
     let writing = directory.run(move |directory| {
         let mut content =
-            ContentReader { receiver, block: FetchedBlock { start: 0, content: Vec::new() } };
+            ContentReader { receiver, block: FetchedBlock { start: 0, content: Bytes::new() } };
         files.iter().try_for_each(|file| write_file(directory, file, &mut content, mode))
     });
     let fetching = async move {
-        let window = Semaphore::new(BYTES_IN_FLIGHT);
-        let blocks =
-            stream::iter(needed).map(|index| fetch_block(part, index, starts[index], &window));
-        let mut blocks = blocks.buffered(part.blocks_in_flight);
+        let window = part.window();
+        let mut blocks = fetch_in_order(part, needed, &starts, &window);
         while let Some(fetched) = blocks.next().await {
-            let (block, _permit) = fetched?;
-            if sender.send(block).await.is_err() {
+            if sender.send(fetched?).is_err() {
                 break;
             }
         }
@@ -256,21 +260,30 @@ async fn unpack_files(
     fetched.and(written)
 }
 
-/// Permits are granted in the order of the blocks, so the next block never waits for later ones.
-async fn fetch_block<'a>(
-    part: &RemoteFolder,
-    index: usize,
-    start: u64,
-    window: &'a Semaphore,
-) -> Result<(FetchedBlock, Option<SemaphorePermit<'a>>), Fault> {
-    let block = part.manifest.content[index];
-    let permit = tokio::task::unconstrained(window.acquire_many(block.bytes)).await.ok();
+fn fetch_in_order<'a>(
+    part: &'a RemoteFolder,
+    indexes: BTreeSet<usize>,
+    starts: &'a [u64],
+    window: &'a Window,
+) -> BoxStream<'a, Result<QueuedBlock, Fault>> {
+    let fetches = stream::iter(indexes).then(move |index| {
+        let expected = part.manifest.content[index];
+        window.reserve(expected).map(move |memory| async move {
+            let block = fetch_block(part, index, starts[index]).await?;
+            window.record_delivery(expected);
+            Ok::<_, Fault>(QueuedBlock { block, _memory: memory })
+        })
+    });
+    fetches.buffered(BLOCKS_IN_FLIGHT_MAX).boxed()
+}
+
+async fn fetch_block(part: &RemoteFolder, index: usize, start: u64) -> Result<FetchedBlock, Fault> {
     let position = u32::try_from(part.manifest.listing.len() + index).unwrap_or(u32::MAX);
-    Ok((FetchedBlock { start, content: part.block(position, block).await? }, permit))
+    Ok(FetchedBlock { start, content: part.block(position, part.manifest.content[index]).await? })
 }
 
 struct ContentReader {
-    receiver: mpsc::Receiver<FetchedBlock>,
+    receiver: mpsc::UnboundedReceiver<QueuedBlock>,
     block: FetchedBlock,
 }
 
@@ -278,7 +291,7 @@ impl ContentReader {
     /// At least one and at most `len` bytes from `offset` on. Offsets only grow.
     fn read(&mut self, offset: u64, len: u64) -> io::Result<&[u8]> {
         while self.block.start + self.block.content.len() as u64 <= offset {
-            self.block = self.receiver.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?;
+            self.block = self.receiver.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?.block;
         }
         let begin = usize::try_from(offset - self.block.start).unwrap_or(usize::MAX);
         let rest = &self.block.content[begin..];
@@ -302,7 +315,7 @@ fn write_file(
     };
     let target = target.map_err(|it| destination_fault("create", path, &it))?;
     let outcome = match fill(&target, file, content) {
-        Ok(digest) if entry.digest != Some(digest) => {
+        Ok(Some(digest)) if entry.digest != Some(digest) => {
             let message = format!("`{}` does not match its digest", path::display(path));
             Err(Fault::new(FaultCode::InvalidArgument, message))
         }
@@ -327,21 +340,29 @@ fn has_content(file: &File) -> bool {
     file.metadata().is_ok_and(|metadata| metadata.len() > 0)
 }
 
-fn fill(mut target: &File, file: &PendingFile, content: &mut ContentReader) -> io::Result<Digest> {
+/// Returns the file's digest, except for a large file that is written from its start. The folder's
+/// digest covers each of its blocks, so a second pass could find no damage.
+fn fill(
+    mut target: &File,
+    file: &PendingFile,
+    content: &mut ContentReader,
+) -> io::Result<Option<Digest>> {
     let SelectedEntry { entry, start, .. } = &file.selected;
-    let mut hasher = blake3::Hasher::new();
+    let mut hasher = (entry.bytes <= BLOCK_BYTES_MAX as u64).then(blake3::Hasher::new);
     let mut written = file.kept_bytes;
     if written > 0 {
-        hasher.update_reader(target)?;
+        hasher.get_or_insert_default().update_reader(target)?;
     }
     while written < entry.bytes {
         let bytes = content.read(start + written, entry.bytes - written)?;
-        hasher.update(bytes);
+        if let Some(hasher) = &mut hasher {
+            hasher.update(bytes);
+        }
         target.write_all(bytes)?;
         written += bytes.len() as u64;
     }
     set_modified(target, entry)?;
-    Ok(Digest(*hasher.finalize().as_bytes()))
+    Ok(hasher.map(|hasher| Digest(*hasher.finalize().as_bytes())))
 }
 
 /// Gives a file the entry's modification time, if it has one.

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use fabric_files::directory::{run_blocking, run_pooled};
 use fabric_files::manifest::{Manifest, read_listing};
 use fabric_files::protocol::{
-    BlockPut, BlockRequest, FolderCommit, FolderOffer, FolderOpened, HeldFolders, MissingBlocks,
-    WriteBegun, scope_of,
+    BlockPut, BlockRequest, BlockStored, FolderCommit, FolderOffer, FolderOpened, HeldFolders,
+    MissingBlocks, WriteBegun, scope_of,
 };
 use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
@@ -78,7 +78,11 @@ impl Service for StoreService {
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Fault>> {
         Box::pin(async move {
             let starting = Fault::new(FaultCode::Busy, "the store is starting");
-            self.handler.get().ok_or(starting)?.answer(&request).await.map(Bytes::from)
+            let handler = self.handler.get().ok_or(starting)?;
+            if request.method == Method::BlockGet {
+                return handler.get(&request).await;
+            }
+            handler.answer(&request).await.map(Bytes::from)
         })
     }
 
@@ -117,11 +121,6 @@ impl Handler {
         let connection = &request.connection;
         match request.method {
             Method::FolderOpen => Ok(self.open(connection, request.decode()?).await?.encode()),
-            Method::BlockGet => {
-                let BlockRequest { session, position } = request.decode()?;
-                let session = self.sessions.read(connection, session)?;
-                run_pooled(move || session.read_block(position)).await
-            }
             Method::FolderBegin => Ok(self.begin(connection, request.decode()?).await?.encode()),
             Method::FolderOffer => {
                 let FolderOffer { session, manifest } = request.decode()?;
@@ -129,12 +128,13 @@ impl Handler {
                 Ok(offered.inspect_err(|_| self.sessions.close(connection, session))?.encode())
             }
             Method::BlockPut => {
-                let put: BlockPut = request.decode()?;
-                let session = put.session;
-                self.put(connection, put)
+                let target: BlockRequest = request.decode()?;
+                let session = target.session;
+                self.put(request, target)
                     .await
                     .inspect_err(|_| self.sessions.close(connection, session))?;
-                Ok(Vec::new())
+                let window_bytes = self.sessions.grant_window(connection, session);
+                Ok(BlockStored { window_bytes }.encode())
             }
             Method::FolderCommit => {
                 let FolderCommit { session: id } = request.decode()?;
@@ -158,11 +158,17 @@ impl Handler {
             self.request_access(caller_of(connection)?, FolderAccess::Read(id.clone()), 0).await?;
         let source = self.store.source(&id)?;
         let manifest = Blob(source.manifest().encode());
-        let session = ReadSession { source, content_refusal: granted.content_refusal };
+        let memory = self.store.env.transfer_memory.share();
+        let session = ReadSession { source, memory, content_refusal: granted.content_refusal };
         Ok(FolderOpened {
             session: self.sessions.add_read(connection, session, self.store.now()),
             manifest,
         })
+    }
+
+    async fn get(&self, request: &Request) -> Result<Bytes, Fault> {
+        let BlockRequest { session, position } = request.decode()?;
+        self.sessions.read(&request.connection, session)?.serve_block(position).await
     }
 
     async fn begin(
@@ -215,7 +221,8 @@ impl Handler {
             drop(session);
         }
         reserved?;
-        Ok(MissingBlocks { positions: self.store.catalog().missing(&folder.id, &manifest) })
+        let positions = self.store.catalog().missing(&folder.id, &manifest);
+        Ok(MissingBlocks { positions, window_bytes: self.sessions.grant_window(connection, id) })
     }
 
     async fn make_room(&self, session: &WriteSession) -> Result<(), Fault> {
@@ -242,16 +249,18 @@ impl Handler {
         }
     }
 
-    async fn put(&self, connection: &Connection, put: BlockPut) -> Result<(), Fault> {
-        let session = self.sessions.write(connection, put.session, self.store.now())?;
+    async fn put(&self, request: &Request, put: BlockRequest) -> Result<(), Fault> {
+        let encoded = BlockPut::block_in(&request.body)
+            .map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
+        let session = self.sessions.write(&request.connection, put.session, self.store.now())?;
         let store = self.store.clone();
         run_pooled(move || {
             let block = session.manifest()?.block(put.position);
             let block = block
                 .ok_or_else(|| Fault::new(FaultCode::InvalidArgument, "there is no such block"))?;
-            block.decode_block(&put.encoded.0)?;
-            store.limits.check_reserve(store.directory.path(), put.encoded.0.len() as u64)?;
-            let temporary = store.directory.write_temporary(&put.encoded.0)?;
+            block.decode_block(&encoded)?;
+            store.limits.check_reserve(store.directory.path(), encoded.len() as u64)?;
+            let temporary = store.directory.write_temporary(&encoded)?;
             let id = &session.folder()?.id;
             store.catalog().install_block(id, block, &temporary)
         })

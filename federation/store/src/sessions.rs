@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+use fabric_files::directory::run_pooled;
 use fabric_files::manifest::Manifest;
 use fabric_files::protocol::READ_SESSION_SPAN;
 use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
+use fabric_quic::memory::{ActiveTransfer, MemoryShare, ReservedMemory};
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Folder;
@@ -18,6 +21,8 @@ use crate::store::{Store, StoredSource};
 
 /// A write is given up after this long without a request. Its blocks stay.
 const WRITE_IDLE_MAX: Millis = Millis(300_000);
+/// A write gives up its share of the memory after this long without a request.
+const SHARE_IDLE_MAX: Millis = Millis(10_000);
 /// Most sessions of one connection. The oldest is closed first.
 const SESSIONS_MAX: usize = 1_024;
 
@@ -26,6 +31,19 @@ pub(crate) struct ReadSession {
     pub(crate) source: StoredSource,
     /// Present if the caller may read only the list of files.
     pub(crate) content_refusal: Option<Fault>,
+    pub(crate) memory: Arc<MemoryShare>,
+}
+
+/// A block on its way to a reader. The connection drops it when the reader has acknowledged it.
+struct ServedBlock {
+    encoded: Vec<u8>,
+    _memory: ReservedMemory,
+}
+
+impl AsRef<[u8]> for ServedBlock {
+    fn as_ref(&self) -> &[u8] {
+        &self.encoded
+    }
 }
 
 /// A write in progress. It keeps its folder and its blocks from being deleted.
@@ -47,6 +65,8 @@ enum Session {
 struct OpenSession {
     session: Session,
     expires_at: Instant,
+    /// Present for a write that is receiving blocks.
+    receiving: Option<ActiveTransfer>,
 }
 
 #[derive(Default)]
@@ -65,8 +85,16 @@ struct SessionTable {
 specs::collections!(SessionTable: by_connection);
 
 impl ReadSession {
+    /// Reads a block once it fits into the session's share of the memory.
+    pub(crate) async fn serve_block(self: Arc<Self>, position: u32) -> Result<Bytes, Fault> {
+        let bytes = self.source.manifest().block(position).map_or(0, |block| block.bytes);
+        let memory = self.memory.reserve(bytes.into(), || u64::MAX).await;
+        let encoded = run_pooled(move || self.read_block(position)).await?;
+        Ok(Bytes::from_owner(ServedBlock { encoded, _memory: memory }))
+    }
+
     /// Blocks on the disk.
-    pub(crate) fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
+    fn read_block(&self, position: u32) -> Result<Vec<u8>, Fault> {
         let is_content = position as usize >= self.source.manifest().listing.len();
         if let Some(refusal) = self.content_refusal.as_ref().filter(|_| is_content) {
             return Err(refusal.clone());
@@ -161,7 +189,7 @@ impl Sessions {
         table.last += 1;
         let id = table.last;
         let open = table.by_connection.entry(connection.id()).or_default();
-        open.insert(id, OpenSession { session, expires_at });
+        open.insert(id, OpenSession { session, expires_at, receiving: None });
         if open.len() > SESSIONS_MAX {
             open.pop_first();
         }
@@ -184,11 +212,19 @@ impl Sessions {
     ) -> Result<Arc<WriteSession>, Fault> {
         let mut table = self.state.lock();
         let open = table.by_connection.get_mut(&connection.id()).and_then(|open| open.get_mut(&id));
-        let Some(OpenSession { session: Session::Write(session), expires_at }) = open else {
+        let Some(OpenSession { session: Session::Write(session), expires_at, .. }) = open else {
             return Err(unknown());
         };
         *expires_at = now.after(WRITE_IDLE_MAX);
         Ok(session.clone())
+    }
+
+    /// The bytes that the sender of a write may have in flight.
+    pub(crate) fn grant_window(&self, connection: &Connection, id: u64) -> Option<u64> {
+        let mut table = self.state.lock();
+        let open = table.by_connection.get_mut(&connection.id())?.get_mut(&id)?;
+        let memory = &connection.env().transfer_memory;
+        Some(open.receiving.get_or_insert_with(|| memory.begin_transfer()).share_bytes())
     }
 
     pub(crate) fn close(&self, connection: &Connection, id: u64) {
@@ -202,6 +238,10 @@ impl Sessions {
     pub(crate) fn expire(&self, now: Instant) {
         self.state.lock().by_connection.retain(|_, open| {
             open.retain(|_, session| now < session.expires_at);
+            for session in open.values_mut() {
+                let idle = now.after(WRITE_IDLE_MAX).since(session.expires_at);
+                session.receiving.take_if(|_| idle >= SHARE_IDLE_MAX);
+            }
             !open.is_empty()
         });
     }

@@ -150,7 +150,7 @@ impl StoredFolder {
                 self.manifest = FolderOffer::decode(body).unwrap().manifest.0;
                 let count = Manifest::decode(&self.manifest).unwrap().blocks().count();
                 let positions = (0..).take(count).filter(|it| !self.blocks.contains_key(it));
-                MissingBlocks { positions: positions.collect() }.encode()
+                MissingBlocks { positions: positions.collect(), window_bytes: None }.encode()
             }
             Method::BlockPut => {
                 let put = BlockPut::decode(body).unwrap();

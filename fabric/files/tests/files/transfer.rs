@@ -1,21 +1,25 @@
 //! A folder on its way from one directory through a store to another.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::sync::{Arc, OnceLock};
 
-use fabric_files::block::BLOCK_BYTES_MAX;
-use fabric_files::manifest::Entry;
+use fabric_files::block::{BLOCK_BYTES_MAX, BlockRef, digest};
+use fabric_files::manifest::{Entry, Manifest};
 use fabric_files::pack::PackedFolder;
-use fabric_files::protocol::{block_path, connect, scope_of};
-use fabric_files::send::FolderSource;
+use fabric_files::protocol::{BlockPut, BlockRequest, block_path, connect, scope_of};
+use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_files::unpack::UnpackMode::{Fresh, Update};
 use futures::future::try_join_all;
-use specs::fault::FaultCode;
+use specs::codec::{Blob, Message};
+use specs::fault::{Fault, FaultCode};
 use specs::id::KeyId;
 use specs::job::files::Folder;
 use specs::wire::parts::StoreAddress;
+use specs::wire::store::WriteRequest;
 use tokio::sync::watch::channel;
 
 use crate::store::{Route, TestStore, WHOLE};
@@ -243,4 +247,77 @@ async fn store_with_another_key_is_refused() {
     let address = StoreAddress { key: KeyId(1), ..store.address.clone() };
     let fault = connect(&store.stores.pool, &store.stores.site, &address).await.unwrap_err();
     assert_eq!(fault.message, "the store s1 has another key than its site has recorded");
+}
+
+#[tokio::test]
+async fn digests_of_a_large_file_equal_those_of_one_pass() {
+    for bytes in [1 << 20, BLOCK_BYTES_MAX, BLOCK_BYTES_MAX + 1, 12 << 20, (20 << 20) + 1_025] {
+        let content = noise(bytes);
+        let source = Sandbox::new();
+        source.write("a", &content);
+        let blocks: Vec<BlockRef> = content.chunks(BLOCK_BYTES_MAX).map(BlockRef::of).collect();
+        assert_eq!(source.pack().manifest().content, blocks);
+        let (store, folder) = stored(&source).await;
+        let remote = store.stores.open(&folder).await.unwrap();
+        assert_eq!(remote.entries[0].digest, Some(digest(&content)), "{bytes}");
+    }
+}
+
+#[test]
+fn block_after_its_prefix_is_a_put_message() {
+    for bytes in [1, 127, 128, BLOCK_BYTES_MAX + 1] {
+        let block = noise(bytes);
+        let message = BlockPut { session: 7, position: 300, encoded: Blob(block.clone()) }.encode();
+        let target = BlockRequest::decode(&message).unwrap();
+        assert!([&BlockPut::prefix(&target, &block)[..], &block].concat() == message);
+        assert!(BlockPut::block_in(&message.into()).unwrap() == block);
+    }
+}
+
+/// A folder whose transfer ends before its first block.
+struct UnreadFolder(Manifest);
+
+impl FolderSource for UnreadFolder {
+    fn manifest(&self) -> &Manifest {
+        &self.0
+    }
+
+    fn read_block(&self, _: u32) -> Result<Vec<u8>, Fault> {
+        Err(Fault::new(FaultCode::Internal, "it has no content"))
+    }
+}
+
+/// Which of three stores is tried first for an upload with these blocks.
+async fn first_store(store: &TestStore, blocks: std::ops::Range<u32>) -> String {
+    let content: Vec<BlockRef> = blocks.map(|it| BlockRef::of(&it.to_le_bytes())).collect();
+    let folder = Folder { id: owner(), bytes: (content.len() * BLOCK_BYTES_MAX) as u64, files: 1 };
+    let write = WriteRequest { folder: Some(folder), part: None, placement: None };
+    let source = Arc::new(UnreadFolder(Manifest { listing: Vec::new(), content }));
+    let delivery = Delivery { write: &write, source: Some(source), progress: &Progress::default() };
+    let stores = ["a", "b", "c"]
+        .map(|name| StoreAddress { name: name.parse().unwrap(), ..store.address.clone() });
+    let first = OnceLock::new();
+    let refuse = |store: StoreAddress| {
+        first.get_or_init(|| store.name.to_string());
+        std::future::ready(Err(Fault::new(FaultCode::Unreachable, "it is down")))
+    };
+    delivery.send_to_any(&store.stores.site, stores.to_vec(), refuse).await.unwrap_err();
+    first.into_inner().unwrap()
+}
+
+#[tokio::test]
+async fn large_uploads_of_one_account_use_all_stores_and_similar_ones_stay_together() {
+    let store = TestStore::start();
+    let mut large = BTreeSet::new();
+    let mut small = BTreeSet::new();
+    let mut together = 0;
+    for begin in (0..3_000).step_by(100) {
+        let first = first_store(&store, begin..begin + 100).await;
+        together += usize::from(first == first_store(&store, begin + 1..begin + 101).await);
+        large.insert(first);
+        small.insert(first_store(&store, begin..begin + 15).await);
+    }
+    assert_eq!(large.len(), 3);
+    assert_eq!(small.len(), 1);
+    assert!(together >= 27, "{together}");
 }

@@ -58,6 +58,15 @@ fn refusal<T>(ask: impl Fn() -> Result<T, Fault>) -> Fault {
     })
 }
 
+fn upload_owner() -> FolderId {
+    FolderId {
+        home: "berlin".parse().unwrap(),
+        account: "admin".parse().unwrap(),
+        job: None,
+        digest: Digest::default(),
+    }
+}
+
 /// A write of the folder for a job that is restricted to Germany.
 fn restricted_write(folder: Folder) -> WriteRequest {
     let mut placement = JobSpec::sample().placement;
@@ -78,12 +87,7 @@ fn stores_refuse_a_sender_that_ignores_the_residency_and_a_peer_that_knows_a_dig
     let mut entries = Scan::of_roots(&directory, &[String::new()]).unwrap().into_entries();
     entries.iter_mut().for_each(|entry| entry.modified = 0);
     let packed = Arc::new(PackedFolder::of(&directory, &entries).unwrap());
-    let folder = packed.folder(FolderId {
-        home: "berlin".parse().unwrap(),
-        account: "admin".parse().unwrap(),
-        job: None,
-        digest: Digest::default(),
-    });
+    let folder = packed.folder(upload_owner());
 
     let write = restricted_write(folder.clone());
     let progress = Progress::default();
@@ -99,4 +103,25 @@ fn stores_refuse_a_sender_that_ignores_the_residency_and_a_peer_that_knows_a_dig
         })
     });
     assert_eq!(fault.code, FaultCode::Forbidden, "{fault}");
+}
+
+#[test]
+fn store_refuses_a_block_that_has_changed_and_the_sender_names_the_file() {
+    let world = World::new();
+    let home = world.site(SitePlan { extra: &["--country=DE"], ..SitePlan::small("berlin") });
+    let extra = &["--lend=all=64", "--country=DE"];
+    let host = world.site(SitePlan { extra, ..SitePlan::small("giga") });
+    home.joins(&host);
+    let _stores = [start_store(&home, "s1", "1Gi"), start_store(&host, "s2", "1Gi")];
+    let source = folder_with(&world, "src", &[["data", &SECRET.to_uppercase()]]);
+    let directory = Directory::open(&source).unwrap();
+    let entries = Scan::of_roots(&directory, &[String::new()]).unwrap().into_entries();
+    let packed = Arc::new(PackedFolder::of(&directory, &entries).unwrap());
+    let write = restricted_write(packed.folder(upload_owner()));
+    folder_with(&world, "src", &[["data", SECRET]]);
+
+    let delivery = Delivery { write: &write, source: Some(packed), progress: &Progress::default() };
+    let fault = refusal(|| call_as("s1", &host, async |it| delivery.send(it).await));
+    assert_eq!(fault.message, "`data` or a file after it has changed while it was read");
+    assert!(!contains(&world.path("s2"), SECRET));
 }

@@ -11,6 +11,7 @@ mod restores;
 mod results;
 mod shards;
 mod stores;
+mod transfer_memory;
 mod work_folder;
 
 use std::fs;
