@@ -11,6 +11,7 @@ use specs::wire::client::{SingleCopies, StoreView};
 
 use crate::leader::files::copy_targets::has_free_space;
 use crate::rules::files::copies::{COPIES, is_kept_by, takes_copies, wanted_copies};
+use crate::rules::files::logs::is_recent_log;
 use crate::rules::files::space::FoldersInUse;
 use crate::state::State;
 
@@ -53,7 +54,7 @@ fn count_single_copies<'a>(
         let mut others = up.iter().filter(|view| view.store.name != *holder);
         let lacks_space = up.len() >= COPIES
             && !others.any(|view| has_free_space(view.used_bytes, view.space, folder.bytes));
-        if lacks_space && !in_use.protects(id, folder, at) {
+        if lacks_space && !in_use.protects(id, folder, at) && !is_recent_log(state, folder, at) {
             continue;
         }
         let count = counts.entry(holder).or_default();

@@ -18,6 +18,7 @@ use specs::wire::store::{CopyState, TransferOrder};
 use super::copy_targets::{CopyTargets, Liveness, StoreStatus, surplus_copy};
 use crate::command::{Command, DropCopies, LoseFolders};
 use crate::rules::files::copies::all_folders;
+use crate::rules::files::logs::is_recent_log;
 use crate::rules::files::space::FoldersInUse;
 use crate::state::table::Table;
 use crate::state::{Job, State, StoredFolder};
@@ -236,7 +237,8 @@ impl Replication {
         let mut last: Option<&FolderId> = None;
         for (count, (id, folder)) in site.state.folders.range((first, Bound::Unbounded)).enumerate()
         {
-            let is_protected = sweep.in_use.protects(id, folder, at);
+            let is_protected =
+                sweep.in_use.protects(id, folder, at) || is_recent_log(site.state, folder, at);
             let priority =
                 if is_protected { CopyPriority::Protected } else { CopyPriority::Evictable };
             if count == EXAMINED_MAX || !self.examine(site, id, priority, commands) {

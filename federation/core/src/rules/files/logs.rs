@@ -143,6 +143,11 @@ pub(crate) fn awaits_copy(state: &State, folder: &StoredFolder) -> bool {
     folder.stores.len() < wanted_copies(state)
 }
 
+/// True for a segment that needs its second copy as a protected folder does.
+pub(crate) fn is_recent_log(state: &State, folder: &StoredFolder, at: Timestamp) -> bool {
+    folder.log.is_some_and(|key| !is_expired(state, key, at))
+}
+
 /// True if the log's job has ended, and a result of the log's age would not be protected.
 pub(super) fn is_expired(state: &State, key: LogKey, at: Timestamp) -> bool {
     state.jobs.get(&key.job).is_none_or(Job::has_ended)
