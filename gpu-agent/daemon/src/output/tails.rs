@@ -25,10 +25,13 @@ impl TailSender {
         Self { context, sent: vec![0; streams.count()], streams, failures: 0 }
     }
 
-    /// Leaves out the output before these offsets.
-    pub(super) fn skip_to(&mut self, offsets: &[u64]) {
-        for (sent, offset) in self.sent.iter_mut().zip(offsets) {
-            *sent = (*sent).max(*offset);
+    /// Leaves out large additions that a store has. The tail of a slow stream stays without gaps.
+    pub(super) fn skip_stored(&mut self, stored: &[u64]) {
+        let large = self.streams.tail_bytes() / 4;
+        for (sent, stored) in self.sent.iter_mut().zip(stored) {
+            if stored.saturating_sub(*sent) >= large {
+                *sent = *stored;
+            }
         }
     }
 
@@ -46,7 +49,9 @@ impl TailSender {
         for additions in in_messages(pieces) {
             self.send(OutputTail { additions, ..self.empty_tail() }).await?;
         }
-        self.skip_to(lengths);
+        for (sent, len) in self.sent.iter_mut().zip(lengths) {
+            *sent = (*sent).max(*len);
+        }
         Ok(())
     }
 

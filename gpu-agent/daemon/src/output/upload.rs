@@ -306,7 +306,7 @@ impl Upload {
             };
             self.asked_at = env.clock.now();
             self.store_fault = sent.err().map(|fault| fault.code);
-            self.tails.skip_to(&self.segments.stored);
+            self.tails.skip_stored(&self.segments.stored);
         }
         if self.segments.unsent_bytes(&lengths) == 0 {
             self.flush_at = env.clock.now().after(FLUSH_INTERVAL);
@@ -322,7 +322,8 @@ impl Upload {
             return None;
         }
         let must_flush = now >= self.flush_at || self.tails.failures >= TAIL_FAILURES_MAX;
-        if must_flush || self.segments.is_due(lengths) {
+        if (must_flush && self.segments.unsent_bytes(lengths) > 0) || self.segments.is_due(lengths)
+        {
             return Some(lengths.to_vec());
         }
         (self.segments.awaits_copies && has_paused).then(|| self.segments.stored.clone())
