@@ -55,6 +55,7 @@ struct SeenStore {
     liveness: Liveness,
     is_draining: bool,
     max_bytes: u64,
+    boot_id: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,6 +169,7 @@ impl Replication {
             liveness: store.liveness,
             is_draining: store.record.is_draining,
             max_bytes: store.record.max_bytes,
+            boot_id: store.tracked.map(|it| it.boot_id.clone()),
         }));
         // A failure explains the state of a store until after the next try.
         self.failures.retain(|_, failure| site.now.since(failure.at).0 < 3 * RETRY_PAUSE.0);
