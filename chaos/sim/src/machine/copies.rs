@@ -18,6 +18,8 @@ use crate::world::{CtlRef, Event, NodeRef, World};
 
 /// The chance that a node asks in one tick, in thousandths.
 const CHECK_CHANCE: u64 = 300;
+/// The chance that a loss waits for a moment at which the store has the only copy of something.
+const POSTPONE_CHANCE: u64 = 995;
 /// Most parts of an attempt that a node sends again. The agent has a lower limit for each part.
 const RESENDS_MAX: u32 = 12;
 /// A cut names machines by the bits of one word.
@@ -46,6 +48,9 @@ impl World {
         let stores = &self.files.stores;
         let own: Vec<usize> = (0..stores.len()).filter(|it| stores[*it].site == site).collect();
         let index = own[self.files.rng.index(own.len())];
+        if !self.healing && !self.has_only_copy(index) && self.files.rng.chance(POSTPONE_CHANCE) {
+            return self.schedule_in(100, Event::Files(FileEvent::DiskLoss(site)));
+        }
         let down = self.files.rng.skewed(100, self.knobs.terms.loan_term.0 * 2);
         self.faults += 1;
         self.mark(Mark::StoreDisksLost);
@@ -55,6 +60,12 @@ impl World {
         self.violate_all(found);
         self.files.stores[index].folders.clear();
         self.files.stores[index].outbox.clear();
+    }
+
+    fn has_only_copy(&self, index: usize) -> bool {
+        let store = &self.files.stores[index];
+        let mut folders = self.sites[store.site].log.latest().folders.values();
+        !store.outbox.is_empty() || folders.any(|folder| folder.stores == [store.name.clone()])
     }
 
     pub(crate) fn retain_part(&mut self, at: NodeRef, lease: LeaseId, part: &Part) {
