@@ -108,9 +108,7 @@ pub use rules::files::access::{FolderCaller, check_list, check_read, check_write
 pub use rules::files::copies::select_dropped_copies;
 pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
 pub use rules::files::logs::{check_keeps_output, log_status};
-pub use rules::files::space::{
-    SpaceShortage, evictable_bytes, select_evictions, select_evictions_for_log,
-};
+pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;

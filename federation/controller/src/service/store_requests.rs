@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use fabric_quic::identity::Identity;
 use federation_core::{
-    Command, EvictFolders, FolderCaller, KeyCheck, RecordFolder, SpaceShortage, State, WriteOrigin,
-    authenticate, check_list, check_node_key, check_read, check_write, select_dropped_copies,
-    select_evictions, select_evictions_for_log,
+    Command, EvictFolders, FolderCaller, KeyCheck, RecordFolder, SpaceShortage, State, WriteKind,
+    WriteOrigin, authenticate, check_list, check_node_key, check_read, check_write,
+    select_dropped_copies, select_evictions,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{KeyId, SiteId, StoreId};
@@ -15,7 +15,7 @@ use specs::wire::client::Empty;
 use specs::wire::revocation::{HeldList, Revoked};
 use specs::wire::store::{
     AccessGranted, AccessQuery, CopyQuery, FolderAccess, FolderCopies, StoreCaller, StoreOrders,
-    StoreRecord, StoreReport, WriteRequest,
+    StoreRecord, StoreReport,
 };
 
 use super::stores::invalid;
@@ -77,8 +77,10 @@ pub(crate) async fn access(
         check_takes_copy(&state, store, origin)?;
     }
     let folder = write.folder.as_ref().filter(|_| origin.is_some());
-    let shortage = SpaceShortage { store, bytes: short_bytes, folder };
-    let evicted = make_room(shared, &state, write, shortage);
+    let keepers = shared.with_leader(|leader, _| leader.keepers_beside(&state, store))?;
+    let kind = WriteKind::of(&state, write, &keepers);
+    let shortage = SpaceShortage { store, bytes: short_bytes, folder, kind };
+    let evicted = make_room(shared, &state, &keepers, shortage);
     Ok(AccessGranted { evicted: evicted.await?, content_refusal })
 }
 
@@ -86,17 +88,13 @@ pub(crate) async fn access(
 async fn make_room(
     shared: &Shared,
     state: &State,
-    write: &WriteRequest,
+    keepers: &[StoreId],
     shortage: SpaceShortage<'_>,
 ) -> Result<Vec<FolderId>, Fault> {
     let at = shared.env.clock.wall();
-    let up = shared.with_leader(|leader, _| leader.store_addresses(state))?;
-    let known = shortage.folder.and_then(|folder| state.folders.get(&folder.id));
-    let is_log = write.log_part().is_some() || known.is_some_and(|folder| folder.log.is_some());
-    let dropped = if is_log { None } else { select_dropped_copies(state, shortage, &up, at) };
+    let dropped = select_dropped_copies(state, shortage, keepers, at);
     let mut folders = match &dropped {
         Some(dropped) => dropped.folders.clone(),
-        None if is_log => select_evictions_for_log(state, shortage, at)?,
         None => select_evictions(state, shortage, at)?,
     };
     if folders.is_empty() {

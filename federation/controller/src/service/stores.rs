@@ -109,8 +109,9 @@ pub(crate) async fn remove(
         let fault = Fault::new(FaultCode::NotFound, format!("there is no store {name}"));
         return Err(fault.with_hint("see `federation store ls`"));
     };
+    let keepers = shared.with_leader(|leader, _| leader.keepers_beside(&state, &name))?;
     let SingleCopies { folders: sole, bytes: sole_bytes, .. } =
-        last_live_copies(&state, &views, &name);
+        last_live_copies(&state, &keepers, &name);
     let has_target = state.stores.iter().any(|(other, it)| *other != name && !it.is_draining);
     let is_draining = state.stores.get(&name).is_some_and(|store| store.is_draining);
     if sole > 0 && !has_target && !force && !undo {
@@ -172,7 +173,8 @@ pub(super) async fn remove_built_in(
         let what = format!("{} of files that no other store has", size_text(files.bytes));
         return Err(holds_files(name, controller, &what));
     }
-    if !is_forced && last_live_copies(&state, &views, name).folders > 0 {
+    let keepers = shared.with_leader(|leader, _| leader.keepers_beside(&state, name))?;
+    if !is_forced && last_live_copies(&state, &keepers, name).folders > 0 {
         return Err(holds_files(
             name,
             controller,

@@ -10,7 +10,7 @@ use specs::unit::Timestamp;
 use specs::wire::client::{SingleCopies, StoreView};
 
 use crate::leader::files::copy_targets::has_free_space;
-use crate::rules::files::copies::{COPIES, is_kept_by, takes_copies, wanted_copies};
+use crate::rules::files::copies::{COPIES, is_kept_by, wanted_copies};
 use crate::rules::files::logs::is_recent_log;
 use crate::rules::files::space::FoldersInUse;
 use crate::state::State;
@@ -69,14 +69,12 @@ fn count_single_copies<'a>(
     counts
 }
 
-/// The files of a store that no remaining store that is up has. They prevent its removal.
+/// The files of a store that none of `keepers` has. They prevent its removal.
 #[must_use]
-pub fn last_live_copies(state: &State, views: &[StoreView], name: &StoreId) -> SingleCopies {
-    let up = views.iter().filter(|view| view.is_up).map(|view| view.store.name.clone());
-    let keepers: Vec<StoreId> = up.filter(|it| it != name && takes_copies(state, it)).collect();
+pub fn last_live_copies(state: &State, keepers: &[StoreId], name: &StoreId) -> SingleCopies {
     let held = state.folders.values().filter(|folder| folder.stores.contains(name));
     let mut count = SingleCopies::default();
-    for folder in held.filter(|folder| !is_kept_by(folder, &keepers)) {
+    for folder in held.filter(|folder| !is_kept_by(folder, keepers)) {
         count.folders += 1;
         count.bytes = count.bytes.saturating_add(folder.bytes);
     }

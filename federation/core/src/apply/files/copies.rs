@@ -1,11 +1,11 @@
 //! Drops surplus copies and checkpoints, and records the loss of checkpoints. See decision 0074.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
 use specs::id::{JobId, StoreId};
-use specs::job::files::FolderId;
+use specs::job::files::{Digest, FolderId};
 use specs::version::ClusterVersion;
 use specs::wire::client::DiscardedCheckpoint;
 
@@ -67,15 +67,30 @@ pub(super) fn record_losses(state: &mut State, store: &StoreId, lost: &[FolderId
     if state.version < ClusterVersion::COPIES {
         return;
     }
-    for job in lost.iter().filter_map(|id| id.job).collect::<BTreeSet<_>>() {
-        let last = state.job_files.get(&job).and_then(|record| record.checkpoints.last());
-        let last = last.filter(|last| !all_folders(state, job, last, |it| !it.stores.is_empty()));
-        let Some(last) = last else { continue };
-        let reason = format!("its only copy was in the store {store}");
-        let checkpoint =
-            DiscardedCheckpoint { epoch: last.epoch, saved_at: last.saved_at(), reason };
-        if let Some(record) = state.agreed.job_files.get_mut(&job) {
+    let mut by_job: BTreeMap<JobId, BTreeSet<Option<Digest>>> = BTreeMap::new();
+    for id in lost {
+        let Some(job) = id.job else { continue };
+        by_job.entry(job).or_default().insert(Some(id.digest));
+    }
+    for (job, digests) in by_job {
+        let epoch = state.jobs.get(&job).map(|job| job.epoch);
+        let Some(record) = state.agreed.job_files.get_mut(&job) else { continue };
+        let last = record.checkpoints.last();
+        if let Some(last) =
+            last.filter(|it| it.parts.iter().any(|part| digests.contains(&part.digest)))
+        {
+            let reason = format!("its only copy was in the store {store}");
+            let checkpoint =
+                DiscardedCheckpoint { epoch: last.epoch, saved_at: last.saved_at(), reason };
             record.lost = Some(Box::new(LostCheckpoint { checkpoint, is_final: false }));
+            if Some(last.epoch) == epoch {
+                record.partial.insert(0, last.clone());
+            }
         }
+        // The other shards stay, because nodes may send the lost ones again.
+        record.partial.retain_mut(|checkpoint| {
+            checkpoint.parts.retain(|part| !digests.contains(&part.digest));
+            !checkpoint.parts.is_empty()
+        });
     }
 }

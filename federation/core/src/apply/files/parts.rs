@@ -12,6 +12,7 @@ use specs::wire::parts::{Part, PartKind};
 use super::{copies, earlier_outputs, folders, logs, waits};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
+use crate::rules::files::copies::wanted_copies;
 use crate::rules::files::earlier_outputs::is_kept;
 use crate::rules::files::parts::{check, check_restored, is_covered, may_become_final};
 use crate::rules::files::space::{self, RESULT_KEPT, UPLOAD_KEPT};
@@ -105,6 +106,7 @@ fn add_part(state: &mut State, part: &Part) {
     let is_kept = is_kept(state, job, record, part);
     let may_become_final = may_become_final(state, job, record, part);
     let version = state.version;
+    let checkpoints = record.checkpoints.len();
     let Some(record) = state.agreed.job_files.get_mut(&part.job) else { return };
     match part.kind {
         PartKind::Checkpoint => add_checkpoint(record, part),
@@ -125,7 +127,10 @@ fn add_part(state: &mut State, part: &Part) {
         PartKind::Snapshot => put(&mut record.snapshot, part),
         PartKind::Log => {}
     }
-    copies::trim_checkpoints(state, part.job);
+    // A part that is sent again adds a store to its folder, but its first store is down.
+    if record.checkpoints.len() > checkpoints || wanted_copies(state) == 1 {
+        copies::trim_checkpoints(state, part.job);
+    }
 }
 
 fn add_discard(record: &mut JobFiles, part: &Part, version: ClusterVersion) {

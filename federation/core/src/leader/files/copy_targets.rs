@@ -121,7 +121,9 @@ impl<'a> CopyTargets<'a> {
         let present = widest_separation(keepers);
         let may_move = self.wanted == COPIES
             && present < Some(Separation::Machine)
-            && keepers.iter().all(|store| store.liveness == Liveness::Up);
+            && keepers
+                .iter()
+                .all(|store| store.liveness == Liveness::Up && store.boot_id().is_some());
         if !is_short && !may_move {
             return Vec::new();
         }

@@ -43,11 +43,13 @@ pub(super) struct Replication {
     urgent: BTreeSet<UrgentFolder>,
     running: BTreeMap<FolderId, RunningCopy>,
     failures: BTreeMap<Route, CopyFailure>,
+    /// The stores that have just lost a copy. After damage, they still have most of its blocks.
+    former_holders: BTreeMap<FolderId, StoreId>,
     sweep: Option<Sweep>,
     sweep_due_at: Option<Instant>,
 }
 
-specs::collections!(Replication: seen_stores, urgent, running, failures);
+specs::collections!(Replication: seen_stores, urgent, running, failures, former_holders);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SeenStore {
@@ -107,13 +109,7 @@ impl Replication {
         self.follow_stores(site);
         self.follow_folders(site);
         self.follow_copies(site);
-        for _ in 0..EXAMINED_MAX {
-            let Some(first) = self.urgent.pop_first() else { break };
-            if !self.examine(site, &first.id, CopyPriority::Urgent, &mut commands) {
-                self.urgent.insert(first);
-                break;
-            }
-        }
+        self.examine_urgent(site, &mut commands);
         self.continue_sweep(site, at, &mut commands);
         commands
     }
@@ -189,7 +185,12 @@ impl Replication {
             let before = changes.before.get(&id);
             if before.is_none_or(|it| it.recorded_in != folder.recorded_in) {
                 self.urgent.insert(UrgentFolder { recorded_in: folder.recorded_in, id });
-            } else if before.is_some_and(|it| it.stores != folder.stores) {
+            } else if let Some(loser) =
+                before.and_then(|it| it.stores.iter().find(|name| !folder.stores.contains(name)))
+            {
+                if self.former_holders.len() < EXAMINED_MAX {
+                    self.former_holders.insert(id, loser.clone());
+                }
                 self.sweep_due_at = Some(site.now);
             }
         }
@@ -197,7 +198,7 @@ impl Replication {
 
     /// Ends the orders that are done, that have failed, or whose stores are gone.
     fn follow_copies(&mut self, site: &CopyTargets<'_>) {
-        let Self { running, failures, urgent, .. } = self;
+        let Self { running, failures, sweep_due_at, .. } = self;
         running.retain(|id, RunningCopy { route, sound_at }| {
             let folder = site.state.folders.get(id).filter(|it| !it.stores.contains(&route.to));
             let Some(folder) = folder else { return false };
@@ -206,11 +207,17 @@ impl Replication {
             let Some(source) = source.and_then(|it| it.tracked).filter(|_| has_target) else {
                 return false;
             };
-            let mut failed = source.transfers.iter().filter(|it| !it.obstacle.is_empty());
-            let Some(status) = failed.find(|it| it.folder == *id && it.to == id.home) else {
+            let mut ended =
+                source.transfers.iter().filter(|it| it.is_done || !it.obstacle.is_empty());
+            let Some(status) = ended.find(|it| it.folder == *id && it.to == id.home) else {
                 *sound_at = site.now;
                 return true;
             };
+            // A store of an earlier release may have chosen another receiver.
+            if status.is_done {
+                sweep_due_at.get_or_insert(site.now.after(RETRY_PAUSE));
+                return false;
+            }
             // An older report is about an earlier order.
             let failing_for = source.heard_at.since(*sound_at);
             if failing_for == Millis::ZERO || (!status.waits_for_space && failing_for < FAILING_MAX)
@@ -220,9 +227,27 @@ impl Replication {
             let refused_bytes = status.waits_for_space.then_some(folder.bytes);
             let obstacle = status.obstacle.clone();
             failures.insert(route.clone(), CopyFailure { at: site.now, obstacle, refused_bytes });
-            urgent.insert(UrgentFolder { recorded_in: folder.recorded_in, id: id.clone() });
+            *sweep_due_at = Some(site.now);
             false
         });
+    }
+
+    /// The folders of a busy store stay urgent, and do not delay those of other stores.
+    fn examine_urgent(&mut self, site: &CopyTargets<'_>, commands: &mut Vec<Command>) {
+        let mut busy = BTreeSet::new();
+        let mut waiting = Vec::new();
+        for _ in 0..EXAMINED_MAX {
+            let Some(first) = self.urgent.pop_first() else { break };
+            let Some(folder) = site.state.folders.get(&first.id) else { continue };
+            let source = site.holders(folder, Liveness::Up).next().map(|store| store.name);
+            if busy.contains(&source)
+                || !self.examine(site, &first.id, CopyPriority::Urgent, commands)
+            {
+                busy.insert(source);
+                waiting.push(first);
+            }
+        }
+        self.urgent.extend(waiting);
     }
 
     fn continue_sweep(
@@ -249,6 +274,9 @@ impl Replication {
                 return;
             }
             last = Some(id);
+        }
+        if self.sweep_due_at.is_none_or(|due| due > site.now) {
+            self.former_holders.clear();
         }
     }
 
@@ -279,7 +307,9 @@ impl Replication {
         let is_leaving = source.record.is_draining;
         let worst = if is_urgent || is_leaving { Liveness::Awaited } else { Liveness::Down };
         let keepers = site.keepers(folder, worst);
-        let candidates = site.candidates(id, folder, &keepers);
+        let mut candidates = site.candidates(id, folder, &keepers);
+        let former_holder = self.former_holders.get(id);
+        candidates.sort_by_key(|to| Some(to.name) == former_holder && to.has_free_space(0));
         if candidates.is_empty() {
             return true;
         }
@@ -293,7 +323,7 @@ impl Replication {
             return true;
         };
         let ordered = self.running.values().filter(|it| it.route.from == *source.name).count();
-        if ordered >= if is_urgent || is_leaving { ORDERED_MAX } else { SWEEP_ORDERED_MAX } {
+        if ordered >= if is_urgent { ORDERED_MAX } else { SWEEP_ORDERED_MAX } {
             return false;
         }
         let route = Route { from: source.name.clone(), to: target.name.clone() };

@@ -21,6 +21,7 @@ use crate::command::Command;
 use crate::leader::Leader;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::scheduler::Staging;
+use crate::rules::files::copies::takes_copies;
 use crate::rules::files::inputs::{start_files, upload_placement};
 use crate::rules::files::recovered::store_era;
 use crate::rules::fits;
@@ -98,6 +99,17 @@ impl Leader {
     #[must_use]
     pub fn writable_stores(&self, state: &State) -> Vec<StoreAddress> {
         self.files.stores.writable(state)
+    }
+
+    /// The other stores whose copies count if that store gives up its own. A restored log may name
+    /// copies that were dropped after the backup.
+    #[must_use]
+    pub fn keepers_beside(&self, state: &State, store: &StoreId) -> Vec<StoreId> {
+        let up =
+            self.files.stores.up().filter(|(name, _)| *name != store && takes_copies(state, name));
+        let confirmed =
+            up.filter(|(_, it)| state.last_restore.is_none() || it.has_full_inventory());
+        confirmed.map(|(name, _)| name.clone()).collect()
     }
 
     /// False for a store that is unknown, on standby, or being removed.

@@ -8,10 +8,10 @@ use specs::id::{JobId, StoreId};
 use specs::job::files::FolderId;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
-use specs::wire::parts::StoreAddress;
 
+use super::logs::is_recent_log;
 use super::parts::id_of;
-use super::space::{EVICTED_MAX, FoldersInUse, SpaceShortage};
+use super::space::{EVICTED_MAX, FoldersInUse, SpaceShortage, WriteKind};
 use crate::command::DropCopies;
 use crate::state::{Job, JobFiles, State, StoredCheckpoint, StoredFolder};
 
@@ -71,48 +71,47 @@ pub(crate) fn loss_notice(state: &State, job: JobId) -> String {
     format!("the last checkpoint was lost: {}; this attempt starts {start}", lost.reason)
 }
 
-/// The copies that a full store gives up for a write, before anything is evicted. Another store
-/// that is `up` has each of them. Those of protected folders go only if evictions would not be
-/// enough, and never for another second copy.
+/// The copies that a full store gives up for a write, before anything is evicted. One of `keepers`
+/// has each of them. Those of protected folders and of recent logs never go for another second copy,
+/// and only if it is not enough to evict what a second copy would.
 #[must_use]
 pub fn select_dropped_copies(
     state: &State,
     shortage: SpaceShortage<'_>,
-    up: &[StoreAddress],
+    keepers: &[StoreId],
     at: Timestamp,
 ) -> Option<DropCopies> {
-    let store = shortage.store;
-    if shortage.bytes == 0 || wanted_copies(state) < COPIES {
+    let SpaceShortage { store, bytes, kind, .. } = shortage;
+    if bytes == 0 || wanted_copies(state) < COPIES {
         return None;
     }
-    let mut keepers: Vec<StoreId> = up.iter().map(|it| it.name.clone()).collect();
-    keepers.retain(|name| name != store && takes_copies(state, name));
     let in_use = FoldersInUse::of(state);
     let mut unprotected = Vec::new();
     let mut protected = Vec::new();
-    let mut evictable_bytes = 0_u64;
+    let mut evicted_first = 0_u64;
+    let mut evicted_last = 0_u64;
     for (id, folder) in state.folders.iter().filter(|(_, it)| it.stores.contains(store)) {
         let copy = SpareCopy { used_at: folder.used_at, id, bytes: folder.bytes.max(1) };
-        match (is_kept_by(folder, &keepers), in_use.protects(id, folder, at)) {
-            (true, true) => protected.push(copy),
-            (true, false) => unprotected.push(copy),
-            (false, false) => evictable_bytes = evictable_bytes.saturating_add(copy.bytes),
-            (false, true) => {}
+        let is_protected = in_use.protects(id, folder, at);
+        if is_kept_by(folder, keepers) {
+            let is_needed = is_protected || is_recent_log(state, folder, at);
+            let list = if is_needed { &mut protected } else { &mut unprotected };
+            list.push(copy);
+        } else if !is_protected && kind.may_evict(state, id, folder, at) {
+            let is_first = WriteKind::SecondCopy.may_evict(state, id, folder, at);
+            let sum = if is_first { &mut evicted_first } else { &mut evicted_last };
+            *sum = sum.saturating_add(copy.bytes);
         }
     }
-    let written = shortage.folder.and_then(|folder| state.folders.get(&folder.id));
-    if written.is_some_and(|folder| is_kept_by(folder, &keepers)) {
+    if kind == WriteKind::SecondCopy {
         protected.clear();
     }
     let mut folders = Vec::new();
-    let lacking = take_oldest(unprotected, shortage.bytes, &mut folders);
-    let lacking = take_oldest(protected, lacking.saturating_sub(evictable_bytes), &mut folders);
+    let lacking = take_oldest(unprotected, bytes, &mut folders);
+    let lacking = take_oldest(protected, lacking.saturating_sub(evicted_first), &mut folders);
     folders.truncate(EVICTED_MAX);
-    (lacking == 0 && !folders.is_empty()).then(|| DropCopies {
-        store: store.clone(),
-        folders,
-        keepers,
-    })
+    let is_enough = lacking <= evicted_last && !folders.is_empty();
+    is_enough.then(|| DropCopies { store: store.clone(), folders, keepers: keepers.to_vec() })
 }
 
 pub(crate) fn is_kept_by(folder: &StoredFolder, stores: &[StoreId]) -> bool {

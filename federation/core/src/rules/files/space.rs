@@ -9,8 +9,9 @@ use specs::id::{AccountId, JobId, StoreId};
 use specs::job::files::{Folder, FolderId, size_text};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
+use specs::wire::store::WriteRequest;
 
-use super::copies::surplus_checkpoints;
+use super::copies::{is_kept_by, surplus_checkpoints};
 use super::logs;
 use super::parts::id_of;
 use crate::state::{Job, JobFiles, State, StoredFolder};
@@ -32,6 +33,7 @@ pub struct SpaceShortage<'a> {
     pub bytes: u64,
     /// The folder, if this site is its home.
     pub folder: Option<&'a Folder>,
+    pub kind: WriteKind,
 }
 
 /// The folders that active jobs have or read.
@@ -95,61 +97,75 @@ fn provisional_folders(state: &State, job: &Job) -> Vec<FolderId> {
     digests.into_iter().filter_map(|digest| id_of(state, job.id, record, digest)).collect()
 }
 
+/// What a write is, which decides what it may evict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteKind {
+    File,
+    /// It replaces only expired folders.
+    Log,
+    /// It replaces no recent log, and nothing of an active job.
+    SecondCopy,
+}
+
+impl WriteKind {
+    /// `keepers` are the stores whose copies count.
+    #[must_use]
+    pub fn of(state: &State, write: &WriteRequest, keepers: &[StoreId]) -> Self {
+        let known = write.folder.as_ref().and_then(|folder| state.folders.get(&folder.id));
+        match known {
+            Some(folder) if is_kept_by(folder, keepers) => Self::SecondCopy,
+            None if write.log_part().is_some() => Self::Log,
+            Some(_) | None => Self::File,
+        }
+    }
+
+    /// For a folder that is not protected.
+    pub(super) fn may_evict(
+        self,
+        state: &State,
+        id: &FolderId,
+        folder: &StoredFolder,
+        at: Timestamp,
+    ) -> bool {
+        match self {
+            Self::File => true,
+            Self::Log => is_expired(state, id, folder, at),
+            Self::SecondCopy => {
+                id.job.and_then(|job| state.jobs.get(&job)).is_none_or(Job::has_ended)
+                    && !logs::is_recent_log(state, folder, at)
+                    && !is_awaited_output(state, id)
+            }
+        }
+    }
+}
+
 /// The folders to evict for a write, the least recently used first. Empty if nothing is lacking.
 ///
 /// # Errors
-/// `disk-full` if evicting all unprotected folders would not be enough. Nothing is evicted then.
+/// `disk-full` if evicting all that it may would not be enough. Nothing is evicted then.
 pub fn select_evictions(
     state: &State,
     shortage: SpaceShortage<'_>,
     at: Timestamp,
 ) -> Result<Vec<FolderId>, Fault> {
-    let new = shortage.folder.filter(|folder| !state.folders.contains(&folder.id));
+    let SpaceShortage { store, bytes, folder, kind } = shortage;
+    let new = folder.filter(|folder| !state.folders.contains(&folder.id));
     if let Some(excess) = new.and_then(|folder| excess(state, folder)) {
         let selected =
-            oldest(state, at, excess.bytes, |id, _| id.account.is_within(&excess.account));
+            oldest(state, at, kind, excess.bytes, |id, _| id.account.is_within(&excess.account));
         return selected.ok_or_else(|| excess.fault());
     }
     if new.is_some() && state.folders.len() >= FOLDERS_MAX {
         let message = format!("the site stores {FOLDERS_MAX} folders, which is the limit");
-        return oldest(state, at, 1, |_, _| true).ok_or_else(|| no_space(&message));
+        return oldest(state, at, kind, 1, |_, _| true).ok_or_else(|| no_space(&message));
     }
-    if shortage.bytes == 0 {
+    if bytes == 0 {
         return Ok(Vec::new());
     }
-    let selected = oldest(state, at, shortage.bytes, |_, it| it.stores.contains(shortage.store));
-    let lacking = size_text(shortage.bytes);
+    let selected = oldest(state, at, kind, bytes, |_, it| it.stores.contains(store));
     selected.ok_or_else(|| {
-        no_space(&format!("the store {} is full: it lacks {lacking}", shortage.store))
+        no_space(&format!("the store {store} is full: it lacks {}", size_text(bytes)))
     })
-}
-
-/// As [`select_evictions`], for a segment of a log. It replaces only expired folders.
-///
-/// # Errors
-/// `disk-full`.
-pub fn select_evictions_for_log(
-    state: &State,
-    shortage: SpaceShortage<'_>,
-    at: Timestamp,
-) -> Result<Vec<FolderId>, Fault> {
-    let new = shortage.folder.filter(|folder| !state.folders.contains(&folder.id));
-    if let Some(excess) = new.and_then(|folder| excess(state, folder)) {
-        let selected = oldest(state, at, excess.bytes, |id, folder| {
-            id.account.is_within(&excess.account) && is_expired(state, id, folder, at)
-        });
-        return selected.ok_or_else(|| excess.fault());
-    }
-    let selected = if new.is_some() && state.folders.len() >= FOLDERS_MAX {
-        oldest(state, at, 1, |id, folder| is_expired(state, id, folder, at))
-    } else if shortage.bytes > 0 {
-        oldest(state, at, shortage.bytes, |id, folder| {
-            folder.stores.contains(shortage.store) && is_expired(state, id, folder, at)
-        })
-    } else {
-        Some(Vec::new())
-    };
-    selected.ok_or_else(|| no_space(&format!("the store {} has no space for logs", shortage.store)))
 }
 
 /// True if an unprotected folder is worth less than a recent log.
@@ -177,11 +193,15 @@ pub fn evictable_bytes(state: &State, at: Timestamp) -> BTreeMap<&StoreId, u64> 
 fn oldest(
     state: &State,
     at: Timestamp,
+    kind: WriteKind,
     bytes: u64,
     helps: impl Fn(&FolderId, &StoredFolder) -> bool,
 ) -> Option<Vec<FolderId>> {
     let in_use = FoldersInUse::of(state);
-    let folders = state.folders.iter().filter(|(id, folder)| helps(id, folder));
+    let folders = state
+        .folders
+        .iter()
+        .filter(|(id, folder)| helps(id, folder) && kind.may_evict(state, id, folder, at));
     let mut candidates: Vec<_> = folders.filter(|(id, it)| !in_use.protects(id, it, at)).collect();
     candidates.sort_by_cached_key(|(id, folder)| (is_awaited_output(state, id), folder.used_at));
     if candidates.iter().any(|(_, folder)| folder.log.is_some()) {

@@ -1,16 +1,16 @@
 //! Second copies: where they go, when they are replaced, and what gives way for space.
 
 use federation_core::{
-    Command, DropCopies, RemoveStore, SpaceShortage, StoreRemoval, WriteOrigin, last_live_copies,
-    select_dropped_copies, select_evictions, store_views,
+    Command, DropCopies, LoseFolders, RemoveStore, SpaceShortage, StoreRemoval, WriteKind,
+    WriteOrigin, last_live_copies, select_dropped_copies, select_evictions,
 };
 use specs::id::JobId;
 use specs::job::files::{Folder, FolderId};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Ending, Outcome};
-use specs::wire::parts::PartKind;
-use specs::wire::store::{CopyState, StoreReport, TransferStatus};
+use specs::wire::parts::{Part, PartKind};
+use specs::wire::store::{CopyState, StoreReport, TransferStatus, WriteRequest};
 
 use super::lab::{part, site_of_version, store_report, trainer, upload, write_of};
 use crate::common::Site;
@@ -61,9 +61,10 @@ fn between_copies() -> Site {
 
 fn dropped_for(site: &Site, folder: &Folder) -> Vec<FolderId> {
     let store = &"s2".parse().unwrap();
-    let shortage = SpaceShortage { store, bytes: folder.bytes, folder: Some(folder) };
-    let up = site.leader.store_addresses(&site.state);
-    let dropped = select_dropped_copies(&site.state, shortage, &up, site.wall());
+    let keepers = site.leader.keepers_beside(&site.state, store);
+    let kind = WriteKind::of(&site.state, &write_of(folder), &keepers);
+    let shortage = SpaceShortage { store, bytes: folder.bytes, folder: Some(folder), kind };
+    let dropped = select_dropped_copies(&site.state, shortage, &keepers, site.wall());
     dropped.map(|it| it.folders).unwrap_or_default()
 }
 
@@ -179,8 +180,9 @@ fn a_copy_in_a_store_that_is_down_lets_no_other_copy_go() {
     settle(&mut site, &["s2"]);
     site.poll();
     assert_eq!(dropped_for(&site, &upload(2, 100)), []);
-    let views = store_views(&site.state, &site.leader, site.instant());
-    assert_eq!(last_live_copies(&site.state, &views, &"s2".parse().unwrap()).folders, 1);
+    let name = "s2".parse().unwrap();
+    let keepers = site.leader.keepers_beside(&site.state, &name);
+    assert_eq!(last_live_copies(&site.state, &keepers, &name).folders, 1);
 }
 
 #[test]
@@ -188,7 +190,12 @@ fn the_previous_checkpoint_stays_until_a_later_one_has_two_copies_unless_its_spa
     let mut site = between_copies();
     site.send(&part(PartKind::Checkpoint, 1, 0, 3));
     assert_eq!(saved_steps(&site), [1, 3]);
-    let shortage = SpaceShortage { store: &"s1".parse().unwrap(), bytes: 100, folder: None };
+    let shortage = SpaceShortage {
+        store: &"s1".parse().unwrap(),
+        bytes: 100,
+        folder: None,
+        kind: WriteKind::File,
+    };
     let evicted = select_evictions(&site.state, shortage, site.wall()).unwrap();
     assert_eq!(evicted, [part(PartKind::Checkpoint, 1, 0, 1).folder.unwrap().id]);
     assert!(
@@ -223,4 +230,45 @@ fn a_checkpoint_that_its_node_sends_again_is_not_lost() {
     site.send(&part(PartKind::Checkpoint, 1, 0, 2));
     assert_eq!(site.files_of(1).lost_checkpoint, None);
     assert_eq!(saved_steps(&site), [1, 2]);
+}
+
+#[test]
+fn a_checkpoint_that_is_sent_again_does_not_count_as_copied() {
+    let mut site = between_copies();
+    site.record(
+        "s2",
+        WriteOrigin::Attempt,
+        WriteRequest::of_part(part(PartKind::Checkpoint, 1, 0, 2)),
+    );
+    assert_eq!(saved_steps(&site), [1, 2]);
+}
+
+#[test]
+fn only_the_lost_shard_of_a_checkpoint_has_to_be_sent_again() {
+    let mut site = site_with(&BOTH);
+    site.run(1, trainer(2));
+    let shards = [0, 1].map(|rank: u8| Part {
+        label: "9".into(),
+        ..part(PartKind::Checkpoint, 1, rank.into(), rank + 1)
+    });
+    for shard in &shards {
+        site.send(shard);
+    }
+    let folders = vec![shards[1].folder.clone().unwrap().id];
+    site.apply(Command::LoseFolders(LoseFolders {
+        store: "s1".parse().unwrap(),
+        folders,
+        as_of: site.state.revision,
+    }));
+    assert!(saved_steps(&site).is_empty());
+    site.send(&shards[1]);
+    assert_eq!(saved_steps(&site), [2]);
+}
+
+#[test]
+fn the_backlog_of_one_store_does_not_delay_the_copies_of_another() {
+    let mut site = site_with(&BOTH);
+    (0..100).for_each(|digest| site.upload(&upload(digest, 1)));
+    site.record("s2", WriteOrigin::Upload, write_of(&upload(200, 1)));
+    assert_eq!(site.report_store("s2", &store_report()).transfers.len(), 1);
 }

@@ -1,7 +1,7 @@
 //! The outputs of interrupted attempts, and jobs that continue others.
 
 use federation_core::{
-    CancelJobs, Command, DeleteJobFiles, Reply, SpaceShortage, select_evictions,
+    CancelJobs, Command, DeleteJobFiles, Reply, SpaceShortage, WriteKind, select_evictions,
 };
 use specs::fault::FaultCode;
 use specs::id::{Epoch, JobId};
@@ -43,7 +43,12 @@ fn kept_epochs(site: &Site) -> Vec<u8> {
 }
 
 fn can_evict(site: &Site) -> bool {
-    let shortage = SpaceShortage { store: &"s1".parse().unwrap(), bytes: 1, folder: None };
+    let shortage = SpaceShortage {
+        store: &"s1".parse().unwrap(),
+        bytes: 1,
+        folder: None,
+        kind: WriteKind::File,
+    };
     select_evictions(&site.state, shortage, site.wall()).is_ok()
 }
 

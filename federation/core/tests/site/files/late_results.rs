@@ -2,7 +2,7 @@
 
 use federation_core::{
     Command, RecordParts, RemoveNode, RenameNode, Reply, RevokeNode, SpaceShortage, SuspectPeer,
-    select_evictions,
+    WriteKind, select_evictions,
 };
 use specs::fault::FaultCode;
 use specs::id::{Epoch, Incarnation, JobId, NodeId, TokenId};
@@ -37,7 +37,12 @@ fn lost_gang(version: ClusterVersion, outcome: Outcome) -> Site {
 }
 
 fn can_evict(site: &Site, at: Timestamp) -> bool {
-    let shortage = SpaceShortage { store: &"s1".parse().unwrap(), bytes: 1, folder: None };
+    let shortage = SpaceShortage {
+        store: &"s1".parse().unwrap(),
+        bytes: 1,
+        folder: None,
+        kind: WriteKind::File,
+    };
     select_evictions(&site.state, shortage, at).is_ok()
 }
 

@@ -2,8 +2,7 @@
 
 use federation_core::{
     ArchiveJobs, Command, EvictFolders, LogKey, LoseFolders, Reply, SetStorageLimit, SpaceShortage,
-    StoredStream, WriteOrigin, check_read, check_write, log_status, select_evictions,
-    select_evictions_for_log,
+    StoredStream, WriteKind, WriteOrigin, check_read, check_write, log_status, select_evictions,
 };
 use specs::fault::FaultCode;
 use specs::id::{Epoch, JobId};
@@ -104,13 +103,21 @@ fn a_log_counts_against_the_quota_and_yields_to_checkpoints() {
     let log = send(&mut site, segment(0, 1, 0, 100));
     let next = segment(0, 2, 100, 100);
     assert_eq!(refusal(site.send(&next)), FaultCode::DiskFull);
-    let shortage =
-        SpaceShortage { store: &"s1".parse().unwrap(), bytes: 0, folder: next.folder.as_ref() };
+    let shortage = SpaceShortage {
+        store: &"s1".parse().unwrap(),
+        bytes: 0,
+        folder: next.folder.as_ref(),
+        kind: WriteKind::File,
+    };
     assert_eq!(select_evictions(&site.state, shortage, site.wall()), Ok(vec![log.id.clone()]));
     site.finish(1);
     assert_eq!(select_evictions(&site.state, shortage, site.wall()), Ok(vec![log.id]));
     assert_eq!(
-        code(select_evictions_for_log(&site.state, shortage, site.wall())),
+        code(select_evictions(
+            &site.state,
+            SpaceShortage { kind: WriteKind::Log, ..shortage },
+            site.wall()
+        )),
         FaultCode::DiskFull
     );
 }

@@ -1,8 +1,8 @@
 //! Eviction, full stores and the storage limits of accounts.
 
 use federation_core::{
-    Command, DeleteJobFiles, EvictFolders, Reply, SetStorageLimit, SpaceShortage, WriteOrigin,
-    mark_full_stores, select_evictions, store_views,
+    Command, DeleteJobFiles, EvictFolders, Reply, SetStorageLimit, SpaceShortage, WriteKind,
+    WriteOrigin, mark_full_stores, select_evictions, store_views,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
@@ -24,7 +24,11 @@ const MIB: u64 = 1 << 20;
 /// The folders that `s1` evicts if it lacks that many bytes for the folder.
 fn evictions(site: &Site, bytes: u64, folder: Option<&Folder>) -> Result<Vec<FolderId>, Fault> {
     let store = &"s1".parse().unwrap();
-    select_evictions(&site.state, SpaceShortage { store, bytes, folder }, site.wall())
+    select_evictions(
+        &site.state,
+        SpaceShortage { store, bytes, folder, kind: WriteKind::File },
+        site.wall(),
+    )
 }
 
 fn evict(site: &mut Site, folder: &Folder) {
