@@ -172,7 +172,9 @@ impl JobFiles {
             files.inputs = Vec::new();
             files.checkpoint = Vec::new();
         }
-        Some(Download::new(self.context.clone(), outbox, files))
+        let outboxes = self.attempts.values().map(|tracked| &tracked.outbox);
+        let retaining = outboxes.filter(|it| retention::is_only_retaining(it)).cloned().collect();
+        Some(Download::new(self.context.clone(), outbox, files, retaining))
     }
 
     /// Call this when no process of the attempt is left.

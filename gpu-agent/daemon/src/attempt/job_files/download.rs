@@ -18,12 +18,12 @@ use specs::wire::agent::{Cause, Outcome};
 use specs::wire::parts::{InputFiles, StartFiles};
 use tokio::sync::watch;
 
-use super::FileContext;
 use super::cache::EarlierFiles;
 use super::copy::create_for;
 use super::outbox::Outbox;
 use super::own_shard;
 use super::restored::{GangPosition, RestoredFiles};
+use super::{FileContext, retention};
 use crate::attempt::isolation::user::JobUser;
 use crate::attempt::mount_wait::interruption;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
@@ -36,6 +36,8 @@ pub(crate) struct Download {
     context: FileContext,
     outbox: Arc<Outbox>,
     files: Option<Box<StartFiles>>,
+    /// The outboxes of ended attempts that only retain files.
+    retaining: Vec<Arc<Outbox>>,
 }
 
 /// A staging directory that is being filled.
@@ -50,8 +52,9 @@ impl Download {
         context: FileContext,
         outbox: Arc<Outbox>,
         files: Option<Box<StartFiles>>,
+        retaining: Vec<Arc<Outbox>>,
     ) -> Self {
-        Self { context, outbox, files }
+        Self { context, outbox, files, retaining }
     }
 
     /// Fills the staging directory, which becomes the attempt's work folder.
@@ -76,12 +79,13 @@ impl Download {
         }
     }
 
-    /// Cached files never take the space that an attempt needs.
+    /// Cached and retained files never take the space that an attempt needs.
     async fn stage(&self, assignment: &Assignment) -> Result<(), Refusal> {
         let cache = &self.context.cache;
-        let can_free_space = !cache.is_empty();
+        let can_free_space = !cache.is_empty() || !self.retaining.is_empty();
         match self.try_stage(assignment).await {
             Err(refusal) if refusal.cause() == Some(Cause::Disk) && can_free_space => {
+                retention::give_up(&self.context.env, &self.retaining).await;
                 cache.clear().await;
                 self.try_stage(assignment).await
             }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use fabric_files::copies::{RESENDS_MAX, copying_pause};
 use fabric_files::protocol::is_refusal;
+use fabric_quic::env::Env;
 use specs::unit::{Instant, Millis};
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::{CopyState, WriteRequest};
@@ -182,5 +183,27 @@ impl Retention {
     async fn forget(&self, sent: &WaitingPart) {
         self.outbox.record().retained.retain(|it| it.number != sent.number);
         self.outbox.save_or_warn().await;
+    }
+}
+
+/// True if the attempt has ended, and its files stay only because their second copy is delayed.
+pub(super) fn is_only_retaining(outbox: &Outbox) -> bool {
+    let record = outbox.record();
+    record.is_closed
+        && record.parts.is_empty()
+        && !record.retained.is_empty()
+        && !outbox.awaits_copy.load(Ordering::Relaxed)
+}
+
+/// Ends the retention, and waits until the files are deleted or in the cache.
+pub(super) async fn give_up(env: &Env, outboxes: &[Arc<Outbox>]) {
+    let retaining: Vec<_> = outboxes.iter().filter(|outbox| is_only_retaining(outbox)).collect();
+    for outbox in &retaining {
+        outbox.record().retained.clear();
+        outbox.sendable.notify_one();
+    }
+    let deadline = env.clock.now().after(PAUSE_MAX);
+    while env.clock.now() < deadline && !retaining.iter().all(|outbox| outbox.is_finished()) {
+        env.sleep(PAUSE_MIN).await;
     }
 }
