@@ -12,7 +12,7 @@ use fabric_quic::pool::Pool;
 use futures::{StreamExt, TryStreamExt, stream};
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
-use specs::id::SiteId;
+use specs::id::{SiteId, StoreId};
 use specs::job::files::Folder;
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
@@ -60,6 +60,7 @@ pub struct RemoteFolder {
 
 #[derive(Clone)]
 struct ReadSession {
+    store: StoreId,
     connection: Connection,
     id: u64,
     renew_at: Instant,
@@ -148,7 +149,16 @@ impl Stores {
         let manifest = Manifest::read(&opened.manifest.0, folder)?;
         let is_shared = self.reads_in_place && !store.shared_dir.is_empty();
         let shared_dir = is_shared.then(|| PathBuf::from(&store.shared_dir));
-        Ok((ReadSession { connection, id: opened.session, renew_at, shared_dir }, manifest))
+        Ok((
+            ReadSession {
+                store: store.name.clone(),
+                connection,
+                id: opened.session,
+                renew_at,
+                shared_dir,
+            },
+            manifest,
+        ))
     }
 
     async fn with_retries<T, F: Future<Output = Result<T, Fault>>>(
@@ -207,6 +217,7 @@ impl RemoteFolder {
             Ok(encoded) => run_pooled(move || block.decode_shared(&encoded)).await,
             Err(error) => {
                 self.session.lock().await.take_if(|current| current.id == session.id);
+                self.stores.read_order.handle_failure(self.stores.now(), &session.store);
                 Err(CallError::into_fault(error))
             }
         }

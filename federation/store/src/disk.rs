@@ -214,6 +214,12 @@ impl StoreDirectory {
         Ok(path)
     }
 
+    /// True if the directory is gone, or a write fails for another reason than a lack of space.
+    pub(crate) fn has_failed(&self) -> bool {
+        let written = self.write_temporary(&[0]).map(fs::remove_file);
+        written.is_err_and(|fault| fault.code != FaultCode::DiskFull)
+    }
+
     /// Gives a temporary file its name. The name is durable once its folder is synced.
     pub(crate) fn install(&self, temporary: &Path, path: &Path) -> Result<(), Fault> {
         let path = self.path.join(path);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use fabric_files::directory::run_blocking;
 use fabric_files::protocol::is_refusal;
@@ -102,6 +103,10 @@ impl Reporter {
 
     async fn report(&self, cursor: &mut ReportCursor) -> Result<(), Fault> {
         let store = &self.store;
+        // The inventory is in memory, so the site would go on counting these copies.
+        if store.has_failed_disk.load(Ordering::Relaxed) && store.has_siblings() {
+            return Err(Fault::new(FaultCode::Internal, "the store's disk has failed"));
+        }
         let asked_at = store.now();
         let used_bytes = store.catalog().used_bytes();
         let report = StoreReport {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use fabric_files::block::BlockRef;
 use fabric_files::directory::run_blocking;
@@ -25,6 +26,8 @@ const FILE_PAUSE: Millis = Millis(10);
 const REST_FACTOR: u64 = 20;
 const REST_MIN: Millis = Millis(30_000);
 const CYCLE_MAX: Millis = Millis(7 * 86_400_000);
+const PROBE_INTERVAL: Millis = Millis(5_000);
+const PROBE_TIMEOUT: Millis = Millis(120_000);
 
 struct ScrubPass<'a> {
     store: &'a Arc<Store>,
@@ -47,6 +50,20 @@ pub(crate) async fn run(store: &Arc<Store>) {
         let took = store.now().since(begun).0;
         let rest = took.saturating_mul(REST_FACTOR).min(CYCLE_MAX.0.saturating_sub(took));
         store.env.sleep(Millis(rest).max(REST_MIN)).await;
+    }
+}
+
+/// Notices a disk that fails under a running store. Never returns.
+pub(crate) async fn probe_disk(store: &Store) {
+    loop {
+        store.env.sleep(PROBE_INTERVAL).await;
+        let directory = store.directory.clone();
+        let mut probe = Box::pin(run_blocking(move || Ok(directory.has_failed())));
+        let outcome = store.env.timeout(PROBE_TIMEOUT, &mut probe).await;
+        store.has_failed_disk.store(!matches!(outcome, Ok(Ok(false))), Ordering::Relaxed);
+        if outcome.is_err() {
+            let _ = probe.await;
+        }
     }
 }
 

@@ -83,6 +83,7 @@ pub async fn serve(
         record_writer: Mutex::default(),
         recording: Mutex::default(),
         offer_turn: tokio::sync::Mutex::default(),
+        has_failed_disk: false.into(),
         report_due: Notify::new(),
     });
     let reporter = Reporter {
@@ -125,6 +126,7 @@ pub async fn serve(
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
         () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
         () = Box::pin(crate::scrub::run(&store)) => Ok(()),
+        () = Box::pin(crate::scrub::probe_disk(&store)) => Ok(()),
         () = Box::pin(relay.run()) => Ok(()),
         () = shutdown => Ok(()),
     };

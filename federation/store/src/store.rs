@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use fabric_files::block::BlockRef;
 use fabric_files::manifest::Manifest;
@@ -39,6 +40,8 @@ pub(crate) struct Store {
     /// Held while space is reserved for a write.
     pub(crate) offer_turn: tokio::sync::Mutex<()>,
     pub(crate) link: Link,
+    /// The last probe of the disk has failed, or takes too long.
+    pub(crate) has_failed_disk: AtomicBool,
     /// Makes the next report due.
     pub(crate) report_due: Notify,
 }
@@ -111,7 +114,11 @@ impl Store {
         let path = block_path(scope_of(id), block.digest);
         let encoded = match self.directory.read(&path) {
             Err(error) if !self.is_lost(&error) => {
-                return Err(disk_fault("read", &path, &error));
+                // The reader tries another store.
+                return Err(Fault {
+                    code: FaultCode::Unreachable,
+                    ..disk_fault("read", &path, &error)
+                });
             }
             read => read.unwrap_or_default(),
         };
@@ -125,15 +132,17 @@ impl Store {
         Err(Fault::new(FaultCode::Unreachable, "the store has lost a block of the folder"))
     }
 
+    /// True if another store of the site is up.
+    pub(crate) fn has_siblings(&self) -> bool {
+        self.link.stores_of(&self.site).is_some_and(|siblings| !siblings.is_empty())
+    }
+
     /// True if a block is gone, or is on a bad sector. An error of the whole disk may pass, and a
     /// site's only store keeps what an operator may still recover.
     fn is_lost(&self, error: &io::Error) -> bool {
         let is_bad_sector = Errno::from_io_error(error) == Some(Errno::IO)
-            && self.link.stores_of(&self.site).is_some_and(|siblings| !siblings.is_empty())
-            && self
-                .directory
-                .write_temporary(&[0])
-                .is_ok_and(|it| std::fs::remove_file(it).is_ok());
+            && self.has_siblings()
+            && !self.directory.has_failed();
         is_bad_sector || error.kind() == io::ErrorKind::NotFound
     }
 

@@ -176,3 +176,17 @@ fn stores_without_the_space_for_second_copies_take_as_much_as_before_and_say_so(
         site.run_with_retries(&["job", "wait", name]);
     }
 }
+
+#[test]
+fn a_running_store_that_loses_its_disk_is_down() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let _stores = ["first", "second"].map(|name| start_store(&site, name, "1Gi"));
+    copy_text(&site, "train", "model");
+    await_copies(&site);
+    fs::rename(world.path("first"), world.path("unmounted")).unwrap();
+    await_output(&site, &["doctor"], "without a second copy: no other store is up");
+    assert_eq!(fetch(&site, "train:out"), "model");
+    fs::rename(world.path("unmounted"), world.path("first")).unwrap();
+    await_copies(&site);
+}
