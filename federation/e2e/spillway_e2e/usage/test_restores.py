@@ -3,7 +3,7 @@
 import shutil
 import time
 
-from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses
+from spillway_e2e.harness import NODE_FLAGS, Daemon, Site, free_addresses
 from spillway_e2e.usage.lab import (
     THIS_MONTH,
     UsageTest,
@@ -114,6 +114,11 @@ class Results(UsageTest):
             if site.controllers:
                 lose_controllers(site)
             restore(site, backup, address, new[0], f"--store-dir={site.directory / old[0]}")
+            if old[1] == "c3":
+                serving = ["store", "serve", f"--dir={site.directory}/c3/store", "--max=1Gi", *free_addresses()]
+                store = Daemon(site, "store", [*site.program("federation"), *serving])
+                site.wait_until("the results are listed", lambda: recovered(site) == newer)
+                store.stop()
             site.add_controller(new[1], *free_addresses(), f"--store-dir={site.directory / old[1]}")
             for name in old:
                 shutil.rmtree(site.directory / name)
