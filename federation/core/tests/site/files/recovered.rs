@@ -1,8 +1,8 @@
 //! The results of attempts that a restored site does not know.
 
 use federation_core::{
-    Command, EndRecovery, EvictFolders, FolderCaller, MergeRevocations, Principal, Reply,
-    RestorePlan, check_list, list_update, restore,
+    Command, EvictFolders, FolderCaller, MergeRevocations, Principal, Reply, RestorePlan,
+    check_list, list_update, restore,
 };
 use specs::id::Revision;
 use specs::job::{JobSpec, OnPartition};
@@ -94,7 +94,6 @@ fn a_late_store_brings_nothing_of_a_purged_account_back() {
 fn nodes_deliver_them_for_a_week() {
     let mut site = site();
     restore_site(&mut site);
-    site.apply(Command::EndRecovery(EndRecovery { restored: site.state.revision }));
     assert_eq!(site.send(&result(7)), Reply::Done);
     site.advance(DAY.times(8));
     assert_ne!(site.send(&result(8)), Reply::Done);
