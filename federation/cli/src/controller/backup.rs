@@ -145,11 +145,16 @@ async fn write_dated(app: &App, dir: &Path, keep: u32, is_stale: bool) -> Outcom
     let file = folder.dated_file(&moment(app.env().clock.wall()));
     let mut destination = Destination { file, replaces: false, folder: Some(folder) };
     let written = write(app, &mut destination, is_stale).await?;
+    let complete = destination.folder.as_ref().and_then(|it| it.newest_complete(&written.file));
     for line in destination.folder.into_iter().flat_map(|it| it.prune(&written.file, keep as usize))
     {
         note(&line);
     }
-    Ok(written)
+    let Some(earlier) = complete.filter(|file| *file != written.file) else { return Ok(written) };
+    Err(Failure::internal(format!("{} is written, but lacks records", written.file.display())).with_hint(format!(
+        "{} is complete, and stays; repair the controller's records, or rename that file to accept the loss",
+        earlier.display()
+    )))
 }
 
 async fn write(app: &App, destination: &mut Destination, is_stale: bool) -> Outcome<WrittenBackup> {

@@ -120,7 +120,7 @@ pub(super) fn check_complete(MissingUsage { entries, peers }: MissingUsage) -> O
     }
     let message = format!(
         "the output may be incomplete: this site was restored, and has not fetched the records \
-         that it has signed with {}",
+         that it has signed with {}, or is still recovering",
         peers.join(", ")
     );
     Err(Failure::internal(message).with_hint(format!(

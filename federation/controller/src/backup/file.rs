@@ -460,6 +460,15 @@ pub(super) fn shared_segments(path: &Path) -> Result<Vec<Segment>, ControllerErr
     segments(path)?.filter(|segment| segment.as_ref().map_or(true, Segment::is_shared)).collect()
 }
 
+/// The records that a backup names. Its shared segments are not read.
+pub(super) fn record_counts(path: &Path) -> Result<RecordCounts, ControllerError> {
+    let mut counts = RecordCounts::new(&BackupReader::open(path)?.meta()?.records);
+    for segment in segments(path)? {
+        counts.add(segment?.range);
+    }
+    Ok(counts)
+}
+
 /// `path` may be a symbolic link to the backup.
 pub(super) fn shared_dir_of(path: &Path, meta: &BackupMeta) -> PathBuf {
     let file = path.canonicalize().unwrap_or_else(|_| path.to_owned());

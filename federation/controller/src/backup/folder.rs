@@ -15,7 +15,7 @@ use fabric_quic::atomic_file::{self, Flush};
 use specs::codec::Blob;
 use specs::wire::client::NumberedRecord;
 
-use super::file::{DRAFT_SUFFIX, is_backup, shared_segments};
+use super::file::{DRAFT_SUFFIX, is_backup, record_counts, shared_segments};
 use super::segments::{Segment, shared_dir};
 use crate::error::ControllerError;
 
@@ -83,12 +83,24 @@ impl BackupFolder {
         Ok(Segment { content: Blob::default(), ..segment })
     }
 
+    /// The newest backup up to `file` that lacks no record. Pruning keeps it.
+    #[must_use]
+    pub fn newest_complete(&self, file: &Path) -> Option<PathBuf> {
+        self.backups_up_to(file)
+            .into_iter()
+            .rfind(|path| record_counts(path).is_ok_and(|counts| counts.are_complete()))
+    }
+
     /// Removes all but the newest backups, and what only they or interrupted ones needed. Returns a
     /// line for each removed backup and each failure.
     #[must_use]
     pub fn prune(mut self, written: &Path, keep: usize) -> Vec<String> {
         let mut notes = Vec::new();
+        let complete = self.newest_complete(written);
         for path in self.backups_up_to(written).iter().rev().skip(keep) {
+            if complete.as_ref() == Some(path) {
+                continue;
+            }
             notes.push(match fs::remove_file(path) {
                 Ok(()) => format!("deleted the old backup {}", path.display()),
                 Err(error) => format!("cannot remove {}: {error}", path.display()),

@@ -79,6 +79,11 @@ impl RecordCounts {
     }
 
     #[must_use]
+    pub fn are_complete(&self) -> bool {
+        self.are_included() && RecordLog::ALL.iter().all(|log| self.missing(*log) == 0)
+    }
+
+    #[must_use]
     pub fn stored(&self, log: RecordLog) -> u64 {
         let stored = self.stored.iter().filter(|range| range.log == log);
         stored.flat_map(|range| self.expected.iter().map(|it| it.overlap(*range))).sum()

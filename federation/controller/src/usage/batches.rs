@@ -72,7 +72,13 @@ pub(crate) async fn fetch_loop(shared: &Shared, peer: &SiteId) {
 async fn fetch(shared: &Shared, peer: &SiteId) -> Result<(), Fault> {
     let state = shared.confirm().await?;
     let Some(mut fetch) = BatchFetch::new(&state, peer) else { return Ok(()) };
-    let mut cursor = fetch_page(shared, peer, &mut fetch, None).await?;
+    let first = fetch_page(shared, peer, &mut fetch, None).await;
+    if first.as_ref().is_err_and(|fault| fault.code == FaultCode::Unimplemented)
+        && let Some(command) = fetch.defer(shared.env.clock.wall())
+    {
+        shared.propose(command).await?;
+    }
+    let mut cursor = first?;
     read_own_entries(shared, &state, peer, &mut fetch).await?;
     while cursor.is_some() {
         cursor = fetch_page(shared, peer, &mut fetch, cursor).await?;
@@ -89,7 +95,7 @@ async fn read_own_entries(
     peer: &SiteId,
     fetch: &mut BatchFetch,
 ) -> Result<(), Fault> {
-    let mut cursor = Some(cursor_in(state, None));
+    let mut cursor = Some(UsageCursor { next: fetch.first_own_entry(), ..cursor_in(state, None) });
     while cursor.is_some() {
         let page = read(shared, state, peer, fetch.period(), cursor).await?;
         // A batch would count twice if another controller has it.

@@ -186,9 +186,9 @@ impl Peers {
         self.tracked.get(&attempt.host)?.usage.running(attempt)
     }
 
-    /// The time of the host's last report to this leader.
-    pub(crate) fn reported_at(&self, host: &SiteId) -> Option<Timestamp> {
-        self.tracked.get(host)?.usage.reported_at
+    /// When the host last reported the guest as running to this leader.
+    pub(crate) fn seen_running(&self, attempt: &BilledAttempt) -> Option<Timestamp> {
+        self.tracked.get(&attempt.host)?.usage.seen_running(attempt)
     }
 
     /// Returns the command that records the valid proofs, and the proofs that were refused.

@@ -15,6 +15,8 @@ specs::enumeration! {
         1 => Unsettled = "unsettled",
         2 => Batches = "batches",
         3 => Complete = "complete",
+        /// The peer cannot supply all batches at present. Nothing waits for them.
+        4 => Deferred = "deferred",
     }
 }
 
@@ -45,6 +47,12 @@ specs::message! {
         5 => first_lent: Option<u64>,
         /// The same as a home.
         6 => first_borrowed: Option<u64>,
+        /// The backup's last batch as a host. It and all earlier ones are counted.
+        7 => last_lent: u64,
+        /// The same as a home.
+        8 => last_borrowed: u64,
+        /// The backup's last entry of the journal.
+        9 => last_entry: u64,
     }
 
     /// The meter of an attempt that ran at the time of the backup.

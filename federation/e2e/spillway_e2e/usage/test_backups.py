@@ -92,3 +92,5 @@ class Backups(UsageTest):
         self.assertIn("copy the whole folder", site.call(*restore_command(site, alone, address, "new")).stderr)
         restore(site, alone, address, "new", "--skip-unreadable-records")
         self.assertIn("lacks 17 of", site.call("usage", "report").stderr)
+        self.assertIn("lacks records", site.call("backup", str(folder), "--keep=1").stderr)
+        site.run("backup", "show", second)

@@ -22,7 +22,7 @@ pub(super) fn record(state: &mut State, command: &RecordFolder) -> bool {
     let Some(part) = &write.part else { return false };
     let is_kept = match origin {
         WriteOrigin::Restore => is_recoverable(state, part) && !is_known_result(state, part),
-        WriteOrigin::Attempt => was_in_transit(state, part),
+        WriteOrigin::Attempt => was_in_transit(state, &command.sender, part),
         WriteOrigin::Upload | WriteOrigin::Copy => false,
     };
     let Some(folder) = part.folder.as_ref().filter(|_| is_kept) else { return false };

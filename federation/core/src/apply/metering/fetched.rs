@@ -37,6 +37,9 @@ pub(crate) fn store(state: &mut State, fx: &mut Effects, command: &RecoverUsage)
         return Reply::Done;
     }
     state.agreed.batch_gaps.insert(peer.clone(), BatchGap { stage: *stage, step: step + 1, ..gap });
+    if *stage == FetchStage::Deferred {
+        restored::finalize(state, fx);
+    }
     Reply::Done
 }
 

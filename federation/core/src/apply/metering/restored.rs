@@ -27,10 +27,19 @@ const ESTIMATE_TOLERANCE: Millis = Millis(2_000);
 pub(crate) fn begin(state: &mut State, at: Timestamp, revision: Revision) {
     for peer in state.peers.keys().cloned().collect::<Vec<_>>() {
         let since = earliest_unsettled(state, &peer).before(DAY);
-        let since = state.batch_gaps.get(&peer).map_or(since, |gap| gap.since.min(since));
+        let earlier =
+            state.batch_gaps.get(&peer).copied().unwrap_or_else(|| gap_after(state, &peer, since));
         let signs = tariffs::peer_gpu_watts(state, &peer).is_some();
         let until = if signs { at } else { Timestamp(0) };
-        let gap = BatchGap { since, until, stage: FetchStage::Unsettled, ..whole_gap(revision) };
+        let gap = BatchGap {
+            since: since.min(earlier.since),
+            until,
+            stage: FetchStage::Unsettled,
+            step: revision.0,
+            first_lent: None,
+            first_borrowed: None,
+            ..earlier
+        };
         state.agreed.batch_gaps.insert(peer, gap);
     }
     for tagged in core::mem::take(&mut state.agreed.outbox).values() {
@@ -58,6 +67,18 @@ fn earliest_unsettled(state: &State, peer: &SiteId) -> Timestamp {
     borrowed.chain(running).chain(queued).fold(before_backup, Timestamp::min)
 }
 
+/// The batches that are newer than the state.
+fn gap_after(state: &State, peer: &SiteId, since: Timestamp) -> BatchGap {
+    let settlement = state.settlements.get(peer).cloned().unwrap_or_default();
+    BatchGap {
+        since,
+        last_lent: settlement.last_batches.values().copied().max().unwrap_or(0),
+        last_borrowed: settlement.receipt.map_or(0, |receipt| receipt.number),
+        last_entry: state.usage.entries,
+        ..whole_gap(state.revision)
+    }
+}
+
 fn whole_gap(revision: Revision) -> BatchGap {
     BatchGap {
         since: Timestamp(0),
@@ -66,6 +87,9 @@ fn whole_gap(revision: Revision) -> BatchGap {
         step: revision.0,
         first_lent: None,
         first_borrowed: None,
+        last_lent: 0,
+        last_borrowed: 0,
+        last_entry: 0,
     }
 }
 
@@ -120,7 +144,8 @@ pub(super) fn exceeds(estimate: &UsageRecord, measured: &UsageRecord) -> bool {
     estimate.gpu_micros > measured.gpu_micros.saturating_add(tolerance)
 }
 
-/// Makes the restored usage final, except for what a missing batch may bill already.
+/// Makes the restored usage final, except for what a missing batch may bill already. After a
+/// deferred fetch, the home disputes what is billed twice.
 pub(crate) fn finalize(state: &mut State, fx: &mut Effects) {
     if state.recovering.is_some() {
         return;
@@ -129,7 +154,8 @@ pub(crate) fn finalize(state: &mut State, fx: &mut Effects) {
     let all = state.restored_usage.clone();
     for (key, tagged) in all.iter() {
         let is_signed = tagged.status == RecordStatus::Provisional;
-        if is_signed && state.batch_gaps.contains(&key.home) {
+        let gap = state.batch_gaps.get(&key.home);
+        if is_signed && gap.is_some_and(|gap| gap.stage != FetchStage::Deferred) {
             continue;
         }
         state.agreed.restored_usage.remove(key);
@@ -144,8 +170,11 @@ pub(crate) fn finalize(state: &mut State, fx: &mut Effects) {
     }
 }
 
-/// A former peer signs nothing.
+/// A former peer signs nothing. Reports stop waiting for its batches; statements do not.
 pub(super) fn handle_departure(state: &mut State, fx: &mut Effects, peer: &SiteId) {
+    if let Some(gap) = state.agreed.batch_gaps.get_mut(peer) {
+        gap.until = Timestamp(0);
+    }
     for (id, restored) in state.restored_meters.clone().iter() {
         if restored.meter.attempt.home == *peer {
             state.agreed.restored_meters.remove(id);

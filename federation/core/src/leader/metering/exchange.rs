@@ -4,19 +4,19 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use specs::id::{JobId, Revision, SiteId};
+use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::signals::PRICES_MAX;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::{BatchReceipt, BilledAttempt, Consumption, GuestUsage, HostUsage};
 use specs::version::ClusterVersion;
-use specs::wire::peer::{PeerOrders, PeerReport};
+use specs::wire::peer::{GuestPhase, PeerOrders, PeerReport};
 
 use super::readings::LatestReadings;
 use crate::command::{AnswerBatch, Command, RecordTariff, SettleBatch};
 use crate::leader::clock::LeaderClock;
 use crate::rules::metering::{batches, gaps, tariffs};
 use crate::state::State;
-use crate::state::metering::Tariff;
+use crate::state::metering::{LoanKey, Tariff};
 
 /// How often a host reports the power and utilization of running guests.
 const RUNNING_INTERVAL: Millis = Millis(10_000);
@@ -30,11 +30,11 @@ pub(crate) struct UsageExchange {
     running: BTreeMap<JobId, GuestUsage>,
     /// As a home: the revision at the host's first report to this leader.
     first_revision: Option<Revision>,
-    /// As a home: the time of the host's last report.
-    pub(crate) reported_at: Option<Timestamp>,
+    /// As a home: when the host last reported each unbilled guest as running.
+    seen_running: BTreeMap<(JobId, Epoch), Timestamp>,
 }
 
-specs::collections!(UsageExchange: running);
+specs::collections!(UsageExchange: running, seen_running);
 
 impl UsageExchange {
     /// As a host.
@@ -84,13 +84,17 @@ impl UsageExchange {
         if state.version < ClusterVersion::USAGE {
             return Vec::new();
         }
-        self.reported_at = Some(at);
         let reign = *self.first_revision.get_or_insert(state.revision);
         let mut commands = Vec::from_iter(tariff_change(at, state, report));
         let Some(usage) = &report.usage else { return commands };
         if !usage.running.is_empty() || report.guests.is_empty() {
             self.running = usage.running.iter().map(|it| (it.job, *it)).collect();
+            self.seen_running.retain(|&(job, epoch), _| {
+                state.unbilled.contains(&LoanKey { host: report.host.clone(), job, epoch })
+            });
         }
+        let running = report.guests.iter().filter(|guest| guest.phase == GuestPhase::Running);
+        self.seen_running.extend(running.map(|guest| ((guest.job, guest.epoch), at)));
         if usage.serves_batches && gaps::awaits_loans(state, &report.host) {
             return commands;
         }
@@ -106,6 +110,10 @@ impl UsageExchange {
             }));
         }
         commands
+    }
+
+    pub(crate) fn seen_running(&self, attempt: &BilledAttempt) -> Option<Timestamp> {
+        self.seen_running.get(&(attempt.job, attempt.epoch)).copied()
     }
 
     pub(crate) fn running(&self, attempt: &BilledAttempt) -> Option<&GuestUsage> {

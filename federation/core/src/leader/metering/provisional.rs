@@ -13,7 +13,6 @@ use specs::usage::{
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
 use crate::leader::peers::Peers;
-use crate::rules::metering::batches::last_heard;
 use crate::rules::metering::tariffs::record_of;
 use crate::state::State;
 use crate::state::metering::{MeteredDay, UnbilledLoan};
@@ -80,10 +79,11 @@ impl ProvisionalUsage<'_> {
         if state.batch_gaps.contains(peer) {
             return records;
         }
-        let heard_at =
-            peers.reported_at(peer).unwrap_or_else(|| last_heard(&state.longest_terms(), clock.at));
         for loan in state.unbilled.values().filter(|it| it.is_signed && it.attempt.host == *peer) {
-            for day in loan.estimate(heard_at, Consumption::default()) {
+            // A loan may stay open for the whole outage, long after its attempt has ended.
+            let Some(until) = peers.seen_running(&loan.attempt).or(loan.ended_at) else { continue };
+            let seen = UnbilledLoan { ended_at: Some(until), ..loan.clone() };
+            for day in seen.estimate(until, Consumption::default()) {
                 records.push(tagged(
                     record_of(state, &loan.attempt, day, Efficiency::default()),
                     &loan.tags,

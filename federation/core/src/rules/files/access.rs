@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::Part;
 use specs::wire::store::WriteRequest;
 
-use super::{parts, recovered};
+use super::{parts, recovered, space};
 use crate::command::WriteOrigin;
 use crate::rules::access::Principal;
 use crate::rules::residency;
@@ -134,10 +134,13 @@ fn check_node_part(state: &State, part: &Part) -> Result<Option<WriteOrigin>, Fa
 }
 
 fn check_part(state: &State, host: &SiteId, part: &Part) -> Result<(), Fault> {
-    if recovered::was_in_transit(state, part) {
-        return Ok(());
+    let checked = parts::check(state, host, part);
+    if checked.is_ok() || !recovered::was_in_transit(state, host, part) {
+        return checked;
     }
-    parts::check(state, host, part)
+    // The site cannot verify the sender, so it evicts none of the account's files for the result.
+    let new = part.folder.as_ref().filter(|folder| !state.folders.contains(&folder.id));
+    new.and_then(|folder| space::excess(state, folder)).map_or(Ok(()), |excess| Err(excess.fault()))
 }
 
 fn check_inputs_of_peer(

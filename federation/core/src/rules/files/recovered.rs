@@ -1,6 +1,7 @@
 //! The results of attempts that a restored site does not know. Only administrators read them,
 //! because the site does not know whose their account was. Since `ClusterVersion::COPIES`.
 
+use specs::id::SiteId;
 use specs::job::files::FolderId;
 use specs::wire::parts::{Part, PartKind};
 
@@ -26,11 +27,20 @@ pub(crate) fn is_recoverable(state: &State, part: &Part) -> bool {
 }
 
 /// True for a result that a node or a host still had, if the restore has lost its attempt's end.
-pub(crate) fn was_in_transit(state: &State, part: &Part) -> bool {
+pub(crate) fn was_in_transit(state: &State, host: &SiteId, part: &Part) -> bool {
     let attempt = state.jobs.get(&part.job).and_then(|job| job.attempt(part.epoch));
     state.last_restore.is_some_and(|it| it.accepts_results)
         && part.has_exited
-        && attempt.is_none_or(|it| it.outcome == Some(restore::unknown()))
+        && attempt.is_none_or(|it| {
+            it.outcome == Some(restore::unknown())
+                && it.host == *host
+                && it.nodes.contains(&part.node)
+        })
+        && state
+            .jobs
+            .get(&part.job)
+            .zip(part.folder.as_ref())
+            .is_none_or(|(job, folder)| job.account() == folder.id.account)
         && is_recoverable(state, part)
 }
 

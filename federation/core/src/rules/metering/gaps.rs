@@ -13,6 +13,9 @@ use crate::command::{Command, RecoverUsage};
 use crate::state::State;
 use crate::state::restore::{BatchGap, FetchStage};
 
+/// The assumed age of a backup whose time the state lacks. The packaged timer keeps none longer.
+const BACKUP_AGE: Millis = Millis(7 * 86_400_000);
+
 /// One pass over a peer's batches. It is obsolete once one of its commands has not taken effect.
 #[derive(Debug, Clone)]
 pub struct BatchFetch {
@@ -67,7 +70,10 @@ impl BatchFetch {
             commands.push(self.next_step(at));
         }
         for batch in page.batches {
-            if self.id_of(&batch).is_some_and(|id| self.stored.insert(id)) {
+            if self
+                .id_of(&batch)
+                .is_some_and(|id| self.is_after_backup(&id) && self.stored.insert(id))
+            {
                 commands.push(RecoverUsage { batch: Some(batch), ..self.next_step(at) });
             }
         }
@@ -75,7 +81,31 @@ impl BatchFetch {
         if page.cursor.is_none() && !self.is_peer_incomplete {
             commands.push(RecoverUsage { stage: FetchStage::Complete, ..self.next_step(at) });
         }
-        commands.into_iter().map(Command::RecoverUsage).collect()
+        let mut commands: Vec<Command> = commands.into_iter().map(Command::RecoverUsage).collect();
+        if page.cursor.is_none() && self.is_peer_incomplete {
+            commands.extend(self.defer(at));
+        }
+        commands
+    }
+
+    /// The command that lets the site bill its restored usage without all of the peer's batches.
+    pub fn defer(&mut self, at: Timestamp) -> Option<Command> {
+        if self.gap.stage == FetchStage::Deferred {
+            return None;
+        }
+        self.gap.stage = FetchStage::Deferred;
+        Some(Command::RecoverUsage(self.next_step(at)))
+    }
+
+    /// The first of this site's entries that [`BatchFetch::handle_own_entry`] needs.
+    #[must_use]
+    pub fn first_own_entry(&self) -> u64 {
+        self.gap.last_entry + 1
+    }
+
+    fn is_after_backup(&self, id: &BatchId) -> bool {
+        let last = if id.host == self.own { self.gap.last_lent } else { self.gap.last_borrowed };
+        id.number > last
     }
 
     fn next_step(&mut self, at: Timestamp) -> RecoverUsage {
@@ -122,12 +152,15 @@ pub fn awaited_peers(state: &State, period: TimeSpan) -> Vec<SiteId> {
     gaps.map(|(peer, _)| peer.clone()).collect()
 }
 
-/// True if a restore may have lost batches of the month that the peer has.
+/// True if a restore may have lost batches of the month, or has yet to bill some of its time.
 #[must_use]
 pub fn lacks_batches(state: &State, peer: &SiteId, month: TimeSpan) -> bool {
     let is_unfetched = state.version < ClusterVersion::COPIES || state.batch_gaps.contains(peer);
-    let was_restored = state.usage.restores.iter().any(|restore| month.contains(restore.at));
-    (is_unfetched && was_restored) || awaited_peers(state, month).contains(peer)
+    let affected = TimeSpan { end: month.end.after(BACKUP_AGE), ..month };
+    let was_restored = state.usage.restores.iter().any(|restore| affected.contains(restore.at));
+    let is_unbilled =
+        state.restored_usage.keys().any(|key| key.home == *peer && month.contains(key.day));
+    (is_unfetched && was_restored) || is_unbilled || awaited_peers(state, month).contains(peer)
 }
 
 /// True until a restored home knows the loans that the host has yet to bill.
