@@ -146,6 +146,15 @@ class Engines(EngineTest):
         site.run("node", "resume", "gpu")
         self.assertEqual(ada.wait(job)["exit_code"], 0)
 
+    def test_a_long_log_is_whole_after_its_allocation_has_ended(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        ada = User(site, "ada")
+        job = ada.start("seq 3000000")
+        self.assertEqual(ada.wait(job)["exit_code"], 0)
+        self.wait_until_released(site)
+        self.assertEqual(len(ada.logs(job).split()), 3_000_000)
+
     def test_a_refusal_is_shown_and_repeated_without_using_a_retry(self) -> None:
         site = self.found()
         self.add_engine(site)
