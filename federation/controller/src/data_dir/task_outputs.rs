@@ -41,6 +41,8 @@ const FILES_MAX: usize = 200_000;
 const FREE_BYTES_MIN: u64 = 2 << 30;
 /// The approximate overhead of a file.
 const FILE_BYTES: u64 = 4_096;
+/// A larger file is deleted first: a store usually has its output too.
+const LONG_LOG_BYTES: u64 = 80 << 10;
 /// The limit of concurrent writes.
 const INTAKE_MAX: usize = 16;
 const DRAFT_ENDING: &str = "tmp";
@@ -233,6 +235,9 @@ impl TaskOutputs {
         files.sort_by_key(|it| it.written_at);
         let mut bytes = files.iter().map(|it| it.bytes).sum::<u64>();
         let mut count = files.len();
+        if bytes > bytes_max {
+            files.sort_by_key(|it| it.bytes < LONG_LOG_BYTES);
+        }
         // Delete down to 90 % of the limits, or the next file would need another sweep.
         let is_full = bytes > bytes_max || count > files_max;
         let bytes_max = bytes_max / 10 * 9;
@@ -376,6 +381,17 @@ mod tests {
         let found = [of(0, out), of(0, err), of(1, out), of(1, err), of(2, out)];
         assert_eq!(found.map(Option::unwrap), ["a", "b", "c", "d", "e"]);
         assert_eq!(of(2, err), None);
+    }
+
+    #[test]
+    fn long_logs_do_not_evict_short_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        let outputs = TaskOutputs::below(dir.path());
+        outputs.keep(&tail(7, "short"), None).unwrap();
+        outputs.keep(&tail(8, &"x".repeat(PIECE_BYTES_MAX)), None).unwrap();
+        outputs.sweep_to(500_000, 10).unwrap();
+        assert_eq!(outputs.names().len(), 1);
+        assert!(outputs.read(&request(0, 99, 0)).is_some());
     }
 
     #[test]
