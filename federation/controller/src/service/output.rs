@@ -85,7 +85,9 @@ pub(crate) async fn status(
     query: LogStatusQuery,
 ) -> Result<LogStatus, Fault> {
     let state = shared.confirm().await?;
-    log_status(&state, host, &query)
+    shared.with_leader(|leader, now| {
+        log_status(&state, host, &query, |id| leader.handle_copy_query(now, &state, id))
+    })?
 }
 
 /// Stores a tail of a job that ran at `host`. Returns when a majority of the controllers has it.

@@ -10,7 +10,7 @@ use specs::wire::output::{LOG_BYTES_MAX, LogRange};
 use specs::wire::parts::Part;
 
 use super::folders;
-use crate::rules::files::logs::{LogSender, awaits_copy, check, folder_of, id_of};
+use crate::rules::files::logs::{LogSender, check, folder_of, id_of};
 use crate::state::logs::StoredSegment;
 use crate::state::{Job, LogKey, NodeLog, State};
 
@@ -56,14 +56,18 @@ fn advance(last_ranges: &mut Vec<LogRange>, range: LogRange) {
     }
 }
 
-/// Removes the segments that a node has merged into this folder, once it has all its copies.
+/// Removes the segments that a node has merged into this folder, unless they have more copies.
 pub(super) fn remove_covered(state: &mut State, id: &FolderId) {
     let Some(folder) = state.folders.get(id) else { return };
-    let Some(key) = folder.log.filter(|_| !awaits_copy(state, folder)) else { return };
+    let Some(key) = folder.log else { return };
     let Some(log) = state.logs.get(&key) else { return };
     let Some(merged) = log.segments.iter().find(|it| it.digest == id.digest) else { return };
     let others = log.segments.iter().filter(|it| it.digest != id.digest);
-    let covered = others.filter(|it| merged.segment.covers(&it.segment));
+    let covered = others.filter(|it| {
+        merged.segment.covers(&it.segment)
+            && folder_of(state, key, log, it.digest)
+                .is_none_or(|old| old.stores.len() <= folder.stores.len())
+    });
     for digest in covered.map(|it| it.digest).collect::<Vec<_>>() {
         remove_segment(state, key, digest);
     }

@@ -10,6 +10,7 @@ use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::output::{LogStatus, LogStatusQuery};
 use specs::wire::parts::Part;
+use specs::wire::store::CopyState;
 
 use super::copies::wanted_copies;
 use super::inputs::check_home;
@@ -42,7 +43,8 @@ pub fn check_keeps_output(state: &State, job: &Job) -> Result<(), Fault> {
     Ok(())
 }
 
-/// What the stores have from a node of `host`. The node's site adds its stores.
+/// What the stores have from a node of `host`. The node's site adds its stores. `copy_state` is
+/// the leader's view of a folder.
 ///
 /// # Errors
 /// `forbidden` if the home keeps none of the output, `conflict` if it keeps only the tail, and
@@ -51,6 +53,7 @@ pub fn log_status(
     state: &State,
     host: &SiteId,
     query: &LogStatusQuery,
+    mut copy_state: impl FnMut(&FolderId) -> CopyState,
 ) -> Result<LogStatus, Fault> {
     let LogSender { key, account, .. } = find_sender(state, Some(host), query)?;
     let mut status = LogStatus {
@@ -64,8 +67,11 @@ pub fn log_status(
     let Some(log) = state.logs.get(&key) else { return Ok(status) };
     status.last_ranges.clone_from(&log.last_ranges);
     for stored in &log.segments {
-        match folder_of(state, key, log, stored.digest) {
-            Some(folder) => status.awaits_copies |= awaits_copy(state, folder),
+        let Some(id) = id_of(state, key, log, stored.digest) else { continue };
+        match state.folders.get(&id) {
+            Some(folder) if status.awaits_copies || folder.stores.len() >= wanted_copies(state) => {
+            }
+            Some(_) => status.awaits_copies = copy_state(&id) != CopyState::Complete,
             None if status.lost.len() < LOST_MAX => status.lost.push(stored.segment.clone()),
             None => {}
         }
@@ -137,10 +143,6 @@ pub(crate) fn folder_of<'a>(
     digest: Digest,
 ) -> Option<&'a StoredFolder> {
     state.folders.get(&id_of(state, key, log, digest)?)
-}
-
-pub(crate) fn awaits_copy(state: &State, folder: &StoredFolder) -> bool {
-    folder.stores.len() < wanted_copies(state)
 }
 
 /// True for a segment that needs its second copy as a protected folder does.

@@ -12,7 +12,7 @@ use specs::wire::output::{
     LOG_BYTES_MAX, LogRange, LogSegment, LogStatus, LogStatusQuery, SEGMENT_BYTES_MAX,
 };
 use specs::wire::parts::{Part, PartKind};
-use specs::wire::store::WriteRequest;
+use specs::wire::store::{CopyState, WriteRequest};
 
 use super::lab::{code, part, refusal, site_of_version, store_of, trainer, user, write_of};
 use crate::common::Site;
@@ -39,7 +39,8 @@ fn send(site: &mut Site, part: Part) -> Folder {
 
 fn status(site: &Site) -> LogStatus {
     let Part { home, job, epoch, node, .. } = segment(0, 0, 0, 1);
-    log_status(&site.state, &home.clone(), &LogStatusQuery { home, job, epoch, node }).unwrap()
+    let query = LogStatusQuery { home, job, epoch, node };
+    log_status(&site.state, &query.home, &query, |_| CopyState::Copying).unwrap()
 }
 
 fn is_stored(site: &Site, rank: u32, offset: u64) -> bool {
@@ -69,10 +70,12 @@ fn beyond_the_limit_only_the_longest_log_loses_its_middle() {
 }
 
 #[test]
-fn a_merged_segment_replaces_others_once_it_has_two_copies() {
+fn a_merged_segment_replaces_others_once_it_has_as_many_copies() {
     let mut site = site(1);
     site.start_store("s2", 2);
-    send(&mut site, segment(0, 1, 0, 10));
+    let copied = send(&mut site, segment(0, 1, 0, 10));
+    site.record("s2", WriteOrigin::Copy, write_of(&copied));
+    send(&mut site, segment(0, 3, 10, 5));
     let merged = send(&mut site, segment(0, 2, 0, 20));
     assert!(site.state.folders.len() == 2 && status(&site).awaits_copies);
     site.record("s2", WriteOrigin::Copy, write_of(&merged));
