@@ -8,8 +8,10 @@ use fabric_files::directory::run_blocking;
 use fabric_files::pack::segment::PackedSegment;
 use fabric_files::protocol::connect;
 use fabric_files::send::{Delivery, Progress};
+use fabric_quic::backoff::Backoff;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::{Digest, FolderId};
+use specs::unit::Millis;
 use specs::wire::output::{LOG_BYTES_MAX, LogRange, LogSegment, LogStatus, SEGMENT_BYTES_MAX};
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::WriteRequest;
@@ -19,6 +21,8 @@ use super::upload::UploadContext;
 
 /// This much new output is worth a segment.
 const SEGMENT_BYTES_MIN: u64 = 256 << 10;
+const BUSY_RETRY: Backoff = Backoff { base: Millis(100), cap: Millis(4_000) };
+const BUSY_TRIES: u32 = 40;
 
 pub(super) struct SegmentSender {
     context: Arc<UploadContext>,
@@ -71,13 +75,10 @@ impl SegmentSender {
         let share = LOG_BYTES_MAX / 4 / u64::from(self.streams.record.nodes.max(1));
         let mut bytes_max = share.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX);
         while self.unsent_bytes(lengths) > 0 {
-            let mut starts = skip_middle(&self.stored, lengths);
+            let starts = skip_middle(&self.stored, lengths);
             let ends = next_ends(&starts, lengths, bytes_max);
             let mut recent = self.recent_starts.clone();
-            // The home keeps merged segments until their replacement has all its copies.
-            if !status.awaits_copies {
-                starts = merge(&mut recent, starts, &ends, bytes_max / 2);
-            }
+            let starts = merge(&mut recent, starts, &ends, bytes_max / 2);
             let ranges = starts.iter().zip(&ends).map(|(start, end)| *start..*end).collect();
             match self.send_segment(status, starts.iter().sum(), ranges, 1).await {
                 // A smaller segment may fit.
@@ -134,13 +135,31 @@ impl SegmentSender {
             source: Some(Arc::new(packed)),
             progress: &Progress::default(),
         };
-        let sent = delivery.send_to_any(&context.site, status.stores.clone(), |store| async move {
-            connect(&context.pool, &context.site, &store).await
-        });
-        Box::pin(sent).await?;
+        Box::pin(deliver(context, &delivery, status)).await?;
         context.record_progress();
         self.awaits_copies = true;
         Ok(())
+    }
+}
+
+/// Waits for its turn at a busy store: the nodes of a gang all send at once.
+async fn deliver(
+    context: &UploadContext,
+    delivery: &Delivery<'_>,
+    status: &LogStatus,
+) -> Result<(), Fault> {
+    let env = context.pool.endpoint().env();
+    let mut tries = 0;
+    loop {
+        let sent = delivery.send_to_any(&context.site, status.stores.clone(), |store| async move {
+            connect(&context.pool, &context.site, &store).await
+        });
+        match sent.await {
+            Err(fault) if fault.code == FaultCode::Busy && tries < BUSY_TRIES => {}
+            sent => return sent,
+        }
+        env.sleep(BUSY_RETRY.delay(tries, env.random_u64())).await;
+        tries += 1;
     }
 }
 

@@ -159,12 +159,15 @@ impl Uploader {
         !self.context.unsent.borrow().is_empty()
     }
 
-    /// Waits for the uploads of ended attempts while they make progress.
+    /// Waits for the uploads of ended attempts while they make progress, or a segment is in flight.
     pub(crate) async fn flush(&self) {
         let mut changes = self.context.unsent.subscribe();
-        while self.is_busy()
-            && self.context.env.timeout(STALL_SPAN, changes.changed()).await.is_ok()
-        {}
+        while self.is_busy() {
+            let is_quiet = self.context.env.timeout(STALL_SPAN, changes.changed()).await.is_err();
+            if is_quiet && self.context.segment_permits.available_permits() == UPLOADS_IN_FLIGHT {
+                return;
+            }
+        }
     }
 }
 
@@ -334,8 +337,14 @@ impl Upload {
         let context = self.context.clone();
         let env = &context.env;
         let lease = self.streams.record.lease;
-        for tries in 0.. {
-            match self.send_ended().await {
+        let mut tries = 0;
+        loop {
+            let stored = self.segments.stored.clone();
+            let sent = self.send_ended().await;
+            if self.segments.stored > stored {
+                tries = 0;
+            }
+            match sent {
                 Ok(()) if !self.segments.awaits_copies => break,
                 Ok(()) if tries < COPY_TRIES => {}
                 Ok(()) => context.settle(lease),
@@ -347,6 +356,7 @@ impl Upload {
                 }
             }
             env.sleep(RETRY.delay(tries, env.random_u64())).await;
+            tries += 1;
             let attempts = context.attempts.clone();
             let now = env.clock.wall();
             if run_pooled(move || Ok(attempts.needs_upload(lease, now))).await == Ok(false) {
@@ -365,10 +375,6 @@ impl Upload {
             ends = self.tails.send_ends(&lengths).await;
             self.has_sent_ends = ends.is_ok();
         }
-        if self.has_sent_ends && lengths.iter().all(|len| *len <= self.streams.tail_bytes()) {
-            // The tails have all of it.
-            self.context.settle(self.streams.record.lease);
-        }
         let needs_store = lengths.iter().sum::<u64>() >= STORED_BYTES_MIN
             || self.segments.is_due(&lengths)
             || self.segments.awaits_copies
@@ -376,7 +382,12 @@ impl Upload {
         if !needs_store {
             return ends;
         }
-        match self.segments.send(&lengths).await {
+        let sent = self.segments.send(&lengths).await;
+        let fits_tails = lengths.iter().all(|len| *len <= self.streams.tail_bytes());
+        if sent.is_err() && self.has_sent_ends && fits_tails {
+            self.context.settle(self.streams.record.lease);
+        }
+        match sent {
             Err(fault) if is_refusal(&fault) || fault.code == FaultCode::Unimplemented => {
                 self.segments.awaits_copies = false;
                 ends
