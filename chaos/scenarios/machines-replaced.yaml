@@ -5,12 +5,12 @@ sites:
 load:
   # These end before the first loss.
   - {site: berlin, jobs: 3, gpus: 1, runs: 2s, files: true, only: berlin}
-  - {site: berlin, jobs: 3, gpus: 1, runs: 2m, files: true, checkpoints: 5s, from: 4s, only: berlin}
-  - {site: berlin, jobs: 1, gpus: 1, runs: 2m, files: true, checkpoints: 5s, only: giga}
+  - {site: berlin, jobs: 3, gpus: 1, runs: 3m, files: true, checkpoints: 5s, from: 4s, only: berlin}
+  - {site: berlin, jobs: 1, gpus: 1, runs: 3m, files: true, checkpoints: 5s, only: giga}
   # These start and end one by one during the losses.
   - {site: berlin, jobs: 8, gpus: 1, runs: 10s, files: true, from: 4s, only: giga}
 faults:
   - {at: 25s, for: 12s, replace: berlin/controllers}
   # The spilled job needs its checkpoint, too.
   - {at: 70s, for: 1s, reinstall: giga/node}
-heals: 3m
+heals: 5m
