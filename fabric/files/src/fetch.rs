@@ -23,12 +23,12 @@ use crate::activity::Activity;
 use crate::block::{BLOCK_BYTES_MAX, BlockRef};
 use crate::directory::{run_blocking, run_pooled};
 use crate::manifest::{Entry, Manifest, read_listing};
+use crate::protocol::window::Window;
 use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
 use crate::read_order::ReadOrder;
 use crate::send::Delivery;
-use crate::window::Window;
 
 const RETRY_PAUSE: Millis = Millis(500);
 const LISTING_BLOCKS_IN_FLIGHT: usize = 48;

@@ -29,4 +29,3 @@ pub mod scan;
 pub mod select;
 pub mod send;
 pub mod unpack;
-mod window;

@@ -8,6 +8,8 @@
 //! The store asks its leader at `begin` and `open`. The session that it returns is valid on that
 //! connection only. A sender that was interrupted begins again, and is told which blocks are missing.
 
+pub(crate) mod window;
+
 use std::path::PathBuf;
 
 use bytes::Bytes;

@@ -18,11 +18,11 @@ use specs::wire::store::WriteRequest;
 use crate::block::{BlockRef, digest};
 use crate::directory::run_pooled;
 use crate::manifest::Manifest;
+use crate::protocol::window::{BLOCKS_IN_FLIGHT_MAX, Window};
 use crate::protocol::{
     BlockPut, BlockRequest, BlockStored, FolderCommit, FolderOffer, MissingBlocks, WriteBegun,
     call, is_refusal,
 };
-use crate::window::{BLOCKS_IN_FLIGHT_MAX, Window};
 
 /// Uploads from this size on are spread over the stores of a site.
 const SPREAD_BYTES_MIN: u64 = 64 << 20;

@@ -23,8 +23,8 @@ use crate::directory::{Directory, io_fault, threads_for};
 use crate::fetch::RemoteFolder;
 use crate::manifest::{Entry, EntryKind, MODE_BITS};
 use crate::path;
+use crate::protocol::window::{BLOCKS_IN_FLIGHT_MAX, Window};
 use crate::select::{SelectedEntry, Selection};
-use crate::window::{BLOCKS_IN_FLIGHT_MAX, Window};
 use resume::{ContentBlocks, open_partial, partial_path};
 
 /// The mode of the directories above the destination.

@@ -29,18 +29,17 @@ struct HashedBlock {
 pub(super) fn hash(file: &File, bytes: u64, blocks: &mut Vec<BlockRef>) -> io::Result<Digest> {
     let starts: Vec<u64> = (0..bytes).step_by(BLOCK_BYTES_MAX).collect();
     let shares = starts.chunks(starts.len().div_ceil(processors().min(THREADS_MAX)));
-    let hash_share = |share: &[u64]| -> io::Result<Vec<HashedBlock>> {
-        let mut buffer = vec![0; PIECE_BYTES];
-        share.iter().map(|start| hash_block(file, *start, bytes, &mut buffer)).collect()
-    };
     let mut hashed = Vec::new();
     thread::scope(|scope| {
-        let spawn = |share| thread::Builder::new().spawn_scoped(scope, move || hash_share(share));
-        let threads: Vec<_> = shares.clone().map(spawn).collect();
+        let mut threads = Vec::new();
+        for share in shares.clone() {
+            let builder = thread::Builder::new();
+            threads.push(builder.spawn_scoped(scope, move || hash_blocks(file, share, bytes)));
+        }
         for (thread, share) in threads.into_iter().zip(shares) {
             hashed.extend(match thread {
                 Ok(thread) => thread.join().unwrap_or_else(|it| resume_unwind(it))?,
-                Err(_) => hash_share(share)?,
+                Err(_) => hash_blocks(file, share, bytes)?,
             });
         }
         io::Result::Ok(())
@@ -48,6 +47,11 @@ pub(super) fn hash(file: &File, bytes: u64, blocks: &mut Vec<BlockRef>) -> io::R
     blocks.extend(hashed.iter().map(|it| it.block));
     let [left, right] = children(&hashed);
     Ok(Digest(*merge_subtrees_root(&left, &right, Mode::Hash).as_bytes()))
+}
+
+fn hash_blocks(file: &File, starts: &[u64], file_bytes: u64) -> io::Result<Vec<HashedBlock>> {
+    let mut buffer = vec![0; PIECE_BYTES];
+    starts.iter().map(|start| hash_block(file, *start, file_bytes, &mut buffer)).collect()
 }
 
 fn hash_block(

@@ -250,7 +250,7 @@ async fn store_with_another_key_is_refused() {
 }
 
 #[tokio::test]
-async fn digests_of_a_large_file_equal_those_of_one_pass() {
+async fn parallel_and_sequential_digests_are_equal() {
     for bytes in [1 << 20, BLOCK_BYTES_MAX, BLOCK_BYTES_MAX + 1, 12 << 20, (20 << 20) + 1_025] {
         let content = noise(bytes);
         let source = Sandbox::new();

@@ -16,7 +16,7 @@ fn concurrent_transfers_complete_with_the_lowest_memory_limit() {
     await_store(&site, "s1");
     write_random(&world.path("src/data"), 13);
     let fields = "inputs: [{from: src}], outputs: [out]";
-    for job in ["a", "b"].map(|name| submit(&site, name, "cp data out", fields)) {
+    for job in ["a", "b"].map(|name| submit(&site, name, "cp src/data out", fields)) {
         site.run_with_retries(&["job", "wait", &job]);
         let copy = world.file("");
         site.run_with_retries(&["job", "cp", &format!("{job}:out"), &copy]);

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn window_stays_within_what_the_receiver_grants() {
+    fn window_stays_within_the_limit_of_the_receiver() {
         for granted_bytes in [BLOCK, 100 << 20] {
             let mut size = WindowSize { granted_bytes, ..WindowSize::new(ROUND_TRIP) };
             send(&mut size, 0, 100_000);
