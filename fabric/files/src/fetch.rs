@@ -1,5 +1,8 @@
 //! Reads folders from the stores of a site, and writes to them. A request that fails is repeated.
 
+pub mod activity;
+pub mod read_order;
+
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -19,7 +22,8 @@ use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
 use tokio::sync::{Mutex, oneshot, watch};
 
-use crate::activity::Activity;
+use self::activity::Activity;
+use self::read_order::ReadOrder;
 use crate::block::{BLOCK_BYTES_MAX, BlockRef};
 use crate::directory::{run_blocking, run_pooled};
 use crate::manifest::{Entry, Manifest, read_listing};
@@ -27,7 +31,6 @@ use crate::protocol::window::Window;
 use crate::protocol::{
     BlockRequest, FolderOpened, READ_SESSION_SPAN, block_path, call, connect, scope_of,
 };
-use crate::read_order::ReadOrder;
 use crate::send::Delivery;
 
 const RETRY_PAUSE: Millis = Millis(500);

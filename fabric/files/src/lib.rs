@@ -13,7 +13,6 @@
 //!
 //! Deliberately absent: who may read or write a folder. A site's leader decides that.
 
-pub mod activity;
 pub mod backlog;
 pub mod block;
 pub mod copies;
@@ -24,7 +23,6 @@ pub mod marks;
 pub mod pack;
 pub mod path;
 pub mod protocol;
-pub mod read_order;
 pub mod scan;
 pub mod select;
 pub mod send;

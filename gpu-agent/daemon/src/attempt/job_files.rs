@@ -30,7 +30,7 @@ use std::io;
 use std::sync::Arc;
 
 use fabric_files::fetch::Stores;
-use fabric_files::read_order::ReadOrder;
+use fabric_files::fetch::read_order::ReadOrder;
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::pool::Pool;

@@ -102,7 +102,7 @@ fn a_survivor_with_its_own_shard_fetches_no_file() {
 }
 
 #[test]
-fn a_survivor_that_restores_all_shards_fetches_only_those_of_others() {
+fn a_survivor_that_restores_all_shards_fetches_only_the_missing_shard() {
     assert_eq!(fetched_in_repair("all"), [1, 4]);
 }
 

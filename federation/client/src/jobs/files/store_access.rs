@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use fabric_files::activity::Stall;
 use fabric_files::fetch::Stores;
+use fabric_files::fetch::activity::Stall;
 use specs::fault::FaultCode;
 use specs::unit::Millis;
 use specs::wire::client::{Empty, StoreViews};

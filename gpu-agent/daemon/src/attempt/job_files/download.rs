@@ -177,7 +177,7 @@ impl Download {
         staging.unpack(&parts, selection, to).await
     }
 
-    /// Of two files that were written at one path, a node gets its own.
+    /// A node gets its own version of a file that several nodes have written.
     async fn unpack_checkpoint(
         &self,
         folders: &[Folder],
