@@ -403,7 +403,7 @@ impl Leader {
         if let Some(permits) = nodes.poll_burn_ins(now, state, is_check_due) {
             commands.push(Command::PermitBurnIns(permits));
         }
-        if let Some(archive) = self.archivist.poll(clock, state) {
+        if let Some(archive) = self.archivist.poll(clock, state, &self.files.in_transit) {
             commands.push(Command::ArchiveJobs(archive));
         }
         (commands, alarms)

@@ -7,6 +7,7 @@ use specs::id::RequestId;
 use specs::unit::Millis;
 
 use super::clock::LeaderClock;
+use super::files::pending::FilesInTransit;
 use crate::apply::archive::{is_over, may_leave};
 use crate::command::ArchiveJobs;
 use crate::state::State;
@@ -57,7 +58,12 @@ impl Archivist {
     }
 
     /// The jobs and requests that may be removed now.
-    pub(crate) fn poll(&mut self, clock: LeaderClock, state: &State) -> Option<ArchiveJobs> {
+    pub(crate) fn poll(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        in_transit: &FilesInTransit,
+    ) -> Option<ArchiveJobs> {
         let retention = self.retention?;
         // An end time may be from another leader's wall clock. A job that ended before this reign
         // is certainly old enough once the reign is.
@@ -75,6 +81,12 @@ impl Archivist {
                 .filter_map(|key| state.jobs.get(&key.job));
             jobs.extend(expired.filter(|job| may_leave(state, job)).map(|job| job.id));
         }
+        // An archived job takes no files, so it would lose its last checkpoint.
+        jobs.retain(|id| {
+            let pending =
+                state.jobs.get(id).and_then(|job| in_transit.of_attempt(clock.now, *id, job.epoch));
+            pending.is_none_or(|pending| pending.lacks_checkpoint)
+        });
         let is_empty = jobs.is_empty() && requests.is_empty();
         (!is_empty).then_some(ArchiveJobs { jobs, requests })
     }

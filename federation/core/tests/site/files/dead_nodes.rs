@@ -1,6 +1,6 @@
 //! A restart waits for the checkpoints of living nodes, and for nothing else.
 
-use federation_core::{Command, SuspectNode};
+use federation_core::{Command, Retention, SuspectNode};
 use specs::id::{Incarnation, JobId};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
@@ -119,4 +119,19 @@ fn a_silent_store_of_the_host_delays_a_stopped_gang_but_hardly_one_that_lost_a_n
     let [lost, .., stopped] = endings();
     assert!(guest_waits_after(&mut ended_guest(stopped), 30, None));
     assert!(!guest_waits_after(&mut ended_guest(lost), 12, None));
+}
+
+#[test]
+fn a_job_is_not_archived_while_its_checkpoint_is_in_transit() {
+    let mut site = repairing_site();
+    let mut spec = trainer(1);
+    spec.files.as_mut().unwrap().outputs.clear();
+    site.run(1, spec);
+    site.finish(1);
+    report_from_node(&mut site, pending_for("berlin"));
+    site.leader.keep_ended(Retention { jobs: 0, age_min: Millis(1_000) });
+    waits_after(&mut site, 5);
+    assert!(site.state.jobs.contains(&JobId(1)));
+    waits_after(&mut site, 20);
+    assert!(!site.state.jobs.contains(&JobId(1)));
 }
