@@ -59,9 +59,10 @@ use index::{BesideKey, DrawKey, EndKey, NamedKey, QueueKey};
 use lease_spec::LeaseSpec;
 use maintenance::Reboot;
 use metering::{
-    LoanKey, Meter, MonthlySpending, OutboxKey, Settlement, Tariff, UnbilledLoan, UsageHead,
+    LoanKey, Meter, MonthlySpending, OutboxKey, RestoredMeter, Settlement, Tariff, UnbilledLoan,
+    UsageHead,
 };
-use restore::{AttemptDay, BatchGap, LastRestore, RecoveredFolder, RestoredMeter};
+use restore::{AttemptDay, BatchGap, LastRestore, RecoveredFolder};
 use table::{Index, Table};
 use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;

@@ -41,7 +41,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&RecoveredResults {
             revision: Revision(8),
             results: vec![result],
-            stores: Vec::new(),
+            stores: vec![super::files::address()],
             cursor: Some(id),
         }),
         sample(&RecoveredRemove { job }),

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use specs::id::{Epoch, JobId, Revision, SiteId};
+use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::signals::Price;
 use specs::unit::Timestamp;
 use specs::usage::{
@@ -56,6 +56,15 @@ specs::message! {
         6 => parts: Vec<MeteredPart>,
         /// The days without a record, ascending.
         7 => days: Vec<MeteredDay>,
+    }
+
+    /// The meter of an attempt that ran at the time of the backup.
+    pub struct RestoredMeter {
+        1 => meter: Meter,
+        /// The nodes on which it had not ended.
+        2 => ranks: BTreeMap<NodeId, u32>,
+        /// The earlier days have signed records.
+        3 => billed_until: Timestamp,
     }
 
     #[derive(Copy, Default)]

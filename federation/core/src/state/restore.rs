@@ -1,13 +1,10 @@
 //! What a restored site still has to recover. All of it is absent below `ClusterVersion::COPIES`.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::unit::Timestamp;
 use specs::usage::{BilledAttempt, TimeSpan, UsageRecord};
-
-use super::metering::Meter;
 
 specs::enumeration! {
     /// What a site fetches next from a peer.
@@ -53,15 +50,6 @@ specs::message! {
         8 => last_borrowed: u64,
         /// The backup's last entry of the journal.
         9 => last_entry: u64,
-    }
-
-    /// The meter of an attempt that ran at the time of the backup.
-    pub struct RestoredMeter {
-        1 => meter: Meter,
-        /// The nodes on which it had not ended.
-        2 => ranks: BTreeMap<NodeId, u32>,
-        /// The earlier days have signed records.
-        3 => billed_until: Timestamp,
     }
 
     /// One day of an attempt at this site.

@@ -17,7 +17,7 @@ use super::OpenParts;
 use super::store_access::StoreAccess;
 use crate::{Client, ClientError, ClientResult};
 
-/// Those of one job, or of all jobs.
+/// The results of one job, or of all jobs.
 pub async fn read(client: &mut Client, job: Option<JobId>) -> ClientResult<RecoveredResults> {
     client.require_version(ClusterVersion::COPIES, "recovering results").await?;
     let mut all = client.call(rpc::RecoveredList, &RecoveredQuery { job, cursor: None }).await?;

@@ -17,7 +17,8 @@ use crate::apply::effect::Effects;
 use crate::command::RecordParts;
 use crate::rules::metering::tariffs;
 use crate::state::State;
-use crate::state::restore::{AttemptDay, BatchGap, FetchStage, RestoredMeter};
+use crate::state::metering::RestoredMeter;
+use crate::state::restore::{AttemptDay, BatchGap, FetchStage};
 use crate::state::table::Table;
 
 /// A measurement is preferred to an estimate that exceeds it by no more than this.

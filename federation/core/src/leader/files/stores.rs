@@ -14,10 +14,10 @@ use specs::wire::store::{
     InventoryPage, PAGE_FOLDERS_MAX, StoreReport, StoreSpace, TransferStatus,
 };
 
+use crate::apply::era::store_era;
 use crate::command::{Command, LoseFolders, UpdateStore};
 use crate::leader::placement::file_locations::FileLocations;
 use crate::rules::files::copies::takes_copies;
-use crate::rules::files::recovered::store_era;
 use crate::rules::files::stores::takes_new_files;
 use crate::state::table::Table;
 use crate::state::{State, StoredFolder};

@@ -17,13 +17,13 @@ use specs::wire::store::{CopyState, SiteStores, StoreOrders, StoreReport, Transf
 use super::copy_targets::CopyTargets;
 use super::pending::{HANDOVER, HOLDER_SILENCE};
 use crate::apply::address::own_addresses;
+use crate::apply::era::store_era;
 use crate::command::Command;
 use crate::leader::Leader;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::scheduler::Staging;
 use crate::rules::files::copies::takes_copies;
 use crate::rules::files::inputs::{start_files, upload_placement};
-use crate::rules::files::recovered::store_era;
 use crate::rules::fits;
 use crate::state::{Job, State};
 

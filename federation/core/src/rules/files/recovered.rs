@@ -3,18 +3,11 @@
 
 use specs::id::SiteId;
 use specs::job::files::FolderId;
+use specs::wire::agent::Ending;
 use specs::wire::parts::{Part, PartKind};
 
-use crate::apply::era::era;
-use crate::apply::restore;
 use crate::rules::account::{identity_key, is_purged};
 use crate::state::State;
-
-/// The era in the orders of stores. It differs between two restores of one backup, even within a
-/// minute, so each makes the stores record their folders.
-pub(crate) fn store_era(state: &State) -> u64 {
-    era(state.revision.0).saturating_add(state.last_restore.map_or(0, |it| it.at.0))
-}
 
 /// True for a result that no user has deleted, and that no purge covers.
 pub(crate) fn is_recoverable(state: &State, part: &Part) -> bool {
@@ -32,7 +25,8 @@ pub(crate) fn was_in_transit(state: &State, host: &SiteId, part: &Part) -> bool 
     state.last_restore.is_some_and(|it| it.accepts_results)
         && part.has_exited
         && attempt.is_none_or(|it| {
-            it.outcome == Some(restore::unknown())
+            it.outcome.as_ref().is_some_and(|outcome| outcome.ending == Ending::Lost)
+                && state.last_restore.is_some_and(|restore| it.ended_at <= restore.at)
                 && it.host == *host
                 && it.nodes.contains(&part.node)
         })
