@@ -27,11 +27,15 @@ fn site_with(stores: &[&str]) -> Site {
     site
 }
 
-/// The stores report and follow their orders. `s3` is on another machine than the others.
+/// `s3` is on another machine than the others.
+fn report_of(name: &str) -> StoreReport {
+    StoreReport { boot_id: (name == "s3").to_string(), ..store_report() }
+}
+
+/// The stores report and follow their orders.
 fn settle(site: &mut Site, stores: &[&str]) {
     for name in stores.repeat(4) {
-        let report = StoreReport { boot_id: (name == "s3").to_string(), ..store_report() };
-        for order in site.report_store(name, &report).transfers {
+        for order in site.report_store(name, &report_of(name)).transfers {
             site.record(order.store.unwrap().as_str(), WriteOrigin::Copy, write_of(&order.folder));
         }
     }
@@ -121,7 +125,7 @@ fn a_copy_that_does_not_fit_holds_up_neither_its_sender_nor_smaller_copies() {
     let mut site = site_with(&BOTH);
     let large = upload(1, 900);
     site.upload(&large);
-    site.report_store("s1", &store_report());
+    site.report_store("s1", &report_of("s1"));
     let refused = TransferStatus {
         folder: large.id.clone(),
         to: large.id.home.clone(),
@@ -132,7 +136,7 @@ fn a_copy_that_does_not_fit_holds_up_neither_its_sender_nor_smaller_copies() {
         waits_for_space: true,
     };
     site.advance(Millis(100));
-    site.report_store("s1", &StoreReport { transfers: vec![refused], ..store_report() });
+    site.report_store("s1", &StoreReport { transfers: vec![refused], ..report_of("s1") });
     assert_eq!(copy_state(&mut site, &large), CopyState::Complete);
     site.upload(&upload(2, 100));
     settle(&mut site, &BOTH);
