@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_quic::connection::{CallError, CallOptions, Connection};
 use fabric_quic::env::BoxFuture;
-use fabric_quic::memory::ReservedMemory;
+use fabric_quic::env::memory::ReservedMemory;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};

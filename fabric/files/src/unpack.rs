@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use fabric_quic::memory::ReservedMemory;
+use fabric_quic::env::memory::ReservedMemory;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};

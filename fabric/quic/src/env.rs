@@ -14,9 +14,10 @@ use specs::fault::Fault;
 use specs::unit::{Instant, Millis, Timestamp};
 
 use crate::crypto::Crypto;
-use crate::memory::TransferMemory;
+use crate::env::memory::TransferMemory;
 
 mod bulkhead;
+pub mod memory;
 mod powered;
 mod system;
 

@@ -29,7 +29,6 @@ pub mod crypto;
 pub mod endpoint;
 pub mod env;
 pub mod lane;
-pub mod memory;
 pub mod pki;
 pub mod pool;
 pub mod reach;

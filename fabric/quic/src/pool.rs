@@ -16,18 +16,15 @@ use tokio::sync::oneshot;
 use crate::connection::{CallError, CallOptions, Connection};
 use crate::endpoint::{ConnectError, Endpoint};
 use crate::reach::{ATTEMPT_GAP, Unreached};
+pub use crate::settings::{BULK, SESSIONS};
 use crate::verify::Expect;
 
 /// Class of connections for everything that has no class of its own.
 pub const CONTROL: &str = "control";
 /// The class for Raft traffic, which must not queue behind other traffic.
 pub const RAFT: &str = "raft";
-/// The class for bulk transfers.
-pub const BULK: &str = "bulk";
 /// The class for long polls, so that they cannot block other calls.
 pub const WAITS: &str = "waits";
-/// The class for sessions in jobs, so that neither they nor file transfers starve the other.
-pub const SESSIONS: &str = "sessions";
 
 /// The class for connectivity probes.
 pub const PROBE: &str = "probe";

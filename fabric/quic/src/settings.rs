@@ -17,10 +17,14 @@ use specs::unit::Millis;
 
 use self::low_delay::LowDelayConfig;
 use crate::crypto::{AddressKey, ResetKey};
+use crate::env::memory::TransferMemory;
 use crate::env::{Clock, Env};
-use crate::memory::TransferMemory;
 use crate::pki::LEAF_LIFETIME;
-use crate::pool::{BULK, SESSIONS};
+
+/// The class for bulk transfers.
+pub const BULK: &str = "bulk";
+/// The class for sessions in jobs, so that neither they nor file transfers starve the other.
+pub const SESSIONS: &str = "sessions";
 
 /// The timeout of a handshake, from the first packet to the first response, in both directions.
 pub const HANDSHAKE_SPAN: Millis = Millis(3_000);

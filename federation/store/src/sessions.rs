@@ -9,7 +9,7 @@ use fabric_files::manifest::Manifest;
 use fabric_files::protocol::READ_SESSION_SPAN;
 use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
-use fabric_quic::memory::{ActiveTransfer, MemoryShare, ReservedMemory};
+use fabric_quic::env::memory::{ActiveTransfer, MemoryShare, ReservedMemory};
 use parking_lot::Mutex;
 use specs::fault::{Fault, FaultCode};
 use specs::job::files::Folder;

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use fabric_quic::connection::PathFacts;
+use fabric_quic::env::memory::{MemoryShare, ReservedMemory};
 use fabric_quic::env::{Clock, Env};
-use fabric_quic::memory::{MemoryShare, ReservedMemory};
 use parking_lot::Mutex;
 use specs::unit::{Instant, Millis};
 

@@ -18,7 +18,7 @@ use specs::unit::{Instant, Timestamp};
 
 use super::{BoxFuture, Clock, Env, Random, Sockets, Spawn};
 use crate::crypto::{Crypto, CryptoError, KeyFactory};
-use crate::memory::{TRANSFER_MEMORY_VARIABLE, TransferMemory};
+use crate::env::memory::{TRANSFER_MEMORY_VARIABLE, TransferMemory};
 
 /// Makes a panic on any thread or task end the process, after its message, so that its supervisor starts
 /// it again. Otherwise the process would live on without one of its parts. For the main function of a
