@@ -38,6 +38,10 @@ struct ScrubPass<'a> {
 
 /// Never returns.
 pub(crate) async fn run(store: &Arc<Store>) {
+    futures::future::join(scrub(store), probe_disk(store)).await;
+}
+
+async fn scrub(store: &Arc<Store>) {
     // A store that restarts during each pass would otherwise never reach its last folders.
     let first = store.catalog().pick(store.env.random_u64());
     store.env.sleep(REST_MIN).await;
@@ -54,7 +58,7 @@ pub(crate) async fn run(store: &Arc<Store>) {
 }
 
 /// Notices a disk that fails under a running store. Never returns.
-pub(crate) async fn probe_disk(store: &Store) {
+async fn probe_disk(store: &Store) {
     loop {
         store.env.sleep(PROBE_INTERVAL).await;
         let directory = store.directory.clone();

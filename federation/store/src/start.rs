@@ -126,7 +126,6 @@ pub async fn serve(
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
         () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
         () = Box::pin(crate::scrub::run(&store)) => Ok(()),
-        () = Box::pin(crate::scrub::probe_disk(&store)) => Ok(()),
         () = Box::pin(relay.run()) => Ok(()),
         () = shutdown => Ok(()),
     };

@@ -21,6 +21,7 @@ use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
 use specs::wire::session::SessionKind;
+use specs::wire::store::CopyState;
 
 type Numbers = Vec<(u32, &'static str)>;
 
@@ -72,6 +73,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         RecordLog,
         ResourceLimit,
         PartKind,
+        CopyState,
         ResultState,
         JobGroup,
         GpuAllocation,

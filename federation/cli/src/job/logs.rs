@@ -71,7 +71,7 @@ pub(crate) async fn follow_to_end(
 async fn to_end(app: &App, begun: Instant, mut client: Client, follower: Follower) -> Outcome<()> {
     let resume = format!("federation job logs -f {}", follower.job);
     let following = async {
-        let ends = follower.to_end(&mut client, &mut Console).await;
+        let ends = Box::pin(follower.to_end(&mut client, &mut Console)).await;
         ends.map_err(|failure| wait::abort(app, failure, &resume))
     };
     let ends = wait::with_deadline(app, begun, &resume, following).await?;

@@ -104,7 +104,7 @@ impl<'a> CopyTargets<'a> {
         self.state.last_restore.is_none() || holders.all(TrackedStore::has_full_inventory)
     }
 
-    /// Those of [`CopyTargets::holders`] that are not being removed.
+    /// The [`CopyTargets::holders`] that are not being removed.
     pub(super) fn keepers(&self, folder: &StoredFolder, worst: Liveness) -> Vec<StoreStatus<'a>> {
         self.holders(folder, worst).filter(|store| !store.record.is_draining).collect()
     }
