@@ -277,7 +277,10 @@ fn meta_json(meta: &BackupMeta) -> Value {
 pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     let Listen { listen, advertise, metrics, dir } = args.listen;
     let dir = absolute(&dir)?;
-    let old = args.settings.read()?.or_near(&args.authority);
+    let mut old = args.settings.read()?.or_near(&args.authority);
+    if let Some(store) = args.store.given_dir() {
+        old = old.or_near(&store);
+    }
     let advertise = advertise.or_else(|| old.advertise(listen));
     let address =
         federation_controller::address_of(listen, advertise.as_deref()).map_err(refused)?;
@@ -367,12 +370,14 @@ fn note_next_steps(
     old_addresses: &[String],
     other_stores: &[StoreId],
 ) {
+    note(&format!("for the short logs of jobs, run `cp -a OLD_DIR/outputs {}`", dir.display()));
     note("the old controllers must never run again; start this one with");
     note(&format!("  {}", how_to_run(dir)));
     note("no job starts until all earlier leases and loans have expired; then add controllers");
     for name in other_stores {
         note(&format!(
-            "the store {name} is down: on its machine, add a controller with `--store-dir OLD_DIR`; \
+            "the store {name} is down: on its machine, run `federation store serve` in \
+             OLD_DIR/store until jobs start, and then add a controller with `--store-dir OLD_DIR`; \
              if its disk is lost, run `federation store rm {name} --force`"
         ));
     }

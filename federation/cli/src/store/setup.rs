@@ -159,7 +159,7 @@ impl AdoptionArgs {
         *settings = inherited;
     }
 
-    fn given_dir(&self) -> Option<PathBuf> {
+    pub(crate) fn given_dir(&self) -> Option<PathBuf> {
         let given = self.store_dir.as_ref()?;
         Some(Some(given.join(STORE_DIR)).filter(|it| it.is_dir()).unwrap_or_else(|| given.clone()))
     }
@@ -304,6 +304,7 @@ impl Adoption {
             note(&format!("the store {name} is adopted from {}", source.display()));
             if self.lost.folders > 0 {
                 note_lost(&self.lost);
+                note("those that other stores have received since the backup return with them");
                 note("if another copy of the store has them, restore again with --store-dir");
             }
         } else if self.lost.folders > 0 {
