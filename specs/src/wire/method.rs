@@ -369,7 +369,7 @@ methods! {
     704 StoreSessionCheck "store.session-check" (OpenSessions -> RevokedSessions)
         Store Internal Reads Leader 0x40_0000 5_000 SESSIONS;
     709 StoreCopies "store.copies" (CopyQuery -> FolderCopies)
-        Store Internal Changes Leader 16_384 5_000 FIRST;
+        Store Internal Changes Leader 16_384 5_000 COPIES;
     // Callers of a store; the bodies belong to `fabric-files`.
     710 FolderOpen "folder.open" (untyped) Files Internal Reads Direct 4_096 30_000 FIRST;
     711 BlockGet "block.get" (untyped) Files Internal Reads Direct 4_096 300_000 FIRST;
@@ -378,7 +378,7 @@ methods! {
     714 BlockPut "block.put" (untyped) Files Internal Changes Direct 0x41_0000 300_000 FIRST;
     715 FolderCommit "folder.commit" (untyped) Files Internal Changes Direct 4_096 300_000 FIRST;
     716 FolderHold "folder.hold" (untyped) Files Internal Reads Direct 0x100_0000 10_000 FIRST;
-    719 FolderCheck "folder.check" (untyped) Files Internal Reads Direct 16_384 5_000 FIRST;
+    719 FolderCheck "folder.check" (untyped) Files Internal Reads Direct 16_384 5_000 COPIES;
     // The lanes of sessions. `wire::session`.
     720 SessionOpen "session.open" (untyped) Files Internal Changes Direct 0x2_1000 10_000 SESSIONS;
     721 SessionEnter "session.enter" (untyped)
