@@ -1,6 +1,8 @@
 //! Access to a member's directory without running the member: writes a restored state, and inspects
 //! the log and the snapshot.
 
+pub(crate) mod restored_logs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;

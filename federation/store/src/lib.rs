@@ -25,7 +25,6 @@ mod guest_inputs;
 mod link;
 mod relay;
 mod reporter;
-mod scrub;
 mod service;
 mod sessions;
 mod space;

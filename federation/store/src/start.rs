@@ -25,7 +25,7 @@ use crate::reporter::Reporter;
 use crate::service::StoreService;
 use crate::sessions::Sessions;
 use crate::space::SpaceLimits;
-use crate::store::Store;
+use crate::store::{Store, scrub};
 use crate::transfers::Transfers;
 
 /// The port of a store without `--listen`, unless it is in use.
@@ -125,7 +125,7 @@ pub async fn serve(
         outcome = Box::pin(reporting) => outcome,
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
         () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
-        () = Box::pin(crate::scrub::run(&store)) => Ok(()),
+        () = Box::pin(scrub::run(&store)) => Ok(()),
         () = Box::pin(relay.run()) => Ok(()),
         () = shutdown => Ok(()),
     };

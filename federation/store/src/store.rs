@@ -1,5 +1,7 @@
 //! The state that the parts of a store share, and its operations on folders.
 
+pub(crate) mod scrub;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
