@@ -76,6 +76,8 @@ impl ClusterVersion {
     /// Two copies of each folder, logs in stores, and restores that keep newer results:
     /// `specs/decisions/0074-copies.md`.
     pub const COPIES: Self = Self(25);
+    /// Separate networks and secrets for jobs: `specs/decisions/0076-job-networks.md`.
+    pub const TENANT_SEPARATION: Self = Self(26);
 
     #[must_use]
     pub fn next(self) -> Self {
