@@ -851,9 +851,12 @@ fn log_patterns_need_their_own_feature_and_version() {
     }
 }
 
+fn checkpoint(fields: &str) -> Result<JobSpec, JobFileError> {
+    with(&format!("  checkpoint: {{path: ckpt, {fields}}}"))
+}
+
 #[test]
 fn restoring_the_own_shard_needs_shards_and_its_feature() {
-    let checkpoint = |fields: &str| with(&format!("  checkpoint: {{path: ckpt, {fields}}}"));
     assert_eq!(checkpoint("restore: all").unwrap().since(), ClusterVersion::FILES);
     let mut spec = checkpoint("sharded: true, restore: own").unwrap();
     assert_eq!(spec.since(), ClusterVersion::COPIES);

@@ -297,11 +297,11 @@ async fn first_store(store: &TestStore, blocks: std::ops::Range<u32>) -> String 
     let stores = ["a", "b", "c"]
         .map(|name| StoreAddress { name: name.parse().unwrap(), ..store.address.clone() });
     let first = OnceLock::new();
-    let refuse = |store: StoreAddress| {
+    let sending = delivery.send_to_any(&store.stores.site, stores.to_vec(), |store| {
         first.get_or_init(|| store.name.to_string());
         std::future::ready(Err(Fault::new(FaultCode::Unreachable, "it is down")))
-    };
-    delivery.send_to_any(&store.stores.site, stores.to_vec(), refuse).await.unwrap_err();
+    });
+    sending.await.unwrap_err();
     first.into_inner().unwrap()
 }
 

@@ -358,29 +358,31 @@ mod tests {
         assert_eq!(outputs.read(&request(0, 99, 0)).unwrap().data.0, b"all of it");
     }
 
+    fn piece(task: u32, stream: LogStream, text: &str) -> OutputPiece {
+        OutputPiece { task, stream, offset: 0, data: Blob(text.into()) }
+    }
+
+    fn text_of(outputs: &TaskOutputs, task: u32, stream: LogStream) -> Option<String> {
+        let chunk = outputs.read(&PeerLogs { task, stream, ..request(0, 99, 0) })?;
+        Some(String::from_utf8(chunk.data.0).unwrap())
+    }
+
     #[test]
     fn a_stream_is_found_in_any_message() {
         let dir = tempfile::tempdir().unwrap();
         let outputs = TaskOutputs::below(dir.path());
-        let piece = |task, stream, text: &str| OutputPiece {
-            task,
-            stream,
-            offset: 0,
-            data: Blob(text.into()),
-        };
-        let [out, err] = [LogStream::Stdout, LogStream::Stderr];
+        let out = LogStream::Stdout;
+        let err = LogStream::Stderr;
         let first = vec![piece(0, out, "a"), piece(0, err, "b"), piece(1, out, "c")];
         let second = vec![piece(1, err, "d"), piece(2, out, "e")];
         for pieces in [first, second] {
             outputs.keep(&OutputTail { pieces, ..tail(7, "") }, None).unwrap();
         }
-        let of = |task, stream| {
-            let chunk = outputs.read(&PeerLogs { task, stream, ..request(0, 99, 0) });
-            chunk.map(|it| String::from_utf8(it.data.0).unwrap())
-        };
-        let found = [of(0, out), of(0, err), of(1, out), of(1, err), of(2, out)];
-        assert_eq!(found.map(Option::unwrap), ["a", "b", "c", "d", "e"]);
-        assert_eq!(of(2, err), None);
+        let stdout = [0, 1, 2].map(|task| text_of(&outputs, task, out).unwrap());
+        let stderr = [0, 1].map(|task| text_of(&outputs, task, err).unwrap());
+        assert_eq!(stdout, ["a", "c", "e"]);
+        assert_eq!(stderr, ["b", "d"]);
+        assert_eq!(text_of(&outputs, 2, err), None);
     }
 
     #[test]

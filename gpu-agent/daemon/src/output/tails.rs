@@ -120,14 +120,13 @@ mod tests {
 
     use super::*;
 
+    fn piece(task: u32) -> OutputPiece {
+        let data = Blob(vec![0; PIECE_BYTES_MAX]);
+        OutputPiece { task, stream: LogStream::Stdout, offset: 0, data }
+    }
+
     #[test]
     fn messages_stay_within_the_size_limit() {
-        let piece = |task| OutputPiece {
-            task,
-            stream: LogStream::Stdout,
-            offset: 0,
-            data: Blob(vec![0; PIECE_BYTES_MAX]),
-        };
         let messages = in_messages((0..5).map(piece).collect());
         assert_eq!(messages.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
     }

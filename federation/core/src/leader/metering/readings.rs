@@ -108,12 +108,8 @@ impl LatestReadings {
         meter: &Meter,
     ) -> Meter {
         let mut meter = meter.clone();
-        let parts = state.leases.get(&id).into_iter().flat_map(|lease| &lease.parts);
-        for (rank, part) in parts.enumerate().filter(|(_, part)| part.outcome.is_none()) {
-            let mut readings = self.0.get(&part.node).into_iter().flat_map(|node| &node.readings);
-            if let Some(reading) = readings.find(|it| it.lease == id) {
-                meter.count(rank, reading, clock.at);
-            }
+        for (rank, node) in running_nodes(state, id) {
+            self.count_latest(clock, node, id, rank, &mut meter);
         }
         meter
     }
@@ -127,22 +123,37 @@ impl LatestReadings {
         meter: &Meter,
     ) -> Meter {
         let mut meter = meter.clone();
-        let parts = state.leases.get(&id).into_iter().flat_map(|lease| &lease.parts);
-        for (rank, part) in parts.enumerate().filter(|(_, part)| part.outcome.is_none()) {
+        for (rank, node) in running_nodes(state, id) {
             let counted_until = meter.parts.get(rank).and_then(MeteredPart::counted_until);
-            let mut unheard = clock.at.since(counted_until.unwrap_or(clock.at));
-            if let Some(node) = self.0.get(&part.node)
-                && let Some(reading) = node.readings.iter().find(|it| it.lease == id)
-            {
-                meter.count(rank, reading, clock.at);
-                unheard = clock.now.since(node.heard_at);
-            }
-            if state.nodes.get(&part.node).is_some_and(|node| node.suspicion.is_none()) {
+            let age = self.count_latest(clock, node, id, rank, &mut meter);
+            let unheard = age.unwrap_or(clock.at.since(counted_until.unwrap_or(clock.at)));
+            if state.nodes.get(node).is_some_and(|node| node.suspicion.is_none()) {
                 meter.extrapolate(rank, unheard.min(commit_interval(state).times(2)));
             }
         }
         meter
     }
+
+    /// Adds the node's last reading to the meter, and returns its age.
+    fn count_latest(
+        &self,
+        clock: LeaderClock,
+        node: &NodeId,
+        id: LeaseId,
+        rank: usize,
+        meter: &mut Meter,
+    ) -> Option<Millis> {
+        let latest = self.0.get(node)?;
+        meter.count(rank, latest.readings.iter().find(|it| it.lease == id)?, clock.at);
+        Some(clock.now.since(latest.heard_at))
+    }
+}
+
+/// The nodes on which the lease has not ended, by rank.
+fn running_nodes(state: &State, id: LeaseId) -> impl Iterator<Item = (usize, &NodeId)> {
+    let parts = state.leases.get(&id).into_iter().flat_map(|lease| &lease.parts);
+    let running = parts.enumerate().filter(|(_, part)| part.outcome.is_none());
+    running.map(|(rank, part)| (rank, &part.node))
 }
 
 /// The readings that add time to the attempts from before a restore.
@@ -161,8 +172,7 @@ fn restored_readings(
 
 /// The committed run time of the node's part of a lease, unless that part has ended.
 fn committed(state: &State, node: &NodeId, lease: LeaseId) -> Option<Millis> {
-    let mut parts = state.leases.get(&lease)?.parts.iter();
-    let rank = parts.position(|part| part.node == *node && part.outcome.is_none())?;
+    let (rank, _) = running_nodes(state, lease).find(|(_, it)| *it == node)?;
     Some(state.meters.get(&lease)?.parts.get(rank)?.reading.ran)
 }
 

@@ -245,16 +245,17 @@ fn copy_verified(from: &Directory, to: &Directory, file: &Entry) -> io::Result<b
 mod tests {
     use super::*;
 
+    fn surplus(sizes: &mut CachedSizes, now: Instant, free_bytes: u64) -> Vec<LeaseId> {
+        std::iter::from_fn(|| sizes.pop_surplus(now, free_bytes)).collect()
+    }
+
     #[test]
     fn the_oldest_files_are_deleted_at_each_limit() {
         let numbers = (1..).take(ATTEMPTS_MAX + 1);
         let sizes = numbers.map(|it| (LeaseId(it), CachedSize { bytes: 10, since: Instant(it) }));
         let mut sizes = CachedSizes(sizes.collect());
-        let mut surplus = |now, free_bytes| {
-            Vec::from_iter(std::iter::from_fn(|| sizes.pop_surplus(now, free_bytes)))
-        };
-        assert_eq!(surplus(Instant(100), 1_000), [LeaseId(1)]);
-        assert_eq!(surplus(Instant(100), 145), [LeaseId(2), LeaseId(3)]);
-        assert_eq!(surplus(Instant(4).after(CACHED_SPAN), 1_000), [LeaseId(4)]);
+        assert_eq!(surplus(&mut sizes, Instant(100), 1_000), [LeaseId(1)]);
+        assert_eq!(surplus(&mut sizes, Instant(100), 145), [LeaseId(2), LeaseId(3)]);
+        assert_eq!(surplus(&mut sizes, Instant(4).after(CACHED_SPAN), 1_000), [LeaseId(4)]);
     }
 }
