@@ -113,7 +113,7 @@ pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
 pub use rules::metering::batches::current_batch;
-pub use rules::metering::gaps::{BatchFetch, awaited_peers, is_batch_with, lacks_batches};
+pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;

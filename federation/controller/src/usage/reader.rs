@@ -13,14 +13,22 @@ use specs::usage::{TimeSpan, UsageEntry};
 use specs::wire::client::UsageCursor;
 use tokio::sync::Mutex;
 
+use super::copied::CopiedBatches;
+
 /// A page ends when its entries have this size.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Reads one page at a time, so that reports take at most one processor.
 #[derive(Default)]
 pub(crate) struct UsageReader {
+    cache: Arc<Mutex<ReaderCache>>,
+}
+
+#[derive(Default)]
+struct ReaderCache {
     /// Summaries of the intact files that were read, by their first entry.
-    summaries: Arc<Mutex<BTreeMap<u64, FileSummary>>>,
+    summaries: BTreeMap<u64, FileSummary>,
+    copied: CopiedBatches,
 }
 
 #[derive(Clone, Copy)]
@@ -51,11 +59,13 @@ impl UsageReader {
         finish: impl FnOnce(JournalPage) -> T + Send + 'static,
     ) -> io::Result<T> {
         let head = state.usage.0.clone();
-        let mut summaries = self.summaries.clone().lock_owned().await;
+        let mut cache = self.cache.clone().lock_owned().await;
         journal
             .off_thread(move |journal| {
                 let required = head.required_entries(period);
-                let mut page = read_page(journal, &mut summaries, cursor, period, required)?;
+                let mut page = read_page(journal, &mut cache.summaries, cursor, period, required)?;
+                cache.copied.refresh(journal.dir(), &Vec::from_iter(head.unrecovered_entries()))?;
+                page.entries.retain(|entry| !cache.copied.is_duplicate(entry));
                 page.entries.iter_mut().for_each(|entry| head.remove_duplicates(entry));
                 Ok(finish(page))
             })

@@ -178,6 +178,13 @@ impl UsageHead {
         });
     }
 
+    /// The numbers that the restores below `ClusterVersion::COPIES` have skipped. A copied entry
+    /// with such a number counts in full.
+    pub fn unrecovered_entries(&self) -> impl Iterator<Item = Range<u64>> {
+        let early = self.restores.iter().filter(|it| it.backup.is_none());
+        early.map(|it| it.last_in_backup + 1..it.last_skipped + 1)
+    }
+
     /// The numbers of the entries that certainly exist, and that may have records of the period.
     #[must_use]
     pub fn required_entries(&self, period: TimeSpan) -> Vec<Range<u64>> {

@@ -68,6 +68,26 @@ class Backups(MixedTest):
         self.assertEqual(home.run(*printing), expected)
         home.run("audit", "verify")
 
+    def test_a_batch_that_is_fetched_and_then_copied_from_an_old_disk_counts_once(self) -> None:
+        home = self.found("berlin", OLD)
+        host = self.found("giga", NEW)
+        host.add_node("n1", *NODE_FLAGS)
+        home.join(host)
+        backup = back_up(home)
+        submit(home, "sleep 1", "--wait")
+        home.wait_until("it is signed", lambda: not report(host, "--by=peer")["berlin"]["unsigned"])
+        expected = report(home, "--by=peer")["giga"]["gpu_hours"]
+        home.programs = NEW
+        restore(home, backup, lose_controllers(home), "restored")
+        home.run("upgrade", "finalize")
+        printing = ["usage", "statement", "--peer=giga", THIS_MONTH]
+        home.wait_until("the batch is back", lambda: home.call(*printing).returncode == 0)
+        statement = home.run(*printing)
+        [old] = (home.directory / "c1/usage").glob("*.log")
+        shutil.copy(old, home.directory / "restored/usage")
+        self.assertEqual(report(home, "--by=peer")["giga"]["gpu_hours"], expected)
+        self.assertEqual(home.run(*printing), statement)
+
 
 class Rollbacks(MixedTest):
     def test_a_new_host_learns_of_its_rollback_from_an_old_home(self) -> None:

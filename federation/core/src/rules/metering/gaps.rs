@@ -27,10 +27,20 @@ pub struct BatchFetch {
     is_peer_incomplete: bool,
 }
 
+/// The identity of a signed batch, which is the same at both sites.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct BatchId {
+pub struct BatchId {
     host: SiteId,
     number: u64,
+}
+
+impl BatchId {
+    /// None unless the entry is a batch.
+    #[must_use]
+    pub fn of(entry: &UsageEntry) -> Option<Self> {
+        let number = entry.receipt.as_ref()?.number;
+        Some(Self { host: entry.records.first()?.record.attempt.host.clone(), number })
+    }
 }
 
 impl BatchFetch {
@@ -124,11 +134,9 @@ impl BatchFetch {
     /// None unless the entry is a batch of the two sites in the period.
     fn id_of(&self, entry: &UsageEntry) -> Option<BatchId> {
         let attempt = &entry.records.first()?.record.attempt;
-        let number = entry.receipt.as_ref()?.number;
         let is_in_period =
             entry.records.iter().any(|it| self.period().contains(it.record.period.start));
-        (is_in_period && self.is_shared(attempt))
-            .then(|| BatchId { host: attempt.host.clone(), number })
+        BatchId::of(entry).filter(|_| is_in_period && self.is_shared(attempt))
     }
 
     fn is_shared(&self, BilledAttempt { home, host, .. }: &BilledAttempt) -> bool {
