@@ -5,7 +5,7 @@ use specs::wire::parts::Part;
 
 use super::folders;
 use crate::command::{RecordFolder, WriteOrigin};
-use crate::rules::files::recovered::{is_recoverable, was_in_transit};
+use crate::rules::files::recovered::{is_recoverable, is_unverified, was_in_transit};
 use crate::rules::files::space::RESULT_KEPT;
 use crate::state::State;
 use crate::state::restore::ResultSender;
@@ -27,7 +27,8 @@ pub(super) fn record(state: &mut State, command: &RecordFolder) -> bool {
     };
     let Some(folder) = part.folder.as_ref().filter(|_| is_kept) else { return false };
     let known = state.agreed.recovered.take(&folder.id);
-    let kept = if known.is_some() { Millis::ZERO } else { RESULT_KEPT };
+    let is_unprotected = *origin == WriteOrigin::Attempt && is_unverified(state, part);
+    let kept = if known.is_some() || is_unprotected { Millis::ZERO } else { RESULT_KEPT };
     folders::insert(state, store, folder, *at, kept);
     let mut recovered = known.unwrap_or_default();
     let sender = ResultSender { epoch: part.epoch, node: part.node.clone() };

@@ -103,7 +103,7 @@ pub fn select_dropped_copies(
             *sum = sum.saturating_add(copy.bytes);
         }
     }
-    if kind == WriteKind::SecondCopy {
+    if matches!(kind, WriteKind::SecondCopy | WriteKind::UnverifiedResult) {
         protected.clear();
     }
     let mut folders = Vec::new();

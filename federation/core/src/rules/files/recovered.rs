@@ -3,6 +3,7 @@
 
 use specs::id::SiteId;
 use specs::job::files::FolderId;
+use specs::version::ClusterVersion;
 use specs::wire::agent::Ending;
 use specs::wire::parts::{Part, PartKind};
 
@@ -35,6 +36,14 @@ pub(crate) fn was_in_transit(state: &State, host: &SiteId, part: &Part) -> bool 
             .get(&part.job)
             .zip(part.folder.as_ref())
             .is_none_or(|(job, folder)| job.account() == folder.id.account)
+        && is_recoverable(state, part)
+}
+
+/// True for the result of an attempt that the site does not know. Any node or peer can claim one
+/// for any account, so it gets only space that nothing else needs.
+pub(crate) fn is_unverified(state: &State, part: &Part) -> bool {
+    state.version >= ClusterVersion::TENANT_SEPARATION
+        && state.jobs.get(&part.job).is_none_or(|job| job.attempt(part.epoch).is_none())
         && is_recoverable(state, part)
 }
 

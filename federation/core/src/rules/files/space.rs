@@ -14,6 +14,7 @@ use specs::wire::store::WriteRequest;
 use super::copies::{is_kept_by, surplus_checkpoints};
 use super::logs;
 use super::parts::id_of;
+use super::recovered::{is_only_recovered, is_unverified};
 use crate::state::{Job, JobFiles, State, StoredFolder};
 
 /// How long a result is protected after it has arrived.
@@ -41,8 +42,8 @@ pub struct SpaceShortage<'a> {
 pub(crate) struct FoldersInUse {
     uploads: BTreeSet<FolderId>,
     jobs: BTreeSet<JobId>,
-    /// Provisional results, earlier outputs and surplus checkpoints of those jobs. They must not
-    /// take the space of a checkpoint.
+    /// Provisional and recovered results, earlier outputs and surplus checkpoints of those jobs.
+    /// They must not take the space of a checkpoint.
     provisional: BTreeSet<FolderId>,
 }
 
@@ -63,6 +64,10 @@ impl FoldersInUse {
                 in_use.uploads.extend(files.uploaded().map(|folder| folder.id.clone()));
                 in_use.jobs.extend(files.source_jobs());
             }
+        }
+        if state.version >= ClusterVersion::TENANT_SEPARATION {
+            let recovered = state.recovered.keys().filter(|id| is_only_recovered(state, id));
+            in_use.provisional.extend(recovered.cloned());
         }
         in_use
     }
@@ -105,6 +110,8 @@ pub enum WriteKind {
     Log,
     /// It replaces no recent log, and nothing of an active job.
     SecondCopy,
+    /// It replaces only expired folders, and no recovered result.
+    UnverifiedResult,
 }
 
 impl WriteKind {
@@ -115,6 +122,9 @@ impl WriteKind {
         match known {
             Some(folder) if is_kept_by(folder, keepers) => Self::SecondCopy,
             None if write.log_part().is_some() => Self::Log,
+            None if write.part.as_ref().is_some_and(|it| is_unverified(state, it)) => {
+                Self::UnverifiedResult
+            }
             Some(_) | None => Self::File,
         }
     }
@@ -130,6 +140,9 @@ impl WriteKind {
         match self {
             Self::File => true,
             Self::Log => is_expired(state, id, folder, at),
+            Self::UnverifiedResult => {
+                is_expired(state, id, folder, at) && !state.recovered.contains(id)
+            }
             Self::SecondCopy => {
                 id.job.and_then(|job| state.jobs.get(&job)).is_none_or(Job::has_ended)
                     && !logs::is_recent_log(state, folder, at)
@@ -174,6 +187,7 @@ fn is_expired(state: &State, id: &FolderId, folder: &StoredFolder, at: Timestamp
         return logs::is_expired(state, key, at);
     }
     id.job.is_none()
+        || is_only_recovered(state, id)
         || (at.minus(folder.used_at).0 >= RESULT_KEPT.0 && !is_awaited_output(state, id))
 }
 

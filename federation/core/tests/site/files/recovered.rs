@@ -2,23 +2,24 @@
 
 use federation_core::{
     Command, EvictFolders, FolderCaller, MergeRevocations, Principal, Reply, RestorePlan,
-    check_list, list_update, restore,
+    SetStorageLimit, SpaceShortage, WriteKind, check_list, list_update, restore, select_evictions,
 };
-use specs::id::Revision;
+use specs::id::{Epoch, Revision};
 use specs::job::{JobSpec, OnPartition};
 use specs::unit::Timestamp;
 use specs::usage::DAY;
 use specs::version::ClusterVersion;
 use specs::wire::client::UserRole;
 use specs::wire::parts::{Part, PartKind};
+use specs::wire::store::WriteRequest;
 
-use super::lab::{part, site_of_version, store_report, trainer};
+use super::lab::{part, site_of_version, store_report, trainer, upload};
 use super::restore::{record_again, restore_site};
 use crate::common::Site;
 
 /// It has a user of the account `ada`.
 fn site() -> Site {
-    let mut site = site_of_version("berlin", ClusterVersion::COPIES);
+    let mut site = site_of_version("berlin", ClusterVersion::TENANT_SEPARATION);
     site.start_store("s1", 1_000);
     site.add_user(1, UserRole::Submitter, &["ada"]);
     site
@@ -121,4 +122,29 @@ fn a_job_that_the_restore_has_ended_as_lost_keeps_its_late_result() {
     restore_site(&mut site);
     assert_eq!(site.send(&result(1)), Reply::Done);
     assert_eq!(site.state.recovered.len(), 1);
+}
+
+#[test]
+fn results_of_unknown_attempts_yield_their_quota_to_the_accounts_files_and_logs() {
+    let mut site = site();
+    site.run(1, trainer(1));
+    let account = "ada".parse().unwrap();
+    site.apply(Command::SetStorageLimit(SetStorageLimit { account, max_bytes: Some(300) }));
+    restore_site(&mut site);
+    let known = part(PartKind::Result, 1, 0, 2);
+    let known = Part { has_exited: true, ..known };
+    for part in [&result(7), &Part { epoch: Epoch(2), ..result(1) }, &known] {
+        assert_eq!(site.send(part), Reply::Done);
+    }
+    let store = "s1".parse().unwrap();
+    let own = upload(9, 200);
+    let at = site.wall();
+    let file = SpaceShortage { store: &store, bytes: 0, folder: Some(&own), kind: WriteKind::File };
+    let folders = select_evictions(&site.state, file, at).unwrap();
+    let log = SpaceShortage { kind: WriteKind::Log, ..file };
+    assert_eq!(select_evictions(&site.state, log, at).unwrap(), folders);
+    let kind = WriteKind::of(&site.state, &WriteRequest::of_part(result(8)), &[]);
+    assert!(select_evictions(&site.state, SpaceShortage { kind, ..file }, at).is_err());
+    site.apply(Command::EvictFolders(EvictFolders { folders, at }));
+    assert_eq!(Vec::from_iter(site.state.folders.keys()), [&known.folder.unwrap().id]);
 }
