@@ -16,6 +16,7 @@
 //! * Only the first exchange of a reign is evidence. A faulty sender therefore cannot cause a
 //!   recovery once it has been heard, and never at a site with several controllers.
 //! * Once there is evidence, no plan, order or report is made from a state of the old era.
+//! * While evidence may still arrive, a store deletes only the folders that this leader has removed.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
@@ -119,6 +120,12 @@ impl Leader {
         self.rollback.record(state, Evidence { witness, known, at }, is_first);
     }
 
+    /// True while an agent or a peer may still prove a rollback. One that stays silent for as long
+    /// as a recovery would take is not awaited.
+    pub(super) fn awaits_witnesses(&self, now: Instant, state: &State) -> bool {
+        self.rollback.has_unheard(state) && now.since(self.reign) < restore::hold(state)
+    }
+
     /// Discards the leader's memory if the state has begun a new era. All timers restart, above all
     /// that of the recovery: this leader has issued leases until now.
     pub(super) fn follow_era(&mut self, now: Instant, state: &State) {
@@ -143,6 +150,11 @@ impl RollbackWatch {
     pub(super) fn is_rolled_back(&self, state: &State) -> bool {
         let is_superseded = self.era.is_some_and(|it| era(state.revision.0) < it.number);
         is_superseded || (self.evidence.is_some() && is_recoverable(state))
+    }
+
+    /// True if the first exchange with an agent or a peer could still begin a recovery.
+    pub(super) fn has_unheard(&self, state: &State) -> bool {
+        !self.unheard.is_empty() && is_recoverable(state)
     }
 
     /// Examines an agent's report.

@@ -102,9 +102,9 @@ impl TrackedStores {
         commands
     }
 
-    /// The folders that the store has to delete. After a restore there are none until it has
-    /// recorded what it holds.
-    pub(crate) fn take_deletions(
+    /// The folders that the log has removed from the store. After a restore there are none until
+    /// the store has recorded what it holds.
+    pub(crate) fn take_removed(
         &mut self,
         state: &State,
         name: &StoreId,
@@ -115,9 +115,7 @@ impl TrackedStores {
             return Vec::new();
         };
         let removed = core::iter::from_fn(|| tracked.removed.pop_first()).take(PAGE_FOLDERS_MAX);
-        let listed = report.page.iter().flat_map(|page| &page.folders).cloned();
-        let all = removed.chain(listed);
-        all.filter(|id| state.folders.get(id).is_none_or(|it| !it.stores.contains(name))).collect()
+        removed.filter(|id| !is_recorded(state, name, id)).collect()
     }
 
     fn follow(&mut self, state: &State) {
@@ -202,6 +200,22 @@ impl TrackedStores {
         }
         locations
     }
+}
+
+/// The folders in the store's inventory that the log does not have there.
+pub(super) fn unrecorded_folders(
+    state: &State,
+    name: &StoreId,
+    report: &StoreReport,
+) -> Vec<FolderId> {
+    let page =
+        report.page.iter().filter(|_| is_in_era(state, report) && state.stores.contains(name));
+    let listed = page.flat_map(|page| &page.folders);
+    listed.filter(|id| !is_recorded(state, name, id)).cloned().collect()
+}
+
+fn is_recorded(state: &State, name: &StoreId, id: &FolderId) -> bool {
+    state.folders.get(id).is_some_and(|folder| folder.stores.contains(name))
 }
 
 fn is_in_era(state: &State, report: &StoreReport) -> bool {

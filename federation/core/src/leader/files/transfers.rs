@@ -16,6 +16,7 @@ use specs::wire::store::{CopyState, SiteStores, StoreOrders, StoreReport, Transf
 
 use super::copy_targets::CopyTargets;
 use super::pending::{HANDOVER, HOLDER_SILENCE};
+use super::stores::unrecorded_folders;
 use crate::apply::address::own_addresses;
 use crate::apply::era::store_era;
 use crate::command::Command;
@@ -78,6 +79,13 @@ impl Leader {
         siblings.retain(|store| store.name != *name);
         let mut transfers = self.copies_to_peers(now, state, name);
         transfers.extend(self.files.replication.orders(state, name));
+        let mut delete = self.files.stores.take_removed(state, name, report);
+        if self.awaits_witnesses(now, state) {
+            // A surplus copy may be the last one. The inventory reveals it again.
+            delete.retain(|id| !state.folders.contains(id));
+        } else {
+            delete.extend(unrecorded_folders(state, name, report));
+        }
         Some(StoreOrders {
             revision: state.revision,
             era: store_era(state),
@@ -85,7 +93,7 @@ impl Leader {
             siblings,
             peers,
             transfers,
-            delete: self.files.stores.take_deletions(state, name, report),
+            delete,
         })
     }
 
@@ -107,8 +115,8 @@ impl Leader {
     pub fn keepers_beside(&self, state: &State, store: &StoreId) -> Vec<StoreId> {
         let up =
             self.files.stores.up().filter(|(name, _)| *name != store && takes_copies(state, name));
-        let confirmed =
-            up.filter(|(_, it)| state.last_restore.is_none() || it.has_full_inventory());
+        let is_log_current = state.last_restore.is_none() && !self.rollback.has_unheard(state);
+        let confirmed = up.filter(|(_, it)| is_log_current || it.has_full_inventory());
         confirmed.map(|(name, _)| name.clone()).collect()
     }
 

@@ -1,8 +1,9 @@
 //! After a restore, stores record what they hold, and the newest complete checkpoint counts.
 
-use federation_core::{Reply, RestorePlan, WriteOrigin, restore};
-use specs::id::Epoch;
+use federation_core::{Leader, Reply, RestorePlan, WriteOrigin, reign, restore};
+use specs::id::{Epoch, Revision};
 use specs::unit::Timestamp;
+use specs::usage::DAY;
 use specs::wire::client::ResultState;
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::{InventoryPage, StoreReport, WriteRequest};
@@ -94,4 +95,27 @@ fn a_store_deletes_nothing_until_it_has_recorded_its_folders_for_the_restored_si
     let orders = site.report_store("s1", &report);
     assert_eq!(orders.delete, []);
     assert_eq!(site.report_store("s1", &StoreReport { era: orders.era, ..report }).delete, folders);
+}
+
+/// True if the store has to delete a folder that the log lacks.
+fn deletes_unknown_folder(site: &mut Site) -> bool {
+    let folders = vec![upload(1, 100).id];
+    let page = InventoryPage { after: None, is_last: true, folders, as_of: Revision(1) };
+    !site.report_store("s1", &StoreReport { page: Some(page), ..store_report() }).delete.is_empty()
+}
+
+#[test]
+fn stores_keep_unknown_folders_while_a_node_may_still_prove_a_rollback() {
+    let mut site = site("berlin");
+    let leader = Leader::new(site.instant(), reign(&site.state, 2));
+    site.leader = leader.watching_for_rollback(&site.state);
+    let mut silent = site.clone();
+    for node in ["n1", "n2"] {
+        assert!(!deletes_unknown_folder(&mut site));
+        let report = site.next_report(node, 1, 8, Vec::new());
+        site.deliver(&report);
+    }
+    assert!(deletes_unknown_folder(&mut site));
+    silent.advance(DAY);
+    assert!(deletes_unknown_folder(&mut silent));
 }
