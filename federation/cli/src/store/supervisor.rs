@@ -24,6 +24,9 @@ const STABLE_SPAN: Millis = Millis(2_000);
 const ENROLMENT_PAUSE: Millis = Millis(50);
 const ENROLMENT_PAUSE_MAX: Millis = Millis(1_000);
 const STOP_SPAN: Millis = Millis(3_000);
+/// Two restores of one backup issue the same controller ids from here on, and the second may adopt
+/// the stores of the first.
+const FIRST_RESTORED_ID: u64 = 1_000;
 
 pub(crate) struct StoreSupervisor<'a> {
     env: &'a Env,
@@ -34,9 +37,12 @@ pub(crate) struct StoreSupervisor<'a> {
 }
 
 /// The name of a controller's new store. A store that a controller adopts keeps its name.
-fn default_name(controller: ControllerId) -> Result<StoreId, Fault> {
-    let suffix =
-        if controller == ControllerId(1) { String::new() } else { format!("-{controller}") };
+fn default_name(env: &Env, controller: ControllerId) -> Result<StoreId, Fault> {
+    let suffix = match controller.0 {
+        1 => String::new(),
+        FIRST_RESTORED_ID.. => format!("-{controller}-{:06x}", env.random_u64() >> 40),
+        _ => format!("-{controller}"),
+    };
     StoreId::new(&format!("built-in{suffix}"))
         .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))
 }
@@ -89,7 +95,9 @@ impl<'a> StoreSupervisor<'a> {
     /// Waits for a leader. The enrolment also renews the store's certificate.
     async fn enrol(&self) -> Result<(), Fault> {
         let directory = StoreDirectory::open(&self.store.directory)?;
-        let name = directory.name()?.map_or_else(|| default_name(self.store.controller()), Ok)?;
+        let name = directory
+            .name()?
+            .map_or_else(|| default_name(self.env, self.store.controller()), Ok)?;
         let request = directory.enrolment_request(self.env, name)?;
         let mut pause = ENROLMENT_PAUSE;
         loop {

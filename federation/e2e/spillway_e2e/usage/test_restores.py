@@ -92,7 +92,19 @@ class Settlements(UsageTest):
         self.check_two_restores(self.host, self.home)
 
 
+def stores_up(site: Site) -> int:
+    return sum(it["state"] == "up" for it in site.items("store", "ls"))
+
+
 class Results(UsageTest):
+    def test_a_second_restore_gives_no_new_store_the_name_of_an_adopted_one(self) -> None:
+        site = self.found_for_restores("berlin")
+        backup = back_up(site)
+        for first, second, old in [("d1", "d2", "c1"), ("e1", "e2", "d2")]:
+            restore(site, backup, lose_controllers(site), first, f"--store-dir={site.directory / old}")
+            site.add_controller(second, *free_addresses())
+            site.wait_until("two stores are up", lambda: stores_up(site) == 2)
+
     def test_two_of_three_stores_bring_all_results_back(self) -> None:
         site = self.found_for_restores("berlin")
         for name in ["c2", "c3"]:

@@ -227,7 +227,11 @@ fn restore_adopts_the_store_or_lists_the_lost_files() {
     await_that("the results are lost", PATIENCE, || {
         site.run(&["job", "cp", "train", &world.text("x")]).err.contains("are lost")
     });
-    await_store(&site, "built-in-c1000");
+    await_that("a new store is up", PATIENCE, || {
+        site.list(&["store", "ls"])
+            .iter()
+            .any(|it| it["controller"] == "c1000" && it["state"] == "up")
+    });
     controller.stop();
 
     let said = restore("with", &["--store-dir", &world.text("moved")]).err;
