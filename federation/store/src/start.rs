@@ -25,6 +25,7 @@ use crate::reporter::Reporter;
 use crate::service::StoreService;
 use crate::sessions::Sessions;
 use crate::space::SpaceLimits;
+use crate::store::repair::RepairQueue;
 use crate::store::{Store, scrub};
 use crate::transfers::Transfers;
 
@@ -82,6 +83,7 @@ pub async fn serve(
         catalog: Mutex::new(catalog),
         record_writer: Mutex::default(),
         recording: Mutex::default(),
+        repairs: RepairQueue::default(),
         offer_turn: tokio::sync::Mutex::default(),
         has_failed_disk: false.into(),
         report_due: Notify::new(),

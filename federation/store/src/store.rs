@@ -1,5 +1,6 @@
 //! The state that the parts of a store share, and its operations on folders.
 
+pub(crate) mod repair;
 pub(crate) mod scrub;
 
 use std::collections::BTreeSet;
@@ -42,6 +43,7 @@ pub(crate) struct Store {
     /// Held while space is reserved for a write.
     pub(crate) offer_turn: tokio::sync::Mutex<()>,
     pub(crate) link: Link,
+    pub(crate) repairs: repair::RepairQueue,
     /// The last probe of the disk has failed, or takes too long.
     pub(crate) has_failed_disk: AtomicBool,
     /// Makes the next report due.
@@ -110,8 +112,8 @@ impl Store {
         Ok(StoredSource { store: self.clone(), held })
     }
 
-    /// Reads and verifies an encoded block. A damaged block is removed with its folders, so that the site
-    /// learns of the loss. Blocks on the disk.
+    /// Reads and verifies an encoded block. A damaged one is repaired in the background, or
+    /// removed with its folders. Blocks on the disk.
     pub(crate) fn read_block(&self, id: &FolderId, block: BlockRef) -> Result<Vec<u8>, Fault> {
         let path = block_path(scope_of(id), block.digest);
         let encoded = match self.directory.read(&path) {
@@ -129,9 +131,16 @@ impl Store {
         }
         // A manifest may state a wrong size for a sound block that other folders have too.
         if !fabric_files::block::has_digest(&encoded, block.digest) {
-            self.catalog().remove_damaged(id, block, self.now());
+            self.handle_damage(id, block);
         }
         Err(Fault::new(FaultCode::Unreachable, "the store has lost a block of the folder"))
+    }
+
+    fn handle_damage(&self, id: &FolderId, block: BlockRef) {
+        let is_queued = id.home == self.site && self.has_siblings() && self.repairs.push(id, block);
+        if !is_queued {
+            self.catalog().remove_damaged(id, block, self.now());
+        }
     }
 
     /// True if another store of the site is up.

@@ -1,5 +1,4 @@
-//! Reads all folders of the store's site slowly, to find damage before a reader does. A damaged
-//! folder leaves the inventory, and the leader then orders a new copy.
+//! Reads all folders of the store's site slowly, to find damage before a reader does.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,7 +15,7 @@ use specs::job::files::{Digest, FolderId};
 use specs::unit::Millis;
 
 use crate::catalog::{FolderRecord, record_path};
-use crate::store::Store;
+use crate::store::{Store, repair};
 
 /// About 32 MiB a second, or 19 TiB a week.
 const BYTES_PER_MILLI: u64 = 32 << 10;
@@ -38,7 +37,7 @@ struct ScrubPass<'a> {
 
 /// Never returns.
 pub(crate) async fn run(store: &Arc<Store>) {
-    futures::future::join(scrub(store), probe_disk(store)).await;
+    futures::future::join3(scrub(store), probe_disk(store), repair::run(store)).await;
 }
 
 async fn scrub(store: &Arc<Store>) {
@@ -97,6 +96,7 @@ impl ScrubPass<'_> {
         if std::mem::replace(&mut self.scope, scope_of(id)) != self.scope {
             self.verified.clear();
         }
+        let mut outcome = Ok(());
         for block in manifest.blocks().copied().collect::<Vec<_>>() {
             if !self.verified.insert(block.digest) {
                 continue;
@@ -106,16 +106,16 @@ impl ScrubPass<'_> {
                 .sleep(Millis(u64::from(block.bytes) / BYTES_PER_MILLI).max(FILE_PAUSE))
                 .await;
             if self.store.catalog().get(id).is_none() {
-                return Ok(());
+                return outcome;
             }
             let store = self.store.clone();
             let id = id.clone();
-            run_blocking(move || verify_block(&store, &id, block)).await?;
+            outcome = outcome.and(run_blocking(move || verify_block(&store, &id, block)).await);
         }
         self.store.env.sleep(FILE_PAUSE).await;
         let store = self.store.clone();
         let id = id.clone();
-        run_blocking(move || repair_record(&store, &id)).await
+        outcome.and(run_blocking(move || repair_record(&store, &id)).await)
     }
 }
 

@@ -36,6 +36,12 @@ fn blocks_with(store: &Path, text: &str) -> Vec<PathBuf> {
     paths.filter(|path| fs::read(path).is_ok_and(|it| it.ends_with(text.as_bytes()))).collect()
 }
 
+fn flip_last_byte(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
 #[test]
 fn uploads_and_results_survive_the_loss_of_each_store_in_turn() {
     let world = World::new();
@@ -71,15 +77,39 @@ fn readers_and_the_scrub_find_damaged_blocks_and_the_copies_are_repaired() {
         // Nothing reads the upload again, so only the scrub finds its damage.
         let blocks: [PathBuf; 2] = blocks_with(&world.path(store), &text).try_into().unwrap();
         for path in blocks {
-            let mut bytes = fs::read(&path).unwrap();
-            *bytes.last_mut().unwrap() ^= 1;
-            fs::write(path, bytes).unwrap();
+            flip_last_byte(&path);
         }
         assert_eq!(fetch(&site, &format!("{job}:out")), text);
     }
     for [store, job] in damaged {
         await_that("the blocks are repaired", PATIENCE, || {
             blocks_with(&world.path(store), &format!("weights of {job}")).len() == 2
+        });
+    }
+}
+
+#[test]
+fn two_copies_with_different_damaged_blocks_repair_each_other() {
+    let world = World::new();
+    let site = world.site(SitePlan::small("berlin"));
+    let names = ["first", "second"];
+    let _stores = names.map(|name| start_store(&site, name, "1Gi"));
+    let script = "mkdir out; for name in first second; do \
+                  { head -c 6000000 /dev/urandom; printf end-$name; } >out/$name; done";
+    submit(&site, "train", script, "outputs: out");
+    site.run_with_retries(&["job", "wait", "train"]);
+    await_copies(&site);
+    // The node would send the result again.
+    site.run_with_retries(&["node", "drain", "b1", "--wait"]);
+    for name in names {
+        flip_last_byte(&blocks_with(&world.path(name), &format!("end-{name}"))[0]);
+    }
+    site.run(&["job", "cp", "train", &world.text("copy")]).success();
+    for name in names {
+        let end = format!("end-{name}");
+        assert!(fs::read(world.path("copy/out").join(name)).unwrap().ends_with(end.as_bytes()));
+        await_that("the block is repaired", PATIENCE, || {
+            !blocks_with(&world.path(name), &end).is_empty()
         });
     }
 }

@@ -26,7 +26,8 @@ pub enum FolderCaller {
     Store(SiteId),
 }
 
-/// Checks that the caller may read the folder. No store reads: the sender decides what a peer gets.
+/// Checks that the caller may read the folder. The site's own stores read to repair their blocks.
+/// No peer reads: the sender decides what it gets.
 ///
 /// # Errors
 /// `forbidden`, also for a folder that does not exist.
@@ -60,7 +61,8 @@ pub fn check_list(state: &State, caller: &FolderCaller, id: &FolderId) -> Result
             }
             Err(forbidden(&format!("no lease of {node} names the folder")))
         }
-        FolderCaller::Store(_) => Err(forbidden("a store receives folders, and cannot read them")),
+        FolderCaller::Store(site) if state.is_own(site) && state.folders.contains(id) => Ok(()),
+        FolderCaller::Store(_) => Err(forbidden("a store reads only the folders of its own site")),
     }
 }
 
