@@ -1,20 +1,22 @@
 //! Stores that lose their disks, and senders that keep their files until the home has two copies.
-//! A sender's question reaches the home's leader at a random time, and takes no time.
+//! Each `folder.check` crosses the network, so its answer may be lost or outdated.
 
-use federation_core::{FolderCaller, check_write};
-use specs::fault::FaultCode;
-use specs::id::{LeaseId, SiteId};
+use specs::codec::Message;
+use specs::fault::{Fault, FaultCode};
+use specs::id::LeaseId;
 use specs::job::files::FolderId;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
+use specs::wire::method::Method;
 use specs::wire::parts::{Part, PartKind};
-use specs::wire::store::{CopyState, WriteRequest};
+use specs::wire::store::{CopyState, FolderAccess, FolderCopies, WriteRequest};
 
 use crate::invariant::files::copies;
 use crate::world::coverage::Mark;
-use crate::world::files::FileEvent;
+use crate::world::files::{Call, CheckCaller, CopyCheck, FileEvent, Purpose, Session, is_final};
+use crate::world::network::{self, MachineId};
 use crate::world::setup::raise_to;
-use crate::world::{CtlRef, Event, NodeRef, World};
+use crate::world::{Event, NodeRef, World};
 
 /// The chance that a node asks in one tick, in thousandths.
 const CHECK_CHANCE: u64 = 300;
@@ -82,22 +84,28 @@ impl World {
         let attempts = self.files.nodes.get(&at).into_iter().flat_map(|it| &it.attempts);
         let retaining = attempts.filter(|(_, attempt)| !attempt.retained.is_empty());
         for lease in retaining.map(|(lease, _)| *lease).collect::<Vec<_>>() {
-            if self.node(at).runner.is_none() || !self.files.rng.chance(CHECK_CHANCE) {
+            let caller = CheckCaller::Node { at, lease };
+            if self.node(at).runner.is_none()
+                || self.files.is_checking(&caller)
+                || !self.files.rng.chance(CHECK_CHANCE)
+            {
                 continue;
             }
             let retained = self.files_of_mut(at, lease).map(|it| it.retained.clone());
             for part in retained.unwrap_or_default() {
-                self.check_part(at, lease, part);
+                let write = WriteRequest::of_part(part);
+                self.begin_check(self.node(at).machine, at.site, caller.clone(), write);
             }
         }
     }
 
-    fn check_part(&mut self, at: NodeRef, lease: LeaseId, part: Part) {
+    fn handle_part_state(&mut self, at: NodeRef, lease: LeaseId, part: Part, state: CopyState) {
         let has_ended = !self.node(at).processes.contains_key(&lease);
-        let state = self.state_of_part(at.site, &part);
-        let is_missing = state == Some(CopyState::Missing);
-        let is_released = state == Some(CopyState::Complete) && has_ended;
-        let Some(attempt) = self.files_of_mut(at, lease).filter(|_| is_missing || is_released)
+        let is_released = state == CopyState::Complete && has_ended;
+        if state != CopyState::Missing && !is_released {
+            return;
+        }
+        let Some(attempt) = self.files_of_mut(at, lease).filter(|it| it.retained.contains(&part))
         else {
             return;
         };
@@ -113,48 +121,105 @@ impl World {
         self.note(|world| format!("{} sends again {part:?}", world.node_name(at)));
     }
 
-    /// None without an answer. A part that its home refuses counts as complete.
-    fn state_of_part(&mut self, host: usize, part: &Part) -> Option<CopyState> {
-        let up = self.files.stores_of(host).filter(|store| store.is_up);
-        if up.flat_map(|store| store.outbox.values()).any(|backlog| backlog.parts.contains(part)) {
-            return Some(CopyState::Single);
+    /// The tenant repeats its upload until it learns that no second copy is being made.
+    pub(crate) fn check_upload(&mut self, from: MachineId, id: FolderId) {
+        let Some(upload) = self.files.uploads.get(&id).cloned() else { return };
+        if !self.files.oracle.replicating.contains(&upload.site) {
+            return self.finish_upload(&id);
         }
-        let home = self.confirmed_leader(&part.home)?;
-        let caller = if home.site == host {
-            FolderCaller::Node(part.node.clone())
-        } else {
-            FolderCaller::Store(self.sites[host].name.clone())
+        self.begin_check(from, upload.site, CheckCaller::Tenant(id), upload.write);
+    }
+}
+
+/// The calls of `folder.check`, as in `fabric_files::copies::check_copies`.
+impl World {
+    fn begin_check(
+        &mut self,
+        from: MachineId,
+        site: usize,
+        caller: CheckCaller,
+        write: WriteRequest,
+    ) {
+        let stores = self.files.stores_of(site).map(|store| store.machine).collect();
+        let is_at_host = write.part.as_ref().is_some_and(|it| it.home != self.sites[site].name);
+        self.call_next_store(
+            from,
+            CopyCheck { caller, write, stores, is_at_host, is_missing: false },
+        );
+    }
+
+    fn call_next_store(&mut self, from: MachineId, mut check: CopyCheck) {
+        if check.stores.is_empty() {
+            let state = check.is_missing.then_some(CopyState::Missing);
+            return self.finish_check(check, state);
+        }
+        let next = self.files.rng.index(check.stores.len());
+        let to = check.stores.swap_remove(next);
+        let write = check.write.clone();
+        let call = Call { from, to, sent_at: self.now, purpose: Purpose::Check(Box::new(check)) };
+        self.call(call, Method::FolderCheck, &write);
+    }
+
+    pub(crate) fn continue_check(
+        &mut self,
+        from: MachineId,
+        mut check: CopyCheck,
+        answer: Result<&[u8], Fault>,
+    ) {
+        let state = state_in(answer);
+        if state.is_some_and(|it| it != CopyState::Missing || !check.is_at_host) {
+            return self.finish_check(check, state);
+        }
+        check.is_missing |= state.is_some();
+        self.call_next_store(from, check);
+    }
+
+    fn finish_check(&mut self, check: CopyCheck, state: Option<CopyState>) {
+        match check.caller {
+            CheckCaller::Node { at, lease } => {
+                if let Some((part, state)) = check.write.part.zip(state) {
+                    self.handle_part_state(at, lease, part, state);
+                }
+            }
+            CheckCaller::Tenant(id) => {
+                if matches!(state, Some(CopyState::Single | CopyState::Complete)) {
+                    self.finish_upload(&id);
+                }
+            }
+            CheckCaller::Store(session) => self.send_copy_state(&session, state),
+        }
+    }
+
+    /// Handles the leader's answer at a store. Only the home knows about a guest's part.
+    pub(crate) fn answer_check(&mut self, session: Session, answer: Result<&[u8], Fault>) {
+        let FolderAccess::Write(write) = session.access.clone() else { return };
+        let store = &self.files.stores[session.store];
+        let home = write.part.as_ref().and_then(|part| self.site_index(&part.home));
+        let Some(home) = home.filter(|home| *home != store.site && answer.is_ok()) else {
+            return self.send_copy_state(&session, state_in(answer));
         };
-        match check_write(&self.state_at(home), &caller, &WriteRequest::of_part(part.clone())) {
-            Ok(_) => self.copy_state(&part.folder.as_ref()?.id),
-            Err(fault) => (fault.code != FaultCode::Busy).then_some(CopyState::Complete),
+        let is_queued = store
+            .outbox
+            .values()
+            .flat_map(|it| &it.parts)
+            .any(|it| Some(it) == write.part.as_ref());
+        if is_queued {
+            return self.send_copy_state(&session, Some(CopyState::Single));
         }
+        let from = store.machine;
+        self.begin_check(from, home, CheckCaller::Store(session), *write);
     }
 
-    /// True if the tenant repeats its upload, because the second copy does not exist yet.
-    pub(crate) fn awaits_upload(&mut self, id: &FolderId) -> bool {
-        self.site_index(&id.home).is_some_and(|site| self.files.oracle.replicating.contains(&site))
-            && !matches!(self.copy_state(id), Some(CopyState::Single | CopyState::Complete))
+    fn send_copy_state(&mut self, session: &Session, state: Option<CopyState>) {
+        let state = state.ok_or_else(|| Fault::new(FaultCode::Unreachable, "the home is silent"));
+        let answer =
+            state.and_then(|state| network::answer(Method::FolderCheck, &FolderCopies { state }));
+        self.answer_session(session, answer);
     }
+}
 
-    fn copy_state(&mut self, id: &FolderId) -> Option<CopyState> {
-        let at = self.confirmed_leader(&id.home)?;
-        let now = self.clock(self.machine_of(at));
-        let state = self.state_at(at);
-        let leader = &mut self.controller_mut(at).leadership.as_mut()?.leader;
-        let answer = leader.handle_copy_query(now, &state, id);
-        if answer == CopyState::Complete {
-            copies::on_complete(self, &state, id);
-        }
-        Some(answer)
-    }
-
-    /// The site's leader, if it has applied the whole log.
-    fn confirmed_leader(&self, site: &SiteId) -> Option<CtlRef> {
-        let site = self.site_index(site)?;
-        let log = &self.sites[site].log;
-        let at = CtlRef { site, ctl: log.leader? };
-        (self.is_true_leader(at) && self.state_at(at).revision == log.latest().revision)
-            .then_some(at)
-    }
+/// None after a failure that may pass. A part that its home refuses counts as complete.
+fn state_in(answer: Result<&[u8], Fault>) -> Option<CopyState> {
+    let Ok(body) = answer else { return is_final(&answer).then_some(CopyState::Complete) };
+    Some(FolderCopies::decode(body).expect("the simulator has encoded it").state)
 }

@@ -10,8 +10,8 @@ use specs::wire::client::Empty;
 use specs::wire::method::Method;
 use specs::wire::parts::{Part, PartKind};
 use specs::wire::store::{
-    AccessQuery, FolderAccess, InventoryPage, StoreCaller, StoreOrders, StoreRecord, StoreReport,
-    TransferOrder, TransferStatus, WriteRequest,
+    AccessQuery, CopyQuery, FolderAccess, InventoryPage, StoreCaller, StoreOrders, StoreRecord,
+    StoreReport, TransferOrder, TransferStatus, WriteRequest,
 };
 
 use super::clock::Time;
@@ -238,9 +238,16 @@ impl World {
             Err(error) => return self.violate("bytes read back", error.to_string()),
         };
         let caller = self.store_caller(packet.from);
-        let query =
-            AccessQuery { caller, access: access.clone(), short_bytes: 0, limits_reads: true };
-        let session = Session { store, caller: packet.from, call: packet.call, access };
+        let session =
+            Session { store, caller: packet.from, call: packet.call, access: access.clone() };
+        if method == Method::FolderCheck
+            && let FolderAccess::Write(write) = &access
+        {
+            let query = CopyQuery { caller, write: (**write).clone() };
+            let call = self.leader_call(store, Purpose::Copies(session));
+            return self.call(call, Method::StoreCopies, &query);
+        }
+        let query = AccessQuery { caller, access, short_bytes: 0, limits_reads: true };
         self.call(self.leader_call(store, Purpose::Access(session)), Method::StoreAccess, &query);
     }
 
@@ -328,6 +335,10 @@ impl World {
 
     fn end_session(&mut self, session: &Session, outcome: Result<(), Fault>) {
         let answer = outcome.and_then(|()| network::answer(Method::FolderCommit, &Empty {}));
+        self.answer_session(session, answer);
+    }
+
+    pub(super) fn answer_session(&mut self, session: &Session, answer: Result<Vec<u8>, Fault>) {
         let bytes = answer.unwrap_or_else(|fault| network::fault(&fault));
         let from = self.files.stores[session.store].machine;
         self.send(&Packet { from, to: session.caller, call: session.call, bytes });

@@ -9,9 +9,12 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::StoreId;
 use specs::wire::client::{Empty, UserRole};
 use specs::wire::method::Method;
-use specs::wire::store::{AccessQuery, FolderAccess, StoreCaller, StoreRecord, StoreReport};
+use specs::wire::store::{
+    AccessQuery, CopyQuery, CopyState, FolderAccess, FolderCopies, StoreCaller, StoreRecord,
+    StoreReport,
+};
 
-use crate::invariant::files::results;
+use crate::invariant::files::{copies, results};
 use crate::world::controller::StoreRequest;
 use crate::world::network;
 use crate::world::{CtlRef, Event, World};
@@ -24,6 +27,8 @@ pub(super) fn parse(method: Method, body: &[u8]) -> Option<Result<StoreRequest, 
         Some(AccessQuery::decode(body).map(StoreRequest::Access))
     } else if method == Method::StoreRecord {
         Some(StoreRecord::decode(body).map(StoreRequest::Record))
+    } else if method == Method::StoreCopies {
+        Some(CopyQuery::decode(body).map(StoreRequest::Copies))
     } else {
         None
     }
@@ -39,6 +44,7 @@ impl World {
         let state = self.state_at(at);
         let (caller, write) = match request {
             StoreRequest::Report(report) => return Ok(self.handle_store_report(at, store, report)),
+            StoreRequest::Copies(_) => return Ok(Vec::new()),
             StoreRequest::Access(AccessQuery { caller, access, .. }) => match access {
                 FolderAccess::Write(write) => (caller, &**write),
                 FolderAccess::Read(id) => {
@@ -92,6 +98,9 @@ impl World {
         request: &StoreRequest,
         reply: Option<Reply>,
     ) -> Result<Vec<u8>, Fault> {
+        if let StoreRequest::Copies(query) = request {
+            return self.answer_copy_query(at, query);
+        }
         let StoreRequest::Report(report) = request else {
             if let Some(Reply::Refused(fault)) = reply {
                 return Err(fault);
@@ -104,6 +113,21 @@ impl World {
         let orders = leadership.and_then(|it| it.leader.store_orders(now, &state, store, report));
         let orders = orders.ok_or_else(|| Fault::new(FaultCode::Busy, "there are no orders"))?;
         network::answer(Method::StoreReport, &orders)
+    }
+
+    fn answer_copy_query(&mut self, at: CtlRef, query: &CopyQuery) -> Result<Vec<u8>, Fault> {
+        let now = self.clock(self.machine_of(at));
+        let state = self.state_at(at);
+        check_write(&state, &identify(&state, &query.caller)?, &query.write)?;
+        let id = &query.write.folder.as_ref().expect("senders retain only folders").id;
+        let leadership = self.controller_mut(at).leadership.as_mut();
+        let leadership =
+            leadership.ok_or_else(|| Fault::new(FaultCode::Busy, "it does not lead"))?;
+        let answer = leadership.leader.handle_copy_query(now, &state, id);
+        if answer == CopyState::Complete && state.is_own(&id.home) {
+            copies::on_complete(self, &state, id);
+        }
+        network::answer(Method::StoreCopies, &FolderCopies { state: answer })
     }
 }
 

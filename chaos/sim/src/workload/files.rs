@@ -21,7 +21,7 @@ use specs::wire::store::WriteRequest;
 use super::accounts;
 use crate::invariant::files::copies;
 use crate::world::coverage::Mark;
-use crate::world::files::{Call, FileEvent, PendingUpload, Purpose, Store};
+use crate::world::files::{Call, CheckCaller, FileEvent, PendingUpload, Purpose, Store};
 use crate::world::network::MachineId;
 use crate::world::{Duty, Event, World, names, setup};
 
@@ -226,6 +226,9 @@ impl World {
 
     pub(crate) fn send_uploads(&mut self) {
         for (id, PendingUpload { site, write, .. }) in self.files.uploads.clone() {
+            if self.files.is_checking(&CheckCaller::Tenant(id.clone())) {
+                continue;
+            }
             let stores: Vec<_> = self.files.stores_of(site).map(|store| store.machine).collect();
             let to = stores[self.files.rng.index(stores.len())];
             let from = self.sites[site].client.machine;

@@ -8,7 +8,7 @@ use specs::id::{CallId, JobId, Revision, SiteId, StoreId};
 use specs::wire::agent::NodeReport;
 use specs::wire::client::JobSubmit;
 use specs::wire::peer::PeerReport;
-use specs::wire::store::{AccessQuery, StoreRecord, StoreReport};
+use specs::wire::store::{AccessQuery, CopyQuery, StoreRecord, StoreReport};
 
 use super::network::MachineId;
 use crate::invariant::quiet_nodes::QuietNodes;
@@ -31,6 +31,7 @@ pub(crate) enum StoreRequest {
     Report(StoreReport),
     Access(AccessQuery),
     Record(StoreRecord),
+    Copies(CopyQuery),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -146,6 +146,32 @@ pub(crate) enum Purpose {
     Send { at: NodeRef, lease: LeaseId, part: Part },
     Read { at: NodeRef, lease: LeaseId, folder: FolderId },
     Upload(FolderId),
+    Check(Box<CopyCheck>),
+    Copies(Session),
+}
+
+/// A `folder.check`, which goes to one store after another until one of them knows the answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CopyCheck {
+    pub(crate) caller: CheckCaller,
+    pub(crate) write: WriteRequest,
+    /// The stores that have not been called.
+    pub(crate) stores: Vec<MachineId>,
+    /// The stores are a host's, so each knows only its own outbox.
+    pub(crate) is_at_host: bool,
+    /// One of them has answered `missing`.
+    pub(crate) is_missing: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CheckCaller {
+    Node {
+        at: NodeRef,
+        lease: LeaseId,
+    },
+    Tenant(FolderId),
+    /// A host's store, which passes a node's question on to the home.
+    Store(Session),
 }
 
 #[derive(Debug, Clone)]
@@ -174,6 +200,12 @@ impl Files {
 
     pub(crate) fn is_calling(&self, purpose: &Purpose) -> bool {
         self.calls.values().any(|call| call.purpose == *purpose)
+    }
+
+    pub(crate) fn is_checking(&self, caller: &CheckCaller) -> bool {
+        self.calls
+            .values()
+            .any(|call| matches!(&call.purpose, Purpose::Check(it) if it.caller == *caller))
     }
 
     pub(crate) fn forget_calls(&mut self, from: MachineId) {
@@ -315,9 +347,9 @@ impl World {
             Purpose::Read { at, lease, folder } if answer.is_ok() => {
                 self.finish_read(at, lease, &folder);
             }
-            Purpose::Upload(folder) if answer.is_ok() && !self.awaits_upload(&folder) => {
-                self.finish_upload(&folder)
-            }
+            Purpose::Upload(folder) if answer.is_ok() => self.check_upload(call.from, folder),
+            Purpose::Check(check) => self.continue_check(call.from, *check, answer),
+            Purpose::Copies(session) => self.answer_check(session, answer),
             Purpose::Forward { store, .. } => {
                 self.files.stores[store]
                     .outbox
