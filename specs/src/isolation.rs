@@ -1,6 +1,9 @@
 //! The isolation of jobs on a node: the Unix user that a job runs as, and what a node enforces.
 //! `specs/decisions/0059-isolation-of-jobs.md` has the reasons.
 
+pub mod destination;
+pub mod network;
+
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -64,6 +67,8 @@ crate::message! {
         /// Isolated jobs have their work folder at [`WORK_FOLDER`](crate::job::files::WORK_FOLDER).
         /// False from earlier releases, and below `ClusterVersion::STORES`.
         6 => has_fixed_work_folder: bool,
+        /// None from earlier releases, and below `ClusterVersion::TENANT_SEPARATION`.
+        400 => network: Option<network::NodeNetwork>,
     }
 }
 
@@ -82,6 +87,18 @@ impl NodeIsolation {
     pub fn isolates(&self, site_default: &RunAs) -> bool {
         self.effective_run_as(site_default) != RunAs::Agent
             && ResourceLimit::ALL.iter().all(|limit| self.enforces(*limit))
+    }
+
+    /// Why the node cannot separate the networks of jobs.
+    #[must_use]
+    pub fn network_obstacle(&self, site_default: &RunAs) -> Option<&str> {
+        if self.effective_run_as(site_default) == RunAs::Agent {
+            return Some("jobs run as `agent`");
+        }
+        let Some(network) = &self.network else {
+            return Some("its agent is of an earlier release");
+        };
+        Some(network.obstacle.as_str()).filter(|why| !why.is_empty())
     }
 
     #[must_use]

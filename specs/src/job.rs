@@ -197,6 +197,8 @@ crate::message! {
         /// No task is started. The submitter runs the command in a session, and the job ends with
         /// it.
         5 => is_interactive: bool,
+        /// A job on one node keeps the node's network, as a gang does.
+        400 => has_host_network: bool,
     }
 
     /// A signal that is sent before an attempt reaches its time limit.
@@ -436,6 +438,12 @@ impl JobDeadline {
 }
 
 impl JobSpec {
+    /// True if the job keeps its nodes' networks where other jobs have their own.
+    #[must_use]
+    pub fn uses_host_network(&self) -> bool {
+        self.nodes > 1 || self.launch.has_host_network
+    }
+
     /// A job that runs `true` on one GPU, with no optional field set. The base for specs that come from no job file.
     #[must_use]
     pub fn named(name: &JobName) -> Self {

@@ -25,6 +25,7 @@ mod joins;
 mod lending;
 mod listing;
 mod measures;
+mod network;
 mod nodes;
 mod output;
 mod page;

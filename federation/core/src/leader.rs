@@ -25,6 +25,7 @@ pub(crate) mod files;
 mod heartbeat;
 mod indexes;
 mod metering;
+mod network_access;
 pub(crate) mod nodes;
 mod old_terms;
 pub(crate) mod orders;
@@ -56,6 +57,7 @@ use clock::LeaderClock;
 use indexes::Indexes;
 use metering::provisional::ProvisionalUsage;
 use metering::review::UsageReview;
+use network_access::NetworkIndex;
 use nodes::{Nodes, maintenance};
 use old_terms::OldTermsTimer;
 use peers::Peers;
@@ -87,6 +89,7 @@ pub struct Leader {
     nodes: Nodes,
     peers: Peers,
     indexes: Indexes,
+    network: NetworkIndex,
     files: files::Files,
     scheduler: Scheduler,
     archivist: Archivist,
@@ -110,6 +113,7 @@ impl Leader {
             nodes: Nodes::default(),
             peers: Peers::new(reign),
             indexes: Indexes::default(),
+            network: NetworkIndex::default(),
             files: files::Files::default(),
             scheduler: Scheduler::default(),
             archivist: Archivist::default(),
@@ -185,6 +189,7 @@ impl Leader {
         let mut commands = self.nodes.handle_report(self.clock(now), state, report)?;
         commands.extend(self.scheduler.engines.handle_report(state, report));
         self.files.in_transit.handle_node_report(now, state, report);
+        self.network.handle_report(state, report);
         Ok(commands)
     }
 
@@ -205,6 +210,7 @@ impl Leader {
         }
         if !orders.hold {
             engines::orders::complete(state, self.at, &mut orders);
+            orders.network = self.network.orders(state, &report.node);
         }
         orders.send_history = self.nodes.outliers().requests_history(&report.node);
         orders.files = self.file_orders(state, report);

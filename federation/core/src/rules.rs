@@ -13,6 +13,7 @@ pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod lend;
 pub(crate) mod metering;
+pub(crate) mod network;
 pub(crate) mod peer_proofs;
 pub(crate) mod proofs;
 pub(crate) mod quota;

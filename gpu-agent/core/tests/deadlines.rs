@@ -77,6 +77,7 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
         send_history: false,
         known_results: Vec::new(),
         defers_results: false,
+        network: None,
         postpones_dials: false,
         reboot: None,
         controllers: Vec::new(),
@@ -176,6 +177,7 @@ fn launch() -> Launch {
         gang_key: Blob::default(),
         run_as: String::new(),
         pool_uid: 0,
+        network: None,
         credential: None,
         files: None,
     }

@@ -270,6 +270,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
             checkpoints.for_each(|checkpoint| checkpoint.own_restore = None);
         },
     },
+    VersionedField {
+        name: "`spec.network: host`",
+        since: ClusterVersion::TENANT_SEPARATION,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.launch.has_host_network,
+        reset: |spec| spec.launch.0.has_host_network = false,
+    },
 ];
 
 impl JobSpec {

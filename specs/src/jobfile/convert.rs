@@ -148,7 +148,18 @@ fn launch_options(raw: &RawSpec) -> Result<LaunchOptions, JobFileError> {
         shows_all_gpus: has_several_tasks && bind != Some("task"),
         spawns_ranks: tasks.is_none() && runs_on_one_node && has_several_gpus,
         is_interactive: false,
+        has_host_network: has_host_network(raw)?,
     })
+}
+
+fn has_host_network(raw: &RawSpec) -> Result<bool, JobFileError> {
+    let network = keyword("spec.network", raw.network.as_deref(), &["private", "host"])?;
+    let is_gang = raw.replicas.nodes.is_some_and(|nodes| nodes > 1);
+    if is_gang && network == Some("private") {
+        let reason = "a job on several nodes always uses their networks";
+        return Err(JobFileError::new(Path::of("spec.network"), reason).with_hint("leave it out"));
+    }
+    Ok(network == Some("host") && !is_gang)
 }
 
 /// The value of a field that takes one of a few words.

@@ -84,6 +84,11 @@ pub struct RawSpec {
     #[serde(default)]
     pub array: RawArray,
     pub run: RawRun,
+    /// `host` keeps the node's network and its RDMA devices, and is the only value for a gang.
+    /// `private`, the default on one node, gives the job its own network where the site separates
+    /// networks.
+    #[cfg_attr(test, schemars(extend("enum" = ["private", "host"])))]
+    pub network: Option<String>,
     #[serde(default)]
     pub time: RawTime,
     #[serde(default)]

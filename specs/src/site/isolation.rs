@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-use crate::codec::{DecodeError, Reader, Value, Wire};
+use crate::codec::{DecodeError, OrDefault, Reader, Value, Wire};
+use crate::isolation::network::{NetworkChange, NetworkPolicy};
 use crate::isolation::{RunAs, UID_MIN};
 
 /// The highest id of a pool. Many programs store user ids in a signed 32-bit number.
@@ -40,6 +41,8 @@ crate::message! {
         3 => guests: GuestPolicy,
         /// Never below [`crate::version::ClusterVersion::SESSIONS`].
         4 => refuses_guest_sessions: bool,
+        /// The default below [`crate::version::ClusterVersion::TENANT_SEPARATION`].
+        400 => network: OrDefault<NetworkPolicy>,
     }
 
     /// New values of some settings of an [`IsolationPolicy`].
@@ -49,6 +52,7 @@ crate::message! {
         2 => uids: Option<UidRange>,
         3 => guests: Option<GuestPolicy>,
         4 => refuses_guest_sessions: Option<bool>,
+        400 => network: OrDefault<NetworkChange>,
     }
 
     /// A site's policy, and its effects.
@@ -124,7 +128,15 @@ impl IsolationPolicy {
         uids: UidRange::DEFAULT,
         guests: GuestPolicy::Any,
         refuses_guest_sessions: false,
+        network: OrDefault(NetworkPolicy::SHARED),
     };
+
+    /// # Errors
+    /// The rule that a setting breaks.
+    pub fn check(&self) -> Result<(), String> {
+        self.uids.check()?;
+        self.network.check()
+    }
 
     /// The value of `--guest-sessions`.
     #[must_use]
@@ -155,6 +167,7 @@ impl IsolationChange {
             refuses_guest_sessions: self
                 .refuses_guest_sessions
                 .unwrap_or(before.refuses_guest_sessions),
+            network: OrDefault(self.network.onto(&before.network)),
         }
     }
 }
@@ -166,6 +179,7 @@ impl From<IsolationPolicy> for IsolationChange {
             uids: Some(policy.uids),
             guests: Some(policy.guests),
             refuses_guest_sessions: policy.refuses_guest_sessions.then_some(true),
+            network: OrDefault(policy.network.0.into()),
         }
     }
 }

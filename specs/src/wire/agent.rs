@@ -17,6 +17,7 @@ use crate::id::{
     SiteId,
 };
 use crate::isolation::NodeIsolation;
+use crate::isolation::network::{LeaseNetwork, NetworkOrders};
 use crate::job::{ATTRIBUTES_MAX, JobSpec, check_attribute};
 use crate::unit::{Millis, Timestamp};
 use crate::usage::MeterReading;
@@ -247,6 +248,8 @@ crate::message! {
         /// The user id that the site has allocated to the job's account. Zero below
         /// [`ClusterVersion::ISOLATION`], and if the site's range is used up.
         25 => pool_uid: u32,
+        /// None if the attempt uses the node's network without a filter.
+        400 => network: Option<Arc<LeaseNetwork>>,
         /// The login for the registry of the job's image, if its account has one.
         26 => credential: Option<RegistryCredential>,
         /// Present for a job with files.
@@ -332,6 +335,8 @@ crate::message! {
         /// The leader will request the node's results with its history. Until then, reports may
         /// also omit those that earlier orders have listed as known.
         69 => defers_results: bool,
+        /// Present while the node or one of its leases separates networks.
+        400 => network: Option<NetworkOrders>,
     }
 
     /// A controller that does not answer an agent.

@@ -32,6 +32,7 @@ crate::enumeration! {
         11 => Upgrades = "upgrades",
         12 => Controllers = "controllers",
         13 => Stores = "stores",
+        20 => JobNetworks = "job-networks",
     }
 
     /// The state of a node as people see it.

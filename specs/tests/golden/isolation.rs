@@ -1,10 +1,11 @@
 //! Messages about the isolation of jobs.
 
+use specs::codec::OrDefault;
 use specs::isolation::{NodeIsolation, RunAs};
 use specs::site::{GuestPolicy, IsolationChange, IsolationPolicy, IsolationSettings, UidRange};
 use specs::wire::client::{GuestUidView, NodeIsolationView, QuotaListRequest};
 
-use super::{Sample, sample};
+use super::{Sample, network, sample};
 
 const UIDS: UidRange = UidRange { first: 70_000, last: 79_999 };
 
@@ -29,6 +30,7 @@ pub(crate) fn report() -> NodeIsolation {
         limits: vec!["cpu".to_owned(), "disk".to_owned()],
         limits_obstacle: "no memory controller".to_owned(),
         has_fixed_work_folder: true,
+        network: Some(network::node()),
     }
 }
 
@@ -38,6 +40,7 @@ pub(crate) fn policy() -> IsolationPolicy {
         uids: UIDS,
         guests: GuestPolicy::Isolated,
         refuses_guest_sessions: true,
+        network: OrDefault(network::policy()),
     }
 }
 
@@ -58,6 +61,8 @@ pub(crate) fn node_view() -> NodeIsolationView {
         missing_limits: vec!["memory".to_owned()],
         obstacle: "no memory controller".to_owned(),
         bars_guests: true,
+        separates_networks: true,
+        network_obstacle: "no nftables".to_owned(),
     }
 }
 

@@ -52,6 +52,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(controllers::all());
     all.extend(super::reservations::all());
     all.extend(isolation::all());
+    all.extend(super::network::all());
     all.extend(joins::all());
     all.extend(listing::all());
     all.extend(measures::all());
@@ -143,6 +144,7 @@ pub(crate) fn launch_options() -> LaunchOptions {
         shows_all_gpus: true,
         spawns_ranks: true,
         is_interactive: true,
+        has_host_network: true,
     }
 }
 
@@ -447,6 +449,7 @@ pub(crate) fn launch() -> agent::Launch {
         session_wait: Millis(300_000),
         gang_key: Blob(vec![7, 8, 9]),
         run_as: "pool".to_owned(),
+        network: Some(super::network::lease().into()),
         pool_uid: 2_100_000_007,
         credential: Some(images::credential()),
         files: Some(Box::new(files::start_files())),
@@ -492,6 +495,7 @@ fn node_orders() -> agent::NodeOrders {
         send_history: true,
         known_results: vec![Revision(77)],
         defers_results: true,
+        network: Some(super::network::orders()),
         postpones_dials: true,
         controllers: vec!["c1.berlin:7000".to_owned()],
         report_after: Millis(2_000),

@@ -28,6 +28,7 @@ impl World {
             uids: Some(RANGES[0]),
             guests: Some(if is_strict { GuestPolicy::Isolated } else { GuestPolicy::Any }),
             refuses_guest_sessions: None,
+            network: Default::default(),
         };
         Some(Command::SetIsolation(SetIsolation { change }))
     }

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use specs::codec::OrDefault;
 use specs::id::GpuClass;
 use specs::isolation::RunAs;
+use specs::isolation::network::{DestinationList, NetworkChange};
 use specs::site::{GuestPolicy, IsolationChange, LendRule, TermsChange, UidRange};
 use specs::unit::{GpuCount, Millis};
 
@@ -93,6 +95,21 @@ pub(crate) struct IsolationArgs {
     /// Whether the users of peers may open shells and ports in their jobs here; initially `allow`
     #[arg(long, value_parser = ["allow", "refuse"], value_name = "POLICY")]
     guest_sessions: Option<String>,
+    /// Whether isolated jobs are kept from other accounts' jobs and from the site's networks;
+    /// `separate` at a new site
+    #[arg(long, value_parser = ["separate", "shared"], value_name = "POLICY")]
+    job_networks: Option<String>,
+    /// The hosts and networks of the site that its own jobs may reach, such as
+    /// `proxy:3128,10.2.0.0/24`, or `none`. Replaces the list
+    #[arg(long, value_parser = parse_destinations, value_name = "LIST")]
+    jobs_may_reach: Option<DestinationList>,
+    /// The same for jobs of peers
+    #[arg(long, value_parser = parse_destinations, value_name = "LIST")]
+    guests_may_reach: Option<DestinationList>,
+    /// Public networks that are closed to jobs, or `none`. Private addresses and the subnets of
+    /// nodes always are. Replaces the list
+    #[arg(long, value_parser = parse_destinations, value_name = "LIST")]
+    site_networks: Option<DestinationList>,
 }
 
 impl IsolationArgs {
@@ -103,8 +120,22 @@ impl IsolationArgs {
             uids: self.uid_range,
             guests: self.guests,
             refuses_guest_sessions: self.guest_sessions.as_ref().map(|policy| policy == "refuse"),
+            network: OrDefault(NetworkChange {
+                is_separate: self.job_networks.as_ref().map(|policy| policy == "separate"),
+                site_networks: self.site_networks.clone(),
+                jobs_may_reach: self.jobs_may_reach.clone(),
+                guests_may_reach: self.guests_may_reach.clone(),
+            }),
         }
     }
+}
+
+fn parse_destinations(text: &str) -> Result<DestinationList, String> {
+    if text == "none" {
+        return Ok(DestinationList { entries: Vec::new() });
+    }
+    let entries = text.split(',').map(|entry| entry.trim().parse());
+    Ok(DestinationList { entries: entries.collect::<Result<_, _>>()? })
 }
 
 fn parse_guests(text: &str) -> Result<GuestPolicy, String> {

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fabric_daemon::flag_file;
 use federation_controller::InitOptions;
+use specs::codec::OrDefault;
 use specs::fault::FaultCode;
 use specs::id::{Country, SiteId};
 use specs::isolation::RunAs;
+use specs::isolation::network::NetworkPolicy;
 use specs::site::{GuestPolicy, IsolationPolicy, LendRule, Terms, Trust, UidRange};
 
 use super::args::{IsolationArgs, Listen, TermsArgs, parse_lend};
@@ -85,6 +87,7 @@ fn default_isolation(trust: Trust) -> IsolationPolicy {
         uids: UidRange::DEFAULT,
         guests,
         refuses_guest_sessions: false,
+        network: OrDefault(NetworkPolicy { is_separate: true, ..NetworkPolicy::SHARED }),
     }
 }
 

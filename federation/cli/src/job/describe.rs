@@ -119,6 +119,9 @@ fn placement(spec: &JobSpec) -> String {
     if needs.exclusive {
         rules.push("alone on its nodes".to_owned());
     }
+    if spec.launch.has_host_network {
+        rules.push("on the node's network".to_owned());
+    }
     if let Some(together) = &needs.together {
         let how = if together.required { "in one" } else { "if possible in one" };
         rules.push(format!("{how} {}", together.level));

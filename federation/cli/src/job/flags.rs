@@ -58,6 +58,9 @@ pub(crate) struct JobFlags {
     /// Share the job's nodes with no other job
     #[arg(long)]
     exclusive: bool,
+    /// `host` keeps the node's network and its RDMA devices [default: private; host for a gang]
+    #[arg(long, value_name = "MODE")]
+    network: Option<String>,
     /// Time limit, such as `2h` or `1h30m`
     #[arg(long, short = 't', alias = "time-limit", value_name = "SPAN")]
     time: Option<String>,
@@ -325,6 +328,7 @@ impl JobFlags {
     }
 
     fn set_command(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
+        set(&mut spec.network, self.network.clone());
         set(&mut spec.run.starts_on, self.starts_on.clone());
         set(&mut spec.run.image, self.image.clone());
         for mount in &self.mount {
@@ -380,6 +384,7 @@ impl JobFlags {
             "spec.array.count" | "spec.array.maxRunning" => ("--array", self.array.is_some()),
             "spec.placement.sites" => ("--site", !self.site.is_empty()),
             "spec.run.startsOn" => ("--starts-on", self.starts_on.is_some()),
+            "spec.network" => ("--network", self.network.is_some()),
             "spec.run.image" => ("--image", self.image.is_some()),
             "spec.run.mounts" => ("--mount", !self.mount.is_empty()),
             "spec.run.workdir" => ("--workdir", self.workdir.is_some()),

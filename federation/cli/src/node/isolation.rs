@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use federation_controller::Findings;
 use specs::isolation::RunAs;
+use specs::isolation::network::NetworkPolicy;
 use specs::site::{GuestPolicy, SiteSettings};
 use specs::version::ClusterVersion;
 use specs::wire::client::{NodeState, NodeView};
@@ -32,6 +33,12 @@ pub(super) fn rows(node: &NodeView) -> Vec<(&'static str, String)> {
         let missing = view.missing_limits.join(", ");
         rows.push(("Not enforced", format!("{missing}: {}", view.obstacle)));
     }
+    let networks = match view.network_obstacle.as_str() {
+        "" if view.separates_networks => "separate".into(),
+        "" => "shared".into(),
+        why => format!("shared: {why}"),
+    };
+    rows.push(("Job networks", networks));
     if view.bars_guests {
         let text = "none: it does not isolate jobs, and the site has `--guests isolated`";
         rows.push(("Guests", text.into()));
@@ -54,6 +61,7 @@ pub(super) fn examine(findings: &mut Findings, nodes: &[NodeView], settings: &Si
     }
     examine_nodes(findings, nodes);
     let Some(site) = &settings.isolation else { return };
+    examine_networks(findings, nodes, &site.policy.network);
     if site.is_range_used_up {
         let detail = format!("no id of {} is left for a further account", site.policy.uids);
         findings.warn(
@@ -111,6 +119,29 @@ fn examine_nodes(findings: &mut Findings, nodes: &[NodeView]) {
         let detail = format!("not all limits are enforced on {}", summary(&unlimited));
         findings.warn("limits", detail, "`federation node show NODE` lists the missing limits");
     }
+}
+
+fn examine_networks(findings: &mut Findings, nodes: &[NodeView], policy: &NetworkPolicy) {
+    if !policy.is_separate {
+        let detail = "jobs can reach each other and all services of the site";
+        let advice = "run `federation site set --job-networks separate`, and list the storage and \
+                      proxies that jobs need with `--jobs-may-reach`";
+        return findings.warn("job networks", detail, advice);
+    }
+    let mut shared = NodesByReason::new();
+    for node in nodes {
+        // Nodes that isolate nothing have their own finding.
+        if let Some(view) = node.isolation.as_ref().filter(|it| !it.network_obstacle.is_empty())
+            && view.run_as.parse() != Ok(RunAs::Agent)
+        {
+            shared.entry(&view.network_obstacle).or_default().push(node.node.as_str());
+        }
+    }
+    if shared.is_empty() {
+        return findings.ok("job networks", "separate on all nodes that isolate jobs");
+    }
+    let detail = format!("jobs share the network on {}", summary(&shared));
+    findings.warn("job networks", detail, "run `gpu-agent check` on these nodes");
 }
 
 fn summary(groups: &NodesByReason<'_>) -> String {

@@ -5,8 +5,11 @@ use federation_client::{Client, display};
 use serde_json::json;
 use specs::codec::OrDefault;
 use specs::fault::FaultCode;
+use specs::isolation::destination::Destination;
+use specs::isolation::network::list_text;
 use specs::site::{
-    IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms, TermsChange,
+    IsolationChange, IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms,
+    TermsChange,
 };
 use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::method::rpc;
@@ -44,12 +47,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         args;
     let isolation = isolation.changes();
     let mut client = app.client()?;
-    if !isolation.is_empty() {
-        check_knows_isolation(&current(&mut client).await?)?;
-    }
-    if isolation.refuses_guest_sessions.is_some() {
-        client.require_version(ClusterVersion::SESSIONS, "--guest-sessions").await?;
-    }
+    check_supported(&mut client, &isolation).await?;
     let repair_preemption = repair_preemption.map(|policy| policy == "on");
     if repair_preemption.is_some() {
         client.require_version(ClusterVersion::REPAIRS, "--repair-preemption").await?;
@@ -81,6 +79,9 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     pairs(&rows(&settings))?;
     if request.isolation.uids.is_some() {
         note("accounts that have a user id keep it; `federation quota ls` lists them");
+    }
+    if request.isolation.network.is_separate.is_some() {
+        note("running attempts keep their networks; `federation doctor` checks the nodes");
     }
     let SiteSettings { terms: new, before, .. } = &settings;
     let old = before.as_ref().unwrap_or(new);
@@ -114,6 +115,20 @@ pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
         repair_preemption: None,
     };
     Ok(client.query(rpc::SiteSet, &request).await?)
+}
+
+async fn check_supported(client: &mut Client, change: &IsolationChange) -> Outcome<()> {
+    if !change.network.is_empty() {
+        let feature = "separating the networks of jobs";
+        client.require_version(ClusterVersion::TENANT_SEPARATION, feature).await?;
+    }
+    if !change.is_empty() {
+        check_knows_isolation(&current(client).await?)?;
+    }
+    if change.refuses_guest_sessions.is_some() {
+        client.require_version(ClusterVersion::SESSIONS, "--guest-sessions").await?;
+    }
+    Ok(())
 }
 
 /// A controller of an earlier release ignores the settings for isolation, and applies the others.
@@ -154,7 +169,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
     rows
 }
 
-fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 4] {
+fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 8] {
     let policy = &settings.policy;
     let guests = match settings.closed_nodes {
         0 => policy.guests.to_string(),
@@ -167,6 +182,10 @@ fn isolation_rows(settings: &IsolationSettings) -> [(&'static str, String); 4] {
         ("Guest sessions", policy.guest_sessions().to_owned()),
         ("Run as", policy.run_as.to_string()),
         ("Uid range", format!("{}{used_up}", policy.uids)),
+        ("Job networks", policy.network.mode().to_owned()),
+        ("Jobs may reach", list_text(&policy.network.jobs_may_reach)),
+        ("Guests may reach", list_text(&policy.network.guests_may_reach)),
+        ("Site networks", list_text(&policy.network.site_networks)),
     ]
 }
 
@@ -199,5 +218,13 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
         "guests": isolation.map(|it| it.policy.guests.as_str()),
         "guest_sessions": isolation.map(|it| it.policy.guest_sessions()),
         "nodes_closed_to_guests": isolation.map(|it| it.closed_nodes),
+        "job_networks": isolation.map(|it| it.policy.network.mode()),
+        "jobs_may_reach": isolation.map(|it| texts(&it.policy.network.jobs_may_reach)),
+        "guests_may_reach": isolation.map(|it| texts(&it.policy.network.guests_may_reach)),
+        "site_networks": isolation.map(|it| texts(&it.policy.network.site_networks)),
     })
+}
+
+fn texts(destinations: &[Destination]) -> Vec<String> {
+    destinations.iter().map(ToString::to_string).collect()
 }

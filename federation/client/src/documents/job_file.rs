@@ -151,6 +151,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
             },
             "retry": { "max": spec.retries, "on": retry_causes(spec) },
             "progress": spec.progress.map(progress),
+            "network": spec.launch.has_host_network.then_some("host"),
             "onPartition": spec.on_partition.as_str(),
             "placement": placement(spec),
             "health": needs.proof.as_ref().map(|it| json!({

@@ -114,8 +114,10 @@ pub fn init(env: &Env, options: &InitOptions) -> Result<Initialised, ControllerE
 /// An unusable address or range of user ids, or an occupied directory.
 pub fn check_init(options: &InitOptions) -> Result<String, ControllerError> {
     let address = address_of(options.listen, options.advertise.as_deref())?;
-    let uids = options.isolation.uids;
-    uids.check().map_err(|why| ControllerError::new(FaultCode::InvalidArgument, why))?;
+    options
+        .isolation
+        .check()
+        .map_err(|why| ControllerError::new(FaultCode::InvalidArgument, why))?;
     check_unoccupied(&options.dir)?;
     let store = options.dir.join(STORE_DIR);
     let mut entries = fs::read_dir(&store).into_iter().flatten().flatten();

@@ -35,11 +35,16 @@ pub(crate) async fn change(
     if isolation.refuses_guest_sessions.is_some() {
         state.version.require(ClusterVersion::SESSIONS, "--guest-sessions")?;
     }
+    if !isolation.network.is_empty() {
+        state
+            .version
+            .require(ClusterVersion::TENANT_SEPARATION, "separating the networks of jobs")?;
+    }
     if !isolation.is_empty() {
         let feature = "setting --run-as, --uid-range or --guests";
         state.version.require(ClusterVersion::ISOLATION, feature)?;
-        let uids = isolation.onto(state.isolation()).uids;
-        uids.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
+        let policy = isolation.onto(state.isolation());
+        policy.check().map_err(|why| Fault::new(FaultCode::InvalidArgument, why))?;
         commands.push(Command::SetIsolation(SetIsolation { change: isolation.0 }));
     }
     if let Some(preempts_equal_priority) = repair_preemption {

@@ -23,7 +23,7 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetIsolation) -
     let Some(site) = state.site.clone() else { return Reply::NoOp("the site is not founded") };
     let before = state.isolation().clone();
     let policy = command.change.onto(&before);
-    if let Err(why) = policy.uids.check() {
+    if let Err(why) = policy.check() {
         return Reply::Refused(Fault::new(FaultCode::InvalidArgument, why));
     }
     if policy == before {

@@ -110,6 +110,7 @@ pub(crate) fn start_here(
         first_port: 0,
         hosts: Vec::new(),
         pool_uid: uid_pool::for_job(state, &job.account()),
+        network: None,
         image: None,
         credential: None,
         terms: None,
@@ -135,6 +136,7 @@ pub(crate) fn open(state: &mut State, fx: &mut Effects, mut lease: Lease, parts:
             lease.hosts = hosts(state, parts);
         }
     }
+    lease.network = rules::network::of_lease(state, parts).map(Into::into);
     lease.parts.reserve_exact(parts.len());
     for plan in parts {
         let incarnation = take_gpus(state, &lease, plan, milli);

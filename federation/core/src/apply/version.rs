@@ -41,6 +41,9 @@ impl Command {
             Self::AddUser(it) if it.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::UpdateUser(it) if it.change.unix_name.is_some() => ClusterVersion::TENANTS,
             Self::IssueToken(it) if it.kind == TokenKind::EnrolEngine => ClusterVersion::ENGINES,
+            Self::SetIsolation(it) if !it.change.network.is_empty() => {
+                ClusterVersion::TENANT_SEPARATION
+            }
             Self::SetIsolation(it) if it.change.refuses_guest_sessions.is_some() => {
                 ClusterVersion::SESSIONS
             }

@@ -66,6 +66,7 @@ pub(crate) fn node_orders(
         send_history: false,
         known_results: Vec::new(),
         defers_results: false,
+        network: None,
         postpones_dials: false,
         controllers: own_addresses(state),
         report_after: if report_after < DEFAULT_REPORT_INTERVAL {
@@ -199,6 +200,7 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         gang_key: Blob::default(),
         run_as: default_run_as(state),
         pool_uid: lease.pool_uid,
+        network: lease.network.clone(),
         // The agent of a temporary node runs as the tenant, and pulls nothing.
         credential: credential(state, lease).filter(|_| !node.is_temporary()),
         files,

@@ -13,7 +13,11 @@ pub(crate) fn bars_guests(state: &State, node: &Node, reported: Option<&NodeIsol
     match policy.guests {
         GuestPolicy::Any => false,
         GuestPolicy::Isolated if !node.is_permanent() => false,
-        GuestPolicy::Isolated => !reported.is_some_and(|node| node.isolates(&policy.run_as)),
+        GuestPolicy::Isolated => !reported.is_some_and(|node| {
+            let lacks_network =
+                policy.network.is_separate && node.network_obstacle(&policy.run_as).is_some();
+            node.isolates(&policy.run_as) && !lacks_network
+        }),
     }
 }
 

@@ -2,9 +2,11 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
+use specs::isolation::network::LeaseNetwork;
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
@@ -41,6 +43,8 @@ specs::message! {
         /// The Unix user id of its job's account. Zero if no id was available, and below
         /// [`ClusterVersion::ISOLATION`].
         100 => pool_uid: u32,
+        /// Present if its network is separate. Absent below [`ClusterVersion::TENANT_SEPARATION`].
+        400 => network: Option<Arc<LeaseNetwork>>,
         /// The image that its first node to report has resolved. Absent below
         /// [`ClusterVersion::IMAGES`], like the next field.
         110 => image: Option<Box<ResolvedImage>>,

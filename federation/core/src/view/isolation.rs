@@ -9,6 +9,7 @@ use specs::site::IsolationSettings;
 use specs::version::ClusterVersion;
 use specs::wire::client::{GuestUidView, NodeIsolationView};
 
+use crate::rules;
 use crate::state::{Node, State};
 
 /// The site's policy, and its effects. Linear in the nodes.
@@ -59,6 +60,8 @@ pub(super) fn of_node(state: &State, node: &Node) -> Option<NodeIsolationView> {
     let (limits, missing_limits): (Vec<ResourceLimit>, Vec<ResourceLimit>) = ResourceLimit::ALL
         .iter()
         .partition(|limit| run_as != RunAs::Agent && reported.enforces(**limit));
+    let is_recorded = state.version >= ClusterVersion::TENANT_SEPARATION && node.is_permanent();
+    let network_obstacle = reported.network_obstacle(site_default).filter(|_| is_recorded);
     Some(NodeIsolationView {
         run_as: run_as.to_string(),
         is_site_default: reported.obstacle.is_empty() && reported.run_as.is_empty(),
@@ -67,6 +70,8 @@ pub(super) fn of_node(state: &State, node: &Node) -> Option<NodeIsolationView> {
         missing_limits: missing_limits.iter().map(ToString::to_string).collect(),
         obstacle: obstacle(reported, site_default),
         bars_guests: node.bars_guests(),
+        separates_networks: rules::network::separates(state, node),
+        network_obstacle: network_obstacle.unwrap_or_default().into(),
     })
 }
 

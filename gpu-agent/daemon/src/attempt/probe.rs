@@ -259,6 +259,7 @@ fn launch(gpus: &[GpuInfo], is_isolated: bool) -> Launch {
         gang_key: Default::default(),
         run_as: if is_isolated { RunAs::Pool } else { RunAs::Agent }.to_string(),
         pool_uid: UID,
+        network: None,
         credential: None,
         files: None,
     }

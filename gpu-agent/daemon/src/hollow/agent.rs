@@ -266,5 +266,9 @@ impl HollowAgent {
 /// A hollow node runs no process, so nothing of a job can leave it.
 fn isolation() -> NodeIsolation {
     let limits = ResourceLimit::ALL.iter().map(|limit| limit.as_str().to_owned());
-    NodeIsolation { limits: limits.collect(), ..NodeIsolation::default() }
+    NodeIsolation {
+        limits: limits.collect(),
+        network: Some(Default::default()),
+        ..NodeIsolation::default()
+    }
 }

@@ -273,6 +273,7 @@ impl ControllerState {
             send_history: false,
             known_results: Vec::new(),
             defers_results: false,
+            network: None,
             postpones_dials: false,
             reboot: None,
             controllers: Vec::new(),

@@ -76,6 +76,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         gang_key: Default::default(),
         run_as: String::new(),
         pool_uid: 0,
+        network: None,
         host: SiteId::new("giga").unwrap(),
         credential: None,
         files: None,

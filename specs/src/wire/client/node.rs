@@ -84,6 +84,9 @@ crate::message! {
         6 => obstacle: String,
         /// The node lends nothing, because the site runs guests only on nodes that isolate.
         7 => bars_guests: bool,
+        400 => separates_networks: bool,
+        /// Why the node cannot separate the networks of jobs; empty if it can, or if that is unknown.
+        401 => network_obstacle: String,
     }
 
     pub struct NodeViews {

@@ -13,6 +13,7 @@ use specs::id::{
     AccountId, ControllerId, DataName, GpuIndex, JobId, KeyId, NodeId, ReservationName, SiteId,
     TokenId, UserId,
 };
+use specs::isolation::network::list_text;
 use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue};
 
@@ -497,6 +498,12 @@ impl AuditAttributes {
         self.set("guests", policy.guests);
         if state.version >= ClusterVersion::SESSIONS {
             self.set("guest_sessions", policy.guest_sessions());
+        }
+        if state.version >= ClusterVersion::TENANT_SEPARATION {
+            self.set("job_networks", policy.network.mode());
+            self.set("site_networks", list_text(&policy.network.site_networks));
+            self.set("jobs_may_reach", list_text(&policy.network.jobs_may_reach));
+            self.set("guests_may_reach", list_text(&policy.network.guests_may_reach));
         }
     }
 

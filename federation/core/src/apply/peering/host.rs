@@ -514,6 +514,7 @@ fn admit(
                 first_port: 0,
                 hosts: Vec::new(),
                 pool_uid: uid_pool::for_guest(state, home, body),
+                network: None,
                 image: None,
                 credential: body.credential.clone().map(Box::new),
                 files: body.files.clone(),

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 
 use specs::isolation::NodeIsolation;
+use specs::isolation::network::{NODE_ADDRESSES_MAX, NodeNetwork};
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Cause, Ending, NodeReport, Outcome};
@@ -60,6 +61,8 @@ pub(super) fn name_refusal(state: &State, report: &NodeReport, attempt: &mut Att
 }
 
 fn bounded(reported: &NodeIsolation, version: ClusterVersion) -> NodeIsolation {
+    let network =
+        reported.network.as_ref().filter(|_| version >= ClusterVersion::TENANT_SEPARATION);
     NodeIsolation {
         run_as: truncated(&reported.run_as),
         obstacle: truncated(&reported.obstacle),
@@ -67,6 +70,16 @@ fn bounded(reported: &NodeIsolation, version: ClusterVersion) -> NodeIsolation {
         limits: reported.limits.iter().take(LIMITS_MAX).map(|name| truncated(name)).collect(),
         limits_obstacle: truncated(&reported.limits_obstacle),
         has_fixed_work_folder: reported.has_fixed_work_folder && version >= ClusterVersion::STORES,
+        network: network.map(bounded_network),
+    }
+}
+
+fn bounded_network(reported: &NodeNetwork) -> NodeNetwork {
+    NodeNetwork {
+        obstacle: truncated(&reported.obstacle),
+        advertised: reported.advertised.iter().take(NODE_ADDRESSES_MAX).copied().collect(),
+        addresses: reported.addresses.iter().take(NODE_ADDRESSES_MAX).copied().collect(),
+        public_subnets: reported.public_subnets.iter().take(NODE_ADDRESSES_MAX).copied().collect(),
     }
 }
 

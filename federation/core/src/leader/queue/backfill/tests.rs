@@ -72,6 +72,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 events: None,
                 first_port: 0,
                 pool_uid: 0,
+                network: None,
                 hosts: Vec::new(),
                 credential: None,
                 image: None,
