@@ -525,6 +525,20 @@ impl Runner {
         Self { isolation: Some(isolation), ..self }
     }
 
+    pub fn set_isolation(&mut self, isolation: NodeIsolation) {
+        self.isolation = Some(isolation);
+    }
+
+    /// False for orders that are foreign, outdated, or only an acknowledgement.
+    #[must_use]
+    pub fn would_obey(&self, orders: &NodeOrders) -> bool {
+        orders.node == self.node
+            && orders.incarnation == self.incarnation
+            && self.asked.contains_key(&orders.question)
+            && !orders.hold
+            && orders.revision >= self.obeyed
+    }
+
     /// Handles the answer to a report.
     pub fn handle_orders(&mut self, now: Instant, at: Timestamp, orders: NodeOrders) {
         if orders.node != self.node || orders.incarnation != self.incarnation {

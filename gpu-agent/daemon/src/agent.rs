@@ -299,6 +299,7 @@ impl Agent {
         self.runner.set_activity(self.store.scanner.activity());
         let of_pod = self.is_pod().then(ContainerSupport::of_pod);
         self.runner.set_containers(of_pod.unwrap_or_else(|| self.running.containers().support()));
+        self.runner.set_isolation(self.running.isolation(now));
         self.runner.set_findings(self.checks.findings().to_vec());
         self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_pending_files(self.store.job_files.pending());
@@ -334,7 +335,7 @@ impl Agent {
         Ok(())
     }
 
-    fn handle_orders(&mut self, orders: NodeOrders) {
+    fn handle_orders(&mut self, mut orders: NodeOrders) {
         if !orders.controllers.is_empty() {
             let addresses = self.reporter.link().update_addresses(&orders.controllers);
             self.node.store_controllers(addresses);
@@ -345,6 +346,9 @@ impl Agent {
         }
         if let Some(temporary) = &mut self.temporary {
             temporary.handle_orders(self.env.clock.now(), orders.is_released);
+        }
+        if self.runner.would_obey(&orders) {
+            self.running.handle_network_orders(orders.network.take());
         }
         let file_orders = FileOrdersOfNode::of(&orders);
         // Also while leaving: attempts have their grace period only while their leases are renewed.
@@ -471,6 +475,7 @@ impl Agent {
                 limit: self.runner.limit(lease),
                 warn_at: self.runner.warn_at(lease),
                 image: None,
+                network: None,
             },
             outlives_agent: true,
             awaits_next: true,

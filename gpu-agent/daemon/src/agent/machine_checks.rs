@@ -62,7 +62,9 @@ impl MachineChecks {
         let has_cdi = planner.containers.support().allows(JobFeature::ImageGpus);
         let runs_probes =
             gpus.source == InventorySource::Nvml || (has_cdi && !gpus.gpus.is_empty());
+        let networks = planner.isolator.networks().filter(|networks| networks.is_ordered());
         let machine = Machine {
+            job_networks: networks.map(|networks| networks.report().clone()),
             directory: node.data_dir().to_owned(),
             disk_error: None,
             address: node.config().address.clone(),

@@ -8,6 +8,8 @@ use fabric_quic::env::Env;
 use gpu_agent_core::ProbeTarget;
 use specs::gpu::GpuInfo;
 use specs::id::{GpuIndex, LeaseId};
+use specs::isolation::NodeIsolation;
+use specs::isolation::network::NetworkOrders;
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Ending, Outcome};
@@ -84,6 +86,8 @@ impl RunningAttempts {
 
     pub(super) fn start(&mut self, mut assignment: Assignment, download: Option<Download>) {
         assignment.isolation = self.isolator.plan(&assignment);
+        assignment.orders.network =
+            self.isolator.networks().and_then(|it| it.access(assignment.lease));
         if assignment.isolation.is_some() {
             priority::raise();
         }
@@ -143,6 +147,19 @@ impl RunningAttempts {
     pub(super) fn set_image(&self, lease: LeaseId, order: ImageOrder) {
         let Some(attempt) = self.attempts.get(&lease) else { return };
         attempt.orders.send_modify(|orders| orders.image = Some(order));
+    }
+
+    pub(super) fn isolation(&mut self, now: Instant) -> NodeIsolation {
+        self.isolator.refreshed_report(now)
+    }
+
+    pub(super) fn handle_network_orders(&mut self, orders: Option<NetworkOrders>) {
+        self.isolator.handle_network_orders(orders);
+        for (lease, attempt) in &self.attempts {
+            if let Some(access) = self.isolator.networks().and_then(|it| it.access(*lease)) {
+                attempt.orders.send_modify(|orders| orders.network = Some(access));
+            }
+        }
     }
 
     /// Ends an attempt with its grace period.

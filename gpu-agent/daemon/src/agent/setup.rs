@@ -75,7 +75,7 @@ impl Agent {
         let metrics_at = serve_metrics(env, &metrics, options).await?;
 
         let node_mark = other_agents::mark(env, data_dir, &config)?;
-        let isolator = new_isolator(options, &node_mark, launcher.as_ref(), &facts, &gpus);
+        let isolator = new_isolator(options, &config, &node_mark, launcher.as_ref(), &facts, &gpus);
         let isolation = isolator.report().clone();
         let has_fixed_user = isolator.has_fixed_user();
         let marks = Marks::of_directory(path);
@@ -160,6 +160,7 @@ fn find_gpus(data_dir: &Path, config: &Config, options: &AgentOptions) -> Result
 
 fn new_isolator(
     options: &AgentOptions,
+    config: &Config,
     node_mark: &str,
     launcher: &dyn Launcher,
     facts: &NodeFacts,
@@ -168,6 +169,7 @@ fn new_isolator(
     Isolator::new(IsolatorSetup {
         run_as: options.run_as.clone(),
         node_mark,
+        address: &config.address,
         has_namespaces: launcher.has_namespaces(),
         facts,
         gpu_minors: device_files::minors(gpus),

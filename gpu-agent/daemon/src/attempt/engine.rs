@@ -25,6 +25,7 @@ use crate::THIS_PROGRAM;
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::cleanup;
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::network::forwarding::restore_forwarding;
 use crate::attempt::job_files::download::Download;
 use crate::attempt::mount_wait::{BootWindow, WorkdirWait};
 use crate::attempt::namespace;
@@ -334,6 +335,7 @@ impl Engine {
             "an attempt's supervisor has failed; killing its processes and ending the attempt"
         );
         self.clean_up(lease, process).await;
+        restore_forwarding();
         if let SupervisorProcess::Child(child) = process {
             self.unregister(child).await;
         }
@@ -393,6 +395,7 @@ impl Engine {
     /// To be called when a supervisor has exited. If it was killed, it may have left a spare sandbox.
     async fn unregister(&self, child: &Child) {
         self.children.lock().supervisors.remove(&Pid::from_child(child).as_raw_pid());
+        restore_forwarding();
         let spare = self.attempts.spare(child.id());
         let removal = beside::run("spare", move || cleanup::remove_spare(&spare));
         // The disk may hang. The agent's next process tries again.

@@ -10,7 +10,8 @@
 //! # Invariants
 //! * The supervisor remains root and never joins the cgroups, so it is outside the limits. It leaves
 //!   the namespaces before a task starts, so nothing of one attempt remains in it for the next.
-//! * No cgroup, namespace or directory serves two attempts.
+//! * No cgroup, namespace or directory serves two attempts. The exception is a network without
+//!   sockets, which may serve the next attempt of the same account.
 //! * A path that a job names is resolved with the rights of the job's user.
 //! * Root never follows a link in a directory that a job can write.
 
@@ -26,6 +27,7 @@ mod limits;
 mod mount_calls;
 pub(crate) mod mount_table;
 mod mounts;
+pub(crate) mod network;
 pub(crate) mod sandbox;
 pub(crate) mod spare;
 pub(crate) mod systemd_unit;

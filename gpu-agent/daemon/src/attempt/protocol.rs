@@ -6,9 +6,13 @@
 //! the messages of this one. Fields are only added.
 
 use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::sync::Arc;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use specs::codec::Message;
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
+use specs::isolation::network::{NetworkAccess, NodeNetwork};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Launch, Outcome};
 use specs::wire::image::{ImageOrder, ImageStatus};
@@ -94,6 +98,15 @@ specs::message! {
         9 => cgroup_name: String,
         /// The same for the spare sandbox that is created after this attempt.
         10 => spare_cgroup_name: String,
+        /// None for the node's network without a filter.
+        400 => network: Option<NetworkPlan>,
+    }
+
+    /// The separate network of an attempt.
+    pub struct NetworkPlan {
+        1 => node: NodeNetwork,
+        /// True for a namespace of its own, false for a filter on the node's network.
+        2 => is_private: bool,
     }
 
     /// The limits of an attempt on this node.
@@ -133,6 +146,8 @@ specs::message! {
         5 => warn_at: Option<Instant>,
         /// For a gang: the image to use, and whether all nodes have it.
         6 => image: Option<ImageOrder>,
+        /// What a separate network can reach. None leaves that as it is.
+        400 => network: Option<Arc<NetworkAccess>>,
     }
 
     /// A supervisor's first message to an agent that adopts its attempt. Small, so that writing it
@@ -199,6 +214,25 @@ specs::choice! {
     }
 }
 
+impl IsolationPlan {
+    pub(crate) fn has_private_network(&self) -> bool {
+        self.network.as_ref().is_some_and(|network| network.is_private)
+    }
+}
+
+impl Assignment {
+    pub(crate) fn filters_host_network(&self) -> bool {
+        let network = self.isolation.as_ref().and_then(|plan| plan.network.as_ref());
+        network.is_some_and(|network| !network.is_private)
+    }
+}
+
+impl SupervisorOrders {
+    pub(crate) fn update(&mut self, later: Self) {
+        *self = Self { network: later.network.or(self.network.take()), ..later };
+    }
+}
+
 impl ExitRecord {
     /// The end of an attempt that never started, as far as is known.
     #[must_use]
@@ -221,6 +255,13 @@ pub fn frame(message: &impl Message) -> Vec<u8> {
     let mut bytes = len.to_be_bytes().to_vec();
     bytes.extend(body);
     bytes
+}
+
+/// True while most of the socket's buffer is free.
+pub(crate) fn is_writable(socket: &impl AsFd) -> bool {
+    let mut events = [PollFd::new(socket, PollFlags::OUT)];
+    poll(&mut events, Some(&Timespec::default())).is_ok()
+        && events[0].revents().contains(PollFlags::OUT)
 }
 
 /// Buffers received bytes and splits them into messages.
@@ -287,6 +328,7 @@ mod tests {
             limit: None,
             warn_at: None,
             image: None,
+            network: None,
         }
     }
 

@@ -23,6 +23,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use fabric_quic::env::Env;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -32,11 +33,14 @@ use specs::wire::image::ImageStatus;
 
 use crate::attempt::checkpoints::saved_at;
 use crate::attempt::files::{self, Attempts};
+use crate::attempt::isolation::network::job_network::JobNetwork;
 use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::{SPARE_SPAN, SandboxKind, SpareSandbox};
 use crate::attempt::isolation::user::JobUser;
 use crate::attempt::isolation::user_cache::UserCache;
-use crate::attempt::protocol::{Assignment, Attendance, ExitRecord, Notice, Started};
+use crate::attempt::protocol::{
+    Assignment, Attendance, ExitRecord, Notice, Started, SupervisorOrders,
+};
 use crate::attempt::refusal::Refusal;
 
 mod attempt_state;
@@ -104,6 +108,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
     let attempts = Attempts::below(&directory);
     let mut assignment = connection.assignment(None)?;
     let mut spare: Option<SpareSandbox> = None;
+    let mut network = None;
     let mut previous_kind = None;
     let mut users = UserCache::default();
     loop {
@@ -119,6 +124,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             listener: None,
             output_copy: None,
             sandbox: None,
+            idle_network: network,
             user: None,
             image_status: None,
             disk_watch: disk_watch.clone(),
@@ -126,7 +132,8 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             usage: TaskUsage::default(),
             is_terminated: is_terminated.clone(),
         };
-        supervisor.run(&mut users);
+        supervisor.run_on_suitable_thread(&mut users)?;
+        network = supervisor.idle_network.filter(JobNetwork::is_reusable);
         connection = supervisor.connection;
         if !connection.awaits_next || connection.socket.is_none() {
             return Ok(());
@@ -143,6 +150,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             && matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
         {
             spare = None;
+            network = None;
             next = connection.assignment(None);
         }
         // An agent that has exited sends no more assignments.
@@ -162,6 +170,8 @@ struct Supervisor {
     spare: Option<SpareSandbox>,
     /// None if the attempt is not isolated.
     sandbox: Option<Sandbox>,
+    /// The network of the previous attempt, and then that of this one once it has ended.
+    idle_network: Option<JobNetwork>,
     /// The user of the sandbox, once the sandbox is removed.
     user: Option<JobUser>,
     /// The last notice about the attempt's image, for the agent's next process.
@@ -175,6 +185,18 @@ struct Supervisor {
 }
 
 impl Supervisor {
+    /// [`JobNetwork::host`] restricts its thread, which must not serve another attempt.
+    fn run_on_suitable_thread(&mut self, users: &mut UserCache) -> io::Result<()> {
+        if !self.assignment.filters_host_network() {
+            self.run(users);
+            return Ok(());
+        }
+        thread::scope(|scope| {
+            let thread = thread::Builder::new().name("attempt".into());
+            thread.spawn_scoped(scope, || self.run(users)).map(drop)
+        })
+    }
+
     /// Runs the attempt and reports its end.
     fn run(&mut self, users: &mut UserCache) {
         let attempts = Attempts::below(&self.directory);
@@ -229,7 +251,7 @@ impl Supervisor {
             return Ok(None);
         }
         let is_unconfirmed = image.as_ref().is_some_and(|image| image.is_unconfirmed);
-        let sources = SandboxSources { users, image, spare };
+        let sources = SandboxSources { users, image, spare, network: self.idle_network.take() };
         let mut plan = task::prepare(&self.env, attempts, &self.assignment, sources)?;
         if is_unconfirmed {
             // `job show` has the digest.
@@ -360,7 +382,12 @@ impl Supervisor {
         let received = self.connection.receive();
         let now = self.env.clock.now();
         if let Some(orders) = received.orders {
-            self.assignment.orders = orders.clone();
+            if let Some(network) = self.sandbox.as_ref().and_then(|it| it.network.as_ref())
+                && let Some(access) = orders.network.clone()
+            {
+                network.set_access(access);
+            }
+            self.assignment.orders.update(orders.clone());
             attempt.handle_orders(now, orders);
         }
         if received.is_closed {
@@ -384,7 +411,7 @@ impl Supervisor {
         self.connection.replace(socket);
         let launch = &self.assignment.launch;
         self.connection.send(&Notice::Attends(Attendance {
-            orders: self.assignment.orders.clone(),
+            orders: SupervisorOrders { network: None, ..self.assignment.orders.clone() },
             started_at: self.started_at,
             gpus: launch.gpus.clone(),
             gpu_milli: launch.spec.needs.gpu_milli,
@@ -493,6 +520,7 @@ impl Supervisor {
         notes: &[task::LogNote],
     ) {
         let lease = self.assignment.lease;
+        self.idle_network = self.sandbox.as_mut().and_then(|sandbox| sandbox.network.take());
         // No cgroup is left when the end is reported.
         self.user = self.sandbox.take().map(|sandbox| sandbox.user().clone());
         for note in notes {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -30,6 +31,14 @@ impl TaskContext {
             None => command.current_dir(&self.workdir),
         };
         command
+    }
+
+    /// Runs `work` on the calling thread, so that its sockets are in the task's network.
+    pub(crate) fn in_network<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
+        match self.sandbox.as_ref().and_then(|sandbox| sandbox.network.as_ref()) {
+            Some(namespace) => namespace.run(work),
+            None => Ok(work()),
+        }
     }
 
     /// `SHELL`, if it is a shell. That of a service account is `nologin`.

@@ -6,6 +6,7 @@
 pub(crate) mod command;
 mod driver;
 pub(crate) mod finding;
+mod job_networks;
 pub(crate) mod routes;
 pub(crate) mod sandbox;
 pub(crate) mod system;
@@ -14,6 +15,7 @@ use std::path::PathBuf;
 
 use fabric_daemon::beside;
 use fabric_quic::env::Env;
+use specs::isolation::network::NodeNetwork;
 
 use crate::gpu::driver_failure::DriverFailure;
 use crate::gpu::inventory::Gpus;
@@ -37,12 +39,15 @@ pub(crate) struct Machine {
     pub(crate) sandbox: Option<SandboxChecks>,
     /// None without a token before the enrolment.
     pub(crate) site: Option<SiteAccess>,
+    /// None if the node is not to separate the networks of jobs.
+    pub(crate) job_networks: Option<NodeNetwork>,
 }
 
 impl Machine {
     /// One result for each check, in the order of [`NodeCheck`](specs::wire::node::NodeCheck).
     pub(crate) async fn check(self, env: &Env) -> Vec<CheckResult> {
-        let Self { directory, disk_error, address, gpus, limits, sandbox, site } = self;
+        let Self { directory, disk_error, address, gpus, limits, sandbox, site, job_networks } =
+            self;
         let of_jobs = async {
             let mut results = Vec::from(driver::check(&gpus).await);
             let has_cuda = results.iter().all(|it| it.level != CheckLevel::Bad);
@@ -51,7 +56,8 @@ impl Machine {
         };
         let of_system = beside::run("check", move || {
             let disk = system::disk(&directory, disk_error);
-            [system::address(&address), limits.check(), disk, system::upgrades()]
+            let networks = job_networks::check(job_networks.as_ref());
+            [system::address(&address), limits.check(), disk, system::upgrades(), networks]
         });
         let (mut results, of_system, of_routes) =
             tokio::join!(of_jobs, of_system, routes::check(env, site));

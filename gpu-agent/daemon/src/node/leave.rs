@@ -15,6 +15,7 @@ use specs::unit::Millis;
 
 use crate::agent::{FAREWELL_SPAN, OUTPUT_SPAN};
 use crate::attempt::files::Attempts;
+use crate::attempt::isolation::network::forwarding::restore_forwarding;
 use crate::attempt::job_files::LEAVE_SPAN;
 use crate::attempt::protocol::{
     Attendance, End, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
@@ -63,6 +64,7 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
                 limit: None,
                 warn_at: None,
                 image: None,
+                network: None,
             };
             socket.write_all(&frame(&SupervisorRequest::Change(orders))).map(|()| grace)
         });
@@ -77,6 +79,7 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
     {
         thread::sleep(POLL_INTERVAL);
     }
+    restore_forwarding();
     ended
 }
 

@@ -67,7 +67,7 @@ impl RemoteShellServer {
                 .map(|(name, value)| Variable::new(name, value))
                 .collect(),
         };
-        let remote = listen(&access);
+        let remote = context.task.in_network(|| listen(&access)).flatten();
         if let Err(error) = &remote
             && !launch.has_tasks()
         {

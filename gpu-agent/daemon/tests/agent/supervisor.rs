@@ -62,7 +62,15 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
 }
 
 fn orders(deadline: Option<Instant>, end: Option<End>) -> SupervisorOrders {
-    SupervisorOrders { deadline, end, time_limit: None, limit: None, warn_at: None, image: None }
+    SupervisorOrders {
+        deadline,
+        end,
+        time_limit: None,
+        limit: None,
+        warn_at: None,
+        image: None,
+        network: None,
+    }
 }
 
 pub(crate) fn begin(spec: JobSpec) -> SupervisorProcess {

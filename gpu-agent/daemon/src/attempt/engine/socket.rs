@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::AttemptProgress;
 use crate::attempt::protocol::{
-    End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
+    End, ExitRecord, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame, is_writable,
 };
 
 /// How long an attempt may be overdue before the agent abandons its supervisor.
@@ -39,6 +39,7 @@ impl AgentSocket {
         // The orders at the time of the assignment; later changes are sent below.
         let mut orders = self.receiver.borrow().clone();
         let mut end_by = end_by(&orders, self.env.clock.now(), None);
+        let mut sent_access = None;
         let mut bytes = vec![0; 4_096];
         loop {
             while let Some(notice) = self.inbox.pop().map_err(|error| lost(&error))? {
@@ -66,6 +67,12 @@ impl AgentSocket {
                 Ok(()) = self.receiver.changed() => {
                     orders = self.receiver.borrow_and_update().clone();
                     end_by = self::end_by(&orders, self.env.clock.now(), end_by);
+                    // Such orders are large, and would fill the socket of a busy supervisor.
+                    if orders.network == sent_access || !is_writable(&self.socket) {
+                        orders.network = None;
+                    } else {
+                        sent_access.clone_from(&orders.network);
+                    }
                     self.send(frame(&SupervisorRequest::Change(orders.clone()))).await?;
                     None
                 }

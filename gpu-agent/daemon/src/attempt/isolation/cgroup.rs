@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
@@ -83,6 +84,14 @@ impl AttemptCgroups {
             bind_read_only(&cgroup.path, &target)?;
         }
         Ok(())
+    }
+
+    /// The id of the version 2 cgroup, which the kernel stores in each socket.
+    pub(super) fn unified_id(&self) -> io::Result<u64> {
+        let cgroup = self.cgroups.iter().find(|cgroup| cgroup.parent.is_v2);
+        let cgroup =
+            cgroup.ok_or_else(|| io::Error::other("the node has no cgroup v2 hierarchy"))?;
+        Ok(fs::metadata(&cgroup.path)?.ino())
     }
 
     /// False after the jobs' systemd unit was stopped.

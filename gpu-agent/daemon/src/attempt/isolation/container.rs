@@ -30,6 +30,7 @@ mod runtime;
 
 use std::fs::{self, File, Permissions};
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -65,7 +66,15 @@ pub(crate) struct Container {
     /// The tasks have the id 0 inside.
     pub(crate) is_root: bool,
     _image: HeldImage,
-    _ids: Option<IdMap>,
+    ids: Option<IdMap>,
+}
+
+impl Container {
+    /// The ids on the node of its users other than root.
+    pub(super) fn other_uids(&self) -> Option<RangeInclusive<u32>> {
+        let range = self.ids.as_ref()?.uids.others;
+        Some(range.first..=range.first.saturating_add(range.count - 1))
+    }
 }
 
 /// The parts of a sandbox that a container provides.
@@ -152,7 +161,7 @@ impl ContainerBuilder<'_> {
                 env: image.image.env.iter().chain(&edits.env).cloned().collect(),
                 is_root: has_map || self.user.uid.is_root(),
                 _image: image,
-                _ids: ids,
+                ids,
             },
             namespaces: Namespaces { mount: created.mount_namespace, ipc, root: root.fd, user },
             home: home.unwrap_or(WORK_FOLDER.into()),

@@ -22,7 +22,9 @@ const DRIVER_DEVICES: [&str; 5] =
 /// GPUDirect Storage has `nvidia-fs0`, `nvidia-fs1` and so on.
 const STORAGE_PREFIX: &str = "nvidia-fs";
 /// These are shown with the node's permissions.
-const COMMON_PATHS: [&str; 2] = ["infiniband", "log"];
+const COMMON_PATHS: [&str; 1] = ["log"];
+/// RDMA bypasses a network namespace.
+const HOST_NETWORK_PATHS: [&str; 1] = ["infiniband"];
 const DRIVER_PATHS: [&str; 1] = ["nvidia-caps-imex-channels"];
 const LINKS: [[&str; 2]; 5] = [
     ["fd", "/proc/self/fd"],
@@ -53,7 +55,8 @@ impl PrivateDev {
             }
         }
         let driver_paths = DRIVER_PATHS.into_iter().filter(|_| plan.has_gpus);
-        for name in COMMON_PATHS.into_iter().chain(driver_paths) {
+        let network_paths = HOST_NETWORK_PATHS.into_iter().filter(|_| !plan.has_private_network());
+        for name in COMMON_PATHS.into_iter().chain(driver_paths).chain(network_paths) {
             if dev.node_dev.contains(name) {
                 bind(&dev.node_dev.path().join(name), &path.join(name))?;
             }

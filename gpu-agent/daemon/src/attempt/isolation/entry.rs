@@ -27,6 +27,7 @@ use rustix::thread::{
     set_capabilities, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
 
+use super::network::routing::NetworkNamespace;
 use super::user::JobUser;
 
 /// What root can do in a container, to the container's own files and processes. These are Docker's
@@ -46,6 +47,8 @@ const CONTAINER_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
 pub(crate) struct SandboxEntry {
     pub(super) cgroups: Vec<File>,
     pub(super) namespaces: Namespaces,
+    /// None on the node's network.
+    pub(crate) network: Option<Arc<NetworkNamespace>>,
     pub(super) user: JobUser,
     pub(super) workdir: CString,
     /// If the node runs out of memory, the kernel kills the process with the highest score.
@@ -95,6 +98,9 @@ impl SandboxEntry {
             unlimit_locked_memory();
         }
         self.hand_over_streams()?;
+        if let Some(network) = &self.network {
+            network.enter()?;
+        }
         move_into_link_name_space(self.namespaces.ipc.as_fd(), None)?;
         move_into_link_name_space(self.namespaces.mount.as_fd(), None)?;
         fchdir(&self.namespaces.root)?;

@@ -31,6 +31,9 @@ const IDLE_CGROUP: &str = "idle";
 pub(super) struct Hierarchies {
     pub(super) layout: CgroupLayout,
     pub(super) parents: Vec<CgroupParent>,
+    /// A version 2 hierarchy without controllers. Joining it is slow, so only the attempts do that
+    /// whose sockets have to be identified.
+    pub(super) optional_v2: Option<CgroupParent>,
     /// The first error that made a hierarchy unusable.
     pub(super) error: Option<String>,
 }
@@ -49,13 +52,14 @@ struct CgroupMount {
 impl Hierarchies {
     /// Reports the layout, and creates nothing.
     pub(super) fn unused() -> Self {
-        Self { layout: layout(&mounted()), parents: Vec::new(), error: None }
+        Self { layout: layout(&mounted()), parents: Vec::new(), optional_v2: None, error: None }
     }
 
     /// Prepares the parents. `prefix` begins the names of this agent's cgroups.
     pub(super) fn prepare(prefix: &str, unit: Option<&JobsUnit>) -> Self {
         let mounts = mounted();
-        let mut found = Self { layout: layout(&mounts), parents: Vec::new(), error: None };
+        let mut found =
+            Self { layout: layout(&mounts), parents: Vec::new(), optional_v2: None, error: None };
         if mounts.is_empty() {
             return found;
         }
@@ -64,8 +68,14 @@ impl Hierarchies {
             Err(error) => return Self { error: Some(error.to_string()), ..found },
         };
         for mount in &mounts {
+            if !mount.is_needed(unit_cgroup.as_deref()) {
+                if mount.is_v2 {
+                    found.optional_v2 = mount.prepare(prefix, None).ok();
+                }
+                continue;
+            }
             match mount.prepare(prefix, unit_cgroup.as_deref()) {
-                Ok(parent) => found.parents.extend(parent),
+                Ok(parent) => found.parents.push(parent),
                 Err(error) => {
                     found.error.get_or_insert(format!("{}: {error}", mount.point.display()));
                 }
@@ -78,6 +88,10 @@ impl Hierarchies {
         self.parents.iter().any(|parent| parent.controllers.iter().any(|it| it == name))
     }
 
+    pub(super) fn has_v2(&self) -> bool {
+        self.parents.iter().chain(&self.optional_v2).any(|parent| parent.is_v2)
+    }
+
     /// False after the unit was stopped.
     pub(super) fn exist(&self) -> bool {
         self.parents.iter().all(|parent| Path::new(&parent.path).is_dir())
@@ -85,13 +99,14 @@ impl Hierarchies {
 }
 
 impl CgroupMount {
-    /// None if attempts do not need this hierarchy. Under systemd they also join the hierarchies
-    /// without controllers, by which it assigns processes to units.
-    fn prepare(&self, prefix: &str, unit_cgroup: Option<&str>) -> io::Result<Option<CgroupParent>> {
+    /// Under systemd, attempts also join the hierarchies without controllers, by which it assigns
+    /// processes to units.
+    fn is_needed(&self, unit_cgroup: Option<&str>) -> bool {
         let is_tracking = unit_cgroup.is_some() && (self.is_v2 || self.has_option(SYSTEMD));
-        if !is_tracking && self.controllers(&self.point).is_empty() {
-            return Ok(None);
-        }
+        is_tracking || !self.controllers(&self.point).is_empty()
+    }
+
+    fn prepare(&self, prefix: &str, unit_cgroup: Option<&str>) -> io::Result<CgroupParent> {
         let path = match unit_cgroup {
             Some(cgroup) => self.path_of(cgroup),
             None if self.is_v2 => self.point.clone(),
@@ -111,7 +126,7 @@ impl CgroupMount {
         }
         let path = path.to_string_lossy().into_owned();
         let mount_point = self.point.to_string_lossy().into_owned();
-        Ok(Some(CgroupParent { path, is_v2: self.is_v2, controllers, mount_point }))
+        Ok(CgroupParent { path, is_v2: self.is_v2, controllers, mount_point })
     }
 
     /// The controllers that attempts use and that are available in a cgroup.

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use specs::id::GpuIndex;
+use specs::isolation::network::NetworkOrders;
 use specs::isolation::{CgroupLayout, NodeIsolation, ResourceLimit, RunAs, UID_MIN};
+use specs::unit::Instant;
 use specs::wire::agent::NodeFacts;
 
 use super::hierarchies::{CPU, Hierarchies, MEMORY, PIDS};
 use super::limits::NodeResources;
+use super::network::node::NodeNetworks;
 use super::systemd_unit::JobsUnit;
-use crate::attempt::protocol::{Assignment, IsolationPlan};
+use crate::attempt::protocol::{Assignment, IsolationPlan, NetworkPlan};
 
 /// Besides `CAP_SYS_ADMIN`, which the probe of namespaces tests.
 const NEEDED_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
@@ -29,6 +32,8 @@ pub(crate) struct IsolatorSetup<'a> {
     pub(crate) run_as: Option<RunAs>,
     /// Identifies the node among the agents of this machine.
     pub(crate) node_mark: &'a str,
+    /// Where other nodes reach this one.
+    pub(crate) address: &'a str,
     pub(crate) has_namespaces: bool,
     pub(crate) facts: &'a NodeFacts,
     /// The minor numbers of the device files of all GPUs.
@@ -42,6 +47,8 @@ pub(crate) struct Isolator {
     prefix: String,
     unit: Option<JobsUnit>,
     hierarchies: Hierarchies,
+    /// None if the node isolates no job.
+    networks: Option<NodeNetworks>,
     resources: NodeResources,
     gpu_minors: BTreeMap<GpuIndex, u32>,
 }
@@ -58,7 +65,10 @@ impl Isolator {
         } else {
             Hierarchies::unused()
         };
+        let networks =
+            may_isolate.then(|| NodeNetworks::detect(setup.address, hierarchies.has_v2()));
         let mut report = NodeIsolation {
+            network: networks.as_ref().map(|it| it.report().clone()),
             run_as: setup.run_as.map(|it| it.to_string()).unwrap_or_default(),
             obstacle: obstacle.unwrap_or_default(),
             cgroups: hierarchies.layout.to_string(),
@@ -70,11 +80,38 @@ impl Isolator {
         }
         log(&report);
         let resources = NodeResources::of_machine(setup.facts, setup.gpu_minors.len());
-        Self { report, prefix, unit, hierarchies, resources, gpu_minors: setup.gpu_minors }
+        Self {
+            report,
+            prefix,
+            unit,
+            hierarchies,
+            networks,
+            resources,
+            gpu_minors: setup.gpu_minors,
+        }
     }
 
     pub(crate) fn report(&self) -> &NodeIsolation {
         &self.report
+    }
+
+    /// The report with the node's current addresses.
+    pub(crate) fn refreshed_report(&mut self, now: Instant) -> NodeIsolation {
+        if let Some(networks) = &mut self.networks {
+            networks.refresh(now);
+            self.report.network = Some(networks.report().clone());
+        }
+        self.report.clone()
+    }
+
+    pub(crate) fn networks(&self) -> Option<&NodeNetworks> {
+        self.networks.as_ref()
+    }
+
+    pub(crate) fn handle_network_orders(&mut self, orders: Option<NetworkOrders>) {
+        if let Some(networks) = &mut self.networks {
+            networks.handle_orders(&self.prefix, orders);
+        }
     }
 
     /// True if the node's own setting names one Unix user for the jobs of its site.
@@ -111,10 +148,20 @@ impl Isolator {
             }
         }
         self.restore_hierarchies();
+        if has_cgroups {
+            plan.cgroup_parents.clone_from(&self.hierarchies.parents);
+        }
+        if let Some(node) =
+            self.report.network.clone().filter(|_| has_cgroups && launch.network.is_some())
+        {
+            let is_private = !launch.spec.uses_host_network();
+            plan.cgroup_parents
+                .extend(self.hierarchies.optional_v2.clone().filter(|_| !is_private));
+            plan.network = Some(NetworkPlan { node, is_private });
+        }
         Some(IsolationPlan {
             limits: self.resources.limits_of(&launch.spec),
             has_gpus: !launch.gpus.is_empty(),
-            cgroup_parents: if has_cgroups { self.hierarchies.parents.clone() } else { Vec::new() },
             cgroup_name: format!("{}-{}", self.prefix, assignment.lease),
             // The lease only makes the name unique.
             spare_cgroup_name: format!("{}-sandbox-{:08x}", self.prefix, assignment.lease.0),
@@ -186,6 +233,12 @@ fn report_limits(report: &mut NodeIsolation, hierarchies: &Hierarchies) {
 }
 
 fn log(report: &NodeIsolation) {
+    if let Some(network) = report.network.as_ref().filter(|it| !it.obstacle.is_empty()) {
+        tracing::warn!(
+            why = network.obstacle,
+            "cannot separate networks; jobs on this node can reach each other and its services"
+        );
+    }
     if !report.obstacle.is_empty() {
         tracing::info!(why = report.obstacle, "jobs run as the agent's user, without isolation");
     } else if !report.limits_obstacle.is_empty() {

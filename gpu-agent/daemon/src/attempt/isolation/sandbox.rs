@@ -20,6 +20,7 @@ use super::disk_limit::{DiskLimit, DiskMeter};
 use super::entry::{Namespaces, SandboxEntry};
 use super::mount_calls::PathHandle;
 use super::mounts::{MountError, MountPlan, UnassignedMounts, is_below_temporary_directory};
+use super::network::job_network::{JobNetwork, SocketOwner};
 use super::spare::SpareSandbox;
 use super::user::JobUser;
 use super::user_cache::{ResolvedUser, UserCache};
@@ -39,6 +40,8 @@ pub(crate) struct Sandbox {
     disk: DiskLimit,
     home: PathBuf,
     search_path: OsString,
+    /// None for the node's network without a filter.
+    pub(crate) network: Option<JobNetwork>,
     /// None if the tasks see the file systems of the node.
     container: Option<Container>,
 }
@@ -49,6 +52,8 @@ pub(crate) struct SandboxSources<'a> {
     pub(crate) image: Option<HeldImage>,
     /// Its directory has to be the attempt's directory by now.
     pub(crate) spare: Option<SpareSandbox>,
+    /// That of the supervisor's previous attempt.
+    pub(crate) network: Option<JobNetwork>,
 }
 
 /// The file systems as the tasks see them.
@@ -76,7 +81,7 @@ impl Sandbox {
         plan: &IsolationPlan,
         sources: SandboxSources<'_>,
     ) -> Result<Self, Refusal> {
-        let SandboxSources { users, image, spare } = sources;
+        let SandboxSources { users, image, spare, network } = sources;
         let lease = assignment.lease;
         let node = &assignment.node;
         let resolved = match image {
@@ -108,10 +113,19 @@ impl Sandbox {
             }
             None => SandboxView::of_node(attempts, assignment, plan, &user, &cgroups, mounts)?,
         };
+        let network = plan.network.as_ref().map(|plan| {
+            if plan.is_private {
+                return JobNetwork::private(env, assignment, plan, network);
+            }
+            let owner = socket_owner(&cgroups, &user, container.as_ref())?;
+            JobNetwork::host(env, assignment, plan, &owner)
+        });
+        let network = network.transpose().map_err(cannot_isolate)?;
         let disk = DiskLimit::new(attempts, assignment, plan.limits.share_ppm);
         let entry = SandboxEntry {
             cgroups: cgroups.take_membership_files(),
             namespaces,
+            network: network.as_ref().and_then(JobNetwork::namespace),
             user,
             workdir: CString::new(workdir.as_os_str().as_bytes())
                 .map_err(|error| cannot_isolate(error.into()))?,
@@ -122,7 +136,7 @@ impl Sandbox {
             },
             unlimits_locked_memory: container.is_some(),
         };
-        Ok(Self { entry: Arc::new(entry), cgroups, disk, home, search_path, container })
+        Ok(Self { entry: Arc::new(entry), cgroups, disk, home, search_path, network, container })
     }
 
     pub(crate) fn entry(&self) -> Arc<SandboxEntry> {
@@ -254,6 +268,16 @@ impl JobDirectories {
         // A link below `/tmp` does not exist in the sandbox.
         Ok(if is_below_temporary_directory(directory) { resolved } else { directory.to_owned() })
     }
+}
+
+fn socket_owner(
+    cgroups: &AttemptCgroups,
+    user: &JobUser,
+    container: Option<&Container>,
+) -> io::Result<SocketOwner> {
+    let mut users = Vec::from_iter(container.and_then(Container::other_uids));
+    users.push(user.uid.as_raw()..=user.uid.as_raw());
+    Ok(SocketOwner { cgroup: cgroups.unified_id()?, users })
 }
 
 pub(super) fn create_private_directories(attempt: &Path) -> io::Result<()> {

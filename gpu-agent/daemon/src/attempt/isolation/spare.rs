@@ -26,6 +26,7 @@ pub(crate) struct SandboxKind {
     user_name: Option<String>,
     limits: AttemptLimits,
     has_gpus: bool,
+    has_private_network: bool,
     cgroup_parents: Vec<CgroupParent>,
 }
 
@@ -56,6 +57,7 @@ impl SandboxKind {
             user_name: plan.user_name.clone(),
             limits: plan.limits,
             has_gpus: plan.has_gpus,
+            has_private_network: plan.has_private_network(),
             cgroup_parents: plan.cgroup_parents.clone(),
         })
     }

@@ -306,6 +306,7 @@ mod tests {
             limit: None,
             warn_at: None,
             image: None,
+            network: None,
         }
     }
 

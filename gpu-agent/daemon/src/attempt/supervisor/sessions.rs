@@ -188,7 +188,8 @@ impl StreamOpener {
             StreamTarget::Watch(_) => {}
             StreamTarget::Port(port) => {
                 let base = if port.is_relative { self.master_port } else { 0 };
-                descriptors.push(listeners::connect(base + u32::from(port.number))?.into());
+                let stream = task.in_network(|| listeners::connect(base + u32::from(port.number)));
+                descriptors.push(stream.map_err(crate::error::internal)??.into());
             }
             StreamTarget::Command(command) => {
                 let started = self.launcher.start(task, &command)?;

@@ -4,12 +4,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags};
 use specs::unit::Millis;
 
-use super::pause;
 use crate::attempt::protocol::{
-    Assignment, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame,
+    Assignment, Inbox, Notice, SupervisorOrders, SupervisorRequest, frame, is_writable,
 };
 
 /// The socket to the agent; none while there is no agent.
@@ -62,10 +60,12 @@ impl SupervisorSocket {
                 Err(_) => break true,
             }
         };
-        let mut orders = None;
+        let mut orders: Option<SupervisorOrders> = None;
         loop {
             match self.inbox.pop() {
-                Ok(Some(SupervisorRequest::Change(latest))) => orders = Some(latest),
+                Ok(Some(SupervisorRequest::Change(latest))) => {
+                    orders.get_or_insert_default().update(latest)
+                }
                 Ok(None) => return ReceivedOrders { orders, is_closed },
                 // A protocol error counts as a closed socket.
                 Ok(Some(SupervisorRequest::Run(_))) | Err(_) => {
@@ -82,12 +82,8 @@ impl SupervisorSocket {
         socket.write_all(&frame(notice)).is_ok()
     }
 
-    /// True while most of the socket's buffer is free.
     pub(super) fn is_writable(&self) -> bool {
-        let Some(socket) = &self.socket else { return false };
-        let mut events = [PollFd::new(socket, PollFlags::OUT)];
-        pause(&mut events, Millis::ZERO);
-        events[0].revents().contains(PollFlags::OUT)
+        self.socket.as_ref().is_some_and(is_writable)
     }
 
     /// Switches to a new process of the agent.

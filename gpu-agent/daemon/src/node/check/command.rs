@@ -65,6 +65,8 @@ pub async fn check_machine(env: &Env, options: &AgentOptions) -> Result<CheckRep
         Ok(scratch) => Some(scratch.plan(env, options, gpus.as_ref().ok())?),
         Err(_) => None,
     };
+    let isolator = scratch.as_ref().ok().and_then(|scratch| scratch.isolator.as_ref());
+    let job_networks = isolator.and_then(|isolator| isolator.report().network.clone());
     let machine = Machine {
         directory,
         disk_error: scratch.as_ref().err().map(ToString::to_string),
@@ -73,6 +75,7 @@ pub async fn check_machine(env: &Env, options: &AgentOptions) -> Result<CheckRep
         limits: ProcessLimits::of_service().unwrap_or_else(ProcessLimits::own),
         sandbox,
         site,
+        job_networks,
     };
     Ok(CheckReport(Box::pin(machine.check(env)).await))
 }
@@ -114,6 +117,7 @@ impl Scratch {
         let isolator = self.isolator.insert(Isolator::new(IsolatorSetup {
             run_as: options.run_as.clone(),
             node_mark: &format!("check/{:08x}", u32::from_be_bytes([a, b, c, d])),
+            address: "localhost",
             has_namespaces: namespace::probe(THIS_PROGRAM).is_ok(),
             facts: &facts::of_machine(&Default::default(), &[]).map_err(error::internal)?,
             gpu_minors: gpus.map(device_files::minors).unwrap_or_default(),

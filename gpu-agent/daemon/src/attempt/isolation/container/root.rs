@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use super::mount_tree::MountTree;
 use crate::attempt::isolation::user::JobUser;
 
-/// With the node's network, a container needs the node's name resolution.
+/// A container resolves names as the node does.
 const NODE_FILES: [&str; 3] = ["hosts", "hostname", "resolv.conf"];
 /// The lookup of a path with `..` fails if any mount of the machine changes meanwhile.
 const LOOKUP_TRIES: u32 = 32;

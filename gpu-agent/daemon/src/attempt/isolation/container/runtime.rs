@@ -109,7 +109,7 @@ fn system_mounts(runtime: &str, stage: &Stage) -> io::Result<Vec<Value>> {
     Ok(mounts)
 }
 
-/// The container shares the node's network and host name.
+/// The container has the node's host name. Its tasks join the attempt's network themselves.
 fn config(
     stage: &Stage,
     mut mounts: Vec<Value>,

@@ -1,5 +1,5 @@
-//! Connects to a TCP listener of this attempt. Jobs share the node's network, so a port alone does
-//! not identify its owner.
+//! Connects to a TCP listener of this attempt. On the node's network, a port alone does not
+//! identify its owner.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use specs::fault::{Fault, FaultCode};
 use crate::attempt::process_table;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
 const STATE_LISTEN: &str = "0A";
 
 /// A row of the kernel's table.

@@ -1,0 +1,121 @@
+//! Turns the site's orders into the addresses and ports that an attempt may or may not reach.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use specs::isolation::destination::{AddressRange, Destination, Hosts};
+use specs::isolation::network::{AssignedPorts, NetworkAccess, NodeNetwork};
+use specs::unit::{Instant, Millis};
+
+use super::addresses::private_ranges;
+use super::dns_relay::{DNS_PORT, name_servers};
+use super::netlink::family_of;
+use super::rule::{Rule, rule};
+use crate::node::network::resolve;
+
+/// How long the addresses of a name are reused.
+pub(super) const NAME_LIFETIME: Millis = Millis(30_000);
+
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct AccessList {
+    /// It takes precedence.
+    pub(super) allowed: Vec<Target>,
+    pub(super) closed: Vec<Target>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) addresses: AddressRange,
+    pub(super) ports: Option<RangeInclusive<u16>>,
+}
+
+#[derive(Default)]
+pub(super) struct NameCache(BTreeMap<String, ResolvedName>);
+
+#[derive(Default)]
+struct ResolvedName {
+    addresses: Vec<IpAddr>,
+    at: Option<Instant>,
+}
+
+impl Target {
+    pub(super) fn port(address: IpAddr, port: u16) -> Self {
+        Self { addresses: address.into(), ports: Some(port..=port) }
+    }
+
+    /// Matches the packets to this target.
+    pub(super) fn rule(&self) -> Rule {
+        let rule = rule().destination(self.addresses);
+        match &self.ports {
+            Some(ports) => rule.ports(ports),
+            None => rule,
+        }
+    }
+}
+
+impl NameCache {
+    /// May block on the name service.
+    pub(super) fn resolve(
+        &mut self,
+        now: Instant,
+        access: &NetworkAccess,
+        node: &NodeNetwork,
+    ) -> AccessList {
+        let servers = name_servers().into_iter().map(|server| Target::port(server, DNS_PORT));
+        let mut allowed: Vec<Target> = servers.collect();
+        allowed.extend(access.allowed.iter().flat_map(|it| self.targets(now, it)));
+        allowed.extend(access.jobs.iter().flat_map(|job| job_targets(job, node)));
+
+        let mut subnets =
+            [&private_ranges()[..], &access.closed_subnets, &node.public_subnets].concat();
+        // One invalid report must not make the rules of all nodes fail.
+        subnets.retain(|it| family_of(it.first) == family_of(it.last));
+        subnets.sort_unstable();
+        subnets.dedup();
+        let subnets = subnets.into_iter().map(|addresses| Target { addresses, ports: None });
+        let listed = access.closed.iter().flat_map(|it| self.targets(now, it));
+        AccessList { allowed, closed: subnets.chain(listed).collect() }
+    }
+
+    fn targets(&mut self, now: Instant, destination: &Destination) -> Vec<Target> {
+        let ranges = match &destination.hosts {
+            Hosts::Name(name) => AddressRange::fold(self.look_up(now, name)),
+            Hosts::Address(address) => vec![(*address).into()],
+            Hosts::Network { address, prefix } => vec![AddressRange::of_prefix(*address, *prefix)],
+        };
+        let ports = &destination.ports;
+        ranges.into_iter().map(|addresses| Target { addresses, ports: ports.clone() }).collect()
+    }
+
+    /// A name keeps its last addresses while the name service fails.
+    fn look_up(&mut self, now: Instant, name: &str) -> Vec<IpAddr> {
+        let entry = self.0.entry(name.to_owned()).or_default();
+        if entry.at.is_none_or(|at| now.since(at) >= NAME_LIFETIME) {
+            entry.at = Some(now);
+            if let Ok(addresses) = resolve(name) {
+                entry.addresses = addresses;
+            }
+        }
+        entry.addresses.clone()
+    }
+}
+
+/// None if there are no ports.
+pub(super) fn port_range(first: u32, count: u32) -> Option<RangeInclusive<u16>> {
+    let last = first.checked_add(count.checked_sub(1)?)?;
+    Some(u16::try_from(first).ok()?..=u16::try_from(last).ok()?)
+}
+
+/// Another machine may have an address of this one, such as 127.0.1.1 or that of Docker's bridge.
+/// Here it would lead to another account's job with the same ports.
+fn job_targets(job: &AssignedPorts, node: &NodeNetwork) -> Vec<Target> {
+    let Some(ports) = port_range(job.first, job.count) else { return Vec::new() };
+    let mut addresses = job.addresses.clone();
+    addresses.retain(|address| !address.is_loopback() && !node.addresses.contains(address));
+    if addresses.is_empty() {
+        addresses.clone_from(&job.addresses);
+    }
+    let ranges = addresses.into_iter().map(AddressRange::from);
+    ranges.map(|addresses| Target { addresses, ports: Some(ports.clone()) }).collect()
+}

@@ -1,0 +1,122 @@
+//! A network namespace with a veth pair to the node.
+//!
+//! The namespace has copies of the node's addresses, so `MASTER_ADDR` and the host name lead to the
+//! job itself. On the veth pair, NAT replaces them with a transit address.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use super::forwarding::Interface;
+use super::netlink::{IPV4, IPV6, family_of};
+use super::routing::{JOB_INTERFACE, LOOPBACK, NetworkNamespace, Routing, is_enabled, set};
+
+/// The node's ends of the links of jobs.
+pub(super) const JOB_LINKS: LinkPool = LinkPool { prefix: "spw", first: 256, count: 16_000 };
+/// A probe's stand-in for the outside. The operator's rules for jobs must not match its name.
+pub(super) const PROBE_LINKS: LinkPool = LinkPool { prefix: "spillway", first: 3, count: 253 };
+/// The number of the transit address from which the node's own connections arrive.
+pub(super) const GATEWAY: u16 = 1;
+/// Packets with this mark go to the node even if the namespace has their destination.
+pub(super) const TO_NODE_MARK: u32 = 1;
+
+const TRANSIT_IPV4: Ipv4Addr = Ipv4Addr::new(169, 254, 64, 0);
+const TRANSIT_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x7077, 0x6179, 0, 0, 0, 0, 0);
+const NAMESPACE_SETTINGS: [[&str; 2]; 5] = [
+    ["ipv4/conf/all/rp_filter", "0"],
+    ["ipv4/conf/eth0/rp_filter", "0"],
+    ["ipv4/conf/eth0/accept_local", "1"],
+    ["ipv4/conf/eth0/route_localnet", "1"],
+    ["ipv4/ip_unprivileged_port_start", "0"],
+];
+
+/// The kernel allows each name once, so agents on one machine need no other coordination.
+pub(super) struct LinkPool {
+    prefix: &'static str,
+    first: u16,
+    count: u16,
+}
+
+pub(super) struct Link {
+    pub(super) namespace: Arc<NetworkNamespace>,
+    /// The name of the node's end.
+    pub(super) name: String,
+    /// One for each family that the link carries. IPv4 is the first.
+    pub(super) transit: Vec<IpAddr>,
+}
+
+impl LinkPool {
+    pub(super) fn pattern(&self) -> String {
+        format!("{}*", self.prefix)
+    }
+
+    fn name(&self, number: u16) -> String {
+        format!("{}{number}", self.prefix)
+    }
+
+    /// Begins at a random number, because the node remembers the connections of an ended job.
+    fn allocate(&self, node: &Routing, namespace: &NetworkNamespace, seed: u64) -> io::Result<u16> {
+        let start = u16::try_from(seed % u64::from(self.count)).unwrap_or(0);
+        for number in (start..self.count).chain(0..start).map(|offset| self.first + offset) {
+            match node.add_veth(&self.name(number), namespace) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(error) => {
+                    return Err(io::Error::other(format!("cannot create a veth pair: {error}")));
+                }
+                Ok(()) => return Ok(number),
+            }
+        }
+        Err(io::Error::other(format!("all {} interfaces `{}` exist", self.count, self.pattern())))
+    }
+}
+
+impl Link {
+    pub(super) fn create(pool: &LinkPool, addresses: &[IpAddr], seed: u64) -> io::Result<Self> {
+        let namespace = Arc::new(NetworkNamespace::create()?);
+        let node = Routing::open()?;
+        let number = pool.allocate(&node, &namespace, seed)?;
+        let name = pool.name(number);
+        let mut transit = vec![transit_address(IPV4, number)];
+        let disables_ipv6 = format!("ipv6/conf/{name}/disable_ipv6");
+        if addresses.iter().any(IpAddr::is_ipv6) && is_enabled(&disables_ipv6) == Some(false) {
+            transit.push(transit_address(IPV6, number));
+        }
+        set(&format!("ipv4/conf/{name}/route_localnet"), "1")?;
+        node.set_up(&name)?;
+        namespace.run(|| configure_namespace(&transit, addresses))??;
+        node.await_carrier(&name)?;
+        for address in &transit {
+            Interface { family: family_of(*address), name: name.clone() }.enable()?;
+            node.add_host_route(&name, *address)?;
+        }
+        Ok(Self { namespace, name, transit })
+    }
+}
+
+pub(super) fn transit_address(family: u8, number: u16) -> IpAddr {
+    if family == IPV4 {
+        return Ipv4Addr::from(TRANSIT_IPV4.to_bits() + u32::from(number)).into();
+    }
+    Ipv6Addr::from(TRANSIT_IPV6.to_bits() + u128::from(number)).into()
+}
+
+fn configure_namespace(transit: &[IpAddr], addresses: &[IpAddr]) -> io::Result<()> {
+    for [name, value] in NAMESPACE_SETTINGS {
+        set(name, value)?;
+    }
+    // A user namespace lacks most groups. Only `ping` needs this.
+    let _ = set("ipv4/ping_group_range", &format!("0 {}", i32::MAX));
+    let routing = Routing::open()?;
+    routing.set_up(LOOPBACK)?;
+    routing.set_up(JOB_INTERFACE)?;
+    for own in transit {
+        let family = family_of(*own);
+        let of_family = addresses.iter().filter(|it| family_of(**it) == family).chain([own]);
+        for (position, address) in of_family.enumerate() {
+            routing.add_address(if position == 0 { JOB_INTERFACE } else { LOOPBACK }, *address)?;
+        }
+        routing.add_default_route(transit_address(family, GATEWAY))?;
+        routing.skip_local_routes(family, TO_NODE_MARK)?;
+    }
+    Ok(())
+}

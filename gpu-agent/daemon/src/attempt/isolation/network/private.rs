@@ -1,0 +1,206 @@
+//! The own network of a job on one node. The filter is in the job's namespace, where the job has no
+//! right to change it. The node's table only translates addresses.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::os::fd::OwnedFd;
+
+use specs::unit::{Instant, Millis};
+
+use super::access::{AccessList, Target};
+use super::addresses::ipv4_loopback;
+use super::dns_relay::{DNS_PORT, DnsRelay};
+use super::forwarding::{Forwarding, can_forward_ipv6};
+use super::host::tagged;
+use super::link::{GATEWAY, JOB_LINKS, Link, TO_NODE_MARK, transit_address};
+use super::listeners::{Listener, SocketTables};
+use super::netlink::{IPV6, family_of};
+use super::routing::{JOB_INTERFACE, LOOPBACK};
+use super::rule::{INVALID, NEW, Rule, rejection, rule};
+use super::table::{Chain, Hook, Table};
+
+/// How often the listeners are listed while the numbers of sockets stay the same.
+const SCAN_INTERVAL: Millis = Millis(1_000);
+
+pub(super) struct PrivateNetwork {
+    /// It is dropped before its guard in `node_table`, and that before the link's name is free.
+    _forwarding: Option<Forwarding>,
+    node_table: Table,
+    job_table: Table,
+    relays: Vec<DnsRelay>,
+    sockets: SocketTables,
+    initial_counts: Vec<u32>,
+    last_scan: Option<Scan>,
+    /// The listeners on assigned ports, with the sockets that reserve them on the node.
+    published: BTreeMap<Listener, OwnedFd>,
+    pub(super) link: Link,
+}
+
+struct Scan {
+    at: Instant,
+    counts: Vec<u32>,
+}
+
+impl PrivateNetwork {
+    /// It reaches nothing until [`Self::set_access`] is called.
+    pub(super) fn create(
+        addresses: &[IpAddr],
+        forwarding: Option<Forwarding>,
+        seed: u64,
+    ) -> io::Result<Self> {
+        let link = Link::create(&JOB_LINKS, addresses, seed)?;
+        let job_table = link.namespace.run(|| Table::create("spillway", &job_chains(&link)))??;
+        let mut chains = node_chains(&link);
+        chains.extend(forwarding.iter().flat_map(Forwarding::guard));
+        let node_table = Table::create(&format!("spillway-{}", link.name), &chains)?;
+        forwarding.iter().try_for_each(Forwarding::enable)?;
+        let relays = DnsRelay::start_all(&link.namespace)?;
+        let sockets = link.namespace.run(SocketTables::open)??;
+        Ok(Self {
+            _forwarding: forwarding,
+            node_table,
+            job_table,
+            relays,
+            initial_counts: sockets.counts()?,
+            sockets,
+            last_scan: None,
+            published: BTreeMap::new(),
+            link,
+        })
+    }
+
+    pub(super) fn set_access(
+        &self,
+        access: &AccessList,
+        own_ports: Option<&RangeInclusive<u16>>,
+    ) -> io::Result<()> {
+        let own_ports = own_ports.map(|ports| rule().ports(ports).accept());
+        let mut local = Vec::from_iter(own_ports.clone());
+        local.push(rule().destination(IpAddr::from(Ipv6Addr::LOCALHOST).into()).accept());
+        local
+            .extend(self.relays.iter().map(|it| Target::port(it.server, DNS_PORT).rule().accept()));
+        let with_ports = access.allowed.iter().filter(|target| target.ports.is_some());
+        local.extend(with_ports.map(|target| target.rule().goto("to-node")));
+
+        let allowed = access.allowed.iter().map(|target| target.rule().accept());
+        let closed = access.closed.iter().map(|target| target.rule().goto("refuse"));
+        self.job_table.replace(&[
+            Chain::new("local", local),
+            Chain::new("outgoing", allowed.chain(closed)),
+            Chain::new("incoming", own_ports.into_iter().chain(rejection())),
+        ])
+    }
+
+    /// True if no socket of a job is left, not even in `TIME_WAIT`.
+    pub(super) fn is_unused(&self) -> bool {
+        self.published.is_empty() && self.sockets.counts().is_ok_and(|it| it == self.initial_counts)
+    }
+
+    /// Makes the job's listeners on these ports reachable as if they were on the node. A port
+    /// without a listener stays free, because another site on the machine may assign it too.
+    pub(super) fn publish(&mut self, now: Instant, ports: &RangeInclusive<u16>) -> io::Result<()> {
+        let counts = self.sockets.counts()?;
+        let recent = self.last_scan.as_ref().filter(|scan| now.since(scan.at) < SCAN_INTERVAL);
+        if recent.is_some_and(|scan| scan.counts == counts) {
+            return Ok(());
+        }
+        self.last_scan = Some(Scan { at: now, counts });
+        let found = self.sockets.listeners()?.into_iter();
+        let assigned = found.filter(|listener| ports.contains(&listener.address.port()));
+        let wanted: Vec<Listener> = assigned.flat_map(by_family).collect();
+        let before: Vec<Listener> = self.published.keys().copied().collect();
+        self.published.retain(|listener, _| wanted.contains(listener));
+        for listener in wanted.into_iter().filter(|listener| !before.contains(listener)) {
+            self.published.extend(listener.reserve().map(|socket| (listener, socket)));
+        }
+        if self.published.keys().eq(&before) {
+            return Ok(());
+        }
+        self.load_published().inspect_err(|_| self.published.clear())
+    }
+
+    fn load_published(&self) -> io::Result<()> {
+        let mut in_job = Vec::new();
+        // The connections of a gang are for its own tasks.
+        let mut on_node = Vec::from(tagged().map(Rule::accept));
+        on_node.push(rule().destination(IpAddr::from(Ipv6Addr::LOCALHOST).into()).accept());
+        for Listener { protocol, address } in self.published.keys() {
+            let mut transit = self.link.transit.iter();
+            let Some(transit) = transit.find(|it| it.is_ipv4() == address.is_ipv4()) else {
+                continue;
+            };
+            let to_port = rule().protocol(*protocol).ports(&(address.port()..=address.port()));
+            if address.ip().is_unspecified() {
+                on_node.push(to_port.local_destination().dnat(*transit));
+            } else {
+                on_node.push(to_port.clone().destination(address.ip().into()).dnat(*transit));
+                in_job.push(to_port.dnat(address.ip()));
+            }
+        }
+        self.job_table.replace(&[Chain::new("published", in_job)])?;
+        self.node_table.replace(&[Chain::new("published", on_node)])
+    }
+}
+
+/// A listener on `[::]` usually takes IPv4 too.
+fn by_family(listener: Listener) -> Vec<Listener> {
+    if listener.address.ip() != Ipv6Addr::UNSPECIFIED {
+        return vec![listener];
+    }
+    let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), listener.address.port());
+    vec![listener, Listener { address, ..listener }]
+}
+
+fn job_chains(link: &Link) -> Vec<Chain> {
+    let mut output = vec![
+        rule().connection_mark(TO_NODE_MARK).set_mark(TO_NODE_MARK).accept(),
+        rule().output_interface(LOOPBACK).state(NEW).goto("local"),
+        rule().output_interface(LOOPBACK).accept(),
+        rule().state(INVALID).discard(),
+    ];
+    if !can_forward_ipv6() {
+        output.push(rule().family(IPV6).state(NEW).goto("refuse"));
+    }
+    output.push(rule().state(NEW).goto("outgoing"));
+    let input = rule().input_interface(JOB_INTERFACE).state(NEW).goto("incoming");
+    let source = link.transit.iter().map(|it| rule().output_interface(JOB_INTERFACE).snat(*it));
+    vec![
+        Chain::new("output", output).at(Hook::REROUTE),
+        Chain::new("input", [input]).at(Hook::INPUT),
+        Chain::new("postrouting", source).at(Hook::SNAT),
+        Chain::new("published", []).at(Hook::INCOMING_DNAT),
+        Chain::new("local", []),
+        Chain::new("to-node", [rule().set_connection_mark(TO_NODE_MARK).set_mark(TO_NODE_MARK)]),
+        Chain::new("outgoing", rejection()),
+        Chain::new("incoming", rejection()),
+        Chain::new("refuse", rejection()),
+    ]
+}
+
+fn node_chains(link: &Link) -> Vec<Chain> {
+    let jobs = JOB_LINKS.pattern();
+    let mut source = Vec::new();
+    for transit in &link.transit {
+        // The job has the node's addresses too, so it could not answer them.
+        let gateway = transit_address(family_of(*transit), GATEWAY);
+        source.push(rule().output_interface(&link.name).local_source().snat(gateway));
+    }
+    source.push(rule().output_interface(&jobs).accept());
+    source.extend(link.transit.iter().map(|it| rule().source((*it).into()).masquerade()));
+    let prerouting = [
+        rule().input_interface(&jobs).goto("published"),
+        // Another machine could send packets with such a destination.
+        rule().destination(ipv4_loopback()).accept(),
+        rule().goto("published"),
+    ];
+    vec![
+        Chain::new("prerouting", prerouting).at(Hook::INCOMING_DNAT),
+        Chain::new("output", [rule().goto("published")]).at(Hook::OUTGOING_DNAT),
+        Chain::new("forward", [rule().input_interface(&link.name).syn().clamp_mss()])
+            .at(Hook::FORWARD),
+        Chain::new("postrouting", source).at(Hook::SNAT),
+        Chain::new("published", []),
+    ]
+}
