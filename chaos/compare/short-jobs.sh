@@ -2,15 +2,20 @@
 # How many jobs a second that end at once: a real Slurm cluster, then a Spillway site, each with one controller and four nodes of
 # eight GPUs. All jobs wait while the nodes are closed; the time runs from when they open until none is left.
 #
-#   short-jobs.sh [--output] BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
+#   short-jobs.sh [--output] [--isolated] BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
 #
 # With --output, each job prints one line, and the Spillway site has its built-in store.
+# With --isolated, Spillway runs the jobs in sandboxes.
 set -euo pipefail
 options=()
 script='exit 0'
 if [[ ${1:-} == --output ]]; then
     options=(--output)
     script='echo done'
+    shift
+fi
+if [[ ${1:-} == --isolated ]]; then
+    export SHORT_JOBS_RUN_AS=pool
     shift
 fi
 bin=$(realpath "$1")
@@ -63,7 +68,7 @@ measure_spillway() {
     # The previous release has no built-in store.
     local flags=()
     if [[ ${#options[@]} == 0 && $("$bin/federation" init --help) == *--no-store* ]]; then flags=(--no-store); fi
-    "$bin/federation" init "${flags[@]}" --site short --trust declared --run-as agent --listen 127.0.0.1:7801 --dir "$work/c1" >/dev/null 2>&1
+    "$bin/federation" init "${flags[@]}" --site short --trust declared --run-as "${SHORT_JOBS_RUN_AS:-agent}" --listen 127.0.0.1:7801 --dir "$work/c1" >/dev/null 2>&1
     "$bin/federation" serve --dir "$work/c1" >"$work/c1.log" 2>&1 &
     until "$bin/federation" node ls >/dev/null 2>&1; do sleep 0.2; done
     for node in "${names[@]}"; do

@@ -53,6 +53,7 @@ SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
+    "networks": isolated(Kind.UNITTEST, "networks", *programs("nft podman runc skopeo docker-registry busybox")),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),
     "released-ec198d7": Suite(

@@ -11,6 +11,7 @@ import socket
 import statistics
 import subprocess
 import time
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
@@ -24,14 +25,14 @@ TAG = f"{REGISTRY}/busybox:1"
 COMMAND = ["sh", "-c", "echo >/shared/started"]
 
 
-def start_registry(directory: Path) -> subprocess.Popen[bytes]:
+def start_registry(directory: Path, wrapper: Sequence[str] = ()) -> subprocess.Popen[bytes]:
     config = directory / "registry.yml"
     storage = f"storage: {{filesystem: {{rootdirectory: {directory}/registry}}}}"
     config.write_text(f"version: 0.1\n{storage}\nhttp: {{addr: '{REGISTRY}'}}\n")
     rules = directory / "registries.conf"
     rules.write_text(f"[[registry]]\nlocation = '{REGISTRY}'\ninsecure = true\n")
     os.environ["CONTAINERS_REGISTRIES_CONF"] = str(rules)
-    command = ["docker-registry", "serve", str(config)]
+    command = [*wrapper, "docker-registry", "serve", str(config)]
     return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 

@@ -1,0 +1,84 @@
+"""Jobs on one node."""
+
+from spillway_e2e.networks.lab import OUTSIDE, OUTSIDE_IPV6, ROUTER, NetworkTest, addresses, both
+
+FIXED_PORTS = [80, 8000, 29400, 29500]
+
+
+class PrivateNetworkTest(NetworkTest):
+    def check_fixed_ports(self, image: str) -> None:
+        tenants = {name: self.job(name, image=image) for name in ["acme", "beta"]} | {"guest": self.guest(image=image)}
+        for tenant in tenants.values():
+            tenant.ask("listen", "abstract lock", *[it for port in FIXED_PORTS for it in both(port, "::")])
+        own = [it for port in FIXED_PORTS for it in both(port, "127.0.0.1", "::1", "$MASTER_ADDR", *addresses(1))]
+        for name, tenant in tenants.items():
+            self.assert_answers(tenant, [*own, "abstract lock"], f"{name}0")
+        self.assert_closed(self.service(1), both(8000, "127.0.0.1", "n1"))
+
+    def test_tenants_on_the_same_ports_reach_only_themselves(self) -> None:
+        self.check_fixed_ports("")
+
+    def test_containers_on_the_same_ports_reach_only_themselves(self) -> None:
+        self.check_fixed_ports(self.lab.image)
+
+    def test_job_reaches_the_outside_and_resolvers_but_no_machine_of_the_site(self) -> None:
+        reachable = [*both(443, OUTSIDE, OUTSIDE_IPV6), *both(53, ROUTER)]
+        self.service(None, *reachable)
+        self.service(1, *both(53, "127.0.0.53"))
+        services = [self.service(machine, "abstract bus", *both(9000, "::")) for machine in [None, 1, 2]]
+        closed = ["abstract bus", *both(9000, "127.0.0.1", "::1", ROUTER, *addresses(1), *addresses(2))]
+        for tenant in [self.job("acme"), self.guest(), self.job("acme", network="host")]:
+            self.assert_answers(tenant, [*reachable, *both(53, "127.0.0.53")], "service0")
+            self.assert_closed(tenant, closed)
+        for service in services:
+            self.assertEqual(service.ask("received", "acme", "guest"), ["0", "0"])
+
+    def test_lists_apply_to_running_jobs_and_separately_to_guests(self) -> None:
+        for_jobs = both(3128, "127.0.0.1", "n1", "2001:db8:1::2")
+        for_guests = both(9000, "n2")
+        self.service(1, *for_jobs)
+        self.service(2, *for_guests)
+        self.service(None, f"tcp {OUTSIDE} 443")
+        jobs = [self.job("acme"), self.job("acme", network="host")]
+        guest = self.guest()
+        for tenant in [*jobs, guest]:
+            self.assert_closed(tenant, for_jobs + for_guests)
+        self.set_list("--jobs-may-reach", "localhost:3128,n1:3128,[2001:db8::/32]:3000-3200")
+        self.set_list("--guests-may-reach", "10.39.2.0/24")
+        self.set_list("--site-networks", "198.51.100.0/24")
+        for tenant in [*jobs, guest]:
+            tenant.await_answer(f"tcp {OUTSIDE} 443", "")
+            self.assert_answers(tenant, for_guests if tenant is guest else for_jobs, "service0")
+            self.assert_closed(tenant, for_jobs if tenant is guest else for_guests)
+
+    def test_assigned_ports_are_open_to_people_and_to_the_same_account(self) -> None:
+        earlier = self.job("acme", 2)
+        earlier.shell("true")
+        server = self.job("acme")
+        first, second, third, *_ = server.shell("echo $SPILLWAY_PORTS").split(",")
+        server.ask("listen", *both(first, "::"), *both(second, "$MASTER_ADDR"), *both(third, "127.0.0.1"))
+        on_node = self.service(1)
+        on_node.await_answer(f"udp 127.0.0.1 {third}", "acme0")
+        elsewhere = self.service(2)
+        for person in [on_node, elsewhere]:
+            self.assert_answers(person, [f"tcp {host} {first}" for host in addresses(1)], "acme0")
+        self.assert_closed(elsewhere, both(third, "n1"))
+        published = [*both(first, "n1"), *both(second, "n1")]
+        earlier.await_answer(published[0], "acme0")
+        for client in [on_node, elsewhere, earlier, self.job("acme"), self.job("acme", 3, network="host")]:
+            self.assert_answers(client, published, "acme0")
+        for client in [self.job("beta"), self.job("beta", 2), self.guest(), *self.gang("beta", 1)]:
+            self.assert_closed(client, [*published, *both(third, "127.0.0.1")])
+        self.assertEqual(server.ask("received", "beta", "guest"), ["0", "0"])
+
+    def test_only_own_jobs_reach_the_controller_and_the_store(self) -> None:
+        script = "export SPILLWAY_CONFIG=$PWD/config; ./federation login - --timeout=%s <token"
+        job = self.job("acme")
+        guest = self.guest()
+        for name, tenant in {"ada": job, "eve": guest}.items():
+            login = self.lab.site.run("user", "add", name, "--role=submitter", "--account=acme")
+            (tenant.directory / "token").write_text(login)
+            self.lab.shell(f"cp $LAB/federation {tenant.directory}")
+        submit = "mkdir in && echo uploaded >in/file && ./federation job run --upload in --follow -- cat file"
+        self.assertIn("uploaded\n", job.shell(f"{script % '100s'} && {submit}; echo end"))
+        self.assertIn("failed", guest.shell(f"{script % '2s'} 2>/dev/null || echo failed"))
