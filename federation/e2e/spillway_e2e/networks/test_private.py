@@ -50,6 +50,8 @@ class PrivateNetworkTest(NetworkTest):
             tenant.await_answer(f"tcp {OUTSIDE} 443", "")
             self.assert_answers(tenant, for_guests if tenant is guest else for_jobs, "service0")
             self.assert_closed(tenant, for_jobs if tenant is guest else for_guests)
+        jobs[0].ask("listen", "tcp 127.0.0.1 3128")
+        jobs[0].await_answer("tcp 127.0.0.1 3128", "acme0")
 
     def test_assigned_ports_are_open_to_people_and_to_the_same_account(self) -> None:
         earlier = self.job("acme", 2)

@@ -19,7 +19,7 @@ pub(super) fn check(detected: Option<&NodeNetwork>) -> CheckResult {
         let detail = format!("the node cannot separate networks: {obstacle}");
         return CheckResult::warn(CHECK, detail, &format!("{advice}; then restart the agent"));
     }
-    match probe.map(|probe| probe.check_services()) {
+    match probe.map(NetworkProbe::check_services) {
         Ok(Ok(summary)) => CheckResult::ok(CHECK, summary),
         Ok(Err(problem)) => CheckResult::warn(CHECK, problem.detail, problem.advice),
         Err(problem) => {

@@ -1,7 +1,7 @@
 //! Turns the site's orders into the addresses and ports that an attempt may or may not reach.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use specs::isolation::destination::{AddressRange, Destination, Hosts};
@@ -44,6 +44,24 @@ impl Target {
         Self { addresses: address.into(), ports: Some(port..=port) }
     }
 
+    /// Only an entry that names a loopback address opens it, and `0.0.0.0/0` does not.
+    fn around_loopback(self) -> Vec<Self> {
+        let AddressRange { first, last } = self.addresses;
+        if first.is_loopback() {
+            return vec![self];
+        }
+        let parts = [
+            AddressRange { first, last: last.min(Ipv4Addr::new(126, 255, 255, 255).into()) },
+            AddressRange {
+                first: first.max(Ipv4Addr::new(128, 0, 0, 0).into()),
+                last: last.min(Ipv4Addr::BROADCAST.into()),
+            },
+            AddressRange { first: first.max(Ipv6Addr::from(2).into()), last },
+        ];
+        let parts = parts.into_iter().filter(|part| part.first <= part.last);
+        parts.map(|addresses| Self { addresses, ports: self.ports.clone() }).collect()
+    }
+
     /// Matches the packets to this target.
     pub(super) fn rule(&self) -> Rule {
         let rule = rule().destination(self.addresses);
@@ -64,7 +82,8 @@ impl NameCache {
     ) -> AccessList {
         let servers = name_servers().into_iter().map(|server| Target::port(server, DNS_PORT));
         let mut allowed: Vec<Target> = servers.collect();
-        allowed.extend(access.allowed.iter().flat_map(|it| self.targets(now, it)));
+        let listed = access.allowed.iter().flat_map(|it| self.targets(now, it));
+        allowed.extend(listed.flat_map(Target::around_loopback));
         allowed.extend(access.jobs.iter().flat_map(|job| job_targets(job, node)));
 
         let mut subnets =
@@ -118,4 +137,48 @@ fn job_targets(job: &AssignedPorts, node: &NodeNetwork) -> Vec<Target> {
     }
     let ranges = addresses.into_iter().map(AddressRange::from);
     ranges.map(|addresses| Target { addresses, ports: Some(ports.clone()) }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use specs::id::LeaseId;
+
+    use super::*;
+
+    /// Those of the addresses at which the port 20000 is allowed, on the node 10.0.0.1.
+    fn allowed<'a>(access: &NetworkAccess, candidates: &'a str) -> Vec<&'a str> {
+        let node =
+            NodeNetwork { addresses: addresses("10.0.0.1 172.17.0.1"), ..NodeNetwork::default() };
+        let mut targets = NameCache::default().resolve(Instant(0), access, &node).allowed;
+        targets.retain(|target| target.ports.as_ref().is_none_or(|ports| ports.contains(&20_000)));
+        let candidates = candidates.split(' ');
+        candidates
+            .filter(|text| targets.iter().any(|it| it.addresses.contains(text.parse().unwrap())))
+            .collect()
+    }
+
+    fn addresses(text: &str) -> Vec<IpAddr> {
+        text.split(' ').map(|address| address.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn wide_entry_does_not_open_loopback() {
+        let listed = ["0.0.0.0/0", "::/0", "127.0.0.2:20000"].map(|it| it.parse().unwrap());
+        let access = NetworkAccess { allowed: listed.into(), ..NetworkAccess::default() };
+        let found = allowed(&access, "10.0.0.1 127.0.0.1 127.0.0.2 192.0.2.1 ::1 fd00::1");
+        assert_eq!(found, ["10.0.0.1", "127.0.0.2", "192.0.2.1", "fd00::1"]);
+    }
+
+    #[test]
+    fn job_on_another_machine_opens_no_port_of_this_one() {
+        let other = "127.0.1.1 10.0.0.2 172.17.0.1";
+        let job = AssignedPorts {
+            lease: LeaseId(1),
+            addresses: addresses(other),
+            first: 20_000,
+            count: 16,
+        };
+        let access = NetworkAccess { jobs: vec![job], ..NetworkAccess::default() };
+        assert_eq!(allowed(&access, other), ["10.0.0.2"]);
+    }
 }

@@ -165,7 +165,7 @@ impl Shared {
         }
         let list = state.names.resolve(now, &orders, &self.node);
         if applied.is_none_or(|it| it.list != list) {
-            match &state.filter {
+            match &mut state.filter {
                 Filter::Private(network) => network.set_access(&list, state.own_ports.as_ref())?,
                 Filter::Host(table) => host::set_access(table, &list)?,
             }
@@ -185,7 +185,7 @@ fn follow(shared: &Weak<Shared>) {
         if let Filter::Private(network) = &mut state.filter
             && let Some(ports) = &state.own_ports
         {
-            let _ = network.publish(shared.env.clock.now(), ports);
+            let _ = network.follow_listeners(shared.env.clock.now(), ports);
         }
     }
 }

@@ -43,6 +43,7 @@ pub(super) struct Link {
     pub(super) name: String,
     /// One for each family that the link carries. IPv4 is the first.
     pub(super) transit: Vec<IpAddr>,
+    addresses: Vec<IpAddr>,
 }
 
 impl LinkPool {
@@ -89,7 +90,12 @@ impl Link {
             Interface { family: family_of(*address), name: name.clone() }.enable()?;
             node.add_host_route(&name, *address)?;
         }
-        Ok(Self { namespace, name, transit })
+        Ok(Self { namespace, name, transit, addresses: addresses.to_vec() })
+    }
+
+    /// The address from which the job's unbound sockets send, if it is one of the node.
+    pub(super) fn main_address(&self, family: u8) -> Option<IpAddr> {
+        self.addresses.iter().copied().find(|address| family_of(*address) == family)
     }
 }
 

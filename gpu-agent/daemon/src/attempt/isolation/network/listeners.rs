@@ -12,6 +12,7 @@ use rustix::net::sockopt::{set_ipv6_v6only, set_socket_reuseaddr};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 
 use super::netlink::{DUMP, IPV4, IPV6, NetlinkSocket, Payload, TCP, UDP};
+use super::rule::{Rule, rule};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const TCP_CLOSE: u32 = 7;
@@ -73,6 +74,20 @@ impl SocketTables {
 }
 
 impl Listener {
+    /// Matches its protocol and its port.
+    pub(super) fn port_rule(self) -> Rule {
+        let port = self.address.port();
+        rule().protocol(self.protocol).ports(&(port..=port))
+    }
+
+    /// Matches the packets that it would receive.
+    pub(super) fn rule(self) -> Rule {
+        if self.address.ip().is_unspecified() {
+            return self.port_rule().local_destination();
+        }
+        self.port_rule().destination(self.address.ip().into())
+    }
+
     /// Binds the same address on the node, without listening. Fails if another program has it.
     pub(super) fn reserve(self) -> io::Result<OwnedFd> {
         let family =

@@ -1,7 +1,7 @@
 //! The own network of a job on one node. The filter is in the job's namespace, where the job has no
 //! right to change it. The node's table only translates addresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -23,6 +23,8 @@ use super::table::{Chain, Hook, Table};
 
 /// How often the listeners are listed while the numbers of sockets stay the same.
 const SCAN_INTERVAL: Millis = Millis(1_000);
+/// The most listeners of a job that take precedence over ports of the node.
+const SHADOWING_MAX: usize = 256;
 
 pub(super) struct PrivateNetwork {
     /// It is dropped before its guard in `node_table`, and that before the link's name is free.
@@ -35,6 +37,10 @@ pub(super) struct PrivateNetwork {
     last_scan: Option<Scan>,
     /// The listeners on assigned ports, with the sockets that reserve them on the node.
     published: BTreeMap<Listener, OwnedFd>,
+    /// The ports at which the job's own addresses may lead to the node.
+    node_ports: Vec<RangeInclusive<u16>>,
+    /// The job's listeners on those ports.
+    shadowing: Vec<Listener>,
     pub(super) link: Link,
 }
 
@@ -67,17 +73,21 @@ impl PrivateNetwork {
             sockets,
             last_scan: None,
             published: BTreeMap::new(),
+            node_ports: Vec::new(),
+            shadowing: Vec::new(),
             link,
         })
     }
 
     pub(super) fn set_access(
-        &self,
+        &mut self,
         access: &AccessList,
         own_ports: Option<&RangeInclusive<u16>>,
     ) -> io::Result<()> {
         let own_ports = own_ports.map(|ports| rule().ports(ports).accept());
+        self.node_ports = access.allowed.iter().filter_map(|target| target.ports.clone()).collect();
         let mut local = Vec::from_iter(own_ports.clone());
+        local.push(rule().jump("shadowing"));
         local.push(rule().destination(IpAddr::from(Ipv6Addr::LOCALHOST).into()).accept());
         local
             .extend(self.relays.iter().map(|it| Target::port(it.server, DNS_PORT).rule().accept()));
@@ -95,20 +105,52 @@ impl PrivateNetwork {
 
     /// True if no socket of a job is left, not even in `TIME_WAIT`.
     pub(super) fn is_unused(&self) -> bool {
-        self.published.is_empty() && self.sockets.counts().is_ok_and(|it| it == self.initial_counts)
+        self.published.is_empty()
+            && self.shadowing.is_empty()
+            && self.sockets.counts().is_ok_and(|it| it == self.initial_counts)
     }
 
-    /// Makes the job's listeners on these ports reachable as if they were on the node. A port
-    /// without a listener stays free, because another site on the machine may assign it too.
-    pub(super) fn publish(&mut self, now: Instant, ports: &RangeInclusive<u16>) -> io::Result<()> {
+    /// Adapts the rules to the job's listeners. `ports` are its assigned ones.
+    pub(super) fn follow_listeners(
+        &mut self,
+        now: Instant,
+        ports: &RangeInclusive<u16>,
+    ) -> io::Result<()> {
         let counts = self.sockets.counts()?;
         let recent = self.last_scan.as_ref().filter(|scan| now.since(scan.at) < SCAN_INTERVAL);
         if recent.is_some_and(|scan| scan.counts == counts) {
             return Ok(());
         }
         self.last_scan = Some(Scan { at: now, counts });
-        let found = self.sockets.listeners()?.into_iter();
-        let assigned = found.filter(|listener| ports.contains(&listener.address.port()));
+        let found = self.sockets.listeners()?;
+        self.shadow(&found)?;
+        self.publish(found, ports)
+    }
+
+    /// Lets the job reach its own server on a port that it may also reach on the node.
+    fn shadow(&mut self, found: &BTreeSet<Listener>) -> io::Result<()> {
+        let shadowing = found.iter().copied().filter(|listener| {
+            let port = listener.address.port();
+            port != DNS_PORT && self.node_ports.iter().any(|ports| ports.contains(&port))
+        });
+        let shadowing: Vec<Listener> = shadowing.take(SHADOWING_MAX).collect();
+        if shadowing != self.shadowing {
+            let rules = shadowing.iter().map(|listener| listener.rule().accept());
+            self.job_table.replace(&[Chain::new("shadowing", rules)])?;
+            self.shadowing = shadowing;
+        }
+        Ok(())
+    }
+
+    /// Makes the listeners on these ports reachable as if they were on the node. A port without a
+    /// listener stays free, because another site on the machine may assign it too.
+    fn publish(
+        &mut self,
+        found: BTreeSet<Listener>,
+        ports: &RangeInclusive<u16>,
+    ) -> io::Result<()> {
+        let assigned =
+            found.into_iter().filter(|listener| ports.contains(&listener.address.port()));
         let wanted: Vec<Listener> = assigned.flat_map(by_family).collect();
         let before: Vec<Listener> = self.published.keys().copied().collect();
         self.published.retain(|listener, _| wanted.contains(listener));
@@ -126,18 +168,18 @@ impl PrivateNetwork {
         // The connections of a gang are for its own tasks.
         let mut on_node = Vec::from(tagged().map(Rule::accept));
         on_node.push(rule().destination(IpAddr::from(Ipv6Addr::LOCALHOST).into()).accept());
-        for Listener { protocol, address } in self.published.keys() {
-            let mut transit = self.link.transit.iter();
-            let Some(transit) = transit.find(|it| it.is_ipv4() == address.is_ipv4()) else {
-                continue;
-            };
-            let to_port = rule().protocol(*protocol).ports(&(address.port()..=address.port()));
-            if address.ip().is_unspecified() {
-                on_node.push(to_port.local_destination().dnat(*transit));
+        for listener in self.published.keys() {
+            let address = listener.address.ip();
+            let family = family_of(address);
+            let transit = self.link.transit.iter().find(|it| family_of(**it) == family);
+            on_node.extend(transit.map(|transit| listener.rule().dnat(*transit)));
+            // An answer to a datagram has to come from the address at which that has arrived.
+            let bound = if address.is_unspecified() {
+                self.link.main_address(family)
             } else {
-                on_node.push(to_port.clone().destination(address.ip().into()).dnat(*transit));
-                in_job.push(to_port.dnat(address.ip()));
-            }
+                Some(address)
+            };
+            in_job.extend(bound.map(|bound| listener.port_rule().dnat(bound)));
         }
         self.job_table.replace(&[Chain::new("published", in_job)])?;
         self.node_table.replace(&[Chain::new("published", on_node)])
@@ -172,6 +214,7 @@ fn job_chains(link: &Link) -> Vec<Chain> {
         Chain::new("postrouting", source).at(Hook::SNAT),
         Chain::new("published", []).at(Hook::INCOMING_DNAT),
         Chain::new("local", []),
+        Chain::new("shadowing", []),
         Chain::new("to-node", [rule().set_connection_mark(TO_NODE_MARK).set_mark(TO_NODE_MARK)]),
         Chain::new("outgoing", rejection()),
         Chain::new("incoming", rejection()),

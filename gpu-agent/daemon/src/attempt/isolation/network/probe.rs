@@ -57,7 +57,7 @@ impl NetworkProbe {
         let seed = std::process::id().into();
         let mut network = PrivateNetwork::create(&addresses, None, seed)?;
         // These two calls show that the kernel has all modules. No socket has the cgroup.
-        network.publish(Instant(0), &(0..=0))?;
+        network.follow_listeners(Instant(0), &(0..=0))?;
         let filter = HostFilter {
             cgroup: 0,
             users: &[],
@@ -74,7 +74,7 @@ impl NetworkProbe {
         }
         let listed = outside.namespace.run(|| TcpListener::bind((outside.transit[0], 0)))??;
         let unlisted = outside.namespace.run(|| TcpListener::bind((outside.transit[0], 0)))??;
-        let probe = Self { network, addresses };
+        let mut probe = Self { network, addresses };
         probe.allow(listed.local_addr()?)?;
         if !probe.reaches(listed.local_addr()?)? {
             return Err(NetworkProblem::new("a firewall drops forwarded packets", FORWARD_ADVICE));
@@ -89,7 +89,7 @@ impl NetworkProbe {
     ///
     /// # Errors
     /// What jobs in separate networks would lack.
-    pub(crate) fn check_services(&self) -> Result<String, NetworkProblem> {
+    pub(crate) fn check_services(mut self) -> Result<String, NetworkProblem> {
         let mut summary = "a job's network reaches the outside and no closed address".to_owned();
         let service = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         self.allow(service.local_addr()?)?;
@@ -117,7 +117,7 @@ impl NetworkProbe {
         Ok(summary)
     }
 
-    fn allow(&self, address: SocketAddr) -> io::Result<()> {
+    fn allow(&mut self, address: SocketAddr) -> io::Result<()> {
         let allowed = vec![Target::port(address.ip(), address.port())];
         let closed = private_ranges().map(|addresses| Target { addresses, ports: None }).into();
         self.network.set_access(&AccessList { allowed, closed }, None)
