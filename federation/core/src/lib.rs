@@ -112,6 +112,7 @@ pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
+pub use rules::host_network::NetworkUser;
 pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::quota::{check_cpu_quota, with_priority};

@@ -10,6 +10,7 @@ pub(crate) mod files;
 pub(crate) mod fits;
 pub(crate) mod goodput;
 pub(crate) mod health;
+pub(crate) mod host_network;
 pub(crate) mod isolation;
 pub(crate) mod lend;
 pub(crate) mod metering;

@@ -23,6 +23,8 @@ const ARRAY_RUNNING_TAG: u32 = 33;
 const ACCOUNT_TAG: u32 = 30;
 /// The number of [`JobSpec::deadline`] on the wire.
 const DEADLINE_TAG: u32 = 41;
+/// The number of [`JobSpec::launch`] on the wire.
+const LAUNCH_TAG: u32 = 60;
 /// The number of [`JobSpec::full_name`] on the wire.
 const FULL_NAME_TAG: u32 = 61;
 /// The number of [`JobSpec::after`] on the wire.
@@ -54,7 +56,7 @@ const FOR_NO_PLACE: [u32; 18] = [
     ARRAY_RUNNING_TAG,
     52,
     53,
-    60,
+    LAUNCH_TAG,
     FULL_NAME_TAG,
     AFTER_TAG,
     63,
@@ -197,6 +199,7 @@ impl PackedSpec {
     /// and array limit. Jobs with equal bytes fit the same nodes. This is cheaper than decoding the
     /// spec.
     pub fn append_placement_fields(&self, out: &mut Vec<u8>) {
+        out.push(self.has_host_network().into());
         if self.append_except(&FOR_NO_PLACE, out).is_err() {
             out.extend_from_slice(&self.0);
         }
@@ -238,6 +241,12 @@ impl PackedSpec {
     #[must_use]
     pub fn is_cpu_only(&self) -> bool {
         self.field::<u32>(GPUS_TAG).unwrap_or_default() == 0
+    }
+
+    /// True for `spec.network: host`. Decodes only the launch options.
+    #[must_use]
+    pub fn has_host_network(&self) -> bool {
+        self.field::<super::LaunchOptions>(LAUNCH_TAG).is_some_and(|it| it.has_host_network)
     }
 
     /// False if the job runs the entry point of its image.

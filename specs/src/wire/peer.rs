@@ -11,8 +11,8 @@ use super::parts::{PeerFiles, SnapshotOrder, StartFiles};
 use crate::codec::{Blob, DecodeError, Field, Reader, Value, Wire, put_present};
 use crate::gpu::SignedProof;
 use crate::id::{
-    Country, DataName, Epoch, GpuClass, GpuIndex, GrantId, HeartbeatSeq, JobId, NodeId, Revision,
-    SiteId,
+    AccountId, Country, DataName, Epoch, GpuClass, GpuIndex, GrantId, HeartbeatSeq, JobId, NodeId,
+    Revision, SiteId,
 };
 use crate::job::NodeRequirements;
 use crate::job::packed::PackedSpec;
@@ -95,6 +95,11 @@ crate::message! {
         /// The notice for guests that start there now. None if the host recalls none of them, and
         /// below `ClusterVersion::RECALLS`.
         30 => notice: Option<Millis>,
+        /// Only one account at a time may use the node's network. False below
+        /// `ClusterVersion::TENANT_SEPARATION`, as is the next field.
+        410 => separates_networks: bool,
+        /// The node's network is closed to all accounts of the home, because another one uses it.
+        411 => is_network_taken: bool,
     }
 
     /// GPUs of one node that a loan draws on a grant.
@@ -303,6 +308,11 @@ crate::message! {
         /// Present if the demand is for the nodes of one gang, one by one. A host that ignores this
         /// covers all but the failed ones with idle GPUs, and so grants replacements too.
         230 => repair: Option<Box<RepairDemand>>,
+        /// The home obeys [`Slot::separates_networks`], and sets the next field. False below
+        /// `ClusterVersion::TENANT_SEPARATION`.
+        410 => knows_networks: bool,
+        /// The account of the jobs, if they use their nodes' networks.
+        411 => network_account: Option<AccountId>,
     }
 
     /// The nodes of a gang that is being repaired.

@@ -26,6 +26,8 @@ fn slot() -> peer::Slot {
         node_gpus: GpuCount::ZERO,
         which: vec![],
         notice: lending::SPAN,
+        separates_networks: false,
+        is_network_taken: false,
     }
 }
 
@@ -33,7 +35,16 @@ fn carrying_slot() -> peer::Slot {
     let facts = Some(Box::new(facts()));
     let node_gpus = GpuCount(8);
     let which = vec![slot_gpu()];
-    peer::Slot { facts, cpu_milli: 168_000, memory_mib: 1_572_864, node_gpus, which, ..slot() }
+    peer::Slot {
+        facts,
+        cpu_milli: 168_000,
+        memory_mib: 1_572_864,
+        node_gpus,
+        which,
+        separates_networks: true,
+        is_network_taken: true,
+        ..slot()
+    }
 }
 
 fn slot_gpu() -> peer::SlotGpu {
@@ -63,6 +74,8 @@ fn needy_demand() -> peer::Demand {
         needs: Some(Box::new(needs())),
         attempts: vec![super::engines::demanded_attempt()],
         repair: Some(Box::new(repair_demand())),
+        knows_networks: true,
+        network_account: "acme".parse().ok(),
         ..demand()
     }
 }
@@ -129,6 +142,8 @@ fn demand() -> peer::Demand {
         needs: None,
         attempts: Vec::new(),
         repair: None,
+        knows_networks: false,
+        network_account: None,
     }
 }
 

@@ -96,12 +96,15 @@ pub(crate) fn start_here(
     let key = job.queue_key();
     let class = class.filter(|_| state.version >= ClusterVersion::QUEUEING);
     job.phase = JobPhase::Leased(Leased { lease: id, class });
+    let spec = state.lease_spec(&job.spec);
+    let account = job.account();
     let lease = Lease {
         id,
         home: own,
         job: job.id,
         epoch: job.epoch,
-        spec: state.lease_spec(&job.spec),
+        network_account: rules::host_network::recorded_account(state, &spec, &account),
+        spec,
         array_index: job.array_index,
         parts: Vec::new(),
         stop: None,
@@ -109,8 +112,8 @@ pub(crate) fn start_here(
         events: None,
         first_port: 0,
         hosts: Vec::new(),
-        pool_uid: uid_pool::for_job(state, &job.account()),
         network: None,
+        pool_uid: uid_pool::for_job(state, &account),
         image: None,
         credential: None,
         terms: None,

@@ -16,7 +16,7 @@ use specs::wire::peer::LoanBody;
 
 use super::era::era;
 use crate::rules::account::identities_within;
-use crate::state::charge::account_of;
+use crate::state::charge::account_of_loan;
 use crate::state::uid_pool::{AccountIdentity, GuestAccount};
 use crate::state::{Lease, State};
 
@@ -68,7 +68,7 @@ pub(super) fn for_guest(state: &mut State, home: &SiteId, loan: &LoanBody) -> u3
     if state.version < ClusterVersion::ISOLATION {
         return 0;
     }
-    let account = loan.spec.account().unwrap_or_else(|| account_of(&loan.submitter));
+    let account = account_of_loan(loan);
     let generation = loan.account_generation;
     allocate_to_guest(state, GuestAccount { home: home.clone(), account, generation })
 }

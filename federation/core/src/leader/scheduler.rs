@@ -29,7 +29,7 @@ use super::indexes::Indexes;
 use super::nodes::Nodes;
 use super::peers::Peers;
 use super::placement::capacity::Capacity;
-use super::placement::capacity::plan_view::PlanView;
+use super::placement::capacity::plan_view::{PlanView, Pool};
 use super::placement::dry_run::DryRun;
 use super::placement::lend;
 use super::placement::pending_jobs::{LOOKED_AT_MAX, PendingJobs};
@@ -37,6 +37,7 @@ use super::placement::plan::{Plan, plan};
 use super::placement::sites::Sites;
 use super::queue::backfill::{Backfill, BarredNodes};
 use super::queue::fair_share::FairShareInputs;
+use super::queue::held_networks;
 use super::queue::held_nodes::{PendingPreemption, RepairClaim};
 use super::queue::preemption::{PlanResult, PreemptionPlanner};
 use crate::command::{Assignment, Command, CommitPlan};
@@ -166,7 +167,7 @@ impl Scheduler {
         let call_backs = self.call_backs.propose(state, &inputs, claims, &mut capacity);
         commands.extend(call_backs.map(Command::CallBackJobs));
 
-        let unmet = self.lend(clock, state, peers, &mut capacity, commands);
+        let unmet = self.lend(clock, state, &inputs, peers, &mut capacity, commands);
         drop(capacity);
 
         if !state.engines.is_empty() {
@@ -220,6 +221,7 @@ impl Scheduler {
             reign: clock.reign,
             capacity,
             claims: [self.preemption.claims(), self.recalls.claims()].concat(),
+            cpu_claims: self.recalls.cpu_claims().to_vec(),
             recalling: self.recalls.jobs(),
             repairs: self.repairs.claims().clone(),
             hold: self.backfill.hold().cloned(),
@@ -285,12 +287,17 @@ impl Scheduler {
         &mut self,
         clock: LeaderClock,
         state: &State,
+        inputs: &FairShareInputs,
         peers: &Peers,
         capacity: &mut PlanView<'_>,
         commands: &mut Vec<Command>,
     ) -> Vec<(SiteId, Vec<Demand>)> {
         let needed = if peers.has_demand() {
-            self.classes_needed_here(state, capacity)
+            let needed = self.classes_needed_here(state, capacity);
+            for hold in held_networks::all(state, inputs) {
+                capacity.move_to(state, Pool::Withheld, &hold.nodes);
+            }
+            needed
         } else {
             BTreeSet::new()
         };

@@ -12,7 +12,7 @@ use specs::wire::agent::NodeFacts;
 use specs::wire::peer::{LoanSlot, Slot, SlotGpu};
 
 use super::cpu_jobs::{self, CpuJobCapacity};
-use super::{engines, peer_proofs, proofs, residency, resources};
+use super::{engines, host_network, peer_proofs, proofs, residency, resources};
 use crate::command::{LeasePlan, LoanPlan};
 use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
@@ -73,6 +73,9 @@ pub(crate) fn lease_fits(state: &State, spec: &JobSpec, plan: &LeasePlan, at: Ti
             return false;
         };
         if !needs_fit(state, spec, node) {
+            return false;
+        }
+        if !host_network::blockers(state, node, spec).is_empty() {
             return false;
         }
         let gpus: BTreeSet<GpuIndex> = part.gpus.iter().copied().collect();

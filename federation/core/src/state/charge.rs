@@ -11,6 +11,7 @@ use specs::id::{AccountId, GpuClass, Revision};
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::GpuCount;
 use specs::version::ClusterVersion;
+use specs::wire::peer::LoanBody;
 
 use super::job::{Job, JobPhase};
 use super::table::Index;
@@ -143,6 +144,11 @@ impl Charge {
 pub fn account_of(submitter: &str) -> AccountId {
     AccountId::new(submitter)
         .unwrap_or_else(|_| AccountId::new("nobody").expect("the constant is a valid account name"))
+}
+
+/// The account of a guest at its home.
+pub(crate) fn account_of_loan(loan: &LoanBody) -> AccountId {
+    loan.spec.account().unwrap_or_else(|| account_of(&loan.submitter))
 }
 
 /// True if the account is the submitter's own, which needs no setup.

@@ -234,11 +234,11 @@ impl Job {
         self.spec.outline()
     }
 
-    /// Like [`Self::spec`]. For a fraction of a GPU it always names the account, which decides with
-    /// whom the job may share. A job with an image and a command has one empty word as its command.
+    /// Like [`Self::spec`]. It always names the account if that decides with whom the job may share
+    /// a GPU or a network. A job with an image and a command has one empty word as its command.
     pub(crate) fn placement_spec(&self) -> Arc<JobSpec> {
         let mut spec = self.spec();
-        if spec.needs.gpu_milli > 0 || spec.container.is_some() {
+        if spec.needs.gpu_milli > 0 || spec.uses_host_network() || spec.container.is_some() {
             Arc::make_mut(&mut spec).account = Some(self.account());
         }
         if spec.container.is_some() && self.spec.has_command() {

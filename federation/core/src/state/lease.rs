@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
+use specs::id::{AccountId, Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
 use specs::isolation::network::LeaseNetwork;
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
@@ -56,6 +56,9 @@ specs::message! {
         130 => files: Option<Box<StartFiles>>,
         /// Absent below [`ClusterVersion::REPAIRS`].
         210 => events: Option<Box<LeaseEvents>>,
+        /// Its job's account, if the job uses its nodes' networks. Absent below
+        /// [`ClusterVersion::TENANT_SEPARATION`].
+        410 => network_account: Option<AccountId>,
     }
 
     /// The events during an attempt that decide how its end counts.

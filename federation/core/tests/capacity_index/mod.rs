@@ -55,6 +55,7 @@ fn ask(rng: &mut Rng) -> Ask {
         lent: rng.one_in(4),
         entire: rng.one_in(8),
         account: None,
+        network: None,
     }
 }
 

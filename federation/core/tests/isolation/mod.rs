@@ -3,6 +3,7 @@
 
 mod causes;
 mod guests;
+mod host_network;
 mod images;
 mod nodes;
 mod settings;

@@ -4,7 +4,7 @@
 
 mod backfill;
 mod call_backs;
-mod cpu_jobs;
+pub(crate) mod cpu_jobs;
 mod cpu_quota;
 mod dependencies;
 mod displacement;

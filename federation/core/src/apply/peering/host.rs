@@ -1,7 +1,7 @@
 //! At the host: grants, and the admission, stop and removal of guests on their homes' orders.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,21 +13,26 @@ use specs::released::reason;
 use specs::site::Notice;
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
-use specs::wire::agent::{DesiredState, Ending, Outcome};
+use specs::wire::agent::{Cause, DesiredState, Ending, Outcome};
 use specs::wire::peer::{GuestPhase, LoanBody, LoanOrder, LoanSlot};
 
-use super::reclaim::recalled;
+use super::reclaim::{self, recalled};
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::{job, lease, metering, restore, time_limit, uid_pool};
 use crate::command::{
-    ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, Reply,
+    ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, ReclaimGpus,
+    Reply,
 };
+use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::{self, cpu_jobs, fits, residency, resources};
+use crate::state::charge::account_of_loan;
 use crate::state::cpu_memory::{self, CpuMemory};
 use crate::state::index::count_gpus;
 use crate::state::{
     Grant, GrantSlot, Guest, GuestKey, Lease, Node, RequestedAttempt, State, StopReason,
 };
+
+const NETWORK_TAKEN: &str = "another account uses the network of one of its nodes";
 
 pub(crate) fn create_grant(state: &mut State, fx: &mut Effects, command: &CreateGrant) -> Reply {
     let known = state.peers.get(&command.home).is_some_and(|peer| peer.suspicion.is_none());
@@ -224,6 +229,9 @@ pub(crate) enum Admission {
     Later,
     /// It was never started and never will be.
     Refuse(Outcome),
+    /// Another account uses the network of a node. The loan is refused, and these idle GPUs leave
+    /// the home's grants, so that a home of any version cannot repeat it.
+    NetworkTaken(ReclaimGpus),
     /// It is admitted on these GPUs.
     Admit(Vec<PartPlan>),
 }
@@ -386,7 +394,39 @@ fn pick_all(
         node: node.clone(),
         gpus: parts.remove(node).unwrap_or_default(),
     });
-    Admission::Admit(ordered.collect())
+    network_conflict(state, home, body, spec).unwrap_or_else(|| Admission::Admit(ordered.collect()))
+}
+
+/// None if the guest may use the networks of its nodes.
+fn network_conflict(
+    state: &State,
+    home: &SiteId,
+    body: &LoanBody,
+    spec: &JobSpec,
+) -> Option<Admission> {
+    if !spec.uses_host_network() {
+        return None;
+    }
+    let user = NetworkUser::Guest { home: home.clone(), account: account_of_loan(body) };
+    let mut taken = BTreeSet::new();
+    let mut is_being_vacated = true;
+    for node in body.slots.iter().filter_map(|slot| state.nodes.get(&slot.node)) {
+        for lease in host_network::conflicts(state, node, Some(&user)) {
+            taken.insert(&node.id);
+            is_being_vacated &= lease.home == *home && lease.stop.is_some();
+        }
+    }
+    if taken.is_empty() {
+        return None;
+    }
+    let idle = reclaim::idle(state, |grant, node, _| grant.home == *home && taken.contains(node));
+    // A refusal that reclaims nothing could repeat without end.
+    let is_final = idle.parts.iter().any(|part| !reclaim::reclaimable(state, part).is_empty());
+    Some(if is_final && !is_being_vacated {
+        Admission::NetworkTaken(idle)
+    } else {
+        Admission::Later
+    })
 }
 
 /// What this site has changed since the home drew the loan.
@@ -489,6 +529,10 @@ fn admit(
     }
     match (judge(state, home, order, specs, at), &order.body) {
         (Admission::Refuse(outcome), _) => guest.outcome = Some(outcome),
+        (Admission::NetworkTaken(idle), _) => {
+            reclaim::reclaim(state, fx, &idle);
+            guest.outcome = Some(Outcome::of(Ending::Refused, NETWORK_TAKEN).by(Cause::Recalled));
+        }
         (Admission::Admit(parts), Some(body)) => {
             let id = LeaseId(state.last_lease.0 + 1);
             guest.phase = GuestPhase::Admitted;
@@ -499,13 +543,16 @@ fn admit(
             let Some(slot) = body.slots.first() else { return };
             let class = granted_class(state, slot);
             let (terms, spec) = super::recall::admit(state, home, class, &body.spec, at);
+            let spec = state.lease_spec(&spec);
+            let account = account_of_loan(body);
             let lease = Lease {
                 id,
                 terms,
                 home: home.clone(),
                 job: order.job,
                 epoch: order.epoch,
-                spec: state.lease_spec(&spec),
+                network_account: host_network::recorded_account(state, &spec, &account),
+                spec,
                 array_index: body.array_index,
                 parts: Vec::new(),
                 stop: None,

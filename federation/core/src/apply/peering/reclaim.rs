@@ -71,7 +71,7 @@ pub(crate) fn on_node(
 }
 
 /// The part's GPUs that have no guest, and whose CPU and memory no guest uses.
-fn reclaimable(state: &State, part: &GrantPart) -> Vec<GpuIndex> {
+pub(super) fn reclaimable(state: &State, part: &GrantPart) -> Vec<GpuIndex> {
     let (Some(grant), Some(node)) = (state.grants.get(&part.grant), state.nodes.get(&part.node))
     else {
         return Vec::new();

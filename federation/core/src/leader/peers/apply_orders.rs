@@ -68,7 +68,7 @@ fn add_loans(state: &State, orders: &PeerOrders, command: &mut ApplyPeerOrders) 
     let mut last: Option<StorableSpec> = None;
     for loan in orders.loans.iter() {
         match judge(state, &orders.home, loan, &mut specs, command.at) {
-            Admission::Admit(_) | Admission::Refuse(_) => {
+            Admission::Admit(_) | Admission::Refuse(_) | Admission::NetworkTaken(_) => {
                 if let Some(body) = &loan.body
                     && !last.as_ref().is_some_and(|last| last.received.is_same(&body.spec))
                     && let Some(spec) = specs.read(&body.spec)

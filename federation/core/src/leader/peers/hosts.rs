@@ -249,11 +249,15 @@ fn is_unrecorded(state: &State, host: &SiteId, guest: &GuestReport) -> bool {
 /// lists of GPUs.
 fn storable_grants<'a>(state: &State, reports: &'a [GrantReport]) -> Cow<'a, [GrantReport]> {
     let mut slots = reports.iter().flat_map(|grant| &grant.slots);
-    if state.version >= ClusterVersion::RECALLS && slots.all(is_well_formed) {
+    if state.version >= ClusterVersion::TENANT_SEPARATION && slots.all(is_well_formed) {
         return Cow::Borrowed(reports);
     }
     let mut grants = reports.to_vec();
     for slot in grants.iter_mut().flat_map(|grant| &mut grant.slots) {
+        if state.version < ClusterVersion::TENANT_SEPARATION {
+            slot.separates_networks = false;
+            slot.is_network_taken = false;
+        }
         slot.notice.take_if(|_| state.version < ClusterVersion::RECALLS);
         if state.version < peer_proofs::SINCE || !is_well_formed(slot) {
             slot.which.clear();

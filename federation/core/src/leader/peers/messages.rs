@@ -22,8 +22,8 @@ use crate::leader::metering::exchange::receipt_for;
 use crate::leader::orders::endpoint_of;
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::rules::{
-    cpu_jobs, data_sets, engines, lend, peer_proofs, recall, registry, repair, residency,
-    resources, sessions,
+    cpu_jobs, data_sets, engines, host_network, lend, network, peer_proofs, recall, registry,
+    repair, residency, resources, sessions,
 };
 use crate::state::index::count_gpus;
 use crate::state::metering::LoanKey;
@@ -139,6 +139,8 @@ fn slot_report(state: &State, home: &SiteId, slot: &GrantSlot) -> Slot {
         node_gpus: GpuCount(node_gpus.unwrap_or(0)),
         which: peer_proofs::for_report(state.version, gpus),
         notice: lend::terms(state, home, &slot.class).notice,
+        separates_networks: node.is_some_and(|node| network::separates(state, node)),
+        is_network_taken: node.is_some_and(|node| host_network::is_closed_to(state, node, home)),
     }
 }
 

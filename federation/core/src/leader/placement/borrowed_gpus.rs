@@ -19,8 +19,9 @@ use specs::wire::peer::{LoanSlot, Slot};
 use super::capacity_index::number;
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use crate::leader::queue::held_nodes::RepairClaim;
+use crate::rules::host_network::NetworkUser;
 use crate::rules::{fits, peer_proofs, resources};
-use crate::state::cpu_memory::CpuMemory;
+use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
 use crate::state::{BorrowedGrant, State, VerifiedProof};
 
@@ -39,6 +40,11 @@ pub(crate) struct BorrowedGpus<'a> {
     nodes: BTreeMap<&'a NodeId, SlotNode<'a>>,
     /// The CPU and memory that come with each node's granted GPUs, in use or not.
     carried: BTreeMap<&'a NodeId, CpuMemory>,
+    /// The users of the networks of the nodes that separate them. Those of other sites are unknown.
+    networks: BTreeMap<&'a NodeId, Vec<NetworkUser>>,
+    /// The peer, until its loans are in `networks`. Only a job that uses a network needs them.
+    uncounted_loans: Option<SiteId>,
+    state: &'a State,
     /// The index for the last job's proof requirement. Each requirement needs its own index,
     /// because an index does not store the age of proofs.
     index: Option<(Option<ProofNeed>, Slots)>,
@@ -65,6 +71,9 @@ impl<'a> BorrowedGpus<'a> {
             totals: BTreeMap::new(),
             nodes: BTreeMap::new(),
             carried: BTreeMap::new(),
+            networks: BTreeMap::new(),
+            uncounted_loans: Some(peer.clone()),
+            state,
             index: None,
         };
         for (id, grant) in state.held_at(peer).filter(|(_, it)| !it.recalled && !it.returned) {
@@ -76,6 +85,10 @@ impl<'a> BorrowedGpus<'a> {
                 node.facts = slot.facts.as_deref().or(node.facts);
                 node.free = node.free.plus(CpuMemory::of_slot(slot));
                 node.machine_gpus = slot.node_gpus.0;
+                if slot.separates_networks {
+                    let others = slot.is_network_taken.then_some(NetworkUser::Unknown);
+                    borrowed.networks.insert(&slot.node, others.into_iter().collect());
+                }
                 let key = (slot.class.clone(), slot.node.clone());
                 let total = borrowed.totals.entry(key.clone()).or_default();
                 *total = total.plus(slot.gpus);
@@ -98,12 +111,22 @@ impl<'a> BorrowedGpus<'a> {
     ) -> Option<(GpuClass, Vec<LoanSlot>)> {
         let classes = core::slice::from_ref(class);
         let needs = &*spec.needs;
+        let user = NetworkUser::of(spec).filter(|_| !self.networks.is_empty());
+        let network = user.as_ref();
+        if network.is_some() {
+            self.count_loans();
+        }
         let mut slots = match self.index.take() {
             Some((need, slots)) if need == needs.proof => slots,
             Some(_) | None => self.build_index(needs.proof),
         };
-        let taken =
-            slots.take(&Gang { classes, nodes: spec.nodes, gpus: spec.gpus_per_node, needs });
+        let taken = slots.take(&Gang {
+            classes,
+            nodes: spec.nodes,
+            gpus: spec.gpus_per_node,
+            needs,
+            network,
+        });
         self.index = Some((needs.proof, slots));
         let (class, mut nodes) = taken?;
         if let Some(together) = &needs.together {
@@ -118,9 +141,34 @@ impl<'a> BorrowedGpus<'a> {
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.free = node.free.minus(CpuMemory::asked(needs));
             }
+            if let Some(users) = self.networks.get_mut(&id) {
+                users.extend(user.clone());
+            }
             self.draw((class.clone(), id), spec, &mut drawn);
         }
         Some((class, drawn))
+    }
+
+    /// Adds this site's loans to the users of the networks, once.
+    fn count_loans(&mut self) {
+        let Some(peer) = self.uncounted_loans.take() else { return };
+        self.index = None;
+        for (job, loan) in self.state.loans_to(&peer) {
+            let is_gang = loan.slots.iter().any(|slot| slot.node != loan.slots[0].node);
+            if !is_gang && !job.spec.has_host_network() {
+                continue;
+            }
+            let user = NetworkUser::Own(job.account());
+            for (node, _) in loan_nodes(&loan.slots) {
+                if let Some(users) = self.networks.get_mut(node) {
+                    users.push(user.clone());
+                }
+            }
+        }
+    }
+
+    pub(crate) fn separates_networks(&self, node: &NodeId) -> bool {
+        self.networks.contains_key(node)
     }
 
     /// Withholds as many nodes as the job needs from all later jobs. Returns false if too few
@@ -198,7 +246,9 @@ impl<'a> BorrowedGpus<'a> {
         let node = self.nodes.get(id).copied().unwrap_or_default();
         let carried = self.carried.get(id).copied().unwrap_or_default();
         let is_whole_node = node.machine_gpus == granted.0 && granted == spec.gpus_per_node;
+        let is_taken = self.networks.get(id).is_some_and(|it| it.contains(&NetworkUser::Unknown));
         granted >= spec.gpus_per_node
+            && !(is_taken && spec.uses_host_network())
             && carried.covers(CpuMemory::asked(needs))
             && (!needs.exclusive || is_whole_node)
             && (needs.attributes.is_empty()
@@ -214,6 +264,7 @@ impl<'a> BorrowedGpus<'a> {
         let counts: Counts =
             self.grants.iter().map(|(key, slots)| (key.clone(), count(slots, proofs))).collect();
         Slots::of(&counts, |node| self.nodes.get(node).copied().unwrap_or_default())
+            .with_networks(|node| self.networks.get(node).cloned())
     }
 
     /// Draws the job's GPUs on one node, from as many grants as necessary.

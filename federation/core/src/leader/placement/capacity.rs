@@ -28,6 +28,7 @@ use super::capacity_index::{
 use super::fragmentation::JobMix;
 use super::interner::{self, Interner};
 use crate::command::PartPlan;
+use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::{cpu_jobs, fits};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
@@ -63,6 +64,8 @@ pub(crate) struct Capacity {
     version: Option<ClusterVersion>,
     /// The site's default user as of the last `follow`. It decides who may share a GPU.
     run_as: Option<RunAs>,
+    /// The site separated networks as of the last `follow`.
+    separates_networks: bool,
     is_for_cpu_jobs: bool,
 }
 
@@ -91,7 +94,11 @@ impl Capacity {
         self.version = Some(state.version);
         let mut changed = state.nodes.changes(&mut self.seen).keys;
         let run_as = &state.isolation().run_as;
-        if self.run_as.as_ref() != Some(run_as) && self.run_as.replace(run_as.clone()).is_some() {
+        let separates = host_network::applies(state);
+        let is_switched = core::mem::replace(&mut self.separates_networks, separates) != separates;
+        if (is_switched || self.run_as.as_ref() != Some(run_as))
+            && self.run_as.replace(run_as.clone()).is_some()
+        {
             changed.extend(state.nodes.keys().cloned());
         }
         for id in changed {
@@ -256,6 +263,7 @@ impl Capacity {
             lent: false,
             entire: false,
             account: spec.account.as_ref().filter(|_| needs.gpu_milli > 0).cloned(),
+            network: NetworkUser::of(spec).filter(|_| self.separates_networks),
         })
     }
 
@@ -397,7 +405,7 @@ impl Capacity {
             let usable = if self.index.is_usable(*at) { "usable" } else { "not usable" };
             let class = self.class_at(*at);
             let free = self.index.free_of(*at);
-            let restriction = self.index.restriction_of(*at);
+            let restriction = (self.index.restriction_of(*at), self.index.network_users(*at));
             alloc::format!("{usable}, {} of {class:?}, free {free:?}, {restriction:?}", shape.gpus)
         });
         lines.collect()

@@ -26,6 +26,7 @@ mod bitset;
 mod choose;
 mod colocation;
 mod explain;
+mod networks;
 mod node_record;
 mod restriction;
 mod shape;
@@ -37,6 +38,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bitset::at;
+use networks::NodeNetworks;
 use node_record::{NO_GROUP, NodeRecord, NodeStatus, Topology};
 use restriction::Restrictions;
 use shape::{Class, Kind};
@@ -76,6 +78,7 @@ pub struct CapacityIndex {
     /// Nodes that exist and are not usable.
     unusable: u32,
     restrictions: Restrictions,
+    networks: NodeNetworks,
 }
 
 impl CapacityIndex {
@@ -125,6 +128,7 @@ impl CapacityIndex {
         }
         self.set_usable(node, false);
         self.restrict(node, Restriction::default());
+        self.set_network_users(node, None);
         self.unusable -= 1;
         let record = &mut self.records[at(node.0)];
         record.status.remove();
@@ -280,9 +284,10 @@ impl CapacityIndex {
         let record = &mut self.records[at(node)];
         let kind = &mut self.kinds[at(record.kind)];
         let class = &mut self.classes[at(kind.class.0.into())];
-        let before = record.is_listed().then(|| class.unlist(record, node));
+        let tag = self.networks.tag(node);
+        let before = record.is_listed().then(|| class.unlist(record, tag, node));
         how(record);
-        let after = record.is_listed().then(|| class.list(record, node));
+        let after = record.is_listed().then(|| class.list(record, tag, node));
         if before == after {
             return;
         }
@@ -308,7 +313,8 @@ impl CapacityIndex {
     pub fn violations(&self) -> Vec<String> {
         let kinds = self.kinds.clone();
         let places = self.places.clone();
-        let mut recount = Self { kinds, places, ..Self::default() };
+        let networks = self.networks.clone();
+        let mut recount = Self { kinds, places, networks, ..Self::default() };
         recount.classes.resize_with(self.classes.len(), Class::default);
         for (class, known) in recount.classes.iter_mut().zip(&self.classes) {
             class.kinds.clone_from(&known.kinds);

@@ -17,6 +17,7 @@ use super::capacity::proof_filter::UnprovenGpus;
 use super::pending_jobs::{PendingJob, Request};
 use super::plan::{Decision, Planner};
 use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::held_networks;
 use crate::rules::cpu_jobs;
 use crate::state::{Job, State};
 
@@ -109,7 +110,10 @@ impl<'a> DryRun<'a> {
             self.inputs.repairs_at_home().filter_map(|claim| self.state.jobs.get(&claim.job));
         let repairing =
             repairing.filter(|job| job.id != self.job.id && !job.cancel).map(|job| job.id);
-        let holder = repairing.chain(holders).next().unwrap_or(self.job.id);
+        let networks =
+            held_networks::against(self.state, &self.inputs, self.job.spec.is_cpu_only());
+        let networks = networks.iter().map(|hold| hold.job).filter(|id| *id != self.job.id);
+        let holder = repairing.chain(holders).chain(networks).next().unwrap_or(self.job.id);
         HomeBlocker::Held { holder, time_limit }
     }
 
@@ -136,6 +140,10 @@ impl<'a> DryRun<'a> {
         let mut inputs = self.inputs.clone();
         if rules < RulesUpTo::HeldNodes {
             inputs.repairs = Arc::default();
+            inputs.claims.clear();
+            inputs.cpu_claims.clear();
+            inputs.hold = None;
+            inputs.cpu_hold = None;
         }
         let mut planner = Planner::new(self.state, &inputs, &mut view);
         if rules == RulesUpTo::HeldNodes {

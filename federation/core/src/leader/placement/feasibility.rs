@@ -14,7 +14,7 @@ use super::pending_jobs::ask;
 use crate::apply::peering;
 use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::fits::{self, NodeRequests};
-use crate::rules::resources;
+use crate::rules::{host_network, resources};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Gpu, Node, State};
@@ -68,6 +68,10 @@ pub(crate) enum UnmetRule {
     MemoryMib {
         nodes: u32,
         most: u32,
+    },
+    /// No other account uses the node's network, if the job needs it.
+    Network {
+        nodes: u32,
     },
     /// The job needs groups of `wanted` colocated nodes. The largest group has `nodes`.
     Group {
@@ -142,6 +146,11 @@ impl NodeView<'_> {
             *sum = sum.plus(CpuMemory::asked(&lease.spec.needs));
         }
         all.minus(requests.promised).minus(cpu_jobs::counted_against(node, spec, requests.cpu_jobs))
+    }
+
+    fn has_network(self, spec: &JobSpec, node: &Node) -> bool {
+        let Self::After(state, ended) = self else { return true };
+        host_network::blockers(state, node, spec).iter().all(|lease| ended.contains(&lease.id))
     }
 
     /// True if no other job uses the node.
@@ -274,6 +283,8 @@ impl<'a> RemainingNodes<'a> {
             })
             .map_err(|(nodes, most)| UnmetRule::MemoryMib { nodes, most })?;
         }
+        self.require(|it| view.has_network(spec, it.node))
+            .map_err(|nodes| UnmetRule::Network { nodes })?;
         let feasible: Vec<&Node> = self.nodes.into_iter().map(|it| it.node).collect();
         check_colocation(spec, &feasible)?;
         Ok(feasible)

@@ -8,8 +8,9 @@ use specs::job::NodeRequirements;
 use specs::unit::GpuCount;
 use specs::wire::agent::NodeFacts;
 
-use super::capacity_index::{Ask, CapacityIndex, ClassIndex, NodeShape};
+use super::capacity_index::{Ask, CapacityIndex, ClassIndex, NodeIndex, NodeShape};
 use super::interner::{self, Interner};
+use crate::rules::host_network::NetworkUser;
 use crate::state::cpu_memory::CpuMemory;
 
 /// GPUs by class and node.
@@ -24,6 +25,7 @@ pub(crate) struct Gang<'a> {
     pub gpus: GpuCount,
     /// GPU fractions are ignored.
     pub needs: &'a NodeRequirements,
+    pub network: Option<&'a NetworkUser>,
 }
 
 /// The resources of a node with slots, apart from the slots' GPUs.
@@ -73,9 +75,20 @@ impl Slots {
         slots
     }
 
+    /// Records the users of each node's network. A node without a list admits all users at once.
+    pub(crate) fn with_networks(
+        mut self,
+        users_of: impl Fn(&NodeId) -> Option<Vec<NetworkUser>>,
+    ) -> Self {
+        for (node, number) in self.nodes.iter().zip(0..) {
+            self.index.set_network_users(NodeIndex(number), users_of(node));
+        }
+        self
+    }
+
     /// Allocates the gang on the first of its classes that has room.
     pub(crate) fn take(&mut self, gang: &Gang<'_>) -> Option<(GpuClass, Vec<NodeId>)> {
-        let Gang { classes, nodes, gpus, needs } = *gang;
+        let Gang { classes, nodes, gpus, needs, network } = *gang;
         let named: Vec<ClassIndex> = classes
             .iter()
             .filter_map(|class| self.classes.binary_search(class).ok())
@@ -92,9 +105,11 @@ impl Slots {
             attributes: self.interner.required_attributes(needs),
             together: interner::together(needs),
             fill: interner::fill(needs),
+            network: network.cloned(),
             ..Ask::whole(nodes, gpus.0)
         };
         let placement = self.index.place(&ask)?;
+        self.index.join_networks(&ask, &placement);
         let class = self.index.class(placement.parts.first()?.node)?;
         let parts = placement.parts.iter();
         let nodes = parts.filter_map(|part| self.nodes.get(usize::try_from(part.node.0).ok()?));

@@ -17,6 +17,7 @@ use super::capacity::plan_view::{PlanView, Pool};
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use crate::apply::peering::reclaim;
 use crate::command::{CreateGrant, ReclaimGpus};
+use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::lend::{LendBudget, count};
 use crate::rules::repair::CLAIMS_MAX;
 use crate::rules::{self, fits, resources};
@@ -78,14 +79,23 @@ pub(crate) fn cover(
             continue;
         }
         let classes = demanded_classes(state, demand);
-        let gang =
-            Gang { classes: &classes, nodes: demand.nodes, gpus: demand.gpus_per_node, needs };
+        let user = NetworkUser::of_demand(home, demand);
+        let network = user.as_ref();
+        let gang = Gang {
+            classes: &classes,
+            nodes: demand.nodes,
+            gpus: demand.gpus_per_node,
+            needs,
+            network,
+        };
         let gpus = gang.gpus.times(gang.nodes);
         let idle = idle_by_need
             .entry(needs.proof)
             .or_insert_with(|| idle(state, home, needs, &claimed, at));
+        let network = network.or((!demand.knows_networks).then_some(&NetworkUser::UncheckedGrant));
         for covered in 0..demand.count {
-            if idle.take(&gang).is_some() {
+            if let Some((_, nodes)) = idle.take(&gang) {
+                user.iter().for_each(|user| capacity.hold_networks(&nodes, user));
                 continue;
             }
             let mut lendable: Vec<GpuClass> = if demand.class.is_some() {
@@ -95,7 +105,8 @@ pub(crate) fn cover(
             };
             lendable.retain(|class| !wanted_here.contains(class) && budget.left(class) >= gpus);
             // An empty list of classes would mean any class.
-            let lent = (!lendable.is_empty()).then_some(Gang { classes: &lendable, ..gang });
+            let lent =
+                (!lendable.is_empty()).then_some(Gang { classes: &lendable, network, ..gang });
             let Some((class, parts)) = lent.and_then(|gang| capacity.take_gang(&gang, at)) else {
                 let attempts = demand.attempts.iter().skip(covered as usize).cloned().collect();
                 unmet.push(Demand { count: demand.count - covered, attempts, ..demand.clone() });
@@ -109,13 +120,24 @@ pub(crate) fn cover(
     }
     capacity.clear_proof_filter();
     capacity.dissolve(&Pool::BarsGuests);
-    let reclaim = (!exhausted.is_empty() && state.version >= reclaim::SINCE).then(|| {
-        reclaim::idle(state, |grant, node, gpu| {
-            grant.home == *home && !claimed.contains(node) && exhausted.contains(&gpu.info.class)
-        })
-    });
-    let reclaim = reclaim.filter(|command| !command.parts.is_empty());
+    let reclaim = idle_of_classes(state, home, &exhausted, &claimed);
     GrantProposal { grant: create_grant(home, granted), unmet, reclaim }
+}
+
+/// The command that reclaims the home's idle GPUs of these classes, except on claimed nodes.
+fn idle_of_classes(
+    state: &State,
+    home: &SiteId,
+    classes: &BTreeSet<&GpuClass>,
+    claimed: &BTreeSet<&NodeId>,
+) -> Option<ReclaimGpus> {
+    if classes.is_empty() || state.version < reclaim::SINCE {
+        return None;
+    }
+    let command = reclaim::idle(state, |grant, node, gpu| {
+        grant.home == *home && !claimed.contains(node) && classes.contains(&gpu.info.class)
+    });
+    (!command.parts.is_empty()).then_some(command)
 }
 
 fn cover_repairs<'a>(
@@ -130,6 +152,11 @@ fn cover_repairs<'a>(
     let mut result =
         RepairGrants { nodes: kept_nodes(demands).collect(), ..RepairGrants::default() };
     let repairs = demands.iter().filter_map(|demand| Some((demand, demand.repair.as_deref()?)));
+    for (demand, repair) in repairs.clone().take(CLAIMS_MAX) {
+        let Some(user) = NetworkUser::of_demand(home, demand) else { continue };
+        let survivors: Vec<NodeId> = repair.ranks().flatten().cloned().collect();
+        capacity.hold_networks(&survivors, &user);
+    }
     for (demand, repair) in
         repairs.take(CLAIMS_MAX).filter(|(_, repair)| !repair.missing.is_empty())
     {
@@ -137,8 +164,9 @@ fn cover_repairs<'a>(
             continue;
         };
         let needs = demand.needs.as_deref().cloned().unwrap_or_default();
+        let user = NetworkUser::of_demand(home, demand);
         let search =
-            ReplacementSearch { state, home, class, gpus: demand.gpus_per_node, needs, at };
+            ReplacementSearch { state, home, class, gpus: demand.gpus_per_node, needs, user, at };
         let chosen = search.choose(repair, &result.nodes, capacity);
         result.nodes.extend(chosen.iter().map(|it| it.node));
         let gpus = GpuCount(chosen.iter().map(|it| it.lacking_gpus).sum());
@@ -165,7 +193,10 @@ pub(crate) fn fits_idle(state: &State, home: &SiteId, demand: &Demand, at: Times
     let no_needs = NodeRequirements::default();
     let needs = demand.needs.as_deref().unwrap_or(&no_needs);
     let classes = demanded_classes(state, demand);
-    let gang = Gang { classes: &classes, nodes: demand.nodes, gpus: demand.gpus_per_node, needs };
+    let user = NetworkUser::of_demand(home, demand);
+    let network = user.as_ref();
+    let gang =
+        Gang { classes: &classes, nodes: demand.nodes, gpus: demand.gpus_per_node, needs, network };
     idle(state, home, needs, &BTreeSet::new(), at).take(&gang).is_some()
 }
 
@@ -215,4 +246,5 @@ fn idle(
                 .map_or(0, index::count_gpus),
         }
     })
+    .with_networks(|id| host_network::users(state, state.nodes.get(id)?))
 }

@@ -14,6 +14,7 @@ use specs::unit::{Instant, Timestamp};
 
 use super::capacity::plan_view::AskKey;
 use crate::leader::queue::fair_share::FairShareInputs;
+use crate::rules::host_network::NetworkUser;
 use crate::state::charge::Charge;
 use crate::state::index::QueueKey;
 use crate::state::{Job, State};
@@ -78,7 +79,7 @@ impl PendingJob {
 
     /// The key of the job's request while its quota excludes the classes in `closed`.
     pub(crate) fn key(&self, closed: Vec<GpuClass>) -> AskKey {
-        AskKey { ask: self.ask.clone(), closed }
+        AskKey { ask: self.ask.clone(), closed, network: NetworkUser::of(&self.spec) }
     }
 }
 
@@ -145,6 +146,9 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     put_present(&spec.needs, 5, &mut bytes);
     for need in &spec.data {
         put_present(need, 6, &mut bytes);
+    }
+    if spec.launch.has_host_network {
+        put_present(&true, 410, &mut bytes);
     }
     // The grace period and `preemptible` decide which notices suit the job.
     if spec.is_preemptible() {

@@ -25,6 +25,7 @@ use super::pending_jobs::{PendingJobs, Request};
 use super::sites::Sites;
 use crate::command::{Assignment, AssignmentPlace, LeasePlan};
 use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
+use crate::leader::queue::held_networks;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::rules::quota::{PlannedUse, QuotaExceeded};
@@ -228,6 +229,9 @@ impl<'a, 'view> Planner<'a, 'view> {
         inputs: &'a FairShareInputs,
         capacity: &'a mut PlanView<'view>,
     ) -> Self {
+        for hold in held_networks::against(state, inputs, capacity.is_for_cpu_jobs()) {
+            capacity.hold_networks(&hold.nodes, &hold.user);
+        }
         let quota_taken = PlannedUse::default();
         let repairs = inputs.repairs_at_home().collect();
         capacity.hold_claims(state, inputs.repairs_at_home());
@@ -296,7 +300,7 @@ impl<'a, 'view> Planner<'a, 'view> {
     /// Allocates GPUs for a job that is still stopping at a peer, so that later jobs leave room.
     fn set_aside(&mut self, job: &Job) -> Vec<NodeId> {
         let filter = NodeFilter { closed: &[], excluded: &[] };
-        let place = self.capacity.take(&job.spec(), filter, self.inputs.at);
+        let place = self.capacity.take(&job.placement_spec(), filter, self.inputs.at);
         place.into_iter().flat_map(|(_, parts)| parts).map(|part| part.node).collect()
     }
 

@@ -196,6 +196,14 @@ impl Backfill {
         overdue.sort_unstable_by_key(|(id, pending)| (pending.queued_since(state, *id), *id));
         self.overdue = first_candidates(state, capacity, overdue.into_iter());
         self.waiting = waiting;
+        // The forecast of a job without GPUs fails whenever a job with GPUs takes a network.
+        if let Some(hold) = self.hold.as_mut().filter(|_| rules::host_network::applies(state))
+            && let Some(pending) = pending_jobs.get(hold.job)
+            && pending.spec.is_cpu_only()
+            && pending.spec.uses_host_network()
+        {
+            hold.is_overdue |= now.since(pending.queued_since(state, hold.job)) >= self.patience;
+        }
     }
 }
 

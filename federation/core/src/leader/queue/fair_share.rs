@@ -57,6 +57,8 @@ pub(crate) struct FairShareInputs {
     pub repairs: Arc<[RepairClaim]>,
     /// Preemptions in progress. Their jobs come next, in this order.
     pub claims: Vec<PendingPreemption>,
+    /// The nodes that guests are leaving for jobs without GPUs. Only their networks are held.
+    pub cpu_claims: Vec<PendingPreemption>,
     /// The jobs for which guests are leaving. They do not spill.
     pub recalling: Vec<JobId>,
     /// The nodes that backfill holds. Their job comes next.

@@ -292,6 +292,13 @@ impl<'a> PreemptionRound<'a> {
         let assigned = assigned_gpus(plan.assignments);
         let mut search = VictimSearch::of(state, at, plan.checkpoints, &assigned, held);
         search.discount(displaceable, at);
+        for assignment in plan.assignments {
+            let AssignmentPlace::Here(lease) = &assignment.place else { continue };
+            let Some(pending) = plan.pending_jobs.get(assignment.job) else { continue };
+            for part in &lease.parts {
+                search.promise_network(&part.node, &pending.spec);
+            }
+        }
         let holder = plan.hold.map(|hold| hold.job);
         Self {
             state,

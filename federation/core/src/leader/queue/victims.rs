@@ -5,7 +5,8 @@
 //! that a preempted gang frees on other nodes count at once. At the end, victims that turn out to
 //! be unnecessary are spared. The result is optimal if the waiting job or all victims have one
 //! node, and close to optimal otherwise. If CPU or memory is also short, further jobs that hold
-//! some are preempted, the cheapest first.
+//! some are preempted, the cheapest first. If the job uses the node's network, the other accounts'
+//! jobs on that network are preempted before all others.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,8 +19,9 @@ use specs::unit::Timestamp;
 use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::rules::fits::{self, NodeRequests};
+use crate::rules::host_network::NetworkUser;
 use crate::rules::recall;
-use crate::rules::{self, cpu_jobs};
+use crate::rules::{self, cpu_jobs, network};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Lease, Node, State};
 
@@ -95,6 +97,14 @@ struct NodeOccupancy<'a> {
     cpu_jobs: CpuMemory,
 }
 
+/// A job that uses or will use a node's network.
+#[derive(Debug, Clone)]
+struct NetworkOccupant {
+    user: NetworkUser,
+    /// None if the job has yet to start.
+    lease: Option<LeaseId>,
+}
+
 impl NodeOccupancy<'_> {
     /// True if a job with that many GPUs would be alone on the node.
     fn is_filled_by(&self, gpus: u32) -> bool {
@@ -109,6 +119,8 @@ pub(crate) struct VictimSearch<'a> {
     victims: Vec<Victim<'a>>,
     victim_of: BTreeMap<LeaseId, usize>,
     by_class: BTreeMap<&'a GpuClass, Vec<usize>>,
+    /// For each node that separates networks, the jobs on its network that are not stopping.
+    networks: BTreeMap<&'a NodeId, Vec<NetworkOccupant>>,
 }
 
 /// The resources that a waiting job needs.
@@ -147,6 +159,9 @@ impl<'a> VictimSearch<'a> {
         let usable = state.nodes.values().filter(|node| node.is_usable());
         // GPUs that are freed on reserved nodes would benefit other accounts.
         for record in usable.filter(|node| !rules::reservation::is_reserved(state, &node.id)) {
+            if network::separates(state, record) {
+                search.networks.insert(&record.id, network_occupants(state, record));
+            }
             let first = search.nodes.len();
             for gpu in record.gpus.iter().filter(|gpu| gpu.grant.is_none() && gpu.is_fit()) {
                 let node = search.node_entry(state, first, record, &gpu.info.class);
@@ -228,6 +243,14 @@ impl<'a> VictimSearch<'a> {
         }
     }
 
+    /// Records that a job is about to start on the node.
+    pub(crate) fn promise_network(&mut self, node: &NodeId, spec: &JobSpec) {
+        if let Some(occupants) = self.networks.get_mut(node) {
+            occupants
+                .extend(NetworkUser::of(spec).map(|user| NetworkOccupant { user, lease: None }));
+        }
+    }
+
     /// Sets the costs of the victims that may yield.
     pub(crate) fn discount(&mut self, displaceable: &Displaceable, at: Timestamp) {
         for victim in &mut self.victims {
@@ -266,6 +289,9 @@ impl<'a> VictimSearch<'a> {
             let victim = &self.victims[*index];
             for node in &victim.nodes {
                 let node = &mut self.nodes[*node];
+                if let Some(occupants) = self.networks.get_mut(&node.record.id) {
+                    occupants.retain(|it| it.lease != Some(victim.lease.id));
+                }
                 if let Some(position) = node.victims.iter().position(|(other, _)| other == index) {
                     node.freeing += node.victims.swap_remove(position).1;
                     node.cpu_memory = node.cpu_memory.plus(victim.cpu_memory());
@@ -276,6 +302,8 @@ impl<'a> VictimSearch<'a> {
             let node = &mut self.nodes[*node];
             node.claimed += spec.gpus_per_node.0;
             node.cpu_memory = node.cpu_memory.minus(CpuMemory::asked(&spec.needs));
+            let record = node.record;
+            self.promise_network(&record.id, spec);
         }
     }
 
@@ -348,6 +376,14 @@ impl<'a> VictimSearch<'a> {
     }
 }
 
+fn network_occupants(state: &State, node: &Node) -> Vec<NetworkOccupant> {
+    let staying = state.leases_of(&node.id).filter(|lease| lease.stop.is_none());
+    let occupants = staying.filter_map(|lease| {
+        Some(NetworkOccupant { user: NetworkUser::of_lease(state, lease)?, lease: Some(lease.id) })
+    });
+    occupants.collect()
+}
+
 /// The requests for a node's CPU and memory once its stopping leases have ended.
 fn requests_after_stops(state: &State, node: &Node) -> NodeRequests {
     let mut requests = fits::requests(state, &node.id);
@@ -360,7 +396,7 @@ fn requests_after_stops(state: &State, node: &Node) -> NodeRequests {
 }
 
 /// The victims that would clear one node.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct NodeVictims {
     cost: PreemptionCost,
     victims: Vec<usize>,
@@ -380,6 +416,7 @@ struct Selection<'s, 'a> {
     /// The GPUs that the job needs on each node.
     gpus: u32,
     spec: &'s JobSpec,
+    user: Option<NetworkUser>,
     chosen: BTreeSet<usize>,
     freed: BTreeMap<usize, Freed>,
 }
@@ -391,6 +428,7 @@ impl<'s, 'a> Selection<'s, 'a> {
             eligible,
             gpus: goal.gpus,
             spec: goal.spec,
+            user: NetworkUser::of(goal.spec),
             chosen: BTreeSet::new(),
             freed: BTreeMap::new(),
         }
@@ -418,7 +456,26 @@ impl<'s, 'a> Selection<'s, 'a> {
     }
 
     fn is_ready(&self, node: usize) -> bool {
-        self.missing_gpus(node) == 0 && self.free_cpu_memory(node).covers(self.needed(node))
+        self.missing_gpus(node) == 0
+            && self.free_cpu_memory(node).covers(self.needed(node))
+            && self.network_victims(node).is_some_and(|victims| victims.is_empty())
+    }
+
+    /// The further victims that have to leave the node's network. None if a job there must stay.
+    fn network_victims(&self, node: usize) -> Option<Vec<usize>> {
+        let mut victims = Vec::new();
+        let Some(user) = &self.user else { return Some(victims) };
+        let occupants = self.search.networks.get(&self.search.nodes[node].record.id);
+        for occupant in occupants.into_iter().flatten().filter(|it| !it.user.shares_with(user)) {
+            let victim = *self.search.victim_of.get(&occupant.lease?)?;
+            if !self.eligible[victim] || self.gpus_of(victim, node) == 0 {
+                return None;
+            }
+            if !self.chosen.contains(&victim) {
+                victims.push(victim);
+            }
+        }
+        Some(victims)
     }
 
     fn gpus_of(&self, victim: usize, node: usize) -> u32 {
@@ -451,14 +508,20 @@ impl<'s, 'a> Selection<'s, 'a> {
     /// The cheapest additional victims with which the job fits on the node, if there are any.
     fn cheapest(&self, node: usize) -> Option<NodeVictims> {
         let all = &self.search.victims;
-        let candidates = self.search.nodes[node].victims.iter();
+        let required = self.network_victims(node)?;
+        let required_gpus = required.iter().map(|victim| self.gpus_of(*victim, node)).sum();
+        let required_costs = required.iter().map(|victim| all[*victim].cost);
+        let cost = required_costs.fold(PreemptionCost::default(), PreemptionCost::plus);
+        let candidates =
+            self.search.nodes[node].victims.iter().filter(|(it, _)| !required.contains(it));
         let candidates = candidates
             .filter(|(victim, _)| self.eligible[*victim] && !self.chosen.contains(victim));
         // `best[n]` is the cheapest way to free `n` GPUs. The last entry also covers more than
         // that.
-        let missing = usize::try_from(self.missing_gpus(node)).ok()?;
+        let missing =
+            usize::try_from(self.missing_gpus(node).saturating_sub(required_gpus)).ok()?;
         let mut best: Vec<Option<NodeVictims>> = alloc::vec![None; missing + 1];
-        best[0] = Some(NodeVictims::default());
+        best[0] = Some(NodeVictims { cost, victims: required.clone() });
         for (victim, gpus) in candidates.clone() {
             let gpus = usize::try_from(*gpus).ok()?;
             for before in (0..missing).rev() {

@@ -28,6 +28,7 @@ use crate::leader::placement::sites::weights;
 use crate::leader::placement::spill::work_patience;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
+use crate::rules::host_network::NetworkUser;
 use crate::rules::metering::budgets::spent_budget;
 use crate::rules::quota::{PlannedUse, never};
 use crate::rules::yielding::{SINCE, attained, may_call_back, may_defer};
@@ -118,7 +119,8 @@ impl CallBackPlanner {
         let mut full = BTreeSet::new();
         for RemoteJob { job, spec } in candidates {
             let key = AttemptKey { job: job.id, epoch: job.epoch };
-            let shape = (spec.nodes, spec.gpus_per_node, spec.gpu_classes.clone());
+            let shape =
+                (spec.nodes, spec.gpus_per_node, spec.gpu_classes.clone(), NetworkUser::of(&spec));
             if self.returning.len() < JOBS_MAX
                 && !full.contains(&shape)
                 && let Ok(closed) = PlannedUse::default().closed(state, job, &spec)
@@ -193,7 +195,7 @@ impl CallBackPlanner {
 
 impl MovableJob {
     fn of(job: &Job) -> Self {
-        Self { packed: job.spec.clone(), spec: job.spec() }
+        Self { packed: job.spec.clone(), spec: job.placement_spec() }
     }
 }
 

@@ -17,8 +17,8 @@ use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
-use crate::rules::fits;
 use crate::rules::recall::{SINCE, is_recallable};
+use crate::rules::{fits, host_network};
 use crate::state::State;
 use search::{RecallSearch, SearchIndexes};
 
@@ -38,11 +38,17 @@ pub(crate) struct RecallPlanner {
     indexes: SearchIndexes,
     /// In queue order.
     claims: Vec<PendingPreemption>,
+    /// The same for jobs without GPUs.
+    cpu_claims: Vec<PendingPreemption>,
 }
 
 impl RecallPlanner {
     pub(crate) fn claims(&self) -> &[PendingPreemption] {
         &self.claims
+    }
+
+    pub(crate) fn cpu_claims(&self) -> &[PendingPreemption] {
+        &self.cpu_claims
     }
 
     /// The jobs for which guests are leaving.
@@ -62,6 +68,7 @@ impl RecallPlanner {
         let is_any_waiting = !plan.waiting.is_empty() || !plan.waiting_cpu_jobs.is_empty();
         if state.version < SINCE || !is_any_waiting || state.guests.is_empty() {
             self.claims.clear();
+            self.cpu_claims.clear();
             return Vec::new();
         }
         if !is_due(now, self.searched_at, SEARCH_INTERVAL, state.guests.len()) {
@@ -69,14 +76,17 @@ impl RecallPlanner {
         }
         self.searched_at = Some(now);
         self.claims.clear();
+        self.cpu_claims.clear();
         let may_stop = now.since(reign) >= CHECKPOINTS_KNOWN_AFTER;
         let guests = state
             .guest_leases()
             .filter(|lease| lease.stop.is_none() && may_stop && is_recallable(lease, at));
         let guests: Vec<_> = guests.collect();
         // Other guests leave jobs without GPUs as much room as idle GPUs do (decision 0060).
-        let has_exclusive = guests.iter().any(|lease| lease.spec.needs.exclusive);
-        let cpu_jobs = if has_exclusive { plan.waiting_cpu_jobs } else { &[] };
+        let uses_networks = host_network::applies(state)
+            && state.guest_leases().any(|lease| lease.spec.uses_host_network());
+        let can_block = uses_networks || guests.iter().any(|lease| lease.spec.needs.exclusive);
+        let cpu_jobs = if can_block { plan.waiting_cpu_jobs } else { &[] };
         let has_jobs = !plan.waiting.is_empty() || !cpu_jobs.is_empty();
         if !has_jobs || (guests.is_empty() && state.recalls.is_empty()) {
             return Vec::new();
@@ -100,7 +110,7 @@ impl RecallPlanner {
             }
         }
         let found = search.finish();
-        self.claims = found.claims;
+        (self.claims, self.cpu_claims) = found.claims.into_iter().partition(|it| it.gpus > 0);
         found.commands
     }
 }

@@ -23,7 +23,7 @@ use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outloo
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::files::inputs::start_files;
 use crate::rules::quota::PlannedUse;
-use crate::rules::{engines, peer_proofs};
+use crate::rules::{engines, host_network, peer_proofs};
 use crate::state::{Job, JobPhase, State};
 
 /// Longest description of a pod in a demand, which is sent in every answer to the host.
@@ -125,12 +125,15 @@ impl UnplacedJobs {
             let nodes = pending.spec.nodes;
             let gpus_per_node = pending.spec.gpus_per_node;
             let needs = requirements_at(state, peer, &pending.spec.needs);
+            let network_account =
+                host_network::recorded_account(state, &pending.spec, &pending.charge.account);
             let same = demand.iter().position(|it| {
                 it.class.as_ref() == Some(&class)
                     && it.nodes == nodes
                     && it.gpus_per_node == gpus_per_node
                     && it.needs == needs
                     && it.repair.is_none()
+                    && it.network_account == network_account
             });
             let position = same.unwrap_or(demand.len());
             if same.is_none() {
@@ -144,6 +147,8 @@ impl UnplacedJobs {
                     needs,
                     attempts,
                     repair: None,
+                    knows_networks: state.version >= host_network::SINCE,
+                    network_account,
                 });
             }
             let same = &mut demand[position];
@@ -216,6 +221,7 @@ impl UnplacedJobs {
 
 fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
     let repair = RepairDemand { nodes: claim.nodes.clone(), missing: claim.missing.clone() };
+    let account = claim.spec.account.as_ref();
     Demand {
         class: Some(claim.class.clone()),
         nodes: 1,
@@ -224,6 +230,9 @@ fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
         needs: requirements_at(state, peer, &claim.spec.needs),
         attempts: Vec::new(),
         repair: Some(Box::new(repair)),
+        knows_networks: state.version >= host_network::SINCE,
+        network_account: account
+            .and_then(|it| host_network::recorded_account(state, &claim.spec, it)),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::command::RecordParts;
 use crate::leader::placement::feasibility::{
     NodeView, feasible_in_class, feasible_nodes, matching_classes,
 };
-use crate::rules::fits;
+use crate::rules::{fits, host_network};
 use crate::state::{Lease, Node, State};
 
 /// For larger gangs the answer would be too long to read.
@@ -83,6 +83,7 @@ fn find_in_class(
     }
     let mut one_node = JobSpec { nodes: 1, ..spec.clone() };
     one_node.needs.0.together = None;
+    one_node.launch.0.has_host_network = spec.uses_host_network();
     let mut places: BTreeMap<Option<(&str, &str)>, Vec<NodeToClear<'_>>> = BTreeMap::new();
     for node in feasible {
         let place = together.and_then(|together| fits::place_of(&node.facts, together.level));
@@ -125,8 +126,13 @@ fn find_on_node(
     }
     let mut leases: Vec<&Lease> = state.leases_of(&node.id).collect();
     if spec.is_cpu_only() {
+        let blockers = host_network::blockers(state, node, spec);
         // The end of another job with GPUs leaves its share to the idle GPUs.
-        leases.retain(|lease| lease.spec.is_cpu_only() || node.alone == Some(lease.id));
+        leases.retain(|lease| {
+            lease.spec.is_cpu_only()
+                || node.alone == Some(lease.id)
+                || blockers.iter().any(|it| it.id == lease.id)
+        });
     }
     leases.sort_by_key(|lease| {
         let gpus = lease.part(&node.id).map_or(0, |part| part.gpus.len());

@@ -13,6 +13,9 @@ use specs::wire::client::SiteWhy;
 
 use crate::leader::placement::feasibility::UnmetRule;
 
+pub(super) const NETWORK_RULE: &str =
+    "gangs and jobs with `spec.network: host` share a node only within one account";
+
 /// The maximum number of names that [`list`] prints.
 const NAMED_MAX: usize = 8;
 
@@ -272,6 +275,7 @@ pub(super) fn never_met(rule: &UnmetRule, spec: &JobSpec) -> Reason {
             "no spec.health, or agents that detect their GPUs through the driver",
         ),
         UnmetRule::Alone { nodes } => too_few(*nodes, "no other job", spec),
+        UnmetRule::Network { nodes } => too_few(*nodes, "a free network", spec),
         UnmetRule::CpuMilli { nodes: 0, most } => {
             let most = cores(*most);
             let constraint = largest_node(&most, &cpus(needs.cpu_milli), spec);
@@ -334,6 +338,9 @@ pub(super) fn not_met_now(rule: &UnmetRule, spec: &JobSpec) -> String {
         UnmetRule::Gpus { nodes, .. } => too_few_now(*nodes, &format!("{each} free"), spec),
         UnmetRule::Alone { nodes } => {
             too_few_now(*nodes, &format!("{each} free and no other job"), spec)
+        }
+        UnmetRule::Network { nodes } => {
+            format!("{}; {NETWORK_RULE}", too_few_now(*nodes, "room and a free network", spec))
         }
         UnmetRule::CpuMilli { nodes, most } => {
             too_little("CPU", *nodes, &cores(*most), &cores(needs.cpu_milli), spec)

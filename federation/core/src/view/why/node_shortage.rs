@@ -24,8 +24,8 @@ use crate::state::{Node, State};
 /// The maximum number of out-of-service nodes that a message names.
 const NAMED_MAX: usize = 8;
 
-/// Explains the shortage, which is the same for every account. The hint prefers nodes that are not
-/// `avoided` and classes that are not `closed`.
+/// Explains the shortage. The hint prefers nodes that are not `avoided` and classes that are not
+/// `closed`.
 pub(super) fn why(
     state: &State,
     at: Timestamp,

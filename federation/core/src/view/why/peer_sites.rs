@@ -14,13 +14,14 @@ use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::{SiteCost, SiteWhy};
 
-use super::messages::{Reason, bytes, money, span};
+use super::messages::{NETWORK_RULE, Reason, bytes, money, span};
 use super::{images, peer_capacity, peer_proofs, policy, quota};
 use crate::leader::Leader;
 use crate::leader::placement::plan::home_site::could_run_at_home;
 use crate::leader::placement::plan::peer_sites::SpillTimer;
 use crate::leader::placement::sites::forecast::{nodes_with, wait_for};
 use crate::leader::placement::sites::{PeerStatus, SiteCandidate};
+use crate::rules::host_network;
 use crate::rules::quota::{PlannedUse, QuotaExceeded, check};
 use crate::state::charge::Charge;
 use crate::state::{Job, Peer, State};
@@ -55,7 +56,11 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| peer_proofs::why(state, spec, peer, capacity, leader.wall()))
             .unwrap_or_else(|| match candidate {
                 Some(candidate) if peer_capacity::could_grant(capacity, spec) => {
-                    not_chosen(spec, &timer, candidate, sites.status(&peer.site))
+                    let mut reason = not_chosen(spec, &timer, candidate, sites.status(&peer.site));
+                    if timer.expired_for().is_some() {
+                        reason.constraint.extend(network_note(state, spec, peer));
+                    }
+                    reason
                 }
                 // Existing grants may carry the job, but no new grant will.
                 Some(_) | None => peer_capacity::why(capacity, spec),
@@ -64,6 +69,14 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         answers.push(SiteWhy { cost, ..reason.at(&peer.site) });
     }
     answers
+}
+
+/// Names the rule for networks if it may apply. A home knows only the nodes of its grants.
+fn network_note(state: &State, spec: &JobSpec, peer: &Peer) -> Option<String> {
+    let mut slots = state.held_at(&peer.site).flat_map(|(_, grant)| &grant.slots).peekable();
+    let may_separate = slots.peek().is_none() || slots.any(|slot| slot.separates_networks);
+    (state.version >= host_network::SINCE && spec.uses_host_network() && may_separate)
+        .then(|| format!("; where networks are separated, {NETWORK_RULE}"))
 }
 
 fn local_checkpoint() -> Reason {

@@ -10,6 +10,7 @@ use crate::leader::placement::capacity_index::{
 };
 use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::fits;
+use crate::rules::host_network::{self, NetworkUser};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Node, State};
 
@@ -17,26 +18,29 @@ use crate::state::{Node, State};
 pub(super) struct NodeLoad {
     busy: Busy,
     restriction: Restriction,
+    network_users: Option<Vec<NetworkUser>>,
 }
 
 impl NodeLoad {
     pub(super) fn of(state: &State, node: &Node, class: &GpuClass, is_for_cpu_jobs: bool) -> Self {
+        let network_users = host_network::users(state, node);
         if is_for_cpu_jobs {
             let left = CpuJobCapacity::of(state, node).left();
             let busy = busy_without_gpus(node, CpuMemory::of_node(&node.facts).minus(left));
-            return Self { busy, restriction: Restriction::default() };
+            return Self { busy, restriction: Restriction::default(), network_users };
         }
         let requests = fits::requests(state, &node.id);
         let cpu_jobs = (requests.cpu_jobs != CpuMemory::default())
             .then(|| requests.cpu_jobs.minus(cpu_jobs::allowance(node)));
         let accounts = fits::separates_accounts(state, node).then(|| accounts(state, node, class));
         let restriction = Restriction { cpu_jobs, accounts };
-        Self { busy: busy(node, class, requests.promised), restriction }
+        Self { busy: busy(node, class, requests.promised), restriction, network_users }
     }
 
     pub(super) fn set(self, index: &mut CapacityIndex, at: NodeIndex) {
         index.set_busy(at, &self.busy);
         index.restrict(at, self.restriction);
+        index.set_network_users(at, self.network_users);
     }
 }
 

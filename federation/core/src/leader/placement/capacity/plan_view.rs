@@ -24,6 +24,7 @@ use crate::leader::placement::capacity_index::{
 };
 use crate::leader::placement::grant_slots::Gang;
 use crate::leader::placement::interner;
+use crate::rules::host_network::NetworkUser;
 use crate::state::State;
 
 /// A plan's view of the capacity. Dropping it restores the capacity.
@@ -32,10 +33,18 @@ pub(crate) struct PlanView<'a> {
     capacity: &'a mut Capacity,
     /// Allocations in the shared pool.
     taken: Vec<Placement>,
+    /// The users that this view has added to networks in the shared pool.
+    joined: Vec<JoinedNetworks>,
     /// The nodes outside the shared pool.
     pools: BTreeMap<Pool, PoolNodes>,
     held: Vec<claims::HeldEntry>,
     proof_filter: ProofFilter,
+}
+
+#[derive(Debug)]
+struct JoinedNetworks {
+    user: NetworkUser,
+    nodes: Vec<NodeIndex>,
 }
 
 /// A pool of nodes other than the shared one.
@@ -70,6 +79,7 @@ pub(crate) struct AskKey {
     pub ask: Arc<[u8]>,
     /// The classes that the job's quota excludes.
     pub closed: Vec<GpuClass>,
+    pub network: Option<NetworkUser>,
 }
 
 /// The classes and nodes that one request must not use.
@@ -85,6 +95,7 @@ impl Capacity {
         PlanView {
             capacity: self,
             taken: Vec::new(),
+            joined: Vec::new(),
             pools: BTreeMap::new(),
             held: Vec::new(),
             proof_filter: ProofFilter::default(),
@@ -132,6 +143,8 @@ impl PlanView<'_> {
                     let class = &classes[usize::from(shape.class.0)];
                     NodeLoad::of(state, node, class, *is_for_cpu_jobs)
                         .set(&mut target.index, added);
+                    // A held network stays held.
+                    target.index.set_network_users(added, index.network_users(*number).cloned());
                 }
             }
         }
@@ -227,7 +240,7 @@ impl PlanView<'_> {
         gang: &Gang<'_>,
         at: Timestamp,
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        let Gang { classes, nodes, gpus, needs } = *gang;
+        let Gang { classes, nodes, gpus, needs, network } = *gang;
         let classes = self.class_numbers(classes);
         if classes.is_empty() {
             return None;
@@ -243,6 +256,7 @@ impl PlanView<'_> {
             attributes: self.attributes(needs),
             together: interner::together(needs),
             fill: interner::fill(needs),
+            network: network.cloned(),
             ..Ask::whole(nodes, gpus.0)
         })
     }
@@ -298,6 +312,8 @@ impl PlanView<'_> {
             }
             Some(_) | None => place(&mut capacity.index, ask)?,
         };
+        let nodes = capacity.index.join_networks(ask, &placement);
+        self.joined.extend(ask.network.clone().map(|user| JoinedNetworks { user, nodes }));
         let place = self.resolve(&placement.parts);
         self.taken.push(placement);
         place
@@ -319,6 +335,11 @@ impl Drop for PlanView<'_> {
         for placement in self.taken.drain(..) {
             self.capacity.index.free(&placement);
         }
+        for JoinedNetworks { user, nodes } in self.joined.drain(..) {
+            for node in nodes {
+                self.capacity.index.leave_network(node, &user);
+            }
+        }
     }
 }
 
@@ -335,8 +356,10 @@ impl PoolNodes {
         set_usable(&mut self.index, &excluded, false);
         let placement = place(&mut self.index, &ask);
         set_usable(&mut self.index, &excluded, true);
+        let placement = placement?;
+        self.index.join_networks(&ask, &placement);
         let taken: Vec<TakenPart> =
-            placement?.parts.iter().filter_map(|part| self.to_site(part)).collect();
+            placement.parts.iter().filter_map(|part| self.to_site(part)).collect();
         let (class, mut parts) = site.resolve(&taken)?;
         site.sort_by_topology(spec, &mut parts);
         Some((class, parts))

@@ -1,7 +1,8 @@
 //! Rules that exclude single nodes of a fitting shape for some requests.
 //!
 //! They are not part of a shape, because few requests meet them: a decision checks them node by
-//! node, and only if the request is for a fraction, or jobs without GPUs run somewhere.
+//! node, and only if the request is for a fraction, uses its nodes' networks, or jobs without GPUs
+//! run somewhere.
 
 use alloc::vec::Vec;
 
@@ -87,11 +88,15 @@ impl CapacityIndex {
     fn is_restricted(&self, ask: &Ask) -> bool {
         let asks_beside_gpus = ask.exclusive || ask.cpu_milli > 0 || ask.memory_mib > 0;
         matches!(ask.gpus, GpuAsk::Milli(_))
+            || ask.network.is_some()
             || (self.restrictions.with_cpu_jobs > 0 && asks_beside_gpus)
     }
 
     /// True if the restriction of a node that fits the request admits it.
     pub(super) fn admits(&self, ask: &Ask, chosen: ChosenNode) -> bool {
+        if ask.network.as_ref().is_some_and(|it| !self.network_admits(NodeIndex(chosen.node), it)) {
+            return false;
+        }
         let Some(restriction) = self.restrictions.nodes.get(at(chosen.node)) else { return true };
         let is_shared = chosen.shared.is_some_and(|left| left < GPU_MILLI);
         if is_shared && self.shared_gpu(ask, chosen).is_none() {

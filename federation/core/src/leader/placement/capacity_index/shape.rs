@@ -8,6 +8,7 @@ use core::ops::ControlFlow;
 
 use super::CapacityIndex;
 use super::bitset::{self, NodeSet};
+use super::networks::NetworkTag;
 use super::node_record::{FreeResources, NodeRecord};
 use super::topology_groups::TopologyGroups;
 use super::types::{Ask, AttributeIndex, ClassIndex, FreeShape};
@@ -43,7 +44,7 @@ pub(crate) struct Class {
     pub totals: [TopologyGroups; 3],
 }
 
-/// A shape. The order is that of a search: free whole GPUs, kind, bin of CPU, memory, CPU.
+/// A shape. The order is that of a search: free whole GPUs, kind, network, bin of CPU, memory, CPU.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     packed: u128,
@@ -60,23 +61,24 @@ fn bin(cpu: u32) -> u8 {
 }
 
 impl Key {
-    fn packed(whole: u32, kind: u32, bin: u8, memory: u32, cpu: u32) -> u128 {
-        (u128::from(whole) << 104)
-            | (u128::from(kind) << 72)
+    fn packed(whole: u32, kind: u32, tag: NetworkTag, bin: u8, memory: u32, cpu: u32) -> u128 {
+        (u128::from(whole) << 120)
+            | (u128::from(kind) << 96)
+            | (u128::from(tag.0) << 72)
             | (u128::from(bin) << 64)
             | (u128::from(memory) << 32)
             | u128::from(cpu)
     }
 
     #[inline]
-    pub(super) fn of(kind: u32, free: &FreeResources) -> Self {
-        let packed = Self::packed(free.count(), kind, bin(free.cpu), free.memory, free.cpu);
+    pub(super) fn of(kind: u32, tag: NetworkTag, free: &FreeResources) -> Self {
+        let packed = Self::packed(free.count(), kind, tag, bin(free.cpu), free.memory, free.cpu);
         Self { packed, shared: free.lefts() }
     }
 
     /// A lower bound for the shapes that have at least these resources.
-    fn floor(whole: u32, kind: u32, bin: u8, memory: u32) -> Self {
-        Self { packed: Self::packed(whole, kind, bin, memory, 0), shared: Box::default() }
+    fn floor(whole: u32, kind: u32, tag: NetworkTag, bin: u8, memory: u32) -> Self {
+        Self { packed: Self::packed(whole, kind, tag, bin, memory, 0), shared: Box::default() }
     }
 
     fn part(&self, from: u32) -> u32 {
@@ -84,11 +86,15 @@ impl Key {
     }
 
     pub(super) fn whole(&self) -> u32 {
-        self.part(104)
+        self.part(120)
     }
 
     pub(super) fn kind(&self) -> u32 {
-        self.part(72)
+        self.part(96) & 0xff_ffff
+    }
+
+    fn tag(&self) -> NetworkTag {
+        NetworkTag(self.part(72) & 0xff_ffff)
     }
 
     fn bin(&self) -> u8 {
@@ -116,22 +122,28 @@ enum Verdict {
     NotBefore(Key),
 }
 
-fn judge(index: &CapacityIndex, ask: &Ask, key: &Key) -> Verdict {
+/// `own` is the tag of the request's network user.
+fn judge(index: &CapacityIndex, ask: &Ask, own: Option<NetworkTag>, key: &Key) -> Verdict {
     let whole = key.whole();
     let kind = key.kind();
     let Some(known) = index.kinds.get(bitset::at(kind)) else {
         return Verdict::Not;
     };
     if !known.will_do(ask) {
-        return Verdict::NotBefore(Key::floor(whole, kind.saturating_add(1), 0, 0));
+        return Verdict::NotBefore(Key::floor(whole, kind + 1, NetworkTag::CLOSED, 0, 0));
+    }
+    let tag = key.tag();
+    if let Some(own) = own.filter(|own| tag != *own && tag != NetworkTag::OPEN) {
+        let next = if tag < own { own } else { NetworkTag::OPEN };
+        return Verdict::NotBefore(Key::floor(whole, kind, next, 0, 0));
     }
     let (cpu, memory) = known.cpu_memory(ask);
     let least = bin(cpu);
     if key.bin() < least {
-        return Verdict::NotBefore(Key::floor(whole, kind, least, memory));
+        return Verdict::NotBefore(Key::floor(whole, kind, tag, least, memory));
     }
     if key.memory() < memory {
-        return Verdict::NotBefore(Key::floor(whole, kind, key.bin(), memory));
+        return Verdict::NotBefore(Key::floor(whole, kind, tag, key.bin(), memory));
     }
     if key.cpu() < cpu || (ask.exclusive && !known.is_empty(key)) {
         return Verdict::Not;
@@ -149,14 +161,16 @@ pub(crate) fn each_whole<'a>(
     left: &mut u32,
     visit: &mut dyn FnMut(&'a Key, &'a NodeSet) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let mut from = Key::floor(level, 0, bin(ask.cpu_milli), ask.memory_mib);
+    let own = ask.network.as_ref().map(NetworkTag::of);
+    let first = index.networks.first_tag();
+    let mut from = Key::floor(level, 0, first, bin(ask.cpu_milli), ask.memory_mib);
     'seek: loop {
         for (key, members) in
             class.shapes.range(&from..).take_while(|(key, _)| key.whole() == level)
         {
             let Some(fewer) = left.checked_sub(1) else { return ControlFlow::Break(()) };
             *left = fewer;
-            match judge(index, ask, key) {
+            match judge(index, ask, own, key) {
                 Verdict::Fits => visit(key, members)?,
                 Verdict::Not => {}
                 Verdict::NotBefore(next) => {
@@ -178,12 +192,14 @@ pub(crate) fn each_shared<'a>(
     left: &mut u32,
     visit: &mut dyn FnMut(u16, &'a Key, &'a NodeSet) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
-    let mut from = (milli, Key::floor(0, 0, bin(ask.cpu_milli), ask.memory_mib));
+    let own = ask.network.as_ref().map(NetworkTag::of);
+    let first = index.networks.first_tag();
+    let mut from = (milli, Key::floor(0, 0, first, bin(ask.cpu_milli), ask.memory_mib));
     'seek: loop {
         for (there, key) in class.shared.range(&from..) {
             let Some(fewer) = left.checked_sub(1) else { return ControlFlow::Break(()) };
             *left = fewer;
-            match judge(index, ask, key) {
+            match judge(index, ask, own, key) {
                 Verdict::Fits => {
                     if let Some(members) = class.shapes.get(key) {
                         visit(*there, key, members)?;
@@ -202,8 +218,8 @@ pub(crate) fn each_shared<'a>(
 
 impl Class {
     /// Adds the node to its shape. Returns its free whole GPUs.
-    pub(super) fn list(&mut self, record: &NodeRecord, node: u32) -> u32 {
-        let key = Key::of(record.kind, &record.free);
+    pub(super) fn list(&mut self, record: &NodeRecord, tag: NetworkTag, node: u32) -> u32 {
+        let key = Key::of(record.kind, tag, &record.free);
         let whole = key.whole();
         let members = self.shapes.entry(key).or_insert_with_key(|key| {
             self.shared.extend(key.shared().iter().map(|left| (*left, key.clone())));
@@ -214,8 +230,8 @@ impl Class {
     }
 
     /// Removes the node from its shape. Returns its free whole GPUs.
-    pub(super) fn unlist(&mut self, record: &NodeRecord, node: u32) -> u32 {
-        let key = Key::of(record.kind, &record.free);
+    pub(super) fn unlist(&mut self, record: &NodeRecord, tag: NetworkTag, node: u32) -> u32 {
+        let key = Key::of(record.kind, tag, &record.free);
         let whole = key.whole();
         if let Entry::Occupied(mut members) = self.shapes.entry(key)
             && members.get_mut().remove(node)

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use specs::id::AccountId;
 
 use super::bitset::number;
+use crate::rules::host_network::NetworkUser;
 
 /// The maximum number of shapes that one decision examines. If a class has more distinct shapes, a
 /// decision may fail although one of the last shapes would fit.
@@ -196,6 +197,8 @@ pub struct Ask {
     pub entire: bool,
     /// For a fraction: some nodes share a GPU only within one account.
     pub account: Option<AccountId>,
+    /// Present if the job uses its nodes' networks. An allocation does not record it.
+    pub network: Option<NetworkUser>,
 }
 
 impl Ask {
@@ -216,6 +219,7 @@ impl Ask {
             lent: false,
             entire: false,
             account: None,
+            network: None,
         }
     }
 

@@ -10,6 +10,7 @@ use specs::wire::peer::{Demand, RepairDemand};
 
 use crate::leader::placement::capacity::plan_view::PlanView;
 use crate::leader::placement::replacements::{RankCandidate, fill};
+use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::lend::count;
 use crate::rules::{fits, proofs, recall, resources};
 use crate::state::cpu_memory::CpuMemory;
@@ -26,6 +27,7 @@ pub(super) struct ReplacementSearch<'a> {
     pub class: &'a GpuClass,
     pub gpus: GpuCount,
     pub needs: NodeRequirements,
+    pub user: Option<NetworkUser>,
     pub at: Timestamp,
 }
 
@@ -76,6 +78,7 @@ impl<'a> ReplacementSearch<'a> {
         let granted = resources::granted(self.state, self.home, &node.id);
         node.is_offered()
             && !recall::is_closed(self.state, self.home, &node.id)
+            && host_network::conflicts(self.state, node, self.user.as_ref()).is_empty()
             && fits::has_attributes(&self.needs, &node.facts)
             && (!self.needs.exclusive || index::count_gpus(node) == self.gpus.0)
             && resources::share(node).times(self.gpus.0 as usize).covers(asked)

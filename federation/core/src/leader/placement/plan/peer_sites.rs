@@ -153,7 +153,7 @@ impl<'a> PeerPlanner<'a> {
         // Once per distinct request: this walks all borrowed GPUs.
         if expired_for >= hold_after
             && self.inputs.repair_of(job.id).is_none()
-            && self.hold_tried.insert(key.clone())
+            && self.hold_tried.insert(AskKey { network: None, ..key.clone() })
         {
             self.hold_nodes(request, &key.closed, &timer.scores);
         }

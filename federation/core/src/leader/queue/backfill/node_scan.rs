@@ -14,7 +14,7 @@ use crate::leader::queue::held_nodes::{BackfillHold, RepairClaim};
 use crate::leader::queue::lease_ends::{NEVER, UNKNOWN, end_of, latest_end_of};
 use crate::rules::cpu_jobs::{self, CpuJobCapacity};
 use crate::rules::quota::PlannedUse;
-use crate::rules::{self, fits};
+use crate::rules::{self, fits, host_network};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::{Gpu, Job, Lease, Node, State};
 
@@ -178,6 +178,7 @@ impl NodeScan {
             return ready;
         }
         let Some(rest_free_at) = self.cpu_memory_free_at(state, at, node) else { return ready };
+        let rest_free_at = rest_free_at.max(self.network_free_at(state, at, node));
         let mut times: BTreeMap<&GpuClass, Vec<u64>> = BTreeMap::new();
         for gpu in node.gpus.iter().filter(|gpu| gpu.grant.is_none()) {
             let counts = match untested {
@@ -205,6 +206,12 @@ impl NodeScan {
             Some(lease) => latest_end_of(lease, at).unwrap_or(UNKNOWN),
             None => NEVER,
         })
+    }
+
+    /// When no other account uses the node's network, if the job needs it.
+    fn network_free_at(&mut self, state: &State, at: Timestamp, node: &Node) -> u64 {
+        let blockers = host_network::blockers(state, node, &self.spec);
+        blockers.iter().map(|lease| self.end(state, at, lease.id)).max().unwrap_or(0)
     }
 
     /// When the GPU, or the requested fraction of it, becomes free.
@@ -282,7 +289,7 @@ impl NodeScan {
                 capacity.used = capacity.used.minus(CpuMemory::asked(&lease.spec.needs));
             }
         }
-        Some(time)
+        Some(time.max(self.network_free_at(state, at, node)))
     }
 
     /// The leases of this site's jobs on the node, with their forecast ends, the earliest first.

@@ -73,6 +73,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 first_port: 0,
                 pool_uid: 0,
                 network: None,
+                network_account: None,
                 hosts: Vec::new(),
                 credential: None,
                 image: None,

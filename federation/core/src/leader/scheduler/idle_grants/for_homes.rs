@@ -16,6 +16,7 @@ use crate::leader::clock::LeaderClock;
 use crate::leader::peers::Peers;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::lend;
+use crate::rules::host_network::{self, NetworkUser};
 use crate::state::State;
 
 /// How long a home may leave a GPU idle that another could use. The gap between two of its jobs is
@@ -100,6 +101,9 @@ impl HomeReclaimer {
                 self.without_expired.follow(&view);
                 let capacity = &mut self.without_expired.plan_view(&view);
                 let covered = lend::cover(&view, home, &demand, needed_here, capacity, at);
+                if covered.grant.is_some() {
+                    add_unusable(&mut needed, state, home, &demand, &candidates);
+                }
                 for slot in covered.grant.into_iter().flat_map(|grant| grant.slots) {
                     needed.entry(slot.node).or_default().extend(slot.gpus);
                 }
@@ -144,6 +148,26 @@ impl HomeReclaimer {
         for home in homes {
             let reclaims = self.backoff.get(home).map_or(0, |it| it.reclaims).saturating_add(1);
             self.backoff.insert(home.clone(), ReclaimBackoff { reclaims, at: now });
+        }
+    }
+}
+
+/// Adds the home's idle GPUs on nodes whose networks its demand cannot use. They count against its
+/// limit.
+fn add_unusable(
+    needed: &mut NeededGpus,
+    state: &State,
+    home: &SiteId,
+    demand: &[Demand],
+    idle: &ReclaimGpus,
+) {
+    let user = demand.iter().find_map(|demand| NetworkUser::of_demand(home, demand));
+    for part in &idle.parts {
+        let Some(node) = state.nodes.get(&part.node) else { continue };
+        if state.grants.get(&part.grant).is_some_and(|grant| grant.home == *home)
+            && !host_network::conflicts(state, node, user.as_ref()).is_empty()
+        {
+            needed.entry(part.node.clone()).or_default().extend(&part.gpus);
         }
     }
 }

@@ -18,9 +18,10 @@ use crate::leader::placement::pending_jobs::{PendingJob, Request};
 use crate::leader::placement::plan::Planner;
 use crate::leader::placement::plan::home_site::hold_nodes;
 use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::held_networks;
 use crate::leader::queue::preemption::PlanResult;
-use crate::rules::fits;
 use crate::rules::quota::PlannedUse;
+use crate::rules::{fits, host_network};
 use crate::state::State;
 use crate::state::table::Table;
 
@@ -75,7 +76,10 @@ impl OwnJobReclaimer {
         inputs: &FairShareInputs,
         result: &PlanResult<'_>,
     ) -> Option<ReclaimGpus> {
-        if state.version < SINCE || state.grants.is_empty() || result.waiting.is_empty() {
+        let may_hold_networks = host_network::applies(state)
+            && (!result.waiting_cpu_jobs.is_empty() || !inputs.repairs.is_empty());
+        let is_any_waiting = !result.waiting.is_empty() || may_hold_networks;
+        if state.version < SINCE || state.grants.is_empty() || !is_any_waiting {
             self.chosen.clear();
             return None;
         }
@@ -85,7 +89,7 @@ impl OwnJobReclaimer {
         self.scanned_at = Some(inputs.now);
         let view = without_idle(state);
         let mut capacity = view_without(&mut self.without_idle, &view, result.assignments);
-        let mut needed = NeededGpus::new();
+        let mut needed = on_held_networks(state, inputs);
         let mut stuck = Vec::new();
         let mut quota_used = PlannedUse::default();
         let mut planner = Planner::new(&view, inputs, &mut capacity);
@@ -155,6 +159,15 @@ impl OwnJobReclaimer {
     }
 }
 
+/// All GPUs of the nodes whose networks are held. A guest on any of them could take the network.
+fn on_held_networks(state: &State, inputs: &FairShareInputs) -> NeededGpus {
+    let ids = held_networks::all(state, inputs).into_iter().flat_map(|hold| hold.nodes);
+    let nodes = ids.filter_map(|id| state.nodes.get(&id));
+    nodes
+        .map(|node| (node.id.clone(), node.gpus.iter().map(|it| it.info.index).collect()))
+        .collect()
+}
+
 fn is_current(choice: Option<&ReclaimedNodes>, now: Instant) -> bool {
     choice.is_some_and(|choice| now.since(choice.since) < CHOICE_TERM)
 }
@@ -196,7 +209,8 @@ fn add_needed(
         let idle =
             node.gpus.iter().filter(|it| it.grant.is_some() && !it.is_leased() && it.is_fit());
         let on_node = needed.entry(part.node.clone()).or_default();
-        if needs_all {
+        // Further guests would keep the network in use.
+        if needs_all || !host_network::blockers(state, node, spec).is_empty() {
             on_node.extend(idle.map(|gpu| gpu.info.index));
         } else if needs.proof.is_some() {
             on_node.extend(part.gpus.iter().copied());

@@ -1,7 +1,6 @@
 //! One search for guests to recall. Each job's choice accounts for all earlier ones.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{GpuClass, JobId, LeaseId, NodeId};
@@ -16,7 +15,7 @@ use crate::command::{
     Command, CommitPlan, GrantPart, LeasePlan, PartPlan, RecallGuests, ReclaimGpus,
 };
 use crate::leader::placement::capacity::Capacity;
-use crate::leader::placement::capacity::plan_view::NodeFilter;
+use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter};
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::plan::Planner;
 use crate::leader::queue::fair_share::FairShareInputs;
@@ -69,7 +68,7 @@ pub(super) struct RecallSearch<'a> {
     /// Earlier jobs that still wait, and for which nodes are held.
     holders: Vec<JobId>,
     /// Requests that no recall helps.
-    hopeless: BTreeSet<Arc<[u8]>>,
+    hopeless: BTreeSet<AskKey>,
     choices: usize,
     result: SearchResult,
 }
@@ -201,7 +200,7 @@ impl<'a> RecallSearch<'a> {
     }
 
     fn find_victims(&mut self, request: Request<'_>) -> Option<Clearance<'a>> {
-        let ask = &request.pending.ask;
+        let ask = &request.pending.key(Vec::new());
         if self.guests.is_empty() || self.choices >= CHOICES_MAX || self.hopeless.contains(ask) {
             return None;
         }
@@ -341,7 +340,8 @@ impl<'a> RecallSearch<'a> {
     fn occupy(&mut self, request: Request<'_>, place: Place) {
         let Place { class, parts } = place;
         let has_gpus = !request.pending.spec.is_cpu_only();
-        if has_gpus && parts.iter().any(|part| self.vacated.contains(&part.node)) {
+        let is_vacated = parts.iter().any(|part| self.vacated.contains(&part.node));
+        if is_vacated {
             self.result.claims.push(PendingPreemption {
                 job: request.job.id,
                 nodes: parts.iter().map(|part| part.node.clone()).collect(),
@@ -349,6 +349,8 @@ impl<'a> RecallSearch<'a> {
                 gpus: request.pending.spec.gpus_per_node.0,
                 victims: Vec::new(),
             });
+        }
+        if is_vacated && has_gpus {
             self.reclaim_idle(request, &parts);
         }
         let plan = LeasePlan { parts };

@@ -188,12 +188,23 @@ impl<'a> GrantedNodes<'a> {
     ) -> Option<Vec<&Occupant<'a>>> {
         let mut staying: Vec<_> = self.occupants.get(node).into_iter().flatten().collect();
         staying.sort_by_cached_key(|it| core::cmp::Reverse(cost(it).unwrap_or(u64::MAX)));
-        let mut leaving = Vec::new();
+        let needs_network =
+            claim.spec.uses_host_network() && self.borrowed.separates_networks(node);
+        let other_accounts = staying.extract_if(.., |it| {
+            needs_network
+                && it.spec.uses_host_network()
+                && claim.spec.account != Some(it.job.account())
+        });
+        let mut leaving: Vec<_> = other_accounts.collect();
+        if leaving.iter().any(|it| cost(it).is_none()) {
+            return None;
+        }
         loop {
             let gpus = GpuCount(staying.iter().map(|it| it.spec.gpus_per_node.0).sum());
             let requests = staying.iter().map(|it| CpuMemory::asked(&it.spec.needs));
             let used = requests.fold(CpuMemory::default(), CpuMemory::plus);
             if self.borrowed.fits_beside(claim, node, gpus, used) {
+                leaving.sort_by_key(|it| cost(it));
                 return Some(leaving);
             }
             leaving.push(staying.pop().filter(|next| cost(next).is_some())?);

@@ -7,11 +7,12 @@ use alloc::vec::Vec;
 use specs::id::{GpuClass, NodeId};
 use specs::job::JobSpec;
 
-use super::{PlanView, Pool};
+use super::{JoinedNetworks, PlanView, Pool};
 use crate::command::PartPlan;
 use crate::leader::placement::capacity_index::{CapacityIndex, NodeIndex, Placement, TakenPart};
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::cpu_jobs;
+use crate::rules::host_network::NetworkUser;
 use crate::state::State;
 
 /// A node's entry in the index of its pool.
@@ -27,6 +28,8 @@ pub(super) struct HeldEntry {
     entry: PoolEntry,
     /// None if the whole node is hidden.
     allocation: Option<TakenPart>,
+    /// The claimant, if it uses the node's network.
+    user: Option<NetworkUser>,
 }
 
 impl PlanView<'_> {
@@ -56,6 +59,24 @@ impl PlanView<'_> {
         }
     }
 
+    /// Keeps the networks of the nodes from all other users until the plan ends.
+    pub(crate) fn hold_networks(&mut self, ids: &[NodeId], user: &NetworkUser) {
+        if !self.separates_networks {
+            return;
+        }
+        let nodes: Vec<NodeIndex> = self.node_numbers(ids).collect();
+        if nodes.iter().any(|number| !self.index.is_usable(*number)) {
+            let pooled = self.pooled_entries();
+            for entry in nodes.iter().filter_map(|number| pooled.get(number)) {
+                self.index_of(entry).join_network(entry.number, user);
+            }
+        }
+        for number in &nodes {
+            self.capacity.index.join_network(*number, user);
+        }
+        self.joined.push(JoinedNetworks { user: user.clone(), nodes });
+    }
+
     /// Hides the nodes until the claims are replaced.
     pub(crate) fn hide<'n>(&mut self, nodes: impl Iterator<Item = &'n NodeId>) {
         let numbers = nodes.flat_map(|id| self.node_numbers(core::slice::from_ref(id))).collect();
@@ -68,8 +89,11 @@ impl PlanView<'_> {
         }
         self.clear_proof_filter();
         self.pools.values_mut().for_each(|nodes| nodes.full.clear());
-        while let Some(HeldEntry { entry, allocation }) = self.held.pop() {
+        while let Some(HeldEntry { entry, allocation, user }) = self.held.pop() {
             let index = self.index_of(&entry);
+            if let Some(user) = &user {
+                index.leave_network(entry.number, user);
+            }
             match allocation {
                 Some(part) => index.free_part(&part),
                 None => index.set_usable(entry.number, true),
@@ -110,7 +134,11 @@ impl PlanView<'_> {
             if allocation.is_none() {
                 index.set_usable(entry.number, false);
             }
-            self.held.push(HeldEntry { entry, allocation });
+            let user = spec.and_then(NetworkUser::of);
+            if let Some(user) = &user {
+                index.join_network(entry.number, user);
+            }
+            self.held.push(HeldEntry { entry, allocation, user });
         }
     }
 

@@ -1,0 +1,108 @@
+//! Who may use a node's own network. Gangs and jobs with `spec.network: host` share its ports, so a
+//! node that separates networks runs such jobs of only one account at a time.
+
+use alloc::vec::Vec;
+
+use specs::id::{AccountId, SiteId};
+use specs::job::JobSpec;
+use specs::version::ClusterVersion;
+use specs::wire::peer::Demand;
+
+use super::network::separates;
+use crate::state::{Job, Lease, Node, State};
+
+/// The site version that introduces this rule.
+pub(crate) const SINCE: ClusterVersion = ClusterVersion::TENANT_SEPARATION;
+
+/// The party for which a job uses its nodes' networks.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NetworkUser {
+    /// An account of this site.
+    Own(AccountId),
+    Guest {
+        home: SiteId,
+        account: AccountId,
+    },
+    /// The account is not known, so the job shares a network with no other.
+    Unknown,
+    /// A grant on which a home of an earlier version may start the gang of any account.
+    UncheckedGrant,
+}
+
+impl NetworkUser {
+    /// None if the job has its own network. `spec` is its [`Job::placement_spec`].
+    pub(crate) fn of(spec: &JobSpec) -> Option<Self> {
+        spec.uses_host_network().then(|| spec.account.clone().map_or(Self::Unknown, Self::Own))
+    }
+
+    /// None if the jobs have their own networks.
+    pub(crate) fn of_demand(home: &SiteId, demand: &Demand) -> Option<Self> {
+        if !demand.knows_networks {
+            return (demand.nodes > 1 || demand.repair.is_some()).then_some(Self::Unknown);
+        }
+        Some(Self::Guest { home: home.clone(), account: demand.network_account.clone()? })
+    }
+
+    pub(crate) fn of_lease(state: &State, lease: &Lease) -> Option<Self> {
+        if !lease.spec.uses_host_network() {
+            return None;
+        }
+        let account = lease.network_account.as_ref().or(lease.spec.account.as_ref()).cloned();
+        if state.is_own(&lease.home) {
+            let account = account.or_else(|| state.jobs.get(&lease.job).map(Job::account));
+            return Some(account.map_or(Self::Unknown, Self::Own));
+        }
+        let home = lease.home.clone();
+        Some(account.map_or(Self::Unknown, |account| Self::Guest { home, account }))
+    }
+
+    pub(crate) fn shares_with(&self, other: &Self) -> bool {
+        self == other && *self != Self::Unknown
+    }
+}
+
+/// True if the rule can apply to a node of the site.
+pub(crate) fn applies(state: &State) -> bool {
+    state.isolation().network.is_separate
+}
+
+/// The account that a lease or a demand records for the job.
+pub(crate) fn recorded_account(
+    state: &State,
+    spec: &JobSpec,
+    account: &AccountId,
+) -> Option<AccountId> {
+    (state.version >= SINCE && spec.uses_host_network()).then(|| account.clone())
+}
+
+/// The users of the node's network, one for each lease. None if all accounts may use it at once.
+pub(crate) fn users(state: &State, node: &Node) -> Option<Vec<NetworkUser>> {
+    if !separates(state, node) {
+        return None;
+    }
+    Some(state.leases_of(&node.id).filter_map(|it| NetworkUser::of_lease(state, it)).collect())
+}
+
+/// The leases that have to leave the node before a job of `user` starts there.
+pub(crate) fn conflicts<'a>(
+    state: &'a State,
+    node: &Node,
+    user: Option<&NetworkUser>,
+) -> Vec<&'a Lease> {
+    let Some(user) = user.filter(|_| separates(state, node)) else { return Vec::new() };
+    let others = state.leases_of(&node.id).filter(|lease| {
+        NetworkUser::of_lease(state, lease).is_some_and(|other| !other.shares_with(user))
+    });
+    others.collect()
+}
+
+/// Like [`conflicts`], for a job of this site. `spec` is its [`Job::placement_spec`].
+pub(crate) fn blockers<'a>(state: &'a State, node: &Node, spec: &JobSpec) -> Vec<&'a Lease> {
+    conflicts(state, node, NetworkUser::of(spec).as_ref())
+}
+
+/// True if the node's network has a user that is not a known account of the home.
+pub(crate) fn is_closed_to(state: &State, node: &Node, site: &SiteId) -> bool {
+    let mut users = users(state, node).into_iter().flatten();
+    users.any(|user| !matches!(user, NetworkUser::Guest { home, .. } if home == *site))
+}
