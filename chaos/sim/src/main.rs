@@ -6,13 +6,14 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use chaos_sim::{
-    Coverage, Run, run, run_access, run_copies, run_engines, run_overload, run_repairs, run_usage,
+    Coverage, Run, run, run_access, run_copies, run_engines, run_networks, run_overload,
+    run_repairs, run_usage,
 };
 use parking_lot::Mutex;
 
 const USAGE: &str = "\
-usage: sim --seeds A..B [--jobs N] [--keep-going] [--access|--engines|--usage|--overload|--repairs|--copies] [-o json|text]
-       sim --seed N [--trace] [--access|--engines|--usage|--overload|--repairs|--copies] [-o json|text]
+usage: sim --seeds A..B [--jobs N] [--keep-going] [--access|--engines|--usage|--overload|--repairs|--copies|--networks] [-o json|text]
+       sim --seed N [--trace] [--access|--engines|--usage|--overload|--repairs|--copies|--networks] [-o json|text]
 
 Runs the seeds from A up to but without B. Ends with 0 if no property is violated, with 1 if one
 is, with 2 if this was not understood.
@@ -22,6 +23,7 @@ is, with 2 if this was not understood.
   --engines      run only the world with engines, for every seed
   --repairs      run only the world in which gangs are repaired, for every seed
   --copies       run only the world in which stores lose their disks, for every seed
+  --networks     run only the world with separate networks, for every seed
   --usage        run only the world with usage records, for every seed
   --overload     run only the world with overloaded leaders, for every seed
   --trace        print what happens
@@ -62,6 +64,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--overload" => it.only = Some(run_overload),
             "--repairs" => it.only = Some(run_repairs),
             "--copies" => it.only = Some(run_copies),
+            "--networks" => it.only = Some(run_networks),
             "--usage" => it.only = Some(run_usage),
             "--keep-going" => it.keep_going = true,
             "-o" => match words.next()?.as_str() {

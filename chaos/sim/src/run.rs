@@ -16,7 +16,7 @@ use crate::world::{Duty, Event, Violation, World, setup};
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
-/// stores. Twice as many run the one with repairs.
+/// stores. Twice as many run the one with repairs, and the one with separate networks.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -72,7 +72,22 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && seed % VARIANT_EVERY == 5 {
         run.append(run_copies(seed, with_trace));
     }
+    if run.violation.is_none() && matches!(seed % VARIANT_EVERY, 6 | 7) {
+        run.append(run_networks(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with sites that separate the networks of jobs, and repair their gangs.
+#[must_use]
+pub fn run_networks(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs.enable_networks();
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
+    world.enable_networks();
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with two copies of each folder, and stores that lose their disks.

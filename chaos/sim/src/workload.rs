@@ -207,6 +207,7 @@ impl World {
                 self.propose_at_leader(site, quota);
             }
         }
+        self.draw_network(site, &mut spec);
         self.draw_image(site, &mut spec);
         self.schedule_lending();
         if self.draw_files(site, &mut spec) {

@@ -14,6 +14,7 @@ mod evictions;
 pub(crate) mod file_history;
 pub(crate) mod files;
 mod gpu_faults;
+mod host_networks;
 pub(crate) mod images;
 pub(crate) mod isolation;
 mod l1_recovery;

@@ -170,6 +170,7 @@ impl World {
         found.extend(super::gpu_faults::on_commit(self, &after));
         found.extend(s6_quota::on_commit(&entry.command, &before, &after));
         found.extend(super::cpu_jobs::on_commit(&entry.command, &before, &after));
+        found.extend(super::host_networks::on_commit(self, &before, &after));
         found.extend(time_limit::on_commit(&entry.command, &before, &after));
         found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));

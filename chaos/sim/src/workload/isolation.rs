@@ -2,10 +2,14 @@
 //! configurations.
 
 use federation_core::{Command, SetIsolation, State};
+use specs::isolation::network::NodeNetwork;
 use specs::isolation::{NodeIsolation, ResourceLimit, RunAs};
+use specs::job::JobSpec;
 use specs::site::{GuestPolicy, IsolationChange, UidRange};
+use specs::version::ClusterVersion;
 
 use crate::world::client::Operation;
+use crate::world::setup::raise_to;
 use crate::world::{Event, NodeRef, World};
 
 /// They overlap, and each has room for all accounts of a run.
@@ -31,6 +35,28 @@ impl World {
             network: Default::default(),
         };
         Some(Command::SetIsolation(SetIsolation { change }))
+    }
+
+    /// Some sites keep an earlier version, so they borrow without knowing of networks. The changes
+    /// of the default user switch the separation off and on.
+    pub(crate) fn enable_networks(&mut self) {
+        for site in 0..self.sites.len() {
+            if self.sites[site].log.latest().version < ClusterVersion::REPAIRS
+                || self.rng_isolation.chance(200)
+            {
+                continue;
+            }
+            raise_to(self, site, ClusterVersion::TENANT_SEPARATION);
+            let mut change = IsolationChange::default();
+            change.network.0.is_separate = Some(true);
+            self.append_directly(site, Command::SetIsolation(SetIsolation { change }));
+        }
+    }
+
+    pub(crate) fn draw_network(&mut self, site: usize, spec: &mut JobSpec) {
+        if self.sites[site].log.latest().isolation().network.is_separate && spec.nodes == 1 {
+            spec.launch.0.has_host_network = self.rng_isolation.chance(500);
+        }
     }
 
     pub(crate) fn plan_isolation(&mut self) {
@@ -71,13 +97,15 @@ impl World {
             return None;
         }
         let limits = ResourceLimit::ALL.iter().map(ToString::to_string).collect();
-        let complete = NodeIsolation { limits, ..NodeIsolation::default() };
+        let network = self.knobs.separates_networks.then(NodeNetwork::default);
+        let complete = NodeIsolation { limits, network, ..NodeIsolation::default() };
         if self.healing {
             return Some(NodeIsolation { run_as: RunAs::Pool.to_string(), ..complete });
         }
         match (self.node(at).generation + at.node as u64) % 7 {
             3 => None,
             5 => Some(NodeIsolation { limits: Vec::new(), ..complete }),
+            6 => Some(NodeIsolation { network: None, ..complete }),
             _ => Some(complete),
         }
     }

@@ -80,6 +80,8 @@ marks! {
     NeedyGuestsStarted = "guests_started_that_ask_for_more_than_gpus",
     BesideGuestsStarted = "guests_started_that_ask_for_cpu_or_memory",
     LoneGuestsStarted = "guests_started_alone_on_their_nodes",
+    NetworksShared = "networks_shared_within_an_account",
+    NetworkRefusals = "loans_refused_for_a_taken_network",
     IsolatedGuestsStarted = "guests_started_where_isolation_is_required",
     GangsStarted = "gang_parts_started",
     AttemptsRepeated = "attempts_after_the_first",

@@ -138,6 +138,8 @@ pub(crate) struct Knobs {
     pub(crate) has_engines: bool,
     /// Half of the jobs are gangs that fit on most nodes.
     pub(crate) has_many_gangs: bool,
+    /// Most sites separate the networks of jobs.
+    pub(crate) separates_networks: bool,
     /// The interval between the checkpoints of a job with files.
     pub(crate) save_every: Millis,
     /// How long leaders allow a job to be passed over.
@@ -244,6 +246,7 @@ impl Knobs {
             has_files: draw_files(seed),
             has_engines: false,
             has_many_gangs: false,
+            separates_networks: false,
             save_every: Millis(Rng::of(seed, "checkpoints").range(500, 4_000)),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
             faults,
@@ -340,6 +343,15 @@ impl Knobs {
         if !self.is_tight {
             self.faults[place_of(FaultKind::Reboot)] = 4_000;
         }
+    }
+
+    /// The gangs of several accounts compete for the networks of nodes.
+    pub(crate) fn enable_networks(&mut self) {
+        self.enable_repairs();
+        self.separates_networks = true;
+        self.isolates_jobs = true;
+        self.has_files = false;
+        self.accounts.get_or_insert(accounts::QuotaHabits { changes: 0, is_nervous: false });
     }
 
     pub(crate) fn fault_every(&self, kind: FaultKind) -> u64 {
