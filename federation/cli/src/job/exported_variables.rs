@@ -60,10 +60,16 @@ fn is_exported(spec: &JobSpec, name: &str, value: &str) -> bool {
     let is_of_other_job = spec.script.is_some() && name.starts_with("SLURM");
     !name.starts_with("SPILLWAY_")
         && !is_of_other_job
+        && !is_default_rendezvous_id(name, value)
         && !ENV_RESERVED.contains(&name)
         && !spec.env.contains_key(name)
         && !is_of_session(name, value)
         && spec.container.as_deref().is_none_or(|container| applies_in(container, name, value))
+}
+
+/// A job that submits other jobs must not give all of them its own rendezvous id.
+fn is_default_rendezvous_id(name: &str, value: &str) -> bool {
+    name == "PET_RDZV_ID" && std::env::var("SPILLWAY_JOB_ID").is_ok_and(|job| value.contains(&job))
 }
 
 fn is_of_session(name: &str, value: &str) -> bool {

@@ -257,6 +257,7 @@ fn export_all_copies_settings_and_only_the_named_variables_of_the_session() {
         "HOME USER LOGNAME TMPDIR XDG_RUNTIME_DIR XDG_CACHE_HOME DISPLAY SSH_AUTH_SOCK HF_HOME";
     command.envs(names.split(' ').map(|name| (name, "/home/xq7")));
     command.env("XDG_DATA_HOME", "/shared/xq7").env("DOCKER_HOST", "unix:///run/user/xq7");
+    command.env("SPILLWAY_JOB_ID", "xq7").env("PET_RDZV_ID", "berlin-xq7-1");
     let exported = CommandResult::from(command.output().unwrap()).success();
     assert_eq!(exported, "DISPLAY\nHF_HOME\nXDG_DATA_HOME\n");
 }

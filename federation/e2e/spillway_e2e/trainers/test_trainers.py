@@ -86,6 +86,15 @@ servers = [socket.create_server(("", int(port))) for port in ports]
 open(f"{os.environ['SPILLWAY_NODE']}-{len(servers)}-{ports[0]}", "x")
 signal.pause()
 """
+# The worker never ends, because the first job hosts the rendezvous store of both.
+ELASTIC_TORCHRUN = """#!/bin/sh
+exec torchrun --nnodes 1:2 --rdzv-backend c10d --rdzv-endpoint localhost:29400 --rdzv-conf last_call_timeout=1 \\
+    --no-python sh -c 'echo "world of $WORLD_SIZE"; exec sleep 1000'
+"""
+BATCH_RENDEZVOUS = """#!/bin/bash
+#SBATCH --nodes=2 --gpus-per-node=1 --array=0-1
+srun printenv PET_RDZV_ID
+"""
 
 
 def example(name: str, nodes: int = 2) -> str:
@@ -136,6 +145,31 @@ class Trainers(unittest.TestCase):
 
     def test_torchrun(self) -> None:
         self.check_example("torchrun")
+
+    def second_elastic_world(self, env: dict[str, str]) -> str:
+        """Starts two elastic jobs on the network of one node, and returns what the second prints."""
+        federation("site", "set", "--run-as=agent")
+        self.addCleanup(federation, "site", "set", "--run-as=pool")
+        first = Job.of({"command": ELASTIC_TORCHRUN, "env": env}, 1, 1)
+        wait_until("the first worker", lambda: "world of 1" in first.logs())
+        second = Job.of({"command": ELASTIC_TORCHRUN, "env": env}, 1, 1)
+        wait_until("the second worker", lambda: "world of" in second.logs())
+        self.assertEqual(first.show()["address"], second.show()["address"])
+        return second.logs()
+
+    def test_elastic_jobs_on_one_port_do_not_merge(self) -> None:
+        self.assertIn("world of 1", self.second_elastic_world({}))
+
+    def test_elastic_jobs_that_set_the_same_id_merge(self) -> None:
+        self.assertIn("world of 2", self.second_elastic_world({"PET_RDZV_ID": "none"}))
+
+    def test_each_element_of_a_batch_script_has_one_rendezvous_id(self) -> None:
+        workdir = self.lab.new_workdir()
+        (workdir / "script").write_text(BATCH_RENDEZVOUS.replace("#SBATCH", f"#SBATCH --chdir={workdir}"))
+        ids = federation("job", "run", "-o", "name", str(workdir / "script")).split()
+        federation("job", "wait", *ids)
+        printed = [path.read_text() for path in workdir.glob("slurm-*.out")]
+        self.assertCountEqual(printed, [f"lab-{element}-1\n" * 2 for element in ids])
 
     def test_ddp(self) -> None:
         self.check_example("ddp")

@@ -32,6 +32,17 @@ pub(crate) fn torchrun_gets_defaults_with_one_task_per_node() {
 }
 
 #[test]
+fn rendezvous_id_names_the_attempt_unless_the_job_sets_it() {
+    let script = "echo $PET_RDZV_ID $SPILLWAY_HOME-$SPILLWAY_JOB_ID-$SPILLWAY_EPOCH";
+    for replicas in ["", "nodes: 3", "nodes: 3, tasksPerNode: 2"] {
+        let printed = output(replicas, "", "", script);
+        let (id, attempt) = printed.split_once(' ').unwrap();
+        assert_eq!(id, attempt);
+    }
+    assert_eq!(output("", "", "env: {PET_RDZV_ID: own}", "echo $PET_RDZV_ID"), "own");
+}
+
+#[test]
 fn local_rank_is_unset_for_a_single_task_with_several_gpus() {
     let script = "echo ${LOCAL_RANK-unset} ${LOCAL_WORLD_SIZE-unset}";
     assert_eq!(output("", "", "", script), "unset unset");

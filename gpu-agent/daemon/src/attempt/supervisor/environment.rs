@@ -184,6 +184,9 @@ impl Environment<'_> {
     fn set_process_defaults(&self, variables: &mut Variables) {
         // Python buffers output to a file, and the buffer is lost when the job is stopped.
         variables.set("PYTHONUNBUFFERED", 1);
+        // Elastic `torchrun` jobs that reach the same port with the same id become one run.
+        let Assignment { home, job, epoch, .. } = self.assignment;
+        variables.set("PET_RDZV_ID", format!("{home}-{job}-{epoch}"));
         // Gloo and TensorPipe would announce the address of the host name, which may be 127.0.1.1.
         if let Some(interface) = &self.interface {
             variables.set_if_missing("GLOO_SOCKET_IFNAME", interface);
