@@ -35,7 +35,7 @@ use crate::gpu::cuda_order::CudaOrder;
 
 /// The control file of the emulator, if the agent runs on it.
 const EMULATOR_VARIABLE: &str = "SPILLWAY_EMULATOR";
-/// The id below the first range of containers. No person and no job has it.
+/// This id lies between those of directory services and the default pool, so nobody has it.
 const UID: u32 = 0x7750_0000;
 const CPU_MILLI: u32 = 1_000;
 const MEMORY_MIB: u32 = 1_024;

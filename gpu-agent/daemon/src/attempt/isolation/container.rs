@@ -2,7 +2,7 @@
 //! has the reasons.
 //!
 //! ```text
-//!   1 id_map     a user namespace: root is the job's user, other ids are a range of its own
+//!   1 id_map     a user namespace: root is the job's user, other ids are a range of that user
 //!   2 overlay    the image's layers with mapped ids, below the attempt's writable layer
 //!                (an image's own command may get the work folder as that layer of its `WORKDIR`)
 //!   3 runtime    `runc create` adds /proc, /sys, /dev and the CDI edits, and runs the CDI hooks
@@ -57,8 +57,7 @@ use mount_tree::MountTree;
 use overlay::Stage;
 use root::{ContainerRoot, FileKind};
 
-/// What the tasks need to know of their container. Its image and its ids are reserved while this
-/// exists.
+/// What the tasks need to know of their container. Its image is kept while this exists.
 pub(crate) struct Container {
     pub(crate) command: Vec<String>,
     /// `NAME=VALUE`, from the image and then from the CDI files.
@@ -128,7 +127,8 @@ impl ContainerBuilder<'_> {
         let mut mounts = job_mounts::open(&self.spec.mounts, &self.plan.allowed_mounts, self.user)?;
         let edits = self.cdi_edits()?;
         let has_map = self.plan.maps_ids && !self.spec.keeps_user;
-        let ids = has_map.then(|| IdMap::create(self.user, lease.0)).transpose()?;
+        let owners = self.attempts.directory().with_file_name("id-ranges");
+        let ids = has_map.then(|| IdMap::create(self.user, &owners)).transpose()?;
         let private = self.attempts.private(lease);
 
         let stage = Stage::create()?;

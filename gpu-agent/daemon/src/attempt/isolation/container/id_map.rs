@@ -1,11 +1,12 @@
 //! The user namespace of a container. Root inside is the job's user, and the other ids are a range
-//! that no other running attempt has.
+//! that belongs to this user for good, because files on mounts keep their owners.
 
 #![expect(unsafe_code, reason = "a user namespace is created with a process")]
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use nix::sched::{CloneFlags, clone};
@@ -14,23 +15,24 @@ use rustix::process::{
     Pid, WaitOptions, getpid, getppid, set_parent_process_death_signal, waitpid,
 };
 
-use crate::attempt::image::store::try_lock;
 use crate::attempt::isolation::user::JobUser;
+use crate::data_dir::atomic_file;
 
-/// The first id of the ranges for attempts. They lie above the ids that SSSD and FreeIPA assign,
-/// and below the default pool of a site.
-const FIRST_ID: u32 = 0x7750_0000;
+/// The first id of the ranges. They lie above every pool, and above the ranges that earlier
+/// releases gave to one account after another.
+const FIRST_ID: u32 = 1 << 31;
 const RANGE_IDS: u32 = 65_536;
-const RANGES: u32 = 1_024;
-/// The locks of the ranges, which all agents of a machine share.
-const LOCKS: &str = "/run/spillway-id-ranges";
+/// A user's id selects one of these ranges, so that all nodes agree. The number is a prime, so that
+/// pools that begin at round numbers begin at different ranges.
+const REGULAR_RANGES: u32 = 31_991;
+/// These ranges are for users whose regular range belongs to another user of the node.
+const OVERFLOW_RANGES: u32 = 773;
 const STACK_BYTES: usize = 64 << 10;
 
 pub(super) struct IdMap {
     pub(super) namespace: OwnedFd,
     pub(super) uids: IdMapping,
     pub(super) gids: IdMapping,
-    _range_lock: Option<File>,
 }
 
 /// The ids on the node for the users or the groups of a container.
@@ -48,34 +50,29 @@ pub(super) struct IdRange {
     pub(super) count: u32,
 }
 
-struct ReservedRange {
-    range: IdRange,
-    lock: File,
-}
-
 impl IdMap {
-    /// `seed` selects the first range to try, so that consecutive attempts get different ones.
-    pub(super) fn create(user: &JobUser, seed: u64) -> io::Result<Self> {
+    /// The directory `owners` records which user each range belongs to.
+    pub(super) fn create(user: &JobUser, owners: &Path) -> io::Result<Self> {
         let uid = user.uid.as_raw();
         let gid = user.gid.as_raw();
         if let Some(uids) = subordinate_ids("/etc/subuid", user).filter(|it| !it.contains(uid))
             && let Some(gids) = subordinate_ids("/etc/subgid", user).filter(|it| !it.contains(gid))
         {
             let uids = IdMapping { root: uid, others: uids };
-            return Self::new(uids, IdMapping { root: gid, others: gids }, None);
+            return Self::new(uids, IdMapping { root: gid, others: gids });
         }
-        let ReservedRange { range, lock } = reserve(seed, [uid, gid])?;
+        let range = range_of(owners, uid, gid)?;
         let uids = IdMapping { root: uid, others: range };
-        Self::new(uids, IdMapping { root: gid, others: range }, Some(lock))
+        Self::new(uids, IdMapping { root: gid, others: range })
     }
 
     /// A map that no process ever uses.
     pub(super) fn for_probe() -> io::Result<Self> {
         let mapping = IdMapping { root: FIRST_ID, others: range(0) };
-        Self::new(mapping, mapping, None)
+        Self::new(mapping, mapping)
     }
 
-    fn new(uids: IdMapping, gids: IdMapping, range_lock: Option<File>) -> io::Result<Self> {
+    fn new(uids: IdMapping, gids: IdMapping) -> io::Result<Self> {
         let mut stack = vec![0; STACK_BYTES];
         let parent = getpid();
         let sleep = Box::new(|| {
@@ -96,7 +93,7 @@ impl IdMap {
             .and_then(|()| File::open(process.join("ns/user")));
         kill(child, Signal::SIGKILL)?;
         waitpid(Pid::from_raw(child.as_raw()), WaitOptions::empty())?;
-        Ok(Self { namespace: namespace?.into(), uids, gids, _range_lock: range_lock })
+        Ok(Self { namespace: namespace?.into(), uids, gids })
     }
 }
 
@@ -116,18 +113,30 @@ fn range(number: u32) -> IdRange {
     IdRange { first: FIRST_ID + number * RANGE_IDS + 1, count: RANGE_IDS - 1 }
 }
 
-fn reserve(seed: u64, own_ids: [u32; 2]) -> io::Result<ReservedRange> {
-    fs::create_dir_all(LOCKS)?;
-    let first = u32::try_from(seed % u64::from(RANGES)).unwrap_or(0);
-    for number in (first..RANGES).chain(0..first) {
+fn range_of(owners: &Path, uid: u32, gid: u32) -> io::Result<IdRange> {
+    fs::create_dir_all(owners)?;
+    let first = uid % OVERFLOW_RANGES;
+    let overflow = (first..OVERFLOW_RANGES).chain(0..first).map(|it| REGULAR_RANGES + it);
+    for number in [uid % REGULAR_RANGES].into_iter().chain(overflow) {
         let range = range(number);
-        if !own_ids.iter().any(|id| range.contains(*id))
-            && let Some(lock) = try_lock(&Path::new(LOCKS).join(number.to_string()))?
-        {
-            return Ok(ReservedRange { range, lock });
+        if !range.contains(uid) && !range.contains(gid) && claim(owners, number, uid)? {
+            return Ok(range);
         }
     }
-    Err(io::Error::other(format!("{RANGES} containers run on the machine, which is the limit")))
+    Err(io::Error::other("the node has no range of user ids left; set `spec.run.user: self`"))
+}
+
+/// False if the range belongs to another user. The record is a link, which is created atomically.
+fn claim(owners: &Path, number: u32, uid: u32) -> io::Result<bool> {
+    let record = owners.join(number.to_string());
+    let owner = uid.to_string();
+    match symlink(&owner, &record) {
+        Ok(()) => atomic_file::sync(owners).map(|()| true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            Ok(fs::read_link(record)? == Path::new(&owner))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// The range that the node's operator has given to a named user.
@@ -148,8 +157,6 @@ fn find_range(text: &str, name: &str, uid: u32) -> Option<IdRange> {
 
 #[cfg(test)]
 mod tests {
-    use specs::site::UidRange;
-
     use super::*;
 
     #[test]
@@ -161,8 +168,27 @@ mod tests {
     }
 
     #[test]
-    fn ranges_end_below_the_default_pool() {
-        let last = range(RANGES - 1);
-        assert!(last.first + last.count <= UidRange::DEFAULT.first);
+    fn ranges_end_below_the_invalid_id() {
+        let last = range(REGULAR_RANGES + OVERFLOW_RANGES - 1);
+        assert!(last.first.checked_add(last.count).is_some());
+    }
+
+    #[test]
+    fn nodes_agree_on_ranges_whatever_the_order_of_their_jobs() {
+        let one = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
+        let ranges = [5_000, 5_001].map(|uid| range_of(one.path(), uid, uid).unwrap());
+        assert_ne!(ranges[0], ranges[1]);
+        assert_eq!(range_of(other.path(), 5_001, 5_001).unwrap(), ranges[1]);
+    }
+
+    #[test]
+    fn user_is_refused_rather_than_given_the_range_of_another() {
+        let owners = tempfile::tempdir().unwrap();
+        for number in (REGULAR_RANGES..REGULAR_RANGES + OVERFLOW_RANGES).chain([5_000]) {
+            symlink("1", owners.path().join(number.to_string())).unwrap();
+        }
+        let error = range_of(owners.path(), 5_000, 5_000).unwrap_err();
+        assert!(error.to_string().contains("no range of user ids left"), "{error}");
     }
 }
