@@ -111,6 +111,50 @@ fn private_image_is_pulled_once_and_only_for_accounts_with_a_login() {
     site.run(&["registry", "logout", HOST, "--account=acme"]).success();
     assert_eq!(site.list(&["registry", "ls"]), Vec::<Value>::new());
     assert_refused(&site, &submit(&site, &pinned, "true", &[]), "registry-login", "unauthorized");
+    registry.log_in(&site, "guessed", &["--account=acme"]).success();
+    assert_refused(&site, &submit(&site, &pinned, "true", &[]), "registry-login", "unauthorized");
+}
+
+#[test]
+fn digest_in_a_manifest_reaches_only_the_layers_of_its_own_account() {
+    let world = World::new();
+    let Some(registry) = Registry::start(&world) else { return };
+    let mut site = site_without_nodes(&world, SitePlan::small("berlin"));
+    registry.add_node(&mut site, "b1", &registry.address, &[]);
+    for account in ["--account=acme", "--account=rival"] {
+        registry.log_in(&site, PASSWORD, &[account]).success();
+    }
+    registry.push("private", "echo secret >model");
+    registry.unlink_top_layer("digests", &registry.push("digests", "echo secret >model"));
+    output(&site, &submit(&site, &format!("{HOST}/private"), "true", &[]));
+
+    let image = format!("{HOST}/digests");
+    assert_eq!(output(&site, &submit(&site, &image, "cat /model", &[])), "secret\n");
+    let of_rival = submit(&site, &image, "cat /model", &["--account=rival"]);
+    assert_refused(&site, &of_rival, "image", "blob");
+}
+
+#[test]
+fn remote_commands_and_sessions_have_the_seccomp_filter_and_the_rendezvous_id() {
+    let world = World::new();
+    let Some(registry) = Registry::start(&world) else { return };
+    let mut site = site_without_nodes(&world, SitePlan::small("berlin"));
+    registry.add_node(&mut site, "b1", &registry.address, &["--address=127.0.0.1"]);
+    registry.add_node(&mut site, "b2", &registry.address, &["--address=127.0.0.2"]);
+    registry.log_in(&site, PASSWORD, &["--account=acme"]).success();
+    registry.push("trainer", "echo 'echo $PET_RDZV_ID $(grep Seccomp: /proc/self/status)' >show");
+    let command = "for host in $(cut -d' ' -f1 $SPILLWAY_HOSTFILE); do \
+                   $SPILLWAY_RSH $host sh /show; done; sleep 1000";
+    let id =
+        submit(&site, &format!("{HOST}/trainer"), command, &["--nodes=2", "--starts-on=first"]);
+    let printed = await_some("both nodes", PATIENCE, || {
+        Some(site.run(&["job", "logs", &id]).out).filter(|it| it.lines().count() == 2)
+    });
+    let expected = format!("berlin-{id}-1 Seccomp: 2\n");
+    assert_eq!(printed, expected.repeat(2));
+    assert_eq!(site.run(&["job", "exec", &id, "--", "sh", "/show"]).success(), expected);
+    site.run(&["job", "cancel", &id]).success();
+    site.await_state(&id, "cancelled", PATIENCE);
 }
 
 #[test]

@@ -32,7 +32,7 @@ struct Planted {
     advice: &'static str,
 }
 
-const FAULTS: [Planted; 12] = [
+const FAULTS: [Planted; 14] = [
     Planted {
         commands: "printf '[[gpu.fault]]\nkind = \"refusal\"\ncode = 802\n' >>b1.toml",
         check: "fabric-manager",
@@ -81,6 +81,20 @@ const FAULTS: [Planted; 12] = [
         level: "bad",
         detail: "hook",
         advice: "nvidia-ctk cdi generate",
+    },
+    Planted {
+        commands: "mount -t tmpfs tmpfs /usr/share/containers",
+        check: "containers",
+        level: "warn",
+        detail: "without a seccomp profile",
+        advice: "containers-common",
+    },
+    Planted {
+        commands: "mount --bind nvidia.json /usr/share/containers/seccomp.json",
+        check: "containers",
+        level: "warn",
+        detail: "runs no images: cannot use the seccomp profile",
+        advice: "correct the profile",
     },
     Planted {
         commands: "echo 127.0.1.1 dgx01 >hosts; mount --bind hosts /etc/hosts; address=dgx01",

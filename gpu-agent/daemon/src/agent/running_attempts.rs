@@ -21,7 +21,7 @@ use super::priority;
 use crate::attempt::adopt::AdoptedSupervisor;
 use crate::attempt::engine::{AttemptProgress, Engine, Launcher};
 use crate::attempt::files::Attempts;
-use crate::attempt::image::store::ImageStore;
+use crate::attempt::image::stores::ImageStores;
 use crate::attempt::isolation::container::host::{ContainerHost, ContainerOptions};
 use crate::attempt::isolation::isolator::Isolator;
 use crate::attempt::job_files::download::Download;
@@ -63,7 +63,7 @@ impl RunningAttempts {
         isolator: Isolator,
         options: &ContainerOptions,
     ) -> io::Result<Self> {
-        let store = ImageStore::beside(env, files);
+        let store = ImageStores::beside(env, files);
         let containers = ContainerHost::start(options, store, gpus, &isolator.report().obstacle)?;
         let (sender, progress) = mpsc::channel(PROGRESS_QUEUE);
         let engine = Engine::new(env, launcher, files.clone(), marks, gpus, sender)?;

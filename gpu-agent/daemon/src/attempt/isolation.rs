@@ -29,6 +29,7 @@ pub(crate) mod mount_table;
 mod mounts;
 pub(crate) mod network;
 pub(crate) mod sandbox;
+mod seccomp;
 pub(crate) mod spare;
 pub(crate) mod systemd_unit;
 pub(crate) mod user;

@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use specs::codec::Message;
+use specs::codec::{Blob, Message};
 use specs::id::{Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
 use specs::isolation::network::{NetworkAccess, NodeNetwork};
 use specs::unit::{Instant, Millis, Timestamp};
@@ -77,6 +77,8 @@ specs::message! {
         6 => allows_docker_images: bool,
         /// How long a pull may make no progress.
         7 => pull_stall_max: Millis,
+        /// The BPF program that filters the system calls; none on a node without a profile.
+        450 => seccomp_filter: Option<Blob>,
     }
 
     /// How a supervisor is to isolate the tasks of an attempt.

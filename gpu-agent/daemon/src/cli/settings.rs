@@ -156,6 +156,9 @@ struct ContainerArgs {
         value_parser = clap::value_parser!(u64).range(1..=86_400)
     )]
     pull_stall_seconds: u64,
+    /// The seccomp profile of containers; Podman's `seccomp.json` if left out.
+    #[arg(long, value_name = "FILE")]
+    seccomp_profile: Option<PathBuf>,
 }
 
 impl From<ContainerArgs> for ContainerOptions {
@@ -167,6 +170,7 @@ impl From<ContainerArgs> for ContainerOptions {
             allows_docker_images: args.docker_images,
             allows_user_namespaces: !args.no_user_namespaces,
             pull_stall_max: Millis(args.pull_stall_seconds * 1_000),
+            seccomp_profile: args.seccomp_profile,
         }
     }
 }

@@ -161,6 +161,7 @@ fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
             allows_docker_images: false,
             allows_user_namespaces: false,
             pull_stall_max: ENROL_SPAN,
+            seccomp_profile: None,
         },
         allocation: Some(options.allocation),
     }

@@ -20,7 +20,7 @@ use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::{Notify, mpsc};
 
 use crate::attempt::files::Attempts;
-use crate::attempt::image::store::ImageStore;
+use crate::attempt::image::stores::ImageStores;
 use crate::attempt::probe::Probe;
 use crate::node;
 use crate::output::disk_cleanup;
@@ -88,7 +88,7 @@ impl DiskCheck {
 #[derive(Debug)]
 pub(crate) struct SelfTest {
     attempts: Attempts,
-    images: ImageStore,
+    images: ImageStores,
     log_index: LogIndex,
     /// Notified when the state of the disk changes.
     wake: Arc<Notify>,
@@ -116,7 +116,7 @@ impl SelfTest {
         wake: Arc<Notify>,
     ) -> Self {
         let probe = Arc::default();
-        let images = ImageStore::beside(env, &attempts);
+        let images = ImageStores::beside(env, &attempts);
         let (result_sender, results) = mpsc::channel(1);
         Self {
             attempts,

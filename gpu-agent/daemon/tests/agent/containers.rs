@@ -3,6 +3,8 @@
 mod cdi_hooks;
 mod lifecycle;
 pub(crate) mod plain_tests;
+mod system_calls;
+mod tenants;
 mod visibility;
 
 use std::path::Path;
@@ -60,12 +62,17 @@ fn build_image(archive: &Path, config: &str, layers: &[&str]) {
 
 /// A machine with the image `/mnt/busybox.tar`.
 fn machine(more_args: &[&str]) -> Option<Machine> {
+    machine_after("", more_args)
+}
+
+/// Runs further shell commands before the agent.
+fn machine_after(commands: &str, more_args: &[&str]) -> Option<Machine> {
     if !has_tools() {
         return None;
     }
     let mounts = ["--mounts=/mnt/scratch", "--mounts=/mnt/data:ro", "--mounts=/usr:ro"];
     let args = [&FOUR_GPUS[..], &mounts, &["--cdi-dirs=/mnt/cdi"], more_args].concat();
-    let machine = Machine::start_after(CDI_SETUP, &args)?;
+    let machine = Machine::start_after(&format!("{CDI_SETUP}{commands}"), &args)?;
     let support = machine.controller.wait("a report", |report| report.containers.clone());
     assert_eq!([&support.obstacle, &support.gpu_obstacle], ["", ""]);
     build_image(&machine.root.join("mnt/busybox.tar"), "{}", &["add_busybox"]);

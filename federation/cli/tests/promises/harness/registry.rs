@@ -115,6 +115,16 @@ impl<'w> Registry<'w> {
         fs::read_to_string(digest).unwrap()
     }
 
+    /// Removes the topmost layer from a repository, whose manifest with this digest still names it.
+    pub(crate) fn unlink_top_layer(&self, name: &str, digest: &str) {
+        let root = self.world.path("registry/docker/registry/v2");
+        let hash = digest.trim_start_matches("sha256:");
+        let manifest = fs::read(root.join(format!("blobs/sha256/{}/{hash}/data", &hash[..2])));
+        let manifest: Value = serde_json::from_slice(&manifest.unwrap()).unwrap();
+        let layer = manifest["layers"][1]["digest"].as_str().unwrap().replace(':', "/");
+        fs::remove_dir_all(root.join(format!("repositories/{name}/_layers/{layer}"))).unwrap();
+    }
+
     pub(crate) fn log_in(&self, site: &Site<'_>, password: &str, args: &[&str]) -> CommandResult {
         let login = ["--context", site.name(), "registry", "login", HOST, "-u", USERNAME];
         with_input(

@@ -20,6 +20,7 @@ use specs::wire::agent::Cause;
 
 use super::podman::RegistryAuth;
 use super::store::{HeldImage, ImageStore, NameRecord, PullSlot};
+use super::stores::ImageStores;
 use super::{probe_image, pull_failure};
 use crate::attempt::directory_tree::DiskUsage;
 use crate::attempt::files::Attempts;
@@ -65,6 +66,7 @@ struct PullControl {
 struct Puller {
     env: Env,
     attempts: Attempts,
+    stores: ImageStores,
     store: ImageStore,
     assignment: Assignment,
     source: ImageSource,
@@ -83,10 +85,12 @@ impl ImagePull {
         source: ImageSource,
     ) -> Result<Self, Refusal> {
         let control = Arc::new(PullControl::default());
+        let stores = ImageStores::beside(env, attempts);
         let mut puller = Puller {
             env: env.clone(),
             attempts: attempts.clone(),
-            store: ImageStore::beside(env, attempts),
+            store: stores.for_pull(assignment, &source),
+            stores,
             assignment: assignment.clone(),
             source,
             control: control.clone(),
@@ -207,8 +211,9 @@ impl Puller {
             // An account without an id cannot be told from others, so it shares nothing.
             None if launch.pool_uid == 0 => format!("lease {}", self.assignment.lease),
             None => {
-                let username = launch.credential.as_ref().map(|it| &it.username);
-                format!("{} {username:?}", launch.pool_uid)
+                // The store implies the user name, which proves nothing without the password.
+                let password = launch.credential.as_ref().map(|it| &it.password.0);
+                format!("{} {password:?}", launch.pool_uid)
             }
         };
         Ok(self.store.key(format!("{source:?} {proof}").as_bytes()))
@@ -342,7 +347,7 @@ impl Puller {
         if !self.attempts.is_nearly_full() {
             return Ok(());
         }
-        if self.store.remove_oldest() {
+        if self.stores.remove_oldest() {
             self.has_removed_images = true;
         } else if self.is_in_reserve() {
             return Err(self.refuse(Cause::Disk, "no space is left on its disk"));
@@ -373,14 +378,14 @@ impl Puller {
     }
 
     fn is_in_reserve(&self) -> bool {
-        let Ok(disk) = rustix::fs::statvfs(self.store.directory()) else { return false };
+        let Ok(disk) = rustix::fs::statvfs(self.stores.directory()) else { return false };
         let total = disk.f_blocks.saturating_mul(disk.f_frsize);
         disk.f_bavail.saturating_mul(disk.f_frsize) < RESERVE_BYTES.min(total / RESERVE_PARTS)
     }
 
     /// Returns false if there was no unused image.
     fn remove_unused(&self, count: usize) -> bool {
-        (0..count).take_while(|_| self.store.remove_oldest()).count() > 0
+        (0..count).take_while(|_| self.stores.remove_oldest()).count() > 0
     }
 
     fn user(&self) -> Result<JobUser, Refusal> {

@@ -43,7 +43,8 @@ const LOGIN: [&str; 8] = [
     "statuscode: 401",
     "statuscode: 403",
 ];
-const UNKNOWN_NAME: [&str; 6] = [
+const UNKNOWN_NAME: [&str; 7] = [
+    "blob unknown",
     "operation on artifact",
     "manifest unknown",
     "name unknown",

@@ -1,7 +1,7 @@
-//! The node's images, which its supervisors share through files and locks.
+//! One store of images, which the node's supervisors share through files and locks.
 //!
 //! ```text
-//!   images/storage        Podman's storage
+//!    STORE/storage        Podman's storage
 //!         /lock           shared by each attempt with an image; exclusive to delete the storage
 //!         /used/<id>      shared by each attempt that has the image; its time is the last use
 //!         /records/<id>   a `StoredImage`
@@ -15,7 +15,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fabric_quic::env::Env;
 use rustix::fs::{FlockOperation, flock};
@@ -27,7 +27,6 @@ use specs::unit::Timestamp;
 use super::podman::Podman;
 pub(crate) use super::podman::StoredImage;
 use crate::attempt::directory_tree;
-use crate::attempt::files::Attempts;
 use crate::data_dir::atomic_file;
 
 /// Podman limits the path of its run directory to 50 bytes.
@@ -55,9 +54,8 @@ specs::message! {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct ImageStore {
+pub(super) struct ImageStore {
     env: Env,
-    attempts: Attempts,
     directory: PathBuf,
 }
 
@@ -79,15 +77,16 @@ pub(super) struct PullSlot {
     path: PathBuf,
 }
 
-impl ImageStore {
-    /// The images beside an agent's attempts.
-    pub(crate) fn beside(env: &Env, attempts: &Attempts) -> Self {
-        let directory = attempts.directory().with_file_name("images");
-        Self { env: env.clone(), attempts: attempts.clone(), directory }
-    }
+/// When an attempt last got an image.
+pub(super) struct LastUse<'a> {
+    pub(super) store: &'a ImageStore,
+    pub(super) id: String,
+    pub(super) at: Option<SystemTime>,
+}
 
-    pub(crate) fn directory(&self) -> &Path {
-        &self.directory
+impl ImageStore {
+    pub(super) fn at(env: &Env, directory: PathBuf) -> Self {
+        Self { env: env.clone(), directory }
     }
 
     /// A file name for any bytes.
@@ -97,7 +96,7 @@ impl ImageStore {
 
     /// Creates the directories, and prevents the deletion of the storage until the result is
     /// dropped.
-    pub(crate) fn open(&self) -> io::Result<File> {
+    pub(super) fn open(&self) -> io::Result<File> {
         for name in [USED, RECORDS, NAMES, PULLS, SCRATCH] {
             DirBuilder::new().recursive(true).mode(0o700).create(self.directory.join(name))?;
         }
@@ -113,18 +112,6 @@ impl ImageStore {
     fn run_directory(&self) -> PathBuf {
         let key = self.key(self.directory.as_os_str().as_bytes());
         Path::new(RUN_DIRECTORY).join(&key[..2 * KEY_BYTES])
-    }
-
-    /// Podman refuses a storage whose path has changed. To be called before the first pull.
-    pub(crate) fn discard_if_moved(&self) -> io::Result<()> {
-        let record = self.directory.join("path");
-        let path = self.directory.as_os_str().as_bytes();
-        match fs::read(&record) {
-            Ok(recorded) if recorded == path => return Ok(()),
-            Ok(_) => self.delete_storage()?,
-            Err(_) => {}
-        }
-        atomic_file::replace(&record, path)
     }
 
     /// None if another attempt pulls that name.
@@ -188,44 +175,37 @@ impl ImageStore {
         })
     }
 
-    /// Deletes the downloads of killed pulls. If the disk is nearly full, removes unused images too.
-    pub(crate) fn free_space(&self) {
+    /// Deletes the downloads of killed pulls.
+    pub(super) fn delete_downloads(&self) {
         for key in names_in(&self.directory.join(SCRATCH)) {
             drop(self.try_begin_pull(&key));
         }
-        while self.attempts.is_nearly_full() {
-            if !self.remove_oldest() {
-                // Podman cannot list the layers of interrupted pulls, so they go with the rest.
-                if let Err(error) = self.delete_storage() {
-                    tracing::warn!(
-                        %error,
-                        "cannot delete the image storage; the disk stays nearly full"
-                    );
-                }
-                return;
-            }
-        }
     }
 
-    /// Removes the least recently used image that no attempt has. False if there is none.
-    pub(super) fn remove_oldest(&self) -> bool {
+    pub(super) fn last_uses(&self) -> Vec<LastUse<'_>> {
         let used = self.directory.join(USED);
-        let mut ids = names_in(&used);
-        ids.sort_by_cached_key(|id| fs::metadata(used.join(id)).and_then(|it| it.modified()).ok());
-        for id in ids {
-            let Ok(Some(_lock)) = try_lock(&used.join(&id)) else { continue };
-            let _ = fs::remove_file(self.directory.join(RECORDS).join(&id));
-            self.forget_names(&id);
-            match self.podman().and_then(|podman| podman.remove(&id)) {
-                Ok(()) => tracing::info!(id, "an image is removed: the disk is nearly full"),
-                Err(error) => tracing::warn!(
-                    id, %error,
-                    "cannot remove an unused image; it keeps using disk space"
-                ),
-            }
-            return fs::remove_file(used.join(&id)).is_ok();
+        let uses = names_in(&used).into_iter().map(|id| {
+            let at = fs::metadata(used.join(&id)).and_then(|it| it.modified()).ok();
+            LastUse { store: self, id, at }
+        });
+        uses.collect()
+    }
+
+    /// Removes an image. False if an attempt has it.
+    pub(super) fn remove(&self, id: &str) -> bool {
+        let used = self.directory.join(USED).join(id);
+        let Ok(_store_lock) = self.open() else { return false };
+        let Ok(Some(_lock)) = try_lock(&used) else { return false };
+        let _ = fs::remove_file(self.directory.join(RECORDS).join(id));
+        self.forget_names(id);
+        match self.podman().and_then(|podman| podman.remove(id)) {
+            Ok(()) => tracing::info!(id, "an image is removed: the disk is nearly full"),
+            Err(error) => tracing::warn!(
+                id, %error,
+                "cannot remove an unused image; it keeps using disk space"
+            ),
         }
-        false
+        fs::remove_file(used).is_ok()
     }
 
     fn forget_names(&self, id: &str) {
@@ -268,7 +248,7 @@ impl Drop for PullSlot {
     }
 }
 
-fn names_in(directory: &Path) -> Vec<String> {
+pub(super) fn names_in(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }

@@ -26,13 +26,15 @@ use rustix::thread::{
     CapabilitySet, CapabilitySets, move_into_link_name_space, remove_capability_from_bounding_set,
     set_capabilities, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
+use specs::codec::Blob;
 
 use super::network::routing::NetworkNamespace;
+use super::seccomp;
 use super::user::JobUser;
 
 /// What root can do in a container, to the container's own files and processes. These are Docker's
 /// defaults, without those that have no effect in a user namespace.
-const CONTAINER_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
+pub(super) const CONTAINER_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
     .union(CapabilitySet::DAC_OVERRIDE)
     .union(CapabilitySet::FOWNER)
     .union(CapabilitySet::FSETID)
@@ -55,6 +57,7 @@ pub(crate) struct SandboxEntry {
     pub(super) oom_score_adjustment: &'static str,
     /// InfiniBand needs to lock as much memory as a job registers.
     pub(super) unlimits_locked_memory: bool,
+    pub(super) seccomp_filter: Option<Blob>,
 }
 
 pub(super) struct Namespaces {
@@ -107,7 +110,8 @@ impl SandboxEntry {
         chroot(c".")?;
         drop_inherited_handles();
         self.switch_user()?;
-        Ok(chdir(&*self.workdir)?)
+        chdir(&*self.workdir)?;
+        self.seccomp_filter.as_ref().map_or(Ok(()), seccomp::install)
     }
 
     /// Opening `/dev/stderr` opens the pipe or the terminal again, which requires permission for

@@ -135,6 +135,7 @@ impl Sandbox {
                 OOM_SCORE_WITHOUT_GPUS
             },
             unlimits_locked_memory: container.is_some(),
+            seccomp_filter: assignment.container.as_ref().and_then(|it| it.seccomp_filter.clone()),
         };
         Ok(Self { entry: Arc::new(entry), cgroups, disk, home, search_path, network, container })
     }

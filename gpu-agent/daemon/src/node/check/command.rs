@@ -17,7 +17,7 @@ use super::routes::{EnrolledNode, SiteAccess};
 use super::sandbox::SandboxChecks;
 use super::system::ProcessLimits;
 use crate::attempt::files::Attempts;
-use crate::attempt::image::store::ImageStore;
+use crate::attempt::image::stores::ImageStores;
 use crate::attempt::isolation::container::host::ContainerHost;
 use crate::attempt::isolation::isolator::{Isolator, IsolatorSetup};
 use crate::attempt::probe::ProbePlanner;
@@ -123,7 +123,7 @@ impl Scratch {
             gpu_minors: gpus.map(device_files::minors).unwrap_or_default(),
         }));
         let gpus = gpus.map_or(&[][..], |found| &found.gpus);
-        let store = ImageStore::beside(env, &Attempts::below(&self.path));
+        let store = ImageStores::beside(env, &Attempts::below(&self.path));
         let containers =
             ContainerHost::start(&options.containers, store, gpus, &isolator.report().obstacle);
         let planner = ProbePlanner {

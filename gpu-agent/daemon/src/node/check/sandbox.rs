@@ -9,7 +9,7 @@ use specs::wire::node::NodeCheck;
 
 use super::finding::CheckResult;
 use crate::attempt::isolation::container::cdi::GENERATE_HINT;
-use crate::attempt::isolation::container::host::probe_user_namespace;
+use crate::attempt::isolation::container::host::{SeccompStatus, probe_user_namespace};
 use crate::attempt::probe::{Probe, ProbeEnd, ProbeFailure, ProbePlanner, ProbeUse};
 
 const CHECKS: [NodeCheck; 4] =
@@ -24,6 +24,7 @@ pub(crate) struct SandboxChecks {
     isolation: NodeIsolation,
     support: ContainerSupport,
     lacks_program: bool,
+    seccomp: SeccompStatus,
     allows_user_namespaces: bool,
     has_gpus: bool,
     probes: Option<Probes>,
@@ -55,6 +56,7 @@ impl SandboxChecks {
             isolation: planner.isolator.report().clone(),
             support: planner.containers.support(),
             lacks_program: planner.containers.lacks_program(),
+            seccomp: planner.containers.seccomp(),
             allows_user_namespaces: planner.containers.allows_user_namespaces(),
             has_gpus,
             probes,
@@ -127,13 +129,15 @@ impl SandboxChecks {
 
     async fn containers(&self, probe: Option<Probe>) -> CheckResult {
         let check = NodeCheck::Containers;
-        let ContainerSupport { obstacle, gpu_obstacle, runtime, .. } = &self.support;
+        let ContainerSupport { obstacle, gpu_obstacle, .. } = &self.support;
         if !self.isolation.obstacle.is_empty() {
             return CheckResult::skipped(check, NOT_ISOLATED);
         }
         if !obstacle.is_empty() {
             let advice = if self.lacks_program {
                 INSTALL_ADVICE
+            } else if self.seccomp == SeccompStatus::Unusable {
+                "correct the profile, or set another `seccomp_profile`"
             } else {
                 "give the agent CAP_SYS_PTRACE, and a directory on a local ext4 or XFS file system"
             };
@@ -150,15 +154,29 @@ impl SandboxChecks {
         let Some(probe) = probe else { return CheckResult::skipped(check, NO_PROBE) };
         match probe.run().await {
             Ok(ProbeEnd::Skipped(why)) => CheckResult::skipped(check, &why),
-            Ok(ProbeEnd::Passed) => CheckResult::ok(
-                check,
-                format!("a container has run{}, by {runtime}", self.with_gpu()),
-            ),
+            Ok(ProbeEnd::Passed) => self.container_has_run(),
             Err(ProbeFailure { why, .. }) => {
                 let advice = format!("{GENERATE_HINT}, or set another `container_runtime`");
                 let why = why.trim_end_matches(GENERATE_HINT).trim_end_matches("; ");
                 CheckResult::bad(check, why, &advice)
             }
+        }
+    }
+
+    fn container_has_run(&self) -> CheckResult {
+        let check = NodeCheck::Containers;
+        let detail = format!("a container has run{}, by {}", self.with_gpu(), self.support.runtime);
+        match &self.seccomp {
+            SeccompStatus::Filtered { profile } => {
+                CheckResult::ok(check, format!("{detail}, under {}", profile.display()))
+            }
+            SeccompStatus::Unfiltered { why } => CheckResult::warn(
+                check,
+                format!("{detail}, without a seccomp profile: {why}"),
+                "run `apt-get install golang-github-containers-common libseccomp2`, or set \
+                 `seccomp_profile`",
+            ),
+            SeccompStatus::Unknown | SeccompStatus::Unusable => CheckResult::ok(check, detail),
         }
     }
 

@@ -110,8 +110,21 @@ async fn checkpoints_limits_and_leaving_work_in_a_container() {
 async fn damaged_storage_is_rebuilt() {
     let Some(machine) = machine(&[]) else { return };
     assert_eq!(machine.output(in_busybox(&[], "echo first")), "first\n");
-    let layers = fs::read_dir(machine.agent.directory.join("images/storage/overlay")).unwrap();
-    let layer = layers.flatten().find(|it| it.path().join("diff").exists()).unwrap();
+    let stores = fs::read_dir(machine.agent.directory.join("images/stores")).unwrap().flatten();
+    let layers = stores.flat_map(|it| fs::read_dir(it.path().join("storage/overlay")).unwrap());
+    let layer = layers.flatten().find(|it| it.path().join("diff/bin").exists()).unwrap();
     fs::remove_dir_all(layer.path()).unwrap();
     assert_eq!(machine.output(in_busybox(&[], "echo second")), "second\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn common_storage_of_an_earlier_release_is_deleted() {
+    let Some(mut machine) = machine(&[]) else { return };
+    let images = machine.agent.directory.join("images");
+    for name in ["pulls", "scratch", "storage"] {
+        fs::create_dir(images.join(name)).unwrap();
+    }
+    machine.agent.signal(Signal::KILL);
+    machine.restart_agent();
+    eventually("no common storage", || (!images.join("storage").exists()).then_some(()));
 }

@@ -41,6 +41,7 @@ pub(crate) fn adapt(assignment: &Assignment) -> Assignment {
         cdi_devices: Vec::new(),
         allows_docker_images: false,
         pull_stall_max: Millis(300_000),
+        seccomp_filter: None,
     });
     assignment
 }

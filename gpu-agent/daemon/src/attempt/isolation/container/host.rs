@@ -22,9 +22,11 @@ use super::id_map::IdMap;
 use super::job_mounts::AllowedMount;
 use super::overlay::Stage;
 use crate::attempt::image::Podman;
-use crate::attempt::image::store::ImageStore;
+use crate::attempt::image::stores::ImageStores;
+use crate::attempt::isolation::entry::CONTAINER_CAPABILITIES;
 use crate::attempt::isolation::file_version::FileVersion;
 use crate::attempt::isolation::mount_calls::in_private_namespace;
+use crate::attempt::isolation::seccomp::{SeccompError, SeccompFilters};
 use crate::attempt::protocol::ContainerPlan;
 use crate::attempt::{directory_tree, program};
 
@@ -44,6 +46,8 @@ pub struct ContainerOptions {
     pub allows_docker_images: bool,
     pub allows_user_namespaces: bool,
     pub pull_stall_max: Millis,
+    /// None for Podman's profile.
+    pub seccomp_profile: Option<PathBuf>,
 }
 
 pub(crate) struct ContainerHost {
@@ -51,19 +55,37 @@ pub(crate) struct ContainerHost {
     latest: Arc<Mutex<Findings>>,
 }
 
-/// The result of the last probe.
+/// Whether the system calls of a node's containers are filtered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum SeccompStatus {
+    /// The node runs no containers for another reason.
+    #[default]
+    Unknown,
+    Filtered {
+        profile: PathBuf,
+    },
+    Unfiltered {
+        why: String,
+    },
+    /// The node runs no containers until its profile is corrected.
+    Unusable,
+}
+
+/// The result of the last probe.
+#[derive(Debug, Clone, Default)]
 struct Findings {
     support: ContainerSupport,
     /// The obstacle is that Podman or the runtime is not installed.
     lacks_program: bool,
     runtime: PathBuf,
     cdi_names: BTreeMap<GpuIndex, String>,
+    seccomp: SeccompStatus,
+    filters: Option<SeccompFilters>,
 }
 
 struct Prober {
     options: ContainerOptions,
-    store: ImageStore,
+    store: ImageStores,
     gpus: Vec<GpuInfo>,
     /// Why the agent cannot run jobs as other users; empty if it can.
     isolation_obstacle: String,
@@ -82,7 +104,7 @@ impl ContainerHost {
     /// Blocks for the first probe.
     pub(crate) fn start(
         options: &ContainerOptions,
-        store: ImageStore,
+        store: ImageStores,
         gpus: &[GpuInfo],
         isolation_obstacle: &str,
     ) -> io::Result<Self> {
@@ -112,6 +134,10 @@ impl ContainerHost {
         self.latest.lock().lacks_program
     }
 
+    pub(crate) fn seccomp(&self) -> SeccompStatus {
+        self.latest.lock().seccomp.clone()
+    }
+
     pub(crate) fn allows_user_namespaces(&self) -> bool {
         self.options.allows_user_namespaces
     }
@@ -125,14 +151,19 @@ impl ContainerHost {
         }
         let names = launch.gpus.iter().map(|gpu| findings.cdi_names.get(gpu).cloned());
         let names: Option<Vec<String>> = names.collect();
+        let maps_ids = findings.support.root_obstacle.is_empty();
+        let is_root = maps_ids && launch.spec.container.as_ref().is_some_and(|it| !it.keeps_user);
+        let filters = findings.filters.as_ref();
+        let filter = filters.map(|it| if is_root { &it.for_root } else { &it.for_user });
         Ok(ContainerPlan {
             runtime: findings.runtime.display().to_string(),
-            maps_ids: findings.support.root_obstacle.is_empty(),
+            maps_ids,
             allowed_mounts: findings.support.mounts.clone(),
             cdi_directories: self.options.cdi_directories.clone(),
             cdi_devices: names.ok_or_else(|| findings.support.gpu_obstacle.clone())?,
             allows_docker_images: self.options.allows_docker_images,
             pull_stall_max: self.options.pull_stall_max,
+            seccomp_filter: filter.cloned(),
         })
     }
 }
@@ -181,13 +212,12 @@ impl Prober {
         self.findings.support.runtime =
             runtime.file_name().unwrap_or_default().display().to_string();
         self.findings.runtime = runtime;
+        self.probe_seccomp()?;
         if self.has_overlay {
             return Ok(());
         }
         self.store
-            .open()
-            .map(drop)
-            .and_then(|()| self.store.discard_if_moved())
+            .prepare()
             .map_err(|error| format!("cannot create the storage of images: {error}"))?;
         let mapped = if self.options.allows_user_namespaces {
             IdMap::for_probe().and_then(|ids| self.probe_overlay(Some(&ids))).map_err(|error| {
@@ -205,6 +235,33 @@ impl Prober {
             self.findings.support.root_obstacle = why;
         }
         self.has_overlay = true;
+        Ok(())
+    }
+
+    /// A mistake in a profile must not remove the filter, so only a missing profile is tolerated.
+    fn probe_seccomp(&mut self) -> Result<(), String> {
+        let named = self.options.seccomp_profile.as_deref();
+        match SeccompFilters::load(named, CONTAINER_CAPABILITIES, self.findings.filters.take()) {
+            Ok(filters) => {
+                self.findings.seccomp =
+                    SeccompStatus::Filtered { profile: filters.profile.clone() };
+                self.findings.filters = Some(filters);
+            }
+            Err(error @ SeccompError::Missing(_)) if named.is_none() => {
+                let status = SeccompStatus::Unfiltered { why: error.to_string() };
+                if self.findings.seccomp != status {
+                    tracing::warn!(
+                        %error,
+                        "cannot filter system calls; containers run without a seccomp profile"
+                    );
+                }
+                self.findings.seccomp = status;
+            }
+            Err(error) => {
+                self.findings.seccomp = SeccompStatus::Unusable;
+                return Err(error.to_string());
+            }
+        }
         Ok(())
     }
 

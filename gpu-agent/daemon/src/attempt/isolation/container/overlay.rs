@@ -91,7 +91,7 @@ impl Stage {
         );
         fs::create_dir(self.root())?;
         mount_new("overlay", &self.root(), MsFlags::MS_NODEV, &options)?;
-        // The storage has the images of other accounts too.
+        // The storage has other images too.
         Ok(umount2(&storage, MntFlags::MNT_DETACH)?)
     }
 
