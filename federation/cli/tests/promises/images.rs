@@ -135,6 +135,22 @@ fn digest_in_a_manifest_reaches_only_the_layers_of_its_own_account() {
 }
 
 #[test]
+fn accounts_share_a_public_image_but_repositories_share_no_layers() {
+    let world = World::new();
+    let Some(registry) = Registry::start_with(&world, "") else { return };
+    let mut site = site_without_nodes(&world, SitePlan::small("berlin"));
+    registry.add_node(&mut site, "b1", &registry.address, &[]);
+    registry.push("public", "echo open >model");
+    registry.unlink_top_layer("digests", &registry.push("digests", "echo open >model"));
+    let image = format!("{HOST}/public");
+    output(&site, &submit(&site, &image, "true", &[]));
+    let downloads = registry.downloads();
+    assert_eq!(output(&site, &submit(&site, &image, "cat /model", &["--account=rival"])), "open\n");
+    assert!(registry.downloads() <= downloads + 1, "only the configuration is read again");
+    assert_refused(&site, &submit(&site, &format!("{HOST}/digests"), "true", &[]), "image", "blob");
+}
+
+#[test]
 fn remote_commands_and_sessions_have_the_seccomp_filter_and_the_rendezvous_id() {
     let world = World::new();
     let Some(registry) = Registry::start(&world) else { return };

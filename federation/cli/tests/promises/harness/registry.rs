@@ -67,14 +67,19 @@ pub(crate) fn build_image(archive: &str, config: &str, commands: &str) {
 impl<'w> Registry<'w> {
     /// `None` if this machine cannot run containers.
     pub(crate) fn start(world: &'w World) -> Option<Self> {
+        let users = world.file(&format!("{USERNAME}:{PASSWORD_HASH}\n"));
+        Self::start_with(world, &format!("auth: {{htpasswd: {{realm: test, path: {users}}}}}"))
+    }
+
+    /// Without further `settings`, the registry needs no login.
+    pub(crate) fn start_with(world: &'w World, settings: &str) -> Option<Self> {
         if !can_run_containers() {
             return None;
         }
         let address = free_address();
-        let users = world.file(&format!("{USERNAME}:{PASSWORD_HASH}\n"));
         let config = world.file(&format!(
             "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '{address}'}}\n\
-             auth: {{htpasswd: {{realm: test, path: {users}}}}}\n",
+             {settings}\n",
             world.text("registry")
         ));
         let program = Path::new("docker-registry");

@@ -254,7 +254,7 @@ pub(super) fn names_in(directory: &Path) -> Vec<String> {
 }
 
 /// Takes an exclusive lock; none if another holder has the file.
-pub(crate) fn try_lock(path: &Path) -> io::Result<Option<File>> {
+fn try_lock(path: &Path) -> io::Result<Option<File>> {
     match lock(path, FlockOperation::NonBlockingLockExclusive) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::WOULDBLOCK) => Ok(None),
         other => other.map(Some),

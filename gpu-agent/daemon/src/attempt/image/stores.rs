@@ -103,7 +103,10 @@ fn rights(assignment: &Assignment, source: &ImageSource) -> String {
     let account = format!("{host} {} {:?} {pool_uid}", assignment.home, spec.account);
     match source {
         ImageSource::Registry(reference) => {
-            let Some(login) = credential else { return "anonymous".into() };
+            let Some(login) = credential else {
+                // An image of another repository could take this one's id, and so block its pull.
+                return format!("anonymous {}/{}", reference.registry, reference.repository);
+            };
             // The store outlives a password, unless the account has no id that identifies it.
             let password = (*pool_uid == 0).then_some(&login.password.0);
             format!("login {account} {} {:?} {password:?}", reference.registry, login.username)
