@@ -5,6 +5,7 @@ mod causes;
 mod guests;
 mod host_network;
 mod images;
+mod network_orders;
 mod nodes;
 mod settings;
 mod user_ids;
