@@ -51,6 +51,8 @@ crate::message! {
         3 => addresses: Vec<IpAddr>,
         /// The subnets of its interfaces, except for private ones.
         4 => public_subnets: Vec<AddressRange>,
+        /// Despite the obstacle, it can filter all jobs as it filters gangs.
+        5 => can_filter: bool,
     }
 
     /// The record that all nodes of a lease separate its network.

@@ -43,6 +43,7 @@ pub(crate) fn node() -> NodeNetwork {
         advertised: vec![Ipv6Addr::LOCALHOST.into()],
         addresses: vec![ADDRESS],
         public_subnets: vec![subnet()],
+        can_filter: true,
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn rows(node: &NodeView) -> Vec<(&'static str, String)> {
     let networks = match view.network_obstacle.as_str() {
         "" if view.separates_networks => "separate".into(),
         "" => "shared".into(),
+        why if view.separates_networks => format!("filtered, with shared ports: {why}"),
         why => format!("shared: {why}"),
     };
     rows.push(("Job networks", networks));

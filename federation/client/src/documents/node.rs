@@ -306,7 +306,7 @@ document! {
         obstacle: String = view.obstacle.clone(),
         /// The node lends nothing, because the site runs guests only on nodes that isolate.
         bars_guests: bool = view.bars_guests,
-        /// New jobs on the node get separate networks.
+        /// New jobs on the node get separate networks, or only a filter if there is an obstacle.
         separates_networks: bool = view.separates_networks,
         /// Why the node cannot separate networks; empty if it can, or if that is unknown.
         network_obstacle: String = view.network_obstacle.clone(),

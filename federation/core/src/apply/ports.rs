@@ -6,6 +6,7 @@
 use alloc::collections::BTreeSet;
 
 use specs::id::{LeaseId, NodeId};
+use specs::version::ClusterVersion;
 
 use crate::state::{Lease, Node, State};
 
@@ -15,6 +16,8 @@ pub(crate) const PORTS_PER_JOB: u32 = 16;
 const BLOCK: u32 = PORTS_PER_JOB + 1;
 const FIRST: u32 = 20_000;
 const END: u32 = 29_500;
+/// The default port of `torchrun`'s rendezvous. Its block is not assigned.
+const RENDEZVOUS_PORT: u32 = 29_400;
 const BLOCKS: u32 = (END - FIRST) / BLOCK;
 
 /// The first port of a lease's usual block.
@@ -43,6 +46,9 @@ pub(crate) fn pick<'a>(
             state.node_requests.values().filter_map(|it| state.lease_on(it)).map(first_port),
         );
     }
+    if state.version >= ClusterVersion::TENANT_SEPARATION {
+        taken.insert(RENDEZVOUS_PORT - (RENDEZVOUS_PORT - FIRST) % BLOCK);
+    }
     let preferred = usual(lease);
     let first_block = (preferred - FIRST) / BLOCK;
     let mut ports = (0..BLOCKS).map(|nth| FIRST + (first_block + nth) % BLOCKS * BLOCK);
@@ -65,6 +71,6 @@ mod tests {
             assert!(first >= FIRST && first + BLOCK <= END);
             assert_eq!((first - FIRST) % BLOCK, 0);
         }
-        assert_eq!(BLOCKS, 558, "the manual states this limit");
+        assert_eq!(BLOCKS - 1, 557, "the manual states this limit");
     }
 }

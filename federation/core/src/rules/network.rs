@@ -2,18 +2,23 @@
 
 use alloc::vec::Vec;
 
+use specs::isolation::RunAs;
 use specs::isolation::destination::AddressRange;
 use specs::isolation::network::{LeaseNetwork, NodeNetwork};
 
 use crate::command::PartPlan;
 use crate::state::{Node, State};
 
-/// True if the node separates the networks of new attempts.
+/// True if the node keeps new attempts apart, at least by a filter.
 pub(crate) fn separates(state: &State, node: &Node) -> bool {
     let policy = state.isolation();
     policy.network.is_separate
         && node.is_permanent()
-        && node.isolation.as_ref().is_some_and(|it| it.network_obstacle(&policy.run_as).is_none())
+        && node
+            .isolation
+            .as_ref()
+            .is_some_and(|it| it.effective_run_as(&policy.run_as) != RunAs::Agent)
+        && of_node(node).is_some_and(|network| network.obstacle.is_empty() || network.can_filter)
 }
 
 pub(crate) fn of_node(node: &Node) -> Option<&NodeNetwork> {

@@ -16,6 +16,7 @@ fn address(number: u8) -> IpAddr {
 fn separating(number: u8) -> Option<NodeIsolation> {
     let network = NodeNetwork {
         obstacle: String::new(),
+        can_filter: false,
         advertised: vec![address(number)],
         addresses: vec![address(number)],
         public_subnets: vec![address(number).into()],

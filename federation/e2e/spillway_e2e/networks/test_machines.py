@@ -71,13 +71,17 @@ class MachineTest(NetworkTest):
         self.assertIn("iptables -I DOCKER-USER", " ".join(self.lab.on(5, check).split()))
         self.lab.start_agent(5)
         shown = self.lab.site.run("node", "show", "n5")
-        self.assertIn("shared: a firewall drops forwarded packets", shown)
+        self.assertIn("filtered, with shared ports: a firewall drops forwarded packets", shown)
         self.assertRegex(shown, "Guests:? +none")
         self.assertIn("jobs share the network on n5", self.lab.site.call("doctor").stdout)
+        acme = self.job("acme", 5)
+        acme.ask("listen", *both(8000, "127.0.0.1"))
+        self.assert_answers(acme, both(8000, "127.0.0.1"), "acme0")
+        self.assert_closed(self.job("beta", 5), both(8000, "127.0.0.1"))
         self.lab.on(5, DOCKER_EXCEPTION)
         self.assertIn("the resolver 127.0.0.53 answers", " ".join(self.lab.on(5, check).split()))
         self.lab.site.nodes[-1].restart("the agent runs")
-        self.lab.site.wait_until("n5 separates", lambda: "shared:" not in self.lab.site.run("node", "show", "n5"))
+        self.lab.site.wait_until("n5 separates", lambda: "filtered" not in self.lab.site.run("node", "show", "n5"))
 
     def test_two_sites_with_two_agents_each_share_the_loopback_address(self) -> None:
         sites = [self.loopback_site(name) for name in ["east", "west"]]

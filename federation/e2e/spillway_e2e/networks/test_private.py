@@ -1,5 +1,8 @@
 """Jobs on one node."""
 
+import socket
+import time
+
 from spillway_e2e.networks.lab import OUTSIDE, OUTSIDE_IPV6, ROUTER, NetworkTest, addresses, both
 
 FIXED_PORTS = [80, 8000, 29400, 29500]
@@ -84,3 +87,17 @@ class PrivateNetworkTest(NetworkTest):
         submit = "mkdir in && echo uploaded >in/file && ./federation job run --upload in --follow -- cat file"
         self.assertIn("uploaded\n", job.shell(f"{script % '100s'} && {submit}; echo end"))
         self.assertIn("failed", guest.shell(f"{script % '2s'} 2>/dev/null || echo failed"))
+
+    def test_last_bytes_arrive_after_the_exit_and_from_no_privileged_port(self) -> None:
+        send = f"socket.create_connection(('{OUTSIDE}', 2049), source_address=('', 700)).sendall(bytes(20000))"
+        with socket.create_server((OUTSIDE, 2049)) as server:
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+            server.settimeout(120)
+            self.job("acme", run={"command": ["/usr/bin/python3", "-c", f"import socket; {send}"]})
+            connection, (_, port) = server.accept()
+        self.assertGreaterEqual(port, 1024)
+        # The receiver is slow.
+        time.sleep(2)
+        connection.settimeout(60)
+        with connection, connection.makefile("rb") as stream:
+            self.assertEqual(len(stream.read()), 20000)

@@ -84,6 +84,8 @@ const TICK_REST: Millis = Millis(50);
 const MONITOR_DELAY: Millis = Millis(10);
 /// How long clients of the remote shell may take to read when all processes have ended.
 const DRAIN_SPAN: Millis = Millis(500);
+/// The same for the other ends of the connections of a private network.
+const NETWORK_DRAIN_SPAN: Millis = Millis(10_000);
 /// After this many kills the pause between them grows: the remaining processes hang in the kernel.
 const KILLS_QUICK: u32 = 400;
 /// Tries to write the exit record to a disk that is full.
@@ -218,6 +220,7 @@ impl Supervisor {
         self.usage.finish(self.env.clock.now(), self.sandbox.as_ref());
         self.kill_remaining(&mut reaper);
         self.drain_remote_commands(&reaper);
+        self.drain_network();
         let has_all_output = pipes.finish();
         let outcome = Outcome {
             lacks_output: !has_all_output || self.disk_watch.was_full(),
@@ -382,7 +385,7 @@ impl Supervisor {
         let received = self.connection.receive();
         let now = self.env.clock.now();
         if let Some(orders) = received.orders {
-            if let Some(network) = self.sandbox.as_ref().and_then(|it| it.network.as_ref())
+            if let Some(network) = self.network()
                 && let Some(access) = orders.network.clone()
             {
                 network.set_access(access);
@@ -470,6 +473,26 @@ impl Supervisor {
         while reaper.has_remote_commands() && self.env.clock.now() < deadline {
             pause(&mut [], TICK_BUSY);
         }
+    }
+
+    /// Lets the kernel send what the tasks have written to their connections. An attempt that has to
+    /// end gets only a moment for that.
+    fn drain_network(&mut self) {
+        let began = self.env.clock.now();
+        while self.network().is_some_and(JobNetwork::has_unsent_data) {
+            self.receive_after_end();
+            let now = self.env.clock.now();
+            let orders = &self.assignment.orders;
+            let span = if orders.end.is_some() { DRAIN_SPAN } else { NETWORK_DRAIN_SPAN };
+            if now.since(began) >= span || orders.deadline.is_some_and(|deadline| deadline <= now) {
+                return;
+            }
+            pause(&mut [], TICK_REST);
+        }
+    }
+
+    fn network(&self) -> Option<&JobNetwork> {
+        self.sandbox.as_ref()?.network.as_ref()
     }
 
     /// Waits for the rest of the output to be copied, while the copy makes progress and the lease

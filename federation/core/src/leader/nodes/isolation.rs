@@ -76,6 +76,7 @@ fn bounded(reported: &NodeIsolation, version: ClusterVersion) -> NodeIsolation {
 
 fn bounded_network(reported: &NodeNetwork) -> NodeNetwork {
     NodeNetwork {
+        can_filter: reported.can_filter,
         obstacle: truncated(&reported.obstacle),
         advertised: reported.advertised.iter().take(NODE_ADDRESSES_MAX).copied().collect(),
         addresses: reported.addresses.iter().take(NODE_ADDRESSES_MAX).copied().collect(),

@@ -154,7 +154,7 @@ impl Isolator {
         if let Some(node) =
             self.report.network.clone().filter(|_| has_cgroups && launch.network.is_some())
         {
-            let is_private = !launch.spec.uses_host_network();
+            let is_private = !launch.spec.uses_host_network() && node.obstacle.is_empty();
             plan.cgroup_parents
                 .extend(self.hierarchies.optional_v2.clone().filter(|_| !is_private));
             plan.network = Some(NetworkPlan { node, is_private });
@@ -236,7 +236,8 @@ fn log(report: &NodeIsolation) {
     if let Some(network) = report.network.as_ref().filter(|it| !it.obstacle.is_empty()) {
         tracing::warn!(
             why = network.obstacle,
-            "cannot separate networks; jobs on this node can reach each other and its services"
+            is_filtered = network.can_filter,
+            "cannot separate networks; jobs on this node share its network"
         );
     }
     if !report.obstacle.is_empty() {

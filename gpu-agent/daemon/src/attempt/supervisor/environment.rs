@@ -21,6 +21,7 @@ use crate::attempt::activity::PROGRESS_VARIABLE;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::container::Container;
+use crate::attempt::isolation::network::routing::JOB_INTERFACE;
 use crate::attempt::isolation::sandbox::Sandbox;
 use crate::attempt::pod_options::is_for_tasks;
 use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
@@ -187,6 +188,10 @@ impl Environment<'_> {
         // Elastic `torchrun` jobs that reach the same port with the same id become one run.
         let Assignment { home, job, epoch, .. } = self.assignment;
         variables.set("PET_RDZV_ID", format!("{home}-{job}-{epoch}"));
+        // An image or the node's `/etc/nccl.conf` may name an interface that the job does not have.
+        if self.assignment.isolation.as_ref().is_some_and(|plan| plan.has_private_network()) {
+            variables.set("NCCL_SOCKET_IFNAME", JOB_INTERFACE);
+        }
         // Gloo and TensorPipe would announce the address of the host name, which may be 127.0.1.1.
         if let Some(interface) = &self.interface {
             variables.set_if_missing("GLOO_SOCKET_IFNAME", interface);

@@ -7,6 +7,9 @@ use nix::sys::socket::SockaddrStorage;
 use specs::isolation::destination::{AddressRange, octets};
 use specs::isolation::network::{NODE_ADDRESSES_MAX, NodeNetwork};
 
+pub(super) const JOB_LINK_PREFIX: &str = "spw";
+pub(super) const PROBE_LINK_PREFIX: &str = "spillway";
+
 /// An address that other machines can use.
 pub(super) struct InterfaceAddress {
     pub(super) interface: String,
@@ -37,16 +40,17 @@ pub(super) fn ipv4_loopback() -> AddressRange {
 pub(super) fn describe(advertised: &str, resolved: &[IpAddr]) -> NodeNetwork {
     let found = interface_addresses();
     // An advertised address may be on no interface, as behind the NAT of a cloud.
-    let external = resolved.iter().copied().filter(|address| is_usable(*address));
+    let external = resolved.iter().copied().filter(|address| is_routable(*address));
     let addresses = distinct(external.clone().chain(found.iter().map(|it| it.address)));
     let subnets = found.iter().map(|it| AddressRange::of_prefix(it.address, it.prefix));
     let translated = external.clone().filter(|it| found.iter().all(|own| own.address != *it));
     let subnets = subnets.chain(translated.map(AddressRange::from));
     // Debian and Ubuntu map a machine's own name to 127.0.1.1, but other machines do not.
     let is_unknown = advertised.parse::<IpAddr>().is_err() && external.count() == 0;
-    let assumed = addresses.iter().filter(|_| is_unknown);
+    let assumed = addresses.iter().filter(|address| is_unknown && is_routable(**address));
     NodeNetwork {
         obstacle: String::new(),
+        can_filter: false,
         advertised: distinct(resolved.iter().chain(assumed).copied()),
         public_subnets: distinct(subnets.filter(|subnet| !is_private(subnet.first))),
         addresses,
@@ -55,7 +59,8 @@ pub(super) fn describe(advertised: &str, resolved: &[IpAddr]) -> NodeNetwork {
 
 pub(super) fn interface_addresses() -> Vec<InterfaceAddress> {
     let found = getifaddrs().into_iter().flatten().filter_map(|entry| {
-        let address = ip_of(&entry.address?).filter(|address| is_usable(*address))?;
+        let address =
+            ip_of(&entry.address?).filter(|it| is_for_gangs(&entry.interface_name, *it))?;
         let prefix = octets(ip_of(&entry.netmask?)?).iter().map(|byte| byte.count_ones()).sum();
         // An address may have a label, such as `eth0:1`.
         let interface = entry.interface_name.split(':').next()?.to_owned();
@@ -69,7 +74,22 @@ fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
     ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
 }
 
-fn is_usable(address: IpAddr) -> bool {
+pub(super) fn routable(addresses: &[IpAddr]) -> Vec<IpAddr> {
+    addresses.iter().copied().filter(|address| is_routable(*address)).collect()
+}
+
+/// NCCL uses link-local addresses on InfiniBand and on direct cables. Other interfaces have such an
+/// IPv6 address too, and come and go with containers.
+fn is_for_gangs(interface: &str, address: IpAddr) -> bool {
+    let is_direct = address.is_ipv4() && !address.is_loopback() && !is_own_link(interface);
+    is_routable(address) || is_direct || interface.starts_with("ib")
+}
+
+pub(super) fn is_own_link(interface: &str) -> bool {
+    [JOB_LINK_PREFIX, PROBE_LINK_PREFIX].iter().any(|prefix| interface.starts_with(prefix))
+}
+
+fn is_routable(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),

@@ -1,7 +1,9 @@
-//! The instructions of nftables that rules use. All of them work on one register.
+//! The instructions of nftables that rules use. They work on one register unless they name a second.
 //!
 //! The numbers of attributes are those of `enum nft_NAME_attributes` in Linux's
 //! `linux/netfilter/nf_tables.h`, where `NAME` is the name of the expression.
+
+use std::ops::RangeInclusive;
 
 use nix::libc;
 
@@ -89,8 +91,13 @@ pub(super) fn nat(kind: i32, family: u8) -> Expression {
     named("nat", &numbers(&[kind, family.into(), REGISTER]))
 }
 
-pub(super) fn masquerade() -> Expression {
-    named("masq", &Payload::default())
+pub(super) fn masquerade(ports: &RangeInclusive<u16>) -> [Expression; 3] {
+    let last = numbers(&[libc::NFT_REG_2]).nested(2, &value(&ports.end().to_be_bytes()));
+    [
+        load_value(&ports.start().to_be_bytes()),
+        named("immediate", &last),
+        named("masq", &numbers_from(2, &[REGISTER, libc::NFT_REG_2])),
+    ]
 }
 
 pub(super) fn reject(kind: i32) -> Expression {

@@ -8,7 +8,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 
-use super::addresses::interface_addresses;
+use nix::net::if_::if_nameindex;
+
+use super::addresses::{interface_addresses, is_own_link};
 use super::netlink::{IPV4, IPV6, family_of};
 use super::routing::{LOOPBACK, is_enabled, set};
 use super::rule::rule;
@@ -38,8 +40,7 @@ impl Forwarding {
                 break file;
             }
         };
-        for found in interface_addresses().into_iter().filter(|it| it.interface != LOOPBACK) {
-            let interface = Interface { family: family_of(found.address), name: found.interface };
+        for interface in uplinks()? {
             if !is_router(interface.family) && is_enabled(&interface.setting()) == Some(false) {
                 record
                     .write_all(format!("{} {}\n", interface.family, interface.name).as_bytes())?;
@@ -86,6 +87,24 @@ impl Interface {
             _ => format!("ipv6/conf/{}/force_forwarding", self.name),
         }
     }
+}
+
+/// The interfaces on which answers to a job may arrive.
+fn uplinks() -> io::Result<BTreeSet<Interface>> {
+    let mut uplinks = BTreeSet::new();
+    for found in interface_addresses() {
+        let family = family_of(found.address);
+        // With unnumbered links, the node's address is on the loopback interface.
+        let names = match found.interface.as_str() {
+            LOOPBACK => {
+                if_nameindex()?.iter().map(|it| it.name().to_string_lossy().into()).collect()
+            }
+            _ => vec![found.interface],
+        };
+        uplinks.extend(names.into_iter().map(|name| Interface { family, name }));
+    }
+    uplinks.retain(|interface| interface.name != LOOPBACK && !is_own_link(&interface.name));
+    Ok(uplinks)
 }
 
 /// Before Linux 6.17, IPv6 has only one setting for all interfaces. It disables router

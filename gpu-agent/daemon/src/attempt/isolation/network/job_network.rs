@@ -12,6 +12,7 @@ use specs::isolation::network::{NetworkAccess, NodeNetwork};
 use specs::unit::Instant;
 
 use super::access::{AccessList, NAME_LIFETIME, NameCache, port_range};
+use super::addresses::routable;
 use super::forwarding::Forwarding;
 use super::host::{self, HostFilter};
 use super::private::PrivateNetwork;
@@ -21,6 +22,7 @@ use crate::attempt::protocol::{Assignment, NetworkPlan};
 
 /// The longest delay before a new listener is published, or new orders apply.
 const TICK: Duration = Duration::from_millis(50);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Dropping it removes the network, and may block.
 pub(crate) struct JobNetwork {
@@ -76,7 +78,8 @@ impl JobNetwork {
             return network.assign(assignment);
         }
         let forwarding = Some(Forwarding::plan()?);
-        let network = PrivateNetwork::create(&plan.node.addresses, forwarding, env.random_u64())?;
+        let network =
+            PrivateNetwork::create(&routable(&plan.node.addresses), forwarding, env.random_u64())?;
         Self::start(env, assignment, plan, Filter::Private(Box::new(network)))
     }
 
@@ -115,10 +118,18 @@ impl JobNetwork {
 
     /// True if the ended attempt has left nothing that the next one could notice.
     pub(crate) fn is_reusable(&self) -> bool {
-        match &self.shared.state.lock().filter {
-            Filter::Private(network) => self.pool_uid != 0 && network.is_unused(),
-            Filter::Host(_) => false,
-        }
+        self.pool_uid != 0 && self.is_private_and(PrivateNetwork::is_unused)
+    }
+
+    /// True if removing the network would cut off what the ended tasks have sent.
+    pub(crate) fn has_unsent_data(&self) -> bool {
+        self.is_private_and(PrivateNetwork::has_unsent_data)
+    }
+
+    /// False while the other thread waits for the name service.
+    fn is_private_and(&self, test: fn(&PrivateNetwork) -> bool) -> bool {
+        let state = self.shared.state.try_lock_for(LOCK_TIMEOUT);
+        state.is_some_and(|it| matches!(&it.filter, Filter::Private(network) if test(network)))
     }
 
     fn start(

@@ -7,14 +7,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use super::addresses::{JOB_LINK_PREFIX, PROBE_LINK_PREFIX};
 use super::forwarding::Interface;
 use super::netlink::{IPV4, IPV6, family_of};
 use super::routing::{JOB_INTERFACE, LOOPBACK, NetworkNamespace, Routing, is_enabled, set};
 
 /// The node's ends of the links of jobs.
-pub(super) const JOB_LINKS: LinkPool = LinkPool { prefix: "spw", first: 256, count: 16_000 };
+pub(super) const JOB_LINKS: LinkPool =
+    LinkPool { prefix: JOB_LINK_PREFIX, first: 256, count: 16_000 };
 /// A probe's stand-in for the outside. The operator's rules for jobs must not match its name.
-pub(super) const PROBE_LINKS: LinkPool = LinkPool { prefix: "spillway", first: 3, count: 253 };
+pub(super) const PROBE_LINKS: LinkPool =
+    LinkPool { prefix: PROBE_LINK_PREFIX, first: 3, count: 253 };
 /// The number of the transit address from which the node's own connections arrive.
 pub(super) const GATEWAY: u16 = 1;
 /// Packets with this mark go to the node even if the namespace has their destination.

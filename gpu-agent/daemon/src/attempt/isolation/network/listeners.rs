@@ -15,8 +15,11 @@ use super::netlink::{DUMP, IPV4, IPV6, NetlinkSocket, Payload, TCP, UDP};
 use super::rule::{Rule, rule};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const TCP_CLOSE: u32 = 7;
-const TCP_LISTEN: u32 = 10;
+/// Sets of the kernel's TCP states, as bits. An unconnected UDP socket counts as closed.
+const TCP_CLOSE: u32 = 1 << 7;
+const TCP_LISTEN: u32 = 1 << 10;
+/// `FIN_WAIT1`, `LAST_ACK` and `CLOSING`.
+const TCP_UNACKNOWLEDGED_END: u32 = (1 << 4) | (1 << 9) | (1 << 11);
 /// The size of `struct inet_diag_sockid`.
 const SOCKET_ID_BYTES: usize = 48;
 
@@ -63,8 +66,14 @@ impl SocketTables {
         Ok(found)
     }
 
-    fn list(&self, family: u8, protocol: u8, state: u32) -> io::Result<Vec<Listener>> {
-        let states = (1_u32 << state).to_ne_bytes();
+    /// True if the other end of a closed connection has not received all data yet.
+    pub(super) fn has_unsent_data(&self) -> bool {
+        let lists = [IPV4, IPV6].map(|family| self.list(family, TCP, TCP_UNACKNOWLEDGED_END));
+        lists.into_iter().flatten().any(|sockets| !sockets.is_empty())
+    }
+
+    fn list(&self, family: u8, protocol: u8, states: u32) -> io::Result<Vec<Listener>> {
+        let states = states.to_ne_bytes();
         let request =
             Payload::with_header(&[&[family, protocol, 0, 0], &states, &[0; SOCKET_ID_BYTES]]);
         let answers = self.diagnostics.request(&request.into_message(SOCK_DIAG_BY_FAMILY, DUMP))?;

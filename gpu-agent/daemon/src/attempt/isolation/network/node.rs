@@ -10,7 +10,7 @@ use specs::unit::{Instant, Millis};
 use super::addresses::describe;
 use super::forwarding::restore_forwarding;
 use super::host::guard_chains;
-use super::probe::NetworkProbe;
+use super::probe::{FORWARD_PROBLEM, NetworkProbe};
 use super::table::Table;
 use crate::node::network::resolve;
 
@@ -40,7 +40,11 @@ impl NodeNetworks {
         let resolved = resolve(advertised).unwrap_or_default();
         Self {
             advertised: advertised.to_owned(),
-            report: NodeNetwork { obstacle, ..describe(advertised, &resolved) },
+            report: NodeNetwork {
+                can_filter: obstacle == FORWARD_PROBLEM,
+                obstacle,
+                ..describe(advertised, &resolved)
+            },
             resolved,
             refreshed_at: None,
             orders: None,
@@ -56,7 +60,9 @@ impl NodeNetworks {
         if self.refreshed_at.is_none_or(|at| now.since(at) >= REFRESH_INTERVAL) {
             self.refreshed_at = Some(now);
             let obstacle = self.report.obstacle.clone();
-            self.report = NodeNetwork { obstacle, ..describe(&self.advertised, &self.resolved) };
+            let can_filter = self.report.can_filter;
+            self.report =
+                NodeNetwork { obstacle, can_filter, ..describe(&self.advertised, &self.resolved) };
         }
     }
 

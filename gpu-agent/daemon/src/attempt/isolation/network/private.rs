@@ -17,7 +17,7 @@ use super::host::tagged;
 use super::link::{GATEWAY, JOB_LINKS, Link, TO_NODE_MARK, transit_address};
 use super::listeners::{Listener, SocketTables};
 use super::netlink::{IPV6, family_of};
-use super::routing::{JOB_INTERFACE, LOOPBACK};
+use super::routing::{JOB_INTERFACE, LOOPBACK, Routing};
 use super::rule::{INVALID, NEW, Rule, rejection, rule};
 use super::table::{Chain, Hook, Table};
 
@@ -110,6 +110,10 @@ impl PrivateNetwork {
             && self.sockets.counts().is_ok_and(|it| it == self.initial_counts)
     }
 
+    pub(super) fn has_unsent_data(&self) -> bool {
+        !self.is_unused() && self.sockets.has_unsent_data()
+    }
+
     /// Adapts the rules to the job's listeners. `ports` are its assigned ones.
     pub(super) fn follow_listeners(
         &mut self,
@@ -183,6 +187,15 @@ impl PrivateNetwork {
         }
         self.job_table.replace(&[Chain::new("published", in_job)])?;
         self.node_table.replace(&[Chain::new("published", on_node)])
+    }
+}
+
+impl Drop for PrivateNetwork {
+    fn drop(&mut self) {
+        if self.has_unsent_data() {
+            // Otherwise the link stays until TCP gives up.
+            let _ = Routing::open().and_then(|node| node.remove_link(&self.link.name));
+        }
     }
 }
 

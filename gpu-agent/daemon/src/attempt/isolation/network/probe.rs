@@ -8,7 +8,7 @@ use std::time::Duration;
 use specs::unit::Instant;
 
 use super::access::{AccessList, Target};
-use super::addresses::{describe, private_ranges};
+use super::addresses::{describe, private_ranges, routable};
 use super::dns_relay::{exchange, name_servers};
 use super::forwarding::can_forward_ipv6;
 use super::host::{HostFilter, abstract_socket_scope};
@@ -23,8 +23,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 const DNS_QUERY: &[u8] = b"sw\x01\0\0\x01\0\0\0\0\0\0\x09localhost\0\0\x01\0\x01";
 pub(crate) const KERNEL_ADVICE: &str = "use Linux 5.15 or later with nftables and cgroup v2; in a \
     container, add CAP_NET_ADMIN and a writable /proc/sys/net";
-const FORWARD_ADVICE: &str = "allow forwarding from and to the interfaces `spw+`; beside Docker, run \
-    `iptables -I DOCKER-USER -i spw+ -j ACCEPT` and the same with `-o spw+`";
+pub(super) const FORWARD_PROBLEM: &str = "a firewall drops forwarded packets";
+const FORWARD_ADVICE: &str = "allow forwarding for the interfaces `spw+`; beside Docker, run \
+    `iptables -I DOCKER-USER -i spw+ -j ACCEPT`, and the same with `-o spw+` to admit all clients";
 
 pub(crate) struct NetworkProblem {
     pub(crate) detail: String,
@@ -53,7 +54,7 @@ impl NetworkProbe {
     /// # Errors
     /// Why the node cannot separate networks.
     pub(crate) fn run() -> Result<Self, NetworkProblem> {
-        let addresses = describe("", &[]).addresses;
+        let addresses = routable(&describe("", &[]).addresses);
         let seed = std::process::id().into();
         let mut network = PrivateNetwork::create(&addresses, None, seed)?;
         // These two calls show that the kernel has all modules. No socket has the cgroup.
@@ -77,7 +78,7 @@ impl NetworkProbe {
         let mut probe = Self { network, addresses };
         probe.allow(listed.local_addr()?)?;
         if !probe.reaches(listed.local_addr()?)? {
-            return Err(NetworkProblem::new("a firewall drops forwarded packets", FORWARD_ADVICE));
+            return Err(NetworkProblem::new(FORWARD_PROBLEM, FORWARD_ADVICE));
         }
         if probe.reaches(unlisted.local_addr()?)? {
             return Err(NetworkProblem::new("a job has reached a closed address", KERNEL_ADVICE));

@@ -17,7 +17,7 @@ use super::netlink::{CREATE, CREATE_NEW, NetlinkSocket, Payload, family_of};
 pub(super) const SETTINGS: &str = "/proc/sys/net";
 pub(super) const LOOPBACK: &str = "lo";
 /// The end of a veth pair that is in the job's namespace.
-pub(super) const JOB_INTERFACE: &str = "eth0";
+pub(crate) const JOB_INTERFACE: &str = "eth0";
 
 /// Both ends have this address and no ARP, so the node's end needs no IP address. NCCL and MPI in
 /// gangs would try to use an interface that has one.
@@ -72,6 +72,10 @@ impl Routing {
         let kind = Payload::default().text(libc::IFLA_INFO_KIND, "veth");
         let info = kind.nested(libc::IFLA_INFO_DATA, &data);
         self.send(libc::RTM_NEWLINK, CREATE_NEW, veth_end(name).nested(libc::IFLA_LINKINFO, &info))
+    }
+
+    pub(super) fn remove_link(&self, name: &str) -> io::Result<()> {
+        self.send(libc::RTM_DELLINK, 0, link(name, 0))
     }
 
     /// Brings an interface up, without a link-local address.

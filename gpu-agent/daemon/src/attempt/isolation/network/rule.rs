@@ -189,8 +189,9 @@ impl Rule {
             .then(expression::store_mss())
     }
 
+    /// A job may bind any port, but NFS servers trust the source ports below 1024.
     pub(super) fn masquerade(self) -> Self {
-        self.then(expression::masquerade())
+        expression::masquerade(&(1_024..=u16::MAX)).into_iter().fold(self, Self::then)
     }
 
     /// Applies to packets of the address's family, like [`Self::dnat`].
