@@ -292,6 +292,8 @@ names! {
     ReservationName[NAME_ROOM], "reservation name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A data set: `acme/corpus-2026`.
     DataName[REQUEST_ID_ROOM], "data set (1 to 4 names of a-z, 0-9, '-', '.' with '/' between)", is_account;
+    /// A secret of an account: `HF_TOKEN`.
+    SecretName[NAME_ROOM], "secret name (1 to 63 of A-Z, a-z, 0-9, '_', '-', '.')", is_job_name;
     /// Chosen by a client so that a repeated request takes effect once.
     RequestId[REQUEST_ID_ROOM], "request id (1 to 128 printable ASCII characters)", is_request_id;
 }
@@ -310,6 +312,7 @@ macro_rules! exact {
 
 // People write a `GpuClass` in many ways: see `crate::gpu`.
 exact! { SiteId NodeId StoreId UserId UnixName JobName AccountId ReservationName DataName RequestId }
+exact! { SecretName }
 
 impl From<&JobName> for LegacyJobName {
     /// `Align_Reads` becomes `align-reads`.

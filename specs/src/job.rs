@@ -15,6 +15,7 @@ pub mod output_files;
 pub mod packed;
 pub mod pod;
 pub mod progress;
+pub mod secrets;
 pub(crate) mod variables;
 pub mod versioned;
 
@@ -290,6 +291,7 @@ crate::message! {
         85 => script: Option<Box<batch_script::BatchScript>>,
         86 => pod: Option<Box<pod::PodOptions>>,
         210 => progress: Option<progress::ProgressPolicy>,
+        420 => secrets: OrDefault<secrets::JobSecrets>,
     }
 }
 
@@ -472,6 +474,7 @@ impl JobSpec {
             data: Vec::new(),
             deadline: None,
             retry_on: 0,
+            secrets: OrDefault::default(),
             is_priority_default: false,
             signal: None,
             restart_after: None,
@@ -647,6 +650,7 @@ impl JobSpec {
         self.check_output_files()?;
         self.check_reservation()?;
         self.check_resume()?;
+        self.secrets.check(self)?;
         self.check_env()
     }
 

@@ -31,6 +31,7 @@ mod output;
 mod page;
 mod peers;
 mod reservations;
+mod secrets;
 mod sessions;
 mod settings;
 mod signals;
@@ -54,6 +55,7 @@ const SOURCES: &[&str] = &[
     "job/output_files",
     "job/pod",
     "job/progress",
+    "job/secrets",
     "quota",
     "signals",
     "site",
@@ -100,6 +102,7 @@ const SOURCES: &[&str] = &[
     "wire/parts",
     "wire/peer",
     "wire/revocation",
+    "wire/secret",
     "wire/session",
     "wire/store",
 ];

@@ -996,3 +996,20 @@ fn job_with_files_may_write_its_output_to_the_work_folder() {
     let spec = with("    stdout: logs/out.txt\n  outputs: logs").unwrap();
     assert_eq!(spec.output_files.stdout, "logs/out.txt");
 }
+
+#[test]
+fn secrets_are_names_or_tables() {
+    let spec = with("  secrets: [A, {name: b-key, env: B}, {name: c, file: c.json}]").unwrap();
+    let variables = spec.secrets.all.iter().map(|it| it.variable.as_deref());
+    assert!(variables.eq([Some("A"), Some("B"), None]));
+    for (list, message) in [
+        ("[b-key]", "not a variable name"),
+        ("[RANK]", "set by Spillway"),
+        ("[A, A]", "two entries"),
+        ("[{name: a, file: ../b}]", "not a plain file name"),
+        ("[{name: a, value: b}]", "`value`"),
+    ] {
+        let error = with(&format!("  secrets: {list}")).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+}

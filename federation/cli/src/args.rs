@@ -8,6 +8,7 @@ use clap_complete::Shell;
 use crate::access::audit::AuditCommand;
 use crate::access::login::LoginArgs;
 use crate::access::registry::RegistryCommand;
+use crate::access::secret::SecretCommand;
 use crate::access::sso::SsoCommand;
 use crate::access::user_args::UserCommand;
 use crate::context::ContextCommand;
@@ -82,6 +83,9 @@ pub(crate) enum Command {
     /// Manage the credentials with which jobs pull private container images
     #[command(subcommand)]
     Registry(RegistryCommand),
+    /// Manage the tokens and keys that jobs get with `--secret`
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Set up single sign-on with OpenID Connect
     #[command(subcommand)]
     Sso(SsoCommand),

@@ -9,7 +9,10 @@ struct CommandGroup {
 }
 
 const GROUPS: &[CommandGroup] = &[
-    CommandGroup { heading: "Run jobs", commands: &["job", "capacity", "registry", "web"] },
+    CommandGroup {
+        heading: "Run jobs",
+        commands: &["job", "capacity", "secret", "registry", "web"],
+    },
     CommandGroup { heading: "Connect to a site", commands: &["login", "context"] },
     CommandGroup { heading: "Try Spillway", commands: &["demo", "simulate", "replay", "bench"] },
     CommandGroup {

@@ -202,7 +202,8 @@ pub(crate) enum QuotaCommand {
     Rm {
         account: AccountId,
         /// Delete the account and its subaccounts, with their results, checkpoints, uploads, users,
-        /// registry logins, data sets, budgets, fair-share usage and Unix user ids; usage records
+        /// secrets, registry logins, data sets, budgets, fair-share usage and Unix user ids;
+        /// usage records
         /// stay
         #[arg(long)]
         purge: bool,

@@ -17,7 +17,7 @@ use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
 
-use crate::access::{list_exchange, passwords, removals};
+use crate::access::{list_exchange, removals, sealing};
 use crate::backup::recovery;
 use crate::reachability::agent_tasks;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
@@ -341,7 +341,7 @@ async fn report_once(
     if orders.home != *peer || !leads_in(shared, term) {
         return Err(shared.not_leader());
     }
-    passwords::seal_from_home(shared, &mut orders);
+    sealing::seal_from_home(shared, &mut orders);
     let state = shared.group.state();
     signatures::check_orders(shared, &state, &mut orders);
     let at = shared.env.clock.wall();

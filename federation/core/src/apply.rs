@@ -9,6 +9,7 @@ pub(crate) mod blame;
 pub(crate) mod breaker;
 pub(crate) mod burn_in;
 mod costs;
+pub(crate) mod credentials;
 mod dependency;
 pub(crate) mod effect;
 mod engine;
@@ -34,7 +35,6 @@ pub(crate) mod preemption;
 mod purge;
 pub(crate) mod quota;
 pub(crate) mod reboot;
-pub(crate) mod registry;
 pub(crate) mod remove_node;
 mod rename_node;
 pub(crate) mod repair;
@@ -83,6 +83,9 @@ pub fn apply_with_journals(
     } else {
         dispatch(state, &mut effects, command)
     };
+    for event in effects.secret_uses.drain(..) {
+        records.audit.push(access::audit::record_secret_use(state, event));
+    }
     records.usage.append(&mut effects.usage);
     (reply, effects.into_sorted())
 }
@@ -137,7 +140,9 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordCheckpoint(it) => blame::record_checkpoint(state, it),
         Command::StopStalledLease(it) => stall::stop(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),
-        Command::SetRegistryLogin(it) => registry::set_login(state, fx, it),
+        Command::SetRegistryLogin(it) => credentials::set_login(state, fx, it),
+        Command::SetSecret(it) => credentials::set_secret(state, fx, it),
+        Command::RemoveSecret(it) => credentials::remove_secret(state, fx, it),
         Command::RecallGuests(it) => peering::recall::recall(state, fx, it),
         Command::SetLendRule(it) => peering::lend_rules::set(state, fx, it),
         Command::SetDefaultNotice(it) => peering::lend_rules::set_default_notice(state, it),

@@ -10,6 +10,7 @@ mod isolation;
 mod lending;
 mod repair;
 mod restart;
+mod secret;
 mod sso;
 mod usage;
 
@@ -48,6 +49,7 @@ pub use isolation::*;
 pub use lending::*;
 pub use repair::*;
 pub use restart::*;
+pub use secret::*;
 pub use sso::*;
 pub use usage::*;
 
@@ -869,6 +871,8 @@ specs::choice! {
         231 => PreemptLoans(PreemptJobs),
         340 => RecoverUsage(RecoverUsage),
         341 => DeleteRecovered(DeleteRecovered),
+        420 => SetSecret(SetSecret),
+        421 => RemoveSecret(RemoveSecret),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

@@ -67,8 +67,8 @@ pub use command::{
 };
 pub use command::{
     AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordImage, RecordIsolation,
-    RecoverFromRollback, RemoveAccount, RenameNode, RequestReboots, RestartJob, SetCpuQuota,
-    SetIsolation, SetRegistryLogin,
+    RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RestartJob,
+    SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
 };
 pub use command::{
     AnswerBatch, DeleteRecovered, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
@@ -103,6 +103,7 @@ pub use rules::access::{
     invalid_key, principal_of,
 };
 pub use rules::account::{check_not_revived, is_purged};
+pub use rules::credentials::check_secrets;
 pub use rules::data_sets::default_data_owner;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
 pub use rules::files::copies::select_dropped_copies;
@@ -137,10 +138,10 @@ pub use state::table::{Index, Table};
 pub use state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 pub use state::yielding::{ServiceRecord, YieldReason};
 pub use state::{
-    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, DrainNote, Gpu, GpuCondition,
-    Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node, NodeAllocation, Peer, Permit,
-    PermitKind, RegistryLogin, RegistryLoginKey, Reservation, State, StopReason, Token, TokenKind,
-    VerifiedProof,
+    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DrainNote, Gpu,
+    GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node, NodeAllocation, Peer,
+    Permit, PermitKind, RegistryLogin, Reservation, SealedSecret, Secret, State, StopReason, Token,
+    TokenKind, VerifiedProof,
 };
 pub use state::{Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt};
 pub use state::{
@@ -158,6 +159,7 @@ pub use view::client::{
     resolve_jobs_for, site_capacity, site_views,
 };
 pub use view::copies::{last_live_copies, mark_single_copies};
+pub use view::credentials::{registry_login_view, registry_login_views, secret_view, secret_views};
 pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
@@ -168,7 +170,6 @@ pub use view::purge::rehearse_purge;
 pub use view::quota::{no_quota, quota_views};
 pub use view::recovered::recovered_results;
 pub use view::redaction::Redaction;
-pub use view::registry::{registry_login_view, registry_login_views};
 pub use view::reservation::reservation_views;
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};

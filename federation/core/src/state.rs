@@ -4,6 +4,7 @@
 pub(crate) mod access;
 pub(crate) mod charge;
 pub(crate) mod cpu_memory;
+mod credentials;
 pub(crate) mod dependencies;
 mod engine;
 pub(crate) mod few;
@@ -18,7 +19,6 @@ pub(crate) mod maintenance;
 pub(crate) mod metering;
 mod node;
 mod peer;
-mod registry;
 mod repair;
 mod reservation;
 pub(crate) mod restore;
@@ -67,6 +67,7 @@ use table::{Index, Table};
 use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
 
+pub use credentials::{CredentialKey, RegistryLogin, SealedSecret, Secret};
 pub use engine::{Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt};
 pub use files::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
@@ -86,7 +87,6 @@ pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};
 pub(crate) use node::{RecordedProof, Share};
 pub use peer::{BorrowedGrant, Grant, Guest, GuestKey, Peer, VerifiedProof};
 pub(crate) use peer::{BorrowedGrantKey, GrantSlot};
-pub use registry::{RegistryLogin, RegistryLoginKey};
 pub use repair::Repair;
 pub use reservation::Reservation;
 pub(crate) use site::OldTerms;
@@ -170,7 +170,7 @@ specs::message! {
         101 => guest_uids: Index<GuestAccount, u32>,
         102 => spent_uids: OrDefault<SpentUids>,
         /// Empty below [`ClusterVersion::IMAGES`].
-        110 => registry_logins: Table<RegistryLoginKey, RegistryLogin>,
+        110 => registry_logins: Table<CredentialKey, RegistryLogin>,
         /// The notice of lend rules without terms. Absent below [`ClusterVersion::RECALLS`], like
         /// the next four fields.
         120 => default_notice: Option<Millis>,
@@ -231,6 +231,10 @@ specs::message! {
         343 => restored_usage: Table<AttemptDay, TaggedRecord>,
         /// Invariant: each key is in `folders`.
         344 => recovered: Table<FolderId, RecoveredFolder>,
+        /// Empty below [`ClusterVersion::TENANT_SEPARATION`], like the next field.
+        420 => secrets: Table<CredentialKey, Secret>,
+        /// The queued jobs that cannot get their secrets, and the revision that recorded it.
+        421 => secret_waits: Index<JobId, Revision>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -241,7 +245,7 @@ specs::collections! {
     AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
-    batch_gaps, restored_meters, restored_usage, recovered,
+    batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -349,6 +353,8 @@ impl Default for State {
             guest_uids: Index::default(),
             spent_uids: OrDefault::default(),
             registry_logins: Table::default(),
+            secrets: Table::default(),
+            secret_waits: Index::default(),
             default_notice: None,
             recalls: Table::default(),
             recall_holds: Table::default(),

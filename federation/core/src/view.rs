@@ -3,6 +3,7 @@
 pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod copies;
+pub(crate) mod credentials;
 mod deadline;
 mod dependency;
 mod engine;
@@ -18,7 +19,6 @@ pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod recovered;
 pub(crate) mod redaction;
-pub(crate) mod registry;
 pub(crate) mod reservation;
 pub(crate) mod site_overview;
 pub(crate) mod stores;

@@ -179,6 +179,7 @@ fn launch() -> Launch {
         pool_uid: 0,
         network: None,
         credential: None,
+        secrets: Vec::new(),
         files: None,
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod process_table;
 pub(crate) mod program;
 pub mod protocol;
 pub(crate) mod refusal;
+pub(crate) mod secrets;
 pub(crate) mod session_children;
 pub(crate) mod slurm_commands;
 mod socket_file;

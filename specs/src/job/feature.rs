@@ -25,6 +25,7 @@ crate::enumeration! {
         12 => Interactive = "interactive",
         13 => Progress = "progress",
         14 => OwnRestore = "own-restore",
+        420 => Secrets = "secrets",
     }
 }
 

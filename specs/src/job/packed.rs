@@ -37,6 +37,8 @@ const RESUME_TAG: u32 = 80;
 const FILES_TAG: u32 = 83;
 /// The number of [`JobSpec::script`] on the wire.
 const SCRIPT_TAG: u32 = 85;
+/// The number of [`JobSpec::secrets`] on the wire.
+const SECRETS_TAG: u32 = 420;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
@@ -277,6 +279,12 @@ impl PackedSpec {
     #[must_use]
     pub fn files(&self) -> Option<super::files::FileSpec> {
         self.field(FILES_TAG)
+    }
+
+    /// Decodes only this field.
+    #[must_use]
+    pub fn secrets(&self) -> Option<super::secrets::JobSecrets> {
+        self.field(SECRETS_TAG)
     }
 
     /// True if the spec has dependencies. Does not decode them.

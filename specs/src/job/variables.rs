@@ -1,4 +1,4 @@
-//! The environment variables that a job cannot set.
+//! The names of environment variables, and those that a job cannot set.
 
 /// Variables that the agent sets for each task, besides those that begin with `SPILLWAY_`. A file
 /// that sets them is refused, because its values would be overwritten silently.
@@ -13,3 +13,14 @@ pub const ENV_RESERVED: &[&str] = &[
     "RANK",
     "WORLD_SIZE",
 ];
+
+pub(crate) fn is_reserved(name: &str) -> bool {
+    name.starts_with("SPILLWAY_") || ENV_RESERVED.contains(&name)
+}
+
+/// True if a shell passes on a variable of that name.
+#[must_use]
+pub fn is_shell_identifier(name: &str) -> bool {
+    !name.starts_with(|c: char| c.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}

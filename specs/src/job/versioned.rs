@@ -277,6 +277,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.launch.has_host_network,
         reset: |spec| spec.launch.0.has_host_network = false,
     },
+    VersionedField {
+        name: "`spec.secrets`",
+        since: ClusterVersion::TENANT_SEPARATION,
+        kind: FieldKind::Feature(JobFeature::Secrets),
+        is_set: |spec| !spec.secrets.all.is_empty(),
+        reset: |spec| spec.secrets = OrDefault::default(),
+    },
 ];
 
 impl JobSpec {

@@ -26,7 +26,7 @@ use crate::job::container::ARRAY_INDEX_VARIABLE;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::OutputFiles;
 use crate::job::progress::ProgressPolicy;
-use crate::job::variables::ENV_RESERVED;
+use crate::job::variables::is_reserved;
 use crate::job::{
     JobClass, JobSpec, LABEL_BYTES_MAX, LABELS_MAX, LaunchOptions, LimitSignal, MIN_RUN_DEFAULT,
     OnPartition, PRIORITY_DEFAULT, PlacementSpec, RETRY_CAUSES, ResumePolicy, SIGNALS, SITES_MAX,
@@ -90,6 +90,7 @@ fn spec(
         gpu_classes: gpu_classes(gpus.model)?,
         array: number("spec.array.count", raw.array.count, 1)?,
         env: env(&raw.run)?,
+        secrets: OrDefault(super::secrets::secrets(&raw.secrets)?),
         workdir: workdir(&raw.run)?,
         command: command(raw.run.command, container.is_some())?,
         container,
@@ -292,7 +293,7 @@ fn env(run: &RawRun) -> Result<BTreeMap<String, String>, JobFileError> {
         if name == ARRAY_INDEX_VARIABLE && run.image.is_some() {
             continue;
         }
-        if name.starts_with("SPILLWAY_") || ENV_RESERVED.contains(&name.as_str()) {
+        if is_reserved(name) {
             let reason = "is set by Spillway and cannot be chosen";
             return Err(JobFileError::new(path.key(name), reason));
         }

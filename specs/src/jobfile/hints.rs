@@ -50,6 +50,7 @@ const SECTIONS: &[Section] = &[
             (&["nodeselector"], "write `spec.placement.attributes`"),
             (&["command"], "write `spec.run.command`"),
             (&["args"], ARGUMENTS),
+            (&["secret", "secrets"], "write `spec.secrets`, a list of names"),
             (&["env", "envs"], "write `spec.run.env`"),
             (
                 &["timelimit", "timeout", "walltime"],

@@ -35,13 +35,14 @@ mod pod;
 mod quantity;
 mod raw;
 mod script;
+mod secrets;
 pub mod shell_syntax;
 mod slurm;
 #[cfg(feature = "files")]
 mod syntax_errors;
 mod value;
 
-pub use crate::job::variables::ENV_RESERVED;
+pub use crate::job::variables::{ENV_RESERVED, is_shell_identifier};
 #[cfg(feature = "files")]
 pub use blank::{Blank, Restriction, refuse_blank};
 pub use convert::{API_VERSION, KIND};
@@ -61,6 +62,7 @@ pub use raw::{
     RawMetadata, RawPlacement, RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime,
     RawTopology,
 };
+pub use secrets::{RawSecret, RawSecretUse, secret_name};
 pub use slurm::{RawBatchScript, RawSlurm};
 pub use value::closest;
 

@@ -89,6 +89,10 @@ pub struct RawSpec {
     /// networks.
     #[cfg_attr(test, schemars(extend("enum" = ["private", "host"])))]
     pub network: Option<String>,
+    /// Secrets from `federation secret set`, which the tasks get as variables or files.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(length(max = job::secrets::JOB_SECRETS_MAX)))]
+    pub secrets: Vec<super::secrets::RawSecret>,
     #[serde(default)]
     pub time: RawTime,
     #[serde(default)]

@@ -256,6 +256,8 @@ crate::message! {
         27 => files: Option<Box<StartFiles>>,
         /// How long an interactive job stays without a session. Zero for other jobs.
         28 => session_wait: Millis,
+        /// The values for `spec.secrets`. The node refuses the attempt if one is missing.
+        420 => secrets: Vec<super::secret::AttemptSecret>,
     }
 
     /// Where the programs of a job can be reached.

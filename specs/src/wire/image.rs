@@ -99,6 +99,7 @@ impl ContainerSupport {
             | JobFeature::EndsWithFirst
             | JobFeature::OutputFiles
             | JobFeature::Files
+            | JobFeature::Secrets
             | JobFeature::CheckpointLogs
             | JobFeature::OwnRestore
             | JobFeature::Progress

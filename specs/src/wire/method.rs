@@ -330,6 +330,12 @@ methods! {
         Client ManageJobs Changes Leader 4_096 10_000 FIRST;
     652 RegistryList "registry.list" (Empty -> RegistryLoginViews)
         Client Read Reads Leader 4_096 10_000 FIRST;
+    430 SecretSet "secret.set" (SecretSetRequest -> SecretView)
+        Client ManageJobs Changes Leader 0x2_0000 10_000 TENANT_SEPARATION;
+    431 SecretRemove "secret.remove" (SecretRemoveRequest -> SecretView)
+        Client ManageJobs Changes Leader 4_096 10_000 TENANT_SEPARATION;
+    432 SecretList "secret.list" (Empty -> SecretViews)
+        Client Read Reads Leader 4_096 10_000 TENANT_SEPARATION;
     660 LendSet "lend.set" (LendRuleRequest -> RecalledGuests)
         Client Administer Changes Leader 4_096 10_000 FIRST;
     661 LoanRecall "loan.recall" (RecallRequest -> RecalledGuests)

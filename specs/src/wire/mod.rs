@@ -16,5 +16,6 @@ pub mod parts;
 pub mod peer;
 pub mod permission;
 pub mod revocation;
+pub mod secret;
 pub mod session;
 pub mod store;

@@ -276,6 +276,8 @@ crate::message! {
         120 => files: Option<Box<StartFiles>>,
         /// Present if both sites had `ClusterVersion::USAGE` when the attempt was placed.
         130 => billing: Option<LoanBilling>,
+        /// The values for `spec.secrets`. The host refuses the loan if one is missing.
+        420 => secrets: Vec<super::secret::AttemptSecret>,
     }
 
     /// The order for one loan.
@@ -463,7 +465,9 @@ impl Field for Loans {
                 let submitter = body.submitter.clone();
                 let credential = body.credential.clone();
                 let files = body.files.clone();
-                let body = Some(LoanBody { spec, slots, submitter, credential, files, ..*body });
+                let secrets = body.secrets.clone();
+                let body =
+                    Some(LoanBody { spec, slots, submitter, credential, files, secrets, ..*body });
                 put_present(&LoanOrder { body, ..*order }, tag, out);
             } else {
                 put_present(order, tag, out);

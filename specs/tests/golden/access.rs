@@ -172,6 +172,7 @@ fn credentials() -> Vec<Sample> {
             removed_users: vec!["ada".parse().unwrap()],
             changed_users: vec!["bob".parse().unwrap()],
             registries: vec!["registry.example".into()],
+            secrets: vec!["HF_TOKEN".into()],
             data_sets: vec!["acme/scans".parse().unwrap()],
             public_data_sets: vec!["acme/samples".parse().unwrap()],
         }),

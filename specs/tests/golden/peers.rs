@@ -115,6 +115,7 @@ fn loan_body() -> peer::LoanBody {
         submitter: "ada@berlin".to_owned(),
         account_generation: Revision(58),
         credential: Some(images::credential()),
+        secrets: vec![super::secrets::of_attempt()],
         notice: Some(lending::NOTICE),
         files: Some(Box::new(files::start_files())),
         billing: Some(super::usage::BILLING),

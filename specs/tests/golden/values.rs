@@ -47,6 +47,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(settings::all());
     all.extend(output::all());
     all.extend(images::all());
+    all.extend(super::secrets::all());
     all.extend(lending::all());
     all.extend(files::all());
     all.extend(controllers::all());
@@ -118,6 +119,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         data: vec![signals::data_need()],
         deadline: Some(JobDeadline { within: Millis(21_600_000), by: Timestamp(0) }),
         retry_on: 0x82,
+        secrets: OrDefault(super::secrets::of_job()),
         is_priority_default: true,
         signal: Some(LimitSignal { number: 10, before: Millis(300_000) }),
         restart_after: Some(Millis(30_000)),
@@ -452,6 +454,7 @@ pub(crate) fn launch() -> agent::Launch {
         network: Some(super::network::lease().into()),
         pool_uid: 2_100_000_007,
         credential: Some(images::credential()),
+        secrets: vec![super::secrets::of_attempt()],
         files: Some(Box::new(files::start_files())),
     }
 }

@@ -1,7 +1,7 @@
 //! The tasks of an attempt start only when all its nodes have the same image, and a registry login
 //! reaches only peers that it was shared with. Source: decision 0061.
 
-use federation_core::{RegistryLoginKey, State};
+use federation_core::{CredentialKey, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::SiteId;
 use specs::job::JobSpec;
@@ -46,8 +46,7 @@ pub(crate) fn on_launch(world: &World, known: &KnownAttempt, launch: &Launch) ->
 pub(crate) fn is_shared(home: &State, spec: &JobSpec, peer: &SiteId) -> bool {
     let Some(registry) = spec.container.as_ref().and_then(|it| it.registry()) else { return true };
     let account = accounts::of(spec);
-    let keys =
-        account.line().map(|account| RegistryLoginKey { account, registry: registry.clone() });
+    let keys = account.line().map(|account| CredentialKey { account, name: registry.clone() });
     let nearest = keys.filter_map(|key| home.registry_logins.get(&key)).last();
     nearest.is_none_or(|login| login.shared_with.contains(peer))
 }

@@ -333,6 +333,8 @@ impl World {
             | Command::RecordCheckpoint(_)
             | Command::StopStalledLease(_)
             | Command::SetRegistryLogin(_)
+            | Command::SetSecret(_)
+            | Command::RemoveSecret(_)
             | Command::RecallGuests(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)

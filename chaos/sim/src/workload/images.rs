@@ -1,6 +1,6 @@
 //! Jobs with an image, and the registry logins of their accounts, in the runs that enable them.
 
-use federation_core::{Command, RegistryLogin, RegistryLoginKey, SetRegistryLogin};
+use federation_core::{Command, CredentialKey, RegistryLogin, SetRegistryLogin};
 use specs::codec::Blob;
 use specs::id::SiteId;
 use specs::job::JobSpec;
@@ -41,7 +41,7 @@ impl World {
             shared_with: peers,
             updated_at: Timestamp(0),
         });
-        let key = RegistryLoginKey { account: accounts::of(spec), registry: REGISTRY.into() };
+        let key = CredentialKey { account: accounts::of(spec), name: REGISTRY.into() };
         self.propose_at_leader(site, Command::SetRegistryLogin(SetRegistryLogin { key, login }));
     }
 }

@@ -10,6 +10,7 @@ use specs::jobfile::closest;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{AuditList, AuditVerified, AuditVerify, ControllerView};
 use specs::wire::method::{Method, rpc};
+use specs::wire::secret::SECRET_USE_VERB;
 
 use super::user::with_upgrade_hint;
 use crate::app::App;
@@ -64,7 +65,7 @@ fn parse_since(text: &str) -> Result<Moment, String> {
 }
 
 fn parse_verb(text: &str) -> Result<String, String> {
-    let methods = Method::ALL.iter().map(|method| method.as_str());
+    let methods = Method::ALL.iter().map(|method| method.as_str()).chain([SECRET_USE_VERB]);
     let mut known = methods.flat_map(|name| [name, name.split('.').next().unwrap_or(name)]);
     if known.clone().any(|name| name == text) {
         return Ok(text.to_owned());

@@ -7,6 +7,8 @@ pub(crate) mod hidden;
 pub(crate) mod login;
 pub(crate) mod refusal;
 pub(crate) mod registry;
+pub(crate) mod secret;
+mod secret_input;
 pub(crate) mod sso;
 mod sso_login;
 pub(crate) mod user;

@@ -60,6 +60,8 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("job files rm", Method::FilesRemove),
     ("registry login", Method::RegistryLogin),
     ("registry logout", Method::RegistryLogout),
+    ("secret set", Method::SecretSet),
+    ("secret rm", Method::SecretRemove),
     ("user add", Method::UserAdd),
     ("user set", Method::UserSet),
     ("user rm", Method::UserRemove),

@@ -1,10 +1,9 @@
 //! `federation registry …`.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io;
 
 use clap::{Args, Subcommand};
 use federation_client::display::joined;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use specs::id::{AccountId, SiteId};
 use specs::job::image::registry_host;
 use specs::version::ClusterVersion;
@@ -12,6 +11,7 @@ use specs::wire::client::{Empty, RegistryLoginRequest, RegistryLoginView, Regist
 use specs::wire::image::{PASSWORD_BYTES_MAX, Password};
 use specs::wire::method::rpc;
 
+use super::secret_input;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::FormatArgs;
@@ -102,19 +102,11 @@ async fn log_in(app: &App, args: RegistryLoginArgs) -> Outcome<()> {
 
 /// Reads one line from a terminal, and everything from a pipe: some passwords are JSON files.
 fn read_password(registry: &str) -> Outcome<Password> {
-    let stdin = io::stdin();
     // Room for a line end, and one byte more to detect a password that is too long.
-    let mut input = stdin.lock().take(PASSWORD_BYTES_MAX as u64 + 3);
-    let mut text = String::new();
-    let read = if stdin.is_terminal() {
-        without_echo(|| {
-            note(&format!("password for {registry}:"));
-            input.read_line(&mut text)
-        })
-    } else {
-        input.read_to_string(&mut text)
-    };
-    read.map_err(|error| Failure::usage(format!("cannot read the password: {error}")))?;
+    let read = secret_input::read(&format!("password for {registry}:"), PASSWORD_BYTES_MAX + 3);
+    let read = read.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
+    let text =
+        read.map_err(|error| Failure::usage(format!("cannot read the password: {error}")))?;
     let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
     if password.is_empty() {
         return Err(Failure::usage("standard input has no password")
@@ -126,15 +118,4 @@ fn read_password(registry: &str) -> Outcome<Password> {
         )));
     }
     Ok(Password(password.to_owned()))
-}
-
-fn without_echo(read: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
-    let stdin = io::stdin();
-    let original = tcgetattr(&stdin)?;
-    let mut silent = original.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&stdin, OptionalActions::Now, &silent)?;
-    let result = read();
-    tcsetattr(&stdin, OptionalActions::Now, &original)?;
-    result
 }

@@ -50,6 +50,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Quota(_)
         | Command::Usage(_)
         | Command::Registry(_)
+        | Command::Secret(_)
         | Command::Reservation(_)
         | Command::User(_)
         | Command::Sso(_)

@@ -5,9 +5,8 @@ use std::path::Path;
 
 use specs::job::JobSpec;
 use specs::job::container::ContainerSpec;
-use specs::jobfile::ENV_RESERVED;
+use specs::jobfile::{ENV_RESERVED, is_shell_identifier};
 
-use super::script::is_shell_identifier;
 use crate::error::{Failure, Outcome};
 
 /// Names, separated by spaces. A final `*` stands for any text.
@@ -63,6 +62,8 @@ fn is_exported(spec: &JobSpec, name: &str, value: &str) -> bool {
         && !is_default_rendezvous_id(name, value)
         && !ENV_RESERVED.contains(&name)
         && !spec.env.contains_key(name)
+        && !spec.secrets.sets_variable(name)
+        && spec.secrets.all.iter().all(|secret| secret.name.as_str() != name)
         && !is_of_session(name, value)
         && spec.container.as_deref().is_none_or(|container| applies_in(container, name, value))
 }

@@ -138,6 +138,9 @@ pub(crate) struct JobFlags {
     /// Set a variable; without a value, copy it from this environment; may be repeated
     #[arg(long, short = 'e', value_parser = parse_variable, value_name = "NAME[=VALUE]")]
     env: Vec<Variable>,
+    /// Give the job a secret from `secret set`: as the variable NAME, as another with `NAME,env=VARIABLE`, or as a file in `$SPILLWAY_SECRETS_DIR` with `NAME,file=FILE`; may be repeated
+    #[arg(long, value_name = "NAME")]
+    secret: Vec<String>,
     /// `ALL` copies this environment, except for variables that the job or Spillway sets, and those of this session, such as HOME, USER, TMPDIR, DISPLAY and SSH_AUTH_SOCK
     #[arg(long, value_parser = ["ALL", "NONE"], ignore_case = true, value_name = "WHICH")]
     export: Option<String>,
@@ -334,6 +337,9 @@ impl JobFlags {
         for mount in &self.mount {
             spec.run.mounts.push(absolute_mount(mount)?);
         }
+        for secret in &self.secret {
+            super::secrets::add(spec, secret)?;
+        }
         for Variable { name, value } in &self.env {
             spec.run.env.insert(name.clone(), value.clone());
         }
@@ -397,6 +403,7 @@ impl JobFlags {
             "spec.checkpoint.restore" => {
                 ("--checkpoint-restore", self.checkpoint_restore.is_some())
             }
+            "spec.secrets" => ("--secret", !self.secret.is_empty()),
             "spec.after" => ("--after", !self.after.is_empty()),
             "spec.slurm.partition" => ("--partition", self.partition.is_some()),
             "spec.reservation" => ("--reservation", self.reservation.is_some()),

@@ -160,7 +160,7 @@ fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
         let failure = Failure::usage(format!("`{program}` is not the name of a program"));
         return Err(failure.with_hint("remove the quotes, or use a shell: `-- sh -c '…'`"));
     }
-    if program.split_once('=').is_some_and(|(name, _)| script::is_shell_identifier(name)) {
+    if program.split_once('=').is_some_and(|(name, _)| jobfile::is_shell_identifier(name)) {
         let failure = Failure::usage("the command begins with a variable, not with a program");
         return Err(failure.with_hint("set variables with `--env NAME=VALUE` before `--`"));
     }

@@ -17,6 +17,7 @@ mod rerun;
 mod restart;
 mod sbatch;
 mod script;
+mod secrets;
 mod session;
 mod set;
 mod show;

@@ -194,7 +194,9 @@ fn absolute(path: &str) -> Outcome<String> {
 fn export(export: &Export, spec: &mut JobSpec) -> Outcome<()> {
     for (name, value) in &export.variables {
         let value = value.clone().or_else(|| std::env::var(name).ok());
-        if let Some(value) = value.filter(|_| !ENV_RESERVED.contains(&name.as_str())) {
+        if let Some(value) = value.filter(|_| !ENV_RESERVED.contains(&name.as_str()))
+            && !spec.secrets.sets_variable(name)
+        {
             spec.env.entry(name.clone()).or_insert(value);
         }
     }

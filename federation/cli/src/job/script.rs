@@ -8,6 +8,7 @@ use std::path::Path;
 
 use specs::id::{JobName, NAME_LEN_MAX};
 use specs::job::{COMMAND_BYTES_MAX, JobSpec};
+use specs::jobfile::is_shell_identifier;
 use specs::jobfile::{self, Format};
 
 use super::describe::quoted;
@@ -122,11 +123,6 @@ pub(crate) fn preserve_environment(spec: &mut JobSpec) {
     if needs_bash && Script::from_command(&spec.command).is_some() {
         spec.command[0] = "/bin/bash".to_owned();
     }
-}
-
-pub(super) fn is_shell_identifier(name: &str) -> bool {
-    !name.starts_with(|c: char| c.is_ascii_digit())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// The words of the `#!` line.

@@ -48,6 +48,7 @@ enum LauncherKind {
 
 /// Prints the warnings about a job file to stderr.
 pub(crate) fn print(file: &Path, spec: &JobSpec) {
+    super::secrets::suggest(spec);
     for Warning { problem, fix } in find(spec) {
         note(&format!("warning: {}: {problem}", input_file::name(file)));
         note(&format!("  hint: {fix}"));

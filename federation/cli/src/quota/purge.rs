@@ -67,6 +67,7 @@ fn note_contents(account: &AccountId, contents: &AccountContents) {
     note("  the limits, the fair share and the Unix user ids, but no usage records");
     note_names("  users, with their keys and tokens", &contents.removed_users);
     note_names("  registry logins", &contents.registries);
+    note_names("  secrets", &contents.secrets);
     note_names(
         "  data sets, whose residency rules then bind no job or result",
         &contents.data_sets,

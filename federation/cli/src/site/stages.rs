@@ -78,7 +78,7 @@ pub(super) async fn leave(app: &App, args: PeerLeaveArgs) -> Outcome<()> {
     set(app, &PeeringRequest { peer: name.clone(), stage, deadline }).await?;
     note(&format!(
         "the end of the peering deletes the trust in {name}, its grants, its lend rules, its link speed \
-         and its share in registry logins"
+         and its share in secrets and registry logins"
     ));
     if args.force {
         note(&format!("any jobs of this site at {name} restart when their loans have expired"));

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -11,6 +10,7 @@ use crate::promises::harness::cluster::{
     CommandResult, FEDERATION, PATIENCE, SHORT_TERMS, Site, SitePlan, World, free_address,
 };
 use crate::promises::harness::disk::Disk;
+use crate::promises::harness::leaks::files_with;
 use crate::promises::harness::process::{await_some, await_that, of_job};
 use crate::promises::harness::registry::{Gate, HOST, PASSWORD, Registry, with_input};
 
@@ -55,10 +55,10 @@ pub(crate) fn await_attempt(site: &Site<'_>, id: &str, cause: &str) -> Value {
 
 #[track_caller]
 fn assert_no_password_below(directory: &Path) {
-    let mut search = Command::new("grep");
-    search.args(["-r", "-l", "-a", "-D", "skip", "-F", "-f", "-"]).arg(directory);
-    let found = with_input(&mut search, &format!("{PASSWORD}\n{ENCODED_LOGIN}"));
-    assert_eq!(found.out, "");
+    for text in [PASSWORD, ENCODED_LOGIN] {
+        let found = files_with(directory, text);
+        assert!(found.is_empty(), "{found:?}");
+    }
 }
 
 fn assert_no_password_in_processes() {

@@ -7,7 +7,7 @@ fn isolating(name: &'static str, extra: &'static [&'static str]) -> SitePlan {
     SitePlan { isolates: true, extra, ..SitePlan::small(name) }
 }
 
-fn can_isolate(site: &Site<'_>, node: &str) -> bool {
+pub(crate) fn can_isolate(site: &Site<'_>, node: &str) -> bool {
     let isolation = site.json(&["node", "show", node])["isolation"].clone();
     let has_all_limits = isolation["limits"].as_array().is_some_and(|limits| limits.len() == 4);
     if !has_all_limits {

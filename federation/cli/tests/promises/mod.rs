@@ -47,6 +47,7 @@ mod registry_limits;
 mod repairs;
 mod reservation;
 mod scripts;
+mod secrets;
 mod sessions;
 mod settings_files;
 mod setup;

@@ -62,6 +62,9 @@ account.remove | quota rm {n} --purge | quota set {n} --max 1
 registry.list | registry ls
 registry.login | registry login {n}.example --password-stdin
 registry.logout | registry logout {n}.example | registry login {n}.example --account acme --password-stdin
+secret.list | secret ls
+secret.set | secret set {n}
+secret.remove | secret rm {n} | secret set {n} --account acme
 reservation.end | reservation delete {n} | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
 reservation.make | reservation create {n} --account acme --node b1 --start {count}h --duration 1m
 reservation.list | reservation ls

@@ -17,7 +17,8 @@ const READS: &str = "job ls --all, job ls --archived, job ls --all --stale, job 
     node show g1, gpu ls, gpu show b1 0, gpu show g1 0, gpu limits, capacity, site ls, site show berlin, \
     site show giga, site data ls, site data ls --stale, site costs ls, site link ls, site lend ls, site set, \
     site weights show, site leave giga --dry-run, grant ls, loan ls, quota ls, quota ls --guests, \
-    reservation ls, registry ls, store ls, user ls, user whoami, audit ls, node token ls, controller ls, \
+    reservation ls, registry ls, secret ls, \
+    store ls, user ls, user whoami, audit ls, node token ls, controller ls, \
     usage report, usage report --by job, usage report --by user, usage report --by peer, \
     upgrade status, doctor, job check --account visio plain.sh";
 /// The commands that name a job.
@@ -97,6 +98,7 @@ fn no_command_reveals_a_tenant_before_or_after_its_name_is_reused() {
     tenant
         .run_with_input("registry login xq7.example --username xq7 --password-stdin", MARKER)
         .success();
+    tenant.run_with_input("secret set xq7_token", MARKER).success();
     admin.run_line("site data add vision/xq7-scans --size 2Ti --country DE").success();
     admin
         .run_line("reservation create xq7-demo --account vision --node b1 --start 2h --duration 1h")

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
 use specs::job::pod::{PodOptions, PodSource};
 use specs::job::progress::ProgressPolicy;
+use specs::job::secrets::SecretUse;
 use specs::job::{
     JobFeature, JobSpec, LimitSignal, NodeRequirements, RETRY_CAUSES, ResumePolicy, SIGNALS,
     TopologyLevel, bit_of,
@@ -160,6 +161,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
                 "maxAge": Some(it.age_max).filter(|age| *age > Millis::ZERO).map(span),
             })),
             "data": data.collect::<Vec<_>>(),
+            "secrets": spec.secrets.all.iter().map(secret).collect::<Vec<_>>(),
             "slurm": slurm(spec),
             "kubernetes": spec.pod.as_deref().map(kubernetes),
         },
@@ -170,6 +172,13 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
         job_files::export(files, &mut file["spec"]);
     }
     file
+}
+
+fn secret(SecretUse { name, variable, file }: &SecretUse) -> Value {
+    if file.is_none() && variable.as_deref() == Some(name.as_str()) {
+        return name.as_str().into();
+    }
+    pruned(json!({ "name": name.as_str(), "env": variable, "file": file }))
 }
 
 fn progress(policy: ProgressPolicy) -> Value {

@@ -43,6 +43,7 @@ pub mod quota;
 pub mod recovered;
 pub mod registry;
 pub mod reservation;
+pub mod secret;
 pub mod site;
 pub mod sso;
 pub mod store;

@@ -18,7 +18,7 @@ use specs::wire::client::KeyKind;
 
 use crate::access::authenticate::refused_node;
 use crate::access::list_holders::ListHolder;
-use crate::access::{audited, list_exchange, passwords};
+use crate::access::{audited, list_exchange, sealing};
 use crate::reachability::protocol_alarms::Counterpart;
 use crate::request::{ClientRequest, decode};
 use crate::service::node_proofs::check_proofs;
@@ -82,7 +82,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     orders.postpones_dials |= shared.wakeups.has_backlog();
     add_gang_keys(shared, &mut orders);
     request_tokens::add_to(shared, &state, &mut orders);
-    passwords::open_for_node(shared, &mut orders);
+    sealing::open_for_node(shared, &mut orders);
     let mut orders = orders.encode();
     let holder = ListHolder::Node(report.node);
     list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);

@@ -12,10 +12,10 @@ use specs::wire::client::{Empty, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
-    agent, audit, backup, burn_in, controller, enrol, events, files, invitation, job, job_check,
-    job_status, lending, listing, login, logs, maintenance, output, output_copies, overview, peer,
-    peer_probe, quota, recovered, registry, renew, reserve, restart, sessions, settings, signals,
-    site, sso, store_requests, stores, submit, upgrade, usage, user,
+    agent, audit, backup, burn_in, controller, credentials, enrol, events, files, invitation, job,
+    job_check, job_status, lending, listing, login, logs, maintenance, output, output_copies,
+    overview, peer, peer_probe, quota, recovered, renew, reserve, restart, sessions, settings,
+    signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -137,8 +137,10 @@ pub(super) async fn dispatch(
         LoanRecall(body) => lending::recall(shared, request, body).await,
         SitePause(body) => lending::set_stage(shared, request, body).await,
         SiteLeave(body) => lending::set_stage(shared, request, body).await,
-        RegistryLogin(body) => registry::log_in(shared, request, body).await,
-        RegistryLogout(body) => registry::log_out(shared, request, body).await,
+        RegistryLogin(body) => credentials::log_in(shared, request, body).await,
+        RegistryLogout(body) => credentials::log_out(shared, request, body).await,
+        SecretSet(body) => credentials::set_secret(shared, request, body).await,
+        SecretRemove(body) => credentials::remove_secret(shared, request, body).await,
         ReservationMake(body) => reserve::make(shared, request, body).await,
         ReservationEnd(body) => reserve::end(shared, request, body).await,
         SignalsSet(body) => signals::set(shared, request, body).await,
@@ -167,7 +169,7 @@ pub(super) async fn dispatch(
         Method::NodeList | Method::GpuList | Method::SiteList | Method::Capacity
         | Method::GrantList | Method::LoanList | Method::QuotaList | Method::RegistryList
         | Method::ReservationList | Method::TokenList | Method::UserList | Method::UserWhoami
-        | Method::HealthLimitsShow => {
+        | Method::HealthLimitsShow | Method::SecretList => {
             let state = shared.confirm().await?;
             shared.run_long(|| read(shared, request, &state))
         }
@@ -199,7 +201,8 @@ fn read(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes
         LoanList(body) => site::loans(request, state, body),
         HealthLimitsShow(Empty {}) => Ok(limits_view(state)),
         QuotaList(body) => quota::list(shared, request, state, body),
-        RegistryList(Empty {}) => registry::list(request, state),
+        RegistryList(Empty {}) => credentials::list_logins(request, state),
+        SecretList(Empty {}) => credentials::list_secrets(request, state),
         ReservationList(Empty {}) => reserve::list(shared, request, state),
         TokenList(Empty {}) => Ok(enrol::list(shared, state)),
         UserList(body) => user::list(state, body),

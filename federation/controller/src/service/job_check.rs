@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Redaction, State, check_cpu_quota, check_named_reservation, if_submitted, queue_why, why,
-    with_priority,
+    Redaction, State, check_cpu_quota, check_named_reservation, check_secrets, if_submitted,
+    queue_why, why, with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -48,6 +48,7 @@ pub(crate) async fn check(
     let wrong_reservation = check_named_reservation(&state, &job.spec, &job.submitter).err();
     let refusal = refusal.or(unknown_account).or(unknown_dependency).or(wrong_reservation);
     let refusal = refusal.or(check_cpu_quota(&state, &spec, &job.submitter).err());
+    let refusal = refusal.or(check_secrets(&state, &job.spec, &job.submitter).err());
     Ok(JobChecked { revision: state.revision, refusal, sites, queue })
 }
 

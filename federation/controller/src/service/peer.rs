@@ -15,7 +15,7 @@ use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
 use crate::access::list_holders::ListHolder;
-use crate::access::{list_exchange, passwords};
+use crate::access::{list_exchange, sealing};
 use crate::backup::recovery;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::request::{ClientRequest, decode};
@@ -122,7 +122,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     if !orders.hold {
         shared.peer_link(site).recovery.clear();
     }
-    passwords::open_for_host(shared, &mut orders);
+    sealing::open_for_host(shared, &mut orders);
     let mut orders = orders.encode();
     let holder = ListHolder::Peer(site.clone());
     list_exchange::append_to_orders(shared, &state, holder, &request.body, &mut orders);

@@ -68,10 +68,10 @@ fn check_scope(
         check_admission(state, principal, &it.admit)?;
         return it.after.iter().try_for_each(|after| check_jobs(state, principal, &after.jobs));
     }
-    if let Command::SetRegistryLogin(it) = command
-        && !principal.sees_account(&it.key.account)
+    if let Some(key) = changed_credential(command)
+        && !principal.sees_account(&key.account)
     {
-        let message = format!("there is no account {}", it.key.account);
+        let message = format!("there is no account {}", key.account);
         return Err(Fault::new(FaultCode::NotFound, message));
     }
     if let Command::DeleteJobFiles(it) = command {
@@ -90,6 +90,18 @@ fn check_scope(
         return jobs.try_for_each(|job| check_extension(state, job, it.time_limit, at));
     }
     Ok(())
+}
+
+fn changed_credential(command: &Command) -> Option<&crate::state::CredentialKey> {
+    if let Command::SetRegistryLogin(it) = command {
+        Some(&it.key)
+    } else if let Command::SetSecret(it) = command {
+        Some(&it.key)
+    } else if let Command::RemoveSecret(it) = command {
+        Some(&it.key)
+    } else {
+        None
+    }
 }
 
 /// The existing jobs that a user's command changes.

@@ -1,10 +1,12 @@
 //! Effects of a change: keys, never payloads. The shell reads the state when it executes one.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{NodeId, SiteId};
+use specs::id::{Epoch, JobId, NodeId, SiteId};
+use specs::unit::Timestamp;
 
-use crate::state::State;
+use crate::state::{CredentialKey, State};
 
 /// An action that a change of state requires. A lost effect only costs time: agents, peers and the
 /// leader poll anyway.
@@ -43,6 +45,18 @@ pub(crate) struct Effects {
     keys: Vec<Effect>,
     /// The new entries of the usage journal.
     pub(crate) usage: Vec<JournalRecord>,
+    pub(crate) secret_uses: Vec<SecretUseEvent>,
+}
+
+/// An attempt that gets secrets. It becomes an entry of the audit log.
+#[derive(Debug)]
+pub(crate) struct SecretUseEvent {
+    pub at: Timestamp,
+    pub submitter: String,
+    pub job: JobId,
+    pub epoch: Epoch,
+    pub host: SiteId,
+    pub secrets: Vec<CredentialKey>,
 }
 
 impl Effects {

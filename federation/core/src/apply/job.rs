@@ -46,6 +46,10 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     if let Err(fault) = rules::reservation::check_named(state, &command.spec, &command.submitter) {
         return Reply::Refused(fault);
     }
+    if let Err(fault) = rules::credentials::check_secrets(state, &command.spec, &command.submitter)
+    {
+        return Reply::Refused(fault);
+    }
     let files = command.spec.files();
     if let Some(files) = &files {
         let account = account.unwrap_or_else(|| account_of(&command.submitter));
@@ -187,6 +191,7 @@ pub(super) fn mark_ended(
     let leases: Vec<LeaseId> = job.attempts.iter().map(|attempt| attempt.lease).collect();
     state.queue.remove(&key);
     state.agreed.repairs.remove(&id);
+    state.agreed.secret_waits.remove(&id);
     for lease in leases {
         lease::forget_lapsed(state, lease);
     }
@@ -275,6 +280,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.spec.time_limit());
     waits::handle_retry(state, end);
+    super::credentials::update_wait(state, end.job);
     end_if_reservation_ended(state, fx, end.job, at);
 }
 

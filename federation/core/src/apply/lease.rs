@@ -28,6 +28,7 @@ pub(crate) fn commit_plan(state: &mut State, fx: &mut Effects, command: &CommitP
     let mut dropped = 0;
     for assignment in &command.assignments {
         if assign(state, fx, assignment, command.at) {
+            super::credentials::record_use(state, fx, assignment.job, command.at);
             taken += 1;
         } else {
             dropped += 1;
@@ -116,6 +117,7 @@ pub(crate) fn start_here(
         pool_uid: uid_pool::for_job(state, &account),
         image: None,
         credential: None,
+        secrets: rules::credentials::sealed_secrets(state, &job),
         terms: None,
         files: super::files::waits::handle_placement(state, &job),
     };
@@ -206,6 +208,7 @@ pub(crate) fn start_part(
     if lease.parts.iter().any(|part| part.phase == AttemptPhase::Starting) {
         return;
     }
+    lease.secrets = Vec::new();
     let started_at = lease.parts.iter().map(|part| part.started_at).max().unwrap_or_default();
     let home = lease.home.clone();
     let job = lease.job;

@@ -17,7 +17,7 @@ use specs::wire::revocation::{Revoked, RevokedKey};
 use super::access::{revocations, users};
 use super::effect::{Effect, Effects};
 use super::files::folders;
-use super::{costs, registry, uid_pool};
+use super::{costs, credentials, uid_pool};
 use crate::command::{RemoveAccount, RemoveDataSet, Reply};
 use crate::rules::account::{identities_within, identity_key};
 use crate::rules::data_sets::data_sets_of;
@@ -76,7 +76,7 @@ fn remove_records(state: &mut State, fx: &mut Effects, account: &AccountId) -> b
     super::metering::budgets::handle_purge(state, account);
     had_records |= state.agreed.quotas.remove(account);
     had_records |= uid_pool::retire(state, account);
-    had_records |= registry::remove_all(state, account);
+    had_records |= credentials::remove_all(state, account);
     had_records |= folders::delete_of_account(state, account);
     had_records
 }

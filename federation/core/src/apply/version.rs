@@ -129,6 +129,7 @@ impl Command {
             Self::RecordGpuFault(_) | Self::RecordCheckpoint(_) | Self::StopStalledLease(_) => {
                 ClusterVersion::REPAIRS
             }
+            Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
             Self::RecordImage(_) | Self::SetRegistryLogin(_) => ClusterVersion::IMAGES,
             Self::RecallGuests(_)
             | Self::SetLendRule(_)

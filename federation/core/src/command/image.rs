@@ -3,7 +3,7 @@
 use specs::id::{Incarnation, LeaseId, NodeId};
 use specs::wire::image::ResolvedImage;
 
-use crate::state::{RegistryLogin, RegistryLoginKey};
+use crate::state::{CredentialKey, RegistryLogin};
 
 specs::message! {
     /// Records that a node has pulled an image for a lease.
@@ -16,7 +16,7 @@ specs::message! {
 
     /// Stores or removes the login of an account for a registry.
     pub struct SetRegistryLogin {
-        1 => key: RegistryLoginKey,
+        1 => key: CredentialKey,
         /// None removes it.
         2 => login: Option<RegistryLogin>,
     }

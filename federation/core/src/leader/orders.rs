@@ -25,7 +25,6 @@ use crate::apply::address::own_addresses;
 use crate::apply::gang_driver;
 use crate::apply::ports::{self, PORTS_PER_JOB};
 use crate::rules;
-use crate::state::lease_spec::LeaseSpec;
 use crate::state::{Lease, Node, State};
 
 /// The size limit for the specs of new leases or loans in one answer. A larger spec is sent alone.
@@ -101,7 +100,7 @@ pub(crate) fn node_orders(
         let awaits_image = report.images.iter().any(|status| status.lease == lease.id);
         // An agent never starts an attempt with that validity.
         let may_start = validity.kind != ValidityKind::AsBefore;
-        let spec = if is_ready && may_start { budget.take(&lease.spec) } else { None };
+        let spec = if is_ready && may_start { budget.take(lease) } else { None };
         orders.leases.push(LeaseOrder {
             lease: lease.id,
             home: lease.home.clone(),
@@ -147,7 +146,7 @@ fn validity_of(
     LeaseValidity { kind, remaining }
 }
 
-/// The bytes of an answer that are left for specs.
+/// The bytes of an answer that are left for specs and secrets.
 struct AnswerBudget {
     left: usize,
     is_used: bool,
@@ -157,16 +156,17 @@ struct AnswerBudget {
 
 impl AnswerBudget {
     /// The whole spec, if it fits. The first spec always fits.
-    fn take(&mut self, of: &LeaseSpec) -> Option<Arc<JobSpec>> {
-        let packed = of.packed();
-        if packed.size() > self.left && self.is_used {
+    fn take(&mut self, lease: &Lease) -> Option<Arc<JobSpec>> {
+        let packed = lease.spec.packed();
+        let bytes = packed.size() + rules::credentials::size_of_secrets(&lease.secrets);
+        if bytes > self.left && self.is_used {
             self.left = 0;
             return None;
         }
         self.is_used = true;
-        self.left = self.left.saturating_sub(packed.size());
+        self.left = self.left.saturating_sub(bytes);
         let same = self.last.take().filter(|(last, _)| last.is_same(packed));
-        let (packed, spec) = same.unwrap_or_else(|| (packed.clone(), of.whole()));
+        let (packed, spec) = same.unwrap_or_else(|| (packed.clone(), lease.spec.whole()));
         self.last = Some((packed, spec.clone()));
         Some(spec)
     }
@@ -203,6 +203,7 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         network: lease.network.clone(),
         // The agent of a temporary node runs as the tenant, and pulls nothing.
         credential: credential(state, lease).filter(|_| !node.is_temporary()),
+        secrets: lease.secrets.clone(),
         files,
     })
 }
@@ -213,7 +214,7 @@ fn credential(state: &State, lease: &Lease) -> Option<RegistryCredential> {
         return lease.credential.as_deref().cloned();
     }
     let job = state.jobs.get(&lease.job)?;
-    Some(rules::registry::login_of(state, job, &lease.spec)?.login.credential())
+    Some(rules::credentials::login_of(state, job, &lease.spec)?.record.credential())
 }
 
 fn default_run_as(state: &State) -> String {

@@ -97,7 +97,7 @@ impl Principal {
         owner.is_none_or(|owner| self.sees_resources_of(owner))
     }
 
-    /// True if the principal may see and use the reservations, registry logins and data sets of that
+    /// True if the principal may see and use the reservations, credentials and data sets of that
     /// account: its own accounts, their sub-accounts and their ancestors.
     #[must_use]
     pub fn sees_resources_of(&self, account: &AccountId) -> bool {

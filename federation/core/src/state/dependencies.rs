@@ -64,10 +64,13 @@ pub(crate) fn index_dependents(agreed: &AgreedState) -> Index<DependentKey, ()> 
 }
 
 impl AgreedState {
-    /// True if the job waits for other jobs to end, or for files to arrive.
+    /// True if the job waits for other jobs to end, for files to arrive, or for a secret.
     #[must_use]
     pub fn is_blocked(&self, job: &Job) -> bool {
-        job.is_queued() && (self.blocked.contains(&job.order) || self.file_waits.contains(&job.id))
+        job.is_queued()
+            && (self.blocked.contains(&job.order)
+                || self.file_waits.contains(&job.id)
+                || self.secret_waits.contains(&job.id))
     }
 
     /// The jobs that an admission waits for, in the order of its dependencies.

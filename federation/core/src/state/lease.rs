@@ -59,6 +59,8 @@ specs::message! {
         /// Its job's account, if the job uses its nodes' networks. Absent below
         /// [`ClusterVersion::TENANT_SEPARATION`].
         410 => network_account: Option<AccountId>,
+        /// The sealed values that all its nodes get. Empty once they have started.
+        420 => secrets: Vec<specs::wire::secret::AttemptSecret>,
     }
 
     /// The events during an attempt that decide how its end counts.

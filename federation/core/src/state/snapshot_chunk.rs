@@ -224,6 +224,8 @@ tables! {
     342 => restored_meters: Plain,
     343 => restored_usage: Plain,
     344 => recovered: Plain,
+    420 => secrets: Plain,
+    421 => secret_waits: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

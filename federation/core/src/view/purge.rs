@@ -10,7 +10,7 @@ use specs::wire::client::AccountContents;
 
 use super::stores::files_of_account;
 use crate::apply::access::users;
-use crate::apply::registry;
+use crate::apply::credentials;
 use crate::command::{Command, RemoveAccount, Reply};
 use crate::rules::data_sets::{data_sets_of, name_prefix};
 use crate::state::State;
@@ -50,7 +50,12 @@ pub fn rehearse_purge(state: &State, account: &AccountId) -> Result<AccountConte
         stored_bytes: state.stored_bytes.get(account).copied().unwrap_or_default(),
         removed_users,
         changed_users,
-        registries: registry::keys_within(state, account).map(|it| it.registry.clone()).collect(),
+        registries: credentials::keys_within(&state.registry_logins, account)
+            .map(|it| it.name.clone())
+            .collect(),
+        secrets: credentials::keys_within(&state.secrets, account)
+            .map(|it| it.name.clone())
+            .collect(),
         data_sets: data_sets_of(state, account),
         public_data_sets: public.map(|(name, _)| name.clone()).collect(),
     })

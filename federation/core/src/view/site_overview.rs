@@ -146,10 +146,11 @@ fn unfit(state: &State, node: &Node) -> Option<UnfitNode> {
     })
 }
 
-/// Includes the jobs that wait for other jobs or for files, which are in no queue.
+/// Includes the jobs that wait for other jobs, files or secrets, which are in no queue.
 fn queued_jobs(state: &State) -> u32 {
     let dependent: u32 = state.blocked.values().map(|blocked| blocked.waiting).sum();
-    let awaiting = state.file_waits.keys().filter_map(|id| state.jobs.get(id));
+    let for_secrets = state.secret_waits.keys().filter(|id| !state.file_waits.contains(*id));
+    let awaiting = state.file_waits.keys().chain(for_secrets).filter_map(|id| state.jobs.get(id));
     let awaiting = awaiting.filter(|job| job.is_queued() && !state.blocked.contains(&job.order));
     saturating_u32(state.queue.len() + awaiting.count()) + dependent
 }

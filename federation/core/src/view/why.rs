@@ -6,6 +6,7 @@
 
 mod blocking_leases;
 mod cpu_shortage;
+mod credentials;
 mod engines;
 pub(crate) mod failure;
 mod files;
@@ -88,6 +89,9 @@ fn never_at_peer(state: &State, leader: &Leader, spec: &JobSpec, peer: &Peer) ->
 pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {
     let Some(site) = &state.site else { return Vec::new() };
     let JobPhase::Queued(_) = job.phase else { return silent_hosts::why(state, leader, now, job) };
+    if let Some(reason) = credentials::unusable(state, job) {
+        return alloc::vec![reason.at(&site.site)];
+    }
     if state.blocked.contains(&job.order) {
         return Vec::new();
     }

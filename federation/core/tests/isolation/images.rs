@@ -1,6 +1,6 @@
 //! Jobs with an image: where they may run, their logins, and one image for a gang.
 
-use federation_core::{RecordParts, RegistryLogin, RegistryLoginKey, SetRegistryLogin, why};
+use federation_core::{CredentialKey, RecordParts, RegistryLogin, SetRegistryLogin, why};
 use specs::codec::Blob;
 use specs::id::Incarnation;
 use specs::job::container::ContainerSpec;
@@ -27,7 +27,7 @@ fn in_image(account: &str, nodes: u32) -> JobSpec {
 }
 
 /// The report of an agent that runs containers.
-fn report_images(site: &mut Site, node: &str, images: Vec<ImageStatus>) -> NodeOrders {
+pub(super) fn report_images(site: &mut Site, node: &str, images: Vec<ImageStatus>) -> NodeOrders {
     let report = NodeReport {
         features: JobFeature::ALL.iter().map(|it| it.as_str().to_owned()).collect(),
         containers: Some(ContainerSupport::default()),
@@ -37,13 +37,13 @@ fn report_images(site: &mut Site, node: &str, images: Vec<ImageStatus>) -> NodeO
     site.deliver(&report)
 }
 
-fn add_container_node(site: &mut Site, node: &str) {
+pub(super) fn add_container_node(site: &mut Site, node: &str) {
     add_node(site, node, Some(complete()));
     report_images(site, node, Vec::new());
 }
 
 fn set_login(site: &mut Site, account: &str, username: Option<&str>, peers: &[&str]) -> Reply {
-    let key = RegistryLoginKey { account: account.parse().unwrap(), registry: REGISTRY.into() };
+    let key = CredentialKey { account: account.parse().unwrap(), name: REGISTRY.into() };
     let login = username.map(|username| RegistryLogin {
         username: username.into(),
         sealed: Blob(vec![1]),
@@ -53,7 +53,7 @@ fn set_login(site: &mut Site, account: &str, username: Option<&str>, peers: &[&s
     site.apply(Command::SetRegistryLogin(SetRegistryLogin { key, login }))
 }
 
-fn why_at(site: &mut Site, id: u128, at: &str) -> String {
+pub(super) fn why_at(site: &mut Site, id: u128, at: &str) -> String {
     let job = site.state.jobs.get(&JobId(id)).unwrap().clone();
     let now = site.instant();
     let reasons = why(&site.state, &mut site.leader, now, &job);

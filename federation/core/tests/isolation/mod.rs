@@ -7,6 +7,7 @@ mod host_network;
 mod images;
 mod network_orders;
 mod nodes;
+mod secrets;
 mod settings;
 mod user_ids;
 
@@ -80,12 +81,16 @@ fn join(home: &mut Site, host: &mut Site) {
 
 fn exchange(home: &mut Site, host: &mut Site) {
     for _ in 0..6 {
-        host.report_to(home);
-        home.poll();
-        host.poll();
-        home.now += 500;
-        host.now += 500;
+        exchange_once(home, host);
     }
+}
+
+fn exchange_once(home: &mut Site, host: &mut Site) {
+    host.report_to(home);
+    home.poll();
+    host.poll();
+    home.now += 500;
+    host.now += 500;
 }
 
 /// The user id in the lease of an own job or a guest.

@@ -1,5 +1,5 @@
-//! Removes what isolated attempts leave behind: their temporary directories, the work folder of one
-//! that exceeded its disk limit, and the cgroups and the spare sandbox of a killed supervisor.
+//! Removes what attempts leave behind: their temporary directories, the work folder of one that
+//! exceeded its disk limit, and the cgroups, secret files and spare sandbox of a killed supervisor.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,6 +14,7 @@ use specs::wire::agent::Cause;
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::cgroup;
+use crate::attempt::secrets;
 
 /// A cgroup is busy for a moment after its last process was killed.
 const CGROUP_TRIES: u32 = 20;
@@ -39,6 +40,7 @@ impl Cleaner {
         let cleaner = Self { ended };
         for lease in attempts.leases()?.into_iter().filter(|lease| !running.contains(lease)) {
             remove_cgroups(&attempts.path(lease));
+            remove_secrets(attempts, lease);
             cleaner.clean(lease);
         }
         for spare in attempts.spares() {
@@ -63,6 +65,7 @@ fn run(attempts: &Attempts, queue: &Receiver<LeaseId>) {
         timeout = match queue.recv_timeout(timeout) {
             Ok(lease) => {
                 remove_cgroups(&attempts.path(lease));
+                remove_secrets(attempts, lease);
                 if deferred.len() < DEFERRED_MAX && can_wait(attempts, lease) {
                     deferred.push(lease);
                 } else {
@@ -93,6 +96,15 @@ fn remove_leftovers(attempts: &Attempts, lease: LeaseId) {
         tracing::warn!(
             %lease, %error,
             "cannot delete the files of an attempt; they keep using disk space"
+        );
+    }
+}
+
+fn remove_secrets(attempts: &Attempts, lease: LeaseId) {
+    if let Err(error) = secrets::remove_unisolated(&attempts.path(lease)) {
+        tracing::warn!(
+            %lease, %error,
+            "cannot delete the secret files of an attempt; they stay in /dev/shm"
         );
     }
 }

@@ -14,6 +14,7 @@
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
 //!                   /private      of an isolated attempt: its /tmp, /var/tmp and checkpoint file
 //!                   /container    what is needed to read the work folder of a container
+//!                   /secrets      a link to its secret files in memory, if it is not isolated
 //!                   /cgroups      the paths of its cgroups, until the agent has seen them removed
 //!                   /exit         the outcome; written once every process is gone
 //!                   /forgotten    the controllers have the outcome
@@ -231,6 +232,7 @@ impl Attempts {
 
     /// Deletes all files of an attempt.
     pub(crate) fn remove(&self, lease: LeaseId) -> io::Result<()> {
+        super::secrets::remove_unisolated(&self.path(lease))?;
         directory_tree::remove(&self.path(lease))
     }
 

@@ -261,6 +261,7 @@ fn launch(gpus: &[GpuInfo], is_isolated: bool) -> Launch {
         pool_uid: UID,
         network: None,
         credential: None,
+        secrets: Vec::new(),
         files: None,
     }
 }

@@ -546,6 +546,8 @@ impl Supervisor {
         self.idle_network = self.sandbox.as_mut().and_then(|sandbox| sandbox.network.take());
         // No cgroup is left when the end is reported.
         self.user = self.sandbox.take().map(|sandbox| sandbox.user().clone());
+        // The agent tries again, and reports a failure.
+        let _ = super::secrets::remove_unisolated(&attempts.path(lease));
         for note in notes {
             // The outcome has the same information.
             let _ = note.write(attempts, lease);

@@ -79,6 +79,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         network: None,
         host: SiteId::new("giga").unwrap(),
         credential: None,
+        secrets: Vec::new(),
         files: None,
     }
 }

@@ -74,6 +74,7 @@ crate::message! {
         7 => data_sets: Vec<DataName>,
         /// Public data sets whose names begin with the account's. They stay.
         8 => public_data_sets: Vec<DataName>,
+        420 => secrets: Vec<String>,
     }
 
     /// GPUs of a class.

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod disk;
+pub(crate) mod leaks;
 pub(crate) mod process;
 pub(crate) mod prometheus;
 pub(crate) mod registry;

@@ -15,10 +15,10 @@ use specs::codec::Message;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::{Actor, AuditEntry, AuditObject, OUTCOME_DONE, OUTCOME_UNCHANGED};
-use specs::wire::method::Method;
+use specs::wire::secret::SECRET_USE_VERB;
 
-use super::audit_values::Capture;
-use crate::apply::effect::{Effects, JournalRecord};
+use super::audit_values::{Capture, used_secrets};
+use crate::apply::effect::{Effects, JournalRecord, SecretUseEvent};
 use crate::apply::{dispatch, next_revision};
 use crate::command::{Audited, Command, Committed, RecordRefusals, Reply};
 use crate::rules::access::Principal;
@@ -30,7 +30,7 @@ struct Event<'a> {
     at: Timestamp,
     actor: &'a Actor,
     gateway: Option<&'a Actor>,
-    method: Method,
+    verb: &'a str,
     outcome: &'a str,
     objects: Vec<AuditObject>,
     repeats: u32,
@@ -49,7 +49,7 @@ pub(crate) fn apply_audited(
         at: request.at,
         actor: &request.actor,
         gateway: request.gateway.as_ref(),
-        method: request.method,
+        verb: request.method.as_str(),
         outcome: OUTCOME_DONE,
         objects: request.objects.iter().cloned().map(named).collect(),
         repeats: 0,
@@ -132,7 +132,7 @@ pub(crate) fn record_refusals(
             at: refusal.at,
             actor: &request.actor,
             gateway: request.gateway.as_ref(),
-            method: request.method,
+            verb: request.method.as_str(),
             outcome: request.code.as_str(),
             objects: object.into_iter().map(named).collect(),
             repeats: refusal.count.saturating_sub(1),
@@ -140,6 +140,21 @@ pub(crate) fn record_refusals(
         audit.push(append(state, event));
     }
     Reply::Done
+}
+
+pub(crate) fn record_secret_use(state: &mut State, event: SecretUseEvent) -> JournalRecord {
+    let objects = used_secrets(&event);
+    let actor = Actor { name: event.submitter, ..Actor::default() };
+    let event = Event {
+        at: event.at,
+        actor: &actor,
+        gateway: None,
+        verb: SECRET_USE_VERB,
+        outcome: OUTCOME_DONE,
+        objects,
+        repeats: 0,
+    };
+    append(state, event)
 }
 
 fn named(name: String) -> AuditObject {
@@ -157,7 +172,7 @@ fn append(state: &mut State, event: Event<'_>) -> JournalRecord {
         revision,
         actor: event.actor.clone(),
         gateway: event.gateway.cloned(),
-        verb: event.method.as_str().to_string(),
+        verb: event.verb.to_string(),
         outcome: event.outcome.to_string(),
         objects: event.objects,
         repeats: event.repeats,

@@ -17,10 +17,11 @@ use specs::isolation::network::list_text;
 use specs::version::ClusterVersion;
 use specs::wire::client::{AuditObject, AuditValue};
 
+use crate::apply::effect::SecretUseEvent;
 use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
 use crate::rules::data_sets::data_sets_of;
 use crate::state::access::KeyHolder;
-use crate::state::{RegistryLoginKey, State};
+use crate::state::{CredentialKey, State};
 
 /// Most jobs that an entry lists for one command.
 const JOBS_MAX: usize = 10_000;
@@ -45,7 +46,8 @@ enum Subject<'a> {
     User(UserId),
     Key(KeyId),
     Store(&'a specs::id::StoreId),
-    RegistryLogin(&'a RegistryLoginKey),
+    RegistryLogin(&'a CredentialKey),
+    Secret(&'a CredentialKey),
     /// A peer that the command does not name itself.
     Home(SiteId),
     Sso,
@@ -106,6 +108,21 @@ fn admission(admit: &AdmitJobs, reply: &Reply) -> AuditObject {
         let _ = write!(name, "job/{id}");
     }
     AuditObject { name, values, refusal: String::new() }
+}
+
+/// Each secret of an attempt, with the attempt and the site that receives it.
+pub(super) fn used_secrets(event: &SecretUseEvent) -> Vec<AuditObject> {
+    let values = [
+        created("job", event.job.to_string()),
+        created("epoch", event.epoch.0.to_string()),
+        created("site", event.host.to_string()),
+    ];
+    let objects = event.secrets.iter().map(|key| AuditObject {
+        name: Subject::Secret(key).to_string(),
+        values: values.to_vec(),
+        refusal: String::new(),
+    });
+    objects.collect()
 }
 
 fn created(name: &str, value: String) -> AuditValue {
@@ -196,6 +213,8 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         }
         Command::EndSession(it) => Subject::Key(it.key),
         Command::SetRegistryLogin(it) => Subject::RegistryLogin(&it.key),
+        Command::SetSecret(it) => Subject::Secret(&it.key),
+        Command::RemoveSecret(it) => Subject::Secret(&it.key),
         Command::EnrolStore(it) => Subject::Store(&it.name),
         Command::RemoveStore(it) => Subject::Store(&it.name),
         Command::SetStorageLimit(it) => Subject::Account(&it.account),
@@ -250,7 +269,8 @@ impl fmt::Display for Subject<'_> {
             Self::User(name) => write!(f, "user/{name}"),
             Self::Store(name) => write!(f, "store/{name}"),
             Self::Key(id) => write!(f, "key/{id}"),
-            Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.registry, key.account),
+            Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.name, key.account),
+            Self::Secret(key) => write!(f, "secret/{}/{}", key.name, key.account),
             Self::Home(id) => Subject::Peer(id).fmt(f),
             Self::Sso => f.write_str("sso"),
             Self::Site => f.write_str("site"),
@@ -276,6 +296,10 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::User(name) => found.of_user(state, name),
         Subject::Key(id) => found.of_key(state, *id),
         Subject::RegistryLogin(key) => found.of_registry_login(state, key),
+        Subject::Secret(key) => state.secrets.get(*key).map(|secret| {
+            found.set_list("shared_with", &secret.shared_with);
+            found.set("updated_ms", secret.value.updated_at.0);
+        }),
         Subject::Store(name) => state.stores.get(*name).map(|store| {
             found.set("key", store.key);
             found.set("draining", store.is_draining);
@@ -480,7 +504,7 @@ impl AuditAttributes {
         Some(())
     }
 
-    fn of_registry_login(&mut self, state: &State, key: &RegistryLoginKey) -> Option<()> {
+    fn of_registry_login(&mut self, state: &State, key: &CredentialKey) -> Option<()> {
         let login = state.registry_logins.get(key)?;
         self.set("username", &login.username);
         self.set_list("shared_with", &login.shared_with);

@@ -42,7 +42,7 @@ pub(crate) fn assign_there(
     let class = plan.slots.first().map(|slot| slot.class.clone());
     if !fits::loan_fits(state, &spec, plan, at)
         || !fits::is_for_attempt(state, &job, plan)
-        || rules::registry::unshared(state, &job, &spec, &plan.peer).is_some()
+        || rules::credentials::unshared(state, &job, &spec, &plan.peer).is_some()
         || rules::quota::check(state, &Charge::new(&job, &spec, class)).is_err()
     {
         return false;

@@ -287,10 +287,8 @@ pub(crate) fn judge(
     if let Some((name, _)) = residency::forbidden(state, &spec, &site.site, site.country) {
         return refuse(alloc::format!("its data set {name} may not be used at this site"));
     }
-    // A lease gives its nodes access to the folders that it names.
-    let mut folders = body.files.iter().flat_map(|files| files.folders());
-    if spec.files.is_some() != body.files.is_some() || folders.any(|it| it.id.home != *home) {
-        return refuse(reason::FOREIGN_FILES.into());
+    if let Some(why) = body_defect(home, body, &spec) {
+        return refuse(why);
     }
     if !fits::loans_carry(state, &spec.needs) {
         return refuse(reason::UNLENDABLE_NEEDS.into());
@@ -320,6 +318,18 @@ pub(crate) fn judge(
         return Admission::Refuse(recalled(state, slot.grant, &detail));
     }
     pick_all(state, home, body, &spec, at)
+}
+
+/// Why the files or the secrets of a loan do not match its spec.
+fn body_defect(home: &SiteId, body: &LoanBody, spec: &JobSpec) -> Option<String> {
+    // A lease gives its nodes access to the folders that it names.
+    let mut folders = body.files.iter().flat_map(|files| files.folders());
+    if spec.files.is_some() != body.files.is_some() || folders.any(|it| it.id.home != *home) {
+        return Some(reason::FOREIGN_FILES.into());
+    }
+    let mut names = spec.secrets.all.iter().map(|entry| &entry.name);
+    let missing = names.find(|name| body.secrets.iter().all(|it| it.name != **name))?;
+    Some(alloc::format!("its home has not sent the secret {missing}"))
 }
 
 /// Why a guest with that many GPUs of the node would not have it for itself.
@@ -564,6 +574,7 @@ fn admit(
                 network: None,
                 image: None,
                 credential: body.credential.clone().map(Box::new),
+                secrets: body.secrets.clone(),
                 files: body.files.clone(),
             };
             lease::open(state, fx, lease, &parts);

@@ -193,16 +193,11 @@ fn abandon_loans(state: &mut State, fx: &mut Effects, peer: &SiteId, at: Timesta
 
 /// Another site may join under the same name, and must inherit nothing.
 fn remove_settings(state: &mut State, peer: &SiteId) {
+    crate::apply::credentials::stop_sharing(state, peer);
     let agreed = &mut state.agreed;
     agreed.peerings.remove(peer);
     agreed.links.remove(peer);
     agreed.peer_revocations.remove(peer);
-    let shared = agreed.registry_logins.iter().filter(|(_, it)| it.shared_with.contains(peer));
-    for key in shared.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-        if let Some(login) = agreed.registry_logins.get_mut(&key) {
-            login.shared_with.retain(|site| site != peer);
-        }
-    }
     if let Some(mut site) = agreed.site.as_deref().cloned() {
         site.lend.retain(|rule| rule.to.as_ref() != Some(peer));
         agreed.site = Some(site.into());

@@ -328,6 +328,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
             submitter: "eva".into(),
             account_generation: Revision(0),
             credential: None,
+            secrets: Vec::new(),
             notice: None,
             files: None,
             billing: None,

@@ -149,9 +149,13 @@ fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>)
             body.slots.clear();
         }
     }
-    // The shell has sealed the password. It must not enter the log in plain text.
+    // The shell has sealed the credentials. They must not enter the log in plain text.
     let credential = body.credential.take().filter(|_| state.version >= ClusterVersion::IMAGES);
     body.credential = credential.map(|it| RegistryCredential::stored(it.username, it.sealed));
+    body.secrets.iter_mut().for_each(|it| it.value.0.clear());
+    if state.version < ClusterVersion::TENANT_SEPARATION {
+        body.secrets.clear();
+    }
     if state.version < ClusterVersion::FILES {
         body.files = None;
     }

@@ -22,7 +22,7 @@ use crate::leader::metering::exchange::receipt_for;
 use crate::leader::orders::endpoint_of;
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::rules::{
-    cpu_jobs, data_sets, engines, host_network, lend, network, peer_proofs, recall, registry,
+    cpu_jobs, credentials, data_sets, engines, host_network, lend, network, peer_proofs, recall,
     repair, residency, resources, sessions,
 };
 use crate::state::index::count_gpus;
@@ -221,10 +221,11 @@ pub(super) fn add_specs(
         let is_shared = same.is_some() && report.reads_shared;
         let (stored, spec) =
             same.unwrap_or_else(|| (job.spec.clone(), residency::narrowed(state, &job.spec)));
-        let credential = registry::credential_for(state, job, &report.host);
+        let sent = credentials::for_loan(state, job, &report.host);
         let bytes = loan.slots.len() * SLOT_BYTES
             + loan.files.as_ref().map_or(0, |files| files.folders().count() * FOLDER_BYTES)
-            + credential.as_ref().map_or(0, |it| it.username.len() + it.sealed.0.len())
+            + credentials::size_of_secrets(&sent.secrets)
+            + sent.login.as_ref().map_or(0, |it| it.username.len() + it.sealed.0.len())
             + if is_shared { 0 } else { spec.size() };
         if bytes > bytes_left && last_spec.is_some() {
             break;
@@ -239,7 +240,8 @@ pub(super) fn add_specs(
             array_index: job.array_index,
             submitter: job.submitter.clone(),
             account_generation: identity.map_or(Revision(0), |identity| identity.generation),
-            credential,
+            credential: sent.login,
+            secrets: sent.secrets,
             notice: loan.notice,
             files: loan.files.clone(),
             billing: unbilled.map(|it| LoanBilling { price: it.attempt.price }),

@@ -43,7 +43,7 @@ pub(crate) struct PendingJob {
     packed: PackedSpec,
     /// The quota that it would use, without a class.
     pub charge: Charge,
-    /// See [`ask`].
+    /// See [`ask_of`].
     pub ask: Arc<[u8]>,
     /// The nodes that the last plan excluded, because they lack the job's working directory.
     pub excluded: Vec<NodeId>,
@@ -63,7 +63,7 @@ impl PendingJob {
             since: if job.epoch == Epoch(0) { submitted } else { inputs.now },
             submitted,
             submitted_at: job.submitted_at,
-            ask: ask(&spec).into(),
+            ask: ask_of(job, &spec).into(),
             charge: Charge::new(job, &spec, None),
             spec,
             packed: job.spec.clone(),
@@ -134,6 +134,18 @@ impl PendingJobs {
     }
 }
 
+/// Adds the credentials to [`ask`], because they decide which peers may run the job.
+fn ask_of(job: &Job, spec: &JobSpec) -> Vec<u8> {
+    let mut bytes = ask(spec);
+    let registry = spec.container.as_ref().and_then(|container| container.registry());
+    if registry.is_some() || !spec.secrets.all.is_empty() {
+        put_present(&registry.unwrap_or_default(), 8, &mut bytes);
+        put_present(&job.account(), 420, &mut bytes);
+        put_present(&spec.secrets, 421, &mut bytes);
+    }
+    bytes
+}
+
 /// Encodes the fields of a spec that decide where it fits.
 pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(USUAL_ASK_BYTES);
@@ -154,15 +166,10 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     if spec.is_preemptible() {
         put_present(&spec.grace, 9, &mut bytes);
     }
-    // The account's login for the registry decides which peers may run the job.
-    let registry = spec.container.as_ref().and_then(|container| container.registry());
     if let Some(account) = &spec.account
-        && (spec.needs.gpu_milli > 0 || registry.is_some())
+        && spec.needs.gpu_milli > 0
     {
         put_present(account, 7, &mut bytes);
-    }
-    if let Some(registry) = &registry {
-        put_present(registry, 8, &mut bytes);
     }
     bytes
 }

@@ -205,7 +205,9 @@ fn can_return(state: &State, job: &Job) -> bool {
         JobPhase::Queued(_) => {
             let host = job.attempts.last().map(|attempt| &attempt.host);
             let can_start = !state.is_blocked(job) || host.is_some_and(|it| is_heard(state, it));
-            job.last_yield() == Some(YieldReason::Returning) && can_start
+            job.last_yield() == Some(YieldReason::Returning)
+                && can_start
+                && !state.secret_waits.contains(&job.id)
         }
         JobPhase::Loaned(loan) => !job.cancel && is_heard(state, &loan.peer),
         JobPhase::Leased(_) | JobPhase::Ended(_) => false,

@@ -2,16 +2,15 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{Incarnation, NodeId};
 use specs::job::{JobFeature, JobSpec};
 
-use super::messages::{Reason, join, list};
+use super::messages::{Reason, list};
 use crate::leader::Leader;
-use crate::rules::{fits, registry};
-use crate::state::{Job, Node, Peer, State};
+use crate::rules::fits;
+use crate::state::{Node, Peer, State};
 
 /// The most reasons that one answer lists.
 const OBSTACLES_MAX: usize = 4;
@@ -58,26 +57,5 @@ pub(super) fn earlier_release(leader: &Leader, spec: &JobSpec, peer: &Peer) -> O
     Some(Reason::new(
         "is of an earlier release, which cannot run images",
         format!("an upgrade of {}, with `federation upgrade finalize`", peer.site),
-    ))
-}
-
-/// The job's registry login is not shared with the peer.
-pub(super) fn unshared_login(
-    state: &State,
-    job: &Job,
-    spec: &JobSpec,
-    peer: &Peer,
-) -> Option<Reason> {
-    let found = registry::unshared(state, job, spec, &peer.site)?;
-    let host = &found.key.registry;
-    let account = &found.key.account;
-    let peers: String = join(found.login.shared_with.iter().chain([&peer.site]), ",");
-    // A user name may contain `$`.
-    let username = found.login.username.replace('\'', r"'\''");
-    Some(Reason::new(
-        format!("the login of {account} for {host} is not shared with it"),
-        format!(
-            "federation registry login {host} --account {account} --share {peers} -u '{username}'"
-        ),
     ))
 }

@@ -181,6 +181,7 @@ fn remedy(feature: JobFeature) -> &'static str {
         JobFeature::NamespaceObjects => "a Kubernetes engine",
         JobFeature::Files
         | JobFeature::PodOptions
+        | JobFeature::Secrets
         | JobFeature::BatchScript
         | JobFeature::Interactive
         | JobFeature::CheckpointLogs

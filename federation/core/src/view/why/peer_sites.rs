@@ -49,7 +49,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
             .or_else(|| images::earlier_release(leader, spec, peer))
             .or_else(|| super::files::no_store_at(leader, spec, peer))
             .or_else(|| no_sessions(leader, spec, peer))
-            .or_else(|| images::unshared_login(state, job, spec, peer))
+            .or_else(|| super::credentials::unshared(state, job, spec, &peer.site))
             .or_else(|| (could_run && job.has_local_checkpoint()).then(local_checkpoint))
             .or_else(|| over_quota(state, job, spec, &quota, candidate))
             .or_else(|| super::files::in_transit(state, leader, job, peer))

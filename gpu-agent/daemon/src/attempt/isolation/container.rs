@@ -50,6 +50,7 @@ use crate::attempt::files::{self, Attempts, ContainerRecord};
 use crate::attempt::image::store::{HeldImage, StoredImage};
 use crate::attempt::protocol::{Assignment, ContainerPlan, IsolationPlan};
 use crate::attempt::refusal::Refusal;
+use crate::attempt::secrets;
 use cdi::{CdiEdits, CdiRegistry};
 use id_map::IdMap;
 use job_mounts::JobMount;
@@ -143,6 +144,7 @@ impl ContainerBuilder<'_> {
         let attempt_files = self.stage_attempt_files(&stage, &work)?;
         let volumes = self.assignment.launch.spec.pod.iter().flat_map(|pod| &pod.volumes);
         job_mounts::add_empty_directories(&mut mounts, volumes, &private)?;
+        mounts.extend(self.stage_secrets(&stage)?);
         let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
         let created = runtime::create(&self.plan.runtime, &stage, &private, &edits, ids.as_ref())?;
@@ -245,6 +247,22 @@ impl ContainerBuilder<'_> {
             remote_shell_files::create(&target, &source)?;
         }
         MountTree::of_path(&target)
+    }
+
+    /// The stage is a tmpfs, so no value reaches the writable layer.
+    fn stage_secrets(&self, stage: &Stage) -> io::Result<Option<JobMount>> {
+        let launch = &self.assignment.launch;
+        if !secrets::has_files(launch) {
+            return Ok(None);
+        }
+        let folder = stage.directory("secrets")?;
+        secrets::write_files(launch, &folder, Some(self.user.uid.as_raw()))?;
+        let tree = MountTree::of_path(&folder)?.restrict(true)?;
+        Ok(Some(JobMount {
+            tree,
+            target: secrets::SANDBOX_FOLDER.into(),
+            kind: FileKind::Directory,
+        }))
     }
 
     /// The attempt's files come last, so that no mount of the job covers them.

@@ -5,6 +5,7 @@
 //! | `/dev` | see [`super::devices`] |
 //! | `/tmp`, `/var/tmp` | the attempt's own, on the agent's disk |
 //! | `/run` | only [`RUN_PATHS`], so no socket of D-Bus, systemd or a container engine |
+//! | `/run/secrets` | the job's secret files, in the tmpfs of `/run` |
 //! | `/sys/fs/cgroup` | the attempt's cgroups, read-only |
 //! | [`WORK_FOLDER`] | the attempt's work folder |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
@@ -19,17 +20,21 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
 use specs::job::files::WORK_FOLDER;
+use specs::wire::agent::Launch;
 
 use super::cgroup::AttemptCgroups;
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
 use super::file_version::FileVersion;
-use super::mount_calls::{MountNamespace, PathHandle, bind, cover, in_private_namespace};
+use super::mount_calls::{
+    MountNamespace, PathHandle, bind, bind_read_only, cover, in_private_namespace,
+};
 use super::user::JobUser;
 use super::user_databases::{self, UserDatabases};
 use crate::THIS_PROGRAM;
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::protocol::IsolationPlan;
+use crate::attempt::secrets;
 use crate::attempt::slurm_commands;
 
 const TEMPORARY_DIRECTORIES: [[&str; 2]; 2] =
@@ -128,10 +133,12 @@ impl MountPlan<'_> {
         &self,
         mounts: UnassignedMounts,
         workdir: &Path,
+        launch: &Launch,
     ) -> Result<Namespaces, MountError> {
         let hosts = fs::read(self.directory.join(files::HOSTS)).ok();
         let assigned = mounts.namespace.run(&mounts.supervisor_namespace, || {
             self.add_attempt(&mounts, hosts).map_err(MountError::Node)?;
+            self.add_secrets(launch).map_err(MountError::Node)?;
             let _rights = self.user.assume_rights().map_err(MountError::Node)?;
             PathHandle::enter(self.directory).map_err(MountError::Node)?;
             PathHandle::enter(workdir).map_err(MountError::Workdir)
@@ -153,6 +160,16 @@ impl MountPlan<'_> {
             databases.add(self.user, Path::new(WORK_FOLDER))?;
         }
         Ok(())
+    }
+
+    /// The mount is read-only, because the job owns the files and could otherwise fill `/run`.
+    fn add_secrets(&self, launch: &Launch) -> io::Result<()> {
+        if !secrets::has_files(launch) {
+            return Ok(());
+        }
+        let folder = Path::new(secrets::SANDBOX_FOLDER);
+        secrets::write_files(launch, folder, Some(self.user.uid.as_raw()))?;
+        bind_read_only(folder, folder)
     }
 
     fn mount_all(&self, supervisor_namespace: MountNamespace) -> io::Result<UnassignedMounts> {

@@ -205,15 +205,16 @@ impl SandboxView {
             MountPlan { plan, user, attempts, cgroups, directory: &directory, shared: &shared };
         // Spare mounts may lead through a directory that only the previous user can enter.
         if let Some(mounts) = spare.filter(|_| shared.is_empty())
-            && let Ok(namespaces) = own.assign(mounts, &workdir)
+            && let Ok(namespaces) = own.assign(mounts, &workdir, &assignment.launch)
         {
             return Ok(Self { namespaces, home, workdir, container: None });
         }
         let mounts = own.build().map_err(cannot_isolate)?;
-        let namespaces = own.assign(mounts, &workdir).map_err(|error| match error {
-            MountError::Workdir(error) => closed_workdir(assignment, user, &error),
-            MountError::Node(error) => cannot_isolate(error),
-        })?;
+        let namespaces =
+            own.assign(mounts, &workdir, &assignment.launch).map_err(|error| match error {
+                MountError::Workdir(error) => closed_workdir(assignment, user, &error),
+                MountError::Node(error) => cannot_isolate(error),
+            })?;
         Ok(Self { namespaces, home, workdir, container: None })
     }
 

@@ -27,6 +27,7 @@ use crate::attempt::pod_options::is_for_tasks;
 use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
 use crate::attempt::program::PATH_DEFAULT;
 use crate::attempt::protocol::Assignment;
+use crate::attempt::secrets;
 use crate::attempt::slurm_commands;
 use crate::remote_shell;
 
@@ -123,7 +124,7 @@ impl Environment<'_> {
         self.set_torchrun_defaults(&mut variables, &world);
         self.set_jax_defaults(&mut variables, local_rank);
         self.set_mpi_defaults(&mut variables);
-        variables.0.extend(spec.env.iter().map(|(name, value)| (name.into(), value.into())));
+        self.set_own(&mut variables);
         self.set_ranks(&mut variables, &world, local_rank);
         self.set_gpus(&mut variables, local_rank);
         self.set_job(&mut variables);
@@ -142,7 +143,7 @@ impl Environment<'_> {
         variables.set("PRTE_MCA_plm", "ssh");
         variables.set("PRTE_MCA_ras", "^slurm");
         variables.set("HYDRA_RMK", "user");
-        variables.0.extend(launch.spec.env.iter().map(|(name, value)| (name.into(), value.into())));
+        self.set_own(variables);
         self.set_endpoint(variables);
         self.set_gpus(variables, 0);
         self.set_job(variables);
@@ -160,6 +161,17 @@ impl Environment<'_> {
         variables.set_path("BASH_ENV", commands.join(slurm_commands::BASH_ENV));
         let path = variables.0.remove(OsStr::new("PATH")).unwrap_or_else(|| PATH_DEFAULT.into());
         variables.0.insert("PATH".into(), [commands.into(), path].join(OsStr::new(":")));
+    }
+
+    /// Sets the variables and the secrets that the job names.
+    fn set_own(&self, variables: &mut Variables) {
+        let launch = &self.assignment.launch;
+        variables.0.extend(launch.spec.env.iter().map(|(name, value)| (name.into(), value.into())));
+        let folder = match self.sandbox {
+            Some(_) => secrets::SANDBOX_FOLDER.into(),
+            None => self.attempts.path(self.assignment.lease).join(secrets::LINK),
+        };
+        variables.0.extend(secrets::variables(launch, &folder));
     }
 
     /// systemd sets these variables only for services with `User=`.

@@ -19,6 +19,7 @@ use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
+use crate::attempt::secrets;
 use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
@@ -102,6 +103,7 @@ pub(super) fn prepare(
         }
         None => {
             check_workdir(&workdir, assignment)?;
+            secrets::create_unisolated(env, &assignment.launch, &attempts.path(assignment.lease))?;
             None
         }
     };
@@ -166,6 +168,7 @@ pub(super) fn create_directory(
 ) -> Result<(), Refusal> {
     let spec = &assignment.launch.spec;
     spec.check().map_err(|error| Refusal::new(None, format!("the job breaks a rule: {error}")))?;
+    secrets::check(&assignment.launch)?;
     let blank = spare.map(SpareSandbox::directory);
     attempts.create(assignment, blank, env.clock.wall()).map_err(|error| {
         if error.kind() == io::ErrorKind::AlreadyExists {

@@ -42,7 +42,7 @@ use specs::wire::peer::{ClassCapacity, LendingPause};
 use super::pending_jobs::PendingJob;
 use super::spill::work_patience;
 use crate::rules::capacity::could_hold;
-use crate::rules::{engines, fits, peer_proofs, recall, registry, residency};
+use crate::rules::{credentials, engines, fits, peer_proofs, recall, residency};
 use crate::state::{Job, Peer, State};
 use cost::{AgedSignals, SiteRates};
 
@@ -258,7 +258,7 @@ impl<'a> Sites<'a> {
         for peer in self.state.peers.values().filter(|peer| may_leave && peer.suspicion.is_none()) {
             if fits::may_go(self.state, spec, &peer.site, peer.country)
                 && !self.is_paused(&peer.site)
-                && registry::unshared(self.state, job, spec, &peer.site).is_none()
+                && credentials::unshared(self.state, job, spec, &peer.site).is_none()
             {
                 self.add_candidates(job, spec, peer, run, &mut candidates);
             }

@@ -76,6 +76,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
                 network_account: None,
                 hosts: Vec::new(),
                 credential: None,
+                secrets: Vec::new(),
                 image: None,
                 terms: None,
                 files: None,

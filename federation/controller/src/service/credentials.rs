@@ -1,19 +1,23 @@
-//! Stores, removes and lists the logins of accounts for container registries.
+//! Stores, removes and lists the secrets and the registry logins of accounts.
 
 use federation_core::{
-    Command, RegistryLogin, RegistryLoginKey, Reply, SetRegistryLogin, State, account_of,
-    registry_login_view, registry_login_views,
+    Command, CredentialKey, RegistryLogin, RemoveSecret, Reply, SealedSecret, SetRegistryLogin,
+    SetSecret, State, account_of, registry_login_view, registry_login_views, secret_view,
+    secret_views,
 };
 use specs::fault::{Fault, FaultCode};
-use specs::id::AccountId;
+use specs::id::{AccountId, SecretName};
 use specs::job::image::registry_host;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
     Empty, RegistryLoginRequest, RegistryLoginView, RegistryLoginViews, RegistryLogoutRequest,
 };
 use specs::wire::image::{PASSWORD_BYTES_MAX, Password, USERNAME_BYTES_MAX};
+use specs::wire::secret::{
+    SecretRemoveRequest, SecretSetRequest, SecretValue, SecretView, SecretViews,
+};
 
-use crate::access::{audited, passwords};
+use crate::access::{audited, sealing};
 use crate::request::ClientRequest;
 use crate::shared::Shared;
 
@@ -21,7 +25,10 @@ use crate::shared::Shared;
 const NGC_REGISTRY: &str = "nvcr.io";
 const NGC_USERNAME: &str = "$oauthtoken";
 
-pub(crate) fn list(request: &ClientRequest, state: &State) -> Result<RegistryLoginViews, Fault> {
+pub(crate) fn list_logins(
+    request: &ClientRequest,
+    state: &State,
+) -> Result<RegistryLoginViews, Fault> {
     let logins = registry_login_views(state, request.principal()?);
     Ok(RegistryLoginViews { revision: state.revision, logins })
 }
@@ -36,14 +43,13 @@ pub(crate) async fn log_in(
     let key = login_key(request, &state, &registry, account.as_ref())?;
     check_account(request, &state, &key.account)?;
     if username.is_empty() {
-        let default =
-            if key.registry == NGC_REGISTRY { NGC_USERNAME } else { key.account.as_str() };
+        let default = if key.name == NGC_REGISTRY { NGC_USERNAME } else { key.account.as_str() };
         username = default.to_owned();
     }
     check_credential(&username, &password).map_err(invalid)?;
     shared_with.sort();
     shared_with.dedup();
-    let sealed = passwords::seal(shared, &password);
+    let sealed = sealing::seal(shared, password.0.as_bytes());
     let login =
         RegistryLogin { username, sealed, shared_with, updated_at: shared.env.clock.wall() };
     let view = registry_login_view(&key, &login);
@@ -59,7 +65,7 @@ pub(crate) async fn log_out(
 ) -> Result<Empty, Fault> {
     let state = shared.confirm().await?;
     let key = login_key(request, &state, &registry, account.as_ref())?;
-    let message = format!("{} has no login for {}", key.account, key.registry);
+    let message = format!("{} has no login for {}", key.account, key.name);
     let command = Command::SetRegistryLogin(SetRegistryLogin { key, login: None });
     if let Reply::NoOp(_) = audited::propose(shared, request, command).await? {
         let hint = "see `federation registry ls`";
@@ -68,18 +74,86 @@ pub(crate) async fn log_out(
     Ok(Empty {})
 }
 
-/// The account is chosen and checked as for a job.
+pub(crate) fn list_secrets(request: &ClientRequest, state: &State) -> Result<SecretViews, Fault> {
+    Ok(SecretViews { revision: state.revision, secrets: secret_views(state, request.principal()?) })
+}
+
+pub(crate) async fn set_secret(
+    shared: &Shared,
+    request: &ClientRequest,
+    SecretSetRequest { name, account, value, mut sharing }: SecretSetRequest,
+) -> Result<SecretView, Fault> {
+    let state = shared.confirm().await?;
+    let key = secret_key(shared, request, &state, &name, account.as_ref())?;
+    check_account(request, &state, &key.account)?;
+    let value = value.map(|value| sealed_secret(shared, &value)).transpose()?;
+    if let Some(sharing) = &mut sharing {
+        sharing.peers.sort();
+        sharing.peers.dedup();
+    }
+    let command = SetSecret { key: key.clone(), value, sharing };
+    audited::propose(shared, request, Command::SetSecret(command)).await?;
+    let state = shared.confirm().await?;
+    secret_view(&state, &key)
+}
+
+pub(crate) async fn remove_secret(
+    shared: &Shared,
+    request: &ClientRequest,
+    SecretRemoveRequest { name, account }: SecretRemoveRequest,
+) -> Result<SecretView, Fault> {
+    let state = shared.confirm().await?;
+    let key = secret_key(shared, request, &state, &name, account.as_ref())?;
+    let view = secret_view(&state, &key)?;
+    audited::propose(shared, request, Command::RemoveSecret(RemoveSecret { key })).await?;
+    Ok(view)
+}
+
+fn sealed_secret(shared: &Shared, value: &SecretValue) -> Result<SealedSecret, Fault> {
+    value.check()?;
+    Ok(SealedSecret {
+        sealed: sealing::seal(shared, &value.0),
+        bytes: value.0.len() as u64,
+        is_binary: value.0.contains(&0),
+        updated_at: shared.env.clock.wall(),
+    })
+}
+
+fn secret_key(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    name: &SecretName,
+    account: Option<&AccountId>,
+) -> Result<CredentialKey, Fault> {
+    state.version.require(ClusterVersion::TENANT_SEPARATION, "a secret")?;
+    key_of(request, state, name.to_string(), account).inspect_err(|fault| {
+        if let Some(account) = account {
+            audited::note_refusal(shared, request, &format!("account/{account}"), fault.code);
+        }
+    })
+}
+
 fn login_key(
     request: &ClientRequest,
     state: &State,
     registry: &str,
     account: Option<&AccountId>,
-) -> Result<RegistryLoginKey, Fault> {
+) -> Result<CredentialKey, Fault> {
     state.version.require(ClusterVersion::IMAGES, "a registry login")?;
-    let registry = registry_host(registry).map_err(invalid)?;
+    key_of(request, state, registry_host(registry).map_err(invalid)?, account)
+}
+
+/// The account is chosen and checked as for a job.
+fn key_of(
+    request: &ClientRequest,
+    state: &State,
+    name: String,
+    account: Option<&AccountId>,
+) -> Result<CredentialKey, Fault> {
     let account = request.principal()?.account_for(state, account)?;
     let account = account.unwrap_or_else(|| account_of(&request.user()));
-    Ok(RegistryLoginKey { account, registry })
+    Ok(CredentialKey { account, name })
 }
 
 /// Refuses an account that no job could name, so that a typing error is noticed.

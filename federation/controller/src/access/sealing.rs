@@ -1,0 +1,91 @@
+//! Encrypts secrets and registry passwords before they enter the log, and decrypts them for agents
+//! and peers.
+//!
+//! The key is derived from the site's signing key. Every controller has that key, and a restore
+//! needs it, but no log, snapshot or backup contains it.
+
+use std::mem;
+
+use specs::codec::Blob;
+use specs::job::secrets::JOB_SECRETS_MAX;
+use specs::wire::agent::NodeOrders;
+use specs::wire::image::{PASSWORD_BYTES_MAX, Password, RegistryCredential, USERNAME_BYTES_MAX};
+use specs::wire::peer::PeerOrders;
+use specs::wire::secret::{AttemptSecret, JOB_SECRET_BYTES_MAX, SecretValue};
+
+use crate::shared::Shared;
+
+/// Stored credentials depend on this text.
+const KEY_LABEL: &[u8] = b"key of registry passwords";
+
+pub(crate) fn seal(shared: &Shared, plain: &[u8]) -> Blob {
+    Blob(shared.env.crypto.seal(&key(shared), shared.env.random_bytes(), plain))
+}
+
+/// Prepares the credentials in a node's orders for sending.
+pub(crate) fn open_for_node(shared: &Shared, orders: &mut NodeOrders) {
+    for launch in orders.leases.iter_mut().filter_map(|order| order.launch.as_mut()) {
+        launch.credential = launch.credential.take().and_then(|it| open_login(shared, it));
+        launch.secrets.retain_mut(|it| open_secret(shared, it));
+    }
+}
+
+/// Prepares the credentials in a host's orders for sending.
+pub(crate) fn open_for_host(shared: &Shared, orders: &mut PeerOrders) {
+    for body in orders.loans.iter_mut().filter_map(|loan| loan.body.as_mut()) {
+        body.credential = body.credential.take().and_then(|it| open_login(shared, it));
+        body.secrets.retain_mut(|it| open_secret(shared, it));
+    }
+}
+
+/// Prepares the credentials in a home's orders for the log. Sealed bytes that the home has sent are
+/// discarded: this site would otherwise decrypt a stolen credential for the home's job.
+pub(crate) fn seal_from_home(shared: &Shared, orders: &mut PeerOrders) {
+    for body in orders.loans.iter_mut().filter_map(|loan| loan.body.as_mut()) {
+        let received = body.credential.take().filter(|it| {
+            it.username.len() <= USERNAME_BYTES_MAX && it.password.0.len() <= PASSWORD_BYTES_MAX
+        });
+        body.credential = received.map(|it| {
+            RegistryCredential::stored(it.username, seal(shared, it.password.0.as_bytes()))
+        });
+        let bytes: usize = body.secrets.iter().map(|it| it.value.0.len()).sum();
+        if body.secrets.len() > JOB_SECRETS_MAX || bytes > JOB_SECRET_BYTES_MAX {
+            body.secrets.clear();
+        }
+        for secret in &mut body.secrets {
+            secret.sealed = seal(shared, &mem::take(&mut secret.value).0);
+        }
+    }
+}
+
+fn open_login(shared: &Shared, mut credential: RegistryCredential) -> Option<RegistryCredential> {
+    let opened = open(shared, &mut credential.sealed);
+    let Some(password) = opened.and_then(|bytes| String::from_utf8(bytes).ok()) else {
+        tracing::warn!(
+            username = credential.username,
+            "cannot decrypt a registry login; the job's image will be pulled without it"
+        );
+        return None;
+    };
+    Some(RegistryCredential { password: Password(password), ..credential })
+}
+
+/// Returns false if the value cannot be decrypted.
+fn open_secret(shared: &Shared, secret: &mut AttemptSecret) -> bool {
+    let Some(value) = open(shared, &mut secret.sealed) else {
+        tracing::warn!(name = %secret.name, "cannot decrypt a secret; its attempt will be refused");
+        return false;
+    };
+    secret.value = SecretValue(value);
+    true
+}
+
+/// Removes the sealed bytes, which never leave the site's controllers.
+fn open(shared: &Shared, sealed: &mut Blob) -> Option<Vec<u8>> {
+    shared.env.crypto.open(&key(shared), &mem::take(sealed).0)
+}
+
+fn key(shared: &Shared) -> [u8; 32] {
+    let crypto = &shared.env.crypto;
+    crypto.hmac(&crypto.sha256(shared.authority.private_key()), KEY_LABEL)
+}
