@@ -22,6 +22,7 @@ function switchTheme() {
 const MODULES = new Map([
   ["logs", "./logs.js"],
   ["map", "./map.js"],
+  ["set-secret", "./secrets.js"],
   ["submit", "./submit.js"],
 ]);
 /** @type {WeakSet<Element>} */

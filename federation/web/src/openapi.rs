@@ -78,6 +78,14 @@ fn operation(generator: &mut SchemaGenerator, route: &Route) -> Value {
     }
     let mut operation =
         json!({ "operationId": route.id, "summary": route.summary, "responses": responses });
+    if route.body == RouteBody::SecretValue {
+        operation["requestBody"] = json!({
+            "description": "The value, byte for byte.",
+            "content": {
+                "application/octet-stream": { "schema": { "type": "string", "format": "binary" } },
+            },
+        });
+    }
     if route.body == RouteBody::JobFile {
         operation["requestBody"] = job_file_body();
     }
@@ -96,6 +104,7 @@ fn operation(generator: &mut SchemaGenerator, route: &Route) -> Value {
 fn path_parameter(name: &str) -> Value {
     let description = match name {
         "job" => "A job's name, id or id prefix; `sweep[3]` for an element of an array.",
+        "secret" => "A secret's name.",
         "node" => "A node's name.",
         "index" => "The GPU's index on its node.",
         _ => "A path in the job's outputs or checkpoint.",

@@ -56,6 +56,8 @@ def running_showcase() -> Iterator[Showcase]:
         home.run("quota", "set", "acme", "--max=48", "--guaranteed=16", "--storage=1Gi")
         home.run("quota", "set", LONG_ACCOUNT, "--max=32")
         home.run("quota", "set", "uni", "--max=3")
+        home.run("secret", "set", "HF_TOKEN", "--account=acme", f"--share={PEER}", stdin="example")
+        home.run("secret", "set", "AWS_SECRET_ACCESS_KEY", f"--account={LONG_ACCOUNT}", stdin="example")
         home.run("gpu", "quarantine", LONG_NODE, "5", "--why=ECC errors after the cooling loop of rack 17 was refilled")
         home.run("node", "drain", "dgx03", "--reason=firmware update")
         yield Showcase(

@@ -106,3 +106,28 @@ def test_a_refusal_appears_in_the_dialog_with_its_hint_and_keeps_the_input(admin
     expect(page.locator("#connection")).to_contain_text("The session has ended.")
     expect(dialog.get_by_label("Reason")).to_have_value("typed once")
     assert site.node_states()["n1"] == "ready"
+
+
+def test_a_secret_is_set_changed_and_removed(admin: Visitor, site: Site) -> None:
+    page = admin.visit("/secrets")
+    page.wait_for_load_state("networkidle")
+    page.get_by_label("Name", exact=True).fill("PAGE_TOKEN")
+    page.get_by_label("Value").fill("two\nlines")
+    page.get_by_role("button", name="Save").click()
+    expect(page.locator("#secret-table")).to_contain_text("PAGE_TOKEN")
+    expect(page.get_by_label("Value")).to_have_value("")
+    job = run_job(site, "reader", 'echo "$PAGE_TOKEN"', "--secret=PAGE_TOKEN", "--account=staff")
+    site.run("job", "wait", job)
+    assert site.run("job", "logs", job) == "two\nlines\n"
+
+    page.get_by_role("button", name="Change").click()
+    page.get_by_label("Or a file").set_input_files({"name": "key", "mimeType": "text/plain", "buffer": b"changed"})
+    page.get_by_role("button", name="Save").click()
+    expect(page.get_by_label("Name", exact=True)).to_have_value("")
+    job = site.run("job", "rerun", job, "-o", "name").strip()
+    site.run("job", "wait", job)
+    assert site.run("job", "logs", job) == "changed\n"
+
+    page.get_by_role("button", name="Remove").click()
+    confirm_by_keyboard(page, "federation secret rm PAGE_TOKEN --account staff")
+    expect(page.locator("#no-secrets")).to_be_visible()

@@ -42,6 +42,7 @@ SCREENS = [
     Screen("gpus-by-health", "/gpus?colour=health", "#map[data-colour=health] canvas[height]"),
     Screen("node", f"/nodes/{LONG_NODE}", "#gpu-5:has-text('ECC errors')"),
     Screen("accounts", "/accounts", "main:has(#history svg) #account-table .depth-2"),
+    Screen("secrets", "/secrets", f"#secret-table:has-text('{PEER}')"),
     Screen("submit", "/submit", "[data-result] .why", button="Check"),
     Screen("search", "/search?q=l", "main:has(#nodes):has(#accounts) #job-table"),
     Screen("login", "/login", "#token", user="nobody"),

@@ -1,4 +1,4 @@
-"""Submits and finds jobs."""
+"""Submits and finds jobs, and manages their secrets."""
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from typing import Any
 
 from ._archive import packed, upload_entries, upload_root
-from ._connection import Connection, Document, StrPath, job_path
+from ._connection import Connection, Document, StrPath, job_path, secret_path
 from ._events import Watch
 from ._job import Job, JobArray
 from ._listing import label_params, list_jobs
@@ -80,7 +80,7 @@ class Client:
         params = {
             "all": all,
             "archived": archived,
-            "state": (state if isinstance(state, str) else ",".join(state)) or None,
+            "state": _joined(state) or None,
             "label": label_params(labels),
             "account": account,
             "submitter": submitter,
@@ -95,8 +95,33 @@ class Client:
         for update in Watch(self._connection, labels).updates():
             yield from map(self._job, update.jobs)
 
+    def secrets(self) -> list[Document]:
+        """Lists secrets as `secret ls` does, without their values."""
+        return list(self._connection.json("GET", "/secrets")["items"])
+
+    def set_secret(
+        self, name: str, value: str | bytes, *, account: str | None = None, share: str | Iterable[str] | None = None
+    ) -> None:
+        """Creates or changes a secret. `share` names all peers that may receive it; `None` keeps them."""
+        if not isinstance(value, str | bytes):
+            raise TypeError(f"the value of {name} must be str or bytes, not {type(value).__name__}")
+        params = {"account": account, "share": None if share is None else _joined(share)}
+        self._connection.json("POST", secret_path(name), params=params, content=value)
+
+    def share_secret(self, name: str, peers: str | Iterable[str], *, account: str | None = None) -> None:
+        """Replaces the peers that may receive a secret, and keeps its value."""
+        params = {"account": account, "share": _joined(peers), "keep_value": True}
+        self._connection.json("POST", secret_path(name), params=params)
+
+    def remove_secret(self, name: str, *, account: str | None = None) -> None:
+        self._connection.json("POST", f"{secret_path(name)}/remove", params={"account": account})
+
     def _job(self, document: Document) -> Job:
         return Job(self._connection, document["id"], document)
 
     def _one_handle(self, jobs: list[Job]) -> Job:
         return jobs[0] if len(jobs) == 1 else JobArray(self._connection, jobs)
+
+
+def _joined(names: str | Iterable[str]) -> str:
+    return names if isinstance(names, str) else ",".join(names)

@@ -130,8 +130,16 @@ def _at_exit() -> None:
 
 
 def job_path(job: str) -> str:
+    return f"/jobs/{_segment(job)}"
+
+
+def secret_path(name: str) -> str:
+    return f"/secrets/{_segment(name)}"
+
+
+def _segment(text: str) -> str:
     # URLs give `.` and `..` a meaning of their own.
-    return "/jobs/" + quote(job, safe="").replace(".", "%2E")
+    return quote(text, safe="").replace(".", "%2E")
 
 
 def socket_of(response: httpx.Response) -> socket.socket:

@@ -49,6 +49,7 @@ class Executor(concurrent.futures.Executor):
         image: str | None = None,
         python: str = "python3",
         env: Mapping[str, str] | None = None,
+        secrets: str | Sequence[str | Mapping[str, str]] = (),
         upload: StrPath | None = None,
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
@@ -61,6 +62,7 @@ class Executor(concurrent.futures.Executor):
             "time": {"limit": time},
             "progress": {"within": progress_within},
             "run": {"command": [python, RUNNER], "image": image, "env": env},
+            "secrets": [secrets] if isinstance(secrets, str) else list(secrets) or None,
             "outputs": [RESULT, *([outputs] if isinstance(outputs, str) else outputs)],
         }
         self._spec = _merged(spec or {}, fields)

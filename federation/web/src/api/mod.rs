@@ -4,5 +4,6 @@ pub(crate) mod events;
 pub(crate) mod files;
 pub(crate) mod jobs;
 pub(crate) mod rerun;
+pub(crate) mod secrets;
 pub(crate) mod site;
 pub(crate) mod submit;

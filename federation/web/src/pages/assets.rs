@@ -29,6 +29,7 @@ static ASSETS: &[Asset] = assets![
     "map.js",
     "map_layout.js",
     "plot.js",
+    "secrets.js",
     "style.css",
     "submit.js",
     "terminal.js",

@@ -14,6 +14,7 @@ mod node;
 mod overview;
 mod request;
 mod search;
+mod secrets;
 mod submit;
 
 use std::sync::Arc;
@@ -77,6 +78,7 @@ static PAGES: &[PageRoute] = &[
         section: "/submit",
         handler: |it| Box::pin(async { submit::show(it) }),
     },
+    PageRoute { path: "/secrets", section: "/secrets", handler: |it| Box::pin(secrets::show(it)) },
     PageRoute { path: "/search", section: "/search", handler: |it| Box::pin(search::show(it)) },
 ];
 

@@ -12,13 +12,14 @@ use federation_client::documents::lending::{GrantDocument, LoanDocument};
 use federation_client::documents::node::NodeDocument;
 use federation_client::documents::quota::QuotaDocument;
 use federation_client::documents::reservation::ReservationDocument;
+use federation_client::documents::secret::SecretDocument;
 use federation_client::documents::site::SiteDocument;
 use federation_client::documents::user::PrincipalDocument;
 use federation_client::documents::why::JobWhyDocument;
 use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::api::{events, files, jobs, rerun, site, submit};
+use crate::api::{events, files, jobs, rerun, secrets, site, submit};
 use crate::error::ApiResult;
 use crate::request::ApiRequest;
 
@@ -53,6 +54,7 @@ pub(crate) enum RouteBody {
     /// Optional: the parameters of the query as a JSON object.
     Parameters,
     JobFile,
+    SecretValue,
 }
 
 pub(crate) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
@@ -90,6 +92,8 @@ const LABEL: Parameter =
     parameter("label", ParameterKind::Texts, "Only jobs with this label, as `NAME=VALUE`.");
 const NODE: Parameter =
     parameter("node", ParameterKind::Text, "Only the files from this node of a gang.");
+const SECRET_ACCOUNT: Parameter =
+    parameter("account", ParameterKind::Text, "The secret's account; the caller's by default.");
 const CHECKPOINT: Parameter = parameter(
     "checkpoint",
     ParameterKind::Flag,
@@ -396,6 +400,44 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::List("QuotaList", schema::<QuotaDocument>),
         handler: |request| Box::pin(site::quotas(request)),
+    },
+    Route {
+        id: "listSecrets",
+        method: Method::GET,
+        path: "/secrets",
+        summary: "List secrets without their values, as `secret ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("SecretList", schema::<SecretDocument>),
+        handler: |request| Box::pin(secrets::list(request)),
+    },
+    Route {
+        id: "setSecret",
+        method: Method::POST,
+        path: "/secrets/{secret}",
+        summary: "Create or change a secret, as `secret set`",
+        query: &[
+            SECRET_ACCOUNT,
+            parameter(
+                "share",
+                ParameterKind::Text,
+                "Its peers, separated by commas; none if empty, and unchanged if absent.",
+            ),
+            parameter("keep_value", ParameterKind::Flag, "Change only the peers."),
+        ],
+        body: RouteBody::SecretValue,
+        answer: RouteAnswer::Document("Secret", schema::<SecretDocument>),
+        handler: |request| Box::pin(secrets::set(request)),
+    },
+    Route {
+        id: "removeSecret",
+        method: Method::POST,
+        path: "/secrets/{secret}/remove",
+        summary: "Remove a secret, as `secret rm`",
+        query: &[SECRET_ACCOUNT],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("Secret", schema::<SecretDocument>),
+        handler: |request| Box::pin(secrets::remove(request)),
     },
     Route {
         id: "listReservations",

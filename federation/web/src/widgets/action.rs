@@ -4,6 +4,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use specs::id::{JobId, NodeId};
 use specs::wire::client::{GpuView, JobView};
+use specs::wire::secret::SecretView;
 
 use super::text::counted;
 
@@ -103,6 +104,18 @@ impl Action {
             reason: None,
         };
         vec![resume, rerun]
+    }
+
+    pub(crate) fn remove_secret(SecretView { name, account, .. }: &SecretView) -> Self {
+        Self {
+            id: format!("remove-{name}/{account}"),
+            label: "Remove",
+            question: format!("Remove {name} of {account}?"),
+            effect: "Running jobs keep the value. Queued jobs wait until it is set again.".into(),
+            command: format!("federation secret rm {name} --account {account}"),
+            route: format!("/api/v1/secrets/{name}/remove?account={account}"),
+            reason: None,
+        }
     }
 
     pub(crate) fn resume(node: &NodeId) -> Self {

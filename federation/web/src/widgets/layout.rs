@@ -107,6 +107,7 @@ impl<'a> Layout<'a> {
             ("/accounts", "Accounts"),
         ];
         if self.user.is_some_and(|user| may_call(user, Method::JobSubmit)) {
+            links.push(("/secrets", "Secrets"));
             links.push(("/submit", "Submit"));
         }
         let links = links.into_iter();

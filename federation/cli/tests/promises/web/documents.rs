@@ -28,6 +28,7 @@ const ROUTES: &str = "
 /grants | grant ls
 /loans | loan ls
 /quotas | quota ls
+/secrets | secret ls
 /reservations | reservation ls
 /whoami | user whoami";
 
