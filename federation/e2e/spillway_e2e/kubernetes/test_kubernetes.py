@@ -1,5 +1,6 @@
 """The engine and Job files on real Kubernetes."""
 
+import base64
 import json
 import shutil
 from dataclasses import dataclass
@@ -175,4 +176,18 @@ class Engines(ClusterTest):
         self.assertEqual([ended["exit_code"], ended["host"]], [0, site.name])
         home.run("job", "cp", f"{job}:result", str(upload))
         self.assertEqual((upload / "result").read_text(), "words\n4321\n")
+        self.wait_until_released(site)
+
+    def test_a_secret_reaches_a_restricted_pod_and_no_object(self) -> None:
+        site = self.found()
+        self.add_engine(site, template=RESTRICTED)
+        value = "only-for-this-test"
+        site.run("secret", "set", "TOKEN", stdin=value)
+        script = 'echo "$TOKEN $(cat "$KEY")" | tr a-z A-Z; exec sleep 1000'
+        job = self.start(site, script, "--secret=TOKEN", "--secret=TOKEN,file=key,env=KEY")
+        site.wait_until("the job prints", lambda: site.run("job", "logs", job, check=False).count(value.upper()) == 2)
+        objects = self.kubectl("get", "pods,jobs,secrets", "--output=json")
+        self.assertNotIn(value, objects)
+        self.assertNotIn(base64.b64encode(value.encode()).decode(), objects)
+        site.run("job", "cancel", job)
         self.wait_until_released(site)

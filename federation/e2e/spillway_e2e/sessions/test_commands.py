@@ -37,6 +37,15 @@ class Commands(SessionTest):
             self.assertEqual(described, self.home.run("job", "logs", job, task))
         self.assertIn(b"last task is 3", self.exec(gang, "true", "--task=4").stderr)
 
+    def test_secret_is_typed_without_echo_and_a_paste_is_not_cut(self) -> None:
+        for keys, answer in [("typed\n", "is stored"), ("typed\nand more", "one short line")]:
+            terminal = self.on_terminal(command_line(self.home, "secret", "set", "TOKEN"))
+            terminal.expect("value of TOKEN:")
+            terminal.type(keys)
+            self.assertNotIn("typed", terminal.expect(f"(?s).*{answer}")[0])
+        job = self.start_job("sleep 1000", "--secret=TOKEN,file=key")
+        self.assertEqual(self.exec(job, "cat $SPILLWAY_SECRETS_DIR/key").stdout, b"typed")
+
     def test_streams_pass_byte_for_byte(self) -> None:
         job = self.start_guest()
         data = os.urandom(9 << 20)

@@ -201,3 +201,15 @@ class Engines(EngineTest):
         ended = ada.wait(job)
         self.assertEqual([ended["exit_code"], ended["epoch"], ada.logs(job)], [0, 1, "n4\n"])
         self.assertRegex(site.run("node", "show", "gpu"), r"Excluded.* n3 .*GPU 0 \(GPU-")
+
+    def test_a_secret_file_ends_with_its_job(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        ada = User(site, "ada")
+        ada.run("secret", "set", "TOKEN", stdin="only-for-this-test")
+        script = 'realpath "$KEY"; echo "$TOKEN $(cat "$KEY")" | tr a-z A-Z'
+        job = ada.start(script, "--secret=TOKEN", "--secret=TOKEN,file=key,env=KEY")
+        self.assertEqual(ada.wait(job)["exit_code"], 0)
+        file, *values = ada.logs(job).split()
+        self.assertEqual(values, ["ONLY-FOR-THIS-TEST"] * 2)
+        self.assertFalse(Path(file).exists())
