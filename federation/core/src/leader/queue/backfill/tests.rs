@@ -29,6 +29,27 @@ fn node(n: usize) -> NodeId {
     alloc::format!("n{n:03}").parse().unwrap()
 }
 
+fn gpu(index: u16, lease: Option<LeaseId>) -> Gpu {
+    Gpu {
+        info: GpuInfo {
+            index: GpuIndex(index),
+            class: "b200".parse().unwrap(),
+            uuid: String::new(),
+            memory_mib: 0,
+        },
+        lease,
+        grant: None,
+        shares: Vec::new(),
+        condition: None,
+        withheld: None,
+        released: false,
+        burn_in_request: None,
+        permit: None,
+        carries: false,
+        proven: None,
+    }
+}
+
 /// A site with one node per entry of `ends`, whose lease, if any, ends after that many seconds. One
 /// job waits for `wanted` nodes.
 fn site(ends: &[Option<u16>], wanted: u32) -> State {
@@ -84,25 +105,7 @@ fn site_for(waiting: JobSpec, ends: &[Option<u16>]) -> State {
             state.agreed.leases.insert(id, lease);
             id
         });
-        let gpu = |index| Gpu {
-            info: GpuInfo {
-                index: GpuIndex(index),
-                class: "b200".parse().unwrap(),
-                uuid: String::new(),
-                memory_mib: 0,
-            },
-            lease,
-            grant: None,
-            shares: Vec::new(),
-            condition: None,
-            withheld: None,
-            released: false,
-            burn_in_request: None,
-            permit: None,
-            carries: false,
-            proven: None,
-        };
-        let gpus = (0..GPUS).map(gpu).collect();
+        let gpus = (0..GPUS).map(|index| gpu(index, lease)).collect();
         state
             .agreed
             .nodes
