@@ -79,13 +79,24 @@ pub(crate) fn remove_secret(state: &mut State, fx: &mut Effects, command: &Remov
 
 /// Keeps a queued job out of the planner's queue while it cannot get its secrets.
 pub(super) fn update_wait(state: &mut State, id: JobId) {
-    let Some(job) = state.agreed.jobs.get(&id).filter(|job| job.is_queued()) else { return };
+    let Some(job) = state.agreed.jobs.get(&id).filter(|job| job.is_queued()) else {
+        state.agreed.secret_waits.remove(&id);
+        return;
+    };
     if secrets_of(state, job).is_err() {
         state.queue.remove(&job.queue_key());
         let revision = state.revision;
         state.agreed.secret_waits.insert(id, revision);
     } else if state.agreed.secret_waits.remove(&id) && !state.agreed.is_blocked(job) {
         state.queue.insert(job.queue_key(), job.spec.time_limit());
+    }
+}
+
+/// A restore has ended some jobs, and has queued others whose secrets may be gone.
+pub(super) fn handle_restore(state: &mut State) {
+    let jobs = state.jobs.values().filter(|job| job.spec.secrets().is_some());
+    for id in jobs.map(|job| job.id).collect::<Vec<_>>() {
+        update_wait(state, id);
     }
 }
 

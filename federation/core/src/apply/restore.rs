@@ -189,6 +189,7 @@ pub(super) fn restore_after(
     super::uid_pool::skip_lost(&mut state);
     super::engine_hooks::handle_restore(&mut state, floor);
     super::script_number::skip_lost(&mut state);
+    super::credentials::handle_restore(&mut state);
     let fx = &mut Effects::default();
     super::files::waits::handle_restore(&mut state, fx);
     for id in ended {

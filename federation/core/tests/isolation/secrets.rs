@@ -1,6 +1,6 @@
 //! Jobs with secrets: which value they get, when they wait, and which sites receive a value.
 
-use federation_core::{CredentialKey, RemoveSecret, SealedSecret, SetSecret};
+use federation_core::{CredentialKey, RemoveSecret, RestorePlan, SealedSecret, SetSecret, restore};
 use specs::codec::Blob;
 use specs::job::JobSpec;
 use specs::job::secrets::SecretUse;
@@ -193,4 +193,22 @@ fn secrets_of_an_account_and_of_a_job_have_size_limits() {
     let names = ["S0", "S1", "S2", "S3", "S4"];
     assert!(matches!(site.submit(1, with_secrets("acme", 1, &names)), Reply::Refused(_)));
     assert!(matches!(site.submit(2, with_secrets("acme", 1, &names[1..])), Reply::Jobs { .. }));
+}
+
+#[test]
+fn job_that_a_restore_queues_waits_for_its_removed_secret() {
+    let mut site = secret_site("berlin", &["n1"]);
+    store(&mut site, "acme/A", "first");
+    site.submit(1, with_secrets("acme", 1, &["A"]));
+    site.poll();
+    site.start(1);
+    remove(&mut site, "acme/A");
+    let plan = RestorePlan {
+        at: site.wall(),
+        address: "berlin:1".into(),
+        request: "again".parse().unwrap(),
+    };
+    let (state, _) = restore(&site.state, &plan);
+    assert!(state.is_blocked(state.jobs.get(&JobId(1)).unwrap()));
+    assert_eq!(federation_core::check(&state), []);
 }
