@@ -10,6 +10,7 @@ use nix::libc;
 use super::netlink::Payload;
 
 const REGISTER: i32 = libc::NFT_REG_1;
+const NF_NAT_RANGE_PROTO_SPECIFIED: i32 = 2;
 const NFT_FIB_RESULT_ADDRTYPE: i32 = 3;
 const NFT_RT_TCPMSS: i32 = 3;
 const NFT_EXTHDR_OP_TCPOPT: i32 = 1;
@@ -96,7 +97,7 @@ pub(super) fn masquerade(ports: &RangeInclusive<u16>) -> [Expression; 3] {
     [
         load_value(&ports.start().to_be_bytes()),
         named("immediate", &last),
-        named("masq", &numbers_from(2, &[REGISTER, libc::NFT_REG_2])),
+        named("masq", &numbers(&[NF_NAT_RANGE_PROTO_SPECIFIED, REGISTER, libc::NFT_REG_2])),
     ]
 }
 
