@@ -40,7 +40,7 @@ pub(crate) fn was_in_transit(state: &State, host: &SiteId, part: &Part) -> bool 
 }
 
 /// True for the result of an attempt that the site does not know. Any node or peer can claim one
-/// for any account, so it gets only space that nothing else needs.
+/// for any account, so it gets only space that no other file needs.
 pub(crate) fn is_unverified(state: &State, part: &Part) -> bool {
     state.version >= ClusterVersion::TENANT_SEPARATION
         && state.jobs.get(&part.job).is_none_or(|job| job.attempt(part.epoch).is_none())

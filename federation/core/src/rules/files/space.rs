@@ -108,9 +108,9 @@ pub enum WriteKind {
     File,
     /// It replaces only expired folders.
     Log,
-    /// It replaces no recent log, and nothing of an active job.
+    /// It replaces no recent log or recovered result, and nothing of an active job.
     SecondCopy,
-    /// It replaces only expired folders, and no recovered result.
+    /// It replaces only expired folders, and no second copy of a protected one.
     UnverifiedResult,
 }
 
@@ -139,14 +139,12 @@ impl WriteKind {
     ) -> bool {
         match self {
             Self::File => true,
-            Self::Log => is_expired(state, id, folder, at),
-            Self::UnverifiedResult => {
-                is_expired(state, id, folder, at) && !state.recovered.contains(id)
-            }
+            Self::Log | Self::UnverifiedResult => is_expired(state, id, folder, at),
             Self::SecondCopy => {
                 id.job.and_then(|job| state.jobs.get(&job)).is_none_or(Job::has_ended)
                     && !logs::is_recent_log(state, folder, at)
                     && !is_awaited_output(state, id)
+                    && (is_expired(state, id, folder, at) || !is_only_recovered(state, id))
             }
         }
     }
@@ -187,7 +185,6 @@ fn is_expired(state: &State, id: &FolderId, folder: &StoredFolder, at: Timestamp
         return logs::is_expired(state, key, at);
     }
     id.job.is_none()
-        || is_only_recovered(state, id)
         || (at.minus(folder.used_at).0 >= RESULT_KEPT.0 && !is_awaited_output(state, id))
 }
 

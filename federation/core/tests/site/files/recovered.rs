@@ -125,7 +125,7 @@ fn a_job_that_the_restore_has_ended_as_lost_keeps_its_late_result() {
 }
 
 #[test]
-fn results_of_unknown_attempts_yield_their_quota_to_the_accounts_files_and_logs() {
+fn results_of_unknown_attempts_yield_their_quota_only_to_the_accounts_files() {
     let mut site = site();
     site.run(1, trainer(1));
     let account = "ada".parse().unwrap();
@@ -141,10 +141,11 @@ fn results_of_unknown_attempts_yield_their_quota_to_the_accounts_files_and_logs(
     let at = site.wall();
     let file = SpaceShortage { store: &store, bytes: 0, folder: Some(&own), kind: WriteKind::File };
     let folders = select_evictions(&site.state, file, at).unwrap();
-    let log = SpaceShortage { kind: WriteKind::Log, ..file };
-    assert_eq!(select_evictions(&site.state, log, at).unwrap(), folders);
-    let kind = WriteKind::of(&site.state, &WriteRequest::of_part(result(8)), &[]);
-    assert!(select_evictions(&site.state, SpaceShortage { kind, ..file }, at).is_err());
+    let unverified = WriteKind::of(&site.state, &WriteRequest::of_part(result(8)), &[]);
+    for kind in [unverified, WriteKind::Log, WriteKind::SecondCopy] {
+        let shortage = SpaceShortage { bytes: 1, folder: None, kind, ..file };
+        assert!(select_evictions(&site.state, shortage, at).is_err(), "{kind:?}");
+    }
     site.apply(Command::EvictFolders(EvictFolders { folders, at }));
     assert_eq!(Vec::from_iter(site.state.folders.keys()), [&known.folder.unwrap().id]);
 }
