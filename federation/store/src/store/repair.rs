@@ -62,7 +62,9 @@ pub(super) async fn run(store: &Arc<Store>) {
             store.repairs.added.notified().await;
             continue;
         };
-        if !repair(store, &damaged).await {
+        let is_repaired = repair(store, &damaged).await;
+        // If the folder was deleted meanwhile, the next read of the block queues it for another.
+        if !is_repaired && store.catalog().get(&damaged.folder).is_some() {
             store.catalog().remove_damaged(&damaged.folder, damaged.block, store.now());
         }
         store.repairs.blocks.lock().pop_front();
