@@ -206,11 +206,14 @@ impl TrackedRepair {
 enum Preparation {
     Ongoing,
     Done,
-    /// The host has too little space for the job's files.
+    /// The host has too little space for the job's files, or the job lacks a secret.
     Impossible,
 }
 
 fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -> Preparation {
+    if state.secret_waits.contains(&job.id) {
+        return Preparation::Impossible;
+    }
     let started = job.attempts.last().filter(|attempt| attempt.started_at != Timestamp::ZERO);
     let Some(host) = started.map(|attempt| &attempt.host) else { return Preparation::Done };
     if state.is_blocked(job) || job.rests(at) > Millis::ZERO {
