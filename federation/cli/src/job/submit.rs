@@ -33,6 +33,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     let begun = app.env().clock.now();
     if args.interactive {
         let input = read_interactive(&args.files, &args.job)?;
+        super::secrets::suggest(&input.spec);
         return submit(app, begun, &args.submit, vec![input]).await;
     }
     let inputs = input::read(&args.files, &args.job).into_iter().collect::<Outcome<Vec<_>>>()?;
