@@ -88,7 +88,9 @@ fn check_spilled_job(home: &Site<'_>, host: &Site<'_>, flags: &str) {
     }
     assert_on_no_disk(world);
     let mode = home.run(&["job", "exec", &id, "--", "sh", "-c", "stat -c %a $KEY"]);
-    assert_eq!(mode.success(), "400\n");
+    let is_root = home.run(&["job", "exec", &id, "--", "id", "-u"]).success() == "0\n";
+    let can_switch_users = is_root && flags.contains("--image");
+    assert_eq!(mode.success(), if can_switch_users { "444\n" } else { "400\n" });
     home.run(&["job", "exec", &id, "--", "touch", "done"]);
     output(home, &id);
     home.run(&["job", "cp", &format!("{id}:."), &world.text("results")]).success();

@@ -50,8 +50,10 @@ pub(crate) fn variables(launch: &Launch, folder: &Path) -> Vec<(OsString, OsStri
     named.chain(has_files(launch).then(|| (FOLDER_VARIABLE.into(), folder.into()))).collect()
 }
 
-/// Writes the files to a folder in memory. Without an `owner` they belong to this process's user.
-pub(crate) fn write_files(launch: &Launch, folder: &Path, owner: Option<u32>) -> io::Result<()> {
+/// Writes the files to a folder in memory. Without a `reader`, all users that reach the folder can
+/// read them.
+pub(crate) fn write_files(launch: &Launch, folder: &Path, reader: Option<u32>) -> io::Result<()> {
+    let mode = if reader.is_some() { 0o400 } else { 0o444 };
     for entry in &launch.spec.secrets.all {
         let Some((name, value)) = entry.file.as_ref().zip(value_of(launch, entry)) else {
             continue;
@@ -61,9 +63,9 @@ pub(crate) fn write_files(launch: &Launch, folder: &Path, owner: Option<u32>) ->
             return Err(io::Error::other("it is not a tmpfs"));
         }
         let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(0o400).open(folder.join(name))?;
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(folder.join(name))?;
         file.write_all(&value.0)?;
-        fchown(&file, owner, None)?;
+        fchown(&file, reader, None)?;
     }
     Ok(())
 }
@@ -77,7 +79,7 @@ pub(crate) fn create_unisolated(env: &Env, launch: &Launch, attempt: &Path) -> R
     let folder = PathBuf::from(format!("{SHARED_MEMORY}/{FOLDER_PREFIX}{:016x}", env.random_u64()));
     let created = symlink(&folder, attempt.join(LINK))
         .and_then(|()| DirBuilder::new().mode(0o700).create(&folder))
-        .and_then(|()| write_files(launch, &folder, None));
+        .and_then(|()| write_files(launch, &folder, Some(rustix::process::geteuid().as_raw())));
     created.map_err(|error| {
         let why = format!("cannot write the job's secret files to {SHARED_MEMORY}: {error}");
         Refusal::new(Cause::Directory, why)

@@ -144,7 +144,7 @@ impl ContainerBuilder<'_> {
         let attempt_files = self.stage_attempt_files(&stage, &work)?;
         let volumes = self.assignment.launch.spec.pod.iter().flat_map(|pod| &pod.volumes);
         job_mounts::add_empty_directories(&mut mounts, volumes, &private)?;
-        mounts.extend(self.stage_secrets(&stage)?);
+        mounts.extend(self.stage_secrets(&stage, has_map)?);
         let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
         let created = runtime::create(&self.plan.runtime, &stage, &private, &edits, ids.as_ref())?;
@@ -250,13 +250,14 @@ impl ContainerBuilder<'_> {
     }
 
     /// The stage is a tmpfs, so no value reaches the writable layer.
-    fn stage_secrets(&self, stage: &Stage) -> io::Result<Option<JobMount>> {
+    fn stage_secrets(&self, stage: &Stage, has_map: bool) -> io::Result<Option<JobMount>> {
         let launch = &self.assignment.launch;
         if !secrets::has_files(launch) {
             return Ok(None);
         }
         let folder = stage.directory("secrets")?;
-        secrets::write_files(launch, &folder, Some(self.user.uid.as_raw()))?;
+        // An entry point may switch users. `ssh` accepts a readable key that is not its user's own.
+        secrets::write_files(launch, &folder, (!has_map).then_some(self.user.uid.as_raw()))?;
         let tree = MountTree::of_path(&folder)?.restrict(true)?;
         Ok(Some(JobMount {
             tree,
