@@ -62,6 +62,8 @@ pub(crate) fn node_view() -> NodeIsolationView {
         obstacle: "no memory controller".to_owned(),
         bars_guests: true,
         separates_networks: true,
+        unfiltered_attempts: 2,
+        exposed_by: Some("10.0.0.0/8".to_owned()),
         network_obstacle: "no nftables".to_owned(),
     }
 }

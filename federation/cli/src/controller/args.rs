@@ -134,6 +134,9 @@ fn parse_destinations(text: &str) -> Result<DestinationList, String> {
     if text == "none" {
         return Ok(DestinationList { entries: Vec::new() });
     }
+    if text.split(',').any(|entry| entry.trim() == "none") {
+        return Err("`none` empties the list, so it cannot stand beside entries".into());
+    }
     let entries = text.split(',').map(|entry| entry.trim().parse());
     Ok(DestinationList { entries: entries.collect::<Result<_, _>>()? })
 }

@@ -7,7 +7,7 @@ use specs::isolation::RunAs;
 use specs::isolation::network::NetworkPolicy;
 use specs::site::{GuestPolicy, SiteSettings};
 use specs::version::ClusterVersion;
-use specs::wire::client::{NodeState, NodeView};
+use specs::wire::client::{NodeIsolationView, NodeState, NodeView};
 
 /// How many nodes, and how many of their reasons, a finding names.
 const NAMED_MAX: usize = 4;
@@ -129,20 +129,45 @@ fn examine_networks(findings: &mut Findings, nodes: &[NodeView], policy: &Networ
                       proxies that jobs need with `--jobs-may-reach`";
         return findings.warn("job networks", detail, advice);
     }
-    let mut shared = NodesByReason::new();
+    let mut gaps: BTreeMap<NetworkGap, Vec<&str>> = BTreeMap::new();
     for node in nodes {
-        // Nodes that isolate nothing have their own finding.
-        if let Some(view) = node.isolation.as_ref().filter(|it| !it.network_obstacle.is_empty())
-            && view.run_as.parse() != Ok(RunAs::Agent)
-        {
-            shared.entry(&view.network_obstacle).or_default().push(node.node.as_str());
+        for gap in node.isolation.iter().flat_map(network_gaps) {
+            gaps.entry(gap).or_default().push(node.node.as_str());
         }
     }
-    if shared.is_empty() {
-        return findings.ok("job networks", "separate on all nodes that isolate jobs");
+    if gaps.is_empty() {
+        findings.ok("job networks", "separate on all nodes that isolate jobs");
     }
-    let detail = format!("jobs share the network on {}", summary(&shared));
-    findings.warn("job networks", detail, "run `gpu-agent check` on these nodes");
+    for (NetworkGap { detail, advice }, nodes) in gaps.into_iter().take(NAMED_MAX) {
+        findings.warn("job networks", format!("on {}, {detail}", first_names(&nodes)), advice);
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NetworkGap {
+    detail: String,
+    advice: &'static str,
+}
+
+fn network_gaps(view: &NodeIsolationView) -> Vec<NetworkGap> {
+    let mut gaps = Vec::new();
+    // Nodes that isolate nothing have their own finding.
+    if !view.network_obstacle.is_empty() && view.run_as.parse() != Ok(RunAs::Agent) {
+        let effect = if view.separates_networks { "compete for ports" } else { "have no filter" };
+        let detail = format!("jobs {effect}: {}", view.network_obstacle);
+        gaps.push(NetworkGap { detail, advice: "run `gpu-agent check` on these nodes" });
+    }
+    if view.unfiltered_attempts > 0 {
+        let advice = "they began before networks were separate, or also run on a node without a \
+                      filter; `federation job restart` starts them again";
+        gaps.push(NetworkGap { detail: "some running jobs have no filter".into(), advice });
+    }
+    if let Some(entry) = &view.exposed_by {
+        let detail = format!("the entry {entry} opens the ports of all accounts' jobs");
+        let advice = "add a port to it in `--jobs-may-reach` or `--guests-may-reach`";
+        gaps.push(NetworkGap { detail, advice });
+    }
+    gaps
 }
 
 fn summary(groups: &NodesByReason<'_>) -> String {

@@ -1,12 +1,14 @@
 //! `federation site set`.
 
+use std::net::ToSocketAddrs;
+
 use clap::Args;
 use federation_client::{Client, display};
 use serde_json::json;
 use specs::codec::OrDefault;
 use specs::fault::FaultCode;
-use specs::isolation::destination::Destination;
-use specs::isolation::network::list_text;
+use specs::isolation::destination::{Destination, Hosts};
+use specs::isolation::network::{NetworkChange, list_text};
 use specs::site::{
     IsolationChange, IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms,
     TermsChange,
@@ -80,9 +82,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     if request.isolation.uids.is_some() {
         note("accounts that have a user id keep it; `federation quota ls` lists them");
     }
-    if request.isolation.network.is_separate.is_some() {
-        note("running attempts keep their networks; `federation doctor` checks the nodes");
-    }
+    note_network_change(&request.isolation.network);
     let SiteSettings { terms: new, before, .. } = &settings;
     let old = before.as_ref().unwrap_or(new);
     let pairs = [
@@ -115,6 +115,22 @@ pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
         repair_preemption: None,
     };
     Ok(client.query(rpc::SiteSet, &request).await?)
+}
+
+fn note_network_change(change: &NetworkChange) {
+    if change.is_separate.is_some() {
+        note("running attempts keep their networks; `federation doctor` checks the nodes");
+    }
+    let lists = [&change.jobs_may_reach, &change.guests_may_reach, &change.site_networks];
+    for entry in lists.into_iter().flatten().flat_map(|list| &list.entries) {
+        if let Hosts::Name(name) = &entry.hosts
+            && (name.as_str(), 0).to_socket_addrs().is_err()
+        {
+            note(&format!(
+                "`{name}` has no address here; it applies only on nodes that resolve it"
+            ));
+        }
+    }
 }
 
 async fn check_supported(client: &mut Client, change: &IsolationChange) -> Outcome<()> {

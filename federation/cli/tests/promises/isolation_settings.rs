@@ -36,17 +36,19 @@ fn doctor_recommends_separate_networks_and_one_command_enables_them() {
     let site = world.site(without_nodes("berlin", &["--job-networks=shared"]));
     let advice = finding(&site, "job networks")["advice"].to_string();
     assert!(advice.contains("site set --job-networks separate"), "{advice}");
-    for bad in ["http://proxy", "10.1.2.3/8", "localhost", "a,,b", &["a"; 257].join(",")] {
+    for bad in ["http://proxy", "10.1.2.3/8", "localhost", "a,,b", "none,a", &["a"; 257].join(",")]
+    {
         let refused =
             site.run(&["site", "set", "--job-networks=separate", "--jobs-may-reach", bad]);
         assert_eq!(refused.code, 2, "{bad}");
     }
     assert_eq!(site.json(&["site", "set"])["job_networks"], "shared");
-    let shown = site.json(&["site", "set", "--job-networks=separate", "--jobs-may-reach=s3:443"]);
-    assert_eq!(shown["jobs_may_reach"][0], "s3:443");
+    let shown =
+        site.json(&["site", "set", "--job-networks=separate", "--jobs-may-reach=10.2.0.1:443"]);
+    assert_eq!(shown["jobs_may_reach"][0], "10.2.0.1:443");
     assert_eq!(shown["guests_may_reach"], Value::Array(Vec::new()));
     assert_eq!(finding(&site, "job networks")["level"], "ok");
-    assert!(site.run(&["audit", "ls", "-o", "json"]).success().contains("s3:443"));
+    assert!(site.run(&["audit", "ls", "-o", "json"]).success().contains("10.2.0.1:443"));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::id::Incarnation;
+use specs::isolation::destination::{AddressRange, Destination, Hosts};
 use specs::isolation::{NodeIsolation, ResourceLimit, RunAs};
 use specs::site::IsolationSettings;
 use specs::version::ClusterVersion;
@@ -62,6 +63,9 @@ pub(super) fn of_node(state: &State, node: &Node) -> Option<NodeIsolationView> {
         .partition(|limit| run_as != RunAs::Agent && reported.enforces(**limit));
     let is_recorded = state.version >= ClusterVersion::TENANT_SEPARATION && node.is_permanent();
     let network_obstacle = reported.network_obstacle(site_default).filter(|_| is_recorded);
+    let separates_networks = rules::network::separates(state, node);
+    let unfiltered =
+        state.leases_of(&node.id).filter(|it| separates_networks && it.network.is_none());
     Some(NodeIsolationView {
         run_as: run_as.to_string(),
         is_site_default: reported.obstacle.is_empty() && reported.run_as.is_empty(),
@@ -70,8 +74,24 @@ pub(super) fn of_node(state: &State, node: &Node) -> Option<NodeIsolationView> {
         missing_limits: missing_limits.iter().map(ToString::to_string).collect(),
         obstacle: obstacle(reported, site_default),
         bars_guests: node.bars_guests(),
-        separates_networks: rules::network::separates(state, node),
+        separates_networks,
+        unfiltered_attempts: u32::try_from(unfiltered.count()).unwrap_or(u32::MAX),
+        exposed_by: exposing_entry(state, node).map(ToString::to_string),
         network_obstacle: network_obstacle.unwrap_or_default().into(),
+    })
+}
+
+/// A listed destination that has all ports of the node.
+fn exposing_entry<'a>(state: &'a State, node: &Node) -> Option<&'a Destination> {
+    let policy = &state.isolation().network;
+    let addresses = &rules::network::of_node(node)?.addresses;
+    let entries = policy.jobs_may_reach.iter().chain(&policy.guests_may_reach);
+    entries.filter(|entry| entry.ports.is_none()).find(|entry| match &entry.hosts {
+        Hosts::Name(name) => *name == node.address,
+        Hosts::Address(address) => addresses.contains(address),
+        Hosts::Network { address, prefix } => {
+            addresses.iter().any(|own| AddressRange::of_prefix(*address, *prefix).contains(*own))
+        }
     })
 }
 

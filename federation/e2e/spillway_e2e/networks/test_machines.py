@@ -73,7 +73,7 @@ class MachineTest(NetworkTest):
         shown = self.lab.site.run("node", "show", "n5")
         self.assertIn("filtered, with shared ports: a firewall drops forwarded packets", shown)
         self.assertRegex(shown, "Guests:? +none")
-        self.assertIn("jobs share the network on n5", self.lab.site.call("doctor").stdout)
+        self.assertIn("on n5, jobs compete for ports", self.lab.site.call("doctor").stdout)
         acme = self.job("acme", 5)
         acme.ask("listen", *both(8000, "127.0.0.1"))
         self.assert_answers(acme, both(8000, "127.0.0.1"), "acme0")
@@ -82,6 +82,17 @@ class MachineTest(NetworkTest):
         self.assertIn("the resolver 127.0.0.53 answers", " ".join(self.lab.on(5, check).split()))
         self.lab.site.nodes[-1].restart("the agent runs")
         self.lab.site.wait_until("n5 separates", lambda: "filtered" not in self.lab.site.run("node", "show", "n5"))
+
+    def test_doctor_reports_a_job_from_before_the_separation(self) -> None:
+        site = self.lab.site
+        self.service(2, "tcp n2 9000")
+        site.run("site", "set", "--job-networks=shared")
+        earlier = self.job("acme")
+        earlier.shell("true")
+        site.run("site", "set", "--job-networks=separate")
+        self.assert_answers(earlier, ["tcp n2 9000"], "service0")
+        self.assert_closed(self.job("acme"), ["tcp n2 9000"])
+        self.assertIn("on n1, some running jobs have no filter", site.call("doctor").stdout)
 
     def test_two_sites_with_two_agents_each_share_the_loopback_address(self) -> None:
         sites = [self.loopback_site(name) for name in ["east", "west"]]

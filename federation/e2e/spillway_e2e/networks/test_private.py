@@ -53,6 +53,7 @@ class PrivateNetworkTest(NetworkTest):
             tenant.await_answer(f"tcp {OUTSIDE} 443", "")
             self.assert_answers(tenant, for_guests if tenant is guest else for_jobs, "service0")
             self.assert_closed(tenant, for_jobs if tenant is guest else for_guests)
+        self.assertIn("on n2, the entry 10.39.2.0/24 opens", self.lab.site.call("doctor").stdout)
         jobs[0].ask("listen", "tcp 127.0.0.1 3128")
         jobs[0].await_answer("tcp 127.0.0.1 3128", "acme0")
 

@@ -129,7 +129,7 @@ pub(crate) fn remove_spare(directory: &Path) {
     }
 }
 
-pub(super) fn remove_cgroups(directory: &Path) {
+pub(crate) fn remove_cgroups(directory: &Path) {
     for _ in 1..CGROUP_TRIES {
         if cgroup::remove(directory).is_ok() {
             return;

@@ -14,6 +14,7 @@ use specs::job::GRACE_MAX;
 use specs::unit::Millis;
 
 use crate::agent::{FAREWELL_SPAN, OUTPUT_SPAN};
+use crate::attempt::cleanup::remove_cgroups;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::network::forwarding::restore_forwarding;
 use crate::attempt::job_files::LEAVE_SPAN;
@@ -78,6 +79,9 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
         && clock.now().since(begun) < longest.plus(FAREWELL_SPAN)
     {
         thread::sleep(POLL_INTERVAL);
+    }
+    for lease in attempts.leases().unwrap_or_default() {
+        remove_cgroups(&attempts.path(lease));
     }
     restore_forwarding();
     ended

@@ -87,6 +87,10 @@ crate::message! {
         400 => separates_networks: bool,
         /// Why the node cannot separate the networks of jobs; empty if it can, or if that is unknown.
         401 => network_obstacle: String,
+        /// The attempts without a filter on a node that separates networks.
+        402 => unfiltered_attempts: u32,
+        /// An entry of the site's lists that opens the listeners of the node's jobs to all accounts.
+        403 => exposed_by: Option<String>,
     }
 
     pub struct NodeViews {

@@ -24,8 +24,8 @@ const DNS_QUERY: &[u8] = b"sw\x01\0\0\x01\0\0\0\0\0\0\x09localhost\0\0\x01\0\x01
 pub(crate) const KERNEL_ADVICE: &str = "use Linux 5.15 or later with nftables and cgroup v2; in a \
     container, add CAP_NET_ADMIN and a writable /proc/sys/net";
 pub(super) const FORWARD_PROBLEM: &str = "a firewall drops forwarded packets";
-const FORWARD_ADVICE: &str = "allow forwarding for the interfaces `spw+`; beside Docker, run \
-    `iptables -I DOCKER-USER -i spw+ -j ACCEPT`, and the same with `-o spw+` to admit all clients";
+const FORWARD_ADVICE: &str = "allow forwarding for the interfaces `spw+`; beside Docker, add \
+    the three rules `iptables -I DOCKER-USER …` from the manual's page \"Networks of jobs\"";
 
 pub(crate) struct NetworkProblem {
     pub(crate) detail: String,
