@@ -24,6 +24,7 @@ use crate::leader::clock::LeaderClock;
 use crate::leader::peers::Peers;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
+use crate::rules::credentials;
 use crate::rules::files::inputs::start_files;
 use crate::rules::quota;
 use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing};
@@ -206,7 +207,7 @@ impl TrackedRepair {
 enum Preparation {
     Ongoing,
     Done,
-    /// The host has too little space for the job's files, or the job lacks a secret.
+    /// The host has too little space for the job's files, or cannot get one of its credentials.
     Impossible,
 }
 
@@ -216,6 +217,9 @@ fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -
     }
     let started = job.attempts.last().filter(|attempt| attempt.started_at != Timestamp::ZERO);
     let Some(host) = started.map(|attempt| &attempt.host) else { return Preparation::Done };
+    if !state.is_own(host) && credentials::unshared(state, job, &job.spec(), host).is_some() {
+        return Preparation::Impossible;
+    }
     if state.is_blocked(job) || job.rests(at) > Millis::ZERO {
         return Preparation::Ongoing;
     }
