@@ -88,7 +88,7 @@ signal.pause()
 """
 # The worker never ends, because the first job hosts the rendezvous store of both.
 ELASTIC_TORCHRUN = """#!/bin/sh
-exec torchrun --nnodes 1:2 --rdzv-backend c10d --rdzv-endpoint localhost:29400 --rdzv-conf last_call_timeout=1 \\
+exec torchrun --nnodes 1:2 --rdzv-backend c10d --rdzv-endpoint localhost:29400 --rdzv-conf last_call_timeout=5 \\
     --no-python sh -c 'echo "world of $WORLD_SIZE"; exec sleep 1000'
 """
 BATCH_RENDEZVOUS = """#!/bin/bash
@@ -161,13 +161,16 @@ class Trainers(unittest.TestCase):
         self.assertIn("world of 1", self.second_elastic_world({}))
 
     def test_elastic_jobs_that_set_the_same_id_merge(self) -> None:
-        self.assertIn("world of 2", self.second_elastic_world({"PET_RDZV_ID": "none"}))
+        # Without the second variable, torchrun hangs when a node joins a running group.
+        env = {"PET_RDZV_ID": "none", "TORCH_DISABLE_SHARE_RDZV_TCP_STORE": "1"}
+        self.assertIn("world of 2", self.second_elastic_world(env))
 
     def test_each_element_of_a_batch_script_has_one_rendezvous_id(self) -> None:
         workdir = self.lab.new_workdir()
         (workdir / "script").write_text(BATCH_RENDEZVOUS.replace("#SBATCH", f"#SBATCH --chdir={workdir}"))
         ids = federation("job", "run", "-o", "name", str(workdir / "script")).split()
-        federation("job", "wait", *ids)
+        for element in ids:
+            federation("job", "wait", element)
         printed = [path.read_text() for path in workdir.glob("slurm-*.out")]
         self.assertCountEqual(printed, [f"lab-{element}-1\n" * 2 for element in ids])
 
