@@ -33,6 +33,7 @@ use crate::data_dir::atomic_file;
 const RUN_DIRECTORY: &str = "/run/spillway-images";
 const KEY_BYTES: usize = 12;
 const STORAGE: &str = "storage";
+const LOCK: &str = "lock";
 const USED: &str = "used";
 const RECORDS: &str = "records";
 const NAMES: &str = "names";
@@ -97,10 +98,18 @@ impl ImageStore {
     /// Creates the directories, and prevents the deletion of the storage until the result is
     /// dropped.
     pub(super) fn open(&self) -> io::Result<File> {
+        let store_lock = loop {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            match lock(&self.directory.join(LOCK), FlockOperation::LockShared) {
+                // The agent has just deleted the empty store.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                other => break other?,
+            }
+        };
         for name in [USED, RECORDS, NAMES, PULLS, SCRATCH] {
             DirBuilder::new().recursive(true).mode(0o700).create(self.directory.join(name))?;
         }
-        lock(&self.directory.join("lock"), FlockOperation::LockShared)
+        Ok(store_lock)
     }
 
     pub(super) fn podman(&self) -> io::Result<Podman> {
@@ -216,12 +225,27 @@ impl ImageStore {
         }
     }
 
+    /// Deletes the store's directories if it has no layer and no pull.
+    pub(super) fn delete_if_empty(&self) -> io::Result<()> {
+        let Some(_lock) = try_lock(&self.directory.join(LOCK))? else { return Ok(()) };
+        let layers = self.directory.join(STORAGE).join("overlay");
+        if names_in(&layers).iter().any(|name| layers.join(name).join("diff").exists()) {
+            return Ok(());
+        }
+        directory_tree::remove(&self.run_directory())?;
+        for name in [NAMES, RECORDS, USED, STORAGE, PULLS, SCRATCH] {
+            directory_tree::remove(&self.directory.join(name))?;
+        }
+        fs::remove_file(self.directory.join(LOCK))?;
+        fs::remove_dir(&self.directory)
+    }
+
     /// Does nothing while an attempt has an image or pulls one.
     pub(super) fn delete_storage(&self) -> io::Result<()> {
         if !self.directory.join(STORAGE).exists() {
             return Ok(());
         }
-        let Some(_lock) = try_lock(&self.directory.join("lock"))? else { return Ok(()) };
+        let Some(_lock) = try_lock(&self.directory.join(LOCK))? else { return Ok(()) };
         for name in [NAMES, RECORDS, USED] {
             directory_tree::remove(&self.directory.join(name))?;
         }

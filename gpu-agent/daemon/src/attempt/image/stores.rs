@@ -60,11 +60,21 @@ impl ImageStores {
         self.named(&hex::encode(&hash[..KEY_BYTES]))
     }
 
-    /// Deletes what no pull can use. If the disk is nearly full, removes unused images too.
+    /// Deletes empty stores, and that of earlier releases. This may take minutes.
+    pub(crate) fn delete_obsolete(&self) {
+        let earlier = self.of_earlier_releases();
+        earlier.delete_downloads();
+        delete_unless_used(&earlier);
+        for store in self.all() {
+            // A pull may have opened the store again.
+            let _ = store.delete_if_empty();
+        }
+    }
+
+    /// Deletes the downloads of killed pulls. If the disk is nearly full, removes unused images too.
     pub(crate) fn free_space(&self) {
         let stores = self.all();
         stores.iter().for_each(ImageStore::delete_downloads);
-        delete_unless_used(&self.of_earlier_releases());
         while self.attempts.is_nearly_full() {
             if !self.remove_oldest() {
                 // Podman cannot list the layers of interrupted pulls, so they go with the rest.
@@ -76,7 +86,8 @@ impl ImageStores {
 
     /// Removes the least recently used image that no attempt has. False if there is none.
     pub(super) fn remove_oldest(&self) -> bool {
-        let stores = self.all();
+        let mut stores = self.all();
+        stores.push(self.of_earlier_releases());
         let mut uses: Vec<LastUse<'_>> = stores.iter().flat_map(ImageStore::last_uses).collect();
         uses.sort_by_key(|it| it.at);
         uses.iter().any(|it| it.store.remove(&it.id))
@@ -84,7 +95,7 @@ impl ImageStores {
 
     fn all(&self) -> Vec<ImageStore> {
         let keys = names_in(&self.directory.join(STORES));
-        keys.iter().map(|key| self.named(key)).chain([self.of_earlier_releases()]).collect()
+        keys.iter().map(|key| self.named(key)).collect()
     }
 
     fn named(&self, key: &str) -> ImageStore {

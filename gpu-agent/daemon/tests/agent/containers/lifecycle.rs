@@ -128,3 +128,14 @@ async fn common_storage_of_an_earlier_release_is_deleted() {
     machine.restart_agent();
     eventually("no common storage", || (!images.join("storage").exists()).then_some(()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_pull_leaves_no_store() {
+    let Some(machine) = machine(&[]) else { return };
+    fs::write(machine.root.join("mnt/broken.tar"), "no archive").unwrap();
+    let outcome = machine.run(launch_in(container("broken", &[]), script("true"))).outcome;
+    assert_eq!(outcome.cause(), Some(Cause::Image), "{outcome:?}");
+    let stores = machine.agent.directory.join("images/stores");
+    eventually("no store", || fs::read_dir(&stores).unwrap().next().is_none().then_some(()));
+    assert_eq!(machine.output(in_busybox(&[], "echo pulled")), "pulled\n");
+}

@@ -175,6 +175,7 @@ impl Prober {
             self.probe();
             let Some(latest) = latest.upgrade() else { return };
             latest.lock().clone_from(&self.findings);
+            self.store.delete_obsolete();
         }
     }
 
