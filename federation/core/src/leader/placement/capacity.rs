@@ -29,7 +29,7 @@ use super::fragmentation::JobMix;
 use super::interner::{self, Interner};
 use crate::command::PartPlan;
 use crate::rules::host_network::{self, NetworkUser};
-use crate::rules::{cpu_jobs, fits};
+use crate::rules::{cpu_jobs, fits, network};
 use crate::state::cpu_memory::CpuMemory;
 use crate::state::table::Table;
 use crate::state::{Gpu, Node, State};
@@ -39,6 +39,8 @@ use node_load::NodeLoad;
 /// the index cannot tell whether a node with several entries is completely free.
 /// In the index for jobs without GPUs, it is the attribute of nodes without GPUs.
 const UNMIXED: AttributeIndex = AttributeIndex(0);
+/// The attribute of nodes that separate networks.
+const SEPARATING: AttributeIndex = AttributeIndex(u32::MAX - 1);
 /// The only class of the index for jobs without GPUs. It does not leave the planner.
 const NO_GPUS: &str = "none";
 
@@ -128,11 +130,14 @@ impl Capacity {
             }
             return;
         };
-        let wanted = if self.is_for_cpu_jobs {
+        let mut wanted = if self.is_for_cpu_jobs {
             alloc::vec![self.cpu_shape(node)]
         } else {
             self.shapes(node)
         };
+        if network::separates(state, node) {
+            wanted.iter_mut().for_each(|shape| shape.attributes.push(SEPARATING));
+        }
         let is_same = before.shapes.iter().map(|(_, shape)| shape).eq(wanted.iter());
         let shapes = if is_same {
             before.shapes
@@ -423,8 +428,21 @@ fn on_unmixed_nodes(ask: &Ask) -> Ask {
     ask
 }
 
-/// Allocates a request. A job without GPUs prefers nodes without GPUs.
+/// Allocates a request. A gang prefers nodes that separate networks, because it has no filter if
+/// one of its nodes does not.
 fn place(index: &mut CapacityIndex, ask: &Ask) -> Option<Placement> {
+    if ask.nodes > 1 && ask.network.is_some() {
+        let mut separated = ask.clone();
+        separated.attributes.push(SEPARATING);
+        if let Some(placement) = place_by_gpus(index, &separated) {
+            return Some(placement);
+        }
+    }
+    place_by_gpus(index, ask)
+}
+
+/// A job without GPUs prefers nodes without GPUs.
+fn place_by_gpus(index: &mut CapacityIndex, ask: &Ask) -> Option<Placement> {
     if ask.gpus == GpuAsk::Whole(0)
         && let Some(placement) = index.place(&on_unmixed_nodes(ask))
     {

@@ -147,3 +147,17 @@ fn a_repair_preempts_the_loan_that_uses_the_network_of_its_replacement() {
     assert_eq!(lab.nodes(1), ["n2", "n1"]);
     assert_eq!(lab.attempts(1), 2);
 }
+
+#[test]
+fn a_gang_prefers_nodes_that_separate_networks() {
+    for start in [Lab::start, Lab::spill] {
+        let mut lab = Lab::new(0).with_home("berlin", VERSION);
+        lab.add_node("n0", "the kernel has no nftables");
+        for name in ["n1", "n2", "n3"] {
+            lab.add_node(name, "");
+        }
+        start(&mut lab, 1, job("acme", 2, 8));
+        start(&mut lab, 2, job("acme", 2, 8));
+        assert_eq!([lab.nodes(1), lab.nodes(2)], [["n1", "n2"], ["n0", "n3"]]);
+    }
+}
