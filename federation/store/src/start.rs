@@ -88,17 +88,14 @@ pub async fn serve(
         has_failed_disk: false.into(),
         report_due: Notify::new(),
     });
+    let shared_dir = options.is_shared.then(|| directory.path().display().to_string());
     let reporter = Reporter {
         forwarder: Forwarder::load(store.clone())?,
         transfers: Arc::new(Transfers::new(store.clone())),
         sessions: Arc::new(Sessions::default()),
         address: advertised(options, endpoint.local_address()),
         boot_id: std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_owned(),
-        shared_dir: if options.is_shared {
-            directory.path().display().to_string()
-        } else {
-            String::new()
-        },
+        shared_dir: shared_dir.unwrap_or_default(),
         store: store.clone(),
     };
     store.catalog().count_guest_inputs(&store.site);

@@ -26,7 +26,6 @@ pub(crate) enum RequestKind {
 }
 
 #[derive(Debug, Clone)]
-#[expect(clippy::large_enum_variant, reason = "a request holds it in a box")]
 pub(crate) enum StoreRequest {
     Report(StoreReport),
     Access(AccessQuery),

@@ -37,6 +37,6 @@ impl Listed for SecretView {
     }
 
     fn json(&self) -> Value {
-        to_json(&SecretDocument::from(self))
+        to_json(SecretDocument::from(self))
     }
 }
