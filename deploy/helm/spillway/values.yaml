@@ -47,14 +47,17 @@ controller:
   storage: {size: 10Gi, className: null}
 
 store:
-  # As for the controllers; the default is its cluster IP.
+  # 1 or 2. Two stores keep two copies of each file. The default is 2, unless only the first has an address.
+  replicas: null
+  # As for the controllers; the default is each store's cluster IP.
   address: ""
+  secondAddress: ""
   service:
     type: ClusterIP
     annotations: {}
     nodePorts: []
     loadBalancerIPs: []
-  # The most space that it uses. Leave some room on its volume.
+  # The most space that each store uses. Leave some room on its volume.
   max: 90Gi
   resources: {}
   storage: {size: 100Gi, className: null}

@@ -6,6 +6,27 @@ app.kubernetes.io/instance: {{ .root.Release.Name }}
 app.kubernetes.io/component: {{ .name }}
 {{- end }}
 
+{{/* The number of stores. Users who need an external address for the first could not reach a second without one. */}}
+{{- define "spillway.stores" -}}
+{{- $store := .root.Values.store -}}
+{{- $lacksAddress := and (not (empty $store.address)) (empty $store.secondAddress) -}}
+{{- if and $lacksAddress (eq (int $store.replicas) 2) -}}
+{{- fail "with `store.address`, two stores also need `store.secondAddress`" -}}
+{{- end -}}
+{{- $store.replicas | default (ternary 1 2 $lacksAddress) -}}
+{{- end }}
+
+{{- define "spillway.disruptionBudget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .root.Release.Name }}-{{ .name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "spillway.selector" . | nindent 6 }}
+{{- end }}
+
 {{/* A UDP Service for the pod `nth` of a component. Uninstalling keeps it, because the site has recorded its address. */}}
 {{- define "spillway.service" -}}
 {{- $settings := (get .root.Values .name).service -}}
@@ -122,9 +143,12 @@ spec:
         {{- if ne .name "controller" }}
         # The pod waits until the first controller has created this Secret.
         - name: token
-          secret:
-            secretName: {{ $release }}-bootstrap
-            items: [{key: {{ .name }}, path: token}]
+          projected:
+            sources:
+              - secret: {name: {{ $release }}-bootstrap, items: [{key: {{ .name }}, path: token}]}
+              {{- if eq .name "store" }}
+              - secret: {name: {{ $release }}-store-1, optional: true, items: [{key: store, path: second-token}]}
+              {{- end }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}

@@ -2,7 +2,7 @@
 {{- if not (has (len .Values.controller.addresses) (list 0 3)) }}
 {{- fail "`controller.addresses` needs one address for each of the three controllers" }}
 {{- end }}
-{{- $secrets := list (printf "%s-founding" .Release.Name) (printf "%s-bootstrap" .Release.Name) }}
+{{- $secrets := list (printf "%s-founding" .Release.Name) (printf "%s-bootstrap" .Release.Name) (printf "%s-store-1" .Release.Name) }}
 {{- $rules := list
   (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create"))
   (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "get") "resourceNames" $secrets) }}
@@ -15,6 +15,7 @@
 {{- $env := dict
   "TRUST" .Values.site.trust
   "COUNTRY" .Values.site.country
+  "STORES" (include "spillway.stores" $this)
   "LEND" (join " " .Values.site.lend)
   "ADDRESSES" (join " " .Values.controller.addresses) }}
 {{- with .Values.controller.electionTimeout }}
@@ -29,11 +30,4 @@
 {{- $probe := dict "exec" (dict "command" (list "sh" "/etc/spillway/chart/controller" "is-ready")) }}
 {{ include "spillway.statefulSet" (merge (dict "replicas" 3 "account" true "env" $env "ports" $ports "probe" $probe "backups" $backups.claim) $this) }}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: {{ .Release.Name }}-controller
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {{- include "spillway.selector" $this | nindent 6 }}
+{{ include "spillway.disruptionBudget" $this }}

@@ -1,7 +1,12 @@
 {{- $this := dict "root" . "name" "store" }}
-{{ include "spillway.service" (merge (dict "port" 7180 "nth" 0) $this) }}
+{{- $replicas := include "spillway.stores" $this | int }}
+{{- range $nth := until $replicas }}
+{{ include "spillway.service" (merge (dict "port" 7180) $this (dict "nth" $nth)) }}
 ---
-{{- $env := dict "ADDRESS" .Values.store.address "MAX" .Values.store.max }}
+{{- end }}
+{{- $env := dict "ADDRESS" .Values.store.address "SECOND_ADDRESS" (.Values.store.secondAddress | default "") "MAX" .Values.store.max }}
 {{- $ports := list (dict "name" "quic" "protocol" "UDP" "containerPort" 7180) }}
 {{- $probe := dict "exec" (dict "command" (list "test" "-e" "/data/store/store.pem")) }}
-{{ include "spillway.statefulSet" (merge (dict "replicas" 1 "env" $env "ports" $ports "probe" $probe) $this) }}
+{{ include "spillway.statefulSet" (merge (dict "replicas" $replicas "env" $env "ports" $ports "probe" $probe) $this) }}
+---
+{{ include "spillway.disruptionBudget" $this }}

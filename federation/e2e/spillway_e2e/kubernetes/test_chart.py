@@ -1,7 +1,6 @@
 """The Helm chart on real Kubernetes."""
 
 import gzip
-import json
 import os
 import shutil
 import subprocess
@@ -14,8 +13,17 @@ from spillway_e2e.kubernetes.cluster import NODES, ClusterTest
 
 CHART = REPOSITORY / "deploy/helm/spillway"
 IMAGE = "lab.test/spillway:1"
-PODS = ["controller-0", "controller-1", "controller-2", "store-0", "web-0", "engine-0"]
+PODS = ["controller-0", "controller-1", "controller-2", "store-0", "store-1", "web-0", "engine-0"]
+# A pod without a request gets almost no processor time on a busy machine.
+BUSY_MACHINE = ["controller.electionTimeout=2s", "controller.resources.requests.cpu=700m"]
+BUSY_MACHINE += [f"{component}.resources.requests.cpu=250m" for component in ["store", "web", "engine"]]
+EXEC = ["kubectl", "--namespace=spillway", "exec"]
 WAITS_FOR_SIGNAL = "trap 'cp input result; exit 0' USR1; echo $$ >/tmp/pid; echo started; while :; do sleep 1; done"
+
+
+def has_two_copies(site: Site) -> bool:
+    stores = site.items("store", "ls")
+    return sum(it["state"] == "up" and not it["single_copy_folders"] for it in stores) == 2
 
 
 class Chart(ClusterTest):
@@ -28,6 +36,7 @@ class Chart(ClusterTest):
         for _ in PODS:
             self.cluster.add_volume()
         self.cluster.kubectl("create", "namespace", "spillway")
+        self.addCleanup(self.cluster.kubectl, "delete", "namespace", "spillway")
         self.cluster.kubectl("label", "namespace", "spillway", "pod-security.kubernetes.io/enforce=restricted")
 
     def own(self, *arguments: str, stdin: str = "") -> str:
@@ -36,6 +45,7 @@ class Chart(ClusterTest):
     def helm(self, verb: str, *flags: str) -> None:
         values = f"--set=image={IMAGE},engine.namespace={self.namespace},engine.declare=h100:8,engine.maxNodes=16"
         command = ["helm", verb, "berlin", str(CHART), "-n", "spillway", "--create-namespace", "--wait", values, *flags]
+        command += [f"--set={value}" for value in BUSY_MACHINE]
         if subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode != 0:
             self.fail(
                 self.own("get", "pods") + self.own("logs", "--selector=app.kubernetes.io/name=spillway", "--prefix")
@@ -46,7 +56,32 @@ class Chart(ClusterTest):
 
     def recreate(self, pod: str) -> None:
         self.own("delete", "pod", f"berlin-{pod}")
+        self.wait_until_ready(pod)
+
+    def wait_until_ready(self, pod: str) -> None:
         self.cluster.wait_until("--namespace=spillway", "wait", "--for=condition=Ready", f"pod/berlin-{pod}")
+
+    def stop_all(self, component: str) -> None:
+        self.own("scale", "statefulset", f"berlin-{component}", "--replicas=0")
+        self.own("wait", "--for=delete", "pod", f"--selector=app.kubernetes.io/component={component}", "--timeout=120s")
+
+    def erase_volume(self, pod: str) -> Path:
+        volume = self.own("get", "pvc", f"data-berlin-{pod}", "--output=jsonpath={.spec.volumeName}")
+        path = Path(self.own("get", "pv", volume, "--output=jsonpath={.spec.hostPath.path}"))
+        for entry in path.iterdir():
+            shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+        return path
+
+    def start_with_empty_volume(self, site: Site) -> None:
+        self.own("scale", "statefulset", "berlin-controller", "--replicas=3")
+        logs = "kubectl --namespace=spillway logs berlin-controller-0"
+        site.wait_until("it refuses to found a site", lambda: "is empty, but" in subprocess.getoutput(logs))
+
+    def run_script(self, controller: int, *arguments: str, stdin: bytes) -> None:
+        """Runs the chart's script in a controller's pod, and waits until that pod is ready."""
+        script = ["sh", "/etc/spillway/chart/controller", *arguments]
+        subprocess.run([*EXEC, "--stdin", f"berlin-controller-{controller}", "--", *script], input=stdin, check=True)
+        self.wait_until_ready(f"controller-{controller}")
 
     def check_result(self, site: Site, job: str, folder: Path) -> None:
         ended = self.wait(site, job)
@@ -56,7 +91,7 @@ class Chart(ClusterTest):
         (folder / "result").unlink()
 
     def test_a_site_survives_an_upgrade_the_loss_of_each_pod_and_a_reinstallation(self) -> None:
-        self.helm("install")
+        self.helm("install", "--set=store.replicas=1")
         site = self.new_site()
         site.run("login", "-", stdin=self.admin_token(0))
         self.assertEqual([site.voters(), site.node_states()], [3, {"kubernetes": "ready"}])
@@ -71,6 +106,7 @@ class Chart(ClusterTest):
 
         lending = ["--set=site.lend={all=8}", "--set-json=engine.guestTemplate={}"]
         self.helm("upgrade", *lending, "--set=store.max=80Gi")
+        site.wait_until("the added store has the upload", lambda: has_two_copies(site))
         for pod in PODS:
             self.recreate(pod)
         [pod] = self.objects("pods")
@@ -88,18 +124,10 @@ class Chart(ClusterTest):
         self.replace_first_controller(site)
 
     def replace_first_controller(self, site: Site) -> None:
-        volume = self.own("get", "pvc", "data-berlin-controller-0", "--output=jsonpath={.spec.volumeName}")
-        path = Path(json.loads(self.own("get", "pv", volume, "--output=json"))["spec"]["hostPath"]["path"])
-        self.own("scale", "statefulset", "berlin-controller", "--replicas=0")
-        self.own("wait", "--for=delete", "pod/berlin-controller-0", "--timeout=120s")
-        for entry in path.iterdir():
-            shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
-        self.own("scale", "statefulset", "berlin-controller", "--replicas=3")
-        logs = ["kubectl", "--namespace=spillway", "logs", "berlin-controller-0"]
-        site.wait_until("it refuses to found a site", lambda: "is empty, but" in subprocess.getoutput(" ".join(logs)))
+        self.stop_all("controller")
+        path = self.erase_volume("controller-0")
+        self.start_with_empty_volume(site)
         self.assertFalse((path / "controller").exists())
-        replace = ["sh", "/etc/spillway/chart/controller", "replace", "c1"]
-        self.cluster.wait_until("--namespace=spillway", "wait", "--for=condition=Ready", "pod/berlin-controller-1")
-        self.own("exec", "--stdin", "berlin-controller-0", "--", *replace, stdin=self.admin_token(1))
-        self.cluster.wait_until("--namespace=spillway", "wait", "--for=condition=Ready", "pod/berlin-controller-0")
+        self.wait_until_ready("controller-1")
+        self.run_script(0, "replace", "c1", stdin=self.admin_token(1).encode())
         self.assertEqual(site.voters(), 3)
