@@ -10,7 +10,9 @@ import pytest
 from playwright.sync_api import Page, ViewportSize, expect
 
 from spillway_e2e.browser.showcase import LONG_NODE, PEER, Showcase, running_showcase
+from spillway_e2e.browser.sites import WebServer, add_node, add_store, add_user, run_job, running_site
 from spillway_e2e.browser.visitor import DESKTOP, PHONE, Visitor
+from spillway_e2e.harness import Daemon, free_address
 
 THEMES: list[Literal["light", "dark"]] = ["light", "dark"]
 LAYOUT_FAULTS = Path(__file__).with_name("layout_faults.js").read_text()
@@ -95,11 +97,36 @@ def test_a_screen_is_legible_and_accessible_in_both_themes(
     visitor.page.set_viewport_size(viewport)
     page = open_screen(visitor, showcase, screen)
     expect(page.locator(screen.content)).to_be_visible()
+    check_both_themes(page, f"{screen.name}-{viewport['width']}")
+
+
+def test_the_overview_names_files_with_one_copy_until_they_have_two(visitor: Visitor) -> None:
+    with running_site("copies") as site:
+        add_store(site)
+        add_node(site, "n1")
+        serve = ["federation", f"--config={site.config}", "store", "serve", "--name=second", "--max=1Gi"]
+        second = Daemon(site, "second", [*serve, f"--dir={site.directory}/second", f"--listen={free_address()}"])
+        site.wait_until("both stores are up", lambda: [it["state"] for it in site.items("store", "ls")] == ["up"] * 2)
+        second.stop()
+        run_job(site, "train", "seq 100000 >out", "--outputs=out", "--wait")
+        visitor.enter_token(WebServer.shared(site).url, add_user(site, "grace", "--role=admin"))
+        page = visitor.visit("/")
+        badge = page.get_by_text("one copy", exact=True)
+        expect(badge).to_be_visible(timeout=120_000)
+        for viewport in [DESKTOP, PHONE]:
+            page.set_viewport_size(viewport)
+            check_both_themes(page, f"one-copy-{viewport['width']}")
+        second.start()
+        expect(badge).to_be_hidden()
+        page.close()
+
+
+def check_both_themes(page: Page, name: str) -> None:
     faults = []
     for theme in THEMES:
         page.emulate_media(color_scheme=theme)
         page.evaluate(TWO_FRAMES)
-        file = Path(os.environ["SCREENSHOTS"], f"{screen.name}-{viewport['width']}-{theme}.png")
+        file = Path(os.environ["SCREENSHOTS"], f"{name}-{theme}.png")
         page.screenshot(path=file, full_page=page.locator("dialog[open]").count() == 0, caret="initial")
         faults += [f"{theme}: {fault}" for fault in page.evaluate(LAYOUT_FAULTS) + accessibility_faults(page)]
     assert not faults, "\n".join(faults)

@@ -167,6 +167,13 @@ class Cluster:
         command = ["ctr", f"--address={self.directory / node}/socket", "--namespace=k8s.io", "images", "import"]
         subprocess.run([*command, "--snapshotter=native", archive], check=True, stdout=subprocess.DEVNULL)
 
+    def kill_container(self, pod: Any) -> None:
+        """Sends SIGKILL to the pod's only container."""
+        [status] = pod["status"]["containerStatuses"]
+        command = ["ctr", f"--address={self.directory / pod['spec']['nodeName']}/socket", "--namespace=k8s.io"]
+        container = status["containerID"].removeprefix("containerd://")
+        subprocess.run([*command, "tasks", "kill", "--signal=SIGKILL", container], check=True)
+
     def add_gpus(self, node: str) -> None:
         self.wait_until("wait", "--for=condition=Ready", f"node/{node}")
         status = json.dumps({"status": {"capacity": {"nvidia.com/gpu": str(GPUS)}}})
@@ -188,11 +195,11 @@ class Cluster:
         manifest = {"apiVersion": version, "kind": kind, "metadata": {"name": name}, **fields}
         self.kubectl(f"--namespace={namespace}", "create", "--filename=-", stdin=json.dumps(manifest))
 
-    def add_volume(self) -> Path:
+    def add_volume(self, mode: str = "ReadWriteOnce") -> Path:
         """Adds a volume for the next claim. Every node has it."""
         path = Path(tempfile.mkdtemp(prefix="volume-", dir=self.directory))
         path.chmod(0o777)
-        spec = {"capacity": {"storage": "1Pi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": str(path)}}
+        spec = {"capacity": {"storage": "1Pi"}, "accessModes": [mode], "hostPath": {"path": str(path)}}
         self.create("default", "v1", "PersistentVolume", secrets.token_hex(4), spec=spec)
         return path
 

@@ -3,11 +3,13 @@
 import base64
 import json
 import shutil
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
 from spillway_e2e.harness import Site, write_cdi_file
 from spillway_e2e.kubernetes.cluster import BUSYBOX, GPUS, ClusterTest
+from spillway_e2e.long_log import DELIVERY_SECONDS, PRINTS_LONG_LOG, has_long_log
 
 JOBS = sorted((Path(__file__).parent / "jobs").glob("*.yaml"))
 WITH_OBJECTS = ["claim", "secret"]
@@ -143,6 +145,23 @@ class Engines(ClusterTest):
         self.wait_until_released(site)
         logs = [site.run("job", "logs", job, f"--epoch={epoch}") for epoch in [1, 2, 3]]
         self.assertEqual(logs, ["started\nsaved 1\n", "started\nsaved 2\n", "saved 1\nsaved 2\n"])
+
+    def test_long_logs_outlive_a_pod_that_ends_and_one_that_is_killed(self) -> None:
+        site = self.found("--node-lease=20s")
+        self.add_engine(site)
+        ended = self.start(site, PRINTS_LONG_LOG)
+        self.wait(site, ended)
+        self.wait_until_released(site)
+        self.assertTrue(has_long_log(site, ended))
+
+        killed = self.start(site, f"{PRINTS_LONG_LOG}; sleep 1000", "--retries=0")
+        site.wait_until("the job has printed", lambda: has_long_log(site, killed))
+        time.sleep(DELIVERY_SECONDS)
+        [pod] = json.loads(self.kubectl("get", "pods", "--output=json"))["items"]
+        self.cluster.kill_container(pod)
+        self.assertEqual(self.wait(site, killed)["state"], "lost")
+        self.wait_until_released(site)
+        self.assertTrue(has_long_log(site, killed))
 
     def test_job_why_says_why_pods_wait_and_cancelling_removes_them(self) -> None:
         site = self.found()

@@ -79,7 +79,7 @@ class Backups(MixedTest):
         expected = report(home, "--by=peer")["giga"]["gpu_hours"]
         home.programs = NEW
         restore(home, backup, lose_controllers(home), "restored")
-        home.run("upgrade", "finalize")
+        home.wait_until("it has version 25", lambda: home.call("upgrade", "finalize").stdout.strip() == "25")
         printing = ["usage", "statement", "--peer=giga", THIS_MONTH]
         home.wait_until("the batch is back", lambda: home.call(*printing).returncode == 0)
         statement = home.run(*printing)

@@ -4,9 +4,11 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from spillway_e2e.long_log import DELIVERY_SECONDS, PRINTS_LONG_LOG, has_long_log
 from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, as_user, cluster, ordinary_site, wait_for_file
 
 SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.sbatch"))
@@ -96,6 +98,24 @@ class Engines(EngineTest):
             self.assertEqual(users[name].logs(job).split(), [name, "0"])
             users[name].run("job", "cp", f"{job}:result", ".")
             self.assertEqual((users[name].home / "result").read_text(), name)
+
+    def test_long_logs_outlive_an_allocation_that_ends_and_one_that_is_killed(self) -> None:
+        site = self.found("--node-lease=20s")
+        self.add_engine(site)
+        ada = User(site, "ada")
+        ended = ada.start(PRINTS_LONG_LOG)
+        ada.wait(ended)
+        self.wait_until_released(site)
+        self.assertTrue(has_long_log(ada, ended))
+
+        killed = ada.start(f"{PRINTS_LONG_LOG}; sleep 1000", "--retries=0")
+        site.wait_until("the job has printed", lambda: has_long_log(ada, killed))
+        time.sleep(DELIVERY_SECONDS)
+        [allocation] = self.cluster.jobs()
+        self.cluster.run("scancel", "--signal=KILL", f"{allocation}.0")
+        self.assertEqual(ada.wait(killed)["state"], "lost")
+        self.wait_until_released(site)
+        self.assertTrue(has_long_log(ada, killed))
 
     def test_sessions_reach_temporary_nodes(self) -> None:
         site = self.found()

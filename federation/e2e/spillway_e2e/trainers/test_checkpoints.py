@@ -9,6 +9,10 @@ from spillway_e2e.trainers.lab import Job, Lab, federation, wait_until
 EXAMPLES = REPOSITORY / "specs/examples/checkpoints"
 
 
+def example(name: str) -> str:
+    return (EXAMPLES / f"{name}.yaml").read_text()
+
+
 class Checkpoints(unittest.TestCase):
     lab: Lab
 
@@ -16,8 +20,7 @@ class Checkpoints(unittest.TestCase):
     def setUpClass(cls) -> None:
         cls.lab = Lab(nodes=4, gpus=1)
 
-    def check_move(self, name: str, result: str) -> None:
-        job = Job((EXAMPLES / f"{name}.yaml").read_text())
+    def check_move(self, job: Job, result: str) -> None:
         wait_until(
             "a checkpoint", lambda: job.show()["files"]["checkpoints"] or job.show()["exit_code"] is not None, pause=0.2
         )
@@ -33,10 +36,17 @@ class Checkpoints(unittest.TestCase):
         self.assertTrue((copy / result).stat().st_size)
 
     def test_lightning(self) -> None:
-        self.check_move("lightning", "model.ckpt")
+        self.check_move(Job(example("lightning")), "model.ckpt")
 
     def test_hf_trainer(self) -> None:
-        self.check_move("hf-trainer", "model.safetensors")
+        self.check_move(Job(example("hf-trainer")), "model.safetensors")
 
     def test_sharded(self) -> None:
-        self.check_move("sharded", "weights.pt")
+        self.check_move(Job(example("sharded")), "weights.pt")
+
+    def test_each_node_restores_only_its_own_shard(self) -> None:
+        text = example("sharded").replace("sharded: true", "sharded: true, restore: own")
+        job = Job(text.replace("mkdir results", "mkdir results; echo restored $(ls -A ckpt/*)"))
+        self.check_move(job, "weights.pt")
+        restored = [set(line.split()) for line in re.findall(r"restored (\S.*)", job.logs())]
+        self.assertCountEqual(restored, [{".metadata", f"__{rank}_0.distcp"} for rank in range(2)])
