@@ -214,7 +214,14 @@ fn oldest(
         .iter()
         .filter(|(id, folder)| helps(id, folder) && kind.may_evict(state, id, folder, at));
     let mut candidates: Vec<_> = folders.filter(|(id, it)| !in_use.protects(id, it, at)).collect();
-    candidates.sort_by_cached_key(|(id, folder)| (is_awaited_output(state, id), folder.used_at));
+    let has_recovered = candidates.iter().any(|(id, _)| is_only_recovered(state, id));
+    candidates.sort_by_cached_key(|(id, folder)| {
+        // An unverified result must not displace a provisional one, whose sender is known.
+        let is_spared = has_recovered
+            && id.job.is_some_and(|job| in_use.contains_job(job))
+            && !is_only_recovered(state, id);
+        (is_awaited_output(state, id), is_spared, folder.used_at)
+    });
     if candidates.iter().any(|(_, folder)| folder.log.is_some()) {
         // Recent logs come after expired folders, and before the other files of jobs.
         candidates
