@@ -11,6 +11,8 @@ site:
   # These two are read only when the site is founded. With `proven`, each pod tests its GPUs before its job starts.
   trust: declared
   country: DE
+  # Further flags of `federation init`, without spaces: ["--node-lease=2m"].
+  initFlags: []
   # What peers may borrow, as for `federation site set --lend`: ["all=16"]. It also needs `engine.guestTemplate`.
   lend: []
 

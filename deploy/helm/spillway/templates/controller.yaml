@@ -15,6 +15,7 @@
 {{- $env := dict
   "TRUST" .Values.site.trust
   "COUNTRY" .Values.site.country
+  "INIT_FLAGS" (join " " .Values.site.initFlags)
   "STORES" (include "spillway.stores" $this)
   "LEND" (join " " .Values.site.lend)
   "ADDRESSES" (join " " .Values.controller.addresses) }}

@@ -1,6 +1,7 @@
 """The Helm chart on real Kubernetes."""
 
 import gzip
+import json
 import os
 import shutil
 import subprocess
@@ -131,3 +132,50 @@ class Chart(ClusterTest):
         self.wait_until_ready("controller-1")
         self.run_script(0, "replace", "c1", stdin=self.admin_token(1).encode())
         self.assertEqual(site.voters(), 3)
+
+    def test_results_survive_the_loss_of_all_controllers_and_one_store(self) -> None:
+        backups = self.cluster.add_volume("ReadWriteMany")
+        claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+        self.cluster.create("spillway", "v1", "PersistentVolumeClaim", "backups", spec=claim)
+        short_recovery = "--set=site.initFlags={--node-lease=60s,--loan-term=60s}"
+        self.helm("install", "--set=controller.backups.claim=backups", short_recovery)
+        site = self.new_site()
+        site.run("login", "-", stdin=self.admin_token(0))
+        key = subprocess.check_output([*EXEC, "berlin-controller-0", "--", "tar", "-cC/data/controller", "authority"])
+        older = self.start(site, "echo words >result", "--outputs=result")
+        folder = site.directory / "copy"
+        folder.mkdir()
+        self.check_result(site, older, folder)
+        self.recreate("controller-0")
+        site.wait_until("each start has made a backup", lambda: len(list(backups.glob("*.spillway-backup"))) == 2)
+        newer = self.start(site, "echo words >result", "--outputs=result")
+        self.check_result(site, newer, folder)
+        site.wait_until("both stores have the results", lambda: has_two_copies(site))
+        self.wait_until_released(site)
+
+        self.stop_all("controller")
+        self.stop_all("store")
+        for pod in ["controller-0", "controller-1", "controller-2", "store-0"]:
+            self.erase_volume(pod)
+        self.own("scale", "statefulset", "berlin-store", "--replicas=2")
+        self.start_with_empty_volume(site)
+        self.run_script(0, "restore", f"/backups/{max(backups.glob('*.spillway-backup')).name}", stdin=key)
+        for controller in [1, 2]:
+            self.run_script(controller, "add", stdin=self.admin_token(0).encode())
+
+        restored = self.new_site()
+        restored.run("login", "-", stdin=self.admin_token(0))
+        self.assertEqual(restored.voters(), 3)
+        self.check_result(restored, older, folder)
+        restored.wait_until("the newer result is listed", lambda: restored.items("store", "recovered", "ls"))
+        restored.run("store", "recovered", "cp", newer, str(folder))
+        self.assertEqual((folder / "result").read_text(), "words\n")
+        restored.run("audit", "verify")
+        self.replace_first_store(restored)
+
+    def replace_first_store(self, site: Site) -> None:
+        site.run("store", "rm", "berlin-store-0", "--force")
+        patch = json.dumps({"stringData": {"store": self.admin_token(0)}})
+        self.own("patch", "secret", "berlin-bootstrap", "--patch-file=/dev/stdin", stdin=patch)
+        self.recreate("store-0")
+        site.wait_until("the copies are replaced", lambda: has_two_copies(site))
