@@ -50,6 +50,8 @@ const SOURCES: &[&str] = &[
     "fault",
     "gpu",
     "isolation",
+    "isolation/destination",
+    "isolation/network",
     "job",
     "gpu/measure",
     "job/output_files",

@@ -20,6 +20,7 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
 mod edited;
+mod isolation;
 
 const MINIMAL: &str = "\
 apiVersion: spillway/v1
@@ -303,7 +304,7 @@ fn a_mistake_is_reported_with_its_path_and_place() {
         ("placement: {dataResidency: [de]}", "spec.placement.dataResidency[0]", "de]", "country"),
         ("placement: {sites: []}", "spec.placement.sites", "sites", "an empty list"),
         ("placement:\n    dataResidency:", "spec.placement.dataResidency", "data", "found nothing"),
-        ("secrets: [a]", "spec.secrets", "secrets", "not a known field"),
+        ("sidecars: [a]", "spec.sidecars", "sidecars", "not a known field"),
         ("run: {}", "", "run", "`run` appears twice"),
     ];
     for (lines, path, under, reason) in cases {
@@ -995,21 +996,4 @@ fn workdir_together_with_files_is_refused() {
 fn job_with_files_may_write_its_output_to_the_work_folder() {
     let spec = with("    stdout: logs/out.txt\n  outputs: logs").unwrap();
     assert_eq!(spec.output_files.stdout, "logs/out.txt");
-}
-
-#[test]
-fn secrets_are_names_or_tables() {
-    let spec = with("  secrets: [A, {name: b-key, env: B}, {name: c, file: c.json}]").unwrap();
-    let variables = spec.secrets.all.iter().map(|it| it.variable.as_deref());
-    assert!(variables.eq([Some("A"), Some("B"), None]));
-    for (list, message) in [
-        ("[b-key]", "not a variable name"),
-        ("[RANK]", "set by Spillway"),
-        ("[A, A]", "two entries"),
-        ("[{name: a, file: ../b}]", "not a plain file name"),
-        ("[{name: a, value: b}]", "`value`"),
-    ] {
-        let error = with(&format!("  secrets: {list}")).unwrap_err().to_string();
-        assert!(error.contains(message), "{error}");
-    }
 }

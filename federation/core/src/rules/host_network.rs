@@ -1,4 +1,4 @@
-//! Who may use a node's own network. Gangs and jobs with `spec.network: host` share its ports, so a
+//! The users of a node's network. Gangs and jobs with `spec.network: host` share its ports, so a
 //! node that separates networks runs such jobs of only one account at a time.
 
 use alloc::vec::Vec;

@@ -48,16 +48,13 @@ pub(super) use bitset::number;
 pub use explain::{ClassTotals, Shortage};
 pub(crate) use restriction::Restriction;
 pub use types::{
-    Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GpuAsk, GpuMask, GroupIndex,
-    LOOKED_AT_MAX, Level, NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart, Together,
+    Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GPU_MILLI, GpuAsk, GpuMask, GroupIndex,
+    LOOKED_AT_MAX, Level, NODE_GPUS_MAX, NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart,
+    Together,
 };
 
 /// The maximum number of racks or domains that are examined for one group of a gang.
 pub const GROUPS_LOOKED_AT_MAX: u32 = 256;
-/// The maximum number of GPUs per node. Further GPUs are ignored.
-pub const NODE_GPUS_MAX: u32 = 128;
-/// Thousandths of a GPU.
-pub const GPU_MILLI: u16 = 1_000;
 
 /// The nodes of a site and their free resources.
 #[derive(Debug, Clone, Default)]

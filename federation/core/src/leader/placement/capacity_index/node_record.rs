@@ -4,8 +4,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::types::TakenPart;
-use super::{GPU_MILLI, GpuMask, NODE_GPUS_MAX};
+use super::types::{GPU_MILLI, GpuMask, NODE_GPUS_MAX, TakenPart};
 
 /// One node.
 #[derive(Debug, Clone, Default)]

@@ -10,6 +10,10 @@ use crate::rules::host_network::NetworkUser;
 /// The maximum number of shapes that one decision examines. If a class has more distinct shapes, a
 /// decision may fail although one of the last shapes would fit.
 pub const LOOKED_AT_MAX: u32 = 4_096;
+/// The maximum number of GPUs per node. Further GPUs are ignored.
+pub const NODE_GPUS_MAX: u32 = 128;
+/// Thousandths of a GPU.
+pub const GPU_MILLI: u16 = 1_000;
 
 macro_rules! indexes {
     ($($(#[$meta:meta])* $name:ident($ty:ty);)*) => {$(
@@ -98,7 +102,7 @@ impl GpuMask {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct NodeShape {
     pub class: ClassIndex,
-    /// GPUs beyond [`NODE_GPUS_MAX`](super::NODE_GPUS_MAX) are ignored.
+    /// GPUs beyond [`NODE_GPUS_MAX`] are ignored.
     pub gpus: u32,
     pub cpu_milli: u32,
     pub memory_mib: u32,

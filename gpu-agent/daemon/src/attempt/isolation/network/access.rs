@@ -20,12 +20,12 @@ pub(super) const NAME_LIFETIME: Millis = Millis(30_000);
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct AccessList {
     /// It takes precedence.
-    pub(super) allowed: Vec<Target>,
-    pub(super) closed: Vec<Target>,
+    pub(super) allowed: Vec<FilterTarget>,
+    pub(super) closed: Vec<FilterTarget>,
 }
 
 #[derive(PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct FilterTarget {
     pub(super) addresses: AddressRange,
     pub(super) ports: Option<RangeInclusive<u16>>,
 }
@@ -39,7 +39,7 @@ struct ResolvedName {
     at: Option<Instant>,
 }
 
-impl Target {
+impl FilterTarget {
     pub(super) fn port(address: IpAddr, port: u16) -> Self {
         Self { addresses: address.into(), ports: Some(port..=port) }
     }
@@ -80,10 +80,10 @@ impl NameCache {
         access: &NetworkAccess,
         node: &NodeNetwork,
     ) -> AccessList {
-        let servers = name_servers().into_iter().map(|server| Target::port(server, DNS_PORT));
-        let mut allowed: Vec<Target> = servers.collect();
+        let servers = name_servers().into_iter().map(|server| FilterTarget::port(server, DNS_PORT));
+        let mut allowed: Vec<FilterTarget> = servers.collect();
         let listed = access.allowed.iter().flat_map(|it| self.targets(now, it));
-        allowed.extend(listed.flat_map(Target::around_loopback));
+        allowed.extend(listed.flat_map(FilterTarget::around_loopback));
         allowed.extend(access.jobs.iter().flat_map(|job| job_targets(job, node)));
 
         let mut subnets =
@@ -92,19 +92,22 @@ impl NameCache {
         subnets.retain(|it| family_of(it.first) == family_of(it.last));
         subnets.sort_unstable();
         subnets.dedup();
-        let subnets = subnets.into_iter().map(|addresses| Target { addresses, ports: None });
+        let subnets = subnets.into_iter().map(|addresses| FilterTarget { addresses, ports: None });
         let listed = access.closed.iter().flat_map(|it| self.targets(now, it));
         AccessList { allowed, closed: subnets.chain(listed).collect() }
     }
 
-    fn targets(&mut self, now: Instant, destination: &Destination) -> Vec<Target> {
+    fn targets(&mut self, now: Instant, destination: &Destination) -> Vec<FilterTarget> {
         let ranges = match &destination.hosts {
             Hosts::Name(name) => AddressRange::fold(self.look_up(now, name)),
             Hosts::Address(address) => vec![(*address).into()],
             Hosts::Network { address, prefix } => vec![AddressRange::of_prefix(*address, *prefix)],
         };
         let ports = &destination.ports;
-        ranges.into_iter().map(|addresses| Target { addresses, ports: ports.clone() }).collect()
+        ranges
+            .into_iter()
+            .map(|addresses| FilterTarget { addresses, ports: ports.clone() })
+            .collect()
     }
 
     /// A name keeps its last addresses while the name service fails.
@@ -128,7 +131,7 @@ pub(super) fn port_range(first: u32, count: u32) -> Option<RangeInclusive<u16>> 
 
 /// Another machine may have an address of this one, such as 127.0.1.1 or that of Docker's bridge.
 /// Here it would lead to another account's job with the same ports.
-fn job_targets(job: &AssignedPorts, node: &NodeNetwork) -> Vec<Target> {
+fn job_targets(job: &AssignedPorts, node: &NodeNetwork) -> Vec<FilterTarget> {
     let Some(ports) = port_range(job.first, job.count) else { return Vec::new() };
     let mut addresses = job.addresses.clone();
     addresses.retain(|address| !address.is_loopback() && !node.addresses.contains(address));
@@ -136,7 +139,7 @@ fn job_targets(job: &AssignedPorts, node: &NodeNetwork) -> Vec<Target> {
         addresses.clone_from(&job.addresses);
     }
     let ranges = addresses.into_iter().map(AddressRange::from);
-    ranges.map(|addresses| Target { addresses, ports: Some(ports.clone()) }).collect()
+    ranges.map(|addresses| FilterTarget { addresses, ports: Some(ports.clone()) }).collect()
 }
 
 #[cfg(test)]

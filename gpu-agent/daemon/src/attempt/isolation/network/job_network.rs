@@ -28,7 +28,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct JobNetwork {
     pool_uid: u32,
     namespace: Option<Arc<NetworkNamespace>>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedNetwork>,
 }
 
 /// What distinguishes the sockets of an attempt on the node's network.
@@ -37,7 +37,7 @@ pub(crate) struct SocketOwner {
     pub(crate) users: Vec<RangeInclusive<u32>>,
 }
 
-struct Shared {
+struct SharedNetwork {
     env: Env,
     node: NodeNetwork,
     /// Its lock is never held during a system call.
@@ -144,7 +144,7 @@ impl JobNetwork {
         };
         let state =
             FilterState { filter, own_ports: None, names: NameCache::default(), applied: None };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedNetwork {
             env: env.clone(),
             node: plan.node.clone(),
             ordered: Mutex::default(),
@@ -166,7 +166,7 @@ impl JobNetwork {
     }
 }
 
-impl Shared {
+impl SharedNetwork {
     fn apply_orders(&self, state: &mut FilterState) -> io::Result<()> {
         let now = self.env.clock.now();
         let orders = self.ordered.lock().clone();
@@ -187,7 +187,7 @@ impl Shared {
 }
 
 /// After an error the previous rules stay, and the next tick tries again.
-fn follow(shared: &Weak<Shared>) {
+fn follow(shared: &Weak<SharedNetwork>) {
     loop {
         thread::sleep(TICK);
         let Some(shared) = shared.upgrade() else { return };

@@ -40,7 +40,7 @@ pub(super) struct LinkPool {
     count: u16,
 }
 
-pub(super) struct Link {
+pub(super) struct VethLink {
     pub(super) namespace: Arc<NetworkNamespace>,
     /// The name of the node's end.
     pub(super) name: String,
@@ -74,7 +74,7 @@ impl LinkPool {
     }
 }
 
-impl Link {
+impl VethLink {
     pub(super) fn create(pool: &LinkPool, addresses: &[IpAddr], seed: u64) -> io::Result<Self> {
         let namespace = Arc::new(NetworkNamespace::create()?);
         let node = Routing::open()?;

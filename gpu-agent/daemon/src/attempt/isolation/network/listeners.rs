@@ -24,7 +24,7 @@ const TCP_UNACKNOWLEDGED_END: u32 = (1 << 4) | (1 << 9) | (1 << 11);
 const SOCKET_ID_BYTES: usize = 48;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Listener {
+pub(super) struct JobListener {
     pub(super) protocol: u8,
     pub(super) address: SocketAddr,
 }
@@ -57,7 +57,7 @@ impl SocketTables {
         Ok(counts)
     }
 
-    pub(super) fn listeners(&self) -> io::Result<BTreeSet<Listener>> {
+    pub(super) fn listeners(&self) -> io::Result<BTreeSet<JobListener>> {
         let mut found = BTreeSet::new();
         for family in [IPV4, IPV6] {
             found.extend(self.list(family, TCP, TCP_LISTEN)?);
@@ -72,17 +72,17 @@ impl SocketTables {
         lists.into_iter().flatten().any(|sockets| !sockets.is_empty())
     }
 
-    fn list(&self, family: u8, protocol: u8, states: u32) -> io::Result<Vec<Listener>> {
+    fn list(&self, family: u8, protocol: u8, states: u32) -> io::Result<Vec<JobListener>> {
         let states = states.to_ne_bytes();
         let request =
             Payload::with_header(&[&[family, protocol, 0, 0], &states, &[0; SOCKET_ID_BYTES]]);
         let answers = self.diagnostics.request(&request.into_message(SOCK_DIAG_BY_FAMILY, DUMP))?;
         let addresses = answers.iter().filter_map(|answer| local_address(answer));
-        Ok(addresses.map(|address| Listener { protocol, address }).collect())
+        Ok(addresses.map(|address| JobListener { protocol, address }).collect())
     }
 }
 
-impl Listener {
+impl JobListener {
     /// Matches its protocol and its port.
     pub(super) fn port_rule(self) -> Rule {
         let port = self.address.port();

@@ -9,13 +9,13 @@ use std::os::fd::OwnedFd;
 
 use specs::unit::{Instant, Millis};
 
-use super::access::{AccessList, Target};
+use super::access::{AccessList, FilterTarget};
 use super::addresses::ipv4_loopback;
 use super::dns_relay::{DNS_PORT, DnsRelay};
 use super::forwarding::{Forwarding, can_forward_ipv6};
 use super::host::tagged;
-use super::link::{GATEWAY, JOB_LINKS, Link, TO_NODE_MARK, transit_address};
-use super::listeners::{Listener, SocketTables};
+use super::link::{GATEWAY, JOB_LINKS, TO_NODE_MARK, VethLink, transit_address};
+use super::listeners::{JobListener, SocketTables};
 use super::netlink::{IPV6, family_of};
 use super::routing::{JOB_INTERFACE, LOOPBACK, Routing};
 use super::rule::{INVALID, NEW, Rule, rejection, rule};
@@ -36,12 +36,12 @@ pub(super) struct PrivateNetwork {
     initial_counts: Vec<u32>,
     last_scan: Option<Scan>,
     /// The listeners on assigned ports, with the sockets that reserve them on the node.
-    published: BTreeMap<Listener, OwnedFd>,
+    published: BTreeMap<JobListener, OwnedFd>,
     /// The ports at which the job's own addresses may lead to the node.
     node_ports: Vec<RangeInclusive<u16>>,
     /// The job's listeners on those ports.
-    shadowing: Vec<Listener>,
-    pub(super) link: Link,
+    shadowing: Vec<JobListener>,
+    pub(super) link: VethLink,
 }
 
 struct Scan {
@@ -56,7 +56,7 @@ impl PrivateNetwork {
         forwarding: Option<Forwarding>,
         seed: u64,
     ) -> io::Result<Self> {
-        let link = Link::create(&JOB_LINKS, addresses, seed)?;
+        let link = VethLink::create(&JOB_LINKS, addresses, seed)?;
         let job_table = link.namespace.run(|| Table::create("spillway", &job_chains(&link)))??;
         let mut chains = node_chains(&link);
         chains.extend(forwarding.iter().flat_map(Forwarding::guard));
@@ -89,8 +89,9 @@ impl PrivateNetwork {
         let mut local = Vec::from_iter(own_ports.clone());
         local.push(rule().jump("shadowing"));
         local.push(rule().destination(IpAddr::from(Ipv6Addr::LOCALHOST).into()).accept());
-        local
-            .extend(self.relays.iter().map(|it| Target::port(it.server, DNS_PORT).rule().accept()));
+        local.extend(
+            self.relays.iter().map(|it| FilterTarget::port(it.server, DNS_PORT).rule().accept()),
+        );
         let with_ports = access.allowed.iter().filter(|target| target.ports.is_some());
         local.extend(with_ports.map(|target| target.rule().goto("to-node")));
 
@@ -132,12 +133,12 @@ impl PrivateNetwork {
     }
 
     /// Lets the job reach its own server on a port that it may also reach on the node.
-    fn shadow(&mut self, found: &BTreeSet<Listener>) -> io::Result<()> {
+    fn shadow(&mut self, found: &BTreeSet<JobListener>) -> io::Result<()> {
         let shadowing = found.iter().copied().filter(|listener| {
             let port = listener.address.port();
             port != DNS_PORT && self.node_ports.iter().any(|ports| ports.contains(&port))
         });
-        let shadowing: Vec<Listener> = shadowing.take(SHADOWING_MAX).collect();
+        let shadowing: Vec<JobListener> = shadowing.take(SHADOWING_MAX).collect();
         if shadowing != self.shadowing {
             let rules = shadowing.iter().map(|listener| listener.rule().accept());
             self.job_table.replace(&[Chain::new("shadowing", rules)])?;
@@ -150,13 +151,13 @@ impl PrivateNetwork {
     /// listener stays free, because another site on the machine may assign it too.
     fn publish(
         &mut self,
-        found: BTreeSet<Listener>,
+        found: BTreeSet<JobListener>,
         ports: &RangeInclusive<u16>,
     ) -> io::Result<()> {
         let assigned =
             found.into_iter().filter(|listener| ports.contains(&listener.address.port()));
-        let wanted: Vec<Listener> = assigned.flat_map(by_family).collect();
-        let before: Vec<Listener> = self.published.keys().copied().collect();
+        let wanted: Vec<JobListener> = assigned.flat_map(by_family).collect();
+        let before: Vec<JobListener> = self.published.keys().copied().collect();
         self.published.retain(|listener, _| wanted.contains(listener));
         for listener in wanted.into_iter().filter(|listener| !before.contains(listener)) {
             self.published.extend(listener.reserve().map(|socket| (listener, socket)));
@@ -200,15 +201,15 @@ impl Drop for PrivateNetwork {
 }
 
 /// A listener on `[::]` usually takes IPv4 too.
-fn by_family(listener: Listener) -> Vec<Listener> {
+fn by_family(listener: JobListener) -> Vec<JobListener> {
     if listener.address.ip() != Ipv6Addr::UNSPECIFIED {
         return vec![listener];
     }
     let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), listener.address.port());
-    vec![listener, Listener { address, ..listener }]
+    vec![listener, JobListener { address, ..listener }]
 }
 
-fn job_chains(link: &Link) -> Vec<Chain> {
+fn job_chains(link: &VethLink) -> Vec<Chain> {
     let mut output = vec![
         rule().connection_mark(TO_NODE_MARK).set_mark(TO_NODE_MARK).accept(),
         rule().output_interface(LOOPBACK).state(NEW).goto("local"),
@@ -235,7 +236,7 @@ fn job_chains(link: &Link) -> Vec<Chain> {
     ]
 }
 
-fn node_chains(link: &Link) -> Vec<Chain> {
+fn node_chains(link: &VethLink) -> Vec<Chain> {
     let jobs = JOB_LINKS.pattern();
     let mut source = Vec::new();
     for transit in &link.transit {

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use specs::unit::Instant;
 
-use super::access::{AccessList, Target};
+use super::access::{AccessList, FilterTarget};
 use super::addresses::{describe, private_ranges, routable};
 use super::dns_relay::{exchange, name_servers};
 use super::forwarding::can_forward_ipv6;
 use super::host::{HostFilter, abstract_socket_scope};
-use super::link::{GATEWAY, Link, PROBE_LINKS, transit_address};
+use super::link::{GATEWAY, PROBE_LINKS, VethLink, transit_address};
 use super::netlink::IPV4;
 use super::private::PrivateNetwork;
 use super::routing::Routing;
@@ -68,7 +68,7 @@ impl NetworkProbe {
         };
         network.link.namespace.run(|| filter.create("spillway-probe"))??;
 
-        let outside = Link::create(&PROBE_LINKS, &[], seed)?;
+        let outside = VethLink::create(&PROBE_LINKS, &[], seed)?;
         if !addresses.iter().any(IpAddr::is_ipv4) {
             // NAT needs an address of the node.
             Routing::open()?.add_address(&outside.name, transit_address(IPV4, GATEWAY + 1))?;
@@ -119,8 +119,9 @@ impl NetworkProbe {
     }
 
     fn allow(&mut self, address: SocketAddr) -> io::Result<()> {
-        let allowed = vec![Target::port(address.ip(), address.port())];
-        let closed = private_ranges().map(|addresses| Target { addresses, ports: None }).into();
+        let allowed = vec![FilterTarget::port(address.ip(), address.port())];
+        let closed =
+            private_ranges().map(|addresses| FilterTarget { addresses, ports: None }).into();
         self.network.set_access(&AccessList { allowed, closed }, None)
     }
 
