@@ -78,7 +78,8 @@ class Ports(SessionTest):
                 forwarder.expect(f"does not listen on port {foreign}")
             of_node.setblocking(False)
             self.assertRaises(BlockingIOError, of_node.accept)
-        self.assertIn("cannot listen on local port", self.home.call("job", "port-forward", job, str(port)).stderr)
+            taken = str(of_node.getsockname()[1])
+            self.assertIn("cannot listen on local port", self.home.call("job", "port-forward", job, taken).stderr)
 
     def test_ssh_forwards_to_a_server_that_its_session_has_started(self) -> None:
         local = free_port()

@@ -12,11 +12,12 @@ use specs::wire::agent::{Cause, DesiredState, Launch};
 use super::machine::{FOUR_GPUS, Finished, Machine, POOL_UID, own};
 use crate::agent::support::{eventually, script};
 
-/// Prints what a task can observe of its sandbox, without the names of its attempt.
+/// Prints what a task can observe of its sandbox, without the names of its attempt and the
+/// mounts of other tests.
 const DESCRIBE: &str = r#"{
     id; umask; nice; pwd; cat ../hosts; head -qn1 /etc/passwd /etc/group
     find /dev /run /tmp /var/tmp /var/spool -printf '%p %u %m\n' | sort
-    cut -d' ' -f5,6 /proc/self/mountinfo | sort
+    cut -d' ' -f5,6 /proc/self/mountinfo | awk '!/^.tmp.[.]tmp/ || /attempts/' | sort
     df --output=size /dev/shm; ipcs; ls /proc/self/fd
     for gpu in /mnt/dev/nvidia?; do cat $gpu; done
     touch file "$SPILLWAY_CHECKPOINT_FILE"
