@@ -154,7 +154,8 @@ fn accounts_share_a_public_image_but_repositories_share_no_layers() {
 fn remote_commands_and_sessions_have_the_seccomp_filter_and_the_rendezvous_id() {
     let world = World::new();
     let Some(registry) = Registry::start(&world) else { return };
-    let mut site = site_without_nodes(&world, SitePlan::small("berlin"));
+    let mut site =
+        site_without_nodes(&world, SitePlan { has_store: true, ..SitePlan::small("berlin") });
     registry.add_node(&mut site, "b1", &registry.address, &["--address=127.0.0.1"]);
     registry.add_node(&mut site, "b2", &registry.address, &["--address=127.0.0.2"]);
     registry.log_in(&site, PASSWORD, &["--account=acme"]).success();

@@ -171,6 +171,9 @@ fn assert_only_problem(items: &[Value], planted: &Planted) {
     let mut problems: Vec<&Value> = items.iter().filter(|it| it["advice"] != "").collect();
     // runc needs cgroups too.
     problems.retain(|it| planted.check != "cgroups" || it["check"] != "containers");
+    // The networks of jobs need cgroups and a loopback interface.
+    let breaks_networks = planted.check == "cgroups" || planted.commands.contains("unshare --net");
+    problems.retain(|it| !breaks_networks || it["check"] != "job-networks");
     let [problem] = problems[..] else { panic!("{}: {problems:?}", planted.commands) };
     let is_named = problem["check"] == planted.check
         && problem["level"] == planted.level
@@ -187,7 +190,7 @@ fn each_planted_fault_is_named_with_its_remedy_and_the_token_stays_valid() {
     let world = World::new();
     let site = prepare(&world);
     let good = check(&world, "");
-    assert!(good.len() == 13 && good.iter().all(|it| it["level"] == "ok"), "{good:?}");
+    assert!(good.len() == 14 && good.iter().all(|it| it["level"] == "ok"), "{good:?}");
     for planted in &FAULTS {
         assert_only_problem(&check(&world, planted.commands), planted);
     }
