@@ -5,7 +5,7 @@
 #   short-jobs.sh [--output] [--isolated] BIN_DIR [THOUSANDS]      as root; the packages are those of slurm.sh
 #
 # With --output, each job prints one line, and the Spillway site has its built-in store.
-# With --isolated, Spillway runs the jobs in sandboxes.
+# With --isolated, Spillway runs the jobs in sandboxes. JOB_NETWORKS=shared gives them no networks of their own.
 set -euo pipefail
 options=()
 script='exit 0'
@@ -68,6 +68,7 @@ measure_spillway() {
     # The previous release has no built-in store.
     local flags=()
     if [[ ${#options[@]} == 0 && $("$bin/federation" init --help) == *--no-store* ]]; then flags=(--no-store); fi
+    if [[ -n ${JOB_NETWORKS:-} ]]; then flags+=(--job-networks "$JOB_NETWORKS"); fi
     "$bin/federation" init "${flags[@]}" --site short --trust declared --run-as "${SHORT_JOBS_RUN_AS:-agent}" --listen 127.0.0.1:7801 --dir "$work/c1" >/dev/null 2>&1
     "$bin/federation" serve --dir "$work/c1" >"$work/c1.log" 2>&1 &
     until "$bin/federation" node ls >/dev/null 2>&1; do sleep 0.2; done
