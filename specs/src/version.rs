@@ -78,6 +78,8 @@ impl ClusterVersion {
     pub const COPIES: Self = Self(25);
     /// Separate networks and secrets for jobs: `specs/decisions/0076-job-networks.md`.
     pub const TENANT_SEPARATION: Self = Self(26);
+    /// Engines that keep their users apart: `specs/decisions/0078-requests-that-cannot-start.md`.
+    pub const SHARED_ENGINES: Self = Self(27);
 
     #[must_use]
     pub fn next(self) -> Self {
