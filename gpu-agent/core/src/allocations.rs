@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 
 use specs::id::{NodeRequestId, Revision};
 use specs::wire::engine::{
-    AllocationPhase, AllocationReport, DETAIL_BYTES_MAX, EngineOrders, RequestOrder,
+    AllocationPhase, AllocationReport, DETAIL_BYTES_MAX, EngineOrders, Obstacle, RequestOrder,
 };
 
 /// Most bytes of all details in one report, which must stay below the limit of its method.
@@ -25,12 +25,9 @@ const DETAILS_BYTES_MAX: usize = 512 << 10;
 /// An allocation of this engine, as the cluster lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedAllocation {
-    pub request: NodeRequestId,
     /// The cluster's id.
     pub id: String,
-    pub phase: AllocationPhase,
-    /// Its id and its state, for people.
-    pub detail: String,
+    pub report: AllocationReport,
 }
 
 /// An allocation to cancel.
@@ -47,7 +44,7 @@ pub struct Cancellation {
 pub enum Submission {
     /// With a description for people.
     Accepted(String),
-    Refused(String),
+    Refused(Obstacle, String),
     /// No answer came. The cluster may have accepted it.
     Unknown,
 }
@@ -87,28 +84,27 @@ impl Allocations {
     pub fn handle_listing(&mut self, listed: &[ListedAllocation]) -> Vec<Cancellation> {
         let Some(orders) = &self.orders else { return Vec::new() };
         self.may_submit = true;
-        self.present = listed.iter().map(|allocation| allocation.request).collect();
+        self.present = listed.iter().map(|allocation| allocation.report.request).collect();
         let mut by_request: BTreeMap<NodeRequestId, Vec<&ListedAllocation>> = BTreeMap::new();
         for allocation in listed {
-            by_request.entry(allocation.request).or_default().push(allocation);
+            by_request.entry(allocation.report.request).or_default().push(allocation);
         }
         let mut cancellations = Vec::new();
         for order in &orders.requests {
             let request = order.request;
             let all = by_request.remove(&request).unwrap_or_default();
-            let Some(main) = all.iter().min_by_key(|it| precedence(it.phase)) else {
+            let Some(main) = all.iter().min_by_key(|it| precedence(it.report.phase)) else {
                 let ended = missing(order, self.known.get(&request));
                 self.known.extend(ended.map(|report| (request, report)));
                 continue;
             };
-            let detail = main.detail.clone();
-            self.known.insert(request, AllocationReport { request, phase: main.phase, detail });
-            let pending = all.iter().filter(|it| it.phase == AllocationPhase::Pending);
+            self.known.insert(request, main.report.clone());
+            let pending = all.iter().filter(|it| it.report.phase == AllocationPhase::Pending);
             let needless = pending.filter(|it| it.id != main.id || order.token.is_none());
             cancellations.extend(needless.map(|allocation| cancel(allocation, true)));
         }
         let unwanted =
-            by_request.values().flatten().filter(|it| it.phase != AllocationPhase::Ended);
+            by_request.values().flatten().filter(|it| it.report.phase != AllocationPhase::Ended);
         cancellations.extend(unwanted.map(|allocation| cancel(allocation, false)));
         cancellations
     }
@@ -133,12 +129,17 @@ impl Allocations {
 
     pub fn handle_submission(&mut self, request: NodeRequestId, submission: Submission) {
         self.present.insert(request);
-        let (phase, detail) = match submission {
-            Submission::Accepted(detail) => (AllocationPhase::Pending, detail),
-            Submission::Refused(detail) => (AllocationPhase::Ended, detail),
+        let report = match submission {
+            Submission::Accepted(detail) => {
+                AllocationReport::new(request, AllocationPhase::Pending, detail)
+            }
+            Submission::Refused(obstacle, detail) => AllocationReport {
+                obstacle: Some(obstacle),
+                ..AllocationReport::new(request, AllocationPhase::Ended, detail)
+            },
             Submission::Unknown => return self.handle_listing_failure(),
         };
-        self.known.insert(request, AllocationReport { request, phase, detail });
+        self.known.insert(request, report);
     }
 
     #[must_use]
@@ -146,7 +147,7 @@ impl Allocations {
         let bytes_max = (DETAILS_BYTES_MAX / self.known.len().max(1)).min(DETAIL_BYTES_MAX);
         let shortened = self.known.values().map(|report| {
             let detail = &report.detail[..report.detail.floor_char_boundary(bytes_max)];
-            AllocationReport { detail: detail.into(), ..*report }
+            AllocationReport { detail: detail.into(), ..report.clone() }
         });
         shortened.collect()
     }
@@ -169,11 +170,11 @@ fn missing(order: &RequestOrder, known: Option<&AllocationReport>) -> Option<All
         None if order.token.is_some() => return None,
         None => "the cluster no longer lists it".into(),
     };
-    Some(AllocationReport { request: order.request, phase: AllocationPhase::Ended, detail })
+    Some(AllocationReport::new(order.request, AllocationPhase::Ended, detail))
 }
 
 fn cancel(allocation: &ListedAllocation, only_if_pending: bool) -> Cancellation {
-    Cancellation { request: allocation.request, id: allocation.id.clone(), only_if_pending }
+    Cancellation { request: allocation.report.request, id: allocation.id.clone(), only_if_pending }
 }
 
 #[cfg(test)]
@@ -194,9 +195,12 @@ mod tests {
             memory_mib: 0,
             time_limit: Millis::ZERO,
             is_exclusive: false,
+            disk_mib: 0,
         };
         let token = has_token.then(String::new);
         let order = RequestOrder {
+            owner: None,
+            avoided: Vec::new(),
             request: REQUEST,
             shape,
             user: None,
@@ -215,7 +219,7 @@ mod tests {
     }
 
     fn listed(id: &str, phase: AllocationPhase) -> ListedAllocation {
-        ListedAllocation { request: REQUEST, id: id.into(), phase, detail: id.into() }
+        ListedAllocation { id: id.into(), report: AllocationReport::new(REQUEST, phase, id.into()) }
     }
 
     fn phase(allocations: &Allocations) -> Option<AllocationPhase> {

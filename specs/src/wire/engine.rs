@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::gpu::BurnInTier;
-use crate::id::{Epoch, GpuClass, JobId, NodeId, NodeRequestId};
+use crate::id::{Epoch, GpuClass, JobId, NodeId, NodeRequestId, SiteId};
 use crate::job::cluster_options::ClusterOptions;
 use crate::job::pod::PodOptions;
 use crate::job::{GPUS_PER_NODE_MAX, JobSpec, NODES_MAX, check_attribute};
@@ -29,6 +29,20 @@ crate::enumeration! {
         2 => Running = "running",
         /// The cluster has refused, ended or forgotten it.
         3 => Ended = "ended",
+    }
+}
+
+crate::enumeration! {
+    /// Why a request does not start. A request that waits for free machines has no obstacle.
+    pub enum Obstacle {
+        /// The cluster will not run it unless somebody changes the job or the cluster's settings.
+        1 => Permanent = "permanent",
+        /// It waits for a limit or quota of its user or account, or for a hold.
+        2 => Limit = "limit",
+        /// It makes no progress for a cause that may pass, such as an unreachable registry.
+        3 => Stalled = "stalled",
+        /// It holds some of its machines, and the cluster has no room for the others.
+        4 => Partial = "partial",
     }
 }
 
@@ -76,6 +90,19 @@ crate::message! {
         4 => memory_mib: u32,
         5 => time_limit: Millis,
         6 => is_exclusive: bool,
+        /// For each node; zero if the job names no disk space.
+        7 => disk_mib: u32,
+    }
+
+    /// The attempt that a request is for, and whose it is.
+    pub struct RequestOwner {
+        1 => home: SiteId,
+        2 => job: JobId,
+        3 => epoch: Epoch,
+        /// Names at the home. They are empty if the home is too old to send them.
+        4 => job_name: String,
+        5 => user: String,
+        6 => account: String,
     }
 
     /// A request that the engine is to have in the cluster.
@@ -92,6 +119,10 @@ crate::message! {
         6 => token: Option<String>,
         /// Present for an engine of pods.
         7 => pod: Option<Box<PodRequest>>,
+        /// None for a request that was created below site version 27.
+        8 => owner: Option<Box<RequestOwner>>,
+        /// The machines on which earlier requests for its attempt have failed.
+        9 => avoided: Vec<String>,
     }
 
     /// All requests of an engine. The engine cancels every other allocation that has its name.
@@ -109,12 +140,22 @@ crate::message! {
         2 => phase: AllocationPhase,
         /// The cluster's id and its reason, for people.
         3 => detail: String,
+        4 => obstacle: Option<Obstacle>,
+        /// The machines to avoid if it fails: those that are known to be at fault, or else all.
+        5 => machines: Vec<String>,
     }
 
     pub struct EngineReport {
         1 => description: EngineDescription,
         /// A request is omitted while its state in the cluster is unknown.
         2 => allocations: Vec<AllocationReport>,
+        3 => advice: Vec<EngineAdvice>,
+    }
+
+    /// What the operator of an engine should change.
+    pub struct EngineAdvice {
+        1 => problem: String,
+        2 => remedy: String,
     }
 
     /// A machine of the cluster with a GPU that failed its burn-in.
@@ -132,6 +173,9 @@ crate::message! {
         /// The nodes of all its requests.
         2 => nodes_requested: u32,
         3 => excluded: Vec<ExcludedMachine>,
+        /// The GPUs of the requests that count against its limit.
+        4 => gpus_requested: GpuCount,
+        5 => advice: Vec<EngineAdvice>,
     }
 
     /// An attempt for which a home asks a host's engines for nodes.
@@ -142,6 +186,8 @@ crate::message! {
         3 => time_limit: Millis,
         /// None if the job cannot run in a pod.
         4 => pod: Option<Box<PodRequest>>,
+        5 => owner: Option<Box<RequestOwner>>,
+        6 => disk_mib: u32,
     }
 
     /// A host's request for the job of a home.
@@ -178,6 +224,21 @@ impl EngineDescription {
     #[must_use]
     pub fn gpus(&self) -> GpuCount {
         self.gpus_per_node.times(self.nodes_max)
+    }
+}
+
+impl AllocationReport {
+    /// A report without an obstacle or machines.
+    #[must_use]
+    pub fn new(request: NodeRequestId, phase: AllocationPhase, detail: String) -> Self {
+        Self { request, phase, detail, obstacle: None, machines: Vec::new() }
+    }
+}
+
+impl AllocationShape {
+    #[must_use]
+    pub fn gpus(&self) -> GpuCount {
+        self.gpus_per_node.times(self.nodes)
     }
 }
 

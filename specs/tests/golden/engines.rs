@@ -7,9 +7,9 @@ use specs::job::cluster_options::ClusterOptions;
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::engine::{
-    AllocationPhase, AllocationReport, AllocationShape, DemandedAttempt, EngineDescription,
-    EngineOrders, EngineReport, EngineView, ExcludedMachine, GuestRequest, PodRequest, PodSupport,
-    RequestOrder,
+    AllocationPhase, AllocationReport, AllocationShape, DemandedAttempt, EngineAdvice,
+    EngineDescription, EngineOrders, EngineReport, EngineView, ExcludedMachine, GuestRequest,
+    Obstacle, PodRequest, PodSupport, RequestOrder, RequestOwner,
 };
 
 use super::values::{class, job};
@@ -22,6 +22,8 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&description()),
         sample(&shape()),
         sample(&request_order()),
+        sample(&owner()),
+        sample(&advice()),
         sample(&orders()),
         sample(&allocation()),
         sample(&report()),
@@ -82,6 +84,7 @@ fn shape() -> AllocationShape {
         memory_mib: 65_536,
         time_limit: Millis(3_600_000),
         is_exclusive: true,
+        disk_mib: 2_048,
     }
 }
 
@@ -93,6 +96,8 @@ fn request_order() -> RequestOrder {
         options: Some(Box::new(options())),
         burn_in: Some(BurnInTier::T1),
         token: Some("a token".into()),
+        owner: Some(Box::new(owner())),
+        avoided: vec!["node3".into()],
         pod: Some(Box::new(pod_request())),
     }
 }
@@ -107,11 +112,36 @@ pub(crate) fn orders() -> EngineOrders {
 
 fn allocation() -> AllocationReport {
     let detail = "Slurm job 12 is pending".into();
-    AllocationReport { request: NodeRequestId(7), phase: AllocationPhase::Pending, detail }
+    AllocationReport {
+        request: NodeRequestId(7),
+        phase: AllocationPhase::Pending,
+        detail,
+        obstacle: Some(Obstacle::Limit),
+        machines: vec!["node3".into()],
+    }
 }
 
 pub(crate) fn report() -> EngineReport {
-    EngineReport { description: description(), allocations: vec![allocation()] }
+    EngineReport {
+        description: description(),
+        allocations: vec![allocation()],
+        advice: vec![advice()],
+    }
+}
+
+fn owner() -> RequestOwner {
+    RequestOwner {
+        home: "berlin".parse().unwrap(),
+        job: job(),
+        epoch: Epoch(2),
+        job_name: "train".into(),
+        user: "ada".into(),
+        account: "physics".into(),
+    }
+}
+
+fn advice() -> EngineAdvice {
+    EngineAdvice { problem: "it has no shared storage".into(), remedy: "name a folder".into() }
 }
 
 fn excluded() -> ExcludedMachine {
@@ -120,13 +150,21 @@ fn excluded() -> ExcludedMachine {
 }
 
 pub(crate) fn view() -> EngineView {
-    EngineView { description: Some(description()), nodes_requested: 5, excluded: vec![excluded()] }
+    EngineView {
+        description: Some(description()),
+        nodes_requested: 5,
+        excluded: vec![excluded()],
+        gpus_requested: GpuCount(20),
+        advice: vec![advice()],
+    }
 }
 
 pub(crate) fn demanded_attempt() -> DemandedAttempt {
     DemandedAttempt {
         job: job(),
         epoch: Epoch(2),
+        owner: Some(Box::new(owner())),
+        disk_mib: 2_048,
         time_limit: Millis(3_600_000),
         pod: Some(Box::new(pod_request())),
     }

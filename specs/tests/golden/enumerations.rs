@@ -15,7 +15,7 @@ use specs::wire::client::{
     AuditDefectKind, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind, NodeState, RecordLog,
     ResultState, UsageView, UserRole,
 };
-use specs::wire::engine::AllocationPhase;
+use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::method::Method;
 use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
@@ -79,6 +79,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         GpuAllocation,
         GpuFitness,
         AllocationPhase,
+        Obstacle,
         PodSource,
     ]
 }

@@ -10,7 +10,8 @@ use specs::job::OnPartition;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::{NodeFacts, NodeOrders, NodeReport};
 use specs::wire::engine::{
-    AllocationPhase, EngineDescription, EngineReport, RequestOrder, node_name_prefix,
+    AllocationPhase, AllocationReport, EngineDescription, EngineReport, Obstacle, RequestOrder,
+    node_name_prefix,
 };
 
 use crate::invariant::engines;
@@ -99,10 +100,12 @@ impl World {
         let cluster = self.clusters.of(site);
         let listed = cluster.allocations.iter().enumerate().filter(|(_, it)| it.is_listed);
         let listed = listed.map(|(id, allocation)| ListedAllocation {
-            request: allocation.order.request,
             id: id.to_string(),
-            phase: allocation.phase,
-            detail: format!("allocation {id}"),
+            report: AllocationReport::new(
+                allocation.order.request,
+                allocation.phase,
+                format!("allocation {id}"),
+            ),
         });
         for cancellation in cluster.memory.handle_listing(&listed.collect::<Vec<_>>()) {
             self.cancel_allocation(site, &cancellation);
@@ -116,7 +119,7 @@ impl World {
 
     fn submit_request(&mut self, site: usize, order: RequestOrder) -> Submission {
         if self.cluster_fails(50) {
-            return Submission::Refused("refused".into());
+            return Submission::Refused(Obstacle::Stalled, "refused".into());
         }
         if self.cluster_fails(250) {
             if self.clusters.rng.chance(800) {
@@ -306,7 +309,8 @@ impl World {
                 let cluster = self.clusters.of(at.site);
                 let description = cluster.description.clone();
                 let allocations = cluster.memory.reports();
-                report.engine = Some(Box::new(EngineReport { description, allocations }));
+                report.engine =
+                    Some(Box::new(EngineReport { description, allocations, advice: Vec::new() }));
             }
             NodeRole::Temporary { is_released, .. } => {
                 report.isolation.get_or_insert_default();

@@ -88,7 +88,7 @@ impl Engines {
             let detail = &allocation.detail;
             let detail = detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].into();
             let tracked = self.requests.entry(allocation.request).or_default();
-            tracked.allocation = Some(AllocationReport { detail, ..*allocation });
+            tracked.allocation = Some(AllocationReport { detail, ..allocation.clone() });
         }
         let recorded = state.engines.get(&report.node)?.description.as_ref();
         (recorded != Some(&engine.description)).then(|| {

@@ -7,7 +7,9 @@ use alloc::vec::Vec;
 use specs::codec::Blob;
 use specs::id::{Epoch, GpuClass, JobId, NodeId, NodeRequestId, SiteId};
 use specs::job::cluster_options::ClusterOptions;
-use specs::wire::engine::{AllocationShape, EngineDescription, ExcludedMachine, PodRequest};
+use specs::wire::engine::{
+    AllocationShape, EngineDescription, ExcludedMachine, PodRequest, RequestOwner,
+};
 
 use super::{Lease, Node, State};
 
@@ -44,6 +46,10 @@ specs::message! {
         7 => needs_proof: bool,
         /// Present for an engine of pods.
         8 => pod: Option<Box<PodRequest>>,
+        /// Absent below site version 27, like the next field.
+        9 => owner: Option<Box<RequestOwner>>,
+        /// The machines on which earlier requests for the attempt have failed.
+        10 => avoided: Vec<String>,
     }
 
     /// A node that has enrolled with a request's token.

@@ -14,6 +14,8 @@ pub(super) fn engine_view(state: &State, node: &Node, at: Timestamp) -> Option<E
     Some(EngineView {
         description: engine.description.clone(),
         nodes_requested: state.requests_at(&node.id).map(|it| it.spec.shape.nodes).sum(),
+        gpus_requested: specs::unit::GpuCount::ZERO,
+        advice: Vec::new(),
         excluded: engine.excluded_at(at).cloned().collect(),
     })
 }

@@ -54,12 +54,11 @@ impl Site {
             takes_guests: true,
             pods: None,
         };
-        let allocations = phases.iter().map(|(id, phase)| AllocationReport {
-            request: NodeRequestId(*id),
-            phase: *phase,
-            detail: format!("allocation {id} is {phase}"),
+        let allocations = phases.iter().map(|(id, phase)| {
+            AllocationReport::new(NodeRequestId(*id), *phase, format!("allocation {id} is {phase}"))
         });
-        let engine = EngineReport { description, allocations: allocations.collect() };
+        let engine =
+            EngineReport { description, allocations: allocations.collect(), advice: Vec::new() };
         let report =
             NodeReport { engine: Some(Box::new(engine)), ..self.next_report("hpc", 1, 0, vec![]) };
         self.deliver(&report).engine.unwrap().requests

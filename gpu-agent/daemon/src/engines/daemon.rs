@@ -18,7 +18,7 @@ use specs::gpu::InventorySource;
 use specs::id::Incarnation;
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Inventory, NodeFacts};
-use specs::wire::engine::{EngineDescription, EngineReport};
+use specs::wire::engine::{EngineAdvice, EngineDescription, EngineReport};
 use specs::wire::image::ContainerSupport;
 use tokio::sync::Notify;
 
@@ -56,6 +56,7 @@ struct Shared {
     allocations: Mutex<Allocations>,
     /// Why the last listing failed.
     failure: Mutex<Option<String>>,
+    advice: Mutex<Vec<EngineAdvice>>,
     /// Requests a report.
     has_news: Arc<Notify>,
     has_work: Notify,
@@ -197,7 +198,8 @@ impl SiteLink<'_> {
         let mut report = self.runner.ask(now);
         let allocations = shared.allocations.lock().reports();
         let description = self.description.clone();
-        report.engine = Some(Box::new(EngineReport { description, allocations }));
+        let advice = shared.advice.lock().clone();
+        report.engine = Some(Box::new(EngineReport { description, allocations, advice }));
         self.reporter.send(self.env, now, report.encode());
     }
 
@@ -226,6 +228,7 @@ async fn drive(
         let next_listing = env.clock.now().after(LIST_INTERVAL);
         let listed = cluster.list(names, &orders).await;
         shared.record_failure(listed.as_ref().err());
+        *shared.advice.lock() = cluster.advice();
         let cancellations = match listed {
             Ok(listed) => shared.allocations.lock().handle_listing(&listed),
             Err(_) => {
@@ -256,12 +259,13 @@ async fn drive(
 async fn submit_next(shared: &Shared, cluster: &mut impl Cluster, names: &RequestNames) -> bool {
     let Some(order) = shared.allocations.lock().next_submission().cloned() else { return false };
     let excluded = shared.allocations.lock().orders().map(|orders| orders.excluded.clone());
-    let submission = cluster.submit(names, &order, &excluded.unwrap_or_default()).await;
+    let excluded = [excluded.unwrap_or_default(), order.avoided.clone()].concat();
+    let submission = cluster.submit(names, &order, &excluded).await;
     let request = order.request;
     match &submission {
         Submission::Accepted(detail) => tracing::info!(%request, detail, "submitted"),
-        Submission::Refused(detail) => tracing::warn!(
-            %request, detail,
+        Submission::Refused(obstacle, detail) => tracing::warn!(
+            %request, %obstacle, detail,
             "the cluster refused a node request; no nodes will start for it"
         ),
         Submission::Unknown => tracing::warn!(

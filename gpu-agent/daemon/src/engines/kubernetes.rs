@@ -20,7 +20,8 @@ use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use specs::fault::Fault;
 use specs::unit::GpuCount;
 use specs::wire::engine::{
-    AllocationPhase, EngineDescription, EngineOrders, PodSupport, RequestOrder,
+    AllocationPhase, AllocationReport, EngineDescription, EngineOrders, Obstacle, PodSupport,
+    RequestOrder,
 };
 
 use super::{Cluster, RequestNames};
@@ -147,7 +148,10 @@ impl Cluster for Kubernetes {
             let is_wanted = orders.requests.iter().any(|order| order.request == request);
             let phase = if is_wanted { state.phase } else { AllocationPhase::Running };
             let detail = format!("the Job {}/{id} {}", self.options.namespace, state.text);
-            listed.push(ListedAllocation { request, id, phase, detail });
+            listed.push(ListedAllocation {
+                id,
+                report: AllocationReport::new(request, phase, detail),
+            });
         }
         Ok(listed)
     }
@@ -161,13 +165,16 @@ impl Cluster for Kubernetes {
         let template =
             if order.user.is_some() { Some(&self.template) } else { self.guest_template.as_ref() };
         let Some(template) = template else {
-            return Submission::Refused("the engine has no --guest-template".into());
+            return Submission::Refused(
+                Obstacle::Stalled,
+                "the engine has no --guest-template".into(),
+            );
         };
         let manifest =
             Manifest { options: &self.options, names: &names.for_dns(), order, excluded };
         let job = match manifest.job(template) {
             Ok(job) => job,
-            Err(why) => return Submission::Refused(why),
+            Err(why) => return Submission::Refused(Obstacle::Stalled, why),
         };
         let created = format!("the Job {}/{} is created", self.options.namespace, job.name_any());
         match call(&self.env, self.jobs.create(&PostParams::default(), &job)).await {
@@ -175,7 +182,9 @@ impl Cluster for Kubernetes {
             Err(ApiError::Refused(status)) if status.is_already_exists() => {
                 Submission::Accepted(created)
             }
-            Err(refusal @ ApiError::Refused(_)) => Submission::Refused(refusal.to_string()),
+            Err(refusal @ ApiError::Refused(_)) => {
+                Submission::Refused(Obstacle::Stalled, refusal.to_string())
+            }
             Err(ApiError::NoAnswer(_)) => Submission::Unknown,
         }
     }

@@ -16,7 +16,7 @@ pub(crate) mod temporary;
 
 use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
 use specs::id::{NodeId, NodeRequestId, SiteId};
-use specs::wire::engine::{EngineDescription, EngineOrders, RequestOrder};
+use specs::wire::engine::{EngineAdvice, EngineDescription, EngineOrders, RequestOrder};
 
 pub use daemon::{EngineOptions, run};
 pub use temporary::NodeOptions;
@@ -30,6 +30,11 @@ const DNS_PART_MAX: usize = 8;
 /// A source of nodes. The engine calls one method at a time.
 pub trait Cluster {
     fn description(&self) -> EngineDescription;
+
+    /// What `federation doctor` tells the operator. The engine asks after each listing.
+    fn advice(&self) -> Vec<EngineAdvice> {
+        Vec::new()
+    }
 
     /// All allocations with the engine's names, the oldest first.
     ///

@@ -15,7 +15,9 @@ use rustix::process::geteuid;
 use specs::fault::Fault;
 use specs::isolation::UID_MIN;
 use specs::unit::{GpuCount, Instant};
-use specs::wire::engine::{AllocationPhase, EngineDescription, EngineOrders, RequestOrder};
+use specs::wire::engine::{
+    AllocationPhase, EngineDescription, EngineOrders, Obstacle, RequestOrder,
+};
 
 use super::{Cluster, RequestNames};
 use crate::attempt::isolation::user::JobUser;
@@ -122,7 +124,8 @@ impl Slurm {
     ) {
         let now = self.env.clock.now();
         let before = std::mem::take(&mut self.suspended);
-        for ListedAllocation { request, id, .. } in jobs {
+        for ListedAllocation { id, report } in jobs {
+            let request = report.request;
             let since = before.get(&id).copied().unwrap_or(now);
             self.suspended.insert(id.clone(), since);
             if now.since(since).times(2) >= orders.node_lease {
@@ -176,7 +179,8 @@ impl Cluster for Slurm {
         let mut suspended = Vec::new();
         for mut job in listing::parse(&text, &separator, names, &self.program) {
             // Any user can give a job such a name.
-            let order = orders.requests.iter().find(|it| it.request == job.allocation.request);
+            let order =
+                orders.requests.iter().find(|it| it.request == job.allocation.report.request);
             if let Some(order) = order
                 && self.owner_of(order).await.is_some_and(|uid| uid != job.uid)
             {
@@ -184,7 +188,7 @@ impl Cluster for Slurm {
             }
             // The request fails, so that it does not keep other jobs from the engine's nodes.
             if job.is_impossible && order.is_some() {
-                job.allocation.phase = AllocationPhase::Ended;
+                job.allocation.report.phase = AllocationPhase::Ended;
             }
             suspended.extend(job.is_suspended.then(|| job.allocation.clone()));
             listed.push(job.allocation);
@@ -204,7 +208,7 @@ impl Cluster for Slurm {
     ) -> Submission {
         let user = match self.user_of(order).await {
             Ok(user) => user,
-            Err(why) => return Submission::Refused(why),
+            Err(why) => return Submission::Refused(Obstacle::Stalled, why),
         };
         let Ok(excluded) = self.existing(excluded).await else { return Submission::Unknown };
         let request = batch_script::BatchRequest { options: &self.options, names, order };
@@ -217,7 +221,9 @@ impl Cluster for Slurm {
                 Submission::Accepted(format!("Slurm job {id} is submitted"))
             }
             Err(CommandError::NoAnswer(_)) => Submission::Unknown,
-            Err(CommandError::Failed(why) | CommandError::NotRun(why)) => Submission::Refused(why),
+            Err(CommandError::Failed(why) | CommandError::NotRun(why)) => {
+                Submission::Refused(Obstacle::Stalled, why)
+            }
         }
     }
 

@@ -149,6 +149,8 @@ impl<'a> NewRequests<'a> {
             class: engine.class_for(job),
             user: None,
             options: None,
+            owner: None,
+            avoided: Vec::new(),
             needs_proof: job.needs.proof.is_some(),
             pod: engine.description.pods.map(|_| Box::new(PodRequest::of(job))),
         })
@@ -194,6 +196,7 @@ fn shape(job: &JobSpec) -> AllocationShape {
         memory_mib: job.needs.memory_mib,
         time_limit: job.time_limit,
         is_exclusive: job.needs.exclusive,
+        disk_mib: 0,
     }
 }
 

@@ -34,6 +34,8 @@ fn order(state: &State, request: &NodeRequest) -> RequestOrder {
         user: request.spec.user.clone(),
         options: request.spec.options.clone(),
         pod: request.spec.pod.clone(),
+        owner: request.spec.owner.clone(),
+        avoided: request.spec.avoided.clone(),
         burn_in: engines::burn_in(state, request),
         // The controller derives it from the site's key.
         token: (request.enrolled.is_empty() && !request.is_closed).then(String::new),

@@ -157,7 +157,14 @@ impl UnplacedJobs {
                 let epoch = engines::next_epoch(job);
                 let time_limit = pending.spec.time_limit;
                 let pod = demanded_pod(&pending.spec);
-                same.attempts.push(DemandedAttempt { job: job.id, epoch, time_limit, pod });
+                same.attempts.push(DemandedAttempt {
+                    job: job.id,
+                    epoch,
+                    time_limit,
+                    pod,
+                    owner: None,
+                    disk_mib: 0,
+                });
             }
         }
         demand

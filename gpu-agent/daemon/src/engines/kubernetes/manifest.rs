@@ -282,8 +282,11 @@ mod tests {
             memory_mib: 0,
             time_limit: Millis::ZERO,
             is_exclusive: false,
+            disk_mib: 0,
         };
         let order = RequestOrder {
+            owner: None,
+            avoided: Vec::new(),
             request: NodeRequestId(7),
             shape,
             user: None,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use gpu_agent_core::allocations::ListedAllocation;
 use specs::fault::FaultCode;
-use specs::wire::engine::AllocationPhase;
+use specs::wire::engine::{AllocationPhase, AllocationReport};
 
 use crate::engines::RequestNames;
 
@@ -68,7 +68,10 @@ fn parse_job(fields: &[&str], names: &RequestNames, program: &Path) -> Option<Sl
             format!("Slurm job {id} has ended{place} ({state}){}", explain(status, program))
         }
     };
-    let allocation = ListedAllocation { request, id: id.to_string(), phase, detail };
+    let allocation = ListedAllocation {
+        id: id.to_string(),
+        report: AllocationReport::new(request, phase, detail),
+    };
     Some(SlurmJob { uid: uid.parse().ok()?, is_suspended, is_impossible, allocation })
 }
 
@@ -123,8 +126,10 @@ mod tests {
             11|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5\n|None|\n\
             --me|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5|None|\n";
         let jobs = parse(text, "|", &names, Path::new("/bin/agent"));
-        let found: Vec<_> =
-            jobs.iter().map(|it| (it.allocation.request, &*it.allocation.detail)).collect();
+        let found: Vec<_> = jobs
+            .iter()
+            .map(|it| (it.allocation.report.request, &*it.allocation.report.detail))
+            .collect();
         let expected = [
             (NodeRequestId(3), "Slurm job 7 is pending (ReqNodeNotAvail, a:b)"),
             (
