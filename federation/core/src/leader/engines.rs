@@ -4,6 +4,7 @@
 //! # Invariants
 //! * What an engine reports can close a request that has no lease. It never ends an attempt.
 
+mod closed;
 pub(crate) mod new_requests;
 pub(crate) mod offers;
 pub(crate) mod orders;

@@ -9,6 +9,7 @@ use specs::id::NodeRequestId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::engine::{AllocationPhase, DETAIL_BYTES_MAX, ExcludedMachine, MACHINE_ATTRIBUTE};
 
+use super::closed::ClosedReview;
 use super::{Engines, TrackedRequest};
 use crate::command::{
     Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, DeleteRequest,
@@ -30,12 +31,6 @@ const PROVEN_START_SPAN: Millis = Millis(60 * 60_000);
 const FIRST_REPORT_SPAN_MIN: Millis = Millis(60_000);
 /// How long a home may omit an attempt from its demand, as it does after a change of leader.
 const UNWANTED_SPAN: Millis = Millis(10_000);
-/// How long released nodes may take to deliver their files, also across a cut.
-const DELIVERY_SPAN: Millis = Millis(24 * 3_600_000);
-/// The same if the cluster does not list their allocation as running.
-const ENDED_DELIVERY_SPAN: Millis = Millis(3_600_000);
-/// Otherwise, a silent node that may still have a result is removed after this many node leases.
-const LEASES_UNTIL_ABANDONED: u64 = 3;
 
 /// The inputs of one review.
 struct Review<'a> {
@@ -73,7 +68,7 @@ impl Engines {
             let tracked = self.requests.entry(request.id).or_default();
             if request.is_closed {
                 let delete = DeleteRequest { request: request.id, at: clock.at };
-                let is_over = review.is_over(request, tracked);
+                let is_over = ClosedReview { clock, state, nodes }.is_over(request, tracked);
                 commands.extend(is_over.then_some(Command::DeleteRequest(delete)));
                 continue;
             }
@@ -235,41 +230,6 @@ impl Review<'_> {
         }
         RequestStep::Use(Box::new(Command::CreateGrant(CreateGrant { home, slots })))
     }
-
-    /// True if nothing more can come from the nodes of a closed request.
-    fn is_over(&self, request: &NodeRequest, tracked: &mut TrackedRequest) -> bool {
-        let state = self.state;
-        if state.lease_on(request).is_some() {
-            return false;
-        }
-        let phase = tracked.allocation.as_ref().map(|allocation| allocation.phase);
-        let is_running = phase == Some(AllocationPhase::Running);
-        let now = self.clock.now;
-        let released_for = now.since(*tracked.released_since.get_or_insert(now));
-        if released_for >= if is_running { DELIVERY_SPAN } else { ENDED_DELIVERY_SPAN } {
-            return true;
-        }
-        let abandoned_after = state.terms().node_lease.times(LEASES_UNTIL_ABANDONED);
-        // A new leader has no report of a node that has left.
-        let job_has_files = may_produce_files(state, request);
-        state.nodes_of(request).all(|node| {
-            let may_have_files = tracked.has_files.get(&node.id).map_or(job_has_files, |has| *has);
-            let patience = match phase {
-                Some(AllocationPhase::Running) if may_have_files => DELIVERY_SPAN,
-                Some(AllocationPhase::Ended) if !may_have_files => Millis::ZERO,
-                Some(_) | None => abandoned_after,
-            };
-            let is_gone = node.suspicion.is_some() && self.silence(node) >= patience;
-            node.source.is_none() || is_gone || tracked.left.contains(&node.id)
-        })
-    }
-}
-
-/// False only for a job of this site that is known to have no files.
-fn may_produce_files(state: &State, request: &NodeRequest) -> bool {
-    let attempt = &request.spec.attempt;
-    let job = state.jobs.get(&attempt.job).filter(|_| state.is_own(&attempt.home));
-    job.is_none_or(|job| job.spec().files.is_some())
 }
 
 fn running_for(tracked: &mut TrackedRequest, now: Instant) -> Millis {
