@@ -9,7 +9,7 @@ use federation_core::{
 };
 use federation_raft::{Member, MembersWithout, REACHABLE_SPAN};
 use specs::address;
-use specs::codec::{Blob, OrDefault};
+use specs::codec::{Blob, Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::ControllerId;
 use specs::site::each_address;
@@ -34,6 +34,8 @@ use crate::shared::Shared;
 
 /// How long a controller may take to report which others it reaches.
 const REACH_TIMEOUT: Millis = Millis(4_000);
+/// How long a controller may take to report which address it advertises.
+const STATUS_TIMEOUT: Millis = Millis(1_000);
 
 fn members(shared: &Shared) -> Vec<ControllerView> {
     let members = shared.group.members().into_iter().map(|member| ControllerView {
@@ -289,7 +291,8 @@ pub(crate) async fn move_to(
     }
     // The leader's own announcement needs no check.
     if (id, &address) != (shared.id, &shared.local.address) {
-        check_has_moved(shared, id, &known.address)?;
+        check_has_moved(shared, OtherController { id, address: known.address.clone() }, &address)
+            .await?;
     }
     let feature = "changing a controller's address";
     state.version.require_as(FaultCode::VersionMismatch, ClusterVersion::ENDINGS, feature)?;
@@ -299,16 +302,26 @@ pub(crate) async fn move_to(
     Ok(Empty {})
 }
 
-/// A controller that is reachable at its old address has not moved: the announcement comes from a
-/// copy of its directory.
-fn check_has_moved(shared: &Shared, id: ControllerId, address: &str) -> Result<(), Fault> {
+/// The process that answers at the old address must be the one that advertises `announced`.
+/// Otherwise the announcement comes from a copy of its directory.
+async fn check_has_moved(
+    shared: &Shared,
+    old: OtherController,
+    announced: &str,
+) -> Result<(), Fault> {
     let members = shared.group.members();
-    let known = members.iter().find(|member| member.id == id);
-    if known.is_some_and(Member::is_reachable) {
-        let message = format!("controller {id} is running at {address}");
-        return Err(Fault::new(FaultCode::Forbidden, message));
+    let known = members.iter().find(|member| member.id == old.id);
+    if !known.is_some_and(Member::is_reachable) {
+        return check_leader_has_listened(shared, old.id);
     }
-    check_leader_has_listened(shared, id)
+    let method = Method::ControllerStatus;
+    let answer = call_controller(shared, &old, method, Vec::new(), STATUS_TIMEOUT).await;
+    let status = answer.ok().and_then(|answer| ControllerStatus::decode(&answer).ok());
+    if status.is_some_and(|status| status.address == announced) {
+        return Ok(());
+    }
+    let message = format!("controller {} is running at {}", old.id, old.address);
+    Err(Fault::new(FaultCode::Forbidden, message))
 }
 
 /// A new leader has heard from few members yet, so their silence proves nothing.
