@@ -121,7 +121,7 @@ impl Reporter {
             pending: self.forwarder.pending(),
             space: Some(store.space()),
         };
-        let orders: StoreOrders = store.link.call_leader(rpc::StoreReport, &report).await?;
+        let orders = self.send(report).await?;
         cursor.revision = orders.revision;
         store.link.follow(&orders);
         self.transfers.follow(&orders.transfers);
@@ -141,6 +141,17 @@ impl Reporter {
         }
         self.clean_up(cursor, orders, asked_at);
         Ok(())
+    }
+
+    /// A leader of an earlier release refuses a list of addresses, and gets only the first.
+    async fn send(&self, mut report: StoreReport) -> Result<StoreOrders, Fault> {
+        let link = &self.store.link;
+        let answer = link.call_leader(rpc::StoreReport, &report).await;
+        let is_refused =
+            answer.as_ref().is_err_and(|fault| fault.code == FaultCode::InvalidArgument);
+        let Some(end) = report.address.find(',').filter(|_| is_refused) else { return answer };
+        report.address.truncate(end);
+        link.call_leader(rpc::StoreReport, &report).await
     }
 
     fn next_page(&self, cursor: &mut ReportCursor) -> Option<InventoryPage> {

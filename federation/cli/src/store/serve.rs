@@ -54,8 +54,8 @@ pub(crate) struct StoreServeArgs {
     /// The UDP address to listen on [default: 0.0.0.0:7180, or a free port if that is in use]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
-    /// The address at which users, nodes and the stores of peers reach it [default: the one that the controllers see]
-    #[arg(long, value_parser = parse_address, value_name = "HOST:PORT")]
+    /// The address at which users, nodes and the stores of peers reach it; separate several with commas [default: the one that the controllers see]
+    #[arg(long, value_parser = parse_addresses, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// DIR is on a shared file system: nodes that mount it at the same path read it directly
     #[arg(long)]
@@ -79,6 +79,10 @@ pub(crate) struct StoreServeArgs {
 
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
     specs::address::check(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+fn parse_addresses(text: &str) -> Result<String, String> {
+    specs::address::check_list(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// `federation store enroll`.

@@ -34,7 +34,7 @@ pub(crate) async fn report(
         let ip: IpAddr = request.address.parse().map_err(invalid)?;
         report.address = SocketAddr::new(ip, port.parse().map_err(invalid)?).to_string();
     }
-    specs::address::check(&report.address).map_err(invalid)?;
+    specs::address::check_list(&report.address).map_err(invalid)?;
     let mut state = shared.confirm().await?;
     let news =
         shared.with_leader(|leader, now| leader.handle_store_report(now, &state, name, &report))?;

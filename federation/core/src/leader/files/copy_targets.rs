@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::random::Rng;
+use specs::site::each_address;
 use specs::unit::{Instant, Millis};
 use specs::wire::store::StoreSpace;
 
@@ -180,7 +181,7 @@ impl StoreStatus<'_> {
     }
 
     fn host(&self) -> Option<&str> {
-        self.record.address.rsplit_once(':').map(|(host, _)| host)
+        each_address(&self.record.address).next()?.rsplit_once(':').map(|(host, _)| host)
     }
 }
 
