@@ -122,7 +122,7 @@ image() {
     local rootfs="$out/rootfs"
     rm -rf "$rootfs"
     mmdebstrap --quiet --variant=extract bookworm "$rootfs" \
-        --include=base-files,base-passwd,libc6,libgcc-s1,dash,coreutils,findutils,grep,mawk,sed,tar
+        --include=base-files,base-passwd,libc6,libc-bin,libgcc-s1,dash,coreutils,findutils,grep,mawk,sed,tar
     ln -s mawk "$rootfs/usr/bin/awk"
     cp -a "$tree/." "$rootfs/"
     (cd "$rootfs" && rm -rf usr/share/{doc,man,locale,info} var/lib/{dpkg,apt} var/cache/*)
