@@ -43,7 +43,7 @@ def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
 
 TRAINERS = Variable("TRAINERS", "bin/torchrun")
 SLURM = programs("munged sbatch slurmctld slurmd")
-KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/kubelet"), Program("containerd")]
+KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/coredns"), Program("containerd")]
 CONTAINERS: list[Need] = [Root(), *programs("podman runc")]
 SLOW_LINK: list[Need] = [Root(), *programs("ip nft rustc")]
 CHROMIUM = os.environ.get("CHROMIUM") or "chromium"

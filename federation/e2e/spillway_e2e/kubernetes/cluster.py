@@ -31,6 +31,8 @@ for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on
     cat /proc/sys/$setting >${setting##*/}
     mount --bind ${setting##*/} /proc/sys/$setting
 done
+# The tests are users outside the cluster, who cannot resolve its names.
+mount --bind /dev/null /etc/resolv.conf
 mount --make-rshared /
 ip link add lab type bridge
 ip link set lab up
@@ -49,6 +51,14 @@ sandbox_image = "lab.test/pause:1"
 restrict_oom_score_adj = true
 containerd.snapshotter = "native"
 cni = {{ bin_dir = "/usr/lib/cni", conf_dir = "{directory}/cni" }}
+"""
+COREDNS = """
+. {{
+    bind {host}
+    kubernetes cluster.local in-addr.arpa {{
+        kubeconfig {kubeconfig} lab
+    }}
+}}
 """
 ENGINE_RULES = [
     {"apiGroups": ["batch"], "resources": ["jobs"], "verbs": ["create", "list", "delete"]},
@@ -114,6 +124,8 @@ class Cluster:
             *["--conntrack-max-per-core=0", "--conntrack-tcp-timeout-established=0"],
             *["--conntrack-tcp-timeout-close-wait=0", "--cluster-cidr=10.244.0.0/16"],
         )
+        (directory / "Corefile").write_text(COREDNS.format(host=HOST, kubeconfig=os.environ["KUBECONFIG"]))
+        self.start("coredns", "coredns", f"-conf={directory}/Corefile")
 
     def build_images(self) -> None:
         images.busybox_tree(self.directory / "busybox")
@@ -154,6 +166,8 @@ class Cluster:
             "podLogsDir": f"{directory}/logs",
             "nodeStatusUpdateFrequency": "2s",
             "resolvConf": "",
+            "clusterDNS": [HOST],
+            "clusterDomain": "cluster.local",
         }
         (directory / "kubelet.json").write_text(json.dumps(settings))
         self.start(
