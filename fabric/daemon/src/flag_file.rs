@@ -36,13 +36,20 @@ pub fn parse_from<C: Parser>(mut line: Vec<OsString>) -> Result<C, Error> {
     };
     let Ok(matches) = matches else { return C::from_arg_matches(&strict?) };
     refuse_unexpanded_home(&root, &matches)?;
-    let Some((name, given)) = matches.subcommand() else { return C::from_arg_matches(&strict?) };
-    let Ok(Some(path)) = given.try_get_one::<PathBuf>(ID) else {
-        return C::from_arg_matches(&strict?);
+    let mut names = Vec::new();
+    let mut given = &matches;
+    let path = loop {
+        let Some((name, inner)) = given.subcommand() else { return C::from_arg_matches(&strict?) };
+        names.push(name);
+        given = inner;
+        if let Ok(Some(path)) = given.try_get_one::<PathBuf>(ID) {
+            break path;
+        }
     };
     // Only a command that was built knows the global flags.
     root.build();
-    let command = root.find_subcommand(name).expect("the matches come from this command");
+    let command = names.into_iter().try_fold(&root, |outer, name| outer.find_subcommand(name));
+    let command = command.expect("the matches come from this command");
     let file = read(command, given, path)?;
     line.extend(file.flags);
     C::try_parse_from(line).map_err(|error| match file.missing {
