@@ -16,7 +16,7 @@ use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::files::WORK_FOLDER;
 
 use super::launcher_files::LauncherFiles;
-use super::slurm_variables;
+use super::{prolog_variables, slurm_variables};
 use crate::attempt::activity::PROGRESS_VARIABLE;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
@@ -109,6 +109,7 @@ impl Environment<'_> {
             let of_image = env::vars_os().filter(|(name, _)| is_for_tasks(&name.to_string_lossy()));
             variables.0.extend(of_image);
         }
+        self.set_prolog(&mut variables);
         match self.sandbox {
             Some(sandbox) if let Some(container) = sandbox.container() => {
                 variables = of_container(container, sandbox);
@@ -144,6 +145,8 @@ impl Environment<'_> {
         variables.set("PRTE_MCA_ras", "^slurm");
         variables.set("HYDRA_RMK", "user");
         self.set_own(variables);
+        // A script has its submitter's environment, which a prolog overrides as it does in Slurm.
+        self.set_prolog(variables);
         self.set_endpoint(variables);
         self.set_gpus(variables, 0);
         self.set_job(variables);
@@ -161,6 +164,12 @@ impl Environment<'_> {
         variables.set_path("BASH_ENV", commands.join(slurm_commands::BASH_ENV));
         let path = variables.0.remove(OsStr::new("PATH")).unwrap_or_else(|| PATH_DEFAULT.into());
         variables.0.insert("PATH".into(), [commands.into(), path].join(OsStr::new(":")));
+    }
+
+    fn set_prolog(&self, variables: &mut Variables) {
+        if self.assignment.allocation.as_ref().is_some_and(|allocation| !allocation.is_pod) {
+            variables.0.extend(prolog_variables::read());
+        }
     }
 
     /// Sets the variables and the secrets that the job names.
