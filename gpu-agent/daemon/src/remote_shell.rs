@@ -31,6 +31,7 @@ use std::path::Path;
 use fabric_quic::env::Env;
 
 pub use client::FAILURE;
+pub(crate) use scontrol::expand_hosts;
 pub(crate) use server::RemoteShellServer;
 pub(crate) use session::CommandContext;
 

@@ -21,6 +21,7 @@ use crate::attempt::isolation::container::host::ContainerOptions;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
 use crate::data_dir::other_agents;
+use crate::engines::slurm::start_problem;
 use crate::engines::temporary::{Allocation, ENROL_SPAN};
 use crate::error;
 use crate::gpu::health::HealthOptions;
@@ -95,8 +96,9 @@ pub async fn run(
     let data_dir = DataDir::lock(&options.directory)?;
     let mut shutdown = std::pin::pin!(shutdown);
     // Enrolment may wait a long time for the site.
+    let enrolment = Box::pin(configure(&env, &data_dir, &options));
     let config = tokio::select! {
-        config = configure(&env, &data_dir, &options) => config?,
+        config = start_problem::report_delay(&env, options.allocation.as_ref(), enrolment) => config?,
         _ = &mut shutdown => return Ok(AgentEnd::Stopped),
         () = env.sleep(ENROL_SPAN), if options.allocation.is_some() => return Err(error::not_connected()),
     };

@@ -62,6 +62,8 @@ crate::message! {
         6 => takes_guests: bool,
         /// Present if its nodes are pods, which have the image of their job.
         7 => pods: Option<PodSupport>,
+        /// It has a Unix user for each account of its guests. The log has it from site version 27.
+        500 => separates_guests: bool,
     }
 
     /// Whether an engine has an image for jobs that name none.
@@ -218,6 +220,12 @@ impl EngineDescription {
             return Err(format!("a node has 1 to {GPUS_PER_NODE_MAX} GPUs of one class, or none"));
         }
         Ok(())
+    }
+
+    /// True if the guests of different accounts run as one Unix user of the cluster.
+    #[must_use]
+    pub fn shares_guest_user(&self) -> bool {
+        self.takes_guests && self.pods.is_none() && !self.separates_guests
     }
 
     /// The GPUs of as many nodes as it may request.

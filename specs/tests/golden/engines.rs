@@ -72,6 +72,7 @@ fn description() -> EngineDescription {
         gpus_per_node: GpuCount(8),
         nodes_max: 16,
         takes_guests: true,
+        separates_guests: true,
         pods: Some(pod_support()),
     }
 }

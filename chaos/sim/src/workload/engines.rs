@@ -46,6 +46,7 @@ impl World {
             gpus_per_node: GpuCount([4, 8][rng.index(2)]),
             nodes_max: rng.small(2, 8),
             takes_guests: rng.chance(800),
+            separates_guests: false,
             pods: None,
         };
         let cluster = Cluster {

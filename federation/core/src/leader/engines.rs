@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, NodeRequestId};
 use specs::unit::{Instant, Millis};
+use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
 use specs::wire::engine::{AllocationPhase, AllocationReport, DETAIL_BYTES_MAX};
 
@@ -92,11 +93,13 @@ impl Engines {
             tracked.allocation = Some(AllocationReport { detail, ..allocation.clone() });
         }
         let recorded = state.engines.get(&report.node)?.description.as_ref();
-        (recorded != Some(&engine.description)).then(|| {
+        let mut description = engine.description.clone();
+        description.separates_guests &= state.version >= ClusterVersion::SHARED_ENGINES;
+        (recorded != Some(&description)).then(|| {
             Command::RecordEngine(RecordEngine {
                 node: report.node.clone(),
                 incarnation: report.incarnation,
-                description: engine.description.clone(),
+                description,
             })
         })
     }

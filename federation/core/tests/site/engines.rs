@@ -52,6 +52,7 @@ impl Site {
             gpus_per_node: GpuCount(8),
             nodes_max: NODES_MAX,
             takes_guests: true,
+            separates_guests: false,
             pods: None,
         };
         let allocations = phases.iter().map(|(id, phase)| {

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use fabric_daemon::flag_file;
 use fabric_quic::env::Env;
 use gpu_agent_daemon::engines::kubernetes::{self, Kubernetes, KubernetesOptions};
-use gpu_agent_daemon::engines::slurm::{self, Slurm, SlurmOptions};
+use gpu_agent_daemon::engines::slurm::{self, AccountUser, Slurm, SlurmOptions};
 use gpu_agent_daemon::engines::{self, EngineOptions, NodeOptions};
 use gpu_agent_daemon::{Attribute, Declared};
 use specs::fault::{Fault, FaultCode};
@@ -80,9 +80,18 @@ pub(crate) struct SlurmArgs {
     /// The Slurm partition.
     #[arg(long, value_name = "NAME")]
     partition: String,
-    /// The Unix user that the jobs of peers run as. It needs root. Without it, nothing is lent.
-    #[arg(long, value_name = "NAME")]
+    /// The Unix user for the jobs of one account of a peer; may be repeated. It needs root. Without
+    /// this flag or --guest-user, nothing is lent.
+    #[arg(long = "account-user", value_name = "ACCOUNT@SITE=USER")]
+    account_users: Vec<AccountUser>,
+    /// One Unix user for the jobs of all peers, which does not isolate them from each other. It
+    /// needs root.
+    #[arg(long, value_name = "NAME", conflicts_with = "account_users")]
     guest_user: Option<String>,
+    /// Accepts a partition that suspends jobs. While the engine is down, a suspended job can resume
+    /// beside its next attempt.
+    #[arg(long)]
+    allow_suspension: bool,
     /// Slurm's name for the declared GPUs, if the partition has several types.
     #[arg(long, value_name = "TYPE")]
     gpu_type: Option<String>,
@@ -191,6 +200,9 @@ async fn run_slurm(
         declared: args.common.declare,
         nodes_max: args.common.max_nodes,
         guest_user: args.guest_user,
+        account_users: args.account_users,
+        allows_suspension: args.allow_suspension,
+        is_enrolled: gpu_agent_daemon::is_enrolled(&options.directory),
         gpu_type: args.gpu_type,
         sbatch_options: args.sbatch_options,
     };

@@ -114,6 +114,7 @@ impl Cluster for Kubernetes {
             gpus_per_node: GpuCount(declared.map_or(0, |declared| declared.count.into())),
             nodes_max: self.options.nodes_max,
             takes_guests: self.guest_template.is_some(),
+            separates_guests: false,
             pods: Some(PodSupport {
                 has_image: self.template.has_image(),
                 has_guest_image: self.guest_template.as_ref().is_some_and(Template::has_image),

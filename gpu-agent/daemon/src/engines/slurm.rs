@@ -4,27 +4,40 @@ mod batch_script;
 mod commands;
 mod listing;
 mod node;
+mod obstacles;
+mod partition;
+mod sbatch_options;
+pub(crate) mod start_problem;
+mod users;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use fabric_daemon::beside;
 use fabric_quic::env::Env;
 use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
 use rustix::process::geteuid;
 use specs::fault::Fault;
-use specs::isolation::UID_MIN;
-use specs::unit::{GpuCount, Instant};
+use specs::unit::{GpuCount, Instant, Millis};
 use specs::wire::engine::{
-    AllocationPhase, EngineDescription, EngineOrders, Obstacle, RequestOrder,
+    AllocationPhase, EngineAdvice, EngineDescription, EngineOrders, Obstacle, RequestOrder,
 };
 
 use super::{Cluster, RequestNames};
 use crate::attempt::isolation::user::JobUser;
 use crate::data_dir::config::Declared;
 use crate::error;
-use commands::{CommandError, SlurmCommand};
+use commands::{CommandError, SlurmClient};
+use listing::SlurmJob;
 pub use node::run_node;
+use partition::Partition;
+use sbatch_options::SbatchOptions;
+pub use users::AccountUser;
+
+/// The interval at which the engine reads its partition, and lists the jobs of all users.
+const FULL_LISTING_INTERVAL: Millis = Millis(600_000);
+/// Most users whose jobs are listed separately. slurmctld filters by one user; for any other
+/// selection, it sends all jobs of the cluster.
+const SEPARATE_LISTINGS_MAX: usize = 8;
 
 /// The cluster and the part of it that an engine uses.
 #[derive(Debug, Clone)]
@@ -33,16 +46,36 @@ pub struct SlurmOptions {
     /// The GPUs of one node; none if the nodes have none.
     pub declared: Option<Declared>,
     pub nodes_max: u32,
-    /// The Unix user of the jobs of peers. Without one, nothing is lent.
+    /// The Unix user of the jobs of all peers.
     pub guest_user: Option<String>,
+    /// The alternative to `guest_user`. Without either, nothing is lent.
+    pub account_users: Vec<AccountUser>,
+    pub allows_suspension: bool,
+    /// The engine has run before. It starts despite mistakes in its options, and reports them.
+    pub is_enrolled: bool,
     /// Slurm's name of the declared GPUs, for a partition with several types.
     pub gpu_type: Option<String>,
     /// Further options for every `sbatch`. Those of a job override them.
     pub sbatch_options: Vec<String>,
 }
 
+impl SlurmOptions {
+    fn gres_option(&self, gpus: u32) -> Option<String> {
+        let kind = self.gpu_type.as_ref().map(|kind| format!("{kind}:")).unwrap_or_default();
+        (gpus > 0).then(|| format!("--gres=gpu:{kind}{gpus}"))
+    }
+}
+
 pub struct Slurm {
     env: Env,
+    client: SlurmClient,
+    partition: Partition,
+    mistakes: Vec<EngineAdvice>,
+    /// Why the dry run failed; none once Slurm has accepted a request.
+    dry_run: Option<EngineAdvice>,
+    fully_listed_at: Option<Instant>,
+    /// The users that had allocations in the last listing, or have submitted since.
+    active_uids: BTreeSet<u32>,
     options: SlurmOptions,
     /// The path of this program, here and on the compute nodes.
     program: PathBuf,
@@ -56,62 +89,130 @@ impl Slurm {
     /// # Errors
     /// The options are invalid, Slurm's commands are missing, or the partition does not exist. A
     /// cluster that does not answer is no error.
-    pub async fn new(env: &Env, options: SlurmOptions) -> Result<Self, Fault> {
-        if let Some(name) = &options.guest_user {
-            check_guest_user(name)?;
-        }
+    pub async fn new(env: &Env, mut options: SlurmOptions) -> Result<Self, Fault> {
+        users::check(&options)?;
+        let SbatchOptions { kept, cluster, mistakes } =
+            SbatchOptions::read(&options.sbatch_options);
+        options.sbatch_options = kept;
         let program = std::env::current_exe().map_err(error::internal)?;
-        let slurm = Self {
+        let mut slurm = Self {
             env: env.clone(),
+            client: SlurmClient { env: env.clone(), cluster },
+            partition: Partition::default(),
+            mistakes,
+            dry_run: None,
+            fully_listed_at: None,
+            active_uids: BTreeSet::new(),
             options,
             program,
             uids: BTreeMap::new(),
             suspended: BTreeMap::new(),
         };
         slurm.description().check().map_err(error::invalid_argument)?;
-        match slurm.machines().await {
-            Ok(machines) if machines.is_empty() => {
-                let message =
-                    format!("Slurm has no partition `{}` with nodes", slurm.options.partition);
-                Err(error::invalid_argument(message).with_hint("`sinfo` lists the partitions"))
-            }
-            Err(CommandError::NotRun(why)) => Err(error::invalid_argument(why).with_hint(
-                "run the engine on a machine that can submit jobs, such as a login node",
-            )),
-            Ok(_) | Err(CommandError::Failed(_) | CommandError::NoAnswer(_)) => Ok(slurm),
+        slurm.refuse_if_new(slurm.mistakes.first())?;
+        Box::pin(slurm.check_cluster()).await?;
+        for EngineAdvice { problem, remedy } in slurm.advice() {
+            tracing::warn!(
+                problem,
+                remedy,
+                "the engine's settings have a problem; it starts anyway"
+            );
         }
+        Ok(slurm)
     }
 
-    /// The nodes of the partition.
-    async fn machines(&self) -> Result<Vec<String>, CommandError> {
-        let partition = format!("--partition={}", self.options.partition);
-        let command =
-            SlurmCommand::new("sinfo", ["--noheader", "--Node", "--format=%N", &partition]);
-        Ok(command.run(&self.env).await?.lines().map(str::to_owned).collect())
-    }
-
-    /// The user that submits the request; none for the engine's own.
-    async fn user_of(&self, order: &RequestOrder) -> Result<Option<JobUser>, String> {
-        let (name, uid_min) = match (&order.user, &self.options.guest_user) {
-            (None, None) => return Err("the engine has no --guest-user".into()),
-            (None, Some(guest)) => (guest.clone(), 1),
-            (Some(_), _) if !geteuid().is_root() => return Ok(None),
-            (Some(name), _) => (name.clone(), UID_MIN),
+    async fn check_cluster(&mut self) -> Result<(), Fault> {
+        let name = &self.options.partition;
+        self.partition = match Partition::read(&self.client, name).await {
+            Ok(partition) => partition,
+            Err(CommandError::NotRun(why)) => {
+                return Err(error::invalid_argument(why).with_hint(
+                    "run the engine on a machine that can submit jobs, such as a login node",
+                ));
+            }
+            Err(CommandError::Failed(why) | CommandError::NoAnswer(why)) => {
+                tracing::warn!(
+                    why,
+                    "cannot read the partition; the engine starts without a dry run"
+                );
+                return Ok(());
+            }
         };
-        let found = beside::run("users", move || JobUser::named(&name, uid_min)).await;
-        found.map_err(|error| error.to_string())?.map(Some)
+        if self.partition.machines.is_empty() {
+            let message = format!("Slurm has no partition `{name}` with nodes");
+            return Err(error::invalid_argument(message).with_hint("`sinfo` lists the partitions"));
+        }
+        self.refuse_if_new(self.partition.suspension_advice(&self.options).as_ref())?;
+        if let Some(failed) = partition::dry_run(&self.client, &self.options).await {
+            self.refuse_if_new(failed.is_conclusive.then_some(&failed.advice))?;
+            self.dry_run = Some(failed.advice);
+        }
+        Ok(())
+    }
+
+    fn refuse_if_new(&self, mistake: Option<&EngineAdvice>) -> Result<(), Fault> {
+        let Some(mistake) = mistake.filter(|_| !self.options.is_enrolled) else { return Ok(()) };
+        Err(error::invalid_argument(&mistake.problem).with_hint(&mistake.remedy))
     }
 
     /// The id of the user that a request's allocation must belong to.
     async fn owner_of(&mut self, order: &RequestOrder) -> Option<u32> {
-        let name = order.user.as_ref().or(self.options.guest_user.as_ref())?.clone();
-        if let Some(uid) = self.uids.get(&name) {
+        let name = users::name_for(&self.options, order).ok()?;
+        if let Some(uid) = self.uids.get(name) {
             return Some(*uid);
         }
-        let user = self.user_of(order).await.ok()?;
+        let user = users::find(&self.options, order).await.ok()?;
         let uid = user.map_or(geteuid(), |user| user.uid).as_raw();
-        self.uids.insert(name, uid);
+        self.uids.insert(name.to_owned(), uid);
         Some(uid)
+    }
+
+    /// The Slurm jobs that have the engine's names. A full listing finds those that an earlier
+    /// process of the engine has submitted for other users.
+    async fn jobs(
+        &mut self,
+        names: &RequestNames,
+        orders: &EngineOrders,
+    ) -> Result<Vec<SlurmJob>, CommandError> {
+        let now = self.env.clock.now();
+        let is_full = self.fully_listed_at.is_none_or(|at| now.since(at) >= FULL_LISTING_INTERVAL);
+        let mut uids = self.active_uids.clone();
+        for order in &orders.requests {
+            uids.extend(self.owner_of(order).await);
+        }
+        if uids.is_empty() {
+            // The listing still shows whether Slurm answers.
+            uids.insert(geteuid().as_raw());
+        }
+        let mut jobs = Vec::new();
+        if geteuid().is_root() && (is_full || uids.len() > SEPARATE_LISTINGS_MAX) {
+            jobs = self.squeue(names, None).await?;
+        } else {
+            for uid in uids {
+                jobs.extend(self.squeue(names, Some(uid)).await?);
+            }
+        }
+        let active = jobs.iter().filter(|it| it.allocation.report.phase != AllocationPhase::Ended);
+        self.active_uids = active.map(|job| job.uid).collect();
+        if is_full
+            && let Ok(partition) = Partition::read(&self.client, &self.options.partition).await
+        {
+            self.partition = partition;
+            self.fully_listed_at = Some(now);
+        }
+        Ok(jobs)
+    }
+
+    async fn squeue(
+        &self,
+        names: &RequestNames,
+        uid: Option<u32>,
+    ) -> Result<Vec<SlurmJob>, CommandError> {
+        let separator = format!("|{}|", hex::encode(self.env.random_bytes::<8>()));
+        let mut arguments = listing::options(&separator);
+        arguments.extend(uid.map(|uid| format!("--user={uid}")));
+        let text = self.client.run("squeue", arguments).await?;
+        Ok(listing::parse(&text, &separator, names, &self.program))
     }
 
     /// A suspended job cannot stop itself when its lease expires, and would resume beside its next
@@ -141,28 +242,63 @@ impl Slurm {
 
     /// `sbatch` refuses a name that the cluster does not have. The agents of tenants report the faults
     /// of GPUs, so at least half of the partition stays in use.
-    async fn existing(&self, machines: &[String]) -> Result<Vec<String>, CommandError> {
-        if machines.is_empty() {
-            return Ok(Vec::new());
+    fn excludable(&self, machines: &[String], order: &RequestOrder) -> Vec<String> {
+        let all = &self.partition.machines;
+        let spare = all.len().saturating_sub(order.shape.nodes as usize);
+        let mut seen = BTreeSet::new();
+        let newest = machines.iter().rev().filter(|it| all.contains(it) && seen.insert(*it));
+        newest.take(spare.min(all.len() / 2)).cloned().collect()
+    }
+
+    async fn sbatch(
+        &mut self,
+        names: &RequestNames,
+        order: &RequestOrder,
+        user: Option<&JobUser>,
+        excluded: &[String],
+    ) -> Submission {
+        let request = batch_script::BatchRequest { options: &self.options, names, order };
+        let mut command =
+            self.client.command("sbatch", request.sbatch_options(&self.partition, excluded));
+        command.input = request.script(&self.program);
+        command.user = user.cloned();
+        self.active_uids.extend(user.map(|user| user.uid.as_raw()));
+        match command.run(&self.env).await {
+            Ok(printed) => {
+                self.dry_run = None;
+                // A banner may precede the id.
+                let line = printed.trim().lines().next_back().unwrap_or_default();
+                let id = line.split(';').next().unwrap_or_default();
+                Submission::Accepted(format!("Slurm job {id} is submitted"))
+            }
+            Err(CommandError::NoAnswer(_)) => Submission::Unknown,
+            Err(CommandError::Failed(why)) => Submission::Refused(obstacles::of_refusal(&why), why),
+            Err(CommandError::NotRun(why)) => Submission::Refused(Obstacle::Stalled, why),
         }
-        let all = self.machines().await?;
-        let newest = machines.iter().rev().filter(|machine| all.contains(machine));
-        Ok(newest.take(all.len() / 2).cloned().collect())
     }
 }
 
 impl Cluster for Slurm {
     fn description(&self) -> EngineDescription {
         let declared = self.options.declared.as_ref();
+        let separates_guests = !self.options.account_users.is_empty();
         EngineDescription {
             kind: "slurm".into(),
             partition: self.options.partition.clone(),
             class: declared.map(|declared| declared.class.clone()),
             gpus_per_node: GpuCount(declared.map_or(0, |declared| declared.count.into())),
             nodes_max: self.options.nodes_max,
-            takes_guests: self.options.guest_user.is_some(),
+            takes_guests: self.options.guest_user.is_some() || separates_guests,
+            separates_guests,
             pods: None,
         }
+    }
+
+    fn advice(&self) -> Vec<EngineAdvice> {
+        let mut advice = self.mistakes.clone();
+        advice.extend(self.dry_run.clone());
+        advice.extend(self.partition.suspension_advice(&self.options));
+        advice
     }
 
     async fn list(
@@ -170,14 +306,10 @@ impl Cluster for Slurm {
         names: &RequestNames,
         orders: &EngineOrders,
     ) -> Result<Vec<ListedAllocation>, String> {
-        let own = geteuid();
-        let separator = format!("|{}|", hex::encode(self.env.random_bytes::<8>()));
-        let mut command = SlurmCommand::new("squeue", listing::options(&separator));
-        command.arguments.extend((!own.is_root()).then(|| format!("--user={}", own.as_raw())));
-        let text = command.run(&self.env).await.map_err(|error| error.to_string())?;
+        let jobs = Box::pin(self.jobs(names, orders)).await.map_err(|error| error.to_string())?;
         let mut listed = Vec::new();
         let mut suspended = Vec::new();
-        for mut job in listing::parse(&text, &separator, names, &self.program) {
+        for mut job in jobs {
             // Any user can give a job such a name.
             let order =
                 orders.requests.iter().find(|it| it.request == job.allocation.report.request);
@@ -186,8 +318,8 @@ impl Cluster for Slurm {
             {
                 continue;
             }
-            // The request fails, so that it does not keep other jobs from the engine's nodes.
-            if job.is_impossible && order.is_some() {
+            // A leader of an earlier release knows no obstacles, and would keep the request.
+            if job.allocation.report.obstacle == Some(Obstacle::Permanent) && order.is_some() {
                 job.allocation.report.phase = AllocationPhase::Ended;
             }
             suspended.extend(job.is_suspended.then(|| job.allocation.clone()));
@@ -206,31 +338,24 @@ impl Cluster for Slurm {
         order: &RequestOrder,
         excluded: &[String],
     ) -> Submission {
-        let user = match self.user_of(order).await {
+        let user = match users::find(&self.options, order).await {
             Ok(user) => user,
-            Err(why) => return Submission::Refused(Obstacle::Stalled, why),
+            Err(refusal) => return refusal,
         };
-        let Ok(excluded) = self.existing(excluded).await else { return Submission::Unknown };
-        let request = batch_script::BatchRequest { options: &self.options, names, order };
-        let mut command = SlurmCommand::new("sbatch", request.sbatch_options(&excluded));
-        command.input = request.script(&self.program);
-        command.user = user;
-        match command.run(&self.env).await {
-            Ok(printed) => {
-                let id = printed.trim().split(';').next().unwrap_or_default();
-                Submission::Accepted(format!("Slurm job {id} is submitted"))
-            }
-            Err(CommandError::NoAnswer(_)) => Submission::Unknown,
-            Err(CommandError::Failed(why) | CommandError::NotRun(why)) => {
-                Submission::Refused(Obstacle::Stalled, why)
-            }
+        let excluded = self.excludable(excluded, order);
+        let submission = self.sbatch(names, order, user.as_ref(), &excluded).await;
+        if excluded.is_empty() || !matches!(submission, Submission::Refused(Obstacle::Permanent, _))
+        {
+            return submission;
         }
+        // The excluded machines may be the only ones that suit the job.
+        self.sbatch(names, order, user.as_ref(), &[]).await
     }
 
     async fn cancel(&mut self, names: &RequestNames, which: &Cancellation) {
         // The name protects another job that has this id since a crash of Slurm.
         let name = format!("--name={}", names.name(which.request));
-        let mut command = SlurmCommand::new("scancel", [&name, &which.id]);
+        let mut command = self.client.command("scancel", [&name, &which.id]);
         command.arguments.splice(..0, which.only_if_pending.then(|| "--state=PENDING".to_owned()));
         if let Err(error) = command.run(&self.env).await {
             tracing::warn!(
@@ -239,15 +364,4 @@ impl Cluster for Slurm {
             );
         }
     }
-}
-
-fn check_guest_user(name: &str) -> Result<(), Fault> {
-    if !geteuid().is_root() {
-        let fault = error::invalid_argument("--guest-user needs an engine that runs as root");
-        return Err(fault.with_hint("start the engine as root, or leave --guest-user out"));
-    }
-    JobUser::named(name, 1).map(drop).map_err(|why| {
-        error::invalid_argument(format!("--guest-user: {why}"))
-            .with_hint("name an unprivileged user that exists on all nodes of the cluster")
-    })
 }

@@ -31,7 +31,7 @@ pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> Result<u8, Strin
 }
 
 /// Expands a list such as `login,gpu[01-03,7]`.
-pub(super) fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
+pub(crate) fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
     let mut depth = 0;
     let entries = list.split(|c: char| {
         depth += i32::from(c == '[') - i32::from(c == ']');

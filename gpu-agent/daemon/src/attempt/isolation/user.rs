@@ -24,7 +24,7 @@ pub(crate) struct JobUser {
     pub(crate) gid: Gid,
     pub(super) groups: Vec<Gid>,
     /// None for a user from the pool, which the name service does not know.
-    pub(super) home: Option<PathBuf>,
+    pub(crate) home: Option<PathBuf>,
     pub(crate) shell: PathBuf,
 }
 

@@ -6,6 +6,7 @@ use specs::gpu::BurnInTier;
 use specs::wire::engine::{RequestOrder, node_name_prefix};
 
 use super::SlurmOptions;
+use super::partition::Partition;
 use crate::engines::{RequestNames, gpu_arguments};
 use crate::remote_shell::quoted;
 
@@ -20,7 +21,7 @@ pub(super) struct BatchRequest<'a> {
 
 impl BatchRequest<'_> {
     /// Later options override earlier ones.
-    pub(super) fn sbatch_options(&self, excluded: &[String]) -> Vec<String> {
+    pub(super) fn sbatch_options(&self, partition: &Partition, excluded: &[String]) -> Vec<String> {
         let shape = self.order.shape;
         let mut options = vec!["--output=/dev/null".to_owned(), "--chdir=/".to_owned()];
         options.extend(self.options.sbatch_options.iter().cloned());
@@ -29,11 +30,10 @@ impl BatchRequest<'_> {
         options.push(format!("--job-name={}", self.names.name(self.order.request)));
         options.push(format!("--partition={}", self.options.partition));
         options.extend(self.step_options());
-        if shape.gpus_per_node.0 > 0 {
-            let kind = self.options.gpu_type.as_ref().map(|kind| format!("{kind}:"));
-            options.push(format!("--gres=gpu:{}{}", kind.unwrap_or_default(), shape.gpus_per_node));
-        }
-        options.extend((shape.memory_mib > 0).then(|| format!("--mem={}M", shape.memory_mib)));
+        options.extend(self.options.gres_option(shape.gpus_per_node.0));
+        let has_memory = shape.memory_mib > 0 && !partition.lacks_memory;
+        options.extend(has_memory.then(|| format!("--mem={}M", shape.memory_mib)));
+        options.extend(partition.federated_as.as_ref().map(|name| format!("--clusters={name}")));
         options.extend(self.minutes().map(|minutes| format!("--time={minutes}")));
         options.extend(shape.is_exclusive.then(|| "--exclusive".to_owned()));
         options.extend((!excluded.is_empty()).then(|| format!("--exclude={}", excluded.join(","))));

@@ -23,6 +23,8 @@ const PASSED_VARIABLES: &[&str] = &[
     "SPILLWAY_EMULATOR",
     "TZ",
 ];
+/// The variables that describe the engine's user. A command of another user does not get them.
+const OWN_VARIABLES: [&str; 4] = ["HOME", "KRB5CCNAME", "LOGNAME", "USER"];
 /// Parts of the messages that mean that slurmctld gave no answer.
 const NO_ANSWER: &[&str] = &[
     "Socket timed out",
@@ -44,6 +46,38 @@ pub(super) enum CommandError {
     /// The command may have taken effect.
     #[error("{0}")]
     NoAnswer(String),
+}
+
+/// Sends all commands to one cluster, so that the engine finds what it has submitted.
+pub(super) struct SlurmClient {
+    pub env: Env,
+    /// None for the cluster of this machine.
+    pub cluster: Option<String>,
+}
+
+impl SlurmClient {
+    pub(super) fn command(
+        &self,
+        program: &'static str,
+        arguments: impl IntoIterator<Item: AsRef<str>>,
+    ) -> SlurmCommand {
+        let mut command = SlurmCommand::new(program, arguments);
+        command.arguments.splice(..0, self.cluster.as_ref().map(|it| format!("--clusters={it}")));
+        command
+    }
+
+    /// Returns the standard output, without the heading that names the cluster.
+    pub(super) async fn run(
+        &self,
+        program: &'static str,
+        arguments: impl IntoIterator<Item: AsRef<str>>,
+    ) -> Result<String, CommandError> {
+        let text = self.command(program, arguments).run(&self.env).await?;
+        match text.split_once('\n') {
+            Some((first, rest)) if first.starts_with("CLUSTER: ") => Ok(rest.to_owned()),
+            Some(_) | None => Ok(text),
+        }
+    }
 }
 
 pub(super) struct SlurmCommand {
@@ -97,10 +131,16 @@ impl SlurmCommand {
         for name in PASSED_VARIABLES {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
         }
-        if let Some(user) = &self.user {
-            // The standard library also drops root's supplementary groups.
-            command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
-        }
+        let Some(user) = &self.user else {
+            for name in OWN_VARIABLES {
+                command.envs(std::env::var_os(name).map(|value| (name, value)));
+            }
+            return command;
+        };
+        // The standard library also drops root's supplementary groups.
+        command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+        command.env("USER", &user.name).env("LOGNAME", &user.name);
+        command.envs(user.home.as_ref().map(|home| ("HOME", home)));
         command
     }
 }

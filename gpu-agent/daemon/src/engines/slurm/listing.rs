@@ -4,30 +4,23 @@ use std::path::Path;
 
 use gpu_agent_core::allocations::ListedAllocation;
 use specs::fault::FaultCode;
-use specs::wire::engine::{AllocationPhase, AllocationReport};
+use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle};
 
+use super::obstacles;
+use super::start_problem::StartProblem;
 use crate::engines::RequestNames;
+use crate::remote_shell::expand_hosts;
 
-const FIELDS: [&str; 7] = ["JobID", "UserID", "State", "exit_code", "NodeList", "Name", "Reason"];
-/// The reasons of a job that asks for more than its partition or its user may ever have.
-const IMPOSSIBLE: [&str; 8] = [
-    "AssocMaxWallDurationPerJobLimit",
-    "BadConstraints",
-    "PartitionConfig",
-    "PartitionNodeLimit",
-    "PartitionTimeLimit",
-    "QOSMaxGRESPerJob",
-    "QOSMaxNodePerJobLimit",
-    "QOSMaxWallDurationPerJobLimit",
-];
+const FIELDS: [&str; 8] =
+    ["JobID", "UserID", "State", "exit_code", "NodeList", "Name", "Reason", "Comment"];
+/// Most machines in the report of one allocation.
+const MACHINES_MAX: usize = 16;
 /// The exit code of `srun` if it cannot execute its program.
 const NOT_EXECUTABLE: [u32; 2] = [2, 13];
 
 pub(super) struct SlurmJob {
     pub uid: u32,
     pub is_suspended: bool,
-    /// It is pending, and cannot start unless an administrator changes the cluster.
-    pub is_impossible: bool,
     pub allocation: ListedAllocation,
 }
 
@@ -52,38 +45,53 @@ pub(super) fn parse(
 }
 
 fn parse_job(fields: &[&str], names: &RequestNames, program: &Path) -> Option<SlurmJob> {
-    let &[id, uid, state, status, nodes, name, reason] = fields else { return None };
+    let &[id, uid, state, status, nodes, name, reason, comment] = fields else { return None };
     let request = names.request(name)?;
     let id = id.trim().parse::<u64>().ok()?;
     let phase = phase(state);
-    let is_suspended = state == "SUSPENDED";
-    let is_impossible = phase == AllocationPhase::Pending && IMPOSSIBLE.contains(&reason);
+    let is_suspended = matches!(state, "STOPPED" | "SUSPENDED");
+    let mut machines = expand_hosts(nodes).unwrap_or_default();
+    let problem = StartProblem::parse(comment).filter(|it| machines.contains(&it.machine));
+    machines.retain(|machine| problem.as_ref().is_none_or(|it| it.machine == *machine));
+    machines.truncate(MACHINES_MAX);
+    let cause = problem.map(|it| format!(", and its agent on {} reports: {}", it.machine, it.text));
+    let obstacle = match phase {
+        AllocationPhase::Pending if state == "CONFIGURING" => None,
+        AllocationPhase::Pending => obstacles::of_pending(reason),
+        AllocationPhase::Running => cause.is_some().then_some(Obstacle::Stalled),
+        AllocationPhase::Ended => None,
+    };
     let state = state.to_lowercase();
     let detail = match phase {
         AllocationPhase::Pending if reason == "None" => format!("Slurm job {id} is {state}"),
         AllocationPhase::Pending => format!("Slurm job {id} is {state} ({reason})"),
-        AllocationPhase::Running => format!("Slurm job {id} is {state} on {nodes}"),
+        AllocationPhase::Running => {
+            format!("Slurm job {id} is {state} on {nodes}{}", cause.unwrap_or_default())
+        }
         AllocationPhase::Ended => {
             let place = if nodes.is_empty() { String::new() } else { format!(" on {nodes}") };
-            format!("Slurm job {id} has ended{place} ({state}){}", explain(status, program))
+            let cause = cause.unwrap_or_else(|| explain(status, program));
+            format!("Slurm job {id} has ended{place} ({state}){cause}")
         }
     };
     let allocation = ListedAllocation {
         id: id.to_string(),
-        report: AllocationReport::new(request, phase, detail),
+        report: AllocationReport {
+            obstacle,
+            machines,
+            ..AllocationReport::new(request, phase, detail)
+        },
     };
-    Some(SlurmJob { uid: uid.parse().ok()?, is_suspended, is_impossible, allocation })
+    Some(SlurmJob { uid: uid.parse().ok()?, is_suspended, allocation })
 }
 
 /// A state of a later Slurm counts as running, which has no consequence for the request.
 fn phase(state: &str) -> AllocationPhase {
     match state {
         "PENDING" | "CONFIGURING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD"
-        | "RESV_DEL_HOLD" => AllocationPhase::Pending,
+        | "RESV_DEL_HOLD" | "EXPEDITING" | "SPECIAL_EXIT" => AllocationPhase::Pending,
         "BOOT_FAIL" | "CANCELLED" | "COMPLETED" | "DEADLINE" | "FAILED" | "NODE_FAIL"
-        | "OUT_OF_MEMORY" | "PREEMPTED" | "REVOKED" | "SPECIAL_EXIT" | "TIMEOUT" => {
-            AllocationPhase::Ended
-        }
+        | "OUT_OF_MEMORY" | "PREEMPTED" | "REVOKED" | "TIMEOUT" => AllocationPhase::Ended,
         _ => AllocationPhase::Running,
     }
 }
@@ -105,6 +113,9 @@ fn explain(status: &str, program: &Path) -> String {
         Some(code) if code == u32::from(FaultCode::NotFound.exit_code()) => {
             ": its agent finds no NVIDIA driver".into()
         }
+        Some(code) if code == u32::from(FaultCode::Forbidden.exit_code()) => {
+            ": its agent cannot write to the temporary folder, or its token is invalid".into()
+        }
         Some(code) => format!(" with exit code {code}"),
     }
 }
@@ -119,12 +130,12 @@ mod tests {
     fn only_the_jobs_of_this_engine_are_read() {
         let names = RequestNames::new(&"berlin".parse().unwrap(), &"hpc".parse().unwrap(), &[1]);
         let text = "\
-            7|1000|PENDING|0||spillway-berlin-hpc-01-3|ReqNodeNotAvail, a:b|\n\
-            8|1000|FAILED|512|n1|spillway-berlin-hpc-01-4|NonZeroExitCode|\n\
-            9|1000|RUNNING|0|n1|spillway-berlin-hpc-02-4|None|\n\
-            10|1000|RUNNING|0|n1|spillway-berlin-hpc-01-04|None|\n\
-            11|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5\n|None|\n\
-            --me|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5|None|\n";
+            7|1000|PENDING|0||spillway-berlin-hpc-01-3|ReqNodeNotAvail, a:b|(null)|\n\
+            8|1000|FAILED|512|n1|spillway-berlin-hpc-01-4|NonZeroExitCode|(null)|\n\
+            9|1000|RUNNING|0|n1|spillway-berlin-hpc-02-4|None|(null)|\n\
+            10|1000|RUNNING|0|n1|spillway-berlin-hpc-01-04|None|(null)|\n\
+            11|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5\n|None|(null)|\n\
+            --me|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5|None|(null)|\n";
         let jobs = parse(text, "|", &names, Path::new("/bin/agent"));
         let found: Vec<_> = jobs
             .iter()

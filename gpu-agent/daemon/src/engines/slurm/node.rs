@@ -7,6 +7,7 @@ use fabric_quic::env::Env;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
+use super::start_problem;
 use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions, variable};
 
 /// `time_left` is as `squeue` prints it.
@@ -37,11 +38,11 @@ pub async fn run_node(
             is_pod: false,
         },
     };
-    temporary::run(env, options, terminated).await.map_err(|fault| {
-        // The engine reads exit code 2 as `srun`'s report of a missing program.
-        let is_ambiguous = fault.code == FaultCode::InvalidArgument;
-        Fault { code: if is_ambiguous { FaultCode::Internal } else { fault.code }, ..fault }
-    })
+    let Err(fault) = temporary::run(env.clone(), options, terminated).await else { return Ok(()) };
+    start_problem::report(&env, &fault.message).await;
+    // The engine reads exit code 2 as `srun`'s report of a missing program.
+    let is_ambiguous = fault.code == FaultCode::InvalidArgument;
+    Err(Fault { code: if is_ambiguous { FaultCode::Internal } else { fault.code }, ..fault })
 }
 
 /// Reads `[[DAYS-]HOURS:]MINUTES:SECONDS`. None for a word such as `UNLIMITED`.
