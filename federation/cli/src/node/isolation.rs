@@ -74,13 +74,25 @@ pub(super) fn examine(findings: &mut Findings, nodes: &[NodeView], settings: &Si
     if !settings.lend.iter().any(|rule| rule.gpus_max.0 > 0) {
         return;
     }
+    let sharing = nodes.iter().filter(|node| shares_guest_user(node));
+    let sharing: Vec<&str> = sharing.map(|node| node.node.as_str()).collect();
+    if !sharing.is_empty() {
+        let detail = format!(
+            "they are not isolated on {}, where all accounts share one Unix user",
+            sharing.join(", ")
+        );
+        let advice = "replace the engine's --guest-user by --account-user ACCOUNT@SITE=USER";
+        findings.warn("guests", detail, advice);
+    }
     match site.policy.guests {
         GuestPolicy::Any => {
             let detail = "jobs of peers may run on nodes that do not isolate them";
             findings.warn("guests", detail, "run `federation site set --guests isolated`");
         }
         GuestPolicy::Isolated if site.closed_nodes == 0 => {
-            findings.ok("guests", "they run only on nodes that isolate jobs");
+            if sharing.is_empty() {
+                findings.ok("guests", "they run only on nodes that isolate jobs");
+            }
         }
         GuestPolicy::Isolated => {
             let detail = format!(
@@ -91,6 +103,11 @@ pub(super) fn examine(findings: &mut Findings, nodes: &[NodeView], settings: &Si
             findings.warn("guests", detail, "`federation node show NODE` says what a node lacks");
         }
     }
+}
+
+fn shares_guest_user(node: &NodeView) -> bool {
+    let description = node.engine.as_ref().and_then(|engine| engine.description.as_ref());
+    description.is_some_and(|description| description.shares_guest_user())
 }
 
 /// The names of nodes, by the reason why they do not isolate jobs.

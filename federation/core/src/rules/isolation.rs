@@ -1,13 +1,16 @@
 //! What follows for jobs from the isolation of their nodes.
 
-use specs::id::NodeId;
+use specs::id::{NodeId, SiteId};
 use specs::isolation::{NodeIsolation, RunAs};
 use specs::site::GuestPolicy;
+use specs::version::ClusterVersion;
+use specs::wire::engine::RequestOwner;
 
-use crate::state::{Node, State};
+use super::engines::KnownEngine;
+use crate::state::{Node, RequestSpec, State};
 
 /// True if no new guest may start on the node while its agent reports this. On a temporary node, the
-/// cluster isolates the guest.
+/// cluster isolates the guest, and [`admits_guest`] has decided.
 pub(crate) fn bars_guests(state: &State, node: &Node, reported: Option<&NodeIsolation>) -> bool {
     let policy = state.isolation();
     match policy.guests {
@@ -19,6 +22,32 @@ pub(crate) fn bars_guests(state: &State, node: &Node, reported: Option<&NodeIsol
             node.isolates(&policy.run_as) && !lacks_network
         }),
     }
+}
+
+/// True if the engine may get a request for this guest, beside its requests and the `planned` ones.
+/// One Unix user does not isolate accounts from each other, so it serves one account at a time.
+pub(crate) fn admits_guest(
+    state: &State,
+    engine: KnownEngine<'_>,
+    home: &SiteId,
+    owner: Option<&RequestOwner>,
+    planned: &[RequestSpec],
+) -> bool {
+    let is_required = state.isolation().guests == GuestPolicy::Isolated
+        && state.version >= ClusterVersion::SHARED_ENGINES;
+    if !is_required || !engine.description.shares_guest_user() {
+        return true;
+    }
+    let specs = state.node_requests.values().map(|request| &request.spec).chain(planned);
+    let mut guests =
+        specs.filter(|spec| spec.engine == engine.node.id && !state.is_own(&spec.attempt.home));
+    guests
+        .all(|spec| spec.attempt.home == *home && account(spec.owner.as_deref()) == account(owner))
+}
+
+/// The guests of a home that names no accounts count as one account.
+fn account(owner: Option<&RequestOwner>) -> &str {
+    owner.map_or("", |owner| &owner.account)
 }
 
 /// True if each of the nodes gives a job the work folder that all isolated attempts have.

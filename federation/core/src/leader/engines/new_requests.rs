@@ -17,6 +17,7 @@ use crate::command::{Command, CreateRequests};
 use crate::leader::clock::LeaderClock;
 use crate::leader::placement::pending_jobs::PendingJobs;
 use crate::rules::engines::{self, KnownEngine};
+use crate::rules::isolation;
 use crate::rules::lend::{self, LendBudget};
 use crate::rules::quota::PlannedUse;
 use crate::state::{RequestSpec, RequestedAttempt, State};
@@ -100,6 +101,8 @@ impl<'a> NewRequests<'a> {
                 if suitable.is_empty() {
                     continue;
                 }
+                let owner = demanded.owner.as_deref();
+                suitable.retain(|it| isolation::admits_guest(state, *it, home, owner, &self.specs));
                 suitable.retain(|engine| self.may_lend(home, *engine, job.gpus()));
                 let Some(spec) = self.choose(attempt, &job, suitable) else { break };
                 self.specs.push(spec);
