@@ -14,9 +14,11 @@ use super::error::{JobFileError, Path};
 use super::foreign_formats::text_of;
 use super::parse::{FILE_BYTES_MAX, Format, parse, read_settings, read_settings_as};
 use super::raw::{OneOrMany, RawJobFile, RawMetadata, RawSpec};
-use crate::job::RETRIES_MAX;
+use crate::gpu::{GpuClass, usual_class};
+use crate::job::{GPU_CLASSES_MAX, RETRIES_MAX};
 use crate::text::plain;
 use manifest::{Job, JobSettings, Pod};
+pub use quantity::in_units;
 
 const POD: &str = "spec.template.spec";
 const GPU_LABEL: &str = "nvidia.com/gpu.product";
@@ -109,7 +111,10 @@ pub fn ignored_fields(text: &str, format: Format) -> Vec<&'static str> {
         ("imagePullSecrets", pod.image_pull_secrets),
         ("ttlSecondsAfterFinished", spec.ttl_seconds_after_finished),
     ];
-    fields.into_iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name).collect()
+    let mut labels = metadata.labels.keys().chain(spec.template.metadata.labels.keys());
+    let has_queue = labels.any(|label| label.starts_with("kueue.x-k8s.io/"));
+    let named = fields.into_iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
+    named.chain(has_queue.then_some("labels.kueue.x-k8s.io/*")).collect()
 }
 
 fn job_file(job: Job) -> Result<RawJobFile, JobFileError> {
@@ -124,7 +129,8 @@ fn job_file(job: Job) -> Result<RawJobFile, JobFileError> {
     let mut spec = container::to_spec(pod, is_indexed(&settings)?)?;
     set_array(&settings, &mut spec)?;
     let has_gpus = spec.resources.gpus.count != Some(0);
-    spec.resources.gpus.model = gpu_models(pod)?.filter(|_| has_gpus).map(OneOrMany::Many);
+    spec.resources.gpus.model =
+        gpu_models(pod)?.filter(|_| has_gpus).map(with_short_names).map(OneOrMany::Many);
     let grace = pod.termination_grace_period_seconds.unwrap_or(GRACE_SECONDS);
     spec.time.grace = Some(format!("{grace}s"));
     spec.time.limit = settings.active_deadline_seconds.map(|seconds| format!("{seconds}s"));
@@ -179,6 +185,20 @@ fn gpu_models(pod: &Pod) -> Result<Option<Vec<String>>, JobFileError> {
         Some(_) => Err(JobFileError::new(selector, "names a GPU that the affinity excludes")),
         None => Ok((!allowed.is_empty()).then_some(allowed)),
     }
+}
+
+/// Adds the names that operators declare: `a40` for `NVIDIA-A40`, and `t4` for `Tesla-T4-SHARED`.
+fn with_short_names(mut products: Vec<String>) -> Vec<String> {
+    let unknown = products.iter().filter(|product| usual_class(product).is_none());
+    let short_names = unknown.filter_map(|product| {
+        let name = product.strip_prefix("NVIDIA-").or_else(|| product.strip_prefix("Tesla-"))?;
+        let name = name.trim_start_matches("GeForce-").trim_end_matches("-SHARED");
+        GpuClass::new(&name.to_ascii_lowercase()).ok().map(|class| class.to_string())
+    });
+    let room = GPU_CLASSES_MAX.saturating_sub(products.len());
+    let short_names: Vec<String> = short_names.take(room).collect();
+    products.extend(short_names);
+    products
 }
 
 fn term_path(nth: usize) -> Path {

@@ -50,7 +50,7 @@ pub use error::{JobFileError, Path, Place, Step};
 #[cfg(feature = "files")]
 pub use foreign_formats::batch_directive;
 #[cfg(feature = "files")]
-pub use kubernetes::ignored_fields;
+pub use kubernetes::{ignored_fields, in_units as kubernetes_quantity};
 #[cfg(feature = "files")]
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]

@@ -5,7 +5,8 @@ const DECIMAL: [(&str, i32); 7] =
 const BINARY: [&str; 5] = ["Ki", "Mi", "Gi", "Ti", "Pi"];
 
 /// The quantity in whole `unit`s, rounded up. None for another text.
-pub(super) fn in_units(text: &str, unit: u64) -> Option<u64> {
+#[must_use]
+pub fn in_units(text: &str, unit: u64) -> Option<u64> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, suffix) = text.split_at(end);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

@@ -52,6 +52,17 @@ fn limits_come_before_requests_and_the_product_is_the_model() {
 }
 
 #[test]
+fn a_product_label_matches_its_short_name() {
+    for (product, class) in
+        [("NVIDIA-A40", "a40"), ("Tesla-T4-SHARED", "t4"), ("NVIDIA-H100-80GB-HBM3-SHARED", "h100")]
+    {
+        let selector = format!("nodeSelector: {{nvidia.com/gpu.product: {product}}}");
+        let spec = job("", &selector, "resources: {limits: {nvidia.com/gpu: 1}}").unwrap();
+        assert!(spec.gpu_classes.iter().any(|it| it.as_str() == class), "{product}");
+    }
+}
+
+#[test]
 fn only_earlier_variables_are_referenced() {
     let env = "env: [{name: A, value: a}, {name: B, value: '$(A) $(C)'}, {name: C, value: c}]";
     let spec = job("", "", env).unwrap();
