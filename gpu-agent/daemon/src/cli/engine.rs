@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use fabric_daemon::flag_file;
 use fabric_quic::env::Env;
-use gpu_agent_daemon::engines::kubernetes::{self, Kubernetes, KubernetesOptions};
+use gpu_agent_daemon::engines::kubernetes::{
+    self, AccountSetting, AmountPerGpu, Kubernetes, KubernetesOptions,
+};
 use gpu_agent_daemon::engines::slurm::{self, AccountUser, Slurm, SlurmOptions};
 use gpu_agent_daemon::engines::{self, EngineOptions, NodeOptions};
 use gpu_agent_daemon::{Attribute, Declared};
@@ -117,6 +119,29 @@ pub(crate) struct KubernetesArgs {
     /// The same for the jobs of peers. Without it, nothing is lent.
     #[arg(long, value_name = "FILE")]
     guest_template: Option<PathBuf>,
+    /// The namespace for the jobs of peers, instead of --namespace.
+    #[arg(long, value_name = "NAME", requires = "guest_template")]
+    guest_namespace: Option<String>,
+    /// The namespace for an account and its sub-accounts; may be repeated. For guests, write
+    /// `ACCOUNT@SITE` or `@SITE`.
+    #[arg(long = "account-namespace", value_name = "ACCOUNT=NAME")]
+    account_namespaces: Vec<AccountSetting<String>>,
+    /// The template for an account, instead of --template or --guest-template; may be repeated.
+    #[arg(long = "account-template", value_name = "ACCOUNT=FILE")]
+    account_templates: Vec<AccountSetting<PathBuf>>,
+    /// The cluster's name for the declared GPUs, such as `nvidia.com/mig-1g.10gb`.
+    #[arg(long, value_name = "NAME", default_value = "nvidia.com/gpu")]
+    gpu_resource: String,
+    /// What a pod gets for each of its GPUs, such as `cpu=12` or `rdma/ib=1`; may be repeated. A
+    /// job's own CPUs and memory take precedence.
+    #[arg(long, value_name = "RESOURCE=AMOUNT")]
+    per_gpu: Vec<AmountPerGpu>,
+    /// The cluster's DNS domain, for the host names of a gang.
+    #[arg(long, value_name = "DOMAIN", default_value = "cluster.local")]
+    cluster_domain: String,
+    /// Gives each Job a NetworkPolicy that admits only connections from pods of the same account.
+    #[arg(long)]
+    network_policies: bool,
 }
 
 #[derive(Args)]
@@ -223,6 +248,13 @@ async fn run_kubernetes(
         agent_image: args.agent_image,
         template: args.template,
         guest_template: args.guest_template,
+        guest_namespace: args.guest_namespace,
+        account_namespaces: args.account_namespaces,
+        account_templates: args.account_templates,
+        gpu_resource: args.gpu_resource,
+        per_gpu: args.per_gpu,
+        cluster_domain: args.cluster_domain,
+        has_network_policies: args.network_policies,
     };
     let cluster = Kubernetes::new(&env, cluster).await?;
     engines::run(env, options, cluster, terminated).await

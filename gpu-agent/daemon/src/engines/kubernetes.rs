@@ -1,125 +1,195 @@
-//! A namespace of Kubernetes as a source of nodes. Each request is one Job with a pod per node.
+//! Namespaces of Kubernetes as a source of nodes. Each request is one Job with a pod per node.
 
+mod advice;
 mod api;
+mod defaults;
+mod dependents;
 mod install;
 mod manifest;
+mod namespace;
+mod obstacles;
+mod options;
 mod pod;
+mod recent_obstacles;
 mod secret;
 mod status;
 mod template;
+mod tenants;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use fabric_quic::env::Env;
 use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
-use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use specs::fault::Fault;
-use specs::unit::GpuCount;
+use specs::id::NodeRequestId;
+use specs::job::pod::PodOptions;
+use specs::unit::{GpuCount, Millis};
 use specs::wire::engine::{
-    AllocationPhase, AllocationReport, EngineDescription, EngineOrders, Obstacle, PodSupport,
+    AllocationShape, EngineAdvice, EngineDescription, EngineOrders, Obstacle, PodRequest,
     RequestOrder,
 };
 
 use super::{Cluster, RequestNames};
-use crate::data_dir::config::Declared;
 use crate::error;
-use api::{ApiError, call};
+use advice::NamespaceNeed;
+use api::{ApiError, NamespaceApi};
+use dependents::SECRET_PREFIX;
 pub use install::install_agent;
-use manifest::{ENGINE_LABEL, Manifest, REQUEST_LABEL};
+use manifest::Manifest;
+use namespace::JobNamespace;
+use options::AccountScope;
+pub use options::{AccountSetting, AmountPerGpu, KubernetesOptions};
 pub use pod::run_pod;
 pub use secret::share_secret;
-use template::Template;
-
-/// Most Jobs without pods for which one listing asks the API server for the reason.
-const TRIALS_MAX: usize = 16;
-const DRY_RUN: PostParams = PostParams { dry_run: true, field_manager: None };
-
-/// The namespace that an engine uses.
-#[derive(Debug, Clone)]
-pub struct KubernetesOptions {
-    pub namespace: String,
-    /// The GPUs of one node; none if the nodes have none.
-    pub declared: Option<Declared>,
-    pub nodes_max: u32,
-    /// An image that has this program.
-    pub agent_image: String,
-    pub template: Option<PathBuf>,
-    /// The template for the jobs of peers. Without one, nothing is lent.
-    pub guest_template: Option<PathBuf>,
-}
+use tenants::Tenants;
 
 pub struct Kubernetes {
+    settings: JobSettings,
+    // Invariant: it has every namespace that `settings.tenants` names.
+    namespaces: BTreeMap<String, JobNamespace>,
+}
+
+/// What the manifest of a request is made from.
+struct JobSettings {
     env: Env,
     options: KubernetesOptions,
-    template: Template,
-    guest_template: Option<Template>,
-    jobs: Api<Job>,
-    pods: Api<Pod>,
+    tenants: Tenants,
 }
 
 impl Kubernetes {
     /// # Errors
-    /// A template is invalid, there are no credentials, or the API server refuses them. A server
-    /// that does not answer is no error.
+    /// A flag or a template is invalid, there are no credentials, or a dry run shows that no job can
+    /// start. A server that does not answer is no error.
     pub async fn new(env: &Env, options: KubernetesOptions) -> Result<Self, Fault> {
-        let template = options.template.as_deref().map(Template::read).transpose()?;
-        let guest_template = options.guest_template.as_deref().map(Template::read).transpose()?;
+        let tenants = Tenants::new(&options)?;
         let client = api::client().await?;
-        let cluster = Self {
-            env: env.clone(),
-            template: template.unwrap_or_default(),
-            guest_template,
-            jobs: Api::namespaced(client.clone(), &options.namespace),
-            pods: Api::namespaced(client, &options.namespace),
-            options,
-        };
-        let Err(ApiError::Refused(status)) = cluster.objects(&ListParams::default().limit(1)).await
-        else {
-            return Ok(cluster);
-        };
-        let hint = "allow it to create, list and delete Jobs, and to create and list Pods";
-        Err(error::invalid_argument(status.message).with_hint(hint))
+        let mut namespaces = BTreeMap::new();
+        for scope in tenants.scopes() {
+            let name = tenants.namespace(&scope);
+            let api = NamespaceApi { env: env.clone(), client: client.clone(), name: name.into() };
+            namespaces.insert(name.into(), JobNamespace::new(api, options.clone()));
+        }
+        let mut cluster =
+            Self { settings: JobSettings { env: env.clone(), options, tenants }, namespaces };
+        Box::pin(cluster.check()).await?;
+        Ok(cluster)
     }
 
-    async fn objects(&self, which: &ListParams) -> Result<(Vec<Job>, Vec<Pod>), ApiError> {
-        let jobs = call(&self.env, self.jobs.list(which)).await?;
-        Ok((jobs.items, call(&self.env, self.pods.list(which)).await?.items))
+    /// Only the site's default settings can stop the engine. Those of one account cost no other.
+    async fn check(&mut self) -> Result<(), Fault> {
+        let site = "dry".parse().map_err(error::internal)?;
+        let engine = "run".parse().map_err(error::internal)?;
+        let names = RequestNames::new(&site, &engine, &[0]).for_dns();
+        for scope in self.settings.tenants.scopes() {
+            let order = self.settings.trial_order(&scope);
+            let Some(manifest) = self.settings.manifest(&scope, &names, &order) else { continue };
+            let name = manifest.namespace;
+            let namespace = self.namespaces.get_mut(name).expect("every namespace has an entry");
+            match namespace.check(manifest).await {
+                Ok(()) => {}
+                Err(ApiError::Refused(status)) if scope == AccountScope::default() => {
+                    let need = if status.is_invalid() {
+                        NamespaceNeed::Admission
+                    } else {
+                        NamespaceNeed::Listing
+                    };
+                    let message =
+                        format!("no job can start in the namespace {name}: {}", status.message);
+                    return Err(error::invalid_argument(message).with_hint(need.remedy()));
+                }
+                Err(ApiError::NoAnswer(why)) => {
+                    tracing::warn!(
+                        why,
+                        "the API server does not answer; the engine starts without its dry run"
+                    );
+                    break;
+                }
+                failed @ Err(ApiError::Refused(_) | ApiError::Failed(_)) => {
+                    namespace.advice.record(NamespaceNeed::Admission, &failed);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl JobSettings {
+    /// Returns none for a guest of an engine that lends nothing.
+    fn manifest<'a>(
+        &'a self,
+        scope: &AccountScope,
+        names: &'a RequestNames,
+        order: &'a RequestOrder,
+    ) -> Option<Manifest<'a>> {
+        // The name is unguessable, because older engines in the namespace do not refuse it.
+        let digest = tenants::digest(&self.env, order.token.as_deref().unwrap_or_default());
+        Some(Manifest {
+            options: &self.options,
+            names,
+            order,
+            excluded: &[],
+            namespace: self.tenants.namespace(scope),
+            template: self.tenants.template(scope)?,
+            owner_labels: tenants::labels(&self.env, &names.name(order.request), order),
+            secret: Some(format!("{SECRET_PREFIX}{digest}")),
+            is_restricted: false,
+        })
     }
 
-    /// Why a Job cannot create its pods, such as a quota. Only events record that, and the engine has
-    /// no right to them, so it repeats the attempt as a dry run.
-    async fn refusal_of_pods(&self, job: &Job) -> Option<String> {
-        let template = job.spec.as_ref()?.template.clone();
-        let mut metadata = template.metadata?;
-        metadata.generate_name = Some(format!("{}-", job.name_any()));
-        let pod = Pod { metadata, spec: template.spec, status: None };
-        match call(&self.env, self.pods.create(&DRY_RUN, &pod)).await {
-            Err(ApiError::Refused(status)) => Some(status::without_subject(&status.message).into()),
-            Ok(_) | Err(ApiError::NoAnswer(_)) => None,
+    /// The smallest gang, which needs every kind of object.
+    fn trial_order(&self, scope: &AccountScope) -> RequestOrder {
+        let image = self.options.agent_image.clone();
+        let pod = PodRequest { image, grace: Millis::ZERO, options: PodOptions::default() };
+        let shape = AllocationShape {
+            nodes: 2,
+            gpus_per_node: GpuCount(self.options.declared.is_some().into()),
+            cpu_milli: 0,
+            memory_mib: 0,
+            time_limit: Millis::ZERO,
+            is_exclusive: false,
+            disk_mib: 0,
+        };
+        RequestOrder {
+            request: NodeRequestId(0),
+            shape,
+            user: scope.peer.is_none().then(String::new),
+            options: None,
+            burn_in: None,
+            token: None,
+            pod: Some(Box::new(pod)),
+            owner: None,
+            avoided: Vec::new(),
         }
     }
 }
 
 impl Cluster for Kubernetes {
     fn description(&self) -> EngineDescription {
-        let declared = self.options.declared.as_ref();
+        let JobSettings { options, tenants, .. } = &self.settings;
+        let declared = options.declared.as_ref();
         EngineDescription {
             kind: "kubernetes".into(),
             partition: String::new(),
             class: declared.map(|declared| declared.class.clone()),
             gpus_per_node: GpuCount(declared.map_or(0, |declared| declared.count.into())),
-            nodes_max: self.options.nodes_max,
-            takes_guests: self.guest_template.is_some(),
+            nodes_max: options.nodes_max,
+            takes_guests: tenants.takes_guests(),
             separates_guests: false,
-            pods: Some(PodSupport {
-                has_image: self.template.has_image(),
-                has_guest_image: self.guest_template.as_ref().is_some_and(Template::has_image),
-            }),
+            pods: Some(tenants.pod_support()),
         }
+    }
+
+    fn advice(&self) -> Vec<EngineAdvice> {
+        let mut advice: Vec<EngineAdvice> =
+            self.namespaces.values().flat_map(|it| it.advice.all()).cloned().collect();
+        if self.settings.tenants.takes_guests() && !self.settings.options.has_network_policies {
+            advice.push(EngineAdvice {
+                problem: "the engine does not keep guests from connecting to other accounts' pods"
+                    .into(),
+                remedy: "start the engine with --network-policies".into(),
+            });
+        }
+        advice
     }
 
     async fn list(
@@ -128,31 +198,11 @@ impl Cluster for Kubernetes {
         orders: &EngineOrders,
     ) -> Result<Vec<ListedAllocation>, String> {
         let names = names.for_dns();
-        let which = ListParams::default().labels(&format!("{ENGINE_LABEL}={}", names.stem()));
-        let (jobs, pods) = self.objects(&which).await.map_err(|error| error.to_string())?;
-        let mut by_job: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
-        for pod in &pods {
-            let job = pod.labels().get(REQUEST_LABEL).map_or("", String::as_str);
-            by_job.entry(job).or_default().push(pod);
-        }
+        let orders = orders.requests.iter().map(|order| (order.request, order)).collect();
         let mut listed = Vec::new();
-        let mut trials = 0..TRIALS_MAX;
-        for job in &jobs {
-            let id = job.name_any();
-            let Some(request) = names.request(&id) else { continue };
-            let mut state = status::of(job, &by_job.remove(id.as_str()).unwrap_or_default());
-            if state.lacks_pods && trials.next().is_some() {
-                let refusal = self.refusal_of_pods(job).await;
-                state.text.extend(refusal.map(|why| format!(": {why}")));
-            }
-            // A Job that has ended must be deleted like one that runs.
-            let is_wanted = orders.requests.iter().any(|order| order.request == request);
-            let phase = if is_wanted { state.phase } else { AllocationPhase::Running };
-            let detail = format!("the Job {}/{id} {}", self.options.namespace, state.text);
-            listed.push(ListedAllocation {
-                id,
-                report: AllocationReport::new(request, phase, detail),
-            });
+        for namespace in self.namespaces.values_mut() {
+            let part = namespace.list(&names, &orders).await.map_err(|error| error.to_string())?;
+            listed.extend_from_slice(part);
         }
         Ok(listed)
     }
@@ -163,31 +213,24 @@ impl Cluster for Kubernetes {
         order: &RequestOrder,
         excluded: &[String],
     ) -> Submission {
-        let template =
-            if order.user.is_some() { Some(&self.template) } else { self.guest_template.as_ref() };
-        let Some(template) = template else {
+        if order.pod.as_ref().is_some_and(|pod| dependents::names_token(&pod.options)) {
+            let why = format!("no job may use a Secret whose name begins with `{SECRET_PREFIX}`");
+            return Submission::Refused(Obstacle::Permanent, why);
+        }
+        let Some(scope) = self.settings.tenants.scope_of(order) else {
+            let why = "the engine's settings per account need `federation upgrade finalize`";
+            return Submission::Refused(Obstacle::Stalled, why.into());
+        };
+        let names = names.for_dns();
+        let Some(manifest) = self.settings.manifest(&scope, &names, order) else {
             return Submission::Refused(
                 Obstacle::Stalled,
                 "the engine has no --guest-template".into(),
             );
         };
-        let manifest =
-            Manifest { options: &self.options, names: &names.for_dns(), order, excluded };
-        let job = match manifest.job(template) {
-            Ok(job) => job,
-            Err(why) => return Submission::Refused(Obstacle::Stalled, why),
-        };
-        let created = format!("the Job {}/{} is created", self.options.namespace, job.name_any());
-        match call(&self.env, self.jobs.create(&PostParams::default(), &job)).await {
-            Ok(_) => Submission::Accepted(created),
-            Err(ApiError::Refused(status)) if status.is_already_exists() => {
-                Submission::Accepted(created)
-            }
-            Err(refusal @ ApiError::Refused(_)) => {
-                Submission::Refused(Obstacle::Stalled, refusal.to_string())
-            }
-            Err(ApiError::NoAnswer(_)) => Submission::Unknown,
-        }
+        let namespace =
+            self.namespaces.get_mut(manifest.namespace).expect("every namespace has an entry");
+        Box::pin(namespace.submit(Manifest { excluded, ..manifest })).await
     }
 
     async fn cancel(&mut self, _: &RequestNames, which: &Cancellation) {
@@ -195,9 +238,9 @@ impl Cluster for Kubernetes {
         if which.only_if_pending {
             return;
         }
-        let deleted =
-            call(&self.env, self.jobs.delete(&which.id, &DeleteParams::background())).await;
-        if let Err(error) = deleted {
+        let Some((namespace, job)) = which.id.split_once('/') else { return };
+        let Some(namespace) = self.namespaces.get(namespace) else { return };
+        if let Err(error) = namespace.delete(job).await {
             tracing::warn!(
                 job = which.id, %error,
                 "cannot delete a Kubernetes Job; it may hold cluster resources until a retry \

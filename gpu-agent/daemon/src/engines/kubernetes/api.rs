@@ -1,10 +1,15 @@
 //! Calls of the API server, with a timeout.
 
 use std::error::Error;
+use std::fmt::Debug;
 
 use fabric_quic::env::Env;
-use kube::Client;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use kube::core::Status;
+use kube::{Client, Resource};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use specs::fault::Fault;
 use specs::unit::Millis;
 
@@ -12,14 +17,97 @@ use crate::error;
 
 const TIMEOUT: Millis = Millis(30_000);
 const TOO_MANY_REQUESTS: u16 = 429;
+const OBJECTS_PER_PAGE: u32 = 250;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
     #[error("Kubernetes refuses: {}", .0.message)]
     Refused(Box<Status>),
     /// The call may have taken effect.
+    #[error("the API server fails: {0}")]
+    Failed(String),
+    /// The call may have taken effect.
     #[error("the API server does not answer: {0}")]
     NoAnswer(String),
+}
+
+/// A kind of object that belongs to a namespace.
+pub(super) trait Namespaced:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+    + Clone
+    + Debug
+    + Serialize
+    + DeserializeOwned
+{
+}
+
+impl<K> Namespaced for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + Debug
+        + Serialize
+        + DeserializeOwned
+{
+}
+
+/// The calls for the objects of one namespace.
+pub(super) struct NamespaceApi {
+    pub env: Env,
+    pub client: Client,
+    pub name: String,
+}
+
+impl NamespaceApi {
+    pub(super) async fn list<K: Namespaced>(&self, which: &ListParams) -> Result<Vec<K>, ApiError> {
+        let api = self.api::<K>();
+        let mut which = which.clone().limit(OBJECTS_PER_PAGE);
+        let mut objects = Vec::new();
+        loop {
+            let page = call(&self.env, api.list(&which)).await?;
+            objects.extend(page.items);
+            which.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if which.continue_token.is_none() {
+                return Ok(objects);
+            }
+        }
+    }
+
+    /// Checks the right to list.
+    pub(super) async fn try_list<K: Namespaced>(&self) -> Result<(), ApiError> {
+        call(&self.env, self.api::<K>().list(&ListParams::default().limit(1))).await.map(drop)
+    }
+
+    /// Returns none if the object exists already.
+    pub(super) async fn create<K: Namespaced>(&self, object: &K) -> Result<Option<K>, ApiError> {
+        self.post(&PostParams::default(), object).await
+    }
+
+    pub(super) async fn dry_run<K: Namespaced>(&self, object: &K) -> Result<(), ApiError> {
+        self.post(&PostParams { dry_run: true, field_manager: None }, object).await.map(drop)
+    }
+
+    /// An object that does not exist is no error.
+    pub(super) async fn delete<K: Namespaced>(&self, name: &str) -> Result<(), ApiError> {
+        match call(&self.env, self.api::<K>().delete(name, &DeleteParams::background())).await {
+            Err(ApiError::Refused(status)) if status.is_not_found() => Ok(()),
+            deleted => deleted.map(drop),
+        }
+    }
+
+    async fn post<K: Namespaced>(
+        &self,
+        how: &PostParams,
+        object: &K,
+    ) -> Result<Option<K>, ApiError> {
+        match call(&self.env, self.api::<K>().create(how, object)).await {
+            Err(ApiError::Refused(status)) if status.is_already_exists() => Ok(None),
+            created => created.map(Some),
+        }
+    }
+
+    fn api<K: Namespaced>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.name)
+    }
 }
 
 /// A client with the credentials of `KUBECONFIG`, `~/.kube/config` or the pod's service account.
@@ -43,6 +131,6 @@ pub(super) async fn call<T>(
             return ApiError::NoAnswer(causes.last().map(ToString::to_string).unwrap_or_default());
         };
         let is_final = (400..500).contains(&status.code) && status.code != TOO_MANY_REQUESTS;
-        if is_final { ApiError::Refused(status) } else { ApiError::NoAnswer(status.message) }
+        if is_final { ApiError::Refused(status) } else { ApiError::Failed(status.message) }
     })
 }

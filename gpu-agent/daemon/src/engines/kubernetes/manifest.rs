@@ -1,12 +1,15 @@
 //! The Job for a request: the operator's template, with the job's image and the agent as its command.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 use specs::job::pod::{AGENT_FOLDER, PodSource, PodVariable, PodVolume};
 use specs::wire::engine::{PodRequest, RequestOrder, node_name_prefix};
 
-use super::KubernetesOptions;
+use super::defaults::{self, NOBODY};
 use super::install::PROGRAM;
+use super::options::KubernetesOptions;
 use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE};
 use super::template::Template;
 use crate::engines::RequestNames;
@@ -15,11 +18,16 @@ use crate::engines::RequestNames;
 pub(super) const ENGINE_LABEL: &str = "spillway/engine";
 /// The name of the Job of a pod.
 pub(super) const REQUEST_LABEL: &str = "spillway/request";
-const GPU_RESOURCE: &str = "nvidia.com/gpu";
+/// The key of the enrolment token in its Secret.
+pub(super) const TOKEN_KEY: &str = "token";
+const TOKEN_VARIABLE: &str = "SPILLWAY_ENROL_TOKEN";
+const DISK_RESOURCE: &str = "ephemeral-storage";
+/// The kubelet counts the agent and the job's output towards a pod's disk limit.
+const AGENT_DISK_MIB: u64 = 1_024;
+/// Kubernetes deletes a Job this long after its end, if the engine is gone.
+const ENDED_JOB_SECONDS: u32 = 3_600;
 /// The name of the agent's volume, and of the container that fills it.
 const AGENT: &str = "spillway-agent";
-/// The user of that container unless the template names one: `nobody`.
-const INSTALLER_UID: u32 = 65_534;
 /// How long a leaving agent may deliver output and files after the job's grace period.
 const DELIVERY_SECONDS: u64 = 90;
 
@@ -29,20 +37,28 @@ pub(super) struct Manifest<'a> {
     pub order: &'a RequestOrder,
     /// The machines to avoid.
     pub excluded: &'a [String],
+    pub namespace: &'a str,
+    pub template: &'a Template,
+    pub owner_labels: BTreeMap<&'static str, String>,
+    /// The Secret with the enrolment token. Without one, the Job has the token.
+    pub secret: Option<String>,
+    /// The namespace enforces the Pod Security Standard `restricted`.
+    pub is_restricted: bool,
 }
 
 impl Manifest<'_> {
     /// # Errors
     /// Why the request has no pod.
-    pub(super) fn job(&self, template: &Template) -> Result<Job, String> {
+    pub(super) fn job(&self) -> Result<Box<Job>, String> {
         let request =
             self.order.pod.as_deref().ok_or("the request is for another kind of engine")?;
-        let mut job = serde_json::to_value(&template.0).map_err(|error| error.to_string())?;
+        let mut job = serde_json::to_value(&self.template.0).map_err(|error| error.to_string())?;
         let name = self.names.name(self.order.request);
-        let labels = json!({ ENGINE_LABEL: self.names.stem(), REQUEST_LABEL: name });
+        let mut labels = json!({ ENGINE_LABEL: self.names.stem(), REQUEST_LABEL: name });
+        merge(&mut labels, json!(self.owner_labels));
         let nodes = self.order.shape.nodes;
         let settings = json!({
-            "metadata": { "name": name, "namespace": self.options.namespace, "labels": labels },
+            "metadata": { "name": name, "namespace": self.namespace, "labels": labels },
             "spec": {
                 "completionMode": "Indexed",
                 "completions": nodes,
@@ -57,7 +73,25 @@ impl Manifest<'_> {
         });
         merge(&mut job, settings);
         self.complete_pod(&mut job["spec"]["template"]["spec"], request);
+        self.add_defaults(&mut job["spec"], &name);
         serde_json::from_value(job).map_err(|error| error.to_string())
+    }
+
+    fn add_defaults(&self, spec: &mut Value, name: &str) {
+        defaults::set_default(&mut spec["ttlSecondsAfterFinished"], ENDED_JOB_SECONDS);
+        defaults::annotate(&mut spec["template"]["metadata"]);
+        let pod = &mut spec["template"]["spec"];
+        defaults::add_shared_memory(pod);
+        if self.order.shape.nodes > 1 {
+            let domain = format!("{name}.{}.svc.{}", self.namespace, self.options.cluster_domain);
+            defaults::add_subdomain(pod, name, &domain);
+            // This address lets torchrun's c10d rendezvous work without the Service.
+            let address = field_variable("PET_LOCAL_ADDR", "status.podIP");
+            defaults::add_variable(&mut pod["containers"][0], address);
+        }
+        if self.is_restricted {
+            defaults::restrict(pod);
+        }
     }
 
     fn complete_pod(&self, pod: &mut Value, request: &PodRequest) {
@@ -118,6 +152,12 @@ impl Manifest<'_> {
             "terminationMessagePolicy": "FallbackToLogsOnError",
         });
         merge(container, settings);
+        let disk_mib = u64::from(self.order.shape.disk_mib);
+        if disk_mib > 0 {
+            let resources = &mut container["resources"];
+            resources["requests"][DISK_RESOURCE] = json!(format!("{disk_mib}Mi"));
+            resources["limits"][DISK_RESOURCE] = json!(format!("{}Mi", disk_mib + AGENT_DISK_MIB));
+        }
     }
 
     fn command(&self) -> Vec<String> {
@@ -130,8 +170,15 @@ impl Manifest<'_> {
     }
 
     fn own_variables(&self) -> Vec<Value> {
+        let token = match &self.secret {
+            Some(name) => {
+                let source = json!({ "secretKeyRef": { "name": name, "key": TOKEN_KEY } });
+                json!({ "name": TOKEN_VARIABLE, "valueFrom": source })
+            }
+            None => json!({ "name": TOKEN_VARIABLE, "value": self.order.token }),
+        };
         let mut variables = vec![
-            json!({ "name": "SPILLWAY_ENROL_TOKEN", "value": self.order.token }),
+            token,
             field_variable(ADDRESS_VARIABLE, "status.podIP"),
             field_variable(MACHINE_VARIABLE, "spec.nodeName"),
         ];
@@ -142,11 +189,15 @@ impl Manifest<'_> {
         variables
     }
 
-    /// Where the request names no CPUs or memory, those of the template apply.
+    /// Where the request names no CPUs or memory, those per GPU apply, or else the template's.
     fn amounts(&self) -> Value {
         let shape = self.order.shape;
         let gpus = shape.gpus_per_node.0;
-        let mut amounts = json!({ GPU_RESOURCE: (gpus > 0).then(|| gpus.to_string()) });
+        let mut amounts = json!({});
+        for amount in self.options.per_gpu.iter().filter(|_| gpus > 0) {
+            amounts[&amount.resource] = json!(amount.times(shape.gpus_per_node));
+        }
+        amounts[&self.options.gpu_resource] = json!((gpus > 0).then(|| gpus.to_string()));
         if shape.cpu_milli > 0 {
             amounts["cpu"] = json!(format!("{}m", shape.cpu_milli));
         }
@@ -162,7 +213,7 @@ impl Manifest<'_> {
         let main = &pod["containers"][0];
         let mut security = main["securityContext"].clone();
         if security["runAsUser"].is_null() && pod["securityContext"]["runAsUser"].is_null() {
-            security["runAsUser"] = json!(INSTALLER_UID);
+            security["runAsUser"] = json!(NOBODY);
         }
         json!({
             "name": AGENT,
@@ -268,12 +319,9 @@ mod tests {
 
     fn pod_of(template: &str, gpus: u32) -> Value {
         let options = KubernetesOptions {
-            namespace: "ml".into(),
-            declared: None,
-            nodes_max: 4,
-            agent_image: "spillway:1".into(),
-            template: None,
-            guest_template: None,
+            gpu_resource: "nvidia.com/gpu".into(),
+            per_gpu: vec!["rdma/ib=2".parse().unwrap()],
+            ..KubernetesOptions::default()
         };
         let shape = AllocationShape {
             nodes: 2,
@@ -296,11 +344,20 @@ mod tests {
             pod: Some(Box::new(PodRequest::of(&JobSpec::sample()))),
         };
         let names = RequestNames::new(&"berlin".parse().unwrap(), &"k8s".parse().unwrap(), &[1]);
-        let manifest =
-            Manifest { options: &options, names: &names, order: &order, excluded: &["n1".into()] };
         let template =
             Template::parse(&format!("spec: {{template: {{spec: {{{template}}}}}}}")).unwrap();
-        serde_json::to_value(manifest.job(&template).unwrap().spec.unwrap().template.spec).unwrap()
+        let manifest = Manifest {
+            options: &options,
+            names: &names,
+            order: &order,
+            excluded: &["n1".into()],
+            namespace: "ml",
+            template: &template,
+            owner_labels: BTreeMap::new(),
+            secret: None,
+            is_restricted: false,
+        };
+        serde_json::to_value(manifest.job().unwrap().spec.unwrap().template.spec).unwrap()
     }
 
     #[test]
@@ -311,7 +368,8 @@ mod tests {
         assert_eq!(pod["containers"][0]["resources"]["limits"], expected);
         assert_eq!(pod["containers"][0]["image"], "a");
         let pod = pod_of(template, 4);
-        assert_eq!(pod["containers"][0]["resources"]["limits"][GPU_RESOURCE], "4");
+        assert_eq!(pod["containers"][0]["resources"]["limits"]["nvidia.com/gpu"], "4");
+        assert_eq!(pod["containers"][0]["resources"]["limits"]["rdma/ib"], "8");
         assert_eq!(pod["initContainers"][0]["resources"]["limits"], expected);
     }
 

@@ -53,7 +53,7 @@ fn fault(error: ApiError) -> Fault {
     let code = match &error {
         ApiError::Refused(status) if status.is_not_found() => FaultCode::NotFound,
         ApiError::Refused(_) => FaultCode::Forbidden,
-        ApiError::NoAnswer(_) => FaultCode::Unreachable,
+        ApiError::Failed(_) | ApiError::NoAnswer(_) => FaultCode::Unreachable,
     };
     Fault::new(code, error.to_string())
 }

@@ -1,0 +1,204 @@
+//! The Jobs of an engine in one namespace.
+
+mod listing;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gpu_agent_core::allocations::{ListedAllocation, Submission};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::ResourceExt;
+use specs::unit::Instant;
+use specs::wire::engine::Obstacle;
+
+use super::advice::{NamespaceAdvice, NamespaceNeed};
+use super::api::{ApiError, NamespaceApi};
+use super::manifest::Manifest;
+use super::options::KubernetesOptions;
+use super::recent_obstacles::RecentObstacles;
+use super::{dependents, obstacles};
+use listing::PodTrial;
+
+pub(super) struct JobNamespace {
+    api: NamespaceApi,
+    options: KubernetesOptions,
+    pub advice: NamespaceAdvice,
+    recent: RecentObstacles,
+    /// The Jobs whose dependents exist.
+    complete: BTreeSet<String>,
+    /// The last dry run for each Job that lacks pods.
+    trials: BTreeMap<String, PodTrial>,
+    listed: Vec<ListedAllocation>,
+    /// When the last listing found no object; none if the engine has created one since.
+    empty_at: Option<Instant>,
+}
+
+/// A Job that is adapted to its namespace.
+struct PreparedJob {
+    job: Box<Job>,
+    /// The result of a dry run of its pod.
+    admission: Result<(), ApiError>,
+}
+
+impl JobNamespace {
+    pub(super) fn new(api: NamespaceApi, options: KubernetesOptions) -> Self {
+        Self {
+            advice: NamespaceAdvice::new(api.name.clone()),
+            api,
+            options,
+            recent: RecentObstacles::default(),
+            complete: BTreeSet::new(),
+            trials: BTreeMap::new(),
+            listed: Vec::new(),
+            empty_at: None,
+        }
+    }
+
+    /// Tries every call for a request as a dry run, and records advice.
+    ///
+    /// # Errors
+    /// `Refused` if no job can start. Any other error is inconclusive.
+    pub(super) async fn check(&mut self, manifest: Manifest<'_>) -> Result<(), ApiError> {
+        self.api.try_list::<Job>().await?;
+        self.api.try_list::<Pod>().await?;
+        self.advice.record(NamespaceNeed::Events, &self.api.try_list::<Event>().await);
+        let prepared = self.prepare(manifest).await.map_err(ApiError::Failed)?;
+        if let Some(service) = dependents::service(&prepared.job) {
+            self.advice.record(NamespaceNeed::Services, &self.api.dry_run(&service).await);
+        }
+        let policy = dependents::network_policy(&prepared.job);
+        if let Some(policy) = policy.filter(|_| self.options.has_network_policies) {
+            self.advice.record(NamespaceNeed::NetworkPolicies, &self.api.dry_run(&policy).await);
+        }
+        let admission = match self.api.dry_run(&*prepared.job).await {
+            Err(ApiError::Refused(status)) if obstacles::is_misconfiguration(&status) => {
+                return Err(ApiError::Refused(status));
+            }
+            of_job => of_job.and(prepared.admission),
+        };
+        let is_busy = matches!(&admission, Err(ApiError::Refused(status))
+            if obstacles::of_refusal(status, 1) == Obstacle::Limit);
+        if admission.is_err() && !is_busy {
+            self.advice.record(NamespaceNeed::Admission, &admission);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn submit(&mut self, manifest: Manifest<'_>) -> Submission {
+        let order = manifest.order;
+        if self.advice.lacks(NamespaceNeed::Listing)
+            && let Err(error) = self.api.try_list::<Job>().await
+        {
+            return refusal(&error);
+        }
+        let PreparedJob { job, admission } = match self.prepare(manifest).await {
+            Ok(prepared) => prepared,
+            Err(why) => return Submission::Refused(Obstacle::Stalled, why),
+        };
+        match &admission {
+            Err(ApiError::NoAnswer(_)) => return Submission::Unknown,
+            Err(ApiError::Refused(status))
+                if obstacles::is_violation(status, order.shape.nodes) =>
+            {
+                let why = obstacles::without_subject(&status.message);
+                let detail = format!("the namespace {} refuses its pods: {why}", self.api.name);
+                return Submission::Refused(Obstacle::Permanent, detail);
+            }
+            Err(error @ ApiError::Failed(_)) => {
+                self.advice.record(NamespaceNeed::Admission, &admission);
+                return refusal(error);
+            }
+            // A policy may deny a pod to the engine, and allow it to the Job controller.
+            Ok(()) | Err(ApiError::Refused(_)) => {}
+        }
+        if let Some(refusal) = self.recent.refusal(order, admission.is_ok()) {
+            return refusal;
+        }
+        match Box::pin(self.create(&job, order.token.as_deref().unwrap_or_default())).await {
+            Ok(()) => Submission::Accepted(format!("the Job {} is created", self.id(&job))),
+            Err(error) => refusal(&error),
+        }
+    }
+
+    pub(super) async fn delete(&self, job: &str) -> Result<(), ApiError> {
+        self.api.delete::<Job>(job).await
+    }
+
+    fn id(&self, job: &Job) -> String {
+        format!("{}/{}", self.api.name, job.name_any())
+    }
+
+    /// A Role cannot show the engine its rights or the namespace's labels, so dry runs find both.
+    async fn prepare(&mut self, mut manifest: Manifest<'_>) -> Result<PreparedJob, String> {
+        if let Some(secret) = dependents::secret(&*manifest.job()?, "") {
+            let allowed = self.api.dry_run(&secret).await;
+            self.advice.record(NamespaceNeed::Secrets, &allowed);
+            if matches!(allowed, Err(ApiError::Refused(_))) {
+                manifest.secret = None;
+            }
+        }
+        loop {
+            let job = manifest.job()?;
+            let admission = self.api.dry_run(&*dependents::trial_pod(&job)).await;
+            let needs_restriction = matches!(&admission, Err(ApiError::Refused(status))
+                if status.message.contains("violates PodSecurity \"restricted"));
+            if manifest.is_restricted || !needs_restriction {
+                return Ok(PreparedJob { job, admission });
+            }
+            manifest.is_restricted = true;
+        }
+    }
+
+    async fn create(&mut self, job: &Job, token: &str) -> Result<(), ApiError> {
+        // A pod without a Secret would start before its policy is known to be refused.
+        let policy = dependents::network_policy(job);
+        if let Some(policy) = policy.filter(|_| self.options.has_network_policies) {
+            let allowed = self.api.dry_run(&policy).await;
+            self.advice.record(NamespaceNeed::NetworkPolicies, &allowed);
+            allowed?;
+        }
+        self.empty_at = None;
+        let created = self.api.create(job).await;
+        if !matches!(created, Err(ApiError::Refused(_))) {
+            self.advice.record(NamespaceNeed::Admission, &created);
+        }
+        if let Some(job) = created? {
+            // The next listing repeats this, and reports a failure.
+            let _ = self.create_dependents(&job, token).await;
+        }
+        Ok(())
+    }
+
+    /// The Secret comes last, because the pods wait for it.
+    async fn create_dependents(&mut self, job: &Job, token: &str) -> Result<(), ApiError> {
+        if self.complete.contains(&job.name_any()) {
+            return Ok(());
+        }
+        let policy = dependents::network_policy(job);
+        if let Some(policy) = policy.filter(|_| self.options.has_network_policies) {
+            self.api.create(&policy).await?;
+        }
+        if let Some(service) = dependents::service(job) {
+            let created = self.api.create(&service).await;
+            self.advice.record(NamespaceNeed::Services, &created);
+            if !matches!(created, Err(ApiError::Refused(_))) {
+                created?;
+            }
+        }
+        if let Some(secret) = dependents::secret(job, token) {
+            self.api.create(&secret).await?;
+        }
+        self.complete.insert(job.name_any());
+        Ok(())
+    }
+}
+
+/// A Job that exists despite a server's failure is deleted when its request is closed.
+fn refusal(error: &ApiError) -> Submission {
+    let obstacle = match error {
+        ApiError::Refused(status) => obstacles::of_refusal(status, 1),
+        ApiError::Failed(_) => Obstacle::Stalled,
+        ApiError::NoAnswer(_) => return Submission::Unknown,
+    };
+    Submission::Refused(obstacle, error.to_string())
+}
