@@ -1,6 +1,6 @@
 apiVersion: v2
 name: spillway
-description: A Spillway site whose jobs run in a namespace of this cluster
+description: A Spillway site whose jobs run in namespaces of this cluster
 type: application
 version: 0.1.0
 appVersion: 0.1.0

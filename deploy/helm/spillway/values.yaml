@@ -2,10 +2,41 @@
 
 # Required: the image that `deploy/package.sh image` builds, in a registry that the cluster can reach.
 image: ""
+imagePullPolicy: ""
+# The pods of jobs get these names too, so the Secrets must also exist in their namespaces.
 imagePullSecrets: []
-# Where the site's own pods run.
+# The cluster's DNS domain, if it is not cluster.local.
+clusterDomain: ""
+# The site's pods run as user and group 65532. With false, the cluster must assign them, as OpenShift does.
+fixedUser: true
+
+# Settings of the site's own pods; those of jobs are in the engines' templates. `controller`, `store`, `web` and each
+# engine accept the same keys. Their maps are merged into these by key, and their other values replace these.
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
 nodeSelector: {}
 tolerations: []
+# Without `podAntiAffinity`, the pods of a component prefer different nodes.
+affinity: {}
+topologySpreadConstraints: []
+# These two are merged into settings that pass the Pod Security level `restricted`.
+podSecurityContext: {}
+securityContext: {}
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+# Only controllers and engines have a service account.
+serviceAccountAnnotations: {}
+
+networkPolicy:
+  # A job's pods accept connections only from pods of the same account.
+  enabled: true
+  # Further ingress rules for the pods of all jobs, such as one for Prometheus.
+  ingress: []
+  # With a list of egress rules, guests reach only these, DNS, the site and their account's pods. With null, anything.
+  guestEgress: null
 
 site:
   # These two are read only when the site is founded. With `proven`, each pod tests its GPUs before its job starts.
@@ -22,15 +53,31 @@ engine:
   # The GPUs of one node, such as h100:8. Without it, only jobs without GPUs run.
   declare: ""
   maxNodes: 16
+  # The GPUs' resource name, if it is not nvidia.com/gpu.
+  gpuResource: ""
+  # What a pod requests for each of its GPUs: {cpu: 12, memory: 120Gi, rdma/ib: 1}.
+  perGpu: {}
   # A Job manifest with the settings of every pod, and the same for the jobs of peers.
   template: null
   guestTemplate: null
+  # An existing namespace for the jobs of peers. The default is `namespace`.
+  guestNamespace: ""
+  # A `namespace`, a `template` or both, by ACCOUNT; for guests, by ACCOUNT@SITE or @SITE.
+  accounts: {}
+  # A ReadWriteMany claim with this name in each namespace of jobs. It keeps the files that a pod could not deliver.
+  sharedClaim: ""
+  # Further flags of `gpu-agent engine kubernetes`.
+  flags: []
+  # If this is empty, the pod requests 50m of CPU and 128Mi of memory. Stores and the web server have the same default.
   resources: {}
   storage: {size: 64Mi, className: null}
 
+# Further engines, by name. Each has the keys of `engine`, and takes those that it omits from there.
+engines: {}
+
 controller:
   # For each of the three controllers, the HOST:PORT at which users and peers reach it by UDP. The default is the
-  # cluster IP of its Service. The addresses are read only when a controller's volume is empty.
+  # cluster IP of its Service. Pods also know the Service's DNS name.
   addresses: []
   # From 250ms, the default, to 5s. Raise it if slow volumes cause elections.
   electionTimeout: ""
@@ -45,6 +92,7 @@ controller:
     # For each controller, with the type NodePort or LoadBalancer.
     nodePorts: []
     loadBalancerIPs: []
+  # If this is empty, each controller requests 250m of CPU and 512Mi of memory.
   resources: {}
   storage: {size: 10Gi, className: null}
 

@@ -1,4 +1,5 @@
 {{/* Each template takes a dictionary with `root`, and with `name` for the component. */}}
+{{/* `helm upgrade --reuse-values` ignores values.yaml, so a value that the first chart lacked needs its default in the template. */}}
 
 {{- define "spillway.selector" -}}
 app.kubernetes.io/name: spillway
@@ -27,7 +28,7 @@ spec:
     matchLabels: {{- include "spillway.selector" . | nindent 6 }}
 {{- end }}
 
-{{/* A UDP Service for the pod `nth` of a component. Uninstalling keeps it, because the site has recorded its address. */}}
+{{/* A UDP Service for the pod `nth` of a component. Uninstalling keeps it, because users and peers may know its IP. */}}
 {{- define "spillway.service" -}}
 {{- $settings := (get .root.Values .name).service -}}
 {{- $pod := printf "%s-%s-%d" .root.Release.Name .name .nth -}}
@@ -55,10 +56,48 @@ spec:
       {{- end }}
 {{- end }}
 
-{{/* A component's StatefulSet. It also takes `replicas`, `args`, `env`, `ports`, `probe`, a claim for `backups`, and `account` if it calls the API. */}}
+{{/* The pod settings of a component, as JSON. Its own maps are merged into the common ones by key; other values replace them. */}}
+{{- define "spillway.podSettings" -}}
+{{- $podContext := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- /* Otherwise each start would make the private keys readable by the group. */}}
+{{- $_ := set $podContext "fsGroupChangePolicy" "OnRootMismatch" }}
+{{- if ne (toString .root.Values.fixedUser) "false" }}
+  {{- $podContext = merge $podContext (dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532) }}
+{{- end }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "spillway.selector" . | fromYaml)) }}
+{{- $apart := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term)) }}
+{{- $pod := dict
+  "podAnnotations" dict "podLabels" dict "nodeSelector" dict "serviceAccountAnnotations" dict
+  "affinity" (dict "podAntiAffinity" $apart)
+  "podSecurityContext" $podContext
+  "securityContext" (dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")))
+  "priorityClassName" "" "tolerations" list "topologySpreadConstraints" list
+  "extraEnv" list "extraEnvFrom" list "extraVolumes" list "extraVolumeMounts" list }}
+{{- range $source := list .root.Values (.settings | default (get .root.Values .name)) }}
+  {{- range $field := keys $pod }}
+    {{- $value := index $source $field }}
+    {{- if kindIs "map" $value }}
+      {{- range $key, $entry := $value }}
+        {{- $_ := set (get $pod $field) $key $entry }}
+      {{- end }}
+    {{- else if not (kindIs "invalid" $value) }}
+      {{- $_ := set $pod $field $value }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- toJson $pod }}
+{{- end }}
+
+{{/*
+A component's StatefulSet. It also takes `replicas`, `args`, `env`, `ports`, `probe`, a claim for `backups`, and `account` if it calls the API.
+An engine has its `script`, `settings`, template `files`, and the `secret` with its token.
+*/}}
 {{- define "spillway.statefulSet" -}}
 {{- $values := .root.Values -}}
-{{- $settings := get $values .name -}}
+{{- $settings := .settings | default (get $values .name) -}}
+{{- $pod := include "spillway.podSettings" . | fromJson -}}
+{{- $script := .script | default .name -}}
+{{- $requests := eq .name "controller" | ternary (dict "cpu" "250m" "memory" "512Mi") (dict "cpu" "50m" "memory" "128Mi") -}}
 {{- $release := .root.Release.Name -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -73,11 +112,14 @@ spec:
     matchLabels: {{- include "spillway.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "spillway.selector" . | nindent 8 }}
+      labels: {{- merge (include "spillway.selector" . | fromYaml) $pod.podLabels | toYaml | nindent 8 }}
       annotations:
         checksum/scripts: {{ (.root.Files.Glob "scripts/*").AsConfig | sha256sum }}
-        {{- if eq .name "engine" }}
-        checksum/templates: {{ list $settings.template $settings.guestTemplate | toJson | sha256sum }}
+        {{- with .files }}
+        checksum/templates: {{ toJson . | sha256sum }}
+        {{- end }}
+        {{- with $pod.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
       {{- if .account }}
@@ -86,44 +128,39 @@ spec:
       automountServiceAccountToken: false
       {{- end }}
       imagePullSecrets: {{ toJson $values.imagePullSecrets }}
-      nodeSelector: {{ toJson $values.nodeSelector }}
-      tolerations: {{ toJson $values.tolerations }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- include "spillway.selector" . | nindent 20 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        # Otherwise each start would make the private keys readable by the group.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- range $field := list "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
+      {{- with get $pod $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      securityContext: {{ toJson $pod.podSecurityContext }}
       containers:
-        - name: {{ .name }}
+        - name: {{ $script }}
           image: {{ required "set `image` to the image that `deploy/package.sh image` builds" $values.image | quote }}
-          command: [sh, /etc/spillway/chart/{{ .name }}]
+          {{- with $values.imagePullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
+          command: [sh, /etc/spillway/chart/{{ $script }}]
           args: {{ .args | default list | toJson }}
           env:
             - {name: SITE, value: {{ quote $release }}}
             - {name: SPILLWAY_CONFIG, value: /data/config.toml}
             - {name: HOME, value: /tmp}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             {{- range $name, $value := .env }}
             - {name: {{ $name }}, value: {{ quote $value }}}
             {{- end }}
+            {{- range $pod.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with $pod.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports: {{ .ports | default list | toJson }}
           readinessProbe: {{ merge (dict "periodSeconds" 3 "timeoutSeconds" 10) .probe | toJson }}
-          resources: {{ toJson $settings.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          resources: {{ $settings.resources | default (dict "requests" $requests) | toJson }}
+          securityContext: {{ toJson $pod.securityContext }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
@@ -133,6 +170,9 @@ spec:
             {{- end }}
             {{- if ne .name "controller" }}
             - {name: token, mountPath: /etc/spillway/bootstrap}
+            {{- end }}
+            {{- range $pod.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}
@@ -145,10 +185,13 @@ spec:
         - name: token
           projected:
             sources:
-              - secret: {name: {{ $release }}-bootstrap, items: [{key: {{ .name }}, path: token}]}
+              - secret: {name: {{ $release }}-{{ .secret | default "bootstrap" }}, items: [{key: {{ $script }}, path: token}]}
               {{- if eq .name "store" }}
               - secret: {name: {{ $release }}-store-1, optional: true, items: [{key: store, path: second-token}]}
               {{- end }}
+        {{- end }}
+        {{- range $pod.extraVolumes }}
+        - {{ toJson . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
@@ -160,7 +203,7 @@ spec:
         resources: {requests: {storage: {{ $settings.storage.size }}}}
 {{- end }}
 
-{{/* A component's service account, with `rules` in `namespace`. */}}
+{{/* A component's service account, with `rules` in each of `namespaces`. */}}
 {{- define "spillway.account" -}}
 {{- $account := printf "%s-%s" .root.Release.Name .name -}}
 {{- $role := printf "spillway-%s-%s" .root.Release.Namespace $account -}}
@@ -168,15 +211,20 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $account }}
+  {{- with (include "spillway.podSettings" . | fromJson).serviceAccountAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+{{- range .namespaces }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {name: {{ $role }}, namespace: {{ .namespace }}}
-rules: {{ toJson .rules }}
+metadata: {name: {{ $role }}, namespace: {{ quote . }}}
+rules: {{ toJson $.rules }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: {{ $role }}, namespace: {{ .namespace }}}
+metadata: {name: {{ $role }}, namespace: {{ quote . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $role }}}
-subjects: [{kind: ServiceAccount, name: {{ $account }}, namespace: {{ .root.Release.Namespace }}}]
+subjects: [{kind: ServiceAccount, name: {{ $account }}, namespace: {{ $.root.Release.Namespace }}}]
+{{- end }}
 {{- end }}

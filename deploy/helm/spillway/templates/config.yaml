@@ -4,11 +4,9 @@ metadata:
   name: {{ .Release.Name }}-chart
 data:
   {{- (.Files.Glob "scripts/*").AsConfig | nindent 2 }}
-  {{- range $name := list "template" "guestTemplate" }}
-  {{- $manifest := get $.Values.engine $name }}
-  {{- if kindIs "map" $manifest }}
-  {{ $name }}.yaml: {{ toJson $manifest | quote }}
-  {{- else if $manifest }}
-  {{ $name }}.yaml: {{ quote $manifest }}
+  namespace: {{ quote .Release.Namespace }}
+  {{- range include "spillway.engines" . | fromJsonArray }}
+  {{- range $file, $manifest := .files }}
+  {{ $file }}: {{ quote $manifest }}
   {{- end }}
   {{- end }}
