@@ -65,6 +65,7 @@ SUITES = {
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
     "kubernetes-chart": isolated(Kind.UNITTEST, "kubernetes.test_chart", *KUBERNETES, Variable("IMAGE")),
+    "kubernetes-values": Suite(Kind.UNITTEST, "kubernetes.test_values", [Variable("KUBERNETES", "bin/helm")]),
     "trainers": isolated(Kind.UNITTEST, "trainers.test_trainers", TRAINERS),
     "checkpoints": isolated(Kind.UNITTEST, "trainers.test_checkpoints", TRAINERS),
     "recalls": isolated(Kind.UNITTEST, "trainers.test_recalls", TRAINERS),

@@ -3,23 +3,37 @@
 import gzip
 import json
 import os
+import shlex
 import shutil
 import subprocess
+import sys
+import time
+from functools import cache
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 
 from spillway_e2e.harness import REPOSITORY, Site
 from spillway_e2e.kubernetes import images
-from spillway_e2e.kubernetes.cluster import NODES, ClusterTest
+from spillway_e2e.kubernetes.cluster import NODES, ClusterTest, cluster
 
 CHART = REPOSITORY / "deploy/helm/spillway"
 IMAGE = "lab.test/spillway:1"
+EARLIER_IMAGE = "lab.test/spillway:0"
+MIG = "nvidia.com/mig-1g.10gb"
 PODS = ["controller-0", "controller-1", "controller-2", "store-0", "store-1", "web-0", "engine-0"]
 # A pod without a request gets almost no processor time on a busy machine.
-BUSY_MACHINE = ["controller.electionTimeout=2s", "controller.resources.requests.cpu=700m"]
+BUSY_MACHINE = ["controller.resources.requests.cpu=700m"]
 BUSY_MACHINE += [f"{component}.resources.requests.cpu=250m" for component in ["store", "web", "engine"]]
 EXEC = ["kubectl", "--namespace=spillway", "exec"]
 WAITS_FOR_SIGNAL = "trap 'cp input result; exit 0' USR1; echo $$ >/tmp/pid; echo started; while :; do sleep 1; done"
+
+
+@cache
+def load_image(name: str, file: str) -> None:
+    archive = cluster().directory / "spillway.tar"
+    images.write_image(archive, name, gzip.decompress(Path(file).read_bytes()))
+    for node in NODES:
+        cluster().load(node, archive)
 
 
 def has_two_copies(site: Site) -> bool:
@@ -30,10 +44,7 @@ def has_two_copies(site: Site) -> bool:
 class Chart(ClusterTest):
     def setUp(self) -> None:
         super().setUp()
-        archive = self.cluster.directory / "spillway.tar"
-        images.write_image(archive, IMAGE, gzip.decompress(Path(os.environ["IMAGE"]).read_bytes()))
-        for node in NODES:
-            self.cluster.load(node, archive)
+        load_image(IMAGE, os.environ["IMAGE"])
         for _ in PODS:
             self.cluster.add_volume()
         self.cluster.kubectl("create", "namespace", "spillway")
@@ -44,9 +55,14 @@ class Chart(ClusterTest):
         return self.cluster.kubectl("--namespace=spillway", *arguments, stdin=stdin)
 
     def helm(self, verb: str, *flags: str) -> None:
-        values = f"--set=image={IMAGE},engine.namespace={self.namespace},engine.declare=h100:8,engine.maxNodes=16"
-        command = ["helm", verb, "berlin", str(CHART), "-n", "spillway", "--create-namespace", "--wait", values, *flags]
-        command += [f"--set={value}" for value in BUSY_MACHINE]
+        self.run_helm(verb, CHART, *self.values(), "--set=controller.electionTimeout=2s", *flags)
+
+    def values(self) -> list[str]:
+        values = f"image={IMAGE},engine.namespace={self.namespace},engine.declare=h100:8,engine.maxNodes=16"
+        return [f"--set={value}" for value in [values, *BUSY_MACHINE]]
+
+    def run_helm(self, verb: str, chart: Path, *flags: str) -> None:
+        command = ["helm", verb, "berlin", str(chart), "-n", "spillway", "--create-namespace", "--wait", *flags]
         if subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode != 0:
             self.fail(
                 self.own("get", "pods") + self.own("logs", "--selector=app.kubernetes.io/name=spillway", "--prefix")
@@ -93,8 +109,7 @@ class Chart(ClusterTest):
 
     def test_a_site_survives_an_upgrade_the_loss_of_each_pod_and_a_reinstallation(self) -> None:
         self.helm("install", "--set=store.replicas=1")
-        site = self.new_site()
-        site.run("login", "-", stdin=self.admin_token(0))
+        site = self.log_in()
         self.assertEqual([site.voters(), site.node_states()], [3, {"kubernetes": "ready"}])
         web = self.own("get", "service", "berlin-web", "--output=jsonpath={.spec.clusterIP}")
         self.assertEqual(build_opener(ProxyHandler({})).open(f"http://{web}:7170/api/v1/openapi.json").status, 200)
@@ -139,8 +154,7 @@ class Chart(ClusterTest):
         self.cluster.create("spillway", "v1", "PersistentVolumeClaim", "backups", spec=claim)
         short_recovery = "--set=site.initFlags={--node-lease=60s,--loan-term=60s}"
         self.helm("install", "--set=controller.backups.claim=backups", short_recovery)
-        site = self.new_site()
-        site.run("login", "-", stdin=self.admin_token(0))
+        site = self.log_in()
         key = subprocess.check_output([*EXEC, "berlin-controller-0", "--", "tar", "-cC/data/controller", "authority"])
         older = self.start(site, "echo words >result", "--outputs=result")
         folder = site.directory / "copy"
@@ -163,8 +177,7 @@ class Chart(ClusterTest):
         for controller in [1, 2]:
             self.run_script(controller, "add", stdin=self.admin_token(0).encode())
 
-        restored = self.new_site()
-        restored.run("login", "-", stdin=self.admin_token(0))
+        restored = self.log_in()
         self.assertEqual(restored.voters(), 3)
         self.check_result(restored, older, folder)
         restored.wait_until("the newer result is listed", lambda: restored.items("store", "recovered", "ls"))
@@ -179,3 +192,105 @@ class Chart(ClusterTest):
         self.own("patch", "secret", "berlin-bootstrap", "--patch-file=/dev/stdin", stdin=patch)
         self.recreate("store-0")
         site.wait_until("the copies are replaced", lambda: has_two_copies(site))
+
+    def log_in(self) -> Site:
+        site = self.new_site()
+        site.run("login", "-", stdin=self.admin_token(0))
+        return site
+
+    def service_ip(self, name: str) -> str:
+        return self.own("get", "service", f"berlin-{name}", "--output=jsonpath={.spec.clusterIP}")
+
+    def start_waiting_job(self) -> str:
+        site = self.log_in()
+        job = self.start(site, f"echo words >input; {WAITS_FOR_SIGNAL}", "--outputs=result")
+        self.wait_for_log(site, job, "started")
+        return job
+
+    def recreate_services(self) -> None:
+        manifest = subprocess.check_output(["helm", "get", "manifest", "berlin", "-n", "spillway"], text=True)
+        services = [document for document in manifest.split("\n---\n") if "\nkind: Service\n" in document]
+        self.own("delete", "services", "--all")
+        self.own("create", "--filename=-", stdin="\n---\n".join(services))
+
+    def check_recovery(self, running_job: str) -> None:
+        """The tests cannot resolve the cluster's names, so they need the IPs that the site advertises."""
+        addresses = [f"{self.service_ip(pod)}:" for pod in PODS if pod.startswith(("controller", "store"))]
+        script = "federation controller ls && federation store ls"
+
+        def is_advertised() -> bool:
+            listed = subprocess.getoutput(shlex.join([*EXEC, "berlin-controller-0", "--", "sh", "-c", script]))
+            return all(address in listed for address in addresses)
+
+        began = time.monotonic()
+        self.cluster.daemons.wait_until("the site advertises the IPs of its Services", is_advertised)
+        site = self.log_in()
+        print(f"logged in {time.monotonic() - began:.0f} s after the change", file=sys.stderr)
+        self.assertEqual(site.voters(), 3)
+        [pod] = self.objects("pods")
+        self.kubectl("exec", pod, "--container=job", "--", "sh", "-c", "kill -USR1 $(cat /tmp/pid)")
+        folder = site.directory / "copy"
+        folder.mkdir()
+        self.check_result(site, running_job, folder)
+        self.check_result(site, self.start(site, "echo words >result", "--outputs=result"), folder)
+        site.wait_until("both stores have the results", lambda: has_two_copies(site))
+        token = site.run("user", "token", "admin", "--reusable").strip()
+        url = f"http://{self.service_ip('web')}:7170/api/v1/jobs/{running_job}"
+        request = Request(url, headers={"Authorization": f"Bearer {token}"})
+        self.assertEqual(json.load(build_opener(ProxyHandler({})).open(request))["exit_code"], 0)
+
+    def test_a_site_recovers_when_its_services_are_recreated_and_its_pods_restart(self) -> None:
+        self.helm("install")
+        job = self.start_waiting_job()
+        self.recreate_services()
+        self.own("delete", "pods", "--all")
+        self.check_recovery(job)
+
+    def test_a_release_of_the_first_chart_upgrades_and_follows_recreated_services(self) -> None:
+        command = ["git", "-C", str(REPOSITORY), "archive", "--prefix=spillway/", "c7cc52e:deploy/helm/spillway"]
+        chart = self.cluster.directory / "first-chart.tgz"
+        if subprocess.run([*command, f"--output={chart}"], check=False).returncode != 0:
+            self.skipTest("needs the commit c7cc52e")
+        load_image(EARLIER_IMAGE, os.environ.get("EARLIER_IMAGE", os.environ["IMAGE"]))
+        self.run_helm("install", chart, *self.values(), f"--set=image={EARLIER_IMAGE}")
+        job = self.start_waiting_job()
+        self.run_helm("upgrade", CHART, "--reuse-values", f"--set=image={IMAGE}")
+        self.recreate_services()
+        self.check_recovery(job)
+
+    def test_an_upgrade_adds_an_engine_for_another_resource_and_a_namespace_for_an_account(self) -> None:
+        self.helm("install")
+        vision = f"{self.namespace}-vision"
+        self.cluster.kubectl("create", "namespace", vision)
+        self.cluster.add_volume()
+        capacity = json.dumps({"status": {"capacity": {MIG: "7"}}})
+        self.kubectl("patch", "node", NODES[0], "--subresource=status", "--type=merge", f"--patch={capacity}")
+        self.own("create", "secret", "generic", "oidc", "--from-literal=secret=words")
+        template = {"spec": {"template": {"metadata": {"labels": {"team": "vision"}}}}}
+        values = {
+            "imagePullSecrets": [{"name": "registry"}],
+            "networkPolicy.guestEgress": [],
+            "engine.accounts.vision": {"namespace": vision, "template": template},
+            "engines.mig": {"declare": "h100-1g:7", "gpuResource": MIG, "perGpu": {"memory": "1Gi"}},
+            "engines.mig.resources.requests.cpu": "100m",
+            "web.extraVolumes": [{"name": "oidc", "secret": {"secretName": "oidc"}}],
+            "web.extraVolumeMounts": [{"name": "oidc", "mountPath": "/oidc"}],
+        }
+        self.helm("upgrade", *(f"--set-json={key}={json.dumps(value)}" for key, value in values.items()))
+        self.assertEqual(self.own("exec", "berlin-web-0", "--", "cat", "/oidc/secret"), "words")
+        site = self.log_in()
+        site.wait_until("both engines are ready", lambda: site.node_states() == {"kubernetes": "ready", "mig": "ready"})
+        job = self.start(site, WAITS_FOR_SIGNAL, "--account=vision", "--class=h100-1g")
+        self.wait_for_log(site, job, "started")
+
+        listing = [f"--namespace={vision}", "get", "--output=json"]
+        [pod] = json.loads(self.cluster.kubectl(*listing, "pods", "--selector=team=vision,spillway/tenant"))["items"]
+        self.assertEqual(pod["spec"]["imagePullSecrets"], values["imagePullSecrets"])
+        requests = pod["spec"]["containers"][0]["resources"]["requests"]
+        self.assertEqual([requests[MIG], requests["memory"]], ["1", "1Gi"])
+        policies = json.loads(self.cluster.kubectl(*listing, "networkpolicies"))["items"]
+        [[rule]] = [policy["spec"]["ingress"] for policy in policies if "ingress" in policy["spec"]]
+        self.assertEqual(len(policies), 3)
+        self.assertIn(pod["metadata"]["labels"]["spillway/tenant"], json.dumps(rule))
+        site.run("job", "cancel", job)
+        self.wait(site, job)
