@@ -61,6 +61,7 @@ SUITES = {
     ),
     "slurm": isolated(Kind.UNITTEST, "slurm.test_slurm", *SLURM),
     "slurm-failures": isolated(Kind.UNITTEST, "slurm.test_failures", *SLURM),
+    "slurm-shared": isolated(Kind.UNITTEST, "slurm.test_shared", *SLURM, *programs("mariadbd slurmdbd")),
     "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),

@@ -175,14 +175,14 @@ class Engines(EngineTest):
         self.wait_until_released(site)
         self.assertEqual(len(ada.logs(job).split()), 3_000_000)
 
-    def test_a_refusal_is_shown_and_repeated_without_using_a_retry(self) -> None:
+    def test_a_refusal_that_may_pass_is_shown_and_repeated_without_using_a_retry(self) -> None:
         site = self.found()
-        self.add_engine(site)
+        self.add_engine(site, partition="short")
         ada = User(site, "ada")
-        (ada.home / "job.sh").write_text("#!/bin/sh\n#SBATCH --constraint=fast --no-requeue\n")
-        job = ada.run("job", "run", "-o", "name", "job.sh").strip()
-        site.wait_until("`job why` has the refusal", lambda: "Invalid feature specification" in ada.why(job))
-        self.cluster.run("scontrol", "update", "NodeName=n6", "AvailableFeatures=fast", "ActiveFeatures=fast")
+        self.cluster.run("scontrol", "update", "PartitionName=short", "State=DRAIN")
+        job = ada.start("true", "--retries=0")
+        site.wait_until("`job why` has the refusal", lambda: "Required partition not available" in ada.why(job))
+        self.cluster.run("scontrol", "update", "PartitionName=short", "State=UP")
         ended = ada.wait(job)
         self.assertEqual([ended["exit_code"], ended["epoch"]], [0, 1])
 
