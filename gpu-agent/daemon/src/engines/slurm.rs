@@ -130,6 +130,10 @@ impl Slurm {
                     "run the engine on a machine that can submit jobs, such as a login node",
                 ));
             }
+            Err(CommandError::Failed(why)) if why.contains("No cluster '") => {
+                let remedy = "`sacctmgr list clusters` lists the values of --clusters".into();
+                return self.refuse_if_new(Some(&EngineAdvice { problem: why, remedy }));
+            }
             Err(CommandError::Failed(why) | CommandError::NoAnswer(why)) => {
                 tracing::warn!(
                     why,
