@@ -64,6 +64,8 @@ SUITES = {
     "slurm-shared": isolated(Kind.UNITTEST, "slurm.test_shared", *SLURM, *programs("mariadbd slurmdbd")),
     "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
+    "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
+    "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
     "kubernetes-chart": isolated(Kind.UNITTEST, "kubernetes.test_chart", *KUBERNETES, Variable("IMAGE")),
     "kubernetes-values": Suite(Kind.UNITTEST, "kubernetes.test_values", [Variable("KUBERNETES", "bin/helm")]),

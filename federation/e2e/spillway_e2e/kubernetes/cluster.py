@@ -60,9 +60,16 @@ COREDNS = """
     }}
 }}
 """
-ENGINE_RULES = [
+REQUIRED_RULES = [
     {"apiGroups": ["batch"], "resources": ["jobs"], "verbs": ["create", "list", "delete"]},
     {"apiGroups": [""], "resources": ["pods"], "verbs": ["create", "list"]},
+]
+ENGINE_RULES = [
+    *REQUIRED_RULES,
+    {"apiGroups": [""], "resources": ["pods"], "verbs": ["delete", "watch"]},
+    {"apiGroups": [""], "resources": ["events"], "verbs": ["list"]},
+    {"apiGroups": [""], "resources": ["secrets", "services"], "verbs": ["create"]},
+    {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["create"]},
 ]
 
 
@@ -228,6 +235,7 @@ class ClusterTest(unittest.TestCase):
 
     def setUp(self) -> None:
         self.cluster = cluster()
+        self.engine_rules = ENGINE_RULES
         self.namespace = f"ml-{secrets.token_hex(3)}"
         self.cluster.kubectl("create", "namespace", self.namespace)
         self.addCleanup(self.kubectl, "delete", "jobs,pods", "--all", "--grace-period=1", "--wait=false")
@@ -259,11 +267,22 @@ class ClusterTest(unittest.TestCase):
                 print(f"== {log.name}\n{log.read_text()}", file=sys.stderr)
         site.close(signal.SIGKILL)
 
+    def allow_engine(self, namespace: str) -> None:
+        self.cluster.create(namespace, "rbac.authorization.k8s.io/v1", "Role", "engine", rules=self.engine_rules)
+        binding = ["rolebinding", "engine", "--role=engine", f"--serviceaccount={self.namespace}:engine"]
+        self.cluster.kubectl(f"--namespace={namespace}", "create", *binding)
+
+    def add_user(self, site: Site, name: str, account: str) -> str:
+        """Returns the flag with which a command acts as that user."""
+        login = site.run("user", "add", name, "--role=submitter", f"--account={account}")
+        flag = f"--config={site.directory / name}.toml"
+        site.run(flag, "login", "-", stdin=login)
+        return flag
+
     def add_engine(self, site: Site, *flags: str, nodes_max: int = 16, **templates: object) -> Daemon:
         """Starts an engine with only the rights that the manual lists. `templates` has the pods' settings by flag."""
         self.kubectl("create", "serviceaccount", "engine")
-        self.cluster.create(self.namespace, "rbac.authorization.k8s.io/v1", "Role", "engine", rules=ENGINE_RULES)
-        self.kubectl("create", "rolebinding", "engine", "--role=engine", f"--serviceaccount={self.namespace}:engine")
+        self.allow_engine(self.namespace)
         kubeconfig = self.cluster.write_kubeconfig(self.namespace, self.kubectl("create", "token", "engine").strip())
         token = site.directory / "token"
         token.write_text(site.run("node", "enroll", "k8s", "--engine"))
