@@ -20,8 +20,9 @@ use specs::id::{LeaseId, NodeId, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::wire::method::{Rpc, rpc};
 use specs::wire::output::{LogStatus, LogStatusQuery};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
+use super::follower::Follower;
 use super::segments::SegmentSender;
 use super::streams::Streams;
 use super::tails::TailSender;
@@ -109,9 +110,9 @@ impl Uploader {
         let mut uploader = Self { context: Arc::new(context), running: BTreeMap::new() };
         for AttemptRecord { lease, home, .. } in attempts.records().unwrap_or_default() {
             if adopted.contains(&lease) {
-                uploader.spawn(lease, home, true);
+                uploader.spawn(lease, home, None);
             } else if attempts.needs_upload(lease, now) {
-                uploader.spawn(lease, home, true);
+                uploader.spawn(lease, home, None);
                 uploader.handle_end(lease);
             }
         }
@@ -119,17 +120,26 @@ impl Uploader {
     }
 
     pub(crate) fn handle_start(&mut self, assignment: &Assignment) {
-        let spec = &assignment.launch.spec;
-        let may_be_restricted = !spec.placement.residency.is_empty() || !spec.data.is_empty();
-        self.spawn(assignment.lease, assignment.home.clone(), may_be_restricted);
+        self.spawn(assignment.lease, assignment.home.clone(), Some(assignment));
     }
 
-    fn spawn(&mut self, lease: LeaseId, home: SiteId, may_be_restricted: bool) {
+    /// The attempt of an earlier process has no `assignment`.
+    fn spawn(&mut self, lease: LeaseId, home: SiteId, assignment: Option<&Assignment>) {
+        let spec = assignment.map(|assignment| &assignment.launch.spec);
+        let may_be_restricted =
+            spec.is_none_or(|it| !it.placement.residency.is_empty() || !it.data.is_empty());
         let (end, ended) = oneshot::channel();
         let context = self.context.clone();
         let needs_consent = may_be_restricted && home != context.site;
+        let has_output = Arc::new(Notify::new());
+        let follower = assignment.and_then(|it| {
+            Follower::start(&context.env, &context.attempts, it, has_output.clone())
+        });
         self.context.env.spawn(async move {
-            Box::pin(run(&context, lease, needs_consent, ended)).await;
+            Box::pin(run(&context, lease, needs_consent, &has_output, ended)).await;
+            if let Some(follower) = follower {
+                follower.finish(&context.env).await;
+            }
             context.settle(lease);
         });
         self.running.insert(lease, RunningUpload { home, end });
@@ -207,6 +217,7 @@ async fn run(
     context: &Arc<UploadContext>,
     lease: LeaseId,
     needs_consent: bool,
+    has_output: &Notify,
     ended: oneshot::Receiver<()>,
 ) {
     let env = &context.env;
@@ -214,7 +225,11 @@ async fn run(
     let mut ended = std::pin::pin!(ended);
     let mut due_at = env.clock.now().after(INTERVAL);
     loop {
-        let end = env.timeout(due_at.since(env.clock.now()), &mut ended).await.ok();
+        let end = tokio::select! {
+            biased;
+            end = env.timeout(due_at.since(env.clock.now()), &mut ended) => end.ok(),
+            () = has_output.notified() => None,
+        };
         if matches!(end, Some(Err(_))) {
             return;
         }
