@@ -161,6 +161,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::EndFileWaits(it) => files::waits::end(state, fx, it),
         Command::RequestSnapshots(it) => files::parts::request_snapshots(state, fx, it),
         Command::SetStorageLimit(it) => files::folders::set_limit(state, it),
+        Command::CountAllocations(it) => metering::allocations::count(state, fx, it),
         Command::RecordEngine(it) => engine::record(state, fx, it),
         Command::CreateRequests(it) => engine::create(state, fx, it),
         Command::EnrolTemporaryNode(it) => engine::enrol(state, fx, it),

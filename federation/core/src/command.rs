@@ -873,6 +873,7 @@ specs::choice! {
         341 => DeleteRecovered(DeleteRecovered),
         420 => SetSecret(SetSecret),
         421 => RemoveSecret(RemoveSecret),
+        570 => CountAllocations(CountAllocations),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
     }

@@ -54,7 +54,9 @@ use crate::rules::metering::batches::outbox_for;
 use crate::state::State;
 use archive::{Archivist, Retention};
 use clock::LeaderClock;
+use engines::exits::Exits;
 use indexes::Indexes;
+use metering::allocations::AllocationTimers;
 use metering::provisional::ProvisionalUsage;
 use metering::review::UsageReview;
 use network_access::NetworkIndex;
@@ -96,9 +98,13 @@ pub struct Leader {
     old_terms: OldTermsTimer,
     rollback: RollbackWatch,
     usage: UsageReview,
+    exits: Exits,
+    allocations: AllocationTimers,
 }
 
-specs::collections!(Leader: nodes, peers, indexes, files, scheduler, rollback, usage);
+specs::collections! {
+    Leader: nodes, peers, indexes, files, scheduler, rollback, usage, exits, allocations
+}
 
 impl Leader {
     /// Begins a reign. `reign` must be larger than that of any earlier leader of this site, so that
@@ -120,6 +126,8 @@ impl Leader {
             old_terms: OldTermsTimer::default(),
             rollback: RollbackWatch::default(),
             usage: UsageReview::default(),
+            exits: Exits::default(),
+            allocations: AllocationTimers::default(),
         }
     }
 
@@ -190,6 +198,8 @@ impl Leader {
         commands.extend(self.scheduler.engines.handle_report(state, report));
         self.files.in_transit.handle_node_report(now, state, report);
         self.network.handle_report(state, report);
+        self.exits.handle_report(now, state, report, &mut commands);
+        self.allocations.handle_report(now, state, report);
         Ok(commands)
     }
 
@@ -368,6 +378,7 @@ impl Leader {
         }
         let is_check_due = self.is_check_due(now, state);
         if is_check_due {
+            self.exits.poll(clock, state, &mut self.nodes, &mut commands);
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
             self.peers.poll_liveness(clock, state, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
@@ -387,6 +398,7 @@ impl Leader {
         let Self { nodes, peers, indexes, scheduler, files, .. } = self;
         self.usage.poll(&ProvisionalUsage { clock, state, nodes, peers }, &mut commands);
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
+        self.allocations.poll(at, state, &mut commands);
         if is_check_due {
             peers.poll_grants(clock, state, scheduler.repairs(), &mut commands);
             peers.poll_peerings(
@@ -396,6 +408,10 @@ impl Leader {
                     nodes.awaiting_output(state, home) > 0
                         || files.pending_for(state, home).next().is_some()
                         || outbox_for(state, home).next().is_some()
+                        || state
+                            .meters
+                            .values()
+                            .any(|it| it.held.is_some() && it.attempt.home == *home)
                 },
                 &mut commands,
             );

@@ -70,6 +70,7 @@ pub use command::{
     RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RestartJob,
     SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
 };
+pub use command::{AllocationTime, CountAllocations};
 pub use command::{
     AnswerBatch, DeleteRecovered, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
     SetSpentBudgets, SettleBatch,
@@ -143,7 +144,9 @@ pub use state::{
     Permit, PermitKind, RegistryLogin, Reservation, SealedSecret, Secret, State, StopReason, Token,
     TokenKind, VerifiedProof,
 };
-pub use state::{Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt};
+pub use state::{
+    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt,
+};
 pub use state::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
     StoredPart,

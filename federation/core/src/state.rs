@@ -68,7 +68,9 @@ use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
 
 pub use credentials::{CredentialKey, RegistryLogin, SealedSecret, Secret};
-pub use engine::{Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt};
+pub use engine::{
+    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt,
+};
 pub use files::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,
     StoredPart,

@@ -21,6 +21,8 @@ use specs::wire::engine::{
 
 /// Most bytes of all details in one report, which must stay below the limit of its method.
 const DETAILS_BYTES_MAX: usize = 512 << 10;
+/// Most ends in one report. The others follow when the site has deleted earlier requests.
+const ENDS_MAX: usize = 512;
 
 /// An allocation of this engine, as the cluster lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,9 +147,11 @@ impl Allocations {
     #[must_use]
     pub fn reports(&self) -> Vec<AllocationReport> {
         let bytes_max = (DETAILS_BYTES_MAX / self.known.len().max(1)).min(DETAIL_BYTES_MAX);
+        let mut room = 0..ENDS_MAX;
         let shortened = self.known.values().map(|report| {
             let detail = &report.detail[..report.detail.floor_char_boundary(bytes_max)];
-            AllocationReport { detail: detail.into(), ..report.clone() }
+            let ends = report.ends.iter().zip(&mut room).map(|(end, _)| end.clone()).collect();
+            AllocationReport { detail: detail.into(), ends, ..report.clone() }
         });
         shortened.collect()
     }

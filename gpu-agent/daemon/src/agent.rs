@@ -27,6 +27,7 @@ use specs::wire::node::NodeCheck;
 use tokio::sync::Notify;
 
 use crate::attempt::engine::AttemptProgress;
+use crate::attempt::exceeded_limit::name_memory_kill;
 use crate::attempt::job_files::FileOrdersOfNode;
 use crate::attempt::pod_options;
 use crate::attempt::probe::ProbeUse;
@@ -537,7 +538,11 @@ impl Agent {
                 if has_started {
                     self.runner.handle_started(lease, exit.started_at);
                 }
-                self.end(lease, exit.outcome, exit.ended_at);
+                let outcome = match self.temporary {
+                    Some(_) => name_memory_kill(exit.outcome, self.is_pod()),
+                    None => exit.outcome,
+                };
+                self.end(lease, outcome, exit.ended_at);
                 self.reporter.report_soon();
             }
         }

@@ -6,6 +6,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod cleanup;
 pub(crate) mod directory_tree;
 pub(crate) mod engine;
+pub(crate) mod exceeded_limit;
 pub(crate) mod files;
 pub(crate) mod image;
 pub(crate) mod isolation;

@@ -19,6 +19,8 @@ crate::message! {
     pub struct LoanBilling {
         /// The host's price of a GPU-hour when the home placed the attempt.
         1 => price: Option<MicroEuro>,
+        /// The home accepts the time for which temporary nodes are held, also after the loan.
+        570 => counts_allocation: bool,
     }
 
     /// The part of a host's report that concerns usage.

@@ -94,6 +94,9 @@ crate::message! {
         210 => failed_rank: Option<u32>,
         /// It stalled before its first checkpoint, so `saved_at` shows no progress.
         211 => is_saved_after_stall: bool,
+        /// The host sends a usage record for this guest, even if it never started. Absent below
+        /// [`ClusterVersion::SHARED_ENGINES`].
+        570 => is_billed: bool,
     }
 
     /// The hardware of a node.
@@ -488,6 +491,7 @@ impl Outcome {
             saved_at: Timestamp(0),
             failed_rank: None,
             is_saved_after_stall: false,
+            is_billed: false,
         }
     }
 
@@ -545,6 +549,7 @@ impl Outcome {
     /// Clears the fields that a site of that version does not store, so that all its controllers
     /// hold the same outcome.
     pub fn cut_to(&mut self, version: ClusterVersion) {
+        self.is_billed &= version >= ClusterVersion::SHARED_ENGINES;
         if version < ClusterVersion::ENDINGS {
             self.cause_number = 0;
             self.lacks_output = false;

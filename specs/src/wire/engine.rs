@@ -12,6 +12,7 @@ use crate::job::cluster_options::ClusterOptions;
 use crate::job::pod::PodOptions;
 use crate::job::{GPUS_PER_NODE_MAX, JobSpec, NODES_MAX, check_attribute};
 use crate::unit::{GpuCount, Millis, Timestamp};
+use crate::wire::agent::Outcome;
 
 /// Longest name of an engine. The names of its nodes add two numbers.
 pub const ENGINE_NAME_LEN_MAX: usize = 36;
@@ -21,6 +22,8 @@ pub const DETAIL_BYTES_MAX: usize = 512;
 pub const ATTEMPT_ATTRIBUTE: &str = "spillway/attempt";
 /// The attribute of a temporary node that has the cluster's name of its machine.
 pub const MACHINE_ATTRIBUTE: &str = "spillway/machine";
+/// The attribute of a temporary node that has the id of its Slurm job, or the name of its pod.
+pub const ALLOCATION_ATTRIBUTE: &str = "spillway/allocation";
 
 crate::enumeration! {
     /// The state of a request in the cluster.
@@ -145,6 +148,17 @@ crate::message! {
         4 => obstacle: Option<Obstacle>,
         /// The machines to avoid if it fails: those that are known to be at fault, or else all.
         5 => machines: Vec<String>,
+        570 => ends: Vec<AllocationEnd>,
+    }
+
+    /// Why the cluster ends, or has ended, a Slurm job or a pod.
+    pub struct AllocationEnd {
+        /// The [`ALLOCATION_ATTRIBUTE`] of its nodes.
+        1 => id: String,
+        /// It has no cause if the cluster names none.
+        2 => outcome: Outcome,
+        /// The machines that have confirmed the end of all its processes.
+        3 => vacated: Vec<String>,
     }
 
     pub struct EngineReport {
@@ -239,7 +253,7 @@ impl AllocationReport {
     /// A report without an obstacle or machines.
     #[must_use]
     pub fn new(request: NodeRequestId, phase: AllocationPhase, detail: String) -> Self {
-        Self { request, phase, detail, obstacle: None, machines: Vec::new() }
+        Self { request, phase, detail, obstacle: None, machines: Vec::new(), ends: Vec::new() }
     }
 }
 

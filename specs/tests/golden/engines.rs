@@ -7,9 +7,9 @@ use specs::job::cluster_options::ClusterOptions;
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::engine::{
-    AllocationPhase, AllocationReport, AllocationShape, DemandedAttempt, EngineAdvice,
-    EngineDescription, EngineOrders, EngineReport, EngineView, ExcludedMachine, GuestRequest,
-    Obstacle, PodRequest, PodSupport, RequestOrder, RequestOwner,
+    AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DemandedAttempt,
+    EngineAdvice, EngineDescription, EngineOrders, EngineReport, EngineView, ExcludedMachine,
+    GuestRequest, Obstacle, PodRequest, PodSupport, RequestOrder, RequestOwner,
 };
 
 use super::values::{class, job};
@@ -26,6 +26,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&advice()),
         sample(&orders()),
         sample(&allocation()),
+        sample(&allocation_end()),
         sample(&report()),
         sample(&excluded()),
         sample(&view()),
@@ -111,6 +112,14 @@ pub(crate) fn orders() -> EngineOrders {
     }
 }
 
+fn allocation_end() -> AllocationEnd {
+    AllocationEnd {
+        id: "12".into(),
+        outcome: super::values::outcome(),
+        vacated: vec!["node3".into()],
+    }
+}
+
 fn allocation() -> AllocationReport {
     let detail = "Slurm job 12 is pending".into();
     AllocationReport {
@@ -119,6 +128,7 @@ fn allocation() -> AllocationReport {
         detail,
         obstacle: Some(Obstacle::Limit),
         machines: vec!["node3".into()],
+        ends: vec![allocation_end()],
     }
 }
 

@@ -32,7 +32,8 @@ pub(crate) const READING: MeterReading = MeterReading {
     consumption: CONSUMPTION,
     efficiency: EFFICIENCY,
 };
-pub(crate) const BILLING: LoanBilling = LoanBilling { price: Some(MicroEuro(2)) };
+pub(crate) const BILLING: LoanBilling =
+    LoanBilling { price: Some(MicroEuro(2)), counts_allocation: true };
 pub(crate) const CHANGE: BudgetChange =
     BudgetChange { gpu_micros: Some(1), nano_euros: Some(2), is_monthly: Some(true) };
 pub(crate) const BUDGET: Budget = Budget {

@@ -389,6 +389,7 @@ pub(crate) fn outcome() -> Outcome {
         saved_at: Timestamp(79),
         failed_rank: Some(0),
         is_saved_after_stall: true,
+        is_billed: true,
     }
 }
 

@@ -322,6 +322,7 @@ impl World {
             | Command::RecoverUsage(_)
             | Command::DeleteRecovered(_)
             | Command::SetBudget(_)
+            | Command::CountAllocations(_)
             | Command::SetSpentBudgets(_)
             | Command::RecordEngine(_)
             | Command::MarkNode(_)

@@ -9,6 +9,7 @@ use specs::usage::{RecordStatus, TaggedRecord, TimeSpan};
 use specs::version::ClusterVersion;
 
 use super::BrokenProperties;
+use crate::world::clusters::ENDED_BY_CLUSTER;
 use crate::world::{NodeRef, World};
 
 /// The GPU time of one attempt at its host.
@@ -21,12 +22,19 @@ struct GpuTimes {
 }
 
 pub(super) fn note_ends(world: &mut World, site: usize, command: &Command, before: &State) {
+    let allocated = before.node_requests.values().filter(|request| request.meter.is_some());
+    let attempts = allocated.map(|request| &request.spec.attempt);
+    world.clusters.billed.extend(attempts.map(|attempt| (attempt.job, attempt.epoch)));
     let Command::RecordParts(command) = command else { return };
     let Some(times) = &mut world.oracle.run_times else { return };
     let Some(node) = world.sites[site].nodes.iter().position(|it| it.id == command.node) else {
         return;
     };
-    for report in command.attempts.iter().filter(|it| it.outcome.is_some() && it.started_at.0 > 0) {
+    let ends = command
+        .attempts
+        .iter()
+        .filter(|it| it.outcome.as_ref().is_some_and(|it| it.detail != ENDED_BY_CLUSTER));
+    for report in ends.filter(|it| it.started_at.0 > 0) {
         let part = before.leases.get(&report.lease).and_then(|lease| lease.part(&command.node));
         if let Some(time) = times.get_mut(&(NodeRef { site, node }, report.lease)) {
             time.is_reported |= part.is_some_and(|part| part.outcome.is_none());
@@ -97,6 +105,7 @@ fn miscounted(world: &World) -> BrokenProperties {
                 record.gpu_micros;
         }
     }
+    attempts.retain(|attempt, _| !world.clusters.billed.contains(attempt));
     attempts.retain(|_, times| !(times.reported..=times.measured).contains(&times.recorded));
     attempts
         .iter()

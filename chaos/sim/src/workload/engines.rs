@@ -10,8 +10,8 @@ use specs::job::OnPartition;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::{NodeFacts, NodeOrders, NodeReport};
 use specs::wire::engine::{
-    AllocationPhase, AllocationReport, EngineDescription, EngineReport, Obstacle, RequestOrder,
-    node_name_prefix,
+    ALLOCATION_ATTRIBUTE, AllocationPhase, AllocationReport, EngineDescription, EngineReport,
+    MACHINE_ATTRIBUTE, Obstacle, RequestOrder, node_name_prefix,
 };
 
 use crate::invariant::engines;
@@ -102,11 +102,14 @@ impl World {
         let listed = cluster.allocations.iter().enumerate().filter(|(_, it)| it.is_listed);
         let listed = listed.map(|(id, allocation)| ListedAllocation {
             id: id.to_string(),
-            report: AllocationReport::new(
-                allocation.order.request,
-                allocation.phase,
-                format!("allocation {id}"),
-            ),
+            report: AllocationReport {
+                ends: Vec::from_iter(cluster.end_of(id)),
+                ..AllocationReport::new(
+                    allocation.order.request,
+                    allocation.phase,
+                    format!("allocation {id}"),
+                )
+            },
         });
         for cancellation in cluster.memory.handle_listing(&listed.collect::<Vec<_>>()) {
             self.cancel_allocation(site, &cancellation);
@@ -313,7 +316,11 @@ impl World {
                 report.engine =
                     Some(Box::new(EngineReport { description, allocations, advice: Vec::new() }));
             }
-            NodeRole::Temporary { is_released, .. } => {
+            NodeRole::Temporary { agent, is_released } => {
+                let allocation = self.clusters.of(at.site).agents[agent].allocation;
+                let attributes = &mut report.inventory.facts.0.attributes;
+                attributes.insert(ALLOCATION_ATTRIBUTE.into(), allocation.to_string());
+                attributes.insert(MACHINE_ATTRIBUTE.into(), report.node.to_string());
                 report.isolation.get_or_insert_default();
                 report.has_left = is_released && report.attempts.is_empty();
             }

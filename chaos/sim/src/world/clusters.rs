@@ -1,13 +1,17 @@
 //! The state of the clusters behind engines. The workload `engines` drives them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gpu_agent_core::allocations::Allocations;
-use specs::id::NodeId;
+use specs::id::{Epoch, JobId, NodeId};
 use specs::random::Rng;
-use specs::wire::engine::{AllocationPhase, EngineDescription, RequestOrder};
+use specs::wire::agent::{Ending, Outcome};
+use specs::wire::engine::{AllocationEnd, AllocationPhase, EngineDescription, RequestOrder};
 
 use super::node_ref::NodeRef;
+
+/// The detail of an outcome that no agent has reported.
+pub(crate) const ENDED_BY_CLUSTER: &str = "the cluster has ended its allocation";
 
 #[derive(Debug, Clone)]
 pub(crate) enum EngineEvent {
@@ -30,6 +34,8 @@ pub(crate) enum EngineEvent {
 pub(crate) struct Clusters {
     pub(crate) rng: Rng,
     pub(crate) by_site: BTreeMap<usize, Cluster>,
+    /// The attempts that are billed for their allocation, and not for their run time.
+    pub(crate) billed: BTreeSet<(JobId, Epoch)>,
 }
 
 #[derive(Debug, Clone)]
@@ -59,9 +65,25 @@ pub(crate) struct ClusterAgent {
     pub(crate) has_exited: bool,
 }
 
+impl Cluster {
+    /// What the cluster says of an allocation that it considers ended. A machine has the name of its
+    /// node, so duplicates share their machines.
+    pub(crate) fn end_of(&self, allocation: usize) -> Option<AllocationEnd> {
+        let agents = self.agents.iter().filter(|it| it.allocation == allocation);
+        let names = agents.clone().map(|agent| &agent.name);
+        let vacated =
+            names.filter(|name| agents.clone().all(|it| it.name != **name || it.has_exited));
+        (self.allocations[allocation].phase == AllocationPhase::Ended).then(|| AllocationEnd {
+            id: allocation.to_string(),
+            outcome: Outcome::of(Ending::Lost, ENDED_BY_CLUSTER),
+            vacated: vacated.map(ToString::to_string).collect(),
+        })
+    }
+}
+
 impl Clusters {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { rng: Rng::of(seed, "clusters"), by_site: BTreeMap::new() }
+        Self { rng: Rng::of(seed, "clusters"), by_site: BTreeMap::new(), billed: BTreeSet::new() }
     }
 
     pub(crate) fn of(&mut self, site: usize) -> &mut Cluster {

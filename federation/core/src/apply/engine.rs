@@ -18,7 +18,7 @@ use specs::id::{Incarnation, NodeId, NodeRequestId};
 use specs::wire::engine::node_name_prefix;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::{remove_node, site};
+use super::{metering, remove_node, site};
 use crate::command::{
     CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine, Reply,
 };
@@ -58,8 +58,13 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReques
         requested.insert(spec.attempt.clone());
         let id = NodeRequestId(state.last_node_request.0 + 1);
         state.agreed.last_node_request = id;
-        let request =
-            NodeRequest { id, spec: spec.clone(), enrolled: Vec::new(), is_closed: false };
+        let request = NodeRequest {
+            id,
+            spec: spec.clone(),
+            enrolled: Vec::new(),
+            is_closed: false,
+            meter: None,
+        };
         state.agreed.node_requests.insert(id, request);
         fx.insert(Effect::SyncNode(spec.engine.clone()));
         taken += 1;
@@ -149,6 +154,7 @@ pub(crate) fn delete(state: &mut State, fx: &mut Effects, command: &DeleteReques
     }
     fx.insert(Effect::SyncNode(request.spec.engine.clone()));
     let nodes: Vec<NodeId> = state.nodes_of(request).map(|node| node.id.clone()).collect();
+    metering::allocations::close(state, fx, command.request, command.at);
     for node in &nodes {
         remove_node::remove_unchecked(state, fx, node, command.at);
     }

@@ -5,13 +5,16 @@ use alloc::vec::Vec;
 
 use specs::id::{NodeId, NodeRequestId};
 use specs::job::JobFeature;
-use specs::wire::agent::NodeFacts;
-use specs::wire::engine::{ATTEMPT_ATTRIBUTE, MACHINE_ATTRIBUTE, attempt_attribute};
+use specs::version::ClusterVersion;
+use specs::wire::agent::{Cause, Ending, NodeFacts, Outcome};
+use specs::wire::engine::{
+    ALLOCATION_ATTRIBUTE, ATTEMPT_ATTRIBUTE, MACHINE_ATTRIBUTE, attempt_attribute,
+};
 
-use crate::state::State;
+use crate::state::{Lease, State};
 
-/// The facts of a temporary node. Its agent runs as a tenant, so only the name of its machine is
-/// taken from its report.
+/// The facts of a temporary node. Its agent runs as a tenant, so only the names of its machine and
+/// its allocation are taken from its report.
 pub(super) fn facts(state: &State, node: &NodeId, reported: &NodeFacts) -> Option<NodeFacts> {
     let spec = &state.request_of(state.nodes.get(node)?)?.spec;
     let engine = state.nodes.get(&spec.engine);
@@ -21,6 +24,11 @@ pub(super) fn facts(state: &State, node: &NodeId, reported: &NodeFacts) -> Optio
     attributes.insert(ATTEMPT_ATTRIBUTE.to_owned(), attempt);
     if let Some(machine) = reported.attributes.get(MACHINE_ATTRIBUTE) {
         attributes.insert(MACHINE_ATTRIBUTE.to_owned(), machine.clone());
+    }
+    if let Some(id) = reported.attributes.get(ALLOCATION_ATTRIBUTE)
+        && state.version >= ClusterVersion::SHARED_ENGINES
+    {
+        attributes.insert(ALLOCATION_ATTRIBUTE.to_owned(), id.clone());
     }
     // A guest gets the shares of its GPUs, which must add up to its request.
     let gpus = spec.shape.gpus_per_node.0.max(1);
@@ -40,6 +48,24 @@ pub(super) fn handle_lease(state: &mut State, node: &NodeId) {
     }
 }
 
+/// A cluster ends all nodes of a gang when it has ended one. The reason for that one counts.
+pub(super) fn name_cause(state: &State, lease: &Lease, outcome: &mut Outcome) {
+    if !matches!(outcome.cause(), Some(Cause::Evicted | Cause::Node))
+        || state.version < ClusterVersion::SHARED_ENGINES
+        || state.request_under(lease).is_none()
+    {
+        return;
+    }
+    let mut all = lease.parts.iter().filter_map(|part| part.outcome.as_ref());
+    let exceeded = all.clone().find(|it| it.cause().is_some_and(Cause::is_exceeded_limit));
+    let lost = all.clone().find(|it| it.ending == Ending::Lost && it.cause() == Some(Cause::Node));
+    let ended_by_cluster = lost.or_else(|| all.find(|it| it.ending == Ending::Lost));
+    let is_evicted = outcome.cause() == Some(Cause::Evicted);
+    if let Some(first) = exceeded.or(ended_by_cluster.filter(|_| is_evicted)) {
+        outcome.clone_from(first);
+    }
+}
+
 /// An operator who returns an engine to service has repaired its machines.
 pub(super) fn handle_resume(state: &mut State, node: &NodeId) {
     if let Some(engine) = state.agreed.engines.get_mut(node) {
@@ -49,7 +75,7 @@ pub(super) fn handle_resume(state: &mut State, node: &NodeId) {
 
 /// Closes all requests of a restored state: their attempts may have run since the backup.
 pub(super) fn handle_restore(state: &mut State, first_id: u64) {
-    if state.version < specs::version::ClusterVersion::ENGINES {
+    if state.version < ClusterVersion::ENGINES {
         return;
     }
     let agreed = &mut state.agreed;

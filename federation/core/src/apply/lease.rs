@@ -353,6 +353,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
         started_at: started.filter(|at| *at != Timestamp(0)).min().unwrap_or_default(),
         ended_at: lease.parts.iter().map(|part| part.ended_at).max().unwrap_or_default(),
     };
+    engine_hooks::name_cause(state, lease, &mut end.outcome);
     let saved = lease.parts.iter().filter_map(|part| part.outcome.as_ref());
     end.outcome.saved_at = saved.map(|outcome| outcome.saved_at).fold(lease.saved_at(), Ord::max);
     eviction::name_cause(lease, &mut end.outcome);
@@ -371,8 +372,10 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
 fn conclude(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
     let Some(lease) = state.agreed.leases.take(&id) else { return };
     metering::leases::close(state, fx, &lease);
-    let end = attempt_end(state, &lease);
+    let mut end = attempt_end(state, &lease);
     let is_own = state.is_own(&lease.home);
+    end.outcome.is_billed = !is_own && state.meters.contains(&id);
+    metering::allocations::handle_end(state, &lease, &end, at);
     if !end.outcome.is_own() {
         lapse(state, lease.clone());
     }

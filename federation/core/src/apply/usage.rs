@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use specs::id::AccountId;
+use specs::id::{AccountId, GpuClass};
 use specs::job::JobClass;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Ending;
@@ -14,6 +14,15 @@ use crate::state::usage::{RecentUsage, STEP, STEPS_MAX, faded};
 
 /// Maximum number of accounts whose usage is recorded; further ones are ignored.
 pub(crate) const ACCOUNTS_MAX: usize = 65_536;
+
+/// The time for which an attempt has held temporary nodes beyond its run time.
+pub(crate) struct ExtraUsage<'a> {
+    /// None for a job without GPUs.
+    pub class: Option<&'a GpuClass>,
+    /// Thousandths of GPUs, or else of CPUs.
+    pub milli: u64,
+    pub span: Millis,
+}
 
 /// The decayed length of a span that ended at `at`.
 fn span_until(at: Timestamp, span: Millis) -> u64 {
@@ -56,11 +65,7 @@ pub(crate) fn record(
     }
     let accounts: Vec<AccountId> = charge.account.line().collect();
     for account in accounts {
-        let mut recent = match state.recent.get(&account) {
-            Some(recent) => recent.clone(),
-            None if state.recent.len() >= ACCOUNTS_MAX => continue,
-            None => RecentUsage::default(),
-        };
+        let Some(mut recent) = recent_of(state, &account) else { continue };
         if let Some(gpus) = &charge.class {
             let usage = span_until(at, ran).saturating_mul(charge.milli(state.version)) / 1_000;
             recent.spend(gpus, usage, at.0 / STEP);
@@ -76,10 +81,32 @@ pub(crate) fn record(
     }
 }
 
+pub(crate) fn record_extra(
+    state: &mut State,
+    account: &AccountId,
+    extra: &ExtraUsage<'_>,
+    at: Timestamp,
+) {
+    let usage = span_until(at, extra.span).saturating_mul(extra.milli) / 1_000;
+    for account in account.line().filter(|_| usage > 0) {
+        let Some(mut recent) = recent_of(state, &account) else { continue };
+        match extra.class {
+            Some(class) => recent.spend(class, usage, at.0 / STEP),
+            None => recent.spend_cpus(usage, at.0 / STEP),
+        }
+        state.agreed.recent.insert(account, recent);
+    }
+}
+
+/// None if there is no room for another account.
+fn recent_of(state: &State, account: &AccountId) -> Option<RecentUsage> {
+    let known = state.recent.get(account).cloned();
+    known.or_else(|| (state.recent.len() < ACCOUNTS_MAX).then(RecentUsage::default))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use specs::id::GpuClass;
 
     const DAY: u64 = 86_400_000;
 

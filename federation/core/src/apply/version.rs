@@ -151,6 +151,7 @@ impl Command {
             | Self::RequestSnapshots(_)
             | Self::SetStorageLimit(_) => ClusterVersion::FILES,
             Self::SetSso(_) | Self::SignIn(_) | Self::EndSession(_) => ClusterVersion::SIGN_ON,
+            Self::CountAllocations(_) => ClusterVersion::SHARED_ENGINES,
             Self::RecordEngine(_)
             | Self::CreateRequests(_)
             | Self::EnrolTemporaryNode(_)

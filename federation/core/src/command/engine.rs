@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use specs::codec::Blob;
 use specs::id::{Incarnation, NodeId, NodeRequestId};
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use specs::wire::engine::{EngineDescription, ExcludedMachine};
 
 use crate::state::RequestSpec;
@@ -35,6 +35,20 @@ specs::message! {
         1 => request: NodeRequestId,
         /// The machines whose GPUs failed.
         2 => excluded: Vec<ExcludedMachine>,
+    }
+
+    /// Bills the time of allocations. It needs site version 27.
+    pub struct CountAllocations {
+        1 => times: Vec<AllocationTime>,
+        2 => at: Timestamp,
+    }
+
+    pub struct AllocationTime {
+        1 => request: NodeRequestId,
+        /// The total since its lease began.
+        2 => held: Millis,
+        /// The allocation and its lease have ended.
+        3 => is_final: bool,
     }
 
     /// Removes a closed request and its nodes, unless they have a lease.

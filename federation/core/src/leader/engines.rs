@@ -2,9 +2,11 @@
 //! of its request, and removes them afterwards.
 //!
 //! # Invariants
-//! * What an engine reports can close a request that has no lease. It never ends an attempt.
+//! * What an engine reports can close a request that has no lease. It ends an attempt only with
+//!   proof that the attempt's processes are gone.
 
 mod closed;
+pub(crate) mod exits;
 pub(crate) mod new_requests;
 pub(crate) mod offers;
 pub(crate) mod orders;

@@ -406,6 +406,13 @@ impl Nodes {
         commands.extend(reclaims);
     }
 
+    /// Commits the last checkpoint times and readings of a node whose attempts are given up.
+    pub(crate) fn flush(&mut self, state: &State, node: &NodeId, at: Timestamp) -> Vec<Command> {
+        let mut commands = Vec::from_iter(self.checkpoints.record_last(state, node));
+        commands.extend(self.readings.flush(state, node, at));
+        commands
+    }
+
     /// Drops all records of a node that has left the site.
     fn forget(&mut self, node: &NodeId) {
         self.tracked.remove(node);

@@ -178,6 +178,8 @@ impl Peers {
         // The prices precede the grants on which loans are drawn.
         let mut commands = tracked.usage.handle_report(clock.at, state, &report);
         commands.extend(tracked.host.handle_report(clock, state, peer, &report));
+        // A loan's last record counts for fair share only after the loan's end.
+        commands.sort_by_key(|command| matches!(command, Command::AnswerBatch(_)));
         Ok(commands)
     }
 

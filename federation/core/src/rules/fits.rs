@@ -9,6 +9,7 @@ use specs::job::{JobSpec, NodeRequirements, TopologyLevel};
 use specs::unit::{GpuCount, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeFacts;
+use specs::wire::engine::ATTEMPT_ATTRIBUTE;
 use specs::wire::peer::{LoanSlot, Slot, SlotGpu};
 
 use super::cpu_jobs::{self, CpuJobCapacity};
@@ -288,6 +289,12 @@ pub(crate) fn is_for_attempt(state: &State, job: &Job, plan: &LoanPlan) -> bool 
         let facts = held_slot(state, plan, node).and_then(|slot| slot.facts.as_deref());
         engines::is_for(facts, job.id, engines::next_epoch(job))
     })
+}
+
+pub(crate) fn has_temporary_nodes(state: &State, plan: &LoanPlan) -> bool {
+    let slots = loan_nodes(&plan.slots).filter_map(|(node, _)| held_slot(state, plan, node));
+    let mut facts = slots.filter_map(|slot| slot.facts.as_deref());
+    facts.any(|facts| facts.attributes.contains_key(ATTEMPT_ATTRIBUTE))
 }
 
 /// True if the loan has all GPUs of its nodes.

@@ -5,8 +5,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
-use specs::id::{Epoch, GpuClass, JobId, NodeId, NodeRequestId, SiteId};
+use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, NodeRequestId, SiteId};
 use specs::job::cluster_options::ClusterOptions;
+use specs::unit::Millis;
 use specs::wire::engine::{
     AllocationShape, EngineDescription, ExcludedMachine, PodRequest, RequestOwner,
 };
@@ -59,6 +60,16 @@ specs::message! {
         2 => digest: Blob,
     }
 
+    /// The time for which an attempt has held its temporary nodes.
+    pub struct AllocationMeter {
+        1 => lease: LeaseId,
+        /// None for a guest.
+        2 => account: Option<AccountId>,
+        3 => held: Millis,
+        /// The run time that the attempt's end has added to the account's recent usage.
+        4 => ran: Millis,
+    }
+
     /// A request for the nodes of one attempt.
     pub struct NodeRequest {
         /// Never reused, even after a restore.
@@ -67,6 +78,8 @@ specs::message! {
         3 => enrolled: Vec<EnrolledNode>,
         /// The request was used or withdrawn. No node enrols, and nothing is placed on its nodes.
         4 => is_closed: bool,
+        /// Present from its lease until its allocation is billed. Absent below site version 27.
+        570 => meter: Option<AllocationMeter>,
     }
 }
 
@@ -91,6 +104,11 @@ impl State {
     pub fn nodes_of<'a>(&'a self, request: &'a NodeRequest) -> impl Iterator<Item = &'a Node> {
         let nodes = request.enrolled.iter().filter_map(|enrolled| self.nodes.get(&enrolled.node));
         nodes.filter(|node| node.request == Some(request.id))
+    }
+
+    /// The request whose nodes a lease has.
+    pub(crate) fn request_under(&self, lease: &Lease) -> Option<NodeRequestId> {
+        self.nodes.get(&lease.parts.first()?.node)?.request
     }
 
     /// The lease on the nodes of a request, until its last part has ended.

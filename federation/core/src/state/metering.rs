@@ -7,7 +7,7 @@ use core::ops::Range;
 
 use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::signals::Price;
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use specs::usage::{
     BatchReceipt, BilledAttempt, Consumption, EnergyRates, MeterReading, Spending, TimeSpan,
     UsageDispute, UsageEntry, UsageTags,
@@ -56,6 +56,9 @@ specs::message! {
         6 => parts: Vec<MeteredPart>,
         /// The days without a record, ascending.
         7 => days: Vec<MeteredDay>,
+        /// On temporary nodes: the time since `opened_at` that is counted for all of them. Such a
+        /// meter outlives its lease. Absent below `ClusterVersion::SHARED_ENGINES`.
+        570 => held: Option<Millis>,
     }
 
     /// The meter of an attempt that ran at the time of the backup.
@@ -104,6 +107,8 @@ specs::message! {
         /// The end of the last day with a record.
         8 => billed_until: Timestamp,
         9 => billed_gpu_micros: u64,
+        /// It has temporary nodes. Absent below `ClusterVersion::SHARED_ENGINES`.
+        570 => counts_allocation: bool,
     }
 
     #[derive(PartialOrd, Ord)]

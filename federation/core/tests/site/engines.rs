@@ -1,5 +1,7 @@
 //! Engines, their requests and their temporary nodes. The simulator covers the faults of clusters.
 
+mod exits;
+
 use federation_core::{
     AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, Leader, Reply, State, TokenKind,
 };

@@ -4,6 +4,7 @@ mod advice;
 mod api;
 mod defaults;
 mod dependents;
+mod ends;
 mod install;
 mod manifest;
 mod namespace;

@@ -2,6 +2,7 @@
 
 mod batch_script;
 mod commands;
+mod ends;
 mod listing;
 mod node;
 mod obstacles;
@@ -67,6 +68,7 @@ impl SlurmOptions {
 }
 
 pub struct Slurm {
+    ends: ends::SlurmEnds,
     env: Env,
     client: SlurmClient,
     partition: Partition,
@@ -107,6 +109,7 @@ impl Slurm {
             program,
             uids: BTreeMap::new(),
             suspended: BTreeMap::new(),
+            ends: ends::SlurmEnds::default(),
         };
         slurm.description().check().map_err(error::invalid_argument)?;
         slurm.refuse_if_new(slurm.mistakes.first())?;
@@ -333,6 +336,7 @@ impl Cluster for Slurm {
         if orders.requests.is_empty() {
             self.uids.clear();
         }
+        self.ends.complete(&self.client, orders, &mut listed).await;
         Ok(listed)
     }
 

@@ -13,7 +13,7 @@ use specs::gpu::{BurnInTier, GpuInfo};
 use specs::id::{GpuClass, GpuIndex, NodeId};
 use specs::isolation::RunAs;
 use specs::unit::{Instant, Millis};
-use specs::wire::engine::MACHINE_ATTRIBUTE;
+use specs::wire::engine::{ALLOCATION_ATTRIBUTE, MACHINE_ATTRIBUTE};
 
 use crate::attempt::protocol::AllocationPlan;
 use crate::data_dir::config::Declared;
@@ -71,6 +71,8 @@ pub(crate) struct TemporaryOptions {
     pub node: NodeId,
     /// The cluster's name of this machine.
     pub machine: String,
+    /// The id of the Slurm job, or the name of the pod. An older engine does not pass the latter.
+    pub allocation_id: Option<String>,
     /// Where the other nodes of a gang reach this one; none for the host name.
     pub address: Option<String>,
     /// The agent's directory is created below this one.
@@ -130,6 +132,8 @@ pub(crate) async fn run(
 
 fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
     let machine = format!("{MACHINE_ATTRIBUTE}={}", options.machine).parse::<Attribute>();
+    let id =
+        options.allocation_id.and_then(|id| format!("{ALLOCATION_ATTRIBUTE}={id}").parse().ok());
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     AgentOptions {
         directory: fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned()),
@@ -138,7 +142,7 @@ fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
         declared: Vec::new(),
         address: options.address,
         topology: None,
-        attributes: machine.into_iter().collect(),
+        attributes: machine.into_iter().chain(id).collect(),
         clears_attributes: false,
         clears_declared: false,
         has_no_gpus: options.allocation.devices.is_empty(),

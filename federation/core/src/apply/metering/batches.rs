@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::SiteId;
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use specs::usage::{
     BATCH_RECORDS_MAX, BatchReceipt, BilledAttempt, RecordStatus, TaggedRecord, UsageDispute,
     UsageRecord, UsageTags,
@@ -13,10 +13,11 @@ use specs::usage::{
 
 use super::journal;
 use crate::apply::effect::Effects;
+use crate::apply::usage::{self, ExtraUsage};
 use crate::command::{AnswerBatch, Reply, SettleBatch};
 use crate::rules::metering::batches::{is_new, outbox_for};
 use crate::state::State;
-use crate::state::metering::{LoanKey, OutboxKey};
+use crate::state::metering::{LoanKey, OutboxKey, UnbilledLoan};
 
 /// The disputes with one peer that the state keeps. The journal has all.
 const DISPUTES_MAX: usize = 16;
@@ -117,10 +118,21 @@ pub(super) fn bill_loan(
     let loan = state.agreed.unbilled.get_mut(&key).filter(|loan| loan.is_signed)?;
     loan.note_record(record, is_accepted);
     let tags = loan.tags.clone();
-    if record.is_last {
-        state.agreed.unbilled.remove(&key);
+    if record.is_last
+        && let Some(loan) = state.agreed.unbilled.take(&key)
+    {
+        count_overstay(state, &loan);
     }
     Some(tags)
+}
+
+/// At the home: counts for fair share what the host has billed beyond the reported run time.
+fn count_overstay(state: &mut State, loan: &UnbilledLoan) {
+    let Some(at) = loan.ended_at.filter(|_| loan.counts_allocation) else { return };
+    let milli = loan.attempt.gpu_milli;
+    let span = Millis(loan.billed_gpu_micros / milli.max(1)).minus(loan.ran.length());
+    let extra = ExtraUsage { class: Some(&loan.attempt.class), milli, span };
+    usage::record_extra(state, &loan.tags.account, &extra, at);
 }
 
 /// At the home: keeps the answer to the latest batch.

@@ -55,6 +55,7 @@ fn add_loans(state: &mut State, command: &RecoverUsage, gap: BatchGap) {
         }
         let Some(tags) = own_tags(state, tagged) else { continue };
         let loan = UnbilledLoan {
+            counts_allocation: false,
             attempt: attempt.clone(),
             tags,
             is_signed: true,

@@ -14,16 +14,30 @@ use crate::apply::effect::Effects;
 use crate::command::RecordParts;
 use crate::rules::metering::{attempts, tariffs};
 use crate::state::metering::{Meter, MeteredDay, MeteredPart};
-use crate::state::{Lease, State};
+use crate::state::{AllocationMeter, Job, Lease, State};
 
 /// The submitter of a guest that was admitted before the upgrade.
 const UNKNOWN_USER: &str = "unknown";
 
 /// Begins to meter a lease. A new guest comes with its `loan`.
 pub(crate) fn open(state: &mut State, id: LeaseId, loan: Option<&LoanBody>, at: Timestamp) {
+    // An older home would dispute the time after the loan's end.
+    let is_accepted = loan.and_then(|loan| loan.billing).is_none_or(|it| it.counts_allocation);
+    let held = if is_accepted { open_allocation(state, id) } else { None };
     if let Some(meter) = new_meter(state, id, loan, at) {
-        state.agreed.meters.insert(id, meter);
+        state.agreed.meters.insert(id, Meter { held, ..meter });
     }
+}
+
+/// Returns the first count, if the lease has temporary nodes.
+fn open_allocation(state: &mut State, id: LeaseId) -> Option<Millis> {
+    let lease =
+        state.leases.get(&id).filter(|_| state.version >= ClusterVersion::SHARED_ENGINES)?;
+    let request = state.request_under(lease)?;
+    let account =
+        state.jobs.get(&lease.job).filter(|_| state.is_own(&lease.home)).map(Job::account);
+    let meter = AllocationMeter { lease: id, account, held: Millis::ZERO, ran: Millis::ZERO };
+    Some(state.agreed.node_requests.get_mut(&request)?.meter.insert(meter).held)
 }
 
 pub(super) fn new_meter(
@@ -69,6 +83,7 @@ pub(super) fn new_meter(
         is_signed: billing.is_some(),
         parts: vec![MeteredPart::default(); lease.parts.len()],
         days: Vec::new(),
+        held: None,
     })
 }
 
@@ -82,13 +97,16 @@ pub(crate) fn count(state: &mut State, fx: &mut Effects, command: &RecordParts) 
         let Some(meter) = state.agreed.meters.get_mut(&reading.lease) else { continue };
         meter.count(rank, reading, command.at);
         let complete = complete_days(meter, lease);
-        if complete == 0 {
-            continue;
-        }
-        let days = meter.days.drain(..complete).collect();
-        let closed = Meter { days, ..meter.clone() };
-        emit(state, fx, &closed, false);
+        emit_days(state, fx, reading.lease, complete);
     }
+}
+
+/// Makes the records of the meter's first days.
+pub(super) fn emit_days(state: &mut State, fx: &mut Effects, lease: LeaseId, count: usize) {
+    let Some(meter) = state.agreed.meters.get_mut(&lease).filter(|_| count > 0) else { return };
+    let days = meter.days.drain(..count).collect();
+    let closed = Meter { days, ..meter.clone() };
+    emit(state, fx, &closed, false);
 }
 
 /// The number of leading days to which no node can add. The newest day is never among them, so an
@@ -100,12 +118,19 @@ fn complete_days(meter: &Meter, lease: &Lease) -> usize {
     earlier.partition_point(|day| Some(TimeSpan::day_of(day.period.start).end) <= counted_until)
 }
 
-/// Makes the remaining records of a lease that has ended. One that never started has none.
+/// Makes the remaining records of a lease that has ended. One that never started has none. The
+/// meter of an allocation continues.
 pub(crate) fn close(state: &mut State, fx: &mut Effects, lease: &Lease) {
-    let Some(mut meter) = state.agreed.meters.take(&lease.id) else { return };
-    if lease.started_at().is_none() {
+    if state.meters.get(&lease.id).is_some_and(|meter| meter.held.is_some()) {
         return;
     }
+    let Some(meter) = state.agreed.meters.take(&lease.id) else { return };
+    if lease.started_at().is_some() {
+        emit_last(state, fx, meter);
+    }
+}
+
+pub(super) fn emit_last(state: &mut State, fx: &mut Effects, mut meter: Meter) {
     if meter.days.is_empty() {
         let period = TimeSpan::starting(meter.opened_at, Millis(1));
         meter.days.push(MeteredDay { period, consumption: Consumption::default() });

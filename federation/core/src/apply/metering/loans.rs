@@ -10,13 +10,17 @@ use specs::wire::peer::GuestPhase;
 use super::journal;
 use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::Effects;
+use crate::command::LoanPlan;
+use crate::rules::fits;
 use crate::rules::metering::{attempts, batches, tariffs};
 use crate::state::metering::{LoanKey, UnbilledLoan};
 use crate::state::{JobPhase, State};
 
 /// Fixes the terms of the job's new loan.
-pub(crate) fn open(state: &mut State, job: JobId, at: Timestamp) {
-    if let Some(loan) = new_loan(state, job, at) {
+pub(crate) fn open(state: &mut State, job: JobId, plan: &LoanPlan, at: Timestamp) {
+    if let Some(mut loan) = new_loan(state, job, at) {
+        loan.counts_allocation = state.version >= ClusterVersion::SHARED_ENGINES
+            && fits::has_temporary_nodes(state, plan);
         state.agreed.unbilled.insert(LoanKey::of(&loan.attempt), loan);
     }
 }
@@ -49,6 +53,7 @@ pub(super) fn new_loan(state: &State, job: JobId, at: Timestamp) -> Option<Unbil
         },
         billed_until: Timestamp(0),
         billed_gpu_micros: 0,
+        counts_allocation: false,
     })
 }
 
@@ -74,7 +79,7 @@ pub(crate) fn handle_end(
         loan.ran = TimeSpan::starting(loan.ran.start.min(at.before(ran)), ran);
     } else if end.outcome.ending == Ending::Lost {
         loan.ran.end = loan.ran.end.min(batches::last_heard(&state.longest_terms(), at));
-    } else {
+    } else if !(loan.counts_allocation && end.outcome.is_billed) {
         // It never started.
         return;
     }

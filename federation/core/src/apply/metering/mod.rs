@@ -10,6 +10,7 @@
 //! * The command that appends usage to the journal also removes it from the state.
 //! * An attempt has at most one record for each day that is not disputed.
 
+pub(super) mod allocations;
 pub(super) mod batches;
 pub(super) mod budgets;
 pub(super) mod fetched;

@@ -71,7 +71,7 @@ pub(crate) fn assign_there(
     uid_pool::for_job(state, &job.account());
     let id = job.id;
     state.agreed.jobs.insert(id, job);
-    metering::loans::open(state, id, at);
+    metering::loans::open(state, id, plan, at);
     fx.insert(Effect::SyncPeer(plan.peer.clone()));
     true
 }

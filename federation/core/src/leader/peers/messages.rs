@@ -244,7 +244,10 @@ pub(super) fn add_specs(
             secrets: sent.secrets,
             notice: loan.notice,
             files: loan.files.clone(),
-            billing: unbilled.map(|it| LoanBilling { price: it.attempt.price }),
+            billing: unbilled.map(|it| LoanBilling {
+                price: it.attempt.price,
+                counts_allocation: it.counts_allocation,
+            }),
         });
         last_spec = Some((stored, spec));
         last_job = Some(order.job);

@@ -20,6 +20,8 @@ use crate::state::metering::{LoanKey, OutboxKey, UnbilledLoan};
 const CLOCK_SKEW_MAX: Millis = Millis(900_000);
 /// The clock of one controller may be set back by this much during a loan.
 const CLOCK_STEP_MAX: Millis = Millis(5_000);
+/// A host may bill temporary nodes for this long after their loan. They have a day for their files.
+const OVERSTAY_MAX: Millis = Millis(2 * DAY.0);
 /// A home waits this long after a loan's end for its records.
 const RECORD_WAIT: Millis = Millis(35 * DAY.0);
 
@@ -78,7 +80,9 @@ pub(crate) fn disputes(
             continue;
         };
         let skew = if loan.placed_in <= reign { CLOCK_SKEW_MAX } else { CLOCK_STEP_MAX };
-        let reason = objection(loan, record, loan.ended_at.unwrap_or(at).after(skew));
+        let overstay = if loan.counts_allocation { OVERSTAY_MAX } else { Millis::ZERO };
+        let lent_until = loan.ended_at.map_or(at, |end| end.after(overstay.min(at.since(end))));
+        let reason = objection(loan, record, lent_until.after(skew));
         loan.note_record(record, reason.is_none());
         disputes.extend(reason.map(|reason| (position, reason)));
         entry.take_if(|_| record.is_last);

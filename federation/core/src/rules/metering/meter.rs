@@ -33,15 +33,36 @@ impl Meter {
             efficiency: before.efficiency.followed_by(reading.efficiency),
             ..*reading
         };
+        if self.held.is_some() {
+            // The run time covers an outage of the controllers, in which no leader has counted.
+            self.hold(ran.min(at.since(self.opened_at)));
+            return self.add_to_last_day(added);
+        }
         self.add(
             TimeSpan { start: started_at.after(before.ran), end: started_at.after(ran) },
             added,
         );
     }
 
+    /// Counts all GPUs of an allocation up to that time after the meter's opening.
+    pub(crate) fn hold(&mut self, held: Millis) {
+        let Some(before) = self.held.filter(|before| *before < held) else { return };
+        self.held = Some(held);
+        let span = TimeSpan::starting(self.opened_at.after(before), held.minus(before));
+        let gpu_micros = span.length().0.saturating_mul(self.attempt.gpu_milli);
+        self.add(span, Consumption { gpu_micros, ..Consumption::default() });
+    }
+
+    /// Adds energy and utilization, but no time.
+    fn add_to_last_day(&mut self, added: Consumption) {
+        if let Some(day) = self.days.last_mut() {
+            day.consumption = day.consumption.plus(Consumption { gpu_micros: 0, ..added });
+        }
+    }
+
     /// Assumes that a node has continued for `span` at its mean power. For provisional records.
     pub(crate) fn extrapolate(&mut self, rank: usize, span: Millis) {
-        let Some(part) = self.parts.get(rank) else { return };
+        let Some(part) = self.parts.get(rank).filter(|_| self.held.is_none()) else { return };
         let Some(start) = part.counted_until() else { return };
         let MeterReading { ran, counted_from, consumption, .. } = part.reading;
         let added = Consumption {

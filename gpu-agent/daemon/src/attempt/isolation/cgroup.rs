@@ -12,6 +12,7 @@ use specs::wire::agent::{Cause, Outcome};
 use super::devices::GPU_MAJOR;
 use super::hierarchies::{CPU, DEVICES, MEMORY, PIDS};
 use super::mount_calls::bind_read_only;
+use crate::attempt::exceeded_limit::exceeded;
 use crate::attempt::files::CGROUPS;
 use crate::attempt::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
 
@@ -20,7 +21,6 @@ const CPU_PERIOD_MICROS: u64 = 100_000;
 const CPU_QUOTA_MICROS_MIN: u64 = 1_000;
 /// When CPUs are contended, jobs without GPUs get this part of their weight.
 const WEIGHT_PERCENT_WITHOUT_GPUS: u64 = 25;
-const SIGKILL: u32 = 9;
 
 /// The cgroups are removed when this is dropped, if they have no processes.
 pub(super) struct AttemptCgroups {
@@ -178,11 +178,6 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
         ignore_missing(fs::remove_dir(path))?;
     }
     ignore_missing(fs::remove_file(record))
-}
-
-/// The outcome of an attempt that was killed for exceeding a limit.
-pub(super) fn exceeded(cause: Cause, detail: String) -> Outcome {
-    Outcome { detail, ..Outcome::exited(128 + SIGKILL.cast_signed(), SIGKILL) }.by(cause)
 }
 
 impl Cgroup {

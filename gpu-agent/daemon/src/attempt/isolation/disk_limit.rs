@@ -20,9 +20,9 @@ use specs::job::files::WORK_FOLDER;
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
-use super::cgroup::exceeded;
 use super::limits::MILLION;
 use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
+use crate::attempt::exceeded_limit::exceeded;
 use crate::attempt::files::Attempts;
 use crate::attempt::process_table;
 use crate::attempt::protocol::Assignment;

@@ -16,6 +16,7 @@ pub(super) enum NamespaceNeed {
     Services,
     NetworkPolicies,
     PodDeletion,
+    PodWatch,
 }
 
 pub(super) struct NamespaceAdvice {
@@ -63,6 +64,7 @@ impl NamespaceNeed {
             }
             Self::Services => "the pods of a gang cannot resolve each other's names",
             Self::PodDeletion => "a pod has outlived its Job",
+            Self::PodWatch => "the job of a deleted pod may wait for a node lease",
         }
     }
 
@@ -78,6 +80,7 @@ impl NamespaceNeed {
             Self::Events => "allow `list` on `events` in the engine's Role",
             Self::Services => "allow `create` on `services` in the engine's Role",
             Self::NetworkPolicies => "allow `create` on `networkpolicies` in the engine's Role",
+            Self::PodWatch => "allow `watch` on `pods` in the engine's Role",
             Self::PodDeletion => "allow `delete` on `pods` in the engine's Role",
         }
     }

@@ -105,7 +105,7 @@ impl NamespaceApi {
         }
     }
 
-    fn api<K: Namespaced>(&self) -> Api<K> {
+    pub(super) fn api<K: Namespaced>(&self) -> Api<K> {
         Api::namespaced(self.client.clone(), &self.name)
     }
 }

@@ -10,7 +10,7 @@ use specs::wire::engine::{PodRequest, RequestOrder, node_name_prefix};
 use super::defaults::{self, NOBODY};
 use super::install::PROGRAM;
 use super::options::KubernetesOptions;
-use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE};
+use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE};
 use super::template::Template;
 use crate::engines::RequestNames;
 
@@ -181,6 +181,7 @@ impl Manifest<'_> {
             token,
             field_variable(ADDRESS_VARIABLE, "status.podIP"),
             field_variable(MACHINE_VARIABLE, "spec.nodeName"),
+            field_variable(NAME_VARIABLE, "metadata.name"),
         ];
         // CUDA images ask for all GPUs of the machine, and get them unless the pod has its own.
         if self.order.shape.gpus_per_node.0 == 0 {

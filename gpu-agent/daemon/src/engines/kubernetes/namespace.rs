@@ -13,6 +13,7 @@ use specs::wire::engine::Obstacle;
 
 use super::advice::{NamespaceAdvice, NamespaceNeed};
 use super::api::{ApiError, NamespaceApi};
+use super::ends::PodEnds;
 use super::manifest::Manifest;
 use super::options::KubernetesOptions;
 use super::recent_obstacles::RecentObstacles;
@@ -24,6 +25,7 @@ pub(super) struct JobNamespace {
     options: KubernetesOptions,
     pub advice: NamespaceAdvice,
     recent: RecentObstacles,
+    ends: PodEnds,
     /// The Jobs whose dependents exist.
     complete: BTreeSet<String>,
     /// The last dry run for each Job that lacks pods.
@@ -47,6 +49,7 @@ impl JobNamespace {
             api,
             options,
             recent: RecentObstacles::default(),
+            ends: PodEnds::default(),
             complete: BTreeSet::new(),
             trials: BTreeMap::new(),
             listed: Vec::new(),

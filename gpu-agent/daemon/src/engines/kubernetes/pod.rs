@@ -10,6 +10,7 @@ use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions,
 
 pub(super) const ADDRESS_VARIABLE: &str = "SPILLWAY_POD_ADDRESS";
 pub(super) const MACHINE_VARIABLE: &str = "SPILLWAY_POD_MACHINE";
+pub(super) const NAME_VARIABLE: &str = "SPILLWAY_POD_NAME";
 
 /// # Errors
 /// This is not the pod of an engine, or the agent cannot start.
@@ -23,6 +24,7 @@ pub async fn run_pod(
         token: options.token,
         machine: variable(MACHINE_VARIABLE)?,
         address: Some(variable(ADDRESS_VARIABLE)?),
+        allocation_id: variable(NAME_VARIABLE).ok(),
         parent: AGENT_FOLDER.into(),
         allocation: Allocation {
             devices: devices(options.gpus),

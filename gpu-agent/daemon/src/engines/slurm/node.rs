@@ -28,6 +28,7 @@ pub async fn run_node(
         node: options.node("SLURM_NODEID")?,
         token: options.token,
         address: None,
+        allocation_id: variable("SLURM_JOB_ID").ok(),
         machine: variable("SLURMD_NODENAME")?,
         parent: parent.into_iter().find(|path| path.is_dir()).unwrap_or_else(|| "/tmp".into()),
         allocation: Allocation {

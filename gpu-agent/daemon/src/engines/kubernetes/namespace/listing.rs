@@ -99,6 +99,7 @@ impl JobNamespace {
         }
         by_job.retain(|job, _| names.request(job).is_some_and(|it| !orders.contains_key(&it)));
         self.delete_orphans(&by_job).await;
+        self.advice.record(NamespaceNeed::PodWatch, &self.ends.check());
         Ok(listed)
     }
 
@@ -131,7 +132,8 @@ impl JobNamespace {
         let machines = machine.map_or_else(|| objects.machines(), |machine| vec![machine]);
         let detail = format!("the Job {} {text}", self.id(job));
         let report = AllocationReport::new(order.request, state.phase, detail);
-        Ok(AllocationReport { obstacle, machines, ..report })
+        let ends = self.ends.of(&self.api, &job.name_any(), pods);
+        Ok(AllocationReport { obstacle, machines, ends, ..report })
     }
 
     async fn warnings(&mut self, pods: &[Pod]) -> Vec<Event> {
