@@ -119,6 +119,10 @@ class Mistakes(ClusterTest):
     def test_a_missing_secret(self) -> None:
         self.check("refused", 'secret "hub" not found', sweep({"secret": {"secretName": "hub"}}))
 
+    def test_a_missing_secret_without_the_right_to_events(self) -> None:
+        self.engine_rules = REQUIRED_RULES
+        self.check("queued", "check that these exist: secret hub", sweep({"secret": {"secretName": "hub"}}))
+
     def test_a_missing_config_map(self) -> None:
         self.check("refused", 'configmap "rates" not found', sweep(envFrom=[{"configMapRef": {"name": "rates"}}]))
 

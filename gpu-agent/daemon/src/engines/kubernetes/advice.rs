@@ -59,9 +59,7 @@ impl NamespaceNeed {
             Self::Listing | Self::NetworkPolicies => "no job starts",
             Self::Admission => "jobs may not start",
             Self::Secrets => "whoever reads Jobs or Pods sees enrolment tokens",
-            Self::Events => {
-                "a pod that cannot mount a volume holds its GPUs until its start times out"
-            }
+            Self::Events => "the engine cannot tell why a volume is not mounted",
             Self::Services => "the pods of a gang cannot resolve each other's names",
             Self::PodDeletion => "a pod has outlived its Job",
             Self::PodWatch => "the job of a deleted pod may wait for a node lease",

@@ -18,6 +18,8 @@ use crate::error;
 const TIMEOUT: Millis = Millis(30_000);
 const TOO_MANY_REQUESTS: u16 = 429;
 const OBJECTS_PER_PAGE: u32 = 250;
+/// The grace period of a pod that the engine deletes.
+pub(super) const DELETION_SECONDS: u32 = 30;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
@@ -88,7 +90,8 @@ impl NamespaceApi {
 
     /// An object that does not exist is no error.
     pub(super) async fn delete<K: Namespaced>(&self, name: &str) -> Result<(), ApiError> {
-        match call(&self.env, self.api::<K>().delete(name, &DeleteParams::background())).await {
+        let how = DeleteParams::background().grace_period(DELETION_SECONDS);
+        match call(&self.env, self.api::<K>().delete(name, &how)).await {
             Err(ApiError::Refused(status)) if status.is_not_found() => Ok(()),
             deleted => deleted.map(drop),
         }

@@ -30,6 +30,8 @@ pub(super) struct JobNamespace {
     complete: BTreeSet<String>,
     /// The last dry run for each Job that lacks pods.
     trials: BTreeMap<String, PodTrial>,
+    /// Since when all pods of a Job have been waiting for their volumes.
+    mounting_since: BTreeMap<String, Instant>,
     listed: Vec<ListedAllocation>,
     /// When the last listing found no object; none if the engine has created one since.
     empty_at: Option<Instant>,
@@ -52,6 +54,7 @@ impl JobNamespace {
             ends: PodEnds::default(),
             complete: BTreeSet::new(),
             trials: BTreeMap::new(),
+            mounting_since: BTreeMap::new(),
             listed: Vec::new(),
             empty_at: None,
         }

@@ -1,12 +1,12 @@
-//! Remembers why requests did not start. The other jobs of a sweep then take no machines only to
-//! meet the same obstacle.
+//! Remembers permanent obstacles. The other jobs of a sweep then take no machines only to
+//! meet the same one.
 
 use std::collections::BTreeMap;
 
 use gpu_agent_core::allocations::Submission;
 use specs::id::NodeRequestId;
 use specs::unit::{Millis, Timestamp};
-use specs::wire::engine::{AllocationPhase, Obstacle, RequestOrder};
+use specs::wire::engine::{Obstacle, RequestOrder};
 
 use super::status::JobState;
 
@@ -19,7 +19,6 @@ pub(super) struct RecentObstacles(BTreeMap<NodeRequestId, RecentObstacle>);
 
 struct RecentObstacle {
     order: RequestOrder,
-    obstacle: Obstacle,
     text: String,
     /// The API server admitted no pod. A policy may admit one with other labels.
     is_denial: bool,
@@ -38,23 +37,12 @@ impl RecentObstacles {
         state: &JobState,
         pods: usize,
     ) {
-        let holds_machines = state.phase == AllocationPhase::Running;
-        let obstacle = match state.condition.obstacle {
-            Some(Obstacle::Permanent) => Obstacle::Permanent,
-            Some(Obstacle::Stalled | Obstacle::Partial) if holds_machines => Obstacle::Stalled,
-            Some(Obstacle::Stalled | Obstacle::Partial | Obstacle::Limit) | None => {
-                self.0.remove(&order.request);
-                return;
-            }
-        };
+        if state.condition.obstacle != Some(Obstacle::Permanent) {
+            return;
+        }
         let text = state.condition.text.clone();
-        let recent = RecentObstacle {
-            order: order.clone(),
-            obstacle,
-            text,
-            is_denial: pods == 0,
-            seen_at: now,
-        };
+        let recent =
+            RecentObstacle { order: order.clone(), text, is_denial: pods == 0, seen_at: now };
         self.0.insert(order.request, recent);
     }
 
@@ -63,7 +51,7 @@ impl RecentObstacles {
         let mut alike = self.0.values().filter(|recent| recent.applies_to(order));
         let recent = alike.rfind(|recent| !(recent.is_denial && is_admitted))?;
         let detail = format!("a Job with the same pods {}", recent.text);
-        Some(Submission::Refused(recent.obstacle, detail))
+        Some(Submission::Refused(Obstacle::Permanent, detail))
     }
 }
 

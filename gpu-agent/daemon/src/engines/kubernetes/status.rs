@@ -22,7 +22,7 @@ pub(super) struct JobObjects<'a> {
     pub events: &'a [Event],
     pub request: &'a PodRequest,
     pub gpu_resource: &'a str,
-    /// Why the API server refuses one of the Job's objects.
+    /// An obstacle that the objects do not show, such as the refusal of a pod.
     pub refusal: Option<JobCondition>,
 }
 

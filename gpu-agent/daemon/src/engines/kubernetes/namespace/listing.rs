@@ -8,13 +8,14 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::ResourceExt;
 use kube::api::ListParams;
 use specs::id::NodeRequestId;
+use specs::job::pod::PodSource;
 use specs::unit::{Instant, Millis};
-use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle, RequestOrder};
+use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle, PodRequest, RequestOrder};
 
 use super::JobNamespace;
 use crate::engines::RequestNames;
 use crate::engines::kubernetes::advice::NamespaceNeed;
-use crate::engines::kubernetes::api::ApiError;
+use crate::engines::kubernetes::api::{ApiError, DELETION_SECONDS};
 use crate::engines::kubernetes::manifest::{ENGINE_LABEL, REQUEST_LABEL};
 use crate::engines::kubernetes::status::{self, JobCondition, JobObjects};
 use crate::engines::kubernetes::{dependents, obstacles};
@@ -25,6 +26,8 @@ const TRIALS_MAX: usize = 16;
 const TRIAL_SPAN: Millis = Millis(15_000);
 /// A further namespace without objects is listed this rarely.
 const EMPTY_SPAN: Millis = Millis(60_000);
+/// A kubelet mounts existing Secrets and ConfigMaps within this time.
+const MOUNT_SPAN: Millis = Millis(10_000);
 
 type OrdersById<'a> = BTreeMap<NodeRequestId, &'a RequestOrder>;
 type PodsByJob<'a> = BTreeMap<String, Vec<&'a Pod>>;
@@ -85,6 +88,7 @@ impl JobNamespace {
         }
         let present: BTreeSet<String> = jobs.iter().map(ResourceExt::name_any).collect();
         self.complete.retain(|job| present.contains(job));
+        self.mounting_since.retain(|job, _| present.contains(job));
         self.try_missing_pods(&jobs, &by_job).await?;
         let mut listed = Vec::new();
         for job in &jobs {
@@ -124,6 +128,7 @@ impl JobNamespace {
             let text = format!("lacks an object: {error}");
             refusal = Some(JobCondition::new(Some(Obstacle::Stalled), text));
         }
+        let refusal = refusal.or_else(|| self.overdue_mounts(job, pods, request));
         let gpu_resource = &self.options.gpu_resource;
         let objects = JobObjects { job, pods, events, request, gpu_resource, refusal };
         let state = objects.state();
@@ -134,6 +139,33 @@ impl JobNamespace {
         let report = AllocationReport::new(order.request, state.phase, detail);
         let ends = self.ends.of(&self.api, &job.name_any(), pods);
         Ok(AllocationReport { obstacle, machines, ends, ..report })
+    }
+
+    /// Without events, only time shows that an object of a volume is missing. A claim may take long.
+    fn overdue_mounts(
+        &mut self,
+        job: &Job,
+        pods: &[&Pod],
+        request: &PodRequest,
+    ) -> Option<JobCondition> {
+        let is_mounting = !pods.is_empty() && pods.iter().all(|pod| status::is_in_setup(pod));
+        if !is_mounting || !self.advice.lacks(NamespaceNeed::Events) {
+            self.mounting_since.remove(&job.name_any());
+            return None;
+        }
+        let now = self.api.env.clock.now();
+        let since = *self.mounting_since.entry(job.name_any()).or_insert(now);
+        let volumes = &request.options.volumes;
+        let required = volumes.iter().filter(|it| it.source.is_object() && !it.is_optional);
+        let objects: Vec<String> =
+            required.map(|it| format!("{} {}", it.source, it.object)).collect();
+        let has_claim = volumes.iter().any(|volume| volume.source == PodSource::Claim);
+        if objects.is_empty() || has_claim || now.since(since) < MOUNT_SPAN {
+            return None;
+        }
+        let text =
+            format!("has not mounted its volumes; check that these exist: {}", objects.join(", "));
+        Some(JobCondition::new(Some(Obstacle::Stalled), text))
     }
 
     async fn warnings(&mut self, pods: &[Pod]) -> Vec<Event> {
@@ -189,12 +221,15 @@ impl JobNamespace {
     }
 
     /// Kubernetes keeps the pods of a Job that was deleted with the propagation policy `Orphan`.
+    /// It gives the others their job's grace period, for which nobody is billed.
     async fn delete_orphans(&mut self, unwanted: &PodsByJob<'_>) {
         let mut deleted = Ok(());
         for pod in unwanted.values().flatten() {
             let is_kept =
                 pod.owner_references().is_empty() && pod.metadata.deletion_timestamp.is_none();
-            if is_kept && deleted.is_ok() {
+            let has_long_grace =
+                pod.metadata.deletion_grace_period_seconds > Some(DELETION_SECONDS.into());
+            if (is_kept || has_long_grace) && deleted.is_ok() {
                 deleted = self.api.delete::<Pod>(&pod.name_any()).await;
             }
         }
