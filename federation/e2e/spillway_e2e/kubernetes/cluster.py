@@ -166,7 +166,7 @@ class Cluster:
             "failSwapOn": False,
             "failCgroupV1": False,
             "makeIPTablesUtilChains": False,
-            "localStorageCapacityIsolation": False,
+            "volumeStatsAggPeriod": "5s",
             "imageGCHighThresholdPercent": 100,
             "evictionHard": {"memory.available": "100Mi"},
             "containerRuntimeEndpoint": f"unix://{directory}/socket",
