@@ -195,7 +195,7 @@ impl Leader {
         self.follow_era(now, state);
         self.rollback.check_node_report(at, state, report)?;
         let mut commands = self.nodes.handle_report(self.clock(now), state, report)?;
-        commands.extend(self.scheduler.engines.handle_report(state, report));
+        commands.extend(self.scheduler.engines.handle_report(now, state, report));
         self.files.in_transit.handle_node_report(now, state, report);
         self.network.handle_report(state, report);
         self.exits.handle_report(now, state, report, &mut commands);
@@ -220,6 +220,7 @@ impl Leader {
         }
         if !orders.hold {
             engines::orders::complete(state, self.at, &mut orders);
+            self.scheduler.engines.add_deliveries(&mut orders);
             orders.network = self.network.orders(state, &report.node);
         }
         orders.send_history = self.nodes.outliers().requests_history(&report.node);
@@ -378,7 +379,7 @@ impl Leader {
         }
         let is_check_due = self.is_check_due(now, state);
         if is_check_due {
-            self.exits.poll(clock, state, &mut self.nodes, &mut commands);
+            self.poll_ended_allocations(clock, state, &mut commands);
             self.nodes.poll_liveness(clock, state, &mut commands, &mut alarms);
             self.peers.poll_liveness(clock, state, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
@@ -442,6 +443,21 @@ impl Leader {
         let elapsed = now.since(last);
         elapsed >= LARGE_SITE_CHECK_INTERVAL
             || (elapsed >= CHECK_INTERVAL && !self.nodes.is_large_site(state))
+    }
+
+    /// A delivery is ordered first, because it may find the true end of an attempt.
+    fn poll_ended_allocations(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        commands: &mut Vec<Command>,
+    ) {
+        let Self { nodes, scheduler, files, exits, .. } = self;
+        let engines = &mut scheduler.engines;
+        if state.recovering.is_none() {
+            commands.extend(engines.poll_closed(clock, state, nodes, &mut files.in_transit));
+        }
+        exits.poll(clock, state, nodes, |node| engines.exit_search(clock.now, node), commands);
     }
 
     fn clock(&self, now: Instant) -> LeaderClock {

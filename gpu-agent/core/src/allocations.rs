@@ -205,6 +205,7 @@ mod tests {
         let order = RequestOrder {
             owner: None,
             avoided: Vec::new(),
+            delivery: None,
             request: REQUEST,
             shape,
             user: None,

@@ -463,6 +463,7 @@ impl Runner {
             images: self.images.values().cloned().collect(),
             engine: None,
             has_left: false,
+            is_delivery: false,
             readings: self.meter.readings(now),
             gpu_faults: self.gpu_faults.reports(),
             activity: self.activity.clone(),

@@ -106,12 +106,7 @@ impl Agent {
                 self.leave(FAREWELL_GRACE);
             }
             if self.has_left(now) {
-                self.send_final_report(false).await;
-                let _ = self.env.timeout(OUTPUT_SPAN, self.store.flush_uploads()).await;
-                if self.temporary.is_some() {
-                    self.send_final_report(true).await;
-                }
-                return ended;
+                return ended.and(Ok(self.finish().await));
             }
             if self.reporter.is_due(now) {
                 self.register_again_if_due(data_dir);
@@ -461,7 +456,7 @@ impl Agent {
         self.gpu_health.note_submitter(&launch.gpus, submitter);
         let allocation = self.temporary.as_ref().map(|temporary| &temporary.allocation);
         let assignment = Assignment {
-            allocation: allocation.map(|it| it.plan(self.env.clock.now(), launch.spec.grace)),
+            allocation: allocation.map(|it| it.plan(self.env.clock.now(), &launch.spec)),
             lease,
             home,
             job,
@@ -574,7 +569,13 @@ impl Agent {
     fn has_left(&self, now: Instant) -> bool {
         let Some(since) = self.leaving_since else { return false };
         if self.running.is_empty() {
-            return !self.store.job_files.is_sending(now) && !self.runner.withholds_ends();
+            let files = &self.store.job_files;
+            let gives_up_at = self.temporary.as_ref().and_then(|it| it.gives_up_at(since));
+            let is_sending = match gives_up_at.filter(|_| !self.reporter.is_node_unknown()) {
+                Some(at) => now < at && !files.pending().is_empty(),
+                None => files.is_sending(now),
+            };
+            return !is_sending && !self.runner.withholds_ends();
         }
         // After the timeout, supervisors continue to kill the processes that are left.
         let timeout = self.running.longest_grace().plus(FAREWELL_SPAN);
@@ -590,9 +591,25 @@ impl Agent {
             self.env.timeout(RESTART_REPORT_SPAN, self.reporter.link().send_report(report)).await;
     }
 
+    /// Sends the last reports and the rest of the output.
+    async fn finish(&mut self) -> AgentEnd {
+        let is_reported = self.send_final_report(false).await || self.runner.is_empty();
+        let _ = self.env.timeout(OUTPUT_SPAN, self.store.flush_uploads()).await;
+        let Some(temporary) = &self.temporary else { return AgentEnd::Stopped };
+        let has_files =
+            !self.store.job_files.pending().is_empty() || self.store.has_unsent_output();
+        let has_backlog = has_files || !is_reported || !self.running.is_empty();
+        let is_shared = temporary.allocation.shared_stem.is_some();
+        if is_shared && has_backlog && !self.reporter.is_node_unknown() {
+            return AgentEnd::Undelivered;
+        }
+        self.send_final_report(true).await;
+        AgentEnd::Stopped
+    }
+
     /// Reports how the attempts ended, if a controller answers. With `has_left`, the site removes a
-    /// temporary node.
-    async fn send_final_report(&mut self, has_left: bool) {
+    /// temporary node. Returns true if the report has arrived.
+    async fn send_final_report(&mut self, has_left: bool) -> bool {
         self.runner.set_trouble(self.trouble(self.env.clock.now()));
         self.runner.set_pending_files(self.store.job_files.pending());
         self.runner.set_retains_files(self.store.job_files.retains_files());
@@ -608,6 +625,8 @@ impl Agent {
         };
         if self.env.timeout(REPORT_DEADLINE, is_received).await != Ok(true) {
             leave::mark_unreported(self.node.data_dir());
+            return false;
         }
+        true
     }
 }

@@ -433,6 +433,7 @@ fn run(args: RunArgs) -> Result<ExitCode, Fault> {
 }
 
 fn run_engine(command: EngineCommand) -> Result<(), Fault> {
+    command.confine()?;
     let _log = start_log(command.log_file())?;
     abort_on_panic();
     let runtime = runtime()?;

@@ -70,6 +70,8 @@ pub struct AgentOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentEnd {
     Stopped,
+    /// The directory of a temporary node has files that its engine has to deliver.
+    Undelivered,
     /// The agent has to be started again: its directory has a new identity, or its driver works again.
     Restart,
 }

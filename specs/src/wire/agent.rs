@@ -215,6 +215,8 @@ crate::message! {
         210 => gpu_faults: Vec<GpuFault>,
         /// For the attempts whose tasks run.
         211 => activity: Vec<AttemptActivity>,
+        /// The temporary node's agent is gone. This report is from the delivery of its files.
+        550 => is_delivery: bool,
     }
 
     /// How long an attempt may go on.
@@ -434,6 +436,7 @@ impl NodeReport {
             retains_files: false,
             engine: None,
             has_left: false,
+            is_delivery: false,
             readings: Vec::new(),
             gpu_faults: Vec::new(),
             activity: Vec::new(),

@@ -128,6 +128,15 @@ crate::message! {
         8 => owner: Option<Box<RequestOwner>>,
         /// The machines on which earlier requests for its attempt have failed.
         9 => avoided: Vec<String>,
+        /// Present once its tasks cannot be running, and its nodes may have left files.
+        550 => delivery: Option<DeliveryOrder>,
+    }
+
+    /// The order to deliver what the nodes of a request have left on shared storage.
+    #[derive(Copy)]
+    pub struct DeliveryOrder {
+        /// A machine may have failed before its writes reached the storage.
+        1 => may_have_crashed: bool,
     }
 
     /// All requests of an engine. The engine cancels every other allocation that has its name.
@@ -148,6 +157,8 @@ crate::message! {
         4 => obstacle: Option<Obstacle>,
         /// The machines to avoid if it fails: those that are known to be at fault, or else all.
         5 => machines: Vec<String>,
+        /// The files of its nodes are on shared storage, and no delivery has finished.
+        550 => keeps_files: bool,
         570 => ends: Vec<AllocationEnd>,
     }
 
@@ -253,7 +264,15 @@ impl AllocationReport {
     /// A report without an obstacle or machines.
     #[must_use]
     pub fn new(request: NodeRequestId, phase: AllocationPhase, detail: String) -> Self {
-        Self { request, phase, detail, obstacle: None, machines: Vec::new(), ends: Vec::new() }
+        Self {
+            request,
+            phase,
+            detail,
+            obstacle: None,
+            machines: Vec::new(),
+            keeps_files: false,
+            ends: Vec::new(),
+        }
     }
 }
 

@@ -159,6 +159,14 @@ crate::message! {
         2 => pending: Vec<PendingFiles>,
         /// No living node and no store can hold more than that.
         200 => is_complete: bool,
+        550 => abandoned: Vec<AbandonedAttempt>,
+    }
+
+    /// An attempt whose temporary nodes are gone, with all files that they still had.
+    pub struct AbandonedAttempt {
+        1 => job: JobId,
+        /// One of those nodes. No other attempt has run there.
+        2 => node: NodeId,
     }
 
     /// A home's request for a copy of the outputs of a running guest.

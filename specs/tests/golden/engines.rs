@@ -7,9 +7,9 @@ use specs::job::cluster_options::ClusterOptions;
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::engine::{
-    AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DemandedAttempt,
-    EngineAdvice, EngineDescription, EngineOrders, EngineReport, EngineView, ExcludedMachine,
-    GuestRequest, Obstacle, PodRequest, PodSupport, RequestOrder, RequestOwner,
+    AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DeliveryOrder,
+    DemandedAttempt, EngineAdvice, EngineDescription, EngineOrders, EngineReport, EngineView,
+    ExcludedMachine, GuestRequest, Obstacle, PodRequest, PodSupport, RequestOrder, RequestOwner,
 };
 
 use super::values::{class, job};
@@ -22,6 +22,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&description()),
         sample(&shape()),
         sample(&request_order()),
+        sample(&delivery()),
         sample(&owner()),
         sample(&advice()),
         sample(&orders()),
@@ -90,6 +91,10 @@ fn shape() -> AllocationShape {
     }
 }
 
+fn delivery() -> DeliveryOrder {
+    DeliveryOrder { may_have_crashed: true }
+}
+
 fn request_order() -> RequestOrder {
     RequestOrder {
         request: NodeRequestId(7),
@@ -100,6 +105,7 @@ fn request_order() -> RequestOrder {
         token: Some("a token".into()),
         owner: Some(Box::new(owner())),
         avoided: vec!["node3".into()],
+        delivery: Some(delivery()),
         pod: Some(Box::new(pod_request())),
     }
 }
@@ -126,6 +132,7 @@ fn allocation() -> AllocationReport {
         request: NodeRequestId(7),
         phase: AllocationPhase::Pending,
         detail,
+        keeps_files: true,
         obstacle: Some(Obstacle::Limit),
         machines: vec!["node3".into()],
         ends: vec![allocation_end()],

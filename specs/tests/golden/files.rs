@@ -13,8 +13,8 @@ use specs::wire::client::{
     StoreOwner, StoreRemove, StoreRemoved, StoreView, StoreViews, UploadPrepare, UploadTarget,
 };
 use specs::wire::parts::{
-    EarlierOutputs, FileOrders, InputFiles, NodeFolder, Part, PartKind, PeerFiles, PendingFiles,
-    SendingAttempt, SnapshotOrder, StartFiles, StoreAddress,
+    AbandonedAttempt, EarlierOutputs, FileOrders, InputFiles, NodeFolder, Part, PartKind,
+    PeerFiles, PendingFiles, SendingAttempt, SnapshotOrder, StartFiles, StoreAddress,
 };
 use specs::wire::store::{
     AccessGranted, AccessQuery, CopyQuery, CopyState, FolderAccess, FolderCopies, InventoryPage,
@@ -65,6 +65,7 @@ fn parts() -> Vec<Sample> {
         sample(&SENDING),
         sample(&file_orders()),
         sample(&peer_files()),
+        sample(&abandoned()),
         sample(&snapshot_order()),
     ]
 }
@@ -292,7 +293,16 @@ pub(crate) fn file_orders() -> FileOrders {
 }
 
 pub(crate) fn peer_files() -> PeerFiles {
-    PeerFiles { stores: vec![address()], pending: vec![pending()], is_complete: true }
+    PeerFiles {
+        stores: vec![address()],
+        pending: vec![pending()],
+        is_complete: true,
+        abandoned: vec![abandoned()],
+    }
+}
+
+fn abandoned() -> AbandonedAttempt {
+    AbandonedAttempt { job: job(), node: "hpc-7-0".parse().unwrap() }
 }
 
 pub(crate) fn snapshot_order() -> SnapshotOrder {

@@ -546,6 +546,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             retains_files: true,
             engine: Some(Box::new(engines::report())),
             has_left: true,
+            is_delivery: true,
             gpu_faults: vec![super::failures::gpu_fault()],
             activity: vec![super::failures::ACTIVITY],
             readings: vec![super::usage::READING],

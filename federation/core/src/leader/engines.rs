@@ -21,10 +21,15 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, NodeRequestId};
 use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
-use specs::wire::agent::NodeReport;
+use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::engine::{AllocationPhase, AllocationReport, DETAIL_BYTES_MAX};
 
-use crate::command::{Command, RecordEngine};
+use self::closed::{ClosedReview, RequestFiles};
+use self::exits::ExitSearch;
+use super::clock::LeaderClock;
+use super::files::pending::FilesInTransit;
+use super::nodes::Nodes;
+use crate::command::{Command, DeleteRequest, RecordEngine};
 use crate::state::{Node, NodeRequest, RequestedAttempt, State};
 
 /// The pause after a request has failed. It doubles with each failure for the same attempt.
@@ -54,12 +59,7 @@ struct TrackedRequest {
     unwanted_since: Option<Instant>,
     /// When this leader first saw each node that had enrolled, but not reported.
     enrolled_at: BTreeMap<NodeId, Instant>,
-    /// The nodes whose agents have exited.
-    left: BTreeSet<NodeId>,
-    /// Whether each node had undelivered files at its last report.
-    has_files: BTreeMap<NodeId, bool>,
-    /// Since when the request has been closed and without a lease.
-    released_since: Option<Instant>,
+    files: RequestFiles,
 }
 
 /// The last failed request for an attempt.
@@ -76,12 +76,16 @@ pub(crate) struct RequestFailure {
 impl Engines {
     /// Records the report of an engine or of a temporary node. Returns the command to commit after
     /// the node's registration.
-    pub(crate) fn handle_report(&mut self, state: &State, report: &NodeReport) -> Option<Command> {
+    pub(crate) fn handle_report(
+        &mut self,
+        now: Instant,
+        state: &State,
+        report: &NodeReport,
+    ) -> Option<Command> {
         let request = state.nodes.get(&report.node)?.request;
         if let Some(request) = request {
             let tracked = self.requests.entry(request).or_default();
-            tracked.left.extend(report.has_left.then(|| report.node.clone()));
-            tracked.has_files.insert(report.node.clone(), !report.pending_files.is_empty());
+            tracked.files.handle_report(now, report);
         }
         let engine = report.engine.as_ref()?;
         for allocation in &engine.allocations {
@@ -104,6 +108,50 @@ impl Engines {
                 description,
             })
         })
+    }
+
+    /// Advances the closed requests, and records what can still come from their nodes.
+    pub(crate) fn poll_closed(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        nodes: &Nodes,
+        in_transit: &mut FilesInTransit,
+    ) -> Vec<Command> {
+        let mut commands = Vec::new();
+        let mut kept = Vec::new();
+        for request in state.node_requests.values().filter(|request| request.is_closed) {
+            let tracked = self.requests.entry(request.id).or_default();
+            let allocation = tracked.allocation.as_ref();
+            let review = ClosedReview { clock, state, nodes, request, allocation };
+            if review.advance(&mut tracked.files) {
+                commands.push(Command::DeleteRequest(DeleteRequest {
+                    request: request.id,
+                    at: clock.at,
+                }));
+                if !tracked.files.are_delivered(request) {
+                    in_transit.abandon(clock.now, request);
+                }
+            } else if allocation.is_none_or(|it| it.keeps_files)
+                && state.lease_on(request).is_none()
+                && tracked.files.has_unreported(clock.now, request)
+            {
+                kept.push(&request.spec.attempt);
+            }
+        }
+        in_transit.set_at_engines(&kept);
+        commands
+    }
+
+    pub(crate) fn exit_search(&self, now: Instant, node: &Node) -> ExitSearch {
+        let tracked = node.request.and_then(|request| self.requests.get(&request));
+        tracked.map_or(ExitSearch::Absent, |it| it.files.exit_search(now, &node.id))
+    }
+
+    pub(crate) fn add_deliveries(&self, orders: &mut NodeOrders) {
+        for order in orders.engine.iter_mut().flat_map(|engine| &mut engine.requests) {
+            order.delivery = self.requests.get(&order.request).and_then(|it| it.files.delivery);
+        }
     }
 
     pub(crate) fn failure(&self, attempt: &RequestedAttempt) -> Option<&RequestFailure> {

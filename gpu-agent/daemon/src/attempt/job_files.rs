@@ -124,6 +124,11 @@ impl JobFiles {
         Ok(files)
     }
 
+    /// Call this before [`JobFiles::load`] if another machine has written the files, and has not failed.
+    pub(crate) fn trust_unsynced(attempts: &Attempts) -> io::Result<()> {
+        Outbox::trust_all(attempts)
+    }
+
     /// Call this after the runner has handled the orders. `ended` are the attempts that it has ended.
     pub(crate) fn handle_orders(
         &mut self,

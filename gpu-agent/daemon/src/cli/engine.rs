@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use fabric_daemon::flag_file;
 use fabric_quic::env::Env;
+use gpu_agent_daemon::engines::delivery::{self, DeliveryOptions};
 use gpu_agent_daemon::engines::kubernetes::{
     self, AccountSetting, AmountPerGpu, Kubernetes, KubernetesOptions,
 };
@@ -16,6 +17,8 @@ use specs::fault::{Fault, FaultCode};
 use specs::gpu::BurnInTier;
 use specs::id::GpuClass;
 use specs::job::NODES_MAX;
+use specs::unit::Millis;
+use specs::wire::engine::DeliveryOrder;
 
 use super::settings::{is_spent, token};
 
@@ -37,6 +40,9 @@ pub(crate) enum EngineCommand {
     /// Internal: the agent of a pod.
     #[command(hide = true)]
     Pod(NodeArgs),
+    /// Internal: delivers the files of an allocation that has ended.
+    #[command(hide = true)]
+    Deliver(DeliverArgs),
     /// Internal: copies this program into a pod.
     #[command(hide = true)]
     Install,
@@ -94,6 +100,10 @@ pub(crate) struct SlurmArgs {
     /// beside its next attempt.
     #[arg(long)]
     allow_suspension: bool,
+    /// A folder with mode 1777 that this machine and all compute nodes have at the same path. It holds
+    /// the jobs' work folders, and the engine delivers what an allocation leaves there.
+    #[arg(long, value_name = "DIR")]
+    shared_dir: Option<PathBuf>,
     /// Slurm's name for the declared GPUs, if the partition has several types.
     #[arg(long, value_name = "TYPE")]
     gpu_type: Option<String>,
@@ -112,6 +122,10 @@ pub(crate) struct KubernetesArgs {
     /// The image from which pods copy the agent; `deploy/package.sh image` builds it.
     #[arg(long, value_name = "IMAGE")]
     agent_image: String,
+    /// A `ReadWriteMany` claim that each namespace of jobs has. It holds the jobs' work folders, and the
+    /// engine delivers what a pod leaves there.
+    #[arg(long, value_name = "NAME")]
+    shared_claim: Option<String>,
     /// A Job manifest with settings for every pod, such as a node selector or an image for jobs
     /// without one.
     #[arg(long, value_name = "FILE")]
@@ -149,6 +163,10 @@ pub(crate) struct NodeArgs {
     #[arg(long)]
     name_prefix: String,
     #[arg(long)]
+    shared_stem: Option<PathBuf>,
+    #[arg(long)]
+    kill_wait_millis: Option<u64>,
+    #[arg(long)]
     gpus: usize,
     #[arg(long)]
     class: Option<GpuClass>,
@@ -156,12 +174,32 @@ pub(crate) struct NodeArgs {
     burn_in: Option<BurnInTier>,
 }
 
+#[derive(Args)]
+pub(crate) struct DeliverArgs {
+    stem: PathBuf,
+    /// Without this flag, the directories are only removed.
+    #[arg(long)]
+    may_have_crashed: Option<bool>,
+    #[arg(long)]
+    child: bool,
+}
+
 impl EngineCommand {
+    /// See [`DeliveryOptions::confine`].
+    pub(crate) fn confine(&self) -> Result<(), Fault> {
+        let Self::Deliver(args) = self else { return Ok(()) };
+        args.options().confine()
+    }
+
     pub(crate) fn log_file(&self) -> Option<PathBuf> {
         match self {
             Self::Slurm(args) => args.common.log_file.clone(),
             Self::Kubernetes(args) => args.common.log_file.clone(),
-            Self::SlurmNode { .. } | Self::Pod(_) | Self::Install | Self::Secret { .. } => None,
+            Self::SlurmNode { .. }
+            | Self::Pod(_)
+            | Self::Deliver(_)
+            | Self::Install
+            | Self::Secret { .. } => None,
         }
     }
 
@@ -176,6 +214,7 @@ impl EngineCommand {
             Self::Pod(node) => {
                 Box::pin(kubernetes::run_pod(env, node.options()?, terminated)).await
             }
+            Self::Deliver(args) => Box::pin(delivery::run(env, args.options())).await,
             Self::Install => kubernetes::install_agent(),
             Self::Secret { name, folder } => {
                 Box::pin(kubernetes::share_secret(&env, &name, &folder)).await
@@ -196,6 +235,14 @@ impl CommonArgs {
     }
 }
 
+impl DeliverArgs {
+    fn options(&self) -> DeliveryOptions {
+        let order =
+            self.may_have_crashed.map(|may_have_crashed| DeliveryOrder { may_have_crashed });
+        DeliveryOptions { stem: self.stem.clone(), order, is_child: self.child }
+    }
+}
+
 impl NodeArgs {
     fn options(self) -> Result<NodeOptions, Fault> {
         let Some(token) = token(None)? else {
@@ -207,6 +254,8 @@ impl NodeArgs {
         Ok(NodeOptions {
             token,
             name_prefix: self.name_prefix,
+            shared_stem: self.shared_stem,
+            kill_wait: self.kill_wait_millis.map(Millis),
             gpus: self.gpus,
             class: self.class,
             burn_in: self.burn_in,
@@ -229,6 +278,7 @@ async fn run_slurm(
         allows_suspension: args.allow_suspension,
         is_enrolled: gpu_agent_daemon::is_enrolled(&options.directory),
         gpu_type: args.gpu_type,
+        shared_dir: args.shared_dir,
         sbatch_options: args.sbatch_options,
     };
     let cluster = Slurm::new(&env, cluster).await?;
@@ -246,6 +296,7 @@ async fn run_kubernetes(
         declared: args.common.declare,
         nodes_max: args.common.max_nodes,
         agent_image: args.agent_image,
+        shared_claim: args.shared_claim,
         template: args.template,
         guest_template: args.guest_template,
         guest_namespace: args.guest_namespace,

@@ -234,6 +234,19 @@ impl DataDir {
     }
 }
 
+/// True if the directory's agent ran in this boot of this machine, and has left no process.
+pub(crate) fn is_abandoned(directory: &Path) -> bool {
+    let Some(lifetime) = stored_lifetime(directory) else { return false };
+    lifetime.machine == boot_id()
+        && matches!(DataDir::owner(directory), Ok(None))
+        && Orphans::find(&lifetime.path, &[]).is_empty()
+}
+
+/// The incarnation of the directory's last lifetime, on any machine.
+pub(crate) fn last_incarnation(directory: &Path) -> Option<Incarnation> {
+    stored_lifetime(directory).map(|lifetime| Incarnation(lifetime.incarnation))
+}
+
 fn stored_lifetime(directory: &Path) -> Option<AgentLifetime> {
     serde_json::from_slice(&fs::read(directory.join(LIFETIME_FILE)).ok()?).ok()
 }

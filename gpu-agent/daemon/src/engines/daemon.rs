@@ -1,6 +1,7 @@
 //! The two loops of an engine. One exchanges reports and orders with the leader. The other calls the
 //! cluster, which may be slow.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 use specs::codec::{Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::InventorySource;
-use specs::id::Incarnation;
+use specs::id::{Incarnation, NodeRequestId};
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Inventory, NodeFacts};
 use specs::wire::engine::{EngineAdvice, EngineDescription, EngineReport};
@@ -57,6 +58,8 @@ struct Shared {
     /// Why the last listing failed.
     failure: Mutex<Option<String>>,
     advice: Mutex<Vec<EngineAdvice>>,
+    /// See [`Cluster::deliver`].
+    delivered: Mutex<Option<BTreeSet<NodeRequestId>>>,
     /// Requests a report.
     has_news: Arc<Notify>,
     has_work: Notify,
@@ -196,7 +199,10 @@ impl SiteLink<'_> {
         let failure = shared.failure.lock().clone();
         self.runner.set_trouble(failure.map(|why| node::trouble(Cause::Node, &why)));
         let mut report = self.runner.ask(now);
-        let allocations = shared.allocations.lock().reports();
+        let mut allocations = shared.allocations.lock().reports();
+        if let Some(delivered) = &*shared.delivered.lock() {
+            allocations.iter_mut().for_each(|it| it.keeps_files = !delivered.contains(&it.request));
+        }
         let description = self.description.clone();
         let advice = shared.advice.lock().clone();
         report.engine = Some(Box::new(EngineReport { description, allocations, advice }));
@@ -229,6 +235,8 @@ async fn drive(
         let listed = cluster.list(names, &orders).await;
         shared.record_failure(listed.as_ref().err());
         *shared.advice.lock() = cluster.advice();
+        let delivered = Box::pin(cluster.deliver(names, &orders)).await;
+        *shared.delivered.lock() = delivered;
         let cancellations = match listed {
             Ok(listed) => shared.allocations.lock().handle_listing(&listed),
             Err(_) => {

@@ -13,11 +13,12 @@ mod options;
 mod pod;
 mod recent_obstacles;
 mod secret;
+mod shared_claim;
 mod status;
 mod template;
 mod tenants;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fabric_quic::env::Env;
 use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
@@ -30,7 +31,7 @@ use specs::wire::engine::{
     RequestOrder,
 };
 
-use super::{Cluster, RequestNames};
+use super::{Cluster, RequestNames, advice_without_storage};
 use crate::error;
 use advice::NamespaceNeed;
 use api::{ApiError, NamespaceApi};
@@ -160,6 +161,7 @@ impl JobSettings {
             pod: Some(Box::new(pod)),
             owner: None,
             avoided: Vec::new(),
+            delivery: None,
         }
     }
 }
@@ -190,6 +192,8 @@ impl Cluster for Kubernetes {
                 remedy: "start the engine with --network-policies".into(),
             });
         }
+        let claim = &self.settings.options.shared_claim;
+        advice.extend(claim.is_none().then(|| advice_without_storage("--shared-claim")));
         advice
     }
 
@@ -218,6 +222,12 @@ impl Cluster for Kubernetes {
             let why = format!("no job may use a Secret whose name begins with `{SECRET_PREFIX}`");
             return Submission::Refused(Obstacle::Permanent, why);
         }
+        let claim = self.settings.options.shared_claim.as_ref();
+        if let Some(claim) = claim.filter(|claim| shared_claim::is_named(claim, order)) {
+            let why =
+                format!("no job may use the claim `{claim}`, which has the files of all jobs");
+            return Submission::Refused(Obstacle::Permanent, why);
+        }
         let Some(scope) = self.settings.tenants.scope_of(order) else {
             let why = "the engine's settings per account need `federation upgrade finalize`";
             return Submission::Refused(Obstacle::Stalled, why.into());
@@ -232,6 +242,33 @@ impl Cluster for Kubernetes {
         let namespace =
             self.namespaces.get_mut(manifest.namespace).expect("every namespace has an entry");
         Box::pin(namespace.submit(Manifest { excluded, ..manifest })).await
+    }
+
+    async fn deliver(
+        &mut self,
+        names: &RequestNames,
+        orders: &EngineOrders,
+    ) -> Option<BTreeSet<NodeRequestId>> {
+        let settings = &self.settings;
+        settings.options.shared_claim.as_ref()?;
+        let names = names.for_dns();
+        let due = orders.requests.iter().filter(|order| order.delivery.is_some());
+        let due: Vec<RequestOrder> = due.map(shared_claim::order_of_delivery).collect();
+        let mut finished = BTreeSet::new();
+        for (name, namespace) in &mut self.namespaces {
+            let all = due.iter().filter_map(|order| {
+                settings.manifest(&settings.tenants.scope_of(order)?, &names, order)
+            });
+            let here = all.filter(|manifest| manifest.namespace == name).collect();
+            match Box::pin(namespace.deliver(&names, orders, here)).await {
+                Ok(requests) => finished.extend(requests),
+                Err(error) => tracing::warn!(
+                    namespace = name, %error,
+                    "cannot manage deliveries; their files stay in the claim until a retry succeeds"
+                ),
+            }
+        }
+        Some(finished)
     }
 
     async fn cancel(&mut self, _: &RequestNames, which: &Cancellation) {

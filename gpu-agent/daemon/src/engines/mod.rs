@@ -10,9 +10,13 @@
 //! Deliberately absent: jobs. A cluster never sees one, and an engine never runs one.
 
 mod daemon;
+pub mod delivery;
 pub mod kubernetes;
+mod node_folders;
 pub mod slurm;
 pub(crate) mod temporary;
+
+use std::collections::BTreeSet;
 
 use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
 use specs::id::{NodeId, NodeRequestId, SiteId};
@@ -54,6 +58,14 @@ pub trait Cluster {
         order: &RequestOrder,
         excluded: &[String],
     ) -> impl Future<Output = Submission>;
+
+    /// Starts the deliveries that the orders name, and cleans up after deleted requests. Returns the
+    /// requests whose delivery has finished, or none if the engine has no shared storage.
+    fn deliver(
+        &mut self,
+        names: &RequestNames,
+        orders: &EngineOrders,
+    ) -> impl Future<Output = Option<BTreeSet<NodeRequestId>>>;
 
     /// The next listing shows whether this has worked.
     fn cancel(&mut self, names: &RequestNames, which: &Cancellation) -> impl Future<Output = ()>;
@@ -98,6 +110,14 @@ impl RequestNames {
     fn request(&self, name: &str) -> Option<NodeRequestId> {
         let request = NodeRequestId(name.strip_prefix(&self.prefix)?.parse().ok()?);
         (self.name(request) == name).then_some(request)
+    }
+}
+
+fn advice_without_storage(flag: &str) -> EngineAdvice {
+    EngineAdvice {
+        problem: "results and checkpoints are lost if an allocation ends before their delivery"
+            .into(),
+        remedy: format!("if the cluster has shared storage, start the engine with {flag}"),
     }
 }
 

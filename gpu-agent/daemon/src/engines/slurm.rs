@@ -8,6 +8,7 @@ mod node;
 mod obstacles;
 mod partition;
 mod sbatch_options;
+mod shared_dir;
 pub(crate) mod start_problem;
 mod users;
 
@@ -18,12 +19,13 @@ use fabric_quic::env::Env;
 use gpu_agent_core::allocations::{Cancellation, ListedAllocation, Submission};
 use rustix::process::geteuid;
 use specs::fault::Fault;
+use specs::id::NodeRequestId;
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::wire::engine::{
     AllocationPhase, EngineAdvice, EngineDescription, EngineOrders, Obstacle, RequestOrder,
 };
 
-use super::{Cluster, RequestNames};
+use super::{Cluster, RequestNames, advice_without_storage};
 use crate::attempt::isolation::user::JobUser;
 use crate::data_dir::config::Declared;
 use crate::error;
@@ -32,6 +34,7 @@ use listing::SlurmJob;
 pub use node::run_node;
 use partition::Partition;
 use sbatch_options::SbatchOptions;
+use shared_dir::SharedDir;
 pub use users::AccountUser;
 
 /// The interval at which the engine reads its partition, and lists the jobs of all users.
@@ -52,6 +55,8 @@ pub struct SlurmOptions {
     /// The alternative to `guest_user`. Without either, nothing is lent.
     pub account_users: Vec<AccountUser>,
     pub allows_suspension: bool,
+    /// The folder on shared storage for the directories of temporary nodes.
+    pub shared_dir: Option<PathBuf>,
     /// The engine has run before. It starts despite mistakes in its options, and reports them.
     pub is_enrolled: bool,
     /// Slurm's name of the declared GPUs, for a partition with several types.
@@ -72,6 +77,9 @@ pub struct Slurm {
     env: Env,
     client: SlurmClient,
     partition: Partition,
+    shared_dir: Option<SharedDir>,
+    /// The `KillWait` of the cluster at the start of the engine.
+    kill_wait: Option<Millis>,
     mistakes: Vec<EngineAdvice>,
     /// Why the dry run failed; none once Slurm has accepted a request.
     dry_run: Option<EngineAdvice>,
@@ -97,10 +105,13 @@ impl Slurm {
             SbatchOptions::read(&options.sbatch_options);
         options.sbatch_options = kept;
         let program = std::env::current_exe().map_err(error::internal)?;
+        let shared_dir = options.shared_dir.as_deref().map(|path| SharedDir::new(env, path));
         let mut slurm = Self {
             env: env.clone(),
             client: SlurmClient { env: env.clone(), cluster },
             partition: Partition::default(),
+            shared_dir: shared_dir.transpose()?,
+            kill_wait: None,
             mistakes,
             dry_run: None,
             fully_listed_at: None,
@@ -114,6 +125,7 @@ impl Slurm {
         slurm.description().check().map_err(error::invalid_argument)?;
         slurm.refuse_if_new(slurm.mistakes.first())?;
         Box::pin(slurm.check_cluster()).await?;
+        slurm.kill_wait = partition::kill_wait(&slurm.client).await;
         for EngineAdvice { problem, remedy } in slurm.advice() {
             tracing::warn!(
                 problem,
@@ -267,7 +279,7 @@ impl Slurm {
         let request = batch_script::BatchRequest { options: &self.options, names, order };
         let mut command =
             self.client.command("sbatch", request.sbatch_options(&self.partition, excluded));
-        command.input = request.script(&self.program);
+        command.input = request.script(self.kill_wait, &self.program);
         command.user = user.cloned();
         self.active_uids.extend(user.map(|user| user.uid.as_raw()));
         match command.run(&self.env).await {
@@ -304,6 +316,7 @@ impl Cluster for Slurm {
     fn advice(&self) -> Vec<EngineAdvice> {
         let mut advice = self.mistakes.clone();
         advice.extend(self.dry_run.clone());
+        advice.extend(self.shared_dir.is_none().then(|| advice_without_storage("--shared-dir")));
         advice.extend(self.partition.suspension_advice(&self.options));
         advice
     }
@@ -358,6 +371,18 @@ impl Cluster for Slurm {
         }
         // The excluded machines may be the only ones that suit the job.
         self.sbatch(names, order, user.as_ref(), &[]).await
+    }
+
+    async fn deliver(
+        &mut self,
+        names: &RequestNames,
+        orders: &EngineOrders,
+    ) -> Option<BTreeSet<NodeRequestId>> {
+        let mut owners = BTreeMap::new();
+        for order in orders.requests.iter().filter(|order| order.delivery.is_some()) {
+            owners.extend(self.owner_of(order).await.map(|uid| (order.request, uid)));
+        }
+        Some(self.shared_dir.as_mut()?.deliver(names, orders, &owners).await)
     }
 
     async fn cancel(&mut self, names: &RequestNames, which: &Cancellation) {

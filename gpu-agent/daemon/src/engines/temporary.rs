@@ -1,25 +1,27 @@
 //! The agent of a temporary node: an ordinary agent that enrols once, sees only the GPUs of its
 //! allocation, and exits when the site releases it.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use fabric_daemon::beside;
 use fabric_quic::env::Env;
 use fabric_quic::token::Token;
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::{BurnInTier, GpuInfo};
 use specs::id::{GpuClass, GpuIndex, NodeId};
 use specs::isolation::RunAs;
+use specs::job::JobSpec;
 use specs::unit::{Instant, Millis};
 use specs::wire::engine::{ALLOCATION_ATTRIBUTE, MACHINE_ATTRIBUTE};
 
+use super::node_folders::{self, SCRATCH_STEM};
 use crate::attempt::protocol::AllocationPlan;
 use crate::data_dir::config::Declared;
 use crate::gpu::inventory::{self, Gpus};
 use crate::node::facts::Attribute;
-use crate::start::{self, AgentOptions, Departure};
+use crate::start::{self, AgentEnd, AgentOptions, Departure};
 use crate::{ContainerOptions, HealthOptions, RebootOptions, error};
 
 /// How long the agent tries to enrol. Its allocation is idle meanwhile.
@@ -33,8 +35,14 @@ const OUTPUT_SPAN: Millis = Millis(300_000);
 const SIGNAL_SPAN: Millis = Millis(200);
 /// The tasks are killed this long before the allocation expires.
 const EXPIRY_MARGIN: Millis = Millis(1_000);
-/// The grace period before the expiry takes at most one of this many parts of the allocation.
+/// The tasks of a job with results or checkpoints are killed this much earlier.
+const DELIVERY_RESERVE: Millis = Millis(120_000);
+/// That reserve and the grace period each take at most one of this many parts of the allocation.
 const GRACE_PARTS: u64 = 10;
+/// How long a leaving agent tries to deliver files that would be lost with it.
+const LAST_DELIVERY_SPAN: Millis = Millis(300_000);
+/// The time in which an agent reports and removes its directory.
+const REMOVAL_SPAN: Millis = Millis(3_000);
 /// The load of a full burn-in; the default of `gpu-agent run`.
 const BURN_IN_SECONDS: u32 = 60;
 
@@ -49,8 +57,12 @@ pub struct Allocation {
     pub burn_in: Option<BurnInTier>,
     /// None without a time limit.
     pub expires_at: Option<Instant>,
+    /// How long after its SIGTERM at the expiry the cluster sends SIGKILL, if that is known.
+    pub kill_wait: Option<Millis>,
     /// The agent runs in the container of its job.
     pub is_pod: bool,
+    /// What the path of the agent's directory begins with, if it is on shared storage.
+    pub shared_stem: Option<PathBuf>,
 }
 
 /// What an engine passes to the agents of an allocation.
@@ -59,6 +71,10 @@ pub struct NodeOptions {
     pub token: Token,
     /// The node's name is this and its rank.
     pub name_prefix: String,
+    /// See [`Allocation::kill_wait`].
+    pub kill_wait: Option<Millis>,
+    /// See [`Allocation::shared_stem`].
+    pub shared_stem: Option<PathBuf>,
     pub gpus: usize,
     pub class: Option<GpuClass>,
     pub burn_in: Option<BurnInTier>,
@@ -75,7 +91,7 @@ pub(crate) struct TemporaryOptions {
     pub allocation_id: Option<String>,
     /// Where the other nodes of a gang reach this one; none for the host name.
     pub address: Option<String>,
-    /// The agent's directory is created below this one.
+    /// The agent's directory is created below this one, unless it is on shared storage.
     pub parent: PathBuf,
     pub allocation: Allocation,
 }
@@ -96,7 +112,8 @@ pub(crate) struct Backlog {
     pub has_output: bool,
 }
 
-/// Runs the agent until it is released or `terminated` completes, and removes its directory.
+/// Runs the agent until it is released or `terminated` completes. Removes its directory, unless the
+/// engine has to deliver from it.
 ///
 /// # Errors
 /// The agent cannot start or enrol. An agent that the site refuses as late or repeated has no error.
@@ -105,21 +122,19 @@ pub(crate) async fn run(
     options: TemporaryOptions,
     terminated: impl Future<Output = ()>,
 ) -> Result<(), Fault> {
-    let random = hex::encode(env.random_bytes::<6>());
-    let directory = options.parent.join(format!("spillway-node-{random}"));
-    DirBuilder::new().mode(0o700).create(&directory).map_err(error::disk("create", &directory))?;
+    let scratch = options.parent.join(SCRATCH_STEM);
+    let directory =
+        node_folders::create(&env, options.allocation.shared_stem.as_ref().unwrap_or(&scratch))?;
+    let sweep = beside::run("sweep", move || node_folders::remove_abandoned(&scratch));
     let shutdown = async {
         terminated.await;
         env.sleep(SIGNAL_SPAN).await;
         Departure::Leave
     };
-    let ended =
-        Box::pin(start::run(env.clone(), agent_options(options, &directory), shutdown)).await;
-    if let Err(error) = crate::attempt::directory_tree::remove(&directory) {
-        tracing::warn!(
-            %error, directory = %directory.display(),
-            "cannot remove the temporary node's data directory; its files stay on this machine"
-        );
+    let agent = Box::pin(start::run(env.clone(), agent_options(options, &directory), shutdown));
+    let (ended, _) = tokio::join!(agent, sweep);
+    if !matches!(ended, Ok(AgentEnd::Undelivered)) {
+        node_folders::remove_or_warn(&directory);
     }
     match ended {
         Err(fault) if matches!(fault.code, FaultCode::TokenUsed | FaultCode::TokenExpired) => {
@@ -222,12 +237,16 @@ impl Allocation {
     }
 
     /// When an attempt that starts now has to end.
-    pub(crate) fn plan(&self, now: Instant, grace: Millis) -> AllocationPlan {
-        let kill_at = self.expires_at.map(|at| Instant(at.0.saturating_sub(EXPIRY_MARGIN.0)));
-        let stop_at = kill_at.map(|at| {
-            let grace = grace.0.min(at.since(now).0 / GRACE_PARTS);
-            Instant(at.0.saturating_sub(grace))
-        });
+    pub(crate) fn plan(&self, now: Instant, spec: &JobSpec) -> AllocationPlan {
+        let sends_files = spec.files.as_ref().is_some_and(|files| files.sends_files());
+        self.plan_with(now, spec.grace, if sends_files { DELIVERY_RESERVE } else { Millis::ZERO })
+    }
+
+    fn plan_with(&self, now: Instant, grace: Millis, reserve: Millis) -> AllocationPlan {
+        let end = self.expires_at.map(|at| Instant(at.0.saturating_sub(EXPIRY_MARGIN.0)));
+        let part = end.map_or(0, |at| at.since(now).0 / GRACE_PARTS);
+        let kill_at = end.map(|at| Instant(at.0.saturating_sub(reserve.0.min(part))));
+        let stop_at = kill_at.map(|at| Instant(at.0.saturating_sub(grace.0.min(part))));
         AllocationPlan { stop_at, kill_at, is_pod: self.is_pod }
     }
 }
@@ -242,6 +261,14 @@ impl TemporaryNode {
         if is_released {
             self.released_at.get_or_insert(now);
         }
+    }
+
+    /// When an agent that leaves gives its files up. None if its engine would deliver them.
+    pub(crate) fn gives_up_at(&self, leaving_since: Instant) -> Option<Instant> {
+        let Allocation { expires_at, kill_wait, shared_stem, .. } = &self.allocation;
+        let has_expired = expires_at.is_some_and(|at| at <= leaving_since.after(EXPIRY_MARGIN));
+        let left = kill_wait.filter(|_| has_expired).map(|wait| wait.minus(REMOVAL_SPAN));
+        shared_stem.is_none().then(|| leaving_since.after(left.unwrap_or(LAST_DELIVERY_SPAN)))
     }
 
     /// True if the agent has no reason to stay.
@@ -263,6 +290,8 @@ mod tests {
             burn_in: None,
             expires_at: Some(Instant(61_000)),
             is_pod: false,
+            kill_wait: Some(Millis(30_000)),
+            shared_stem: None,
         }
     }
 
@@ -278,10 +307,11 @@ mod tests {
     }
 
     #[test]
-    fn a_long_grace_period_takes_a_tenth_of_the_allocation() {
-        let allocation = allocation(&[]);
-        assert_eq!(allocation.plan(Instant(0), Millis(2_000)).stop_at, Some(Instant(58_000)));
-        assert_eq!(allocation.plan(Instant(0), Millis(600_000)).stop_at, Some(Instant(54_000)));
+    fn the_grace_period_and_the_delivery_each_take_at_most_a_tenth_of_the_allocation() {
+        let short = allocation(&[]).plan_with(Instant(0), Millis(2_000), Millis::ZERO);
+        assert_eq!([short.stop_at, short.kill_at], [58_000, 60_000].map(Instant).map(Some));
+        let long = allocation(&[]).plan_with(Instant(0), Millis(600_000), DELIVERY_RESERVE);
+        assert_eq!([long.stop_at, long.kill_at], [48_000, 54_000].map(Instant).map(Some));
     }
 
     #[test]

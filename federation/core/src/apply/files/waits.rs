@@ -27,7 +27,7 @@ use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::earlier_outputs::are_possible;
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::isolation::has_fixed_work_folder;
-use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, State};
+use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, Node, State};
 
 /// Call this after the jobs were queued.
 pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &FileSpec) {
@@ -80,7 +80,7 @@ pub(crate) fn handle_retry(state: &mut State, end: &AttemptEnd) {
     let is_lost = end.outcome.ending == Ending::Lost && end.outcome.cause() != Some(Cause::Evicted);
     let may_have_saved = files.is_some_and(|files| files.checkpoint.is_some())
         && end.started_at != Timestamp(0)
-        && (!is_lost || may_have_survivors(state, end));
+        && (!is_lost || may_have_survivors(state, end) || may_be_at_engine(state, end));
     if may_have_saved && !record.is_all_nodes(record.ended_nodes.len()) {
         block(state, end.job, FileWait { kind: FileWaitKind::Checkpoint, epoch: end.epoch });
     }
@@ -93,6 +93,19 @@ fn may_have_survivors(state: &State, end: &AttemptEnd) -> bool {
     let Some(gang) = attempt.filter(|attempt| attempt.nodes.len() > 1) else { return false };
     let is_heard = state.peers.get(&gang.host).is_some_and(|peer| peer.suspicion.is_none());
     state.version >= ClusterVersion::REPAIRS && (is_heard || state.is_own(&gang.host))
+}
+
+/// True if an engine may deliver the checkpoint of a lost attempt. A home does not know which nodes of
+/// a host are temporary.
+fn may_be_at_engine(state: &State, end: &AttemptEnd) -> bool {
+    let attempt = state.jobs.get(&end.job).and_then(|job| job.attempt(end.epoch));
+    let Some(attempt) = attempt.filter(|_| state.version >= ClusterVersion::SHARED_ENGINES) else {
+        return false;
+    };
+    if !state.is_own(&attempt.host) {
+        return state.peers.get(&attempt.host).is_some_and(|peer| peer.suspicion.is_none());
+    }
+    attempt.nodes.iter().filter_map(|node| state.nodes.get(node)).any(Node::is_temporary)
 }
 
 /// Records the attempt whose end counts. The first one stays.

@@ -52,6 +52,13 @@ struct DeferredEviction {
     reported_at: Instant,
 }
 
+/// Whether a delivery looks for an exit that a node's agent has not reported.
+pub(crate) enum ExitSearch {
+    Absent,
+    Running,
+    Finished,
+}
+
 impl Exits {
     /// Records an engine's reasons, and takes an eviction out of the commands of a report.
     pub(crate) fn handle_report(
@@ -94,6 +101,7 @@ impl Exits {
         clock: LeaderClock,
         state: &State,
         nodes: &mut Nodes,
+        search: impl Fn(&Node) -> ExitSearch,
         commands: &mut Vec<Command>,
     ) {
         self.requests.retain(|id, _| state.node_requests.contains(id));
@@ -106,7 +114,12 @@ impl Exits {
         let requests = self.requests.keys().filter_map(|id| state.node_requests.get(id));
         for node in requests.flat_map(|request| state.nodes_of(request)) {
             let silence = clock.now.since(nodes.silent_since(&node.id, clock.reign));
-            if silence < SILENCE_MIN || self.evictions.contains_key(&node.id) {
+            let may_report = match search(node) {
+                ExitSearch::Absent => silence < SILENCE_MIN,
+                ExitSearch::Running => true,
+                ExitSearch::Finished => false,
+            };
+            if may_report || self.evictions.contains_key(&node.id) {
                 continue;
             }
             if let Some(report) = self.proven_end(state, node, clock.at) {
@@ -172,7 +185,7 @@ fn is_eviction(report: &AttemptReport) -> bool {
     outcome.is_some_and(|it| it.ending == Ending::Lost && it.cause() == Some(Cause::Evicted))
 }
 
-fn is_vacated(end: &AllocationEnd, node: &Node) -> bool {
+pub(super) fn is_vacated(end: &AllocationEnd, node: &Node) -> bool {
     let machine = node.facts.attributes.get(MACHINE_ATTRIBUTE);
     machine.is_some_and(|machine| end.vacated.contains(machine))
 }

@@ -36,6 +36,7 @@ fn order(state: &State, request: &NodeRequest) -> RequestOrder {
         pod: request.spec.pod.clone(),
         owner: request.spec.owner.clone(),
         avoided: request.spec.avoided.clone(),
+        delivery: None,
         burn_in: engines::burn_in(state, request),
         // The controller derives it from the site's key.
         token: (request.enrolled.is_empty() && !request.is_closed).then(String::new),

@@ -9,11 +9,10 @@ use specs::id::NodeRequestId;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::engine::{AllocationPhase, DETAIL_BYTES_MAX, ExcludedMachine, MACHINE_ATTRIBUTE};
 
-use super::closed::ClosedReview;
 use super::{Engines, TrackedRequest};
 use crate::command::{
-    Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, DeleteRequest,
-    LeasePlan, PartPlan,
+    Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, LeasePlan,
+    PartPlan,
 };
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
@@ -64,14 +63,8 @@ impl Engines {
     ) -> PlannedUse {
         self.sweep(clock.now, state);
         let mut review = Review { clock, state, nodes, peers, quota: PlannedUse::default() };
-        for request in state.node_requests.values() {
+        for request in state.open_requests() {
             let tracked = self.requests.entry(request.id).or_default();
-            if request.is_closed {
-                let delete = DeleteRequest { request: request.id, at: clock.at };
-                let is_over = ClosedReview { clock, state, nodes }.is_over(request, tracked);
-                commands.extend(is_over.then_some(Command::DeleteRequest(delete)));
-                continue;
-            }
             match review.next_step(request, tracked) {
                 RequestStep::Wait => {}
                 RequestStep::Use(command) => commands.push(*command),

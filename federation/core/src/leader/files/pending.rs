@@ -8,14 +8,18 @@ use alloc::vec::Vec;
 use specs::id::{Epoch, JobId, NodeId, Revision, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, NodeReport};
-use specs::wire::parts::{PENDING_MAX, PeerFiles, PendingFiles, STORES_MAX, StoreAddress};
+use specs::wire::parts::{
+    AbandonedAttempt, PENDING_MAX, PeerFiles, PendingFiles, STORES_MAX, StoreAddress,
+};
 use specs::wire::peer::{PeerOrders, PeerReport};
 
 use crate::command::{EndFileWaits, JobFileWait};
 use crate::leader::clock::LeaderClock;
 use crate::rules::files::inputs::{Readiness, readiness};
 use crate::rules::files::parts::former_host;
-use crate::state::{Attempt, FileWait, FileWaitKind, JobFiles, State};
+use crate::state::{
+    Attempt, FileWait, FileWaitKind, JobFiles, NodeRequest, RequestedAttempt, State,
+};
 
 /// Most waits that one command ends.
 const ENDED_MAX: usize = 5_000;
@@ -41,10 +45,22 @@ pub(crate) struct FilesInTransit {
     sightings: BTreeMap<(JobId, Epoch), Sighting>,
     /// When this leader first saw each wait.
     waits: BTreeMap<JobId, WaitTimer>,
+    /// What engines may keep for nodes that do not report.
+    at_engines: Vec<PendingFiles>,
+    /// The attempts whose temporary nodes were removed in the last loan term, with their files.
+    abandoned: BTreeMap<NodeId, Abandonment>,
     polled_at: Instant,
 }
 
-specs::collections!(FilesInTransit: nodes, hosts, peer_stores, snapshots, sightings, waits);
+specs::collections! {
+    FilesInTransit: nodes, hosts, peer_stores, snapshots, sightings, waits, at_engines, abandoned
+}
+
+#[derive(Debug, Clone)]
+struct Abandonment {
+    at: Instant,
+    attempt: RequestedAttempt,
+}
 
 #[derive(Debug, Clone)]
 struct HeldFiles {
@@ -52,6 +68,7 @@ struct HeldFiles {
     pending: Vec<PendingFiles>,
     /// See [`PeerFiles::is_complete`].
     is_complete: bool,
+    abandoned: Vec<AbandonedAttempt>,
 }
 
 #[derive(Debug, Clone)]
@@ -78,11 +95,41 @@ impl FilesInTransit {
         if let Some(own) = state.own() {
             self.sight(now, state, own, &pending);
         }
-        self.nodes.insert(report.node.clone(), HeldFiles { at: now, pending, is_complete: true });
+        let held = HeldFiles { at: now, pending, is_complete: true, abandoned: Vec::new() };
+        self.nodes.insert(report.node.clone(), held);
+    }
+
+    pub(crate) fn set_at_engines(&mut self, attempts: &[&RequestedAttempt]) {
+        let pending = attempts.iter().map(|attempt| PendingFiles {
+            home: attempt.home.clone(),
+            job: attempt.job,
+            epoch: attempt.epoch,
+            bytes: 0,
+            obstacle: <_>::default(),
+            waits_for_space: false,
+            lacks_checkpoint: false,
+        });
+        self.at_engines = pending.collect();
+    }
+
+    /// Records that nothing more will come from the nodes of a request.
+    pub(crate) fn abandon(&mut self, now: Instant, request: &NodeRequest) {
+        let Some(first) = request.enrolled.first() else { return };
+        let attempt = request.spec.attempt.clone();
+        self.abandoned.insert(first.node.clone(), Abandonment { at: now, attempt });
+    }
+
+    /// The abandoned attempts of a home, once the stores have reported their last parts.
+    pub(crate) fn abandoned_of(&self, now: Instant, home: &SiteId) -> Vec<AbandonedAttempt> {
+        let all = self.abandoned.iter();
+        let due = all.filter(|(_, it)| it.attempt.home == *home && now.since(it.at) >= HANDOVER);
+        let named =
+            due.map(|(node, it)| AbandonedAttempt { job: it.attempt.job, node: node.clone() });
+        named.take(PENDING_MAX).collect()
     }
 
     pub(crate) fn handle_peer_report(&mut self, now: Instant, state: &State, report: &PeerReport) {
-        let Some(PeerFiles { stores, pending, is_complete }) = &report.files else {
+        let Some(PeerFiles { stores, pending, is_complete, abandoned }) = &report.files else {
             self.peer_stores.remove(&report.host);
             return;
         };
@@ -90,7 +137,8 @@ impl FilesInTransit {
         self.peer_stores.insert(report.host.clone(), stores.collect());
         self.sight(now, state, &report.host, pending);
         let pending = pending.iter().take(PENDING_MAX).cloned().collect();
-        let held = HeldFiles { at: now, pending, is_complete: *is_complete };
+        let abandoned = abandoned.iter().take(PENDING_MAX).cloned().collect();
+        let held = HeldFiles { at: now, pending, is_complete: *is_complete, abandoned };
         self.hosts.insert(report.host.clone(), held);
     }
 
@@ -126,6 +174,7 @@ impl FilesInTransit {
         self.hosts.retain(|peer, _| state.peers.contains(peer));
         self.peer_stores.retain(|peer, _| state.peers.contains(peer));
         self.sightings.retain(|_, sighting| now.since(sighting.at) < loan_term);
+        self.abandoned.retain(|_, abandonment| now.since(abandonment.at) < loan_term);
         self.waits.retain(|job, timer| state.file_waits.get(job) == Some(&timer.wait));
         let held = self.held_jobs(now, state);
         // The elements of an array share their inputs.
@@ -177,7 +226,8 @@ impl FilesInTransit {
         timer: WaitTimer,
     ) -> bool {
         if timer.wait.kind == FileWaitKind::Results {
-            return state.job_files.get(&id).is_some_and(JobFiles::has_last_results)
+            let has_results = state.job_files.get(&id).is_some_and(JobFiles::has_last_results);
+            return (has_results || self.is_abandoned(state, id, timer.wait.epoch))
                 && clock.now.since(timer.held_at.unwrap_or(clock.reign)) >= HANDOVER;
         }
         let attempt = state.jobs.get(&id).and_then(|job| job.attempt(timer.wait.epoch));
@@ -190,6 +240,21 @@ impl FilesInTransit {
         let quiet_since = timer.held_at.unwrap_or(timer.since);
         known_at.is_some_and(|at| at >= quiet_since.after(HANDOVER))
             || (has_lost_node(attempt) && clock.now.since(quiet_since) >= UNCERTAIN_WAIT)
+    }
+
+    /// True if the attempt's nodes are gone for good, and no store of its host has a part of it.
+    fn is_abandoned(&self, state: &State, id: JobId, epoch: Epoch) -> bool {
+        let Some(attempt) = state.jobs.get(&id).and_then(|job| job.attempt(epoch)) else {
+            return false;
+        };
+        if state.is_own(&attempt.host) {
+            return attempt.nodes.iter().any(|node| self.abandoned.contains_key(node));
+        }
+        let Some(host) = self.hosts.get(&attempt.host).filter(|held| held.is_complete) else {
+            return false;
+        };
+        host.abandoned.iter().any(|it| it.job == id && attempt.nodes.contains(&it.node))
+            && host.pending.iter().all(|pending| pending.job != id)
     }
 
     /// What the holders of an attempt's files have reported in the last seconds.
@@ -207,7 +272,7 @@ impl FilesInTransit {
         self.nodes.get(node).map_or(&[], |held| &held.pending)
     }
 
-    /// What the living nodes hold.
+    /// What the living nodes hold, and what engines keep for others.
     pub(crate) fn on_nodes<'a>(
         &'a self,
         state: &'a State,
@@ -216,7 +281,7 @@ impl FilesInTransit {
             let is_recent = self.polled_at < held.at.after(HOLDER_SILENCE);
             state.nodes.get(*id).is_some_and(|node| node.suspicion.is_none() || is_recent)
         });
-        living.flat_map(|(_, held)| &held.pending)
+        living.flat_map(|(_, held)| &held.pending).chain(&self.at_engines)
     }
 
     pub(crate) fn stores_of(&self, peer: &SiteId) -> Option<&[StoreAddress]> {

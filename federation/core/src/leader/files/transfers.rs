@@ -207,6 +207,7 @@ impl Leader {
             stores,
             pending,
             is_complete,
+            abandoned: self.files.in_transit.abandoned_of(now, home),
         })
     }
 

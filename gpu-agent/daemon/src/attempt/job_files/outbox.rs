@@ -242,6 +242,21 @@ impl Outbox {
         Ok(all)
     }
 
+    /// Records that no power loss has followed the writes of the machine that had these outboxes.
+    pub(super) fn trust_all(attempts: &Attempts) -> io::Result<()> {
+        for lease in attempts.records()?.into_iter().map(|record| record.lease) {
+            let path = attempts.outbox(lease).join(RECORD);
+            let bytes = match fs::read(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                bytes => bytes?,
+            };
+            let Ok(record) = OutboxRecord::decode(&bytes) else { continue };
+            let record = OutboxRecord { boot_id: boot_id(), ..record };
+            atomic_file::replace_reserved(&path, &record.encode())?;
+        }
+        Ok(())
+    }
+
     pub(super) fn lease(&self) -> LeaseId {
         self.lease
     }

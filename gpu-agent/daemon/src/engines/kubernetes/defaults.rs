@@ -81,7 +81,7 @@ pub(super) fn restrict(pod: &mut Value) {
     }
 }
 
-fn push(list: &mut Value, item: Value) {
+pub(super) fn push(list: &mut Value, item: Value) {
     match list.as_array_mut() {
         Some(items) => items.push(item),
         None => *list = json!([item]),

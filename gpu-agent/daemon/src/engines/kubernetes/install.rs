@@ -29,6 +29,7 @@ const HEADER_BYTES: usize = 4_096;
 /// # Errors
 /// The pod's volume cannot be written.
 pub fn install_agent() -> Result<(), Fault> {
+    super::shared_claim::remove_empty_folders();
     let folder = Path::new(AGENT_FOLDER);
     install(folder).map_err(error::disk("copy the agent to", folder))
 }

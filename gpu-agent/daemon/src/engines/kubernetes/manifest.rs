@@ -11,6 +11,7 @@ use super::defaults::{self, NOBODY};
 use super::install::PROGRAM;
 use super::options::KubernetesOptions;
 use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE};
+use super::shared_claim::{self, DELIVERY_LABEL};
 use super::template::Template;
 use crate::engines::RequestNames;
 
@@ -54,7 +55,8 @@ impl Manifest<'_> {
             self.order.pod.as_deref().ok_or("the request is for another kind of engine")?;
         let mut job = serde_json::to_value(&self.template.0).map_err(|error| error.to_string())?;
         let name = self.names.name(self.order.request);
-        let mut labels = json!({ ENGINE_LABEL: self.names.stem(), REQUEST_LABEL: name });
+        let kind = if self.order.delivery.is_some() { DELIVERY_LABEL } else { ENGINE_LABEL };
+        let mut labels = json!({ kind: self.names.stem(), REQUEST_LABEL: name });
         merge(&mut labels, json!(self.owner_labels));
         let nodes = self.order.shape.nodes;
         let settings = json!({
@@ -74,6 +76,12 @@ impl Manifest<'_> {
         merge(&mut job, settings);
         self.complete_pod(&mut job["spec"]["template"]["spec"], request);
         self.add_defaults(&mut job["spec"], &name);
+        if let Some(claim) = &self.options.shared_claim {
+            shared_claim::mount(&mut job["spec"]["template"]["spec"], claim, &name);
+        }
+        if let Some(order) = self.order.delivery {
+            shared_claim::make_delivery(&mut job, self.options, order);
+        }
         serde_json::from_value(job).map_err(|error| error.to_string())
     }
 
@@ -336,6 +344,7 @@ mod tests {
         let order = RequestOrder {
             owner: None,
             avoided: Vec::new(),
+            delivery: None,
             request: NodeRequestId(7),
             shape,
             user: None,

@@ -1,5 +1,6 @@
 //! The Jobs of an engine in one namespace.
 
+mod deliveries;
 mod listing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ pub(super) struct JobNamespace {
     options: KubernetesOptions,
     pub advice: NamespaceAdvice,
     recent: RecentObstacles,
+    may_have_deliveries: bool,
     ends: PodEnds,
     /// The Jobs whose dependents exist.
     complete: BTreeSet<String>,
@@ -51,6 +53,7 @@ impl JobNamespace {
             api,
             options,
             recent: RecentObstacles::default(),
+            may_have_deliveries: true,
             ends: PodEnds::default(),
             complete: BTreeSet::new(),
             trials: BTreeMap::new(),

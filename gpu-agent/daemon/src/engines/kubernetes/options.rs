@@ -21,6 +21,8 @@ pub struct KubernetesOptions {
     pub nodes_max: u32,
     /// An image that has this program.
     pub agent_image: String,
+    /// The claim for the directories of temporary nodes.
+    pub shared_claim: Option<String>,
     pub template: Option<PathBuf>,
     /// The template for the jobs of peers. Without one, nothing is lent.
     pub guest_template: Option<PathBuf>,

@@ -30,6 +30,8 @@ pub async fn run_pod(
             devices: devices(options.gpus),
             class: options.class,
             burn_in: options.burn_in,
+            shared_stem: options.shared_stem,
+            kill_wait: options.kill_wait,
             expires_at: None,
             is_pod: true,
         },

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use specs::gpu::BurnInTier;
+use specs::unit::Millis;
 use specs::wire::engine::{RequestOrder, node_name_prefix};
 
 use super::SlurmOptions;
@@ -48,7 +49,7 @@ impl BatchRequest<'_> {
 
     /// The agents run in a step, because Slurm warns only steps of a preemption. The token is in the
     /// script, which is private to its owner, and in no argument list.
-    pub(super) fn script(&self, program: &Path) -> String {
+    pub(super) fn script(&self, kill_wait: Option<Millis>, program: &Path) -> String {
         let order = self.order;
         let mut words = vec!["srun".to_owned()];
         words.extend(self.step_options());
@@ -68,6 +69,10 @@ impl BatchRequest<'_> {
         ]);
         words
             .push(format!("--name-prefix={}", node_name_prefix(&self.names.engine, order.request)));
+        let stem =
+            self.options.shared_dir.as_ref().map(|it| it.join(self.names.name(order.request)));
+        words.extend(stem.map(|stem| format!("--shared-stem={}", stem.display())));
+        words.extend(kill_wait.map(|wait| format!("--kill-wait-millis={}", wait.0)));
         words.extend(gpu_arguments(order, self.options.declared.as_ref()));
         let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
         let token = quoted(order.token.as_deref().unwrap_or_default());

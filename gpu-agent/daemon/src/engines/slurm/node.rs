@@ -35,6 +35,8 @@ pub async fn run_node(
             devices: devices.map(str::to_owned).collect(),
             class: options.class,
             burn_in: options.burn_in,
+            shared_stem: options.shared_stem,
+            kill_wait: options.kill_wait,
             expires_at: parse_time(time_left).map(|left| env.clock.now().after(left)),
             is_pod: false,
         },

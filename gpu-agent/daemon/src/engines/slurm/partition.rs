@@ -1,5 +1,6 @@
 //! Reads the settings of the engine's partition, and tries its options by a dry run.
 
+use specs::unit::Millis;
 use specs::wire::engine::EngineAdvice;
 
 use super::SlurmOptions;
@@ -94,6 +95,12 @@ async fn nodes(client: &SlurmClient, name: &str) -> Result<Vec<Vec<String>>, Com
     let text =
         client.run("sinfo", ["--noheader", "--Node", "--format=%N %m %M %h", &partition]).await?;
     Ok(text.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect())
+}
+
+pub(super) async fn kill_wait(client: &SlurmClient) -> Option<Millis> {
+    let config = client.run("scontrol", ["show", "config"]).await.ok()?;
+    let seconds = setting(&config, "KillWait")?.split_whitespace().next()?.parse().ok()?;
+    Some(Millis(1_000).times(seconds))
 }
 
 async fn suspension(client: &SlurmClient, preemption: &str, sharing: &str) -> Option<String> {

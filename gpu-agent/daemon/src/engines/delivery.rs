@@ -1,0 +1,237 @@
+//! Delivers what the temporary nodes of one request have left on shared storage, and removes their
+//! directories. See decision 0079.
+//!
+//! A delivery has the rights of the job's user and the identities of its nodes. It has none of the
+//! engine's. Deliberately absent: everything that starts or signals a process.
+
+mod confinement;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fabric_daemon::beside;
+use fabric_quic::env::Env;
+use gpu_agent_core::Runner;
+use specs::codec::Message;
+use specs::fault::Fault;
+use specs::id::HeartbeatSeq;
+use specs::unit::{Instant, Millis};
+use specs::wire::agent::{Cause, Ending, NodeOrders, NodeReport, NodeTrouble, Outcome};
+use specs::wire::engine::DeliveryOrder;
+use tokio::sync::Notify;
+
+use super::node_folders::{self, NodeFolder};
+use crate::agent::reporter::Reporter;
+use crate::attempt::directory_tree;
+use crate::attempt::files::Attempts;
+use crate::attempt::job_files::{FileOrdersOfNode, JobFiles};
+use crate::data_dir::agent_lifetime::{self, DataDir};
+use crate::data_dir::config::Config;
+use crate::data_dir::registration;
+use crate::link::certificate_renewal;
+use crate::link::connect::{Connected, connect};
+use crate::metrics::Metrics;
+use crate::output::upload::Uploader;
+use crate::{error, node};
+
+/// An attempt without an exit is reported as lost only after this time. The leader usually ends it
+/// before, with the cluster's reason.
+const LOSS_DELAY: Millis = Millis(30_000);
+
+/// How a delivery is started.
+#[derive(Debug, Clone)]
+pub struct DeliveryOptions {
+    /// What the paths of the directories begin with.
+    pub stem: PathBuf,
+    /// None if the site has deleted the request. The directories are then only removed.
+    pub order: Option<DeliveryOrder>,
+    /// The delivery is a child process of its engine, and ends when its standard input is closed.
+    pub is_child: bool,
+}
+
+/// The stand-in for the agent of one node.
+struct NodeDelivery {
+    runner: Runner,
+    reporter: Reporter,
+    job_files: JobFiles,
+    uploads: Uploader,
+    first_orders_at: Option<Instant>,
+    is_released: bool,
+}
+
+impl DeliveryOptions {
+    /// The arguments of this program that start the delivery.
+    pub(super) fn arguments(&self) -> Vec<String> {
+        let mut words = vec!["engine".into(), "deliver".into(), self.stem.display().to_string()];
+        words.extend(self.order.map(|it| format!("--may-have-crashed={}", it.may_have_crashed)));
+        words.extend(self.is_child.then(|| "--child".into()));
+        words
+    }
+
+    /// Hides the engine's machine from a child process. Call it before any thread is started.
+    ///
+    /// # Errors
+    /// The directories cannot be opened.
+    pub fn confine(&self) -> Result<(), Fault> {
+        let Some(parent) = self.stem.parent().filter(|_| self.is_child) else { return Ok(()) };
+        confinement::restrict_to(parent, &self.directories()?)
+            .map_err(error::disk("confine the delivery to", parent))
+    }
+
+    /// A pod sees only the directories of its request, and its volume may map their owner.
+    fn directories(&self) -> Result<Vec<PathBuf>, Fault> {
+        let mut folders = node_folders::with_stem(&self.stem)?;
+        if self.is_child {
+            folders.retain(NodeFolder::is_own);
+        }
+        Ok(folders.into_iter().map(|folder| folder.path).collect())
+    }
+}
+
+/// # Errors
+/// A directory is left. A later delivery continues with it.
+pub async fn run(env: Env, options: DeliveryOptions) -> Result<(), Fault> {
+    let directories = options.directories()?;
+    // The home takes the results of a gang only after the ends of all its nodes.
+    let all = directories.into_iter().map(|path| Box::pin(empty(&env, path, options.order)));
+    let engine_exit = beside::run("engine", || io::copy(&mut io::stdin(), &mut io::sink()));
+    tokio::select! {
+        ended = futures::future::join_all(all) => ended.into_iter().collect(),
+        _ = engine_exit, if options.is_child => Err(error::internal("the engine has exited")),
+    }
+}
+
+async fn empty(env: &Env, path: PathBuf, order: Option<DeliveryOrder>) -> Result<(), Fault> {
+    if let Some(order) = order {
+        deliver(env, &path, order).await?;
+    }
+    let removed = beside::run("delivery", move || {
+        // The senders may still be deleting files during the first pass.
+        let removed = directory_tree::remove(&path).or_else(|_| directory_tree::remove(&path));
+        removed.map_err(error::disk("remove", &path))
+    });
+    removed.await.map_err(error::internal)?
+}
+
+async fn deliver(env: &Env, path: &Path, order: DeliveryOrder) -> Result<(), Fault> {
+    let _lock = DataDir::lock(path)?;
+    let attempts = Attempts::below(path);
+    let Some(config) = Config::load(path)? else { return Ok(()) };
+    let Some(runner) = resume(env, path, &config, order)? else { return Ok(()) };
+    if !order.may_have_crashed {
+        JobFiles::trust_unsynced(&attempts).map_err(error::disk("write", path))?;
+    }
+    let credentials = certificate_renewal::at_start(env, path, &config).await?;
+    let wake = Arc::new(Notify::new());
+    let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let Connected { endpoint, link, revocations } =
+        connect(env, path, &config, &credentials, any, None, &wake)?;
+    let running = BTreeSet::new();
+    let job_files = JobFiles::load(&endpoint, &config, &attempts, &running, &wake);
+    let delivery = NodeDelivery {
+        runner,
+        job_files: job_files.map_err(error::disk("read", path))?,
+        uploads: Uploader::start(&endpoint, &config, &attempts, &running, &link),
+        reporter: Reporter::new(link, revocations, env.clock.now()),
+        first_orders_at: None,
+        is_released: false,
+    };
+    tracing::info!(node = %config.node, "delivering");
+    let ended = delivery.run(env, &wake).await;
+    endpoint.shutdown("the delivery ends").await;
+    ended
+}
+
+/// Continues the agent's lifetime. None if the agent has begun no attempt.
+fn resume(
+    env: &Env,
+    path: &Path,
+    config: &Config,
+    order: DeliveryOrder,
+) -> Result<Option<Runner>, Fault> {
+    let attempts = Attempts::below(path);
+    attempts.create_all().map_err(error::disk("write", path))?;
+    if attempts.records().map_err(error::disk("read", path))?.is_empty() {
+        return Ok(None);
+    }
+    let stored = agent_lifetime::last_incarnation(path).zip(registration::load(path));
+    let Some((incarnation, inventory)) = stored else {
+        return Err(error::internal(format!(
+            "cannot read the agent's state in {}",
+            path.display()
+        )));
+    };
+    let now = env.clock.wall();
+    let ended = attempts.left_behind(now, &BTreeSet::new()).map_err(error::disk("read", path))?;
+    // The wall clock is ahead of the sequence numbers of the agent and of earlier deliveries.
+    let mut runner = Runner::new(config.node.clone(), incarnation, inventory, ended)
+        .resumed(HeartbeatSeq(now.0), []);
+    let trouble =
+        node::trouble(Cause::Node, "its allocation has ended; its files are being delivered");
+    runner.set_trouble(Some(NodeTrouble { leaves: !order.may_have_crashed, ..trouble }));
+    Ok(Some(runner))
+}
+
+impl NodeDelivery {
+    /// Returns when the site knows that nothing is left, or has removed the node.
+    async fn run(mut self, env: &Env, wake: &Notify) -> Result<(), Fault> {
+        let metrics = Metrics::new().map_err(error::internal)?;
+        let mut has_left = false;
+        while !self.reporter.is_node_unknown() {
+            let now = env.clock.now();
+            if self.reporter.is_due(now) {
+                let report = self.report(now);
+                has_left = report.has_left;
+                self.reporter.send(env, now, report.encode());
+            }
+            let pause = self.reporter.poll_timeout(now).since(now);
+            tokio::select! {
+                Some(result) = self.reporter.next_result() => {
+                    match self.reporter.handle_result(result, &metrics)? {
+                        Some(_) if has_left => break,
+                        Some(orders) => self.handle_orders(env, orders),
+                        None => {}
+                    }
+                }
+                () = wake.notified() => self.reporter.report_soon(),
+                () = env.sleep(pause) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, now: Instant) -> NodeReport {
+        self.runner.set_awaiting_output(self.uploads.awaiting_homes());
+        self.runner.set_pending_files(self.job_files.pending());
+        self.runner.set_retains_files(self.job_files.retains_files());
+        let mut report = self.runner.ask(now);
+        if self.first_orders_at.is_none_or(|at| now.since(at) < LOSS_DELAY) {
+            report.attempts.retain(|attempt| !attempt.outcome.as_ref().is_some_and(is_unexplained));
+        }
+        let has_left = self.is_released
+            && report.pending_files.is_empty()
+            && report.awaiting_output.is_empty();
+        NodeReport { has_left, is_delivery: true, ..report }
+    }
+
+    fn handle_orders(&mut self, env: &Env, mut orders: NodeOrders) {
+        let now = env.clock.now();
+        // The site hears a node only when it acknowledges an answer.
+        if self.first_orders_at.is_none() {
+            self.first_orders_at = Some(now);
+            self.reporter.report_soon();
+        }
+        self.is_released |= orders.is_released;
+        let file_orders = FileOrdersOfNode::of(&orders);
+        orders.leases.iter_mut().for_each(|order| order.launch = None);
+        self.runner.handle_orders(now, env.clock.wall(), orders);
+        self.job_files.handle_orders(&file_orders, self.runner.ended());
+    }
+}
+
+fn is_unexplained(outcome: &Outcome) -> bool {
+    outcome.ending == Ending::Lost && outcome.cause().is_none()
+}

@@ -1,0 +1,63 @@
+//! Creates and deletes the Jobs that deliver from the shared claim of one namespace.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use kube::api::ListParams;
+use specs::id::NodeRequestId;
+use specs::wire::engine::EngineOrders;
+
+use super::JobNamespace;
+use crate::engines::RequestNames;
+use crate::engines::kubernetes::api::ApiError;
+use crate::engines::kubernetes::manifest::Manifest;
+use crate::engines::kubernetes::shared_claim::{DELIVERY_LABEL, DELIVERY_SUFFIX};
+
+impl JobNamespace {
+    /// `wanted` has the deliveries that the site orders here. Returns the finished ones.
+    pub(in crate::engines::kubernetes) async fn deliver(
+        &mut self,
+        names: &RequestNames,
+        orders: &EngineOrders,
+        mut wanted: Vec<Manifest<'_>>,
+    ) -> Result<BTreeSet<NodeRequestId>, ApiError> {
+        let mut finished = BTreeSet::new();
+        if wanted.is_empty() && !self.may_have_deliveries {
+            return Ok(finished);
+        }
+        let which = ListParams::default().labels(&format!("{DELIVERY_LABEL}={}", names.stem()));
+        let jobs = self.api.list::<Job>(&which).await?;
+        self.may_have_deliveries = !jobs.is_empty() || !wanted.is_empty();
+        for job in &jobs {
+            let name = job.name_any();
+            let request = name.strip_suffix(DELIVERY_SUFFIX).and_then(|name| names.request(name));
+            let Some(request) = request else { continue };
+            wanted.retain(|manifest| manifest.order.request != request);
+            finished.extend(has_condition(job, "Complete").then_some(request));
+            let is_deleted = orders.requests.iter().all(|order| order.request != request);
+            if is_deleted || has_condition(job, "Failed") {
+                self.delete(&name).await?;
+            }
+        }
+        for manifest in wanted {
+            let request = manifest.order.request;
+            tracing::info!(%request, "starting a delivery");
+            let prepared = self.prepare(manifest).await.map_err(ApiError::Failed)?;
+            match self.api.create(&*prepared.job).await.and(prepared.admission) {
+                Ok(()) => {}
+                Err(error @ ApiError::Refused(_)) => tracing::warn!(
+                    %request, %error,
+                    "cannot start a delivery; its files stay in the claim until a retry succeeds"
+                ),
+                Err(error @ (ApiError::Failed(_) | ApiError::NoAnswer(_))) => return Err(error),
+            }
+        }
+        Ok(finished)
+    }
+}
+
+fn has_condition(job: &Job, kind: &str) -> bool {
+    let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|it| it.type_ == kind && it.status == "True")
+}
