@@ -15,6 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{NodeRequestId, Revision};
+use specs::unit::Millis;
 use specs::wire::engine::{
     AllocationPhase, AllocationReport, DETAIL_BYTES_MAX, EngineOrders, Obstacle, RequestOrder,
 };
@@ -23,6 +24,11 @@ use specs::wire::engine::{
 const DETAILS_BYTES_MAX: usize = 512 << 10;
 /// Most ends in one report. The others follow when the site has deleted earlier requests.
 const ENDS_MAX: usize = 512;
+/// The interval between two listings right after a change. It grows while nothing changes.
+const LIST_INTERVAL_MIN: Millis = Millis(1_000);
+/// The longest interval while the engine has requests.
+const BUSY_LIST_INTERVAL: Millis = Millis(5_000);
+const IDLE_LIST_INTERVAL: Millis = Millis(60_000);
 
 /// An allocation of this engine, as the cluster lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,10 +68,12 @@ pub struct Allocations {
     /// The requests that were submitted or listed since the last listing began.
     present: BTreeSet<NodeRequestId>,
     may_submit: bool,
+    /// The number of listings since the site last added or removed a request.
+    quiet_listings: u64,
 }
 
 impl Allocations {
-    /// Ignores orders that are older than the last ones. Returns true if a request can be submitted.
+    /// Ignores orders that are older than the last ones. Returns true if there is work to do.
     pub fn handle_orders(&mut self, revision: Revision, orders: EngineOrders) -> bool {
         if revision < self.revision {
             return false;
@@ -73,8 +81,24 @@ impl Allocations {
         self.revision = revision;
         let wanted: BTreeSet<NodeRequestId> = orders.requests.iter().map(|it| it.request).collect();
         self.known.retain(|request, _| wanted.contains(request));
+        let before = self.orders.iter().flat_map(|orders| &orders.requests);
+        let has_changed = !before.map(|order| order.request).eq(wanted);
+        if has_changed {
+            self.quiet_listings = 0;
+        }
         self.orders = Some(orders);
-        self.next_submission().is_some()
+        has_changed || self.next_submission().is_some()
+    }
+
+    /// The pause between the last listing and the next.
+    #[must_use]
+    pub fn list_interval(&self) -> Millis {
+        let is_idle =
+            self.may_submit && self.orders.as_ref().is_some_and(|it| it.requests.is_empty());
+        if is_idle && self.quiet_listings > 2 {
+            return IDLE_LIST_INTERVAL;
+        }
+        LIST_INTERVAL_MIN.times(1 + self.quiet_listings / 2).min(BUSY_LIST_INTERVAL)
     }
 
     #[must_use]
@@ -86,6 +110,7 @@ impl Allocations {
     pub fn handle_listing(&mut self, listed: &[ListedAllocation]) -> Vec<Cancellation> {
         let Some(orders) = &self.orders else { return Vec::new() };
         self.may_submit = true;
+        self.quiet_listings += 1;
         self.present = listed.iter().map(|allocation| allocation.report.request).collect();
         let mut by_request: BTreeMap<NodeRequestId, Vec<&ListedAllocation>> = BTreeMap::new();
         for allocation in listed {
@@ -114,6 +139,7 @@ impl Allocations {
     /// A failed listing is not an empty one.
     pub fn handle_listing_failure(&mut self) {
         self.may_submit = false;
+        self.quiet_listings += 1;
     }
 
     /// The oldest request that the cluster does not have. Pass the result to
@@ -249,6 +275,18 @@ mod tests {
         assert!(allocations.next_submission().is_none() && phase(&allocations).is_none());
         allocations.handle_listing(&[]);
         assert!(allocations.next_submission().is_some());
+    }
+
+    #[test]
+    fn an_idle_engine_lists_slowly_until_it_gets_a_request() {
+        let mut allocations = Allocations::default();
+        allocations.handle_orders(Revision(1), EngineOrders::default());
+        for _ in 0..3 {
+            allocations.handle_listing(&[]);
+        }
+        assert_eq!(allocations.list_interval(), IDLE_LIST_INTERVAL);
+        assert!(allocations.handle_orders(Revision(2), orders(true)));
+        assert_eq!(allocations.list_interval(), LIST_INTERVAL_MIN);
     }
 
     #[test]

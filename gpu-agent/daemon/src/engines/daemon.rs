@@ -35,8 +35,9 @@ use crate::node::facts::Attribute;
 use crate::node::network::host_name;
 use crate::{error, node};
 
-/// The interval between two listings of the cluster.
-const LIST_INTERVAL: Millis = Millis(5_000);
+/// The pause after a listing is at least this many times its duration, up to [`SLOW_PAUSE_MAX`].
+const SLOW_PAUSE_FACTOR: u64 = 4;
+const SLOW_PAUSE_MAX: Millis = Millis(5_000);
 /// The bytes of the site's digest in the names of allocations.
 const DIGEST_BYTES: usize = 4;
 
@@ -231,8 +232,10 @@ async fn drive(
             shared.has_work.notified().await;
             continue;
         };
-        let next_listing = env.clock.now().after(LIST_INTERVAL);
+        let started_at = env.clock.now();
         let listed = cluster.list(names, &orders).await;
+        let listed_at = env.clock.now();
+        let pause_min = listed_at.since(started_at).times(SLOW_PAUSE_FACTOR).min(SLOW_PAUSE_MAX);
         shared.record_failure(listed.as_ref().err());
         *shared.advice.lock() = cluster.advice();
         let delivered = Box::pin(cluster.deliver(names, &orders)).await;
@@ -252,7 +255,8 @@ async fn drive(
         // At least once, however long the listing took.
         loop {
             let has_submitted = submit_next(shared, &mut cluster, names).await;
-            let left = next_listing.since(env.clock.now());
+            let pause = shared.allocations.lock().list_interval().max(pause_min);
+            let left = listed_at.after(pause).since(env.clock.now());
             if left == Millis::ZERO {
                 break;
             }
