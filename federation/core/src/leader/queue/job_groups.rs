@@ -17,7 +17,6 @@ use core::ops::Bound::{Excluded, Unbounded};
 use specs::id::{JobId, Revision};
 use specs::unit::{Millis, Timestamp};
 
-use crate::state::charge::is_own;
 use crate::state::index::QueueKey;
 use crate::state::table::Index;
 use crate::state::{Job, State};
@@ -94,8 +93,10 @@ fn common(key: &QueueKey, job: &Job) -> Vec<u8> {
     bytes.extend_from_slice(&key.rank.to_be_bytes());
     bytes.extend_from_slice(key.account.as_str().as_bytes());
     bytes.push(0);
-    // A removed account blocks all jobs except those of its own user.
-    bytes.push(u8::from(is_own(&key.account, &job.submitter)));
+    // A removed account blocks all jobs except those of its own user, and a cluster has limits for
+    // each user.
+    bytes.extend_from_slice(job.submitter.as_bytes());
+    bytes.push(0);
     let limit = spec.array_running_max();
     bytes.extend_from_slice(&limit.to_be_bytes());
     if limit > 0 {
