@@ -165,6 +165,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordEngine(it) => engine::record(state, fx, it),
         Command::CreateRequests(it) => engine::create(state, fx, it),
         Command::EnrolTemporaryNode(it) => engine::enrol(state, fx, it),
+        Command::RefuseJobs(it) => engine::refuse(state, fx, it),
+        Command::EndAllocation(it) => engine::end_allocation(state, fx, it),
         Command::CloseRequest(it) => engine::close(state, fx, it),
         Command::DeleteRequest(it) => engine::delete(state, fx, it),
         Command::ReviewMeters(it) => metering::lifecycle::review(state, fx, it),

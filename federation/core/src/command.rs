@@ -857,6 +857,8 @@ specs::choice! {
         202 => EnrolTemporaryNode(EnrolTemporaryNode),
         203 => CloseRequest(CloseRequest),
         204 => DeleteRequest(DeleteRequest),
+        205 => RefuseJobs(RefuseJobs),
+        206 => EndAllocation(EndAllocation),
         210 => ReviewMeters(ReviewMeters),
         211 => RecordTariff(RecordTariff),
         212 => AnswerBatch(AnswerBatch),

@@ -329,6 +329,9 @@ impl Leader {
         report.files = self.peer_files(now, state, home);
         report.engine_capacity = engines::offers::capacity(state, home);
         report.requests = self.engines().guest_requests(state, home);
+        let demand = self.peers.demand_of(home);
+        report.obstacles =
+            self.scheduler.engines.guest_obstacles(state, home, demand, &mut self.indexes);
         let free = self.indexes.free_for_peers(state);
         report.outlook = self.scheduler.forecast(self.at, state, free);
         Some(self.peers.finish_report(self.clock(now), state, &self.nodes, home, report))

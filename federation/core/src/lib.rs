@@ -81,6 +81,7 @@ pub use command::{
     RecordFolder, RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore,
     WriteOrigin,
 };
+pub use command::{EndAllocation, RefuseJobs, RefusedJob};
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,

@@ -59,7 +59,7 @@ crate::message! {
         /// None if the cluster's nodes have no GPUs.
         3 => class: Option<GpuClass>,
         4 => gpus_per_node: GpuCount,
-        /// Most nodes of all its requests together.
+        /// Its limit: the GPUs of this many nodes, and as many nodes for jobs without GPUs.
         5 => nodes_max: u32,
         /// It has an identity in the cluster for the jobs of peers.
         6 => takes_guests: bool,
@@ -215,6 +215,15 @@ crate::message! {
         4 => pod: Option<Box<PodRequest>>,
         5 => owner: Option<Box<RequestOwner>>,
         6 => disk_mib: u32,
+    }
+
+    /// Why the engines of a host do not start the job of a home.
+    pub struct GuestObstacle {
+        1 => job: JobId,
+        2 => epoch: Epoch,
+        3 => detail: String,
+        /// The host has given up, and its own nodes could never run the job.
+        4 => is_final: bool,
     }
 
     /// A host's request for the job of a home.

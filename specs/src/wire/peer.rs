@@ -6,7 +6,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::engine::{DemandedAttempt, GuestRequest};
+use super::engine::{DemandedAttempt, GuestObstacle, GuestRequest};
 use super::parts::{PeerFiles, SnapshotOrder, StartFiles};
 use crate::codec::{Blob, DecodeError, Field, Reader, Value, Wire, put_present};
 use crate::gpu::SignedProof;
@@ -241,6 +241,7 @@ crate::message! {
         /// What the host's engines could request. Only a home with `ClusterVersion::ENGINES` uses it.
         120 => engine_capacity: Vec<ClassCapacity>,
         121 => requests: Vec<GuestRequest>,
+        122 => obstacles: Vec<GuestObstacle>,
         /// None from a host below `ClusterVersion::SESSIONS`.
         130 => allows_sessions: Option<bool>,
         /// None from a host below `ClusterVersion::USAGE`.

@@ -6,13 +6,15 @@ use specs::job::batch_script::BatchScript;
 use specs::job::cluster_options::ClusterOptions;
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::wire::client::EngineCapacity;
 use specs::wire::engine::{
     AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DeliveryOrder,
     DemandedAttempt, EngineAdvice, EngineDescription, EngineOrders, EngineReport, EngineView,
-    ExcludedMachine, GuestRequest, Obstacle, PodRequest, PodSupport, RequestOrder, RequestOwner,
+    ExcludedMachine, GuestObstacle, GuestRequest, Obstacle, PodRequest, PodSupport, RequestOrder,
+    RequestOwner,
 };
 
-use super::values::{class, job};
+use super::values::{capacity, class, job};
 use super::{Sample, sample};
 
 pub(crate) fn all() -> Vec<Sample> {
@@ -33,6 +35,8 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&view()),
         sample(&demanded_attempt()),
         sample(&guest_request()),
+        sample(&guest_obstacle()),
+        sample(&engine_capacity()),
         sample(&pod_support()),
         sample(&pod_request()),
         sample(&pod()),
@@ -190,6 +194,18 @@ pub(crate) fn demanded_attempt() -> DemandedAttempt {
 
 pub(crate) fn guest_request() -> GuestRequest {
     GuestRequest { job: job(), epoch: Epoch(2), class: class("h100"), detail: "pending".into() }
+}
+
+pub(crate) fn guest_obstacle() -> GuestObstacle {
+    GuestObstacle { job: job(), epoch: Epoch(2), detail: "no such image".into(), is_final: true }
+}
+
+pub(crate) fn engine_capacity() -> EngineCapacity {
+    EngineCapacity {
+        engine: "hpc".parse().unwrap(),
+        limit: capacity(),
+        gpus_requested: GpuCount(20),
+    }
 }
 
 fn pod_support() -> PodSupport {

@@ -181,6 +181,7 @@ fn peer_report() -> peer::PeerReport {
         failing: vec![job()],
         private_data: vec![7],
         engine_capacity: vec![capacity()],
+        obstacles: vec![super::engines::guest_obstacle()],
         requests: vec![super::engines::guest_request()],
         usage: Some(super::usage::of_host()),
     }

@@ -854,6 +854,7 @@ pub(crate) fn site_view() -> client::SiteView {
         recovers_until: Some(Timestamp(1_790_000_000_002)),
         peering: Some(lending::peering()),
         cpu_nodes: Some(capacity()),
+        engines: vec![engines::engine_capacity()],
         lending_pauses: vec![signals::lending_pause()],
         disputes: vec![super::usage::dispute()],
         key_fingerprint: "sha256:01".into(),

@@ -1,11 +1,12 @@
 //! A temporary node is enrolled by one agent, and runs only the attempt of its request. An engine
-//! keeps to its node limit, and cancels no allocation under an attempt that is to run. Nothing
+//! keeps to its limits, and cancels no allocation under an attempt that is to run. Nothing
 //! remains in a cluster after faults stop. Source: decision 0070.
 
 use federation_core::{Command, Reply, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::NodeId;
 use specs::job::JobSpec;
+use specs::version::ClusterVersion;
 use specs::wire::engine::AllocationPhase;
 
 use super::{BrokenProperties, s6_quota};
@@ -49,9 +50,20 @@ pub(super) fn on_commit(command: &Command, reply: &Reply, after: &State) -> Brok
     }
     for (name, engine) in after.engines.iter() {
         let requests = after.node_requests.values().filter(|it| it.spec.engine == *name);
-        let nodes: u32 = requests.map(|request| request.spec.shape.nodes).sum();
-        if engine.description.as_ref().is_some_and(|it| nodes > it.nodes_max) {
-            found.push(("an engine keeps to its node limit", format!("{name} has {nodes} nodes")));
+        let mut nodes = 0;
+        let mut gpus = 0;
+        for shape in requests.filter(|it| !it.has_ended).map(|request| request.spec.shape) {
+            gpus += shape.gpus().0;
+            if shape.gpus().0 == 0 || after.version < ClusterVersion::SHARED_ENGINES {
+                nodes += shape.nodes;
+            }
+        }
+        if engine.description.as_ref().is_some_and(|it| nodes > it.nodes_max || gpus > it.gpus().0)
+        {
+            found.push((
+                "an engine keeps to its limits",
+                format!("{name} has {gpus} GPUs and {nodes} nodes"),
+            ));
         }
     }
     found

@@ -337,6 +337,8 @@ impl World {
             | Command::SetSecret(_)
             | Command::RemoveSecret(_)
             | Command::RecallGuests(_)
+            | Command::RefuseJobs(_)
+            | Command::EndAllocation(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)
             | Command::SetRepairPolicy(_)

@@ -15,13 +15,17 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Incarnation, NodeId, NodeRequestId};
+use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::client::JobState;
 use specs::wire::engine::node_name_prefix;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::{metering, remove_node, site};
+use super::{job, metering, remove_node, site};
 use crate::command::{
-    CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine, Reply,
+    CloseRequest, CreateRequests, DeleteRequest, EndAllocation, EnrolTemporaryNode, RecordEngine,
+    RefuseJobs, Reply,
 };
+use crate::rules::engine_limits::{self, EngineLimit};
 use crate::rules::engines;
 use crate::state::{EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, State};
 
@@ -42,19 +46,20 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordEngine
 }
 
 pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateRequests) -> Reply {
-    let mut remaining = engines::remaining_nodes(state);
+    let mut remaining = engine_limits::remaining(state);
     let mut requested: BTreeSet<RequestedAttempt> =
         state.open_requests().map(|request| request.spec.attempt.clone()).collect();
     let mut taken = 0;
     let mut dropped = 0;
     for spec in &command.requests {
-        let nodes = remaining.get_mut(&spec.engine).filter(|nodes| **nodes >= spec.shape.nodes);
+        let size = engine_limits::size(state, spec);
+        let left = remaining.get_mut(&EngineLimit::of(state, spec)).filter(|left| **left >= size);
         let is_new = !requested.contains(&spec.attempt);
-        let Some(nodes) = nodes.filter(|_| is_new && is_wanted(state, spec)) else {
+        let Some(left) = left.filter(|_| is_new && is_wanted(state, spec)) else {
             dropped += 1;
             continue;
         };
-        *nodes -= spec.shape.nodes;
+        *left -= size;
         requested.insert(spec.attempt.clone());
         let id = NodeRequestId(state.last_node_request.0 + 1);
         state.agreed.last_node_request = id;
@@ -64,6 +69,7 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReques
             enrolled: Vec::new(),
             is_closed: false,
             meter: None,
+            has_ended: false,
         };
         state.agreed.node_requests.insert(id, request);
         fx.insert(Effect::SyncNode(spec.engine.clone()));
@@ -78,6 +84,17 @@ fn is_wanted(state: &State, spec: &RequestSpec) -> bool {
     is_ready
         && state.recovering.is_none()
         && (is_waiting || state.peers.contains(&spec.attempt.home))
+}
+
+pub(crate) fn refuse(state: &mut State, fx: &mut Effects, command: &RefuseJobs) -> Reply {
+    for refused in &command.jobs {
+        if engines::waiting_job(state, &refused.attempt).is_none() {
+            continue;
+        }
+        let outcome = Outcome::of(Ending::Refused, refused.why.clone()).by(Cause::Site);
+        job::end_job(state, fx, refused.attempt.job, JobState::Refused, outcome, command.at);
+    }
+    Reply::Done
 }
 
 pub(crate) fn enrol(state: &mut State, fx: &mut Effects, command: &EnrolTemporaryNode) -> Reply {
@@ -141,6 +158,20 @@ pub(crate) fn close(state: &mut State, fx: &mut Effects, command: &CloseRequest)
         state.agreed.node_requests.remove(&request.id);
     }
     fx.insert(Effect::SyncNode(request.spec.engine));
+    fx.insert(Effect::Plan);
+    Reply::Done
+}
+
+pub(crate) fn end_allocation(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &EndAllocation,
+) -> Reply {
+    let request = state.agreed.node_requests.get_mut(&command.request);
+    let Some(request) = request.filter(|request| request.is_closed) else {
+        return Reply::NoOp("there is no such closed request");
+    };
+    request.has_ended = true;
     fx.insert(Effect::Plan);
     Reply::Done
 }

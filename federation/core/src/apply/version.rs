@@ -130,6 +130,7 @@ impl Command {
                 ClusterVersion::REPAIRS
             }
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
+            Self::RefuseJobs(_) | Self::EndAllocation(_) => ClusterVersion::SHARED_ENGINES,
             Self::RecordImage(_) | Self::SetRegistryLogin(_) => ClusterVersion::IMAGES,
             Self::RecallGuests(_)
             | Self::SetLendRule(_)

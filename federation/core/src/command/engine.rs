@@ -1,6 +1,7 @@
 //! Commands for engines and their requests. They need
 //! [`ClusterVersion::ENGINES`](specs::version::ClusterVersion::ENGINES).
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
@@ -8,7 +9,7 @@ use specs::id::{Incarnation, NodeId, NodeRequestId};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::engine::{EngineDescription, ExcludedMachine};
 
-use crate::state::RequestSpec;
+use crate::state::{RequestSpec, RequestedAttempt};
 
 specs::message! {
     pub struct RecordEngine {
@@ -20,6 +21,17 @@ specs::message! {
     /// Each request is checked again, and dropped if it no longer applies.
     pub struct CreateRequests {
         1 => requests: Vec<RequestSpec>,
+    }
+
+    /// Ends the jobs that still wait for these attempts. Since site version 27.
+    pub struct RefuseJobs {
+        1 => jobs: Vec<RefusedJob>,
+        2 => at: Timestamp,
+    }
+
+    pub struct RefusedJob {
+        1 => attempt: RequestedAttempt,
+        2 => why: String,
     }
 
     pub struct EnrolTemporaryNode {
@@ -49,6 +61,12 @@ specs::message! {
         2 => held: Millis,
         /// The allocation and its lease have ended.
         3 => is_final: bool,
+    }
+
+    /// Frees the room of a closed request that still awaits its lease or its files. Since site
+    /// version 27.
+    pub struct EndAllocation {
+        1 => request: NodeRequestId,
     }
 
     /// Removes a closed request and its nodes, unless they have a lease.

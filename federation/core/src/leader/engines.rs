@@ -5,12 +5,17 @@
 //! * What an engine reports can close a request that has no lease. It ends an attempt only with
 //!   proof that the attempt's processes are gone.
 
+pub(crate) mod candidates;
 mod closed;
 pub(crate) mod exits;
+mod failures;
 pub(crate) mod new_requests;
+mod obstacles;
 pub(crate) mod offers;
 pub(crate) mod orders;
+mod refusals;
 mod review;
+mod room;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,11 +23,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{NodeId, NodeRequestId};
+use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeOrders, NodeReport};
-use specs::wire::engine::{AllocationPhase, AllocationReport, DETAIL_BYTES_MAX};
+use specs::wire::engine::{AllocationPhase, AllocationReport, DETAIL_BYTES_MAX, EngineAdvice};
 
 use self::closed::{ClosedReview, RequestFiles};
 use self::exits::ExitSearch;
@@ -31,10 +36,10 @@ use super::files::pending::FilesInTransit;
 use super::nodes::Nodes;
 use crate::command::{Command, DeleteRequest, RecordEngine};
 use crate::state::{Node, NodeRequest, RequestedAttempt, State};
+use failures::{Failures, RequestGroup};
 
-/// The pause after a request has failed. It doubles with each failure for the same attempt.
-const BACKOFF_MIN: Millis = Millis(5_000);
-const BACKOFF_MAX: Millis = Millis(300_000);
+/// Most pieces of advice of one engine.
+const ADVICE_MAX: usize = 32;
 /// Most attempts that the agent of a temporary node may list.
 const TEMPORARY_ATTEMPTS_MAX: usize = 4;
 /// Longest host name, version or UUID that it may report.
@@ -44,10 +49,15 @@ const NAME_BYTES_MAX: usize = 255;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Engines {
     requests: BTreeMap<NodeRequestId, TrackedRequest>,
-    failures: BTreeMap<RequestedAttempt, RequestFailure>,
+    pub failures: Failures,
+    /// The obstacle of an open request of each group.
+    blocked_groups: BTreeMap<RequestGroup, String>,
+    /// The hosts whose engines have refused a job of this site, and why.
+    host_refusals: BTreeMap<RequestedAttempt, BTreeMap<SiteId, String>>,
+    pub advice: BTreeMap<NodeId, Vec<EngineAdvice>>,
 }
 
-specs::collections!(Engines: requests, failures);
+specs::collections!(Engines: requests, failures, blocked_groups, host_refusals, advice);
 
 #[derive(Debug, Clone, Default)]
 struct TrackedRequest {
@@ -55,6 +65,8 @@ struct TrackedRequest {
     allocation: Option<AllocationReport>,
     /// Since when the request has held resources of the cluster.
     running_since: Option<Instant>,
+    /// Since when it has had an obstacle in its current phase.
+    blocked_since: Option<Instant>,
     /// Since when the home of a guest has not asked for it.
     unwanted_since: Option<Instant>,
     /// When this leader first saw each node that had enrolled, but not reported.
@@ -62,15 +74,18 @@ struct TrackedRequest {
     files: RequestFiles,
 }
 
-/// The last failed request for an attempt.
-#[derive(Debug, Clone)]
-pub(crate) struct RequestFailure {
-    request: NodeRequestId,
-    pub engine: NodeId,
-    pub why: String,
-    /// The number of failed requests for the attempt.
-    count: u32,
-    pub retry_at: Instant,
+impl TrackedRequest {
+    /// The allocation, if it has an obstacle.
+    fn blocked(&self) -> Option<&AllocationReport> {
+        self.allocation.as_ref().filter(|allocation| allocation.obstacle.is_some())
+    }
+
+    fn blocked_for(&mut self, now: Instant) -> Millis {
+        if self.blocked().is_none() {
+            return Millis::ZERO;
+        }
+        now.since(*self.blocked_since.get_or_insert(now))
+    }
 }
 
 impl Engines {
@@ -88,6 +103,8 @@ impl Engines {
             tracked.files.handle_report(now, report);
         }
         let engine = report.engine.as_ref()?;
+        self.advice
+            .insert(report.node.clone(), engine.advice.iter().take(ADVICE_MAX).cloned().collect());
         for allocation in &engine.allocations {
             let request = state.node_requests.get(&allocation.request);
             if request.is_none_or(|request| request.spec.engine != report.node) {
@@ -96,6 +113,9 @@ impl Engines {
             let detail = &allocation.detail;
             let detail = detail[..detail.floor_char_boundary(DETAIL_BYTES_MAX)].into();
             let tracked = self.requests.entry(allocation.request).or_default();
+            if tracked.blocked().is_none_or(|before| before.phase != allocation.phase) {
+                tracked.blocked_since = None;
+            }
             tracked.allocation = Some(AllocationReport { detail, ..allocation.clone() });
         }
         let recorded = state.engines.get(&report.node)?.description.as_ref();
@@ -154,10 +174,6 @@ impl Engines {
         }
     }
 
-    pub(crate) fn failure(&self, attempt: &RequestedAttempt) -> Option<&RequestFailure> {
-        self.failures.get(attempt)
-    }
-
     /// The state of an open request, for people.
     pub(crate) fn describe(&self, state: &State, request: &NodeRequest) -> String {
         let engine = &request.spec.engine;
@@ -178,36 +194,6 @@ impl Engines {
 
     fn allocation(&self, request: NodeRequestId) -> Option<&AllocationReport> {
         self.requests.get(&request)?.allocation.as_ref()
-    }
-
-    /// Idempotent, because a request is reviewed until its closure is applied.
-    fn record_failure(&mut self, now: Instant, request: &NodeRequest, why: String) {
-        let before = self.failures.get(&request.spec.attempt);
-        if before.is_some_and(|before| before.request == request.id) {
-            return;
-        }
-        let count = before.map_or(0, |before| before.count);
-        let pause = BACKOFF_MIN.times(1 << count.min(16)).min(BACKOFF_MAX);
-        let failure = RequestFailure {
-            request: request.id,
-            engine: request.spec.engine.clone(),
-            why,
-            count: count.saturating_add(1),
-            retry_at: now.after(pause),
-        };
-        self.failures.insert(request.spec.attempt.clone(), failure);
-    }
-
-    /// Drops the records of deleted requests, and the failures that nothing has followed.
-    fn sweep(&mut self, now: Instant, state: &State) {
-        self.requests.retain(|id, _| state.node_requests.contains(id));
-        if self.failures.is_empty() {
-            return;
-        }
-        let open: BTreeSet<_> = state.open_requests().map(|it| &it.spec.attempt).collect();
-        self.failures.retain(|attempt, failure| {
-            open.contains(attempt) || now.since(failure.retry_at) < BACKOFF_MAX
-        });
     }
 }
 

@@ -24,7 +24,7 @@ use self::repairs::RepairPlanner;
 pub(crate) use self::unplaced_jobs::Staging;
 use super::clock::LeaderClock;
 use super::engines::Engines;
-use super::engines::new_requests::NewRequests;
+use super::engines::new_requests::EngineRound;
 use super::indexes::Indexes;
 use super::nodes::Nodes;
 use super::peers::Peers;
@@ -128,7 +128,7 @@ impl Scheduler {
             return;
         }
         // First, so that a job prefers the nodes that exist for it.
-        let requested = self.engines.review(clock, state, nodes, peers, commands);
+        let reviewed = self.engines.review(clock, state, nodes, peers, commands);
         self.preemption.review(at, state);
         self.repairs.review(clock, state, peers, &self.files, self.preemption.claims());
         self.call_backs.review(now, at, state);
@@ -170,11 +170,18 @@ impl Scheduler {
         let unmet = self.lend(clock, state, &inputs, peers, &mut capacity, commands);
         drop(capacity);
 
-        if !state.engines.is_empty() {
-            let mut requests = NewRequests::new(clock, state, &self.engines);
-            requests.add_own_jobs(&waiting_for_engines, &self.pending_jobs, requested);
-            unmet.iter().for_each(|(home, demand)| requests.add_guests(home, demand));
-            commands.extend(requests.into_command());
+        if plan.has_engines {
+            let waiting = &self.pending_jobs.requests(state, &waiting_for_engines);
+            let sites = peers.sites(clock, state);
+            commands.extend(self.engines.refuse(at, state, waiting, &sites, indexes));
+            let claims = self.preemption.claims().iter().chain(self.recalls.claims());
+            let claiming = &claims.map(|claim| claim.job).collect::<Vec<_>>();
+            let capacity = indexes.capacity();
+            let checkpoints = nodes.checkpoints();
+            let unmet = &unmet;
+            let round =
+                EngineRound { clock, state, waiting, unmet, claiming, capacity, checkpoints };
+            commands.extend(self.engines.request(&round, reviewed));
         }
 
         self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);

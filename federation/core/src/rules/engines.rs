@@ -1,6 +1,6 @@
 //! Which jobs an engine can serve, and which attempt may use a temporary node.
 
-use alloc::collections::BTreeMap;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use specs::gpu::BurnInTier;
@@ -10,7 +10,7 @@ use specs::site::Trust;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::NodeFacts;
 use specs::wire::engine::{
-    ATTEMPT_ATTRIBUTE, EngineDescription, ExcludedMachine, attempt_attribute,
+    ATTEMPT_ATTRIBUTE, EngineDescription, ExcludedMachine, RequestOwner, attempt_attribute,
 };
 
 use super::{fits, health};
@@ -145,18 +145,6 @@ pub(crate) fn is_any_ready(state: &State, spec: &JobSpec) -> bool {
     suitable(state, spec).iter().any(|engine| engine.node.is_ready())
 }
 
-/// How many more nodes each engine may request.
-pub(crate) fn remaining_nodes(state: &State) -> BTreeMap<NodeId, u32> {
-    let limits = known(state).map(|engine| (engine.node.id.clone(), engine.description.nodes_max));
-    let mut remaining: BTreeMap<NodeId, u32> = limits.collect();
-    for request in state.node_requests.values() {
-        if let Some(nodes) = remaining.get_mut(&request.spec.engine) {
-            *nodes = nodes.saturating_sub(request.spec.shape.nodes);
-        }
-    }
-    remaining
-}
-
 /// True if the GPUs of temporary nodes are burnt in.
 pub(crate) fn tests_gpus(state: &State) -> bool {
     health::trust(state) == Some(Trust::Proven)
@@ -171,6 +159,18 @@ pub(crate) fn burn_in(state: &State, request: &NodeRequest) -> Option<BurnInTier
 /// The next attempt of a job of this site.
 pub(crate) fn next_attempt(state: &State, job: &Job) -> Option<RequestedAttempt> {
     Some(RequestedAttempt { home: state.own()?.clone(), job: job.id, epoch: next_epoch(job) })
+}
+
+/// Names the next attempt of a job of this site, and its owner.
+pub(crate) fn owner(state: &State, job: &Job, spec: &JobSpec) -> Option<Box<RequestOwner>> {
+    Some(Box::new(RequestOwner {
+        home: state.own()?.clone(),
+        job: job.id,
+        epoch: next_epoch(job),
+        job_name: spec.name().into(),
+        user: job.submitter.clone(),
+        account: job.account().as_str().into(),
+    }))
 }
 
 pub(crate) fn next_epoch(job: &Job) -> Epoch {

@@ -78,6 +78,8 @@ specs::message! {
         3 => enrolled: Vec<EnrolledNode>,
         /// The request was used or withdrawn. No node enrols, and nothing is placed on its nodes.
         4 => is_closed: bool,
+        /// Its allocation has ended, so it does not count against the engine's limit.
+        5 => has_ended: bool,
         /// Present from its lease until its allocation is billed. Absent below site version 27.
         570 => meter: Option<AllocationMeter>,
     }

@@ -387,11 +387,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
             .unwrap_or(&node.version)
             .into(),
         jobs: super::engine::running_jobs(state, node),
-        engine: super::engine::engine_view(
-            state,
-            node,
-            leader.map_or(Timestamp(0), |(it, _)| it.wall()),
-        ),
+        engine: super::engine::engine_view(state, node, leader.map(|(leader, _)| leader)),
         requested_by: state.request_of(node).map(|request| request.spec.engine.clone()),
         heard: leader.and_then(|(leader, now)| leader.node_silence(now, &node.id)),
         draining: node.draining,
@@ -532,6 +528,7 @@ pub fn site_views(
             recovers_until: None,
             peering: None,
             cpu_nodes: without_gpus(state),
+            engines: super::engine::capacity(state),
             key_fingerprint: String::new(),
             disputes: Vec::new(),
             lending_pauses: leader
@@ -569,6 +566,7 @@ fn peer_view(state: &State, peer: &Peer, leader: Option<(&Leader, Instant)>) -> 
         recovers_until: None,
         peering: super::lending::peering_view(state, leader.map(|it| it.0), &peer.site),
         cpu_nodes: None,
+        engines: Vec::new(),
         key_fingerprint: String::new(),
         disputes: state
             .settlements

@@ -1,6 +1,7 @@
 //! Engines, their requests and their temporary nodes. The simulator covers the faults of clusters.
 
 mod exits;
+mod obstacles;
 
 use federation_core::{
     AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, Leader, Reply, State, TokenKind,
@@ -31,7 +32,10 @@ fn new_site(name: &str) -> Site {
 }
 
 fn site_with_engine(name: &str) -> Site {
-    let mut site = new_site(name);
+    with_engine(new_site(name))
+}
+
+fn with_engine(mut site: Site) -> Site {
     let token = TokenId(1);
     let at = site.wall();
     let kind = TokenKind::EnrolEngine;
@@ -47,6 +51,13 @@ fn site_with_engine(name: &str) -> Site {
 impl Site {
     /// Returns the requests that the engine is to have.
     fn engine_reports(&mut self, phases: &[(u64, AllocationPhase)]) -> Vec<RequestOrder> {
+        let allocations = phases.iter().map(|(id, phase)| {
+            AllocationReport::new(NodeRequestId(*id), *phase, format!("allocation {id} is {phase}"))
+        });
+        self.engine_lists(allocations.collect())
+    }
+
+    fn engine_lists(&mut self, allocations: Vec<AllocationReport>) -> Vec<RequestOrder> {
         let description = EngineDescription {
             kind: "slurm".into(),
             partition: "gpu".into(),
@@ -57,11 +68,7 @@ impl Site {
             separates_guests: false,
             pods: None,
         };
-        let allocations = phases.iter().map(|(id, phase)| {
-            AllocationReport::new(NodeRequestId(*id), *phase, format!("allocation {id} is {phase}"))
-        });
-        let engine =
-            EngineReport { description, allocations: allocations.collect(), advice: Vec::new() };
+        let engine = EngineReport { description, allocations, advice: Vec::new() };
         let report =
             NodeReport { engine: Some(Box::new(engine)), ..self.next_report("hpc", 1, 0, vec![]) };
         self.deliver(&report).engine.unwrap().requests
@@ -203,7 +210,7 @@ fn a_failed_request_is_repeated_after_a_growing_pause_without_an_attempt() {
 }
 
 #[test]
-fn an_allocation_without_its_agents_is_given_up_after_15_minutes() {
+fn an_allocation_without_its_agents_is_given_up_after_30_minutes() {
     let mut site = site_with_engine("berlin");
     site.submit(1, gang(1, 1));
     site.poll();
@@ -213,7 +220,7 @@ fn an_allocation_without_its_agents_is_given_up_after_15_minutes() {
     site.engine_reports(&[(1, AllocationPhase::Running)]);
     site.advance(NEXT_PLAN);
     site.poll();
-    site.advance(Millis(15 * 60_000));
+    site.advance(Millis(30 * 60_000));
     assert_eq!(site.requested_jobs(), []);
     assert_eq!(site.engine_reports(&[]), []);
 }

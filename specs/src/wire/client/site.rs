@@ -12,6 +12,13 @@ use crate::usage::UsageDispute;
 use crate::wire::peer::{ClassCapacity, DialResult, LendingPause};
 
 crate::message! {
+    /// What an engine may request. None of it is free.
+    pub struct EngineCapacity {
+        1 => engine: NodeId,
+        2 => limit: ClassCapacity,
+        3 => gpus_requested: GpuCount,
+    }
+
     pub struct SiteView {
         1 => site: SiteId,
         2 => country: Option<Country>,
@@ -48,6 +55,8 @@ crate::message! {
         60 => cpu_nodes: Option<ClassCapacity>,
         /// The GPUs that the site does not lend at present because it has recalled guests.
         61 => lending_pauses: Vec<LendingPause>,
+        /// Only for the own site.
+        62 => engines: Vec<EngineCapacity>,
         /// Identifies the key that signs its usage records. Empty from earlier releases.
         70 => key_fingerprint: String,
         /// The latest disputes with a peer, in both directions.

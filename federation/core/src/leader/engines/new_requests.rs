@@ -1,226 +1,316 @@
-//! Chooses the waiting jobs that get a request: this site's in queue order, and then its guests.
+//! Chooses the waiting jobs that get a request: this site's in queue order, and then its guests. The
+//! jobs of users whose requests cannot start come last.
 
-use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use specs::id::{GpuClass, JobId, NodeId, SiteId};
-use specs::job::container::ContainerSpec;
-use specs::job::{JobSpec, NodeRequirements};
-use specs::unit::GpuCount;
-use specs::wire::engine::{AllocationShape, DemandedAttempt, PodRequest};
+use specs::id::{GpuClass, JobId, SiteId};
+use specs::unit::{GpuCount, Millis};
+use specs::version::ClusterVersion;
 use specs::wire::peer::Demand;
 
-use super::Engines;
+use super::failures::{FailureKind, RequestFailure, RequestGroup};
+use super::obstacles::Precedence;
+use super::review::ReviewedRequests;
+use super::room::EngineRoom;
+use super::{Engines, candidates};
 use crate::command::{Command, CreateRequests};
 use crate::leader::clock::LeaderClock;
-use crate::leader::placement::pending_jobs::PendingJobs;
-use crate::rules::engines::{self, KnownEngine};
-use crate::rules::isolation;
+use crate::leader::nodes::checkpoints::CheckpointTimes;
+use crate::leader::placement::capacity::Capacity;
+use crate::leader::placement::pending_jobs::Request;
+use crate::rules::engine_limits::{self, LimitUnit};
 use crate::rules::lend::{self, LendBudget};
-use crate::rules::quota::PlannedUse;
-use crate::state::{RequestSpec, RequestedAttempt, State};
+use crate::rules::{engines, isolation};
+use crate::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
 
 /// Most requests in one command.
 const REQUESTS_MAX: usize = 256;
+/// A job that the site's own nodes could run waits this long before it preempts on an engine. By
+/// then, it has had its turn to preempt on those nodes.
+const OWN_NODES_SPAN: Millis = Millis(engines::SPILL_AFTER.0 + 10_000);
 
-/// The requests of one scheduling round.
-pub(crate) struct NewRequests<'a> {
-    clock: LeaderClock,
-    state: &'a State,
-    engines: &'a Engines,
-    requested: BTreeSet<RequestedAttempt>,
-    /// How many more nodes each engine may request.
-    remaining: BTreeMap<NodeId, u32>,
+/// What the earlier steps of a scheduling round have left for the engines.
+pub(crate) struct EngineRound<'a> {
+    pub clock: LeaderClock,
+    pub state: &'a State,
+    /// In queue order.
+    pub waiting: &'a [Request<'a>],
+    /// The demand of each home that the site's own nodes do not cover.
+    pub unmet: &'a [(SiteId, Vec<Demand>)],
+    /// The jobs for which the site's own nodes are being cleared.
+    pub claiming: &'a [JobId],
+    pub capacity: &'a Capacity,
+    pub checkpoints: &'a CheckpointTimes,
+}
+
+/// A waiting job, and the requests that are due for it.
+struct Applicant<'a> {
+    /// None for a guest.
+    own: Option<Request<'a>>,
+    precedence: Precedence,
     specs: Vec<RequestSpec>,
 }
 
-impl<'a> NewRequests<'a> {
-    pub(crate) fn new(clock: LeaderClock, state: &'a State, engines: &'a Engines) -> Self {
-        Self {
-            clock,
-            state,
-            engines,
-            requested: state.open_requests().map(|request| request.spec.attempt.clone()).collect(),
-            remaining: engines::remaining_nodes(state),
-            specs: Vec::new(),
-        }
-    }
+/// The requests of one scheduling round.
+struct NewRequests<'a> {
+    round: &'a EngineRound<'a>,
+    engines: &'a mut Engines,
+    reviewed: ReviewedRequests,
+    requested: BTreeMap<&'a RequestedAttempt, &'a NodeRequest>,
+    room: EngineRoom<'a>,
+    specs: Vec<RequestSpec>,
+}
 
-    /// `quota` has what the existing requests will use.
-    pub(crate) fn add_own_jobs(
+impl Engines {
+    /// Proposes new requests, and the stops that make room for further ones.
+    pub(crate) fn request(
         &mut self,
-        waiting: &[JobId],
-        pending_jobs: &PendingJobs,
-        mut quota: PlannedUse,
-    ) {
-        let state = self.state;
-        for id in waiting {
-            let Some((job, pending)) = state.jobs.get(id).zip(pending_jobs.get(*id)) else {
-                continue;
-            };
-            let attempt = engines::next_attempt(state, job).filter(|it| self.is_due(it));
-            let Some(attempt) = attempt else { continue };
-            let Ok(closed) = quota.closed_to(state, &pending.charge, &pending.spec) else {
-                continue;
-            };
-            let mut suitable = engines::suitable(state, &pending.spec);
-            suitable
-                .retain(|it| it.class_for(&pending.spec).is_none_or(|it| !closed.contains(&it)));
-            let Some(mut spec) = self.choose(attempt, &pending.spec, suitable) else { continue };
-            spec.user = Some(job.unix_user().into());
-            spec.options.clone_from(&pending.spec.cluster);
-            quota.take(
-                &spec.class.clone().map_or(pending.charge.clone(), |it| pending.charge.of(it)),
-            );
-            self.specs.push(spec);
+        round: &EngineRound<'_>,
+        reviewed: ReviewedRequests,
+    ) -> Vec<Command> {
+        let state = round.state;
+        let mut requests = NewRequests {
+            round,
+            engines: self,
+            requested: state.open_requests().map(|it| (&it.spec.attempt, it)).collect(),
+            room: EngineRoom::new(state, round.clock.at, &reviewed.closing),
+            reviewed,
+            specs: Vec::new(),
+        };
+        let mut applicants = requests.own_jobs();
+        for (home, unmet) in round.unmet {
+            applicants.extend(requests.guests(home, unmet));
         }
+        // The queue has the jobs that hold nodes first, whatever their priority.
+        applicants.sort_by_key(|it| {
+            (it.precedence, Reverse(it.own.map(|own| own.pending.spec.priority)))
+        });
+        for applicant in applicants {
+            requests.serve(applicant);
+        }
+        let mut commands = requests.room.commands;
+        if !requests.specs.is_empty() {
+            commands.push(Command::CreateRequests(CreateRequests { requests: requests.specs }));
+        }
+        commands
+    }
+}
+
+impl<'a> NewRequests<'a> {
+    fn own_jobs(&mut self) -> Vec<Applicant<'a>> {
+        let state = self.round.state;
+        let mut applicants = Vec::new();
+        for &own in self.round.waiting {
+            let attempt = engines::next_attempt(state, own.job);
+            if let Some(request) = attempt.and_then(|it| self.requested.get(&it).copied()) {
+                self.room.promise(own, &request.spec);
+                continue;
+            }
+            let specs = candidates::for_own_job(state, own.job, &own.pending.spec);
+            applicants.extend(self.applicant(Some(own), specs));
+        }
+        applicants
     }
 
-    /// `unmet` is the demand of the home that the site's own nodes do not cover.
-    pub(crate) fn add_guests(&mut self, home: &SiteId, unmet: &[Demand]) {
-        let state = self.state;
+    fn guests(&self, home: &SiteId, unmet: &[Demand]) -> Vec<Applicant<'a>> {
+        let state = self.round.state;
+        let mut applicants = Vec::new();
         let is_heard = state.peers.get(home).is_some_and(|peer| peer.suspicion.is_none());
         if !is_heard || state.peering(home).is_paused() {
-            return;
+            return applicants;
         }
         for demand in unmet {
             for demanded in &demand.attempts {
-                let attempt = RequestedAttempt {
-                    home: home.clone(),
-                    job: demanded.job,
-                    epoch: demanded.epoch,
-                };
-                if !self.is_due(&attempt) {
-                    continue;
-                }
-                let Some(job) = demanded_job(demand, demanded) else { continue };
-                let mut suitable: Vec<_> = engines::known(state).collect();
-                suitable.retain(|engine| engine.suits_guest(state, &job, demanded.pod.is_some()));
-                if suitable.is_empty() {
-                    continue;
-                }
-                let owner = demanded.owner.as_deref();
-                suitable.retain(|it| isolation::admits_guest(state, *it, home, owner, &self.specs));
-                suitable.retain(|engine| self.may_lend(home, *engine, job.gpus()));
-                let Some(spec) = self.choose(attempt, &job, suitable) else { break };
-                self.specs.push(spec);
+                let Some(job) = candidates::demanded_job(demand, demanded) else { continue };
+                let mut specs = candidates::for_guest(state, home, demanded, &job);
+                specs.retain(|spec| !self.requested.contains_key(&spec.attempt));
+                applicants.extend(self.applicant(None, specs));
             }
         }
+        applicants
     }
 
-    pub(crate) fn into_command(self) -> Option<Command> {
-        let requests = self.specs;
-        (!requests.is_empty()).then_some(Command::CreateRequests(CreateRequests { requests }))
+    /// None if no request is due.
+    fn applicant(
+        &self,
+        own: Option<Request<'a>>,
+        mut specs: Vec<RequestSpec>,
+    ) -> Option<Applicant<'a>> {
+        let obstacles = &self.reviewed.obstacles;
+        specs.retain(|spec| self.is_due(spec));
+        let precedence =
+            specs.iter().map(|it| obstacles.precedence(&RequestGroup::of(it))).min()?;
+        specs.retain(|spec| obstacles.precedence(&RequestGroup::of(spec)) == precedence);
+        Some(Applicant { own, precedence, specs })
     }
 
-    /// True if the attempt has no request, and is not in the pause after a failed one.
-    fn is_due(&self, attempt: &RequestedAttempt) -> bool {
-        let failure = self.engines.failure(attempt);
-        self.specs.len() < REQUESTS_MAX
-            && !self.requested.contains(attempt)
-            && failure.is_none_or(|failure| self.clock.now >= failure.retry_at)
+    fn is_due(&self, spec: &RequestSpec) -> bool {
+        let now = self.round.clock.now;
+        let failures = &self.engines.failures;
+        self.round.state.nodes.get(&spec.engine).is_some_and(|engine| engine.is_ready())
+            && failures.of(spec).is_none_or(|it| !it.is_final && now >= it.retry_at)
+            && failures.of_group(&RequestGroup::of(spec)).is_none_or(|it| now >= it.retry_at)
+            && !self.reviewed.obstacles.must_leave_cluster(spec)
     }
 
-    /// Takes nodes of the engine that has the most left. If none has enough, later jobs get nothing
-    /// from these engines, so that they cannot starve this job.
-    fn choose(
-        &mut self,
-        attempt: RequestedAttempt,
-        job: &JobSpec,
-        mut suitable: Vec<KnownEngine<'_>>,
-    ) -> Option<RequestSpec> {
-        suitable.retain(|engine| engine.node.is_ready());
-        let failed = self.engines.failure(&attempt).map(|failure| &failure.engine);
-        let with_room = suitable.iter().filter(|engine| self.nodes_left(**engine) >= job.nodes);
-        let best = with_room
-            .min_by_key(|it| (failed == Some(&it.node.id), Reverse(self.nodes_left(**it))))
-            .copied();
-        let Some(engine) = best else {
-            for engine in suitable {
-                self.remaining.remove(&engine.node.id);
-            }
-            return None;
+    /// Uses the engine that has the most room. If none has enough, makes room or waits for it.
+    fn serve(&mut self, applicant: Applicant<'a>) {
+        let Applicant { own, precedence, mut specs } = applicant;
+        specs.retain(|spec| {
+            self.specs.len() < REQUESTS_MAX
+                && self.room.is_open(spec)
+                && self.is_allowed(own, precedence, spec)
+        });
+        specs.retain(|spec| own.is_some() || self.claim_guest_user(precedence, spec));
+        specs.sort_by_key(|it| {
+            (self.engines.failures.of(it).is_some(), Reverse(self.room.free(it)))
+        });
+        let chosen = specs
+            .iter()
+            .find(|spec| self.room.fits(spec))
+            .or_else(|| specs.iter().find(|spec| self.room.shortfall(spec) == 0))
+            .or_else(|| specs.iter().find(|spec| self.make_room(own, precedence, spec)));
+        let Some(spec) = chosen else {
+            specs.iter().for_each(|spec| self.room.close(spec));
+            return;
         };
-        self.remaining.insert(engine.node.id.clone(), self.nodes_left(engine) - job.nodes);
-        self.requested.insert(attempt.clone());
-        Some(RequestSpec {
-            engine: engine.node.id.clone(),
-            attempt,
-            shape: shape(job),
-            class: engine.class_for(job),
-            user: None,
-            options: None,
-            owner: None,
-            avoided: Vec::new(),
-            needs_proof: job.needs.proof.is_some(),
-            pod: engine.description.pods.map(|_| Box::new(PodRequest::of(job))),
-        })
+        if self.room.fits(spec) {
+            let avoided = self.engines.failures.of(spec).map(|it| it.avoided.clone());
+            self.specs.push(RequestSpec { avoided: avoided.unwrap_or_default(), ..spec.clone() });
+        }
+        self.room.take(spec);
+        let Some(own) = own else { return };
+        let charge = &own.pending.charge;
+        let charge = spec.class.clone().map_or_else(|| charge.clone(), |it| charge.of(it));
+        self.reviewed.quota.take(&charge);
+        self.reviewed.unblocked_quota.take(&charge);
+        self.room.promise(own, spec);
     }
 
-    fn nodes_left(&self, engine: KnownEngine<'_>) -> u32 {
-        self.remaining.get(&engine.node.id).copied().unwrap_or_default()
+    /// Returns true if the request will fit once the stops are complete.
+    fn make_room(
+        &mut self,
+        own: Option<Request<'a>>,
+        precedence: Precedence,
+        spec: &RequestSpec,
+    ) -> bool {
+        if precedence == Precedence::GroupYields {
+            return false;
+        }
+        for request in self.blocked_in_the_way(spec) {
+            self.withdraw_blocked(request);
+            if self.room.shortfall(spec) == 0 {
+                return true;
+            }
+        }
+        let own =
+            own.filter(|own| precedence == Precedence::Normal && self.may_preempt(*own, spec));
+        own.is_some_and(|own| self.room.preempt(own, spec, self.round.checkpoints))
+    }
+
+    /// Returns false while another account has the engine's only guest user. Its requests with an
+    /// obstacle then yield.
+    fn claim_guest_user(&mut self, precedence: Precedence, spec: &RequestSpec) -> bool {
+        let state = self.round.state;
+        let Some(engine) = engines::find(state, &spec.engine) else { return false };
+        if isolation::admits_guest(
+            state,
+            engine,
+            &spec.attempt.home,
+            spec.owner.as_deref(),
+            &self.specs,
+        ) {
+            return true;
+        }
+        for request in self.blocked_in_the_way(spec) {
+            if precedence != Precedence::GroupYields && request.spec.user.is_none() {
+                self.withdraw_blocked(request);
+            }
+        }
+        false
+    }
+
+    /// The requests with an obstacle that count against the same limit, the newest first.
+    fn blocked_in_the_way(&self, spec: &RequestSpec) -> Vec<&'a NodeRequest> {
+        let state = self.round.state;
+        let blocked =
+            self.reviewed.blocked.keys().rev().filter_map(|id| state.node_requests.get(id));
+        blocked.filter(|request| self.room.is_in_the_way(request, spec)).collect()
+    }
+
+    fn withdraw_blocked(&mut self, request: &NodeRequest) {
+        let EngineRound { clock, state, .. } = *self.round;
+        let why = self.reviewed.blocked.get(&request.id).cloned().unwrap_or_default();
+        self.room.withdraw(request);
+        self.engines.failures.record(
+            clock.now,
+            state,
+            request,
+            RequestFailure::new(FailureKind::Wait, why),
+        );
+    }
+
+    /// A job that is unlikely to start stops no other.
+    fn may_preempt(&self, own: Request<'_>, spec: &RequestSpec) -> bool {
+        let EngineRound { clock, state, claiming, capacity, .. } = *self.round;
+        let has_waited = clock.now.since(own.pending.since) >= OWN_NODES_SPAN;
+        state.version >= ClusterVersion::SHARED_ENGINES
+            && self.engines.failures.of_group(&RequestGroup::of(spec)).is_none()
+            && !claiming.contains(&own.job.id)
+            && (has_waited || !capacity.could_hold(&own.pending.spec))
+    }
+
+    /// Checks the quota or the lend rules. Requests with an obstacle count only against jobs that
+    /// are likely to have one too.
+    fn is_allowed(
+        &self,
+        own: Option<Request<'_>>,
+        precedence: Precedence,
+        spec: &RequestSpec,
+    ) -> bool {
+        let counts_blocked = precedence == Precedence::GroupYields;
+        let Some(Request { pending, .. }) = own else { return self.may_lend(spec, counts_blocked) };
+        let quota =
+            if counts_blocked { &self.reviewed.quota } else { &self.reviewed.unblocked_quota };
+        let closed = quota.closed_to(self.round.state, &pending.charge, &pending.spec);
+        closed.is_ok_and(|closed| spec.class.as_ref().is_none_or(|it| !closed.contains(it)))
     }
 
     /// True if the lend rules allow these GPUs beside those that are granted or requested. The GPUs
     /// that the engine may still request count as the free ones.
-    fn may_lend(&self, home: &SiteId, engine: KnownEngine<'_>, gpus: GpuCount) -> bool {
-        let state = self.state;
-        let description = engine.description;
-        let Some(class) = description.class.as_ref().filter(|_| description.takes_guests) else {
-            return false;
-        };
-        let is_recalling =
-            state.recall_holds.get(class).is_some_and(|it| it.is_active(self.clock.at));
+    fn may_lend(&self, spec: &RequestSpec, counts_blocked: bool) -> bool {
+        let EngineRound { clock, state, .. } = *self.round;
+        let home = &spec.attempt.home;
+        let Some(class) = &spec.class else { return false };
+        let is_recalling = state.recall_holds.get(class).is_some_and(|it| it.is_active(clock.at));
         let Some(rule) = lend::rule_for(state, home, class).filter(|_| !is_recalling) else {
             return false;
         };
-        let ungranted = state.open_requests().filter(|request| {
-            state.nodes_of(request).flat_map(|node| &node.gpus).all(|gpu| gpu.grant.is_none())
-        });
-        let mut requested = GpuCount::ZERO;
-        for spec in ungranted.map(|request| &request.spec).chain(&self.specs) {
-            let class = spec.class.as_ref().filter(|_| spec.user.is_none());
-            if class.is_some_and(|it| lend::counts_against(state, rule, &spec.attempt.home, it)) {
-                requested = requested.plus(spec.shape.gpus_per_node.times(spec.shape.nodes));
+        let mut room = self.room.free(spec);
+        let mut ungranted: Vec<&RequestSpec> = self.specs.iter().collect();
+        for request in self.requested.values() {
+            if !counts_blocked && self.reviewed.blocked.contains_key(&request.id) {
+                let yields = self.room.is_in_the_way(request, spec);
+                room += if yields { engine_limits::size(state, &request.spec) } else { 0 };
+            } else if state.nodes_of(request).flat_map(|it| &it.gpus).all(|it| it.grant.is_none()) {
+                ungranted.push(&request.spec);
             }
         }
-        let free = description.gpus_per_node.times(self.nodes_left(engine)).plus(requested);
-        LendBudget::of(state, home, |_: &GpuClass| free).left(class) >= requested.plus(gpus)
+        let mut requested = GpuCount::ZERO;
+        for other in ungranted {
+            let class = other.class.as_ref().filter(|_| other.user.is_none());
+            if class.is_some_and(|it| lend::counts_against(state, rule, &other.attempt.home, it)) {
+                requested = requested.plus(other.shape.gpus());
+            }
+        }
+        let Some(engine) = engines::find(state, &spec.engine) else { return false };
+        let free = match LimitUnit::of(state, spec.shape.gpus_per_node) {
+            LimitUnit::Gpus => GpuCount(room),
+            LimitUnit::Nodes => engine.description.gpus_per_node.times(room),
+        };
+        let mut budget = LendBudget::of(state, home, |_: &GpuClass| free.plus(requested));
+        budget.left(class) >= requested.plus(spec.shape.gpus())
     }
-}
-
-fn shape(job: &JobSpec) -> AllocationShape {
-    AllocationShape {
-        nodes: job.nodes,
-        gpus_per_node: job.gpus_per_node,
-        cpu_milli: job.needs.cpu_milli,
-        memory_mib: job.needs.memory_mib,
-        time_limit: job.time_limit,
-        is_exclusive: job.needs.exclusive,
-        disk_mib: 0,
-    }
-}
-
-/// A job with the requirements of a demand. None if they are invalid, or name an object of this
-/// site's namespace.
-fn demanded_job(demand: &Demand, attempt: &DemandedAttempt) -> Option<JobSpec> {
-    let mut job = JobSpec::sample();
-    job.nodes = demand.nodes;
-    job.gpus_per_node = demand.gpus_per_node;
-    job.gpu_classes.extend(demand.class.clone());
-    job.time_limit = attempt.time_limit;
-    if let Some(pod) = &attempt.pod {
-        job.grace = pod.grace;
-        job.container = (!pod.image.is_empty()).then(|| Box::new(ContainerSpec::of(&pod.image)));
-        job.pod = job.container.as_ref().map(|_| Box::new(pod.options.clone()));
-    }
-    let needs = demand.needs.as_deref().cloned().unwrap_or_default();
-    // The features of the real job would fail the check of this one.
-    job.needs.0 = NodeRequirements { attributes: BTreeMap::new(), ..needs.clone() };
-    job.require_features();
-    let is_valid = job.check().is_ok() && !job.is_cpu_only() && job.first_object().is_none();
-    job.needs.0 = needs;
-    is_valid.then_some(job)
 }

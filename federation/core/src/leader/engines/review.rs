@@ -1,18 +1,22 @@
 //! Decides the next step of each existing request: place its attempt, close it, or delete it.
 
 use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::NodeRequestId;
 use specs::unit::{Instant, Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::engine::{AllocationPhase, DETAIL_BYTES_MAX, ExcludedMachine, MACHINE_ATTRIBUTE};
 
+use super::failures::{FailureKind, RequestFailure, RequestGroup};
+use super::obstacles::Obstacles;
 use super::{Engines, TrackedRequest};
 use crate::command::{
-    Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, LeasePlan,
-    PartPlan,
+    Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, EndAllocation,
+    LeasePlan, PartPlan,
 };
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
@@ -20,16 +24,32 @@ use crate::leader::peers::Peers;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{engines, fits, lend};
 use crate::state::charge::Charge;
-use crate::state::{Gpu, GrantSlot, Job, Node, NodeRequest, State};
+use crate::state::{Gpu, GrantSlot, Job, Node, NodeRequest, RequestedAttempt, State};
 
 /// How long a request may hold resources of the cluster before its attempt is placed.
-const START_SPAN: Millis = Millis(15 * 60_000);
+const START_SPAN: Millis = Millis(30 * 60_000);
 /// The same with the full burn-in, which tests one GPU after the other.
 const PROVEN_START_SPAN: Millis = Millis(60 * 60_000);
 /// An enrolled node has a node lease for its first report, and at least this long.
 const FIRST_REPORT_SPAN_MIN: Millis = Millis(60_000);
+/// A request keeps its room for this long after an obstacle has appeared, which may pass at once.
+const YIELD_AFTER: Millis = Millis(2_000);
 /// How long a home may omit an attempt from its demand, as it does after a change of leader.
 const UNWANTED_SPAN: Millis = Millis(10_000);
+
+/// What the existing requests mean for new ones.
+#[derive(Default)]
+pub(crate) struct ReviewedRequests {
+    /// The quota that the open requests of this site's jobs will use.
+    pub(super) quota: PlannedUse,
+    /// The same without the requests that have an obstacle.
+    pub(super) unblocked_quota: PlannedUse,
+    pub(super) obstacles: Obstacles,
+    /// The requests that yield their room to other jobs, and their obstacles.
+    pub(super) blocked: BTreeMap<NodeRequestId, String>,
+    /// The requests that this review closes.
+    pub(super) closing: BTreeSet<NodeRequestId>,
+}
 
 /// The inputs of one review.
 struct Review<'a> {
@@ -37,8 +57,7 @@ struct Review<'a> {
     state: &'a State,
     nodes: &'a Nodes,
     peers: &'a Peers,
-    /// The quota that the open requests of this site's jobs will use.
-    quota: PlannedUse,
+    result: ReviewedRequests,
 }
 
 /// The next step of an open request.
@@ -47,12 +66,11 @@ enum RequestStep {
     /// Places the attempt, or grants the nodes to its home.
     Use(Box<Command>),
     Withdraw,
-    /// The request is repeated after a pause.
-    Fail(String),
+    Fail(RequestFailure),
 }
 
 impl Engines {
-    /// Proposes the next step of each request. Returns the quota that the open ones will use.
+    /// Proposes the next step of each request.
     pub(crate) fn review(
         &mut self,
         clock: LeaderClock,
@@ -60,23 +78,62 @@ impl Engines {
         nodes: &Nodes,
         peers: &Peers,
         commands: &mut Vec<Command>,
-    ) -> PlannedUse {
-        self.sweep(clock.now, state);
-        let mut review = Review { clock, state, nodes, peers, quota: PlannedUse::default() };
-        for request in state.open_requests() {
+    ) -> ReviewedRequests {
+        self.requests.retain(|id, _| state.node_requests.contains(id));
+        self.advice.retain(|engine, _| state.engines.contains(engine));
+        self.failures.sweep(clock.now, state, demanded_attempts(state, peers));
+        self.blocked_groups.clear();
+        let mut obstacles = Obstacles::new(clock.now, &self.failures);
+        let mut unblocked = Vec::new();
+        let mut blocked = Vec::new();
+        for request in state.node_requests.values() {
             let tracked = self.requests.entry(request.id).or_default();
-            match review.next_step(request, tracked) {
-                RequestStep::Wait => {}
-                RequestStep::Use(command) => commands.push(*command),
-                RequestStep::Withdraw => commands.push(close(request.id, Vec::new())),
-                RequestStep::Fail(why) => {
-                    let faulty = state.nodes_of(request).filter_map(|it| exclusion(it, clock.at));
-                    commands.push(close(request.id, faulty.collect()));
-                    self.record_failure(clock.now, request, why);
-                }
+            if request.is_closed {
+                commands.extend(end_allocation(state, request, tracked));
+                continue;
+            }
+            obstacles.add(request, tracked.allocation.as_ref());
+            match tracked.blocked() {
+                Some(_) => blocked.push(request),
+                None => unblocked.push(request),
             }
         }
-        review.quota
+        let result = ReviewedRequests { obstacles, ..ReviewedRequests::default() };
+        let mut review = Review { clock, state, nodes, peers, result };
+        // A request with an obstacle gets only the quota that the others leave.
+        commands.extend(unblocked.into_iter().filter_map(|it| self.advance(&mut review, it)));
+        review.result.unblocked_quota = review.result.quota.clone();
+        commands.extend(blocked.into_iter().filter_map(|it| self.advance(&mut review, it)));
+        review.result
+    }
+
+    fn advance(&mut self, review: &mut Review<'_>, request: &NodeRequest) -> Option<Command> {
+        let Review { clock, state, .. } = *review;
+        let tracked = self.requests.get_mut(&request.id)?;
+        let step = review.next_step(request, tracked);
+        let obstacle = tracked.blocked().map(|allocation| allocation.detail.clone());
+        let failure = match step {
+            RequestStep::Wait => {
+                let why = obstacle?;
+                self.blocked_groups.insert(RequestGroup::of(&request.spec), why.clone());
+                if tracked.blocked_for(clock.now) >= YIELD_AFTER {
+                    review.result.blocked.insert(request.id, why);
+                }
+                return None;
+            }
+            RequestStep::Use(command) => {
+                self.failures.record_success(&request.spec);
+                return Some(*command);
+            }
+            RequestStep::Withdraw => obstacle.map(|it| RequestFailure::new(FailureKind::Wait, it)),
+            RequestStep::Fail(failure) => Some(failure),
+        };
+        if let Some(failure) = failure {
+            self.failures.record(clock.now, state, request, failure);
+        }
+        review.result.closing.insert(request.id);
+        let faulty = state.nodes_of(request).filter_map(|node| exclusion(node, clock.at));
+        Some(close(request.id, faulty.collect()))
     }
 }
 
@@ -92,11 +149,15 @@ impl Review<'_> {
         if !is_wanted || self.is_engine_out_of_service(request) {
             return RequestStep::Withdraw;
         }
-        if let Some(why) = self.failure(request, tracked) {
-            return RequestStep::Fail(why);
-        }
         let ready = state.nodes_of(request).filter(|node| is_ready(node));
-        if ready.count() < request.spec.shape.nodes as usize {
+        let is_complete = ready.count() >= request.spec.shape.nodes as usize;
+        if let Some(step) = self.meet_obstacle(request, tracked).filter(|_| !is_complete) {
+            return step;
+        }
+        if let Some(why) = self.failure(request, tracked) {
+            return RequestStep::Fail(self.classify(request, tracked, why));
+        }
+        if !is_complete {
             return RequestStep::Wait;
         }
         match job {
@@ -106,17 +167,59 @@ impl Review<'_> {
         }
     }
 
+    /// None if no obstacle closes the request.
+    fn meet_obstacle(
+        &self,
+        request: &NodeRequest,
+        tracked: &mut TrackedRequest,
+    ) -> Option<RequestStep> {
+        let obstacles = &self.result.obstacles;
+        let span = tracked.blocked_for(self.clock.now);
+        if let Some(failure) = tracked.blocked().and_then(|it| obstacles.failure(request, it, span))
+        {
+            return Some(RequestStep::Fail(failure));
+        }
+        let is_pending =
+            tracked.allocation.as_ref().is_none_or(|it| it.phase == AllocationPhase::Pending);
+        let is_stuck = tracked.blocked().is_some() || (is_pending && request.enrolled.is_empty());
+        (is_stuck && obstacles.must_leave_cluster(&request.spec)).then_some(RequestStep::Withdraw)
+    }
+
+    /// The failure of a request without an obstacle.
+    fn classify(
+        &self,
+        request: &NodeRequest,
+        tracked: &TrackedRequest,
+        why: String,
+    ) -> RequestFailure {
+        let state = self.state;
+        if state.nodes_of(request).any(|node| gpu_fault(node).is_some()) {
+            return RequestFailure::new(FailureKind::Gpu, why);
+        }
+        let mut machines =
+            tracked.allocation.as_ref().map(|it| it.machines.clone()).unwrap_or_default();
+        if machines.is_empty() && tracked.running_since.is_none() {
+            return RequestFailure::new(FailureKind::Unknown, why);
+        }
+        let sound = state
+            .nodes_of(request)
+            .filter(|it| is_ready(it) && node_failure(request, it).is_none());
+        let sound: BTreeSet<&str> = sound.map(machine).collect();
+        machines.retain(|name| !sound.contains(name.as_str()));
+        RequestFailure { machines, ..RequestFailure::new(FailureKind::Start, why) }
+    }
+
     /// False if the job has changed, or if its quota has no room for the request.
     fn take_quota(&mut self, request: &NodeRequest, job: &Job) -> bool {
         let spec = job.spec();
         if spec.time_limit != request.spec.shape.time_limit || self.state.is_blocked(job) {
             return false;
         }
-        let Ok(closed) = self.quota.closed(self.state, job, &spec) else { return false };
+        let Ok(closed) = self.result.quota.closed(self.state, job, &spec) else { return false };
         if request.spec.class.as_ref().is_some_and(|class| closed.contains(class)) {
             return false;
         }
-        self.quota.take(&Charge::new(job, &spec, request.spec.class.clone()));
+        self.result.quota.take(&Charge::new(job, &spec, request.spec.class.clone()));
         true
     }
 
@@ -183,6 +286,8 @@ impl Review<'_> {
         }
         let is_running = allocation.is_some_and(|it| it.phase == AllocationPhase::Running);
         if !is_running && request.enrolled.is_empty() {
+            // A queueing system may suspend an allocation again.
+            tracked.running_since = None;
             return None;
         }
         let span = if request.spec.needs_proof { PROVEN_START_SPAN } else { START_SPAN };
@@ -197,7 +302,8 @@ impl Review<'_> {
         parts.sort_by_key(|part| (part.node.as_str().len(), part.node.clone()));
         let plan = LeasePlan { parts };
         if !fits::lease_fits(self.state, &job.placement_spec(), &plan, at) {
-            return RequestStep::Fail("its nodes do not meet the job's requirements".into());
+            let why = "its nodes do not meet the job's requirements".into();
+            return RequestStep::Fail(RequestFailure::new(FailureKind::Stall, why));
         }
         let place = AssignmentPlace::Here(plan);
         let assignments = [Assignment { job: job.id, after: job.epoch, place }].into();
@@ -219,10 +325,29 @@ impl Review<'_> {
         let slots: Vec<GrantSlot> = slots.collect();
         let home = request.spec.attempt.home.clone();
         if !lend::allows(self.state, &home, &slots) {
-            return RequestStep::Fail("the lend rules do not allow its GPUs".into());
+            let why = "the lend rules do not allow its GPUs".into();
+            return RequestStep::Fail(RequestFailure::new(FailureKind::Wait, why));
         }
         RequestStep::Use(Box::new(Command::CreateGrant(CreateGrant { home, slots })))
     }
+}
+
+fn end_allocation(
+    state: &State,
+    request: &NodeRequest,
+    tracked: &TrackedRequest,
+) -> Option<Command> {
+    let is_due = tracked.allocation.as_ref()?.phase == AllocationPhase::Ended
+        && !request.has_ended
+        && state.version >= ClusterVersion::SHARED_ENGINES;
+    is_due.then_some(Command::EndAllocation(EndAllocation { request: request.id }))
+}
+
+fn demanded_attempts(state: &State, peers: &Peers) -> impl Iterator<Item = RequestedAttempt> {
+    state.peers.keys().flat_map(|home| {
+        let attempts = peers.demand_of(home).iter().flat_map(|demand| &demand.attempts);
+        attempts.map(|it| RequestedAttempt { home: home.clone(), job: it.job, epoch: it.epoch })
+    })
 }
 
 fn running_for(tracked: &mut TrackedRequest, now: Instant) -> Millis {

@@ -200,6 +200,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         conditions: conditions.collect(),
         has_engines: uses_engines && (offered > 0 || !report.requests.is_empty()),
+        obstacles: report.obstacles.iter().map(|it| (it.job, it.clone())).collect(),
         requests: requests.map(|request| (request.job, request.clone())).collect(),
         at: now,
     }

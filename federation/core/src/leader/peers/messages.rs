@@ -98,6 +98,7 @@ pub(super) fn report(
         stage: None,
         files: None,
         engine_capacity: Vec::new(),
+        obstacles: Vec::new(),
         requests: Vec::new(),
         allows_sessions: sessions::allows_guests(state),
         usage: None,

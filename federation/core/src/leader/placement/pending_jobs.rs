@@ -123,6 +123,13 @@ impl PendingJobs {
         self.jobs.get(&job).map(Box::as_ref)
     }
 
+    /// These jobs with their entries.
+    pub(crate) fn requests<'a>(&'a self, state: &'a State, ids: &[JobId]) -> Vec<Request<'a>> {
+        ids.iter()
+            .filter_map(|id| Some(Request { job: state.jobs.get(id)?, pending: self.get(*id)? }))
+            .collect()
+    }
+
     pub(crate) fn set_excluded(&mut self, job: JobId, nodes: Vec<NodeId>) {
         if let Some(pending) = self.jobs.get_mut(&job) {
             pending.excluded = nodes;

@@ -50,7 +50,9 @@ pub(crate) struct Plan {
     pub waiting: Vec<JobId>,
     /// The same for jobs without GPUs. Nothing is preempted, reclaimed or borrowed for them.
     pub waiting_cpu_jobs: Vec<JobId>,
-    /// The jobs of both kinds in queue order. Empty at a site without engines.
+    /// This site or one of its hosts has an engine.
+    pub has_engines: bool,
+    /// The jobs of both kinds in queue order. Empty without engines.
     pub waiting_for_engines: Vec<JobId>,
     /// The groups of the waiting jobs that avoid no node.
     pub waiting_groups: BTreeSet<GroupId>,
@@ -102,7 +104,8 @@ pub(crate) fn plan(
     pending_jobs: &mut PendingJobs,
     sites: &Sites<'_>,
 ) -> Plan {
-    let mut plan = Plan { base: state.revision, ..Plan::default() };
+    let mut plan =
+        Plan { base: state.revision, has_engines: sites.has_engines(), ..Plan::default() };
     let PlanIndexes { capacity, cpu_capacity, groups } = indexes;
     let mut planner = Planner::new(state, inputs, capacity).with_peers(sites);
     let mut cpu_planner = cpu_capacity.as_mut().map(|it| Planner::for_cpu_jobs(state, inputs, it));
@@ -139,12 +142,11 @@ pub(crate) fn plan(
             Decision::Wait(WaitReason::OverQuota(limit)) => queue.bar(&limit),
             Decision::Wait(WaitReason::NoCapacityInReservation { .. } | WaitReason::NoStore) => {}
             Decision::Wait(WaitReason::NoCapacity { excluded, spill, .. }) => {
-                let has_engines = !state.engines.is_empty();
-                plan.waiting_for_engines.extend(has_engines.then_some(job.id));
+                plan.waiting_for_engines.extend(plan.has_engines.then_some(job.id));
                 if pending.spec.is_cpu_only() {
                     plan.waiting_cpu_jobs.push(job.id);
                     // They create no demand at peers, so only engines need the equal jobs.
-                    if excluded.is_empty() && !has_engines {
+                    if excluded.is_empty() && state.engines.is_empty() {
                         queue.skip_group();
                     }
                 } else {

@@ -153,18 +153,8 @@ impl UnplacedJobs {
             }
             let same = &mut demand[position];
             same.count += 1;
-            if has_engines && same.attempts.len() < DEMANDED_ATTEMPTS_MAX {
-                let epoch = engines::next_epoch(job);
-                let time_limit = pending.spec.time_limit;
-                let pod = demanded_pod(&pending.spec);
-                same.attempts.push(DemandedAttempt {
-                    job: job.id,
-                    epoch,
-                    time_limit,
-                    pod,
-                    owner: None,
-                    disk_mib: 0,
-                });
+            if has_engines && has_room_for(same, job) {
+                same.attempts.push(demanded_attempt(state, job, &pending.spec));
             }
         }
         demand
@@ -300,6 +290,23 @@ fn choose_host(
     let nth = turn.checked_rem(eligible.len() as u64)?;
     let chosen = eligible.get(usize::try_from(nth).ok()?)?;
     Some((chosen.site.clone(), chosen.class.clone()))
+}
+
+/// A full demand still names one job of each further user, whom a blocked sweep would hide.
+fn has_room_for(demand: &Demand, job: &Job) -> bool {
+    let mut owners = demand.attempts.iter().rev().filter_map(|attempt| attempt.owner.as_ref());
+    demand.attempts.len() < DEMANDED_ATTEMPTS_MAX || owners.all(|owner| owner.user != job.submitter)
+}
+
+fn demanded_attempt(state: &State, job: &Job, spec: &JobSpec) -> DemandedAttempt {
+    DemandedAttempt {
+        job: job.id,
+        epoch: engines::next_epoch(job),
+        time_limit: spec.time_limit,
+        pod: demanded_pod(spec),
+        owner: engines::owner(state, job, spec),
+        disk_mib: spec.disk_mib,
+    }
 }
 
 /// None if the job cannot run in a pod of a peer.

@@ -9,10 +9,12 @@ use specs::unit::Instant;
 
 use super::messages::{Reason, span};
 use crate::leader::Leader;
+use crate::leader::engines::candidates;
+use crate::rules::engine_limits::{EngineLimit, LimitUnit};
 use crate::rules::engines::{self, KnownEngine, Mismatch, PodObstacle};
 use crate::rules::quota::PlannedUse;
 use crate::state::charge::Charge;
-use crate::state::{Job, Peer, State};
+use crate::state::{Job, Node, Peer, State};
 
 /// The reason of a job that needs an object of a namespace, at a site without one.
 pub(super) fn lacks_namespace(state: &State, spec: &JobSpec) -> Option<Reason> {
@@ -77,43 +79,57 @@ fn missing_attribute(engine: KnownEngine<'_>, spec: &JobSpec) -> String {
 /// None if no engine could serve the job.
 pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Option<Reason> {
     let spec = job.placement_spec();
-    let suitable = engines::suitable(state, &spec);
-    let first = *suitable.first()?;
-    let attempt = engines::next_attempt(state, job)?;
-    let failure = leader.engines().failure(&attempt);
+    let specs = candidates::for_own_job(state, job, &spec);
+    let attempt = specs.first()?.attempt.clone();
+    let failures = &leader.engines().failures;
     if let Some(request) = state.open_requests().find(|request| request.spec.attempt == attempt) {
         let mut text = leader.engines().describe(state, request);
         let engine = engines::find(state, &request.spec.engine);
         if let Some(outage) = engine.and_then(outage) {
             text = format!("{text}; {outage}");
         }
-        if let Some(failure) = failure {
+        if let Some(failure) = specs.iter().find_map(|spec| failures.of(spec)) {
             text = format!("{text}; the previous request failed: {}", failure.why);
         }
         return Some(Reason::new(text, ""));
     }
-    if let Some(failure) = failure.filter(|failure| now < failure.retry_at) {
-        let text = format!("its request to the engine {} failed: {}", failure.engine, failure.why);
-        let change = format!("the request is repeated in {}", span(failure.retry_at.since(now)));
-        return Some(Reason::new(text, change));
-    }
-    let Some(engine) = suitable.iter().find(|engine| engine.node.is_ready()) else {
-        return Some(Reason::new(
-            outage(first)?,
-            format!("see `federation node show {}`", first.node.id),
-        ));
+    let obstacle = leader.engines().obstacle(&specs);
+    let mut left = specs.iter().filter(|spec| failures.of(spec).is_none_or(|it| !it.is_final));
+    let ready = left.clone().find(|it| state.nodes.get(&it.engine).is_some_and(Node::is_ready));
+    let Some(next) = ready.or_else(|| left.next()) else {
+        return Some(Reason::new(obstacle?, "room on other nodes, or a corrected job"));
     };
-    if let Some(limit) = exceeded_quota(state, job, &spec, *engine) {
-        return Some(Reason::new(limit, "a higher quota, or the end of the account's other jobs"));
+    if let Some(failure) = failures.of(next).filter(|failure| now < failure.retry_at) {
+        let change = format!("the request is repeated in {}", span(failure.retry_at.since(now)));
+        return Some(Reason::new(obstacle?, change));
     }
+    let mut reason = why_no_request(state, job, &spec, engines::find(state, &next.engine)?);
+    if let Some(obstacle) = obstacle {
+        reason.constraint = format!("{obstacle}; {}", reason.constraint);
+    }
+    Some(reason)
+}
+
+fn why_no_request(state: &State, job: &Job, spec: &JobSpec, engine: KnownEngine<'_>) -> Reason {
     let name = &engine.node.id;
-    let most = engine.description.nodes_max;
-    let requested: u32 = state.requests_at(name).map(|request| request.spec.shape.nodes).sum();
+    if let Some(outage) = outage(engine) {
+        return Reason::new(outage, format!("see `federation node show {name}`"));
+    }
+    if let Some(limit) = exceeded_quota(state, job, spec, engine) {
+        return Reason::new(limit, "a higher quota, or the end of the account's other jobs");
+    }
+    let limit =
+        EngineLimit { engine: name.clone(), unit: LimitUnit::of(state, spec.gpus_per_node) };
+    let unit = match limit.unit {
+        LimitUnit::Gpus => "GPUs",
+        LimitUnit::Nodes => "nodes",
+    };
     let text = format!(
-        "it waits for its turn at the engine {name}, which has requested {requested} of at most \
-         {most} nodes"
+        "it waits for its turn at the engine {name}, which has requested {} of at most {} {unit}",
+        limit.used(state),
+        limit.total(state)
     );
-    Some(Reason::new(text, "the end of earlier jobs, or a higher `--max-nodes`"))
+    Reason::new(text, "the end of earlier jobs, or a higher `--max-nodes`")
 }
 
 fn outage(engine: KnownEngine<'_>) -> Option<String> {
@@ -146,6 +162,8 @@ fn exceeded_quota(
 
 /// The state of the request that a peer has made for the job.
 pub(super) fn at_peer(leader: &Leader, job: &Job, peer: &Peer) -> Option<Reason> {
-    let request = leader.host_status(&peer.site)?.request_for(job)?;
-    Some(Reason::new(request.detail.clone(), ""))
+    let status = leader.host_status(&peer.site)?;
+    let obstacle = status.obstacles.get(&job.id).map(|obstacle| &obstacle.detail);
+    let detail = status.request_for(job).map(|request| &request.detail).or(obstacle)?;
+    Some(Reason::new(detail.clone(), ""))
 }

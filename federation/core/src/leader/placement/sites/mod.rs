@@ -34,7 +34,7 @@ use specs::signals::{ClassForecast, SiteCosts, Weights};
 use specs::site::{Notice, PeeringStage};
 use specs::unit::{GpuCount, Instant, MicroEuro, Millis, Timestamp};
 use specs::wire::agent::Ending;
-use specs::wire::engine::GuestRequest;
+use specs::wire::engine::{GuestObstacle, GuestRequest};
 use specs::wire::failure::AttemptCondition;
 use specs::wire::image::PullProgress;
 use specs::wire::peer::{ClassCapacity, LendingPause};
@@ -77,6 +77,7 @@ pub(crate) struct PeerStatus {
     /// The host has engines that may request nodes for this site's jobs.
     pub has_engines: bool,
     pub requests: BTreeMap<JobId, GuestRequest>,
+    pub obstacles: BTreeMap<JobId, GuestObstacle>,
     /// When the report arrived.
     pub at: Instant,
 }
@@ -191,6 +192,11 @@ impl<'a> Sites<'a> {
     /// The peer's report; none before the first.
     pub(crate) fn status(&self, site: &SiteId) -> Option<&'a PeerStatus> {
         self.statuses.get(site).copied()
+    }
+
+    /// True if this site or one of its hosts has an engine.
+    pub(crate) fn has_engines(&self) -> bool {
+        !self.state.engines.is_empty() || self.statuses.values().any(|status| status.has_engines)
     }
 
     fn rates(&self) -> &Rates {

@@ -1,0 +1,109 @@
+//! The requests that could serve a waiting job: one for each engine that suits it.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use specs::id::SiteId;
+use specs::job::container::ContainerSpec;
+use specs::job::{JobSpec, NodeRequirements};
+use specs::version::ClusterVersion;
+use specs::wire::engine::{AllocationShape, DemandedAttempt, PodRequest, RequestOwner};
+use specs::wire::peer::Demand;
+
+use crate::rules::engines::{self, KnownEngine};
+use crate::state::{Job, RequestSpec, RequestedAttempt, State};
+
+/// Longest name of a guest, its user or its account that a request keeps.
+const NAME_BYTES_MAX: usize = 255;
+
+/// `spec` is that of [`Job::placement_spec`]. The engines need not be in service.
+pub(crate) fn for_own_job(state: &State, job: &Job, spec: &JobSpec) -> Vec<RequestSpec> {
+    let Some(owner) = engines::owner(state, job, spec) else { return Vec::new() };
+    let requests = engines::suitable(state, spec).into_iter().map(|engine| RequestSpec {
+        user: Some(job.unix_user().into()),
+        options: spec.cluster.clone(),
+        ..request(state, engine, &owner, spec)
+    });
+    requests.collect()
+}
+
+/// `job` is that of [`demanded_job`].
+pub(super) fn for_guest(
+    state: &State,
+    home: &SiteId,
+    demanded: &DemandedAttempt,
+    job: &JobSpec,
+) -> Vec<RequestSpec> {
+    let named = demanded.owner.as_deref();
+    let owner = RequestOwner {
+        home: home.clone(),
+        job: demanded.job,
+        epoch: demanded.epoch,
+        job_name: named.map(|it| name(&it.job_name)).unwrap_or_default(),
+        user: named.map(|it| name(&it.user)).unwrap_or_default(),
+        account: named.map(|it| name(&it.account)).unwrap_or_default(),
+    };
+    engines::known(state)
+        .filter(|engine| engine.description.takes_guests)
+        .filter(|engine| engine.suits_guest(state, job, demanded.pod.is_some()))
+        .map(|engine| request(state, engine, &owner, job))
+        .collect()
+}
+
+fn name(text: &str) -> String {
+    text[..text.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, "")
+}
+
+fn request(
+    state: &State,
+    engine: KnownEngine<'_>,
+    owner: &RequestOwner,
+    job: &JobSpec,
+) -> RequestSpec {
+    let is_current = state.version >= ClusterVersion::SHARED_ENGINES;
+    RequestSpec {
+        engine: engine.node.id.clone(),
+        attempt: RequestedAttempt { home: owner.home.clone(), job: owner.job, epoch: owner.epoch },
+        shape: AllocationShape {
+            nodes: job.nodes,
+            gpus_per_node: job.gpus_per_node,
+            cpu_milli: job.needs.cpu_milli,
+            memory_mib: job.needs.memory_mib,
+            time_limit: job.time_limit,
+            is_exclusive: job.needs.exclusive,
+            disk_mib: if is_current { job.disk_mib } else { 0 },
+        },
+        class: engine.class_for(job),
+        user: None,
+        options: None,
+        owner: is_current.then(|| Box::new(owner.clone())),
+        avoided: Vec::new(),
+        needs_proof: job.needs.proof.is_some(),
+        pod: engine.description.pods.map(|_| Box::new(PodRequest::of(job))),
+    }
+}
+
+/// A job with the requirements of a demand. None if they are invalid, or name an object of this
+/// site's namespace.
+pub(super) fn demanded_job(demand: &Demand, attempt: &DemandedAttempt) -> Option<JobSpec> {
+    let mut job = JobSpec::sample();
+    job.nodes = demand.nodes;
+    job.gpus_per_node = demand.gpus_per_node;
+    job.gpu_classes.extend(demand.class.clone());
+    job.time_limit = attempt.time_limit;
+    job.disk_mib = attempt.disk_mib;
+    if let Some(pod) = &attempt.pod {
+        job.grace = pod.grace;
+        job.container = (!pod.image.is_empty()).then(|| Box::new(ContainerSpec::of(&pod.image)));
+        job.pod = job.container.as_ref().map(|_| Box::new(pod.options.clone()));
+    }
+    let needs = demand.needs.as_deref().cloned().unwrap_or_default();
+    // The features of the real job would fail the check of this one.
+    job.needs.0 = NodeRequirements { attributes: BTreeMap::new(), ..needs.clone() };
+    job.require_features();
+    let is_valid = job.check().is_ok() && !job.is_cpu_only() && job.first_object().is_none();
+    job.needs.0 = needs;
+    is_valid.then_some(job)
+}
