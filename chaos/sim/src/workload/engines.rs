@@ -25,6 +25,8 @@ use crate::world::{Event, NodeRef, World, setup};
 const INTERVAL: u64 = 700;
 /// How long an allocation lasts without one of its agents, before its time limit ends it.
 const IDLE_SPAN: u64 = 20_000;
+const OBSTACLES: [Obstacle; 4] =
+    [Obstacle::Permanent, Obstacle::Limit, Obstacle::Stalled, Obstacle::Partial];
 
 impl World {
     /// Adds an engine to the first site, and to most others.
@@ -111,7 +113,13 @@ impl World {
                 )
             },
         });
-        for cancellation in cluster.memory.handle_listing(&listed.collect::<Vec<_>>()) {
+        let mut listed: Vec<ListedAllocation> = listed.collect();
+        // Until faults stop, every third request has an obstacle, whether it starts or not.
+        for ListedAllocation { report, .. } in listed.iter_mut().filter(|_| !self.healing) {
+            let index = usize::try_from(report.request.0 % 12).unwrap_or(0) * 5 % 12;
+            report.obstacle = OBSTACLES.get(index).copied();
+        }
+        for cancellation in cluster.memory.handle_listing(&listed) {
             self.cancel_allocation(site, &cancellation);
         }
         while let Some(order) = self.clusters.of(site).memory.next_submission().cloned() {
@@ -123,7 +131,8 @@ impl World {
 
     fn submit_request(&mut self, site: usize, order: RequestOrder) -> Submission {
         if self.cluster_fails(50) {
-            return Submission::Refused(Obstacle::Stalled, "refused".into());
+            let obstacle = OBSTACLES[self.clusters.rng.index(OBSTACLES.len())];
+            return Submission::Refused(obstacle, "refused".into());
         }
         if self.cluster_fails(250) {
             if self.clusters.rng.chance(800) {
