@@ -203,6 +203,11 @@ async fn exchanges(app: &App) -> Vec<Finding> {
     if findings.found.is_empty() {
         findings.ok("exchanges", "no errors with any peer or node");
     }
+    for view in &nodes {
+        for advice in view.engine.iter().flat_map(|engine| &engine.advice) {
+            findings.warn("engine", format!("{}: {}", view.node, advice.problem), &advice.remedy);
+        }
+    }
     findings.found
 }
 

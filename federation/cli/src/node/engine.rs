@@ -19,9 +19,13 @@ pub(super) fn rows(view: &NodeView, engine: &EngineView) -> Vec<(&'static str, S
         rows.extend([
             ("Cluster", format!("{} {}", cluster.kind, cluster.partition).trim_end().into()),
             ("GPUs per node", gpus.unwrap_or_else(|| "none".into())),
+            ("GPUs", format!("{} requested, at most {}", engine.gpus_requested, cluster.gpus())),
             (
                 "Nodes",
-                format!("{} requested, at most {}", engine.nodes_requested, cluster.nodes_max),
+                format!(
+                    "{} requested, at most {} without GPUs",
+                    engine.nodes_requested, cluster.nodes_max
+                ),
             ),
             ("Takes guests", cluster.takes_guests.to_string()),
         ]);
@@ -32,6 +36,9 @@ pub(super) fn rows(view: &NodeView, engine: &EngineView) -> Vec<(&'static str, S
         ("Draining", drain_text(view)),
         ("Jobs", jobs_text(&view.jobs, view.hidden_jobs)),
     ]);
+    for advice in &engine.advice {
+        rows.push(("Advice", format!("{}; {}", advice.problem, advice.remedy)));
+    }
     for excluded in &engine.excluded {
         let text = format!("{} since {}: {}", excluded.machine, moment(excluded.at), excluded.why);
         rows.push(("Excluded", text));

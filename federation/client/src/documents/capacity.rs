@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use specs::unit::Timestamp;
-use specs::wire::client::SiteView;
+use specs::wire::client::{EngineCapacity, SiteView};
 use specs::wire::peer::ClassCapacity;
 
 use super::{Item, Listed, to_json};
@@ -12,6 +12,8 @@ use crate::display::heard;
 pub struct CapacityRow<'a> {
     pub site: &'a SiteView,
     pub class: &'a ClassCapacity,
+    /// Present if the row is the limit of an engine.
+    pub engine: Option<&'a EngineCapacity>,
 }
 
 document! {
@@ -22,6 +24,10 @@ document! {
         own: bool = row.site.own,
         /// The time since the leader's last contact with the peer; null if there was none.
         heard_ms: Option<u64> = row.site.heard.map(|span| span.0),
+        /// The engine whose limit this is; null for the site's own nodes, and for a peer.
+        engine: Option<String> = row.engine.map(|it| it.engine.to_string()),
+        /// The GPUs of the engine's requests; null without an engine.
+        gpus_requested: Option<u32> = row.engine.map(|it| it.gpus_requested.0),
         #[serde(flatten)]
         capacity: ClassCapacityDocument = row.class.into(),
     }
@@ -42,14 +48,18 @@ impl Listed for CapacityRow<'_> {
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
-        let Self { site, class } = self;
+        let Self { site, class, engine } = self;
+        let remark = engine.map_or_else(
+            || largest(class),
+            |it| format!(", engine {} with {} GPUs requested", it.engine, it.gpus_requested),
+        );
         vec![
             Item::of(&site.site),
             Item::of(&class.class),
             Item::of(class.total),
             Item::of(class.free),
             Item::of(class.granted),
-            Item::of(format!("{} × {}{}", class.nodes, class.node_gpus_max, largest(class))),
+            Item::of(format!("{} × {}{remark}", class.nodes, class.node_gpus_max)),
             Item::of(cpus(class.cpu_milli_free, class.cpu_milli)),
             Item::of(memory(class.memory_mib_free, class.memory_mib)),
             Item::of(if site.own { "-".into() } else { heard(site.heard) }),
@@ -57,7 +67,8 @@ impl Listed for CapacityRow<'_> {
     }
 
     fn name(&self) -> String {
-        format!("{}/{}", self.site.site, self.class.class)
+        let engine = self.engine.map(|it| format!("/{}", it.engine)).unwrap_or_default();
+        format!("{}/{}{engine}", self.site.site, self.class.class)
     }
 
     fn json(&self) -> Value {
@@ -66,15 +77,17 @@ impl Listed for CapacityRow<'_> {
 }
 
 pub fn rows(sites: &[SiteView]) -> Vec<CapacityRow<'_>> {
-    sites
-        .iter()
-        .flat_map(|site| {
-            site.capacity
-                .iter()
-                .chain(&site.cpu_nodes)
-                .map(move |class| CapacityRow { site, class })
-        })
-        .collect()
+    let mut rows = Vec::new();
+    for site in sites {
+        let classes = site.capacity.iter().chain(&site.cpu_nodes);
+        rows.extend(classes.map(|class| CapacityRow { site, class, engine: None }));
+        rows.extend(site.engines.iter().map(|it| CapacityRow {
+            site,
+            class: &it.limit,
+            engine: Some(it),
+        }));
+    }
+    rows
 }
 
 document! {

@@ -33,6 +33,14 @@ fn role_text(view: &NodeView) -> String {
         return view.requested_by.as_ref().map_or_else(String::new, |_| " (temporary)".into());
     };
     let Some(description) = &engine.description else { return " (engine)".into() };
+    if description.class.is_some() {
+        return format!(
+            " ({} engine, {}/{} GPUs)",
+            description.kind,
+            engine.gpus_requested,
+            description.gpus()
+        );
+    }
     format!(
         " ({} engine, {}/{} nodes)",
         description.kind, engine.nodes_requested, description.nodes_max
@@ -235,6 +243,8 @@ document! {
         cluster: Option<ClusterDocument> = engine.description.as_ref().map(Into::into),
         /// The nodes of all its requests.
         nodes_requested: u32 = engine.nodes_requested,
+        /// The GPUs of all its requests.
+        gpus_requested: u32 = engine.gpus_requested.0,
         /// The machines that its requests avoid.
         excluded: Vec<ExcludedMachineDocument> = each(&engine.excluded),
     }
