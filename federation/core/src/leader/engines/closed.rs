@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use specs::id::{HeartbeatSeq, NodeId};
 use specs::unit::{Instant, Millis};
-use specs::wire::agent::NodeReport;
+use specs::wire::agent::{Ending, NodeReport};
 use specs::wire::engine::{ALLOCATION_ATTRIBUTE, AllocationPhase, AllocationReport, DeliveryOrder};
 
 use super::exits::{ExitSearch, is_vacated};
@@ -24,7 +24,7 @@ const LEASES_UNTIL_ABANDONED: u64 = 3;
 /// How long the next attempt waits for a delivery that does not report.
 const DELIVERY_SILENCE: Millis = Millis(300_000);
 /// How long the end of an attempt waits for the exit that a delivery may find.
-const EXIT_SPAN: Millis = Millis(15_000);
+const EXIT_SPAN: Millis = Millis(60_000);
 /// A report of pending files describes its node for this long.
 const REPORT_SPAN: Millis = Millis(5_000);
 
@@ -35,6 +35,7 @@ pub(super) struct RequestFiles {
     /// Since when the request has been closed and without a lease.
     released_since: Option<Instant>,
     pub delivery: Option<DeliveryOrder>,
+    /// When the delivery was ordered, if the end of the attempt waits for it.
     ordered_at: Option<Instant>,
 }
 
@@ -112,7 +113,7 @@ impl ClosedReview<'_> {
             files.delivery = self.due_delivery(&remaining, is_released);
             files.ordered_at = files.delivery.map(|_| now);
         }
-        files.ordered_at = files.ordered_at.filter(|_| keeps_files);
+        files.ordered_at = files.ordered_at.filter(|_| keeps_files && !self.has_exceeded_limit());
         if !is_released {
             return false;
         }
@@ -160,6 +161,12 @@ impl ClosedReview<'_> {
             AllocationPhase::Running => false,
             AllocationPhase::Ended => true,
         })
+    }
+
+    /// True if the cluster has killed the job for its own fault, which counts as its exit.
+    fn has_exceeded_limit(&self) -> bool {
+        let mut ends = self.allocation.iter().flat_map(|allocation| &allocation.ends);
+        ends.any(|end| end.outcome.ending == Ending::Exited)
     }
 
     fn has_engine(&self) -> bool {
