@@ -1,5 +1,6 @@
 //! Engines, their requests and their temporary nodes. The simulator covers the faults of clusters.
 
+mod deliveries;
 mod exits;
 mod obstacles;
 

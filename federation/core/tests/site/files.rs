@@ -7,7 +7,7 @@ mod dead_nodes;
 mod earlier_outputs;
 mod goodput;
 mod guests;
-mod lab;
+pub(crate) mod lab;
 mod late_results;
 mod logs;
 mod purge;

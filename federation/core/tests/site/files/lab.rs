@@ -128,7 +128,7 @@ pub(super) fn part(kind: PartKind, job: u128, rank: u32, digest: u8) -> Part {
 }
 
 /// A job that fills its nodes, with outputs and checkpoints. Those of a gang are sharded.
-pub(super) fn trainer(nodes: u32) -> JobSpec {
+pub(crate) fn trainer(nodes: u32) -> JobSpec {
     let checkpoint = CheckpointSpec {
         path: "ckpt".into(),
         keep: 1,
@@ -187,7 +187,7 @@ pub(super) fn refusal(reply: Reply) -> FaultCode {
 }
 
 /// The report of an idle store.
-pub(super) fn store_report() -> StoreReport {
+pub(crate) fn store_report() -> StoreReport {
     StoreReport {
         address: "store:1".into(),
         max_bytes: 1_000,
@@ -203,13 +203,13 @@ pub(super) fn store_report() -> StoreReport {
 }
 
 impl Site {
-    pub(super) fn start_store(&mut self, name: &str, key: u128) {
+    pub(crate) fn start_store(&mut self, name: &str, key: u128) {
         let enrol = EnrolStore { name: name.parse().unwrap(), key: KeyId(key), owner: None };
         assert_eq!(self.apply(Command::EnrolStore(enrol)), Reply::Done);
         self.report_store(name, &store_report());
     }
 
-    pub(super) fn report_store(&mut self, name: &str, report: &StoreReport) -> StoreOrders {
+    pub(crate) fn report_store(&mut self, name: &str, report: &StoreReport) -> StoreOrders {
         let name = name.parse().unwrap();
         let now = self.instant();
         for command in self.leader.handle_store_report(now, &self.state, &name, report).commands {
