@@ -82,7 +82,8 @@ impl Allocations {
         let wanted: BTreeSet<NodeRequestId> = orders.requests.iter().map(|it| it.request).collect();
         self.known.retain(|request, _| wanted.contains(request));
         let before = self.orders.iter().flat_map(|orders| &orders.requests);
-        let has_changed = !before.map(|order| order.request).eq(wanted);
+        let after = orders.requests.iter().map(|order| (order.request, order.delivery));
+        let has_changed = !before.map(|order| (order.request, order.delivery)).eq(after);
         if has_changed {
             self.quiet_listings = 0;
         }
