@@ -19,11 +19,17 @@ const BACKOFF_MIN: Millis = Millis(5_000);
 const BACKOFF_MAX: Millis = Millis(300_000);
 /// How long the requests of a user go last after one has failed. It is also the longest pause of a
 /// request that only has to wait.
-const YIELD_SPAN: Millis = Millis(30_000);
+pub(super) const YIELD_SPAN: Millis = Millis(30_000);
+/// For this long after an obstacle, no room is kept or cleared for the requests of its group. The
+/// pause doubles while the obstacle lasts.
+const CLAIM_PAUSE_MIN: Millis = Millis(300_000);
+const CLAIM_PAUSE_MAX: Millis = Millis(8 * 3_600_000);
 /// An engine gives up an attempt after this many failures of the kind [`FailureKind::Start`].
 const FAILED_STARTS_MAX: u32 = 5;
 /// The same for [`FailureKind::Stall`] and [`FailureKind::Gpu`]. Their pauses add up to over an hour.
 const STALLS_MAX: u32 = 20;
+/// The same for [`FailureKind::Submission`]. That is a day, which outlasts a cluster's maintenance.
+const SUBMISSIONS_MAX: u32 = 300;
 /// Most machines that the requests for one attempt avoid.
 const AVOIDED_MAX: usize = 64;
 
@@ -33,7 +39,10 @@ pub(super) enum FailureKind {
     Permanent,
     /// The request had machines, and their agents did not become ready.
     Start,
+    /// The request had machines, and made no progress on them.
     Stall,
+    /// The cluster has not accepted the request, for a cause that may pass.
+    Submission,
     /// A GPU failed its burn-in. The user's other requests do not yield for that.
     Gpu,
     /// The request has yielded, or has to wait for a limit. It is repeated without a bound.
@@ -80,6 +89,8 @@ pub(crate) struct AttemptFailures {
     count: u32,
     failed_starts: u32,
     stalls: u32,
+    submissions: u32,
+    group: Option<RequestGroup>,
     pub retry_at: Instant,
     /// The request is not repeated at this engine.
     pub is_final: bool,
@@ -95,6 +106,8 @@ pub(super) struct GroupFailures {
     pub retry_at: Instant,
     /// When one of its requests last failed while it held machines.
     held_at: Option<Instant>,
+    claim_pause: Millis,
+    claims_at: Instant,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -145,6 +158,11 @@ impl Failures {
         self.groups.get(group)
     }
 
+    /// True if other jobs may be delayed or stopped for this request.
+    pub(super) fn may_claim(&self, now: Instant, spec: &RequestSpec) -> bool {
+        self.groups.get(&RequestGroup::of(spec)).is_none_or(|failures| now >= failures.claims_at)
+    }
+
     /// The users with a recent failure.
     pub(super) fn yielding_users(&self, now: Instant) -> impl Iterator<Item = &EngineUser> {
         let recent = self.groups.iter().filter(move |(_, it)| now.since(it.failed_at) < YIELD_SPAN);
@@ -177,12 +195,12 @@ impl Failures {
             return;
         }
         // The avoided machines may be the only ones that suit the job.
-        if !spec.avoided.is_empty() && failure.kind != FailureKind::Start {
+        let is_refused = matches!(failure.kind, FailureKind::Permanent | FailureKind::Submission);
+        if !spec.avoided.is_empty() && is_refused && !failure.held_machines {
             failures.avoided.clear();
-            if failure.kind == FailureKind::Permanent {
-                failure.kind = FailureKind::Stall;
-            }
+            failure.kind = FailureKind::Submission;
         }
+        failures.group = Some(RequestGroup::of(spec));
         failures.last = Some(request.id);
         failures.time_limit = spec.shape.time_limit;
         failures.add(now, state, &failure);
@@ -206,7 +224,10 @@ impl Failures {
         state: &State,
         demanded: impl Iterator<Item = RequestedAttempt>,
     ) {
-        self.groups.retain(|_, failures| now.since(failures.retry_at) < BACKOFF_MAX);
+        let failed = self.attempts.values().flat_map(BTreeMap::values).filter(|it| !it.is_final);
+        let waiting: BTreeSet<&RequestGroup> = failed.filter_map(|it| it.group.as_ref()).collect();
+        self.groups
+            .retain(|group, it| waiting.contains(group) || now.since(it.retry_at) < BACKOFF_MAX);
         if self.attempts.is_empty() {
             return;
         }
@@ -229,17 +250,19 @@ impl AttemptFailures {
         if state.version < ClusterVersion::SHARED_ENGINES {
             return;
         }
+        self.avoided.extend_from_slice(&failure.machines);
+        self.avoided.truncate(AVOIDED_MAX);
         match failure.kind {
             FailureKind::Permanent => self.is_final = true,
-            FailureKind::Start => {
-                self.failed_starts += 1;
-                self.avoided.extend_from_slice(&failure.machines);
-                self.avoided.truncate(AVOIDED_MAX);
-            }
+            FailureKind::Start => self.failed_starts += 1,
+            FailureKind::Submission => self.submissions += 1,
             FailureKind::Stall | FailureKind::Gpu => self.stalls += 1,
             FailureKind::Wait | FailureKind::Unknown => {}
         }
-        if self.failed_starts >= FAILED_STARTS_MAX || self.stalls >= STALLS_MAX {
+        if self.failed_starts >= FAILED_STARTS_MAX
+            || self.stalls >= STALLS_MAX
+            || self.submissions >= SUBMISSIONS_MAX
+        {
             self.is_final = true;
             self.why = format!("{} requests have failed; the last: {}", self.count, self.why);
         }
@@ -251,6 +274,12 @@ impl GroupFailures {
         self.why = failure.why;
         self.failed_at = now;
         self.held_at = failure.held_machines.then_some(now).or(self.held_at);
+        if now >= self.claims_at
+            && !matches!(failure.kind, FailureKind::Start | FailureKind::Unknown)
+        {
+            self.claim_pause = self.claim_pause.times(2).clamp(CLAIM_PAUSE_MIN, CLAIM_PAUSE_MAX);
+            self.claims_at = now.after(self.claim_pause);
+        }
         // Requests that fail together count once.
         if now < self.retry_at {
             return;

@@ -1,11 +1,11 @@
 //! Chooses the waiting jobs that get a request: this site's in queue order, and then its guests. The
 //! jobs of users whose requests cannot start come last.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use specs::id::{GpuClass, JobId, SiteId};
+use specs::id::{GpuClass, JobId, NodeId, SiteId};
 use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::peer::Demand;
@@ -60,6 +60,10 @@ struct NewRequests<'a> {
     reviewed: ReviewedRequests,
     requested: BTreeMap<&'a RequestedAttempt, &'a NodeRequest>,
     room: EngineRoom<'a>,
+    /// The engines whose only guest user an account waits for.
+    awaited_guest_users: BTreeSet<NodeId>,
+    /// For each home and engine, the fewest GPUs that the lend rules have denied.
+    denied: BTreeMap<(SiteId, NodeId), GpuCount>,
     specs: Vec<RequestSpec>,
 }
 
@@ -77,6 +81,8 @@ impl Engines {
             requested: state.open_requests().map(|it| (&it.spec.attempt, it)).collect(),
             room: EngineRoom::new(state, round.clock.at, &reviewed.closing),
             reviewed,
+            awaited_guest_users: BTreeSet::new(),
+            denied: BTreeMap::new(),
             specs: Vec::new(),
         };
         let mut applicants = requests.own_jobs();
@@ -173,6 +179,7 @@ impl<'a> NewRequests<'a> {
             .or_else(|| specs.iter().find(|spec| self.room.shortfall(spec) == 0))
             .or_else(|| specs.iter().find(|spec| self.make_room(own, precedence, spec)));
         let Some(spec) = chosen else {
+            specs.retain(|spec| self.engines.failures.may_claim(self.round.clock.now, spec));
             specs.iter().for_each(|spec| self.room.close(spec));
             return;
         };
@@ -199,22 +206,31 @@ impl<'a> NewRequests<'a> {
         if precedence == Precedence::GroupYields {
             return false;
         }
-        for request in self.blocked_in_the_way(spec) {
-            self.withdraw_blocked(request);
-            if self.room.shortfall(spec) == 0 {
-                return true;
-            }
-        }
+        let blocked = self.blocked_in_the_way(spec);
         let own =
             own.filter(|own| precedence == Precedence::Normal && self.may_preempt(*own, spec));
-        own.is_some_and(|own| self.room.preempt(own, spec, self.round.checkpoints))
+        if self.room.size_of(&blocked) < self.room.shortfall(spec)
+            && !own
+                .is_some_and(|own| self.room.preempt(own, spec, &blocked, self.round.checkpoints))
+        {
+            return false;
+        }
+        for request in blocked {
+            if self.room.shortfall(spec) > 0 {
+                self.withdraw_blocked(request);
+            }
+        }
+        true
     }
 
     /// Returns false while another account has the engine's only guest user. Its requests with an
-    /// obstacle then yield.
+    /// obstacle then yield, and later guests wait too.
     fn claim_guest_user(&mut self, precedence: Precedence, spec: &RequestSpec) -> bool {
         let state = self.round.state;
         let Some(engine) = engines::find(state, &spec.engine) else { return false };
+        if self.awaited_guest_users.contains(&spec.engine) {
+            return false;
+        }
         if isolation::admits_guest(
             state,
             engine,
@@ -223,6 +239,9 @@ impl<'a> NewRequests<'a> {
             &self.specs,
         ) {
             return true;
+        }
+        if self.engines.failures.may_claim(self.round.clock.now, spec) {
+            self.awaited_guest_users.insert(spec.engine.clone());
         }
         for request in self.blocked_in_the_way(spec) {
             if precedence != Precedence::GroupYields && request.spec.user.is_none() {
@@ -257,7 +276,7 @@ impl<'a> NewRequests<'a> {
         let EngineRound { clock, state, claiming, capacity, .. } = *self.round;
         let has_waited = clock.now.since(own.pending.since) >= OWN_NODES_SPAN;
         state.version >= ClusterVersion::SHARED_ENGINES
-            && self.engines.failures.of_group(&RequestGroup::of(spec)).is_none()
+            && self.engines.failures.may_claim(clock.now, spec)
             && !claiming.contains(&own.job.id)
             && (has_waited || !capacity.could_hold(&own.pending.spec))
     }
@@ -265,7 +284,7 @@ impl<'a> NewRequests<'a> {
     /// Checks the quota or the lend rules. Requests with an obstacle count only against jobs that
     /// are likely to have one too.
     fn is_allowed(
-        &self,
+        &mut self,
         own: Option<Request<'_>>,
         precedence: Precedence,
         spec: &RequestSpec,
@@ -278,13 +297,28 @@ impl<'a> NewRequests<'a> {
         closed.is_ok_and(|closed| spec.class.as_ref().is_none_or(|it| !closed.contains(it)))
     }
 
+    fn may_lend(&mut self, spec: &RequestSpec, counts_blocked: bool) -> bool {
+        let key = (spec.attempt.home.clone(), spec.engine.clone());
+        if self.denied.get(&key).is_some_and(|denied| spec.shape.gpus() >= *denied) {
+            return false;
+        }
+        let is_allowed = self.fits_lend_rules(spec, counts_blocked);
+        if !is_allowed {
+            self.denied.insert(key, spec.shape.gpus());
+        }
+        is_allowed
+    }
+
     /// True if the lend rules allow these GPUs beside those that are granted or requested. The GPUs
     /// that the engine may still request count as the free ones.
-    fn may_lend(&self, spec: &RequestSpec, counts_blocked: bool) -> bool {
+    fn fits_lend_rules(&self, spec: &RequestSpec, counts_blocked: bool) -> bool {
         let EngineRound { clock, state, .. } = *self.round;
         let home = &spec.attempt.home;
         let Some(class) = &spec.class else { return false };
-        let is_recalling = state.recall_holds.get(class).is_some_and(|it| it.is_active(clock.at));
+        let is_recalling = state
+            .recall_holds
+            .iter()
+            .any(|(held, it)| class.covers(held) && it.is_active(clock.at));
         let Some(rule) = lend::rule_for(state, home, class).filter(|_| !is_recalling) else {
             return false;
         };

@@ -6,7 +6,9 @@ use specs::id::{NodeId, NodeRequestId};
 use specs::unit::{Instant, Millis};
 use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle};
 
-use super::failures::{EngineUser, FailureKind, Failures, RequestFailure, RequestGroup};
+use super::failures::{
+    EngineUser, FailureKind, Failures, RequestFailure, RequestGroup, YIELD_SPAN,
+};
 use crate::state::{NodeRequest, RequestSpec};
 
 /// How long a request with an obstacle may hold machines while another waits in the cluster.
@@ -18,9 +20,9 @@ const HOLD_SPAN: Millis = Millis(180_000);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precedence {
     Normal,
-    /// Another request of its user has an obstacle, or has just failed.
+    /// Another request of its user has just met an obstacle, or failed.
     UserYields,
-    /// The same for a request of its group.
+    /// A request of its group has an obstacle, or has just failed.
     GroupYields,
 }
 
@@ -51,19 +53,26 @@ impl Obstacles {
     }
 
     /// Takes the open requests, the oldest first.
-    pub(super) fn add(&mut self, request: &NodeRequest, allocation: Option<&AllocationReport>) {
+    pub(super) fn add(
+        &mut self,
+        request: &NodeRequest,
+        allocation: Option<&AllocationReport>,
+        blocked_for: Millis,
+    ) {
         let engine = &request.spec.engine;
         let group = RequestGroup::of(&request.spec);
         let obstacle = allocation.and_then(|allocation| allocation.obstacle);
+        // A lasting obstacle affects only its own group.
+        let is_recent = blocked_for < YIELD_SPAN;
         if obstacle.is_some() {
-            self.users.insert(group.user.clone());
+            self.users.extend(is_recent.then(|| group.user.clone()));
             self.groups.insert(group.clone());
         }
         if obstacle == Some(Obstacle::Partial) {
             self.oldest_partial.entry(engine.clone()).or_insert(request.id);
         }
         let is_pending = allocation.is_none_or(|it| it.phase == AllocationPhase::Pending);
-        if is_pending && !self.wasteful.contains(&group) {
+        if is_pending && is_recent && !self.wasteful.contains(&group) {
             self.pending.entry(engine.clone()).or_default().insert(group);
         }
     }
@@ -99,13 +108,20 @@ impl Obstacles {
             AllocationPhase::Running if self.is_contended(request) => span >= CONTENDED_HOLD_SPAN,
             AllocationPhase::Running => span >= HOLD_SPAN,
         };
+        let held_machines = allocation.phase == AllocationPhase::Running;
         let kind = match obstacle {
             Obstacle::Permanent => FailureKind::Permanent,
-            Obstacle::Stalled => FailureKind::Stall,
+            Obstacle::Stalled if held_machines => FailureKind::Stall,
+            Obstacle::Stalled => FailureKind::Submission,
             Obstacle::Limit | Obstacle::Partial => FailureKind::Wait,
         };
         (has_failed || kind == FailureKind::Permanent).then(|| RequestFailure {
-            held_machines: allocation.phase == AllocationPhase::Running,
+            held_machines,
+            machines: if kind == FailureKind::Stall {
+                allocation.machines.clone()
+            } else {
+                Vec::new()
+            },
             ..RequestFailure::new(kind, allocation.detail.clone())
         })
     }

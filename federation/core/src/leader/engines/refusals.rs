@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use specs::id::SiteId;
 use specs::job::JobSpec;
-use specs::unit::Timestamp;
+use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::engine::{DETAIL_BYTES_MAX, GuestObstacle};
 use specs::wire::peer::Demand;
@@ -166,5 +166,6 @@ fn could_host(state: &State, sites: &Sites<'_>, request: Request<'_>, peer: &Pee
         && credentials::unshared(state, request.job, spec, &peer.site).is_none()
         && sites
             .status(&peer.site)
+            .filter(|status| status.at != Instant(0))
             .is_none_or(|it| it.capacity.iter().any(|it| could_hold(it, spec)))
 }

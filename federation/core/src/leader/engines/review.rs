@@ -92,7 +92,8 @@ impl Engines {
                 commands.extend(end_allocation(state, request, tracked));
                 continue;
             }
-            obstacles.add(request, tracked.allocation.as_ref());
+            let blocked_for = tracked.blocked_for(clock.now);
+            obstacles.add(request, tracked.allocation.as_ref(), blocked_for);
             match tracked.blocked() {
                 Some(_) => blocked.push(request),
                 None => unblocked.push(request),

@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use specs::id::NodeRequestId;
+use specs::id::{GpuClass, NodeRequestId};
 use specs::unit::Timestamp;
 
 use crate::apply::preemption::{PreemptionCase, StopsUnderWay, VICTIMS_MAX};
@@ -128,15 +128,17 @@ impl<'a> EngineRoom<'a> {
         }
     }
 
-    /// Stops the cheapest guests and jobs that free enough room. Returns false if there are none.
+    /// Stops the cheapest guests and jobs that free enough room together with the `blocked`
+    /// requests. Returns false if there are none.
     pub(super) fn preempt(
         &mut self,
         waiting: Request<'_>,
         spec: &RequestSpec,
+        blocked: &[&NodeRequest],
         checkpoints: &CheckpointTimes,
     ) -> bool {
-        let Some(class) = &spec.class else { return false };
-        let Some(victims) = self.victims(waiting, spec, checkpoints) else { return false };
+        let Some(class) = &self.leased_class(spec) else { return false };
+        let Some(victims) = self.victims(waiting, spec, blocked, checkpoints) else { return false };
         let Self { state, at, .. } = *self;
         let job = waiting.job;
         let mut attempts = Vec::new();
@@ -181,19 +183,22 @@ impl<'a> EngineRoom<'a> {
         &mut self,
         waiting: Request<'_>,
         spec: &RequestSpec,
+        blocked: &[&NodeRequest],
         checkpoints: &CheckpointTimes,
     ) -> Option<Vec<Occupant<'a>>> {
         let Self { state, at, .. } = *self;
         let Request { job, pending } = waiting;
         let stops = self.stops().clone();
         let mut case =
-            PreemptionCase::new(state, job, &pending.spec, spec.class.as_ref()?, stops, at)?;
+            PreemptionCase::new(state, job, &pending.spec, &self.leased_class(spec)?, stops, at)?;
         let requests = state.node_requests.values().filter(|it| self.is_in_the_way(it, spec));
+        let blocked_ids: BTreeSet<_> = blocked.iter().map(|request| request.id).collect();
+        let requests = requests.filter(|request| !blocked_ids.contains(&request.id));
         let mut occupants: Vec<_> = requests.map(|it| self.occupant(it, checkpoints)).collect();
         occupants.sort_by_key(|occupant| occupant.cost);
         let shortfall = self.shortfall(spec);
         let mut victims = Vec::new();
-        let mut freed = 0;
+        let mut freed = self.size_of(blocked);
         for occupant in occupants {
             if freed >= shortfall || victims.len() == VICTIMS_MAX {
                 break;
@@ -215,6 +220,18 @@ impl<'a> EngineRoom<'a> {
             }
         }
         Some(victims)
+    }
+
+    pub(super) fn size_of(&self, requests: &[&NodeRequest]) -> u32 {
+        requests.iter().map(|request| engine_limits::size(self.state, &request.spec)).sum()
+    }
+
+    /// The class that the engine's jobs run on. It may name a size that the declared class omits.
+    fn leased_class(&self, spec: &RequestSpec) -> Option<GpuClass> {
+        let state = self.state;
+        let declared = spec.class.as_ref()?;
+        let mut leases = state.requests_at(&spec.engine).filter_map(|it| state.lease_on(it));
+        Some(leases.find_map(|lease| recall::class_of(state, lease)).unwrap_or(declared).clone())
     }
 
     fn occupant(&self, request: &'a NodeRequest, checkpoints: &CheckpointTimes) -> Occupant<'a> {

@@ -106,6 +106,18 @@ fn a_request_at_its_users_limit_keeps_its_place_while_nobody_needs_it() {
 }
 
 #[test]
+fn a_gang_that_has_yielded_keeps_no_room_from_later_jobs() {
+    let mut site = berlin();
+    site.submit(1, JobSpec { priority: 100, ..gang(3, 8) });
+    site.cluster_answers(5, Pending, Some(Obstacle::Limit));
+    site.bob_submits(&gang(1, 8));
+    site.cluster_answers(120, Pending, Some(Obstacle::Limit));
+    site.submit(2, gang(1, 1));
+    assert_eq!(site.requested_jobs(), [BOBS_JOB, 2]);
+    assert_eq!(site.state.last_node_request.0, 3);
+}
+
+#[test]
 fn a_permanent_obstacle_ends_the_jobs_and_others_go_first() {
     let mut site = berlin();
     site.submit(1, JobSpec { array: 50, ..gang(1, 8) });
