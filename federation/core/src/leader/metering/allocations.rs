@@ -32,6 +32,8 @@ struct AllocationTimer {
 impl AllocationTimers {
     pub(crate) fn handle_report(&mut self, now: Instant, state: &State, report: &NodeReport) {
         let own = state.nodes.get(&report.node).and_then(|node| state.request_of(node));
+        // A delivery holds no GPUs.
+        let own = own.filter(|_| !report.is_delivery);
         if let Some(timer) = own.and_then(|request| self.timer(now, state, request)) {
             timer.advance(now);
         }
