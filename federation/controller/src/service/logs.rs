@@ -80,7 +80,10 @@ pub(crate) async fn for_client(
     {
         Err(fault)
     } else if state.is_own(&attempt.host) {
-        from_node(shared, node, &query).await
+        // A reader must not wait for a node that was removed.
+        let is_removed = attempt.outcome.is_some() && !state.nodes.contains(node);
+        let output = from_node(shared, node, &query).await;
+        output.map_err(|it| if is_removed { Fault { code: FaultCode::NotFound, ..it } } else { it })
     } else {
         let answer = call_peer(shared, &attempt.host, Method::PeerLogs, kept.query.encode(), wait);
         answer.await.and_then(|answer| decode(&answer))
