@@ -88,7 +88,7 @@ impl Agent {
         let wake = Arc::new(Notify::new());
         let logs = Logs::new(env, files.clone(), log_index.clone());
         let sessions = Arc::new(AgentSessions::new(env, config.site.clone(), files.clone()));
-        let services = JobServices { logs, sessions };
+        let services = JobServices { logs, sessions: Some(sessions) };
         let Connected { endpoint, link, revocations } =
             connect(env, path, &config, &credentials, options.listen, Some(services), &wake)?;
         let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);

@@ -33,7 +33,9 @@ use crate::data_dir::config::Config;
 use crate::data_dir::registration;
 use crate::link::certificate_renewal;
 use crate::link::connect::{Connected, connect};
+use crate::link::service::JobServices;
 use crate::metrics::Metrics;
+use crate::output::logs::{LogIndex, Logs};
 use crate::output::upload::Uploader;
 use crate::{error, node};
 
@@ -127,8 +129,10 @@ async fn deliver(env: &Env, path: &Path, order: DeliveryOrder) -> Result<(), Fau
     let credentials = certificate_renewal::at_start(env, path, &config).await?;
     let wake = Arc::new(Notify::new());
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let index = LogIndex::of(attempts.records().map_err(error::disk("read", path))?);
+    let services = JobServices { logs: Logs::new(env, attempts.clone(), index), sessions: None };
     let Connected { endpoint, link, revocations } =
-        connect(env, path, &config, &credentials, any, None, &wake)?;
+        connect(env, path, &config, &credentials, any, Some(services), &wake)?;
     let running = BTreeSet::new();
     let job_files = JobFiles::load(&endpoint, &config, &attempts, &running, &wake);
     let delivery = NodeDelivery {

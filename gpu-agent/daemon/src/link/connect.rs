@@ -38,7 +38,7 @@ pub(crate) fn connect(
     jobs: Option<JobServices>,
     wake: &Arc<Notify>,
 ) -> Result<Connected, Fault> {
-    let sessions = jobs.as_ref().map(|jobs| jobs.sessions.clone());
+    let sessions = jobs.as_ref().and_then(|jobs| jobs.sessions.clone());
     let (service, callers) = AgentService::new(wake.clone(), jobs);
     let endpoint = bind(env, config, credentials, listen, service)?;
     if let Some(sessions) = sessions {

@@ -20,7 +20,8 @@ use crate::session::AgentSessions;
 /// The access to the attempts of a node. An engine has none.
 pub(crate) struct JobServices {
     pub logs: Logs,
-    pub sessions: Arc<AgentSessions>,
+    /// None for a delivery.
+    pub sessions: Option<Arc<AgentSessions>>,
 }
 
 pub(crate) struct AgentService {
@@ -58,8 +59,8 @@ impl Service for AgentService {
 
     fn lane(&self, request: Request, lane: Lane) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(jobs) = &self.jobs {
-                jobs.sessions.serve(&request.connection, lane).await;
+            if let Some(sessions) = self.jobs.as_ref().and_then(|jobs| jobs.sessions.as_ref()) {
+                sessions.serve(&request.connection, lane).await;
             }
         })
     }
@@ -78,7 +79,9 @@ impl Service for AgentService {
                         .encode()
                         .into());
                 }
-                if request.method == Method::NodeDialStore {
+                if request.method == Method::NodeDialStore
+                    && let Some(sessions) = sessions
+                {
                     return Ok(sessions.dial(&request.decode()?).await?.encode().into());
                 }
             }
