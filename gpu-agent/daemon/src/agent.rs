@@ -106,7 +106,7 @@ impl Agent {
                 self.leave(FAREWELL_GRACE);
             }
             if self.has_left(now) {
-                return ended.and(Ok(self.finish().await));
+                return ended.and(Ok(self.finish_in_time(now).await));
             }
             if self.reporter.is_due(now) {
                 self.register_again_if_due(data_dir);
@@ -261,6 +261,7 @@ impl Agent {
         let due = [
             self.runner.poll_timeout(),
             self.store.poll_timeout(),
+            self.exits_at().filter(|at| *at > now),
             (!self.running.is_empty()).then(|| now.after(PROGRESS_RESOLUTION)),
             self.self_test.schedule.poll_timeout(),
         ];
@@ -570,12 +571,12 @@ impl Agent {
         let Some(since) = self.leaving_since else { return false };
         if self.running.is_empty() {
             let files = &self.store.job_files;
-            let gives_up_at = self.temporary.as_ref().and_then(|it| it.gives_up_at(since));
-            let is_sending = match gives_up_at.filter(|_| !self.reporter.is_node_unknown()) {
-                Some(at) => now < at && !files.pending().is_empty(),
-                None => files.is_sending(now),
-            };
-            return !is_sending && !self.runner.withholds_ends();
+            let retries =
+                self.temporary.as_ref().is_some_and(|it| it.retries_uploads(now.since(since)))
+                    && !self.reporter.is_node_unknown();
+            let is_sending = files.is_sending(now) || (retries && !files.pending().is_empty());
+            let is_late = self.exits_at().is_some_and(|at| now >= at);
+            return is_late || (!is_sending && !self.runner.withholds_ends());
         }
         // After the timeout, supervisors continue to kill the processes that are left.
         let timeout = self.running.longest_grace().plus(FAREWELL_SPAN);
@@ -589,6 +590,16 @@ impl Agent {
         let report = self.runner.ask(self.env.clock.now()).encode();
         let _ =
             self.env.timeout(RESTART_REPORT_SPAN, self.reporter.link().send_report(report)).await;
+    }
+
+    fn exits_at(&self) -> Option<Instant> {
+        self.temporary.as_ref()?.exits_at(self.leaving_since?)
+    }
+
+    async fn finish_in_time(&mut self, now: Instant) -> AgentEnd {
+        let Some(at) = self.exits_at() else { return self.finish().await };
+        let env = self.env.clone();
+        env.timeout(at.since(now), Box::pin(self.finish())).await.unwrap_or(AgentEnd::Stopped)
     }
 
     /// Sends the last reports and the rest of the output.

@@ -41,7 +41,7 @@ const DELIVERY_RESERVE: Millis = Millis(120_000);
 const GRACE_PARTS: u64 = 10;
 /// How long a leaving agent tries to deliver files that would be lost with it.
 const LAST_DELIVERY_SPAN: Millis = Millis(300_000);
-/// The time in which an agent reports and removes its directory.
+/// The time in which an agent removes its directory.
 const REMOVAL_SPAN: Millis = Millis(3_000);
 /// The load of a full burn-in; the default of `gpu-agent run`.
 const BURN_IN_SECONDS: u32 = 60;
@@ -263,12 +263,18 @@ impl TemporaryNode {
         }
     }
 
-    /// When an agent that leaves gives its files up. None if its engine would deliver them.
-    pub(crate) fn gives_up_at(&self, leaving_since: Instant) -> Option<Instant> {
+    /// True while a leaving agent repeats failed uploads, because nobody else would.
+    pub(crate) fn retries_uploads(&self, leaving_for: Millis) -> bool {
+        self.allocation.shared_stem.is_none() && leaving_for < LAST_DELIVERY_SPAN
+    }
+
+    /// When a leaving agent has to exit, to remove its scratch directory before SIGKILL. That time
+    /// is known only at the expiry.
+    pub(crate) fn exits_at(&self, leaving_since: Instant) -> Option<Instant> {
         let Allocation { expires_at, kill_wait, shared_stem, .. } = &self.allocation;
         let has_expired = expires_at.is_some_and(|at| at <= leaving_since.after(EXPIRY_MARGIN));
-        let left = kill_wait.filter(|_| has_expired).map(|wait| wait.minus(REMOVAL_SPAN));
-        shared_stem.is_none().then(|| leaving_since.after(left.unwrap_or(LAST_DELIVERY_SPAN)))
+        let wait = kill_wait.filter(|_| has_expired && shared_stem.is_none())?;
+        Some(leaving_since.after(wait.minus(REMOVAL_SPAN)))
     }
 
     /// True if the agent has no reason to stay.
