@@ -3,11 +3,12 @@
 import signal
 import subprocess
 import time
+import uuid
 from pathlib import Path
 
 from spillway_e2e import delivery
 from spillway_e2e.harness import Site
-from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, as_user
+from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, as_user, wait_for_file
 
 # The job's work folder is three levels below the directory of its agent.
 PAUSES_ITS_AGENT = 'kill -STOP "$(cat ../../../lock)"'
@@ -19,7 +20,12 @@ class Deliveries(EngineTest):
         self.shared = self.cluster.lab.new_workdir()
         self.shared.chmod(0o1777)
         self.site = self.found("--lend=all=8")
-        self.engine = self.add_engine(self.site, f"--shared-dir={self.shared}", "--guest-user=guest")
+        # The engine's machine differs from those of the jobs in its boot id.
+        boot_id = self.site.directory / "boot_id"
+        boot_id.write_text(str(uuid.uuid4()))
+        script = f'mount --bind {boot_id} /proc/sys/kernel/random/boot_id && exec "$@"'
+        wrapper = ["unshare", "--mount", "sh", "-c", script, "sh"]
+        self.engine = self.add_engine(self.site, f"--shared-dir={self.shared}", "--guest-user=guest", wrapper=wrapper)
         self.ada = User(self.site, "ada")
 
     def kill_allocation(self) -> None:
@@ -90,6 +96,7 @@ class Deliveries(EngineTest):
         self.site.controllers[0].start()
         ended = self.ada.wait(job)
         self.assertEqual([ended["epoch"], ended["exit_code"]], [1, 0], self.ada.run("job", "show", job))
+        self.assertIn("last words", self.ada.logs(job))
         self.assertEqual(delivery.in_results(self.ada, job, "cat 0 1"), "1\n1\n")
         self.wait_until_clean()
         self.assertIn("last words", self.ada.logs(job))
@@ -117,6 +124,19 @@ class Deliveries(EngineTest):
 
 
 class WithoutSharedStorage(EngineTest):
+    def test_an_agent_that_cannot_deliver_removes_its_files_before_it_is_killed(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        ada = User(site, "ada")
+        scratch = ada.home / "scratch"
+        ada.start(f"(cd ../../..; pwd) >{scratch}; touch out; sleep 1000", "--outputs=out", "--time=1m")
+        wait_for_file(site, scratch, "spillway-node")
+        directory = Path(scratch.read_text().strip())
+        self.assertTrue(directory.exists())
+        site.controllers[0].stop()
+        self.cluster.wait_until_idle()
+        self.assertFalse(directory.exists())
+
     def test_nothing_waits_for_a_killed_allocation_and_the_next_one_removes_its_files(self) -> None:
         site = self.found()
         self.add_engine(site, "--max-nodes=1", "--sbatch-option=--exclude=n[4-6]")
@@ -128,6 +148,7 @@ class WithoutSharedStorage(EngineTest):
         ada.wait(job)
         self.assertNotEqual(ada.call("job", "cp", f"{job}:out", ".").returncode, 0)
         self.wait_until_released(site)
+        ada.call("job", "logs", job)
         self.assertLess(delivery.report("nothing waits", time.time() - killed_at), delivery.RESTART_SECONDS_MAX)
         check = ada.start(f'sleep 2; test ! -e "$(cat {ada.home}/scratch)"')
         self.assertEqual(ada.wait(check)["exit_code"], 0)
