@@ -145,6 +145,7 @@ pub fn run_engines(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
     world.knobs.enable_engines();
     setup::populate(&mut world);
+    world.enable_usage(seed);
     let events = run_events(&mut world);
     finish(seed, world, events)
 }

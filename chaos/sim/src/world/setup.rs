@@ -333,6 +333,10 @@ fn allow_engine(world: &mut World, index: usize) {
     if world.clusters.by_site.contains_key(&index) {
         raise_to(world, index, ClusterVersion::SESSIONS);
     }
+    // Some sites keep an earlier version.
+    if world.knobs.has_engines && world.clusters.rng.chance(800) {
+        raise_to(world, index, ClusterVersion::SHARED_ENGINES);
+    }
 }
 
 /// Some of the first site's peers keep an earlier version.
