@@ -128,7 +128,7 @@ crate::message! {
         8 => owner: Option<Box<RequestOwner>>,
         /// The machines on which earlier requests for its attempt have failed.
         9 => avoided: Vec<String>,
-        /// Present once its tasks cannot be running, and its nodes may have left files.
+        /// Present once its nodes are gone, and may have left files.
         550 => delivery: Option<DeliveryOrder>,
     }
 
@@ -137,6 +137,8 @@ crate::message! {
     pub struct DeliveryOrder {
         /// A machine may have failed before its writes reached the storage.
         1 => may_have_crashed: bool,
+        /// Tasks may still be running. Only directories that record their end are delivered.
+        2 => needs_exit: bool,
     }
 
     /// All requests of an engine. The engine cancels every other allocation that has its name.

@@ -96,7 +96,7 @@ fn shape() -> AllocationShape {
 }
 
 fn delivery() -> DeliveryOrder {
-    DeliveryOrder { may_have_crashed: true }
+    DeliveryOrder { may_have_crashed: true, needs_exit: true }
 }
 
 fn request_order() -> RequestOrder {

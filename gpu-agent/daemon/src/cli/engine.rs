@@ -181,6 +181,8 @@ pub(crate) struct DeliverArgs {
     #[arg(long)]
     may_have_crashed: Option<bool>,
     #[arg(long)]
+    needs_exit: bool,
+    #[arg(long)]
     child: bool,
 }
 
@@ -237,8 +239,10 @@ impl CommonArgs {
 
 impl DeliverArgs {
     fn options(&self) -> DeliveryOptions {
-        let order =
-            self.may_have_crashed.map(|may_have_crashed| DeliveryOrder { may_have_crashed });
+        let order = self.may_have_crashed.map(|may_have_crashed| DeliveryOrder {
+            may_have_crashed,
+            needs_exit: self.needs_exit,
+        });
         DeliveryOptions { stem: self.stem.clone(), order, is_child: self.child }
     }
 }

@@ -16,7 +16,7 @@ use fabric_daemon::beside;
 use fabric_quic::env::Env;
 use gpu_agent_core::Runner;
 use specs::codec::Message;
-use specs::fault::Fault;
+use specs::fault::{Fault, FaultCode};
 use specs::id::HeartbeatSeq;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, NodeOrders, NodeReport, NodeTrouble, Outcome};
@@ -42,6 +42,8 @@ use crate::{error, node};
 /// An attempt without an exit is reported as lost only after this time. The leader usually ends it
 /// before, with the cluster's reason.
 const LOSS_DELAY: Millis = Millis(30_000);
+
+pub(super) const NEEDS_EXIT_FLAG: &str = "--needs-exit";
 
 /// How a delivery is started.
 #[derive(Debug, Clone)]
@@ -69,6 +71,7 @@ impl DeliveryOptions {
     pub(super) fn arguments(&self) -> Vec<String> {
         let mut words = vec!["engine".into(), "deliver".into(), self.stem.display().to_string()];
         words.extend(self.order.map(|it| format!("--may-have-crashed={}", it.may_have_crashed)));
+        words.extend(self.order.filter(|it| it.needs_exit).map(|_| NEEDS_EXIT_FLAG.into()));
         words.extend(self.is_child.then(|| "--child".into()));
         words
     }
@@ -158,7 +161,11 @@ fn resume(
 ) -> Result<Option<Runner>, Fault> {
     let attempts = Attempts::below(path);
     attempts.create_all().map_err(error::disk("write", path))?;
-    if attempts.records().map_err(error::disk("read", path))?.is_empty() {
+    let records = attempts.records().map_err(error::disk("read", path))?;
+    if order.needs_exit && records.iter().any(|record| attempts.exit(record.lease).is_none()) {
+        return Err(Fault::new(FaultCode::Busy, "its tasks may run until their lease ends"));
+    }
+    if records.is_empty() {
         return Ok(None);
     }
     let stored = agent_lifetime::last_incarnation(path).zip(registration::load(path));

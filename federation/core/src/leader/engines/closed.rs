@@ -109,9 +109,12 @@ impl ClosedReview<'_> {
         let reported = self.state.nodes_of(self.request).filter(|node| node.source.is_some());
         let remaining: Vec<&Node> = reported.filter(|node| !files.has_left(&node.id)).collect();
         let keeps_files = self.has_engine() && self.allocation.is_some_and(|it| it.keeps_files);
-        if keeps_files && files.delivery.is_none() {
-            files.delivery = self.due_delivery(&remaining, is_released);
-            files.ordered_at = files.delivery.map(|_| now);
+        if keeps_files
+            && files.delivery.is_none_or(|order| order.needs_exit)
+            && let Some(order) = self.due_delivery(&remaining, is_released)
+        {
+            files.delivery = Some(order);
+            files.ordered_at = files.ordered_at.or(Some(now));
         }
         files.ordered_at = files.ordered_at.filter(|_| keeps_files && !self.has_exceeded_limit());
         if !is_released {
@@ -129,15 +132,19 @@ impl ClosedReview<'_> {
             || remaining.iter().all(|node| self.is_abandoned(node, files))
     }
 
-    /// A delivery reports the attempt as ended, so no task may be running.
+    /// A delivery reports the attempt as ended. The proof is the cluster's, the end of the lease, or
+    /// the exit that a supervisor has recorded.
     fn due_delivery(&self, remaining: &[&Node], is_released: bool) -> Option<DeliveryOrder> {
         let patience = if self.has_ended() { Millis::ZERO } else { self.state.terms().node_lease };
-        let are_gone = remaining
-            .iter()
-            .all(|node| self.has_exited(node) || (is_released && self.is_silent(node, patience)));
+        let are_gone = remaining.iter().all(|node| {
+            self.has_exited(node)
+                || ((is_released || self.has_ended()) && self.is_silent(node, patience))
+        });
+        let needs_exit = !is_released && remaining.iter().any(|node| !self.has_exited(node));
         let may_have_crashed =
             remaining.iter().any(|node| !self.has_exited(node) && !eviction::leaves(node));
-        (are_gone && !remaining.is_empty()).then_some(DeliveryOrder { may_have_crashed })
+        (are_gone && !remaining.is_empty())
+            .then_some(DeliveryOrder { may_have_crashed, needs_exit })
     }
 
     fn is_abandoned(&self, node: &Node, files: &RequestFiles) -> bool {

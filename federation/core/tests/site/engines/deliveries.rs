@@ -121,7 +121,10 @@ fn results_are_awaited_only_while_the_engine_keeps_them() {
         lab.report_success(false);
         lab.end_allocation(true, "m1");
         assert!(lab.waits_after(30) && lab.has_request());
-        assert_eq!(lab.delivery, Some(DeliveryOrder { may_have_crashed: false }));
+        assert_eq!(
+            lab.delivery,
+            Some(DeliveryOrder { may_have_crashed: false, needs_exit: false })
+        );
         lab.end_allocation(false, "m1");
         assert!(!lab.waits_after(6) && !lab.has_request());
     }
@@ -151,15 +154,16 @@ fn the_exit_that_a_delivery_finds_counts() {
 }
 
 #[test]
-fn without_proof_a_delivery_waits_for_the_lease_and_distrusts_unsynced_files() {
+fn without_proof_a_delivery_needs_a_recorded_exit_until_the_lease_ends() {
     let mut lab = Lab::new(false);
     lab.host.suspect_silence();
     lab.end_allocation(true, "another machine");
+    lab.pass(30);
     for _ in 0..2 * lab.host.state.terms().node_lease.0 / 1_000 {
         lab.pass(1);
-        assert!(lab.delivery.is_none() || lab.host.state.leases.is_empty());
+        assert!(lab.delivery.unwrap().needs_exit || lab.host.state.leases.is_empty());
     }
-    assert_eq!(lab.delivery, Some(DeliveryOrder { may_have_crashed: true }));
+    assert_eq!(lab.delivery, Some(DeliveryOrder { may_have_crashed: true, needs_exit: false }));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use specs::wire::engine::EngineOrders;
 
 use super::JobNamespace;
 use crate::engines::RequestNames;
+use crate::engines::delivery::NEEDS_EXIT_FLAG;
 use crate::engines::kubernetes::api::ApiError;
 use crate::engines::kubernetes::manifest::Manifest;
 use crate::engines::kubernetes::shared_claim::{DELIVERY_LABEL, DELIVERY_SUFFIX};
@@ -35,8 +36,9 @@ impl JobNamespace {
             let Some(request) = request else { continue };
             wanted.retain(|manifest| manifest.order.request != request);
             finished.extend(has_condition(job, "Complete").then_some(request));
-            let is_deleted = orders.requests.iter().all(|order| order.request != request);
-            if is_deleted || has_condition(job, "Failed") {
+            let order = orders.requests.iter().find(|order| order.request == request);
+            let is_proved = order.and_then(|it| it.delivery).is_some_and(|it| !it.needs_exit);
+            if order.is_none() || (is_proved && needs_exit(job)) || has_condition(job, "Failed") {
                 self.delete(&name).await?;
             }
         }
@@ -60,4 +62,10 @@ impl JobNamespace {
 fn has_condition(job: &Job, kind: &str) -> bool {
     let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|it| it.type_ == kind && it.status == "True")
+}
+
+fn needs_exit(job: &Job) -> bool {
+    let pod = job.spec.iter().flat_map(|spec| &spec.template.spec);
+    let containers = pod.flat_map(|pod| &pod.containers);
+    containers.flat_map(|it| it.args.iter().flatten()).any(|word| word == NEEDS_EXIT_FLAG)
 }
