@@ -15,6 +15,9 @@ use crate::state::{NodeRequest, RequestSpec};
 const CONTENDED_HOLD_SPAN: Millis = Millis(5_000);
 /// The same while none waits. An autoscaler needs this time for the rest of a gang.
 const HOLD_SPAN: Millis = Millis(180_000);
+/// The same without pods, where only an agent reports an obstacle. After an outage of the site, the
+/// agent needs this time to enrol.
+const AGENT_HOLD_SPAN: Millis = Millis(20_000);
 
 /// The order in which waiting jobs get requests. The queue order applies within each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,6 +109,11 @@ impl Obstacles {
                 obstacle == Obstacle::Stalled && !request.spec.avoided.is_empty()
             }
             AllocationPhase::Running if self.is_contended(request) => span >= CONTENDED_HOLD_SPAN,
+            AllocationPhase::Running
+                if request.spec.pod.is_none() && obstacle == Obstacle::Stalled =>
+            {
+                span >= AGENT_HOLD_SPAN
+            }
             AllocationPhase::Running => span >= HOLD_SPAN,
         };
         let held_machines = allocation.phase == AllocationPhase::Running;
