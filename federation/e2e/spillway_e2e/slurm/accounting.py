@@ -25,6 +25,7 @@ AccountingStoragePass={directory}/munge.socket
 AccountingStorageTRES=gres/gpu
 AccountingStorageEnforce=limits,qos
 TaskProlog={directory}/prolog
+PartitionName=single Nodes=ALL PriorityTier=2 PreemptMode=OFF MaxNodes=1
 PartitionName=pausing Nodes=ALL PriorityTier=1 PreemptMode=SUSPEND
 PartitionName=slicing Nodes=ALL PriorityTier=2 PreemptMode=OFF OverSubscribe=FORCE:2
 """
@@ -67,7 +68,7 @@ def start_database() -> None:
     slurm.wait_until("the database listens", (directory / "database.socket").exists)
     (directory / "slurmdbd.conf").write_text(SLURMDBD_CONF.format(directory=directory))
     (directory / "slurmdbd.conf").chmod(0o600)
-    Daemon(slurm, "slurmdbd", ["slurmdbd", "-D"])
+    Daemon(slurm, "slurmdbd", [*cluster().in_directory, "slurmdbd", "-D"])
     slurm.wait_until("slurmdbd answers", lambda: succeeds("sacctmgr", "show", "cluster"))
 
 
@@ -109,6 +110,6 @@ def other_cluster() -> Path:
     settings = settings.replace("NodeName=n[3-6]", "NodeName=n[3-6] State=DOWN")
     file = slurm.directory / "other.conf"
     file.write_text(f"{settings}SlurmctldPort=7817\nSlurmdPort=7818\n")
-    Daemon(slurm, "other", ["env", f"SLURM_CONF={file}", "slurmctld", "-D"])
+    Daemon(slurm, "other", [*cluster().in_directory, f"SLURM_CONF={file}", "slurmctld", "-D"])
     slurm.wait_until("the other cluster answers", lambda: succeeds("sinfo", "--clusters=other"))
     return file

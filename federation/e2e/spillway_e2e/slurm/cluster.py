@@ -57,9 +57,12 @@ class Cluster:
         self.slurm.directory.chmod(0o755)
         self.machines = {name: self.lab.add_machine(int(name[1:])) for name in MACHINES}
         self.configure()
-        self.controller = Daemon(self.slurm, "slurmctld", ["slurmctld", "-D"])
+        # In the foreground, Slurm's daemons write core dumps to their working directory.
+        self.in_directory = ["env", f"--chdir={self.slurm.directory}"]
+        self.controller = Daemon(self.slurm, "slurmctld", [*self.in_directory, "slurmctld", "-D"])
         self.slurmds = {
-            name: Daemon(self.slurm, name, [*enter, "slurmd", "-D"]) for name, enter in self.machines.items()
+            name: Daemon(self.slurm, name, [*enter, *self.in_directory, "slurmd", "-D"])
+            for name, enter in self.machines.items()
         }
         self.wait_until_idle()
 

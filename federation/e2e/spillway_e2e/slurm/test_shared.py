@@ -47,7 +47,7 @@ class Mistakes(SharedTest):
         self.wait_until_released(site, seconds=120)
 
     def wait_for_cause(self, user: User, job: str, cause: str) -> None:
-        deadline = time.monotonic() + 90
+        deadline = time.monotonic() + 45
         while cause not in (why := user.why(job)):
             self.assertLess(time.monotonic(), deadline, why)
             time.sleep(1)
@@ -96,7 +96,7 @@ class Machines(SharedTest):
         self.add_engine(site)
         ada = User(site, "ada")
         submitted = time.monotonic()
-        job = ada.start("hostname", "--retries=0", *flags)
+        job = ada.run("job", "run", "-o", "name", "--gpus-per-node=1", "--retries=0", *flags, "--", "hostname").strip()
         site.wait_until("`job why` names the cause", lambda: f"on n3 reports: {cause}" in ada.why(job), seconds=60)
         self.assertEqual(ada.wait(job)["exit_code"], 0)
         print(f"{cause}: the job ended elsewhere after {time.monotonic() - submitted:.0f} s")
@@ -189,6 +189,26 @@ class Options(SharedTest):
         ada = User(site, "ada")
         self.assertEqual(ada.wait(ada.start("true"))["exit_code"], 0)
         site.wait_until("the warning ends", lambda: "dry run" not in site.run("doctor", check=False), seconds=60)
+
+    def test_a_job_outlasts_a_mistake_in_the_flags_of_its_engine(self) -> None:
+        site = self.found()
+        engine = self.add_engine(site, "--gpu-type=h010")
+        ada = User(site, "ada")
+        self.assertEqual(ada.call("job", "run", "--follow", "--gpus=0", "--", "true").returncode, 0)
+        job = ada.start("true")
+        site.wait_until("`job why` names the dry run", lambda: "dry run" in ada.why(job), seconds=60)
+        engine.stop()
+        engine.command[-1] = "--gpu-type=h100"
+        engine.start()
+        self.assertEqual(ada.wait(job)["exit_code"], 0)
+
+    def test_a_gang_that_exceeds_its_partition_is_refused(self) -> None:
+        site = self.found()
+        self.add_engine(site, partition="single")
+        ada = User(site, "ada")
+        job = ada.run("job", "run", "-o", "name", "--nodes=2", "--gpus-per-node=1", "--", "true").strip()
+        self.assertEqual(ada.wait(job)["state"], "refused")
+        self.assertIn("PartitionNodeLimit", ada.why(job))
 
     def check_no_orphans(self, site: Site) -> None:
         ada = User(site, "ada")

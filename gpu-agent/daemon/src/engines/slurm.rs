@@ -2,6 +2,7 @@
 
 mod batch_script;
 mod commands;
+mod dry_run;
 mod ends;
 mod listing;
 mod node;
@@ -30,6 +31,7 @@ use crate::attempt::isolation::user::JobUser;
 use crate::data_dir::config::Declared;
 use crate::error;
 use commands::{CommandError, SlurmClient};
+use dry_run::FailedDryRun;
 use listing::SlurmJob;
 pub use node::run_node;
 use partition::Partition;
@@ -81,8 +83,8 @@ pub struct Slurm {
     /// The `KillWait` of the cluster at the start of the engine.
     kill_wait: Option<Millis>,
     mistakes: Vec<EngineAdvice>,
-    /// Why the dry run failed; none once Slurm has accepted a request.
-    dry_run: Option<EngineAdvice>,
+    /// Why the dry run failed; none once an accepted request has shown that the options work.
+    dry_run: Option<FailedDryRun>,
     fully_listed_at: Option<Instant>,
     /// The users that had allocations in the last listing, or have submitted since.
     active_uids: BTreeSet<u32>,
@@ -162,9 +164,9 @@ impl Slurm {
             return Err(error::invalid_argument(message).with_hint("`sinfo` lists the partitions"));
         }
         self.refuse_if_new(self.partition.suspension_advice(&self.options).as_ref())?;
-        if let Some(failed) = partition::dry_run(&self.client, &self.options).await {
+        if let Some(failed) = dry_run::run(&self.client, &self.options).await {
             self.refuse_if_new(failed.is_conclusive.then_some(&failed.advice))?;
-            self.dry_run = Some(failed.advice);
+            self.dry_run = Some(failed);
         }
         Ok(())
     }
@@ -269,6 +271,15 @@ impl Slurm {
         newest.take(spare.min(all.len() / 2)).cloned().collect()
     }
 
+    /// True if a reason that is usually permanent may be due to drained or excluded machines.
+    fn may_pass(&self, reason: &str, order: &RequestOrder, orders: &EngineOrders) -> bool {
+        match reason {
+            "PartitionNodeLimit" => self.partition.allows_nodes(order.shape.nodes),
+            "BadConstraints" | "PartitionConfig" => !orders.excluded.is_empty(),
+            _ => false,
+        }
+    }
+
     async fn sbatch(
         &mut self,
         names: &RequestNames,
@@ -284,13 +295,19 @@ impl Slurm {
         self.active_uids.extend(user.map(|user| user.uid.as_raw()));
         match command.run(&self.env).await {
             Ok(printed) => {
-                self.dry_run = None;
+                self.dry_run.take_if(|failed| failed.is_disproved_by(&self.options, order));
                 // A banner may precede the id.
                 let line = printed.trim().lines().next_back().unwrap_or_default();
                 let id = line.split(';').next().unwrap_or_default();
                 Submission::Accepted(format!("Slurm job {id} is submitted"))
             }
             Err(CommandError::NoAnswer(_)) => Submission::Unknown,
+            Err(CommandError::Failed(why))
+                if self.dry_run.as_ref().is_some_and(|it| it.explains(order, &why)) =>
+            {
+                let why = format!("{why}; the engine's own dry run failed in the same way");
+                Submission::Refused(Obstacle::Stalled, why)
+            }
             Err(CommandError::Failed(why)) => Submission::Refused(obstacles::of_refusal(&why), why),
             Err(CommandError::NotRun(why)) => Submission::Refused(Obstacle::Stalled, why),
         }
@@ -315,7 +332,7 @@ impl Cluster for Slurm {
 
     fn advice(&self) -> Vec<EngineAdvice> {
         let mut advice = self.mistakes.clone();
-        advice.extend(self.dry_run.clone());
+        advice.extend(self.dry_run.as_ref().map(|failed| failed.advice.clone()));
         advice.extend(self.shared_dir.is_none().then(|| advice_without_storage("--shared-dir")));
         advice.extend(self.partition.suspension_advice(&self.options));
         advice
@@ -337,6 +354,10 @@ impl Cluster for Slurm {
                 && self.owner_of(order).await.is_some_and(|uid| uid != job.uid)
             {
                 continue;
+            }
+            if order.is_some_and(|order| self.may_pass(&job.reason, order, orders)) {
+                let obstacle = &mut job.allocation.report.obstacle;
+                *obstacle = obstacle.and(Some(Obstacle::Stalled));
             }
             // A leader of an earlier release knows no obstacles, and would keep the request.
             if job.allocation.report.obstacle == Some(Obstacle::Permanent) && order.is_some() {

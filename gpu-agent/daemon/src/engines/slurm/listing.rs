@@ -21,6 +21,7 @@ const NOT_EXECUTABLE: [u32; 2] = [2, 13];
 pub(super) struct SlurmJob {
     pub uid: u32,
     pub is_suspended: bool,
+    pub reason: String,
     pub allocation: ListedAllocation,
 }
 
@@ -82,7 +83,7 @@ fn parse_job(fields: &[&str], names: &RequestNames, program: &Path) -> Option<Sl
             ..AllocationReport::new(request, phase, detail)
         },
     };
-    Some(SlurmJob { uid: uid.parse().ok()?, is_suspended, allocation })
+    Some(SlurmJob { uid: uid.parse().ok()?, is_suspended, reason: reason.to_owned(), allocation })
 }
 
 /// A state of a later Slurm counts as running, which has no consequence for the request.

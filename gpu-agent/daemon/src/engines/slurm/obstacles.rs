@@ -50,14 +50,12 @@ const LIMITED: &[&str] = &[
 ];
 /// Parts of the messages with which Slurm refuses a job that it will never accept.
 const INVALID: &[&str] = &[
-    "Access denied to requested reservation",
     "Invalid GRES specification",
     "Invalid Trackable RESource",
     "Invalid account",
     "Invalid feature specification",
     "Invalid generic resource",
     "Invalid qos specification",
-    "Invalid wckey",
     "Job has invalid qos",
     "Memory required by task is not available",
     "Memory specification can not be satisfied",

@@ -1,31 +1,19 @@
-//! Reads the settings of the engine's partition, and tries its options by a dry run.
+//! Reads the settings of the engine's partition.
 
 use specs::unit::Millis;
 use specs::wire::engine::EngineAdvice;
 
 use super::SlurmOptions;
 use super::commands::{CommandError, SlurmClient, SlurmCommand};
-use super::obstacles::contains_any;
 
-/// Parts of the refusals of a dry run that do not depend on its user.
-const INVALID_OPTIONS: &[&str] = &[
-    "Invalid --",
-    "Invalid feature specification",
-    "Invalid generic resource",
-    "Invalid license",
-    "Invalid partition name",
-    "Requested reservation is invalid",
-    "Unable to open file",
-    "invalid option",
-    "is ambiguous",
-    "unrecognized option",
-];
 /// Slurm assumes this many megabytes for a node without `RealMemory`.
 const MEMORY_UNSET: &str = "1";
 
 #[derive(Default)]
 pub(super) struct Partition {
     pub machines: Vec<String>,
+    /// The nodes that a job may have, such as `2` or `1-infinite`.
+    job_size: String,
     /// Slurm does not know the memory of its nodes, and refuses every request for memory.
     pub lacks_memory: bool,
     /// The setting by which Slurm suspends its jobs.
@@ -34,28 +22,30 @@ pub(super) struct Partition {
     pub federated_as: Option<String>,
 }
 
-/// A dry run that Slurm did not accept.
-pub(super) struct FailedDryRun {
-    /// False if a job may succeed with its own user, account or size.
-    pub is_conclusive: bool,
-    pub advice: EngineAdvice,
-}
-
 impl Partition {
     pub(super) async fn read(client: &SlurmClient, name: &str) -> Result<Self, CommandError> {
         let rows = nodes(client, name).await?;
         let machines = rows.iter().filter_map(|row| row.first().cloned()).collect();
-        let Some([_, _, preemption, sharing]) = rows.first().map(Vec::as_slice) else {
+        let Some([_, _, preemption, sharing, job_size]) = rows.first().map(Vec::as_slice) else {
             return Ok(Self { machines, ..Self::default() });
         };
         let federation = client.run("scontrol", ["show", "federation"]).await.unwrap_or_default();
         let own = federation.lines().find_map(|line| line.strip_prefix("Self:")?.split(':').next());
         Ok(Self {
             machines,
+            job_size: job_size.clone(),
             lacks_memory: rows.iter().all(|row| row.get(1).is_some_and(|it| it == MEMORY_UNSET)),
             suspension: suspension(client, preemption, sharing).await,
             federated_as: own.map(|name| name.trim().to_owned()),
         })
+    }
+
+    /// A bound that is not known allows any number.
+    pub(super) fn allows_nodes(&self, nodes: u32) -> bool {
+        let least = self.job_size.split('-').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+        let most = self.job_size.rsplit('-').next().and_then(|it| it.parse().ok());
+        let has_machines = self.machines.is_empty() || nodes as usize <= self.machines.len();
+        has_machines && (least..=most.unwrap_or(u32::MAX)).contains(&nodes)
     }
 
     /// Slurm also stops the processes that enforce a job's lease, so nothing on the machine can end
@@ -73,27 +63,13 @@ impl Partition {
     }
 }
 
-/// Asks whether Slurm would accept a job of the engine's user for all GPUs of one node.
-pub(super) async fn dry_run(client: &SlurmClient, options: &SlurmOptions) -> Option<FailedDryRun> {
-    let mut command = client.command("sbatch", ["--test-only", "--time=1"]);
-    let gpus = options.declared.as_ref().map_or(0, |declared| declared.count.into());
-    command.arguments.extend(options.sbatch_options.iter().cloned());
-    command.arguments.push(format!("--partition={}", options.partition));
-    command.arguments.extend(options.gres_option(gpus));
-    command.input = "#!/bin/sh\n".into();
-    let why = command.run(&client.env).await.err()?.to_string();
-    let advice = EngineAdvice {
-        problem: format!("in a dry run as the engine's user, {why}"),
-        remedy: "check --partition, --declare, --gpu-type and --sbatch-option".into(),
-    };
-    Some(FailedDryRun { is_conclusive: contains_any(&why, INVALID_OPTIONS), advice })
-}
-
-/// For each node: its name and memory, and the partition's `PreemptMode` and `OverSubscribe`.
+/// For each node: its name and memory, and the partition's `PreemptMode`, `OverSubscribe` and
+/// job size.
 async fn nodes(client: &SlurmClient, name: &str) -> Result<Vec<Vec<String>>, CommandError> {
     let partition = format!("--partition={name}");
-    let text =
-        client.run("sinfo", ["--noheader", "--Node", "--format=%N %m %M %h", &partition]).await?;
+    let text = client
+        .run("sinfo", ["--noheader", "--Node", "--format=%N %m %M %h %s", &partition])
+        .await?;
     Ok(text.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect())
 }
 
