@@ -161,7 +161,8 @@ class User(Client):
         return ended
 
     def why(self, job: str) -> str:
-        return self.run("job", "why", job)
+        done = self.call("job", "why", job)
+        return done.stdout + done.stderr
 
     def logs(self, job: str, *flags: str) -> str:
         return self.run("job", "logs", job, *flags)

@@ -40,7 +40,7 @@ class Mistakes(SharedTest):
         seconds = float(bob.logs(good)) - submitted
         for job in jobs if state == "refused" else jobs[1:]:
             self.wait_for_cause(user, job, cause)
-            self.assertEqual(user.job(job)["state"], state)
+            self.assertEqual((user.wait(job) if state == "refused" else user.job(job))["state"], state)
         print(f"{cause}: the good job started after {seconds:.1f} s, all named it in {time.time() - submitted:.0f} s")
         self.assertLess(seconds, START_SECONDS)
         user.run("job", "cancel", *jobs, check=False)
