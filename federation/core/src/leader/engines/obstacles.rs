@@ -1,6 +1,7 @@
 //! The requests that cannot start, and the requests that wait behind them in a cluster.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use specs::id::{NodeId, NodeRequestId};
 use specs::unit::{Instant, Millis};
