@@ -177,7 +177,7 @@ class Options(SharedTest):
         file = site.directory / "engine.toml"
         file.write_text('partition = "pausing"\nmax_nodes = 1\ndeclare = "h100:4"\nsbatch_option = ["--wait"]\n')
         Daemon(site, "again", ["gpu-agent", "engine", "slurm", f"--dir={engine.directory}", f"--config={file}"])
-        self.wait_for_finding(site, "--allow-suspension")
+        self.wait_for_finding(site, "Slurm can suspend")
         self.wait_for_finding(site, "`--wait`")
         ada = User(site, "ada")
         self.assertEqual(ada.wait(ada.start("true"))["exit_code"], 0)
