@@ -19,6 +19,8 @@ use crate::state::{Node, NodeRequest, State};
 const DELIVERY_SPAN: Millis = Millis(24 * 3_600_000);
 /// The same if their allocation has ended, and its engine does not keep their files.
 const ENDED_DELIVERY_SPAN: Millis = Millis(3_600_000);
+/// The same if their engine keeps the files. It begins again when a silent engine returns.
+const KEPT_SPAN: Millis = Millis(7 * 24 * 3_600_000);
 /// A silent node without files is removed after this many node leases, although its allocation runs.
 const LEASES_UNTIL_ABANDONED: u64 = 3;
 /// How long the next attempt waits for a delivery that does not report.
@@ -34,6 +36,8 @@ pub(super) struct RequestFiles {
     nodes: BTreeMap<NodeId, NodeFiles>,
     /// Since when the request has been closed and without a lease.
     released_since: Option<Instant>,
+    /// When the engine was last suspected after that.
+    engine_silent_at: Instant,
     pub delivery: Option<DeliveryOrder>,
     /// When the delivery was ordered, if the end of the attempt waits for it.
     ordered_at: Option<Instant>,
@@ -121,13 +125,20 @@ impl ClosedReview<'_> {
             return false;
         }
         let released_for = now.since(*files.released_since.get_or_insert(now));
-        if remaining.is_empty() || released_for >= DELIVERY_SPAN {
+        if remaining.is_empty() {
             return true;
         }
-        if keeps_files {
-            return false;
+        let engine = self.state.nodes.get(&self.request.spec.engine);
+        if engine.is_some_and(|engine| engine.suspicion.is_some()) {
+            files.engine_silent_at = now;
         }
-        files.delivery.is_some()
+        // An engine that has not reported the allocation may keep its files.
+        let is_unknown = self.has_engine() && self.allocation.is_none() && self.may_produce_files();
+        if keeps_files || is_unknown {
+            return released_for.min(now.since(files.engine_silent_at)) >= KEPT_SPAN;
+        }
+        released_for >= DELIVERY_SPAN
+            || files.delivery.is_some()
             || (self.has_ended() && released_for >= ENDED_DELIVERY_SPAN)
             || remaining.iter().all(|node| self.is_abandoned(node, files))
     }

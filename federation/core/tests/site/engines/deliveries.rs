@@ -173,7 +173,7 @@ fn a_new_leader_keeps_the_nodes_until_the_engine_has_reported_their_allocation()
     lab.host.leader = Leader::new(lab.host.instant(), 2);
     lab.host.suspect_silence();
     lab.pass(10);
-    lab.host.advance(Millis(2 * 3_600_000));
+    lab.host.advance(Millis(48 * 3_600_000));
     lab.pass(10);
     lab.end_allocation(true, "m1");
     lab.pass(2);
