@@ -1,6 +1,7 @@
 {{/* A JSON list of the engines. Each has `name`, `secret`, `settings`, `namespaces`, `args` and its template `files`. */}}
 {{- define "spillway.engines" -}}
-{{- $first := dict "root" . "name" "engine" "path" "engine" "secret" "bootstrap" "settings" .Values.engine -}}
+{{- $claims := dict }}
+{{- $first := dict "root" . "claims" $claims "name" "engine" "path" "engine" "secret" "bootstrap" "settings" .Values.engine -}}
 [{{ include "spillway.engine" $first }}
 {{- range $key, $own := .Values.engines }}
   {{- if eq $key "kubernetes" }}
@@ -15,7 +16,7 @@
   {{- if gt (len (printf "%s-%s" $.Release.Name $name)) 52 }}
     {{- fail (printf "shorten the name of `engines.%s`: a StatefulSet's name has at most 52 characters" $key) }}
   {{- end }}
-  ,{{ include "spillway.engine" (dict "root" $ "name" $name "path" (printf "engines.%s" $key) "secret" $name "settings" $settings) }}
+  ,{{ include "spillway.engine" (dict "root" $ "claims" $claims "name" $name "path" (printf "engines.%s" $key) "secret" $name "settings" $settings) }}
 {{- end }}]
 {{- end }}
 
@@ -71,6 +72,13 @@
 {{- $namespaces = append $namespaces $engine.guestNamespace | compact | uniq }}
 {{- if has .root.Release.Namespace $namespaces }}
   {{- fail (printf "each namespace of `%s` must differ from the release's namespace, or jobs could read the site's keys" .path) }}
+{{- end }}
+{{- $claim := $engine.sharedClaim | default "" }}
+{{- range $namespaces }}
+  {{- if and (hasKey $.claims .) (ne (get $.claims .) $claim) }}
+    {{- fail (printf "`%s.sharedClaim` must equal that of the other engines in the namespace %s, or jobs could read each other's files" $.path .) }}
+  {{- end }}
+  {{- $_ := set $.claims . $claim }}
 {{- end }}
 {{- $args = concat $args ($engine.flags | default list) }}
 {{- dict "name" .name "secret" .secret "settings" $engine "namespaces" $namespaces "args" $args "files" $files | toJson }}

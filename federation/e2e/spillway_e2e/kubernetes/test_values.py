@@ -27,6 +27,7 @@ class Values(unittest.TestCase):
             "site.trust=provn": "trust",
             "store.storage.storageClass=fast": "storageClass",
             "controller.resources.request.cpu=1": "request",
+            "engines.a40.sharedClaim=work": "engines.a40.sharedClaim",
             "engine.maxNodes=0": "maxNodes",
             "engines.a40.declar=a40:8": "declar",
             "engines.A_40.declare=a40:8": "A_40",
