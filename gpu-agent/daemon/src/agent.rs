@@ -614,6 +614,10 @@ impl Agent {
         if is_shared && has_backlog && !self.reporter.is_node_unknown() {
             return AgentEnd::Undelivered;
         }
+        // The engine cancels the allocation after the last report.
+        if !has_backlog {
+            self.store.job_files.remove_all().await;
+        }
         self.send_final_report(true).await;
         AgentEnd::Stopped
     }

@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import time
 
 from spillway_e2e import delivery
@@ -39,7 +40,7 @@ class Deliveries(ClusterTest):
         self.wait_until_clean()
 
     def test_a_checkpoint_that_misses_the_grace_period_starts_the_next_attempt(self) -> None:
-        job = self.start(self.site, "SAVE_SECONDS=3" + delivery.SAVES_ON_SIGTERM, "--checkpoint=state")
+        job = self.start(self.site, "SAVE_SECONDS=4.3" + delivery.SAVES_ON_SIGTERM, "--checkpoint=state")
         delivery.wait_for_files(self.site, self.shared, "work/ready")
         self.evict_all(5)
         free_at = time.time()
@@ -90,3 +91,7 @@ class Deliveries(ClusterTest):
         [job] = self.site.submit(json.dumps(file))
         self.assertEqual(self.wait(self.site, job)["state"], "refused")
         self.assertIn("no job may use the claim", self.site.run("job", "show", job))
+
+        (self.site.directory / "guest_template").write_text(json.dumps({"spec": file["spec"]}))
+        refused = subprocess.run(self.engine.command, capture_output=True, text=True, check=False)
+        self.assertIn("a template mounts `work`", refused.stderr)

@@ -15,6 +15,8 @@ from spillway_e2e.harness import Client, Daemon, Site, free_port
 from spillway_e2e.trainers.lab import Lab
 
 UIDS = {"ada": 2001, "bob": 2002, "guest": 2003}
+# A supplementary group of all these users.
+PROJECT_GID = 2100
 MACHINES = ["n3", "n4", "n5", "n6"]
 GPUS = 4
 LOGIN_ADDRESS = "10.39.0.1"
@@ -69,6 +71,7 @@ class Cluster:
     def add_users(self) -> None:
         users = "".join(f"{name}:x:{uid}:{uid}::/:/bin/sh\n" for name, uid in UIDS.items())
         groups = "".join(f"{name}:x:{uid}:\n" for name, uid in UIDS.items())
+        groups += f"project:x:{PROJECT_GID}:{','.join(UIDS)}\n"
         for file, lines in [("passwd", users), ("group", groups)]:
             (self.lab.directory / file).write_text(lines + Path("/etc", file).read_text())
             self.lab.shell(f"mount --bind {file} /etc/{file}")

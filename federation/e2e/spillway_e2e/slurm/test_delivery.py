@@ -1,5 +1,6 @@
 """What an allocation leaves on real Slurm. The cluster's KillWait is 5 s."""
 
+import os
 import signal
 import subprocess
 import time
@@ -8,7 +9,7 @@ from pathlib import Path
 
 from spillway_e2e import delivery
 from spillway_e2e.harness import Site
-from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, as_user, wait_for_file
+from spillway_e2e.slurm.cluster import GPUS, PROJECT_GID, EngineTest, User, wait_for_file
 
 # The job's work folder is three levels below the directory of its agent.
 PAUSES_ITS_AGENT = 'kill -STOP "$(cat ../../../lock)"'
@@ -17,7 +18,10 @@ PAUSES_ITS_AGENT = 'kill -STOP "$(cat ../../../lock)"'
 class Deliveries(EngineTest):
     def setUp(self) -> None:
         super().setUp()
-        self.shared = self.cluster.lab.new_workdir()
+        self.shared = self.cluster.lab.new_workdir() / "shared"
+        self.shared.mkdir()
+        os.chown(self.shared.parent, 0, PROJECT_GID)
+        self.shared.parent.chmod(0o2750)
         self.shared.chmod(0o1777)
         self.site = self.found("--lend=all=8")
         # The engine's machine differs from those of the jobs in its boot id.
@@ -107,8 +111,9 @@ class Deliveries(EngineTest):
         job = self.ada.start(f"{PAUSES_ITS_AGENT}; {delivery.FINISHES_ON_DEMAND}", "--outputs=out")
         delivery.finish(self.site, self.shared, 1)
         [directory] = self.shared.iterdir()
-        self.assertNotEqual(subprocess.run([*as_user("bob"), "test", "-r", directory], check=False).returncode, 0)
-        subprocess.run([*as_user("bob"), "mkdir", f"{directory}b"], check=True)
+        as_bob = ["setpriv", "--reuid=bob", "--regid=bob", "--init-groups"]
+        self.assertNotEqual(subprocess.run([*as_bob, "test", "-r", directory], check=False).returncode, 0)
+        subprocess.run([*as_bob, "mkdir", f"{directory}b"], check=True)
         [output] = directory.glob("attempts/*/task-0.out")
         output.unlink()
         output.symlink_to(outside)

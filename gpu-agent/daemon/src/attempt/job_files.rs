@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use fabric_daemon::beside;
 use fabric_files::fetch::Stores;
 use fabric_files::fetch::read_order::ReadOrder;
 use fabric_quic::endpoint::Endpoint;
@@ -200,6 +201,21 @@ impl JobFiles {
     /// The attempts whose files no store has yet.
     pub(crate) fn pending(&self) -> Vec<PendingFiles> {
         self.attempts.values().filter_map(TrackedAttempt::pending).take(PENDING_MAX).collect()
+    }
+
+    /// Deletes the files of all jobs, which can take minutes. Call it only when nothing runs or is
+    /// pending, and the whole directory is removed next.
+    pub(crate) async fn remove_all(&self) {
+        let attempts = self.context.attempts.clone();
+        let removed = beside::run("outbox", move || {
+            let records = attempts.records().unwrap_or_default();
+            let work = records.iter().map(|record| attempts.work(record.lease));
+            for path in work.chain([attempts.outbox_directory(), attempts.cache_directory()]) {
+                // The removal of the whole directory reports what is left.
+                let _ = directory_tree::remove(&path);
+            }
+        });
+        let _ = removed.await;
     }
 
     /// True if the node may have to send files again.

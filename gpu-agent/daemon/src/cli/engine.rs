@@ -184,6 +184,8 @@ pub(crate) struct DeliverArgs {
     needs_exit: bool,
     #[arg(long)]
     child: bool,
+    #[arg(long, requires = "child")]
+    uid: Option<u32>,
 }
 
 impl EngineCommand {
@@ -243,7 +245,7 @@ impl DeliverArgs {
             may_have_crashed,
             needs_exit: self.needs_exit,
         });
-        DeliveryOptions { stem: self.stem.clone(), order, is_child: self.child }
+        DeliveryOptions { stem: self.stem.clone(), order, is_child: self.child, uid: self.uid }
     }
 }
 

@@ -54,6 +54,8 @@ pub struct DeliveryOptions {
     pub order: Option<DeliveryOrder>,
     /// The delivery is a child process of its engine, and ends when its standard input is closed.
     pub is_child: bool,
+    /// The user that the child of a root engine becomes.
+    pub uid: Option<u32>,
 }
 
 /// The stand-in for the agent of one node.
@@ -72,6 +74,7 @@ impl DeliveryOptions {
         let mut words = vec!["engine".into(), "deliver".into(), self.stem.display().to_string()];
         words.extend(self.order.map(|it| format!("--may-have-crashed={}", it.may_have_crashed)));
         words.extend(self.order.filter(|it| it.needs_exit).map(|_| NEEDS_EXIT_FLAG.into()));
+        words.extend(self.uid.map(|uid| format!("--uid={uid}")));
         words.extend(self.is_child.then(|| "--child".into()));
         words
     }
@@ -79,9 +82,13 @@ impl DeliveryOptions {
     /// Hides the engine's machine from a child process. Call it before any thread is started.
     ///
     /// # Errors
-    /// The directories cannot be opened.
+    /// The user is unknown, or the directories cannot be opened.
     pub fn confine(&self) -> Result<(), Fault> {
         let Some(parent) = self.stem.parent().filter(|_| self.is_child) else { return Ok(()) };
+        if let Some(uid) = self.uid {
+            confinement::become_user(uid)
+                .map_err(|why| error::internal(format!("cannot become the user {uid}: {why}")))?;
+        }
         confinement::restrict_to(parent, &self.directories()?)
             .map_err(error::disk("confine the delivery to", parent))
     }
@@ -195,6 +202,9 @@ impl NodeDelivery {
             let now = env.clock.now();
             if self.reporter.is_due(now) {
                 let report = self.report(now);
+                if report.has_left && !has_left {
+                    self.job_files.remove_all().await;
+                }
                 has_left = report.has_left;
                 self.reporter.send(env, now, report.encode());
             }

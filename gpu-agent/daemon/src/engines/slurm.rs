@@ -107,7 +107,10 @@ impl Slurm {
             SbatchOptions::read(&options.sbatch_options);
         options.sbatch_options = kept;
         let program = std::env::current_exe().map_err(error::internal)?;
-        let shared_dir = options.shared_dir.as_deref().map(|path| SharedDir::new(env, path));
+        let shared_dir = options
+            .shared_dir
+            .as_deref()
+            .map(|path| SharedDir::new(env, path, options.is_enrolled));
         let mut slurm = Self {
             env: env.clone(),
             client: SlurmClient { env: env.clone(), cluster },
@@ -333,6 +336,7 @@ impl Cluster for Slurm {
     fn advice(&self) -> Vec<EngineAdvice> {
         let mut advice = self.mistakes.clone();
         advice.extend(self.dry_run.as_ref().map(|failed| failed.advice.clone()));
+        advice.extend(self.shared_dir.as_ref().and_then(|shared| shared.advice.clone()));
         advice.extend(self.shared_dir.is_none().then(|| advice_without_storage("--shared-dir")));
         advice.extend(self.partition.suspension_advice(&self.options));
         advice

@@ -1,12 +1,15 @@
-//! Limits a process to some directories, with Landlock. Links in them then lead nowhere else.
+//! Limits a process to a user's rights, and with Landlock to some directories. Links in them then
+//! lead nowhere else.
 
 #![expect(unsafe_code, reason = "the C library has no functions for Landlock")]
 
+use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use nix::libc;
+use nix::unistd::{User, initgroups, setgid, setuid};
 use rustix::fs::{Mode, OFlags, open};
 
 const EXECUTE: u64 = 1;
@@ -39,6 +42,14 @@ struct Ruleset {
 struct PathBeneath {
     rights: u64,
     handle: i32,
+}
+
+/// Gives up root. The path to the shared folder may need one of the user's supplementary groups.
+pub(super) fn become_user(uid: u32) -> io::Result<()> {
+    let user = User::from_uid(uid.into())?.ok_or_else(|| io::Error::other("it does not exist"))?;
+    initgroups(&CString::new(user.name)?, user.gid)?;
+    setgid(user.gid)?;
+    Ok(setuid(user.uid)?)
 }
 
 /// Restricts the calling thread and all that it starts to `directories`, which are in `parent`. It

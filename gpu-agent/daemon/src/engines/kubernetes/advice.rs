@@ -17,6 +17,7 @@ pub(super) enum NamespaceNeed {
     NetworkPolicies,
     PodDeletion,
     PodWatch,
+    Deliveries,
 }
 
 pub(super) struct NamespaceAdvice {
@@ -58,6 +59,7 @@ impl NamespaceNeed {
         match self {
             Self::Listing | Self::NetworkPolicies => "no job starts",
             Self::Admission => "jobs may not start",
+            Self::Deliveries => "the files of an ended pod are not delivered",
             Self::Secrets => "whoever reads Jobs or Pods sees enrolment tokens",
             Self::Events => "the engine cannot tell why a volume is not mounted",
             Self::Services => "the pods of a gang cannot resolve each other's names",
@@ -74,6 +76,7 @@ impl NamespaceNeed {
             Self::Admission => {
                 "check the namespace's policies and webhooks, and the engine's Role, flags and template"
             }
+            Self::Deliveries => "let its quotas and policies admit a pod with 1 CPU and 1 GiB",
             Self::Secrets => "allow `create` on `secrets` in the engine's Role",
             Self::Events => "allow `list` on `events` in the engine's Role",
             Self::Services => "allow `create` on `services` in the engine's Role",

@@ -5,6 +5,7 @@
 use std::fs;
 use std::time::Duration;
 
+use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 use specs::job::pod::{PodOptions, PodSource};
 use specs::unit::GpuCount;
@@ -32,6 +33,18 @@ const RESTARTS_MAX: u32 = 6;
 pub(super) fn is_named(claim: &str, order: &RequestOrder) -> bool {
     let mut volumes = order.pod.iter().flat_map(|pod| &pod.options.volumes);
     volumes.any(|volume| volume.source == PodSource::Claim && volume.object == claim)
+}
+
+/// True if a container of a template mounts the whole claim.
+pub(super) fn is_exposed(claim: &str, template: &Job) -> bool {
+    let Some(pod) = template.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()) else {
+        return false;
+    };
+    let mounts = pod.containers.iter().flat_map(|it| it.volume_mounts.iter().flatten());
+    let whole = mounts.filter(|mount| mount.sub_path.as_deref().is_none_or(str::is_empty));
+    let names: Vec<&String> = whole.map(|mount| &mount.name).collect();
+    let mounted = pod.volumes.iter().flatten().filter(|volume| names.contains(&&volume.name));
+    mounted.filter_map(|it| it.persistent_volume_claim.as_ref()).any(|it| it.claim_name == claim)
 }
 
 /// Puts the agent's directory into `folder`. The last init container installs the agent.
@@ -80,11 +93,11 @@ pub(super) fn make_delivery(job: &mut Value, options: &KubernetesOptions, order:
     if [&main, &*pod].iter().any(|it| !it["securityContext"]["runAsUser"].is_null()) {
         main["image"] = json!(options.agent_image);
     }
-    let resources = json!({
-        "requests": { "cpu": "100m", "memory": "256Mi" },
-        "limits": { "cpu": "2", "memory": "2Gi" },
-    });
-    let delivery = DeliveryOptions { stem: NODE_STEM.into(), order: Some(order), is_child: false };
+    // A LimitRange may forbid limits above the requests.
+    let amounts = json!({ "cpu": "1", "memory": "1Gi" });
+    let resources = json!({ "requests": amounts, "limits": amounts });
+    let delivery =
+        DeliveryOptions { stem: NODE_STEM.into(), order: Some(order), is_child: false, uid: None };
     let mounts = main["volumeMounts"].as_array().into_iter().flatten();
     let own = mounts
         .filter(|it| it["mountPath"].as_str().is_some_and(|path| NODE_STEM.starts_with(path)));

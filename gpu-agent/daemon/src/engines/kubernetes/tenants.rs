@@ -7,6 +7,7 @@ use specs::fault::Fault;
 use specs::wire::engine::{PodSupport, RequestOrder};
 
 use super::options::{AccountScope, AccountSetting, KubernetesOptions};
+use super::shared_claim;
 use super::template::Template;
 use crate::error;
 
@@ -43,6 +44,14 @@ impl Tenants {
         };
         for scope in tenants.scopes() {
             check_namespace(tenants.namespace(&scope))?;
+            if let Some(claim) = &options.shared_claim
+                && tenants.template(&scope).is_some_and(|it| shared_claim::is_exposed(claim, &it.0))
+            {
+                let message =
+                    format!("a template mounts `{claim}`, which has the files of all jobs");
+                return Err(error::invalid_argument(message)
+                    .with_hint("give --shared-claim a claim of its own, or mount only a subPath"));
+            }
             if scope.peer.is_some() && !tenants.takes_guests() {
                 let message = format!("the settings for {scope} need --guest-template");
                 return Err(error::invalid_argument(message));

@@ -12,12 +12,11 @@ use fabric_daemon::beside;
 use fabric_quic::env::Env;
 use futures::FutureExt;
 use futures::future::RemoteHandle;
-use nix::unistd::User;
 use rustix::process::geteuid;
 use specs::fault::Fault;
 use specs::id::NodeRequestId;
 use specs::unit::Millis;
-use specs::wire::engine::{DeliveryOrder, EngineOrders};
+use specs::wire::engine::{DeliveryOrder, EngineAdvice, EngineOrders};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
@@ -33,12 +32,15 @@ const RETRY_PAUSE: Millis = Millis(10_000);
 /// A file system that hangs delays the engine's other work for this long.
 const LISTING_PATIENCE: Millis = Millis(1_000);
 const MESSAGE_BYTES_MAX: u64 = 1_024;
+const REMEDY: &str = "name a folder with mode 1777 that the compute nodes have at the same path";
 const STICKY: u32 = 0o1000;
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 
 pub(super) struct SharedDir {
     env: Env,
     path: PathBuf,
+    /// Why the last listing failed.
+    pub advice: Option<EngineAdvice>,
     listing: Option<RemoteHandle<io::Result<Vec<NodeFolder>>>>,
     running: BTreeMap<Leftover, RunningDelivery>,
     /// The requests that had a delivery order when the last listing began.
@@ -59,15 +61,17 @@ struct RunningDelivery {
 }
 
 impl SharedDir {
-    pub(super) fn new(env: &Env, path: &Path) -> Result<Self, Fault> {
-        check(path).map_err(|why| {
-            error::invalid_argument(format!("--shared-dir {}: {why}", path.display())).with_hint(
-                "name a folder with mode 1777 that the compute nodes have at the same path",
-            )
-        })?;
+    /// The folder of an enrolled engine may be on a file system that is not mounted yet.
+    pub(super) fn new(env: &Env, path: &Path, is_enrolled: bool) -> Result<Self, Fault> {
+        if let Err(why) = check(path)
+            && (!is_enrolled || why.kind() == io::ErrorKind::InvalidInput)
+        {
+            return Err(error::invalid_argument(advice(path, &why).problem).with_hint(REMEDY));
+        }
         Ok(Self {
             env: env.clone(),
             path: path.to_owned(),
+            advice: None,
             listing: None,
             running: BTreeMap::new(),
             ordered: BTreeSet::new(),
@@ -122,9 +126,12 @@ impl SharedDir {
         });
         let listed = self.env.timeout(LISTING_PATIENCE, listing).await.ok()?;
         self.listing = None;
-        if let Err(error) = &listed {
+        if let Err(error) = &listed
+            && self.advice.is_none()
+        {
             tracing::warn!(%error, "cannot list --shared-dir; no delivery starts until a retry succeeds");
         }
+        self.advice = listed.as_ref().err().map(|why| advice(&self.path, why));
         listed.ok()
     }
 
@@ -138,10 +145,15 @@ impl SharedDir {
         }
         let only_removes = order.is_none();
         tracing::info!(%request, uid, only_removes, "starting a delivery");
-        let options = DeliveryOptions { stem: self.path.join(stem), order, is_child: true };
+        let options = DeliveryOptions {
+            stem: self.path.join(stem),
+            order,
+            is_child: true,
+            uid: own.is_root().then_some(uid),
+        };
         let env = self.env.clone();
         let task = spawn(&self.env, async move {
-            if let Err(error) = run_as(uid, &options).await {
+            if let Err(error) = run_child(&options).await {
                 tracing::warn!(
                     %request, uid, %error,
                     "cannot finish a delivery; its files stay in --shared-dir until a retry succeeds"
@@ -153,6 +165,13 @@ impl SharedDir {
     }
 }
 
+fn advice(path: &Path, why: &io::Error) -> EngineAdvice {
+    EngineAdvice {
+        problem: format!("cannot use --shared-dir {}: {why}", path.display()),
+        remedy: REMEDY.into(),
+    }
+}
+
 fn check(path: &Path) -> io::Result<()> {
     let metadata = path.metadata()?;
     let is_writable = metadata.mode() & WRITABLE_BY_OTHERS != 0;
@@ -161,11 +180,11 @@ fn check(path: &Path) -> io::Result<()> {
     } else if is_writable && metadata.mode() & STICKY == 0 {
         "it has no sticky bit, so users can replace each other's directories"
     } else if !is_writable && (geteuid().is_root() || metadata.uid() != geteuid().as_raw()) {
-        "the users of jobs cannot write it"
+        return Err(io::Error::other("the users of jobs cannot write it"));
     } else {
         return Ok(());
     };
-    Err(io::Error::other(why))
+    Err(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
 fn spawn<T: Send + 'static>(
@@ -178,17 +197,12 @@ fn spawn<T: Send + 'static>(
 }
 
 /// The process gets no variable and no open file of the engine.
-async fn run_as(uid: u32, options: &DeliveryOptions) -> io::Result<()> {
+async fn run_child(options: &DeliveryOptions) -> io::Result<()> {
     // This path also works after an upgrade has replaced the program.
     let mut command = Command::new(THIS_PROGRAM);
     command.arg0("gpu-agent").args(options.arguments()).current_dir("/").kill_on_drop(true);
     command.env_clear().env("RUST_LOG", "error");
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    if geteuid().is_root() {
-        let user = beside::run("users", move || User::from_uid(uid.into())).await??;
-        let user = user.ok_or_else(|| io::Error::other("there is no such Unix user"))?;
-        command.uid(uid).gid(user.gid.as_raw());
-    }
     let mut child = command.spawn()?;
     let _stdin = child.stdin.take();
     let mut message = Vec::new();

@@ -11,6 +11,7 @@ use specs::wire::engine::EngineOrders;
 use super::JobNamespace;
 use crate::engines::RequestNames;
 use crate::engines::delivery::NEEDS_EXIT_FLAG;
+use crate::engines::kubernetes::advice::NamespaceNeed;
 use crate::engines::kubernetes::api::ApiError;
 use crate::engines::kubernetes::manifest::Manifest;
 use crate::engines::kubernetes::shared_claim::{DELIVERY_LABEL, DELIVERY_SUFFIX};
@@ -25,6 +26,7 @@ impl JobNamespace {
     ) -> Result<BTreeSet<NodeRequestId>, ApiError> {
         let mut finished = BTreeSet::new();
         if wanted.is_empty() && !self.may_have_deliveries {
+            self.advice.record(NamespaceNeed::Deliveries, &Ok(()));
             return Ok(finished);
         }
         let which = ListParams::default().labels(&format!("{DELIVERY_LABEL}={}", names.stem()));
@@ -46,14 +48,14 @@ impl JobNamespace {
             let request = manifest.order.request;
             tracing::info!(%request, "starting a delivery");
             let prepared = self.prepare(manifest).await.map_err(ApiError::Failed)?;
-            match self.api.create(&*prepared.job).await.and(prepared.admission) {
-                Ok(()) => {}
-                Err(error @ ApiError::Refused(_)) => tracing::warn!(
-                    %request, %error,
-                    "cannot start a delivery; its files stay in the claim until a retry succeeds"
-                ),
+            let created = match prepared.admission {
+                // The Job may lack the settings for Pod Security.
                 Err(error @ (ApiError::Failed(_) | ApiError::NoAnswer(_))) => return Err(error),
-            }
+                admission @ (Ok(()) | Err(ApiError::Refused(_))) => {
+                    self.api.create(&*prepared.job).await.and(admission)
+                }
+            };
+            self.advice.record(NamespaceNeed::Deliveries, &created);
         }
         Ok(finished)
     }
