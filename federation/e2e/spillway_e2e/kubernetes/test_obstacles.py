@@ -70,14 +70,18 @@ class Mistakes(ClusterTest):
         self.wait_for_log(site, good, "started")
         seconds = time.monotonic() - submitted
         print(f"the good job ran after {seconds:.1f} s", end="; ", file=sys.stderr)
-        while bad := [job for job in bad if cause not in site.run("job", "why", job)]:
+        while bad := [job for job in bad if cause not in self.why(job)]:
             if time.monotonic() - submitted > CAUSE_SECONDS_MAX:
-                self.fail(f"{len(bad)} jobs name no cause: {site.run('job', 'why', bad[0])}")
+                self.fail(f"{len(bad)} jobs name no cause: {self.why(bad[0])}")
             time.sleep(1)
         print(f"all causes after {time.monotonic() - submitted:.1f} s", end=" ", file=sys.stderr)
         listing = ["job", "ls", "--all", "--submitter=ada"]
         site.wait_until(f"all are {state}", lambda: {job["state"] for job in site.items(*listing)} == {state})
         self.assertLess(seconds, START_SECONDS_MAX)
+
+    def why(self, job: str) -> str:
+        answer = self.site.call("job", "why", job)
+        return answer.stdout + answer.stderr
 
     def check_gangs(self, state: str, cause: str, nodes: int) -> None:
         self.nodes_max = nodes
