@@ -57,7 +57,7 @@ class Training(ClusterTest):
         self.engine_rules = REQUIRED_RULES
         advice = self.train(TORCHRUN).run("doctor", check=False)
         for resource in ["secrets", "services", "events"]:
-            self.assertIn(f"`{resource}`", advice)
+            self.assertIn(f"{resource} is forbidden", advice)
 
     def test_a_gang_runs_in_a_restricted_namespace_without_a_template_and_leaves_no_object(self) -> None:
         self.cluster.kubectl("label", "namespace", self.namespace, "pod-security.kubernetes.io/enforce=restricted")
