@@ -135,7 +135,7 @@ impl Obstacles {
         })
     }
 
-    /// Of two gangs that hold each other's machines, only the newer yields.
+    /// The newer gang yields if two hold each other's machines.
     fn is_contended(&self, request: &NodeRequest) -> bool {
         let engine = &request.spec.engine;
         let own = RequestGroup::of(&request.spec);

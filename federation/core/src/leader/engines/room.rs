@@ -34,16 +34,16 @@ pub(super) struct EngineRoom<'a> {
 }
 
 /// A request that may have to give up its room.
-struct Occupant<'a> {
+struct RoomHolder<'a> {
     request: &'a NodeRequest,
     lease: Option<&'a Lease>,
     size: u32,
-    cost: OccupantCost,
+    cost: RoomHolderCost,
 }
 
 /// The lowest is stopped first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct OccupantCost {
+struct RoomHolderCost {
     is_running: bool,
     /// None for a guest.
     priority: Option<u32>,
@@ -143,7 +143,7 @@ impl<'a> EngineRoom<'a> {
         let job = waiting.job;
         let mut attempts = Vec::new();
         let mut guests = Vec::new();
-        for Occupant { request, lease, .. } in victims {
+        for RoomHolder { request, lease, .. } in victims {
             let Some(lease) = lease else {
                 self.withdraw(request);
                 continue;
@@ -185,7 +185,7 @@ impl<'a> EngineRoom<'a> {
         spec: &RequestSpec,
         blocked: &[&NodeRequest],
         checkpoints: &CheckpointTimes,
-    ) -> Option<Vec<Occupant<'a>>> {
+    ) -> Option<Vec<RoomHolder<'a>>> {
         let Self { state, at, .. } = *self;
         let Request { job, pending } = waiting;
         let stops = self.stops().clone();
@@ -194,23 +194,23 @@ impl<'a> EngineRoom<'a> {
         let requests = state.node_requests.values().filter(|it| self.is_in_the_way(it, spec));
         let blocked_ids: BTreeSet<_> = blocked.iter().map(|request| request.id).collect();
         let requests = requests.filter(|request| !blocked_ids.contains(&request.id));
-        let mut occupants: Vec<_> = requests.map(|it| self.occupant(it, checkpoints)).collect();
-        occupants.sort_by_key(|occupant| occupant.cost);
+        let mut holders: Vec<_> = requests.map(|it| self.holder(it, checkpoints)).collect();
+        holders.sort_by_key(|holder| holder.cost);
         let shortfall = self.shortfall(spec);
         let mut victims = Vec::new();
         let mut freed = self.size_of(blocked);
-        for occupant in occupants {
+        for holder in holders {
             if freed >= shortfall || victims.len() == VICTIMS_MAX {
                 break;
             }
-            match occupant.lease {
-                None if occupant.cost.priority < Some(pending.spec.priority) => {}
+            match holder.lease {
+                None if holder.cost.priority < Some(pending.spec.priority) => {}
                 Some(lease) if !state.is_own(&lease.home) && recall::is_recallable(lease, at) => {}
                 Some(lease) if case.may_stop(lease) => case.stop(lease),
                 Some(_) | None => continue,
             }
-            freed += occupant.size;
-            victims.push(occupant);
+            freed += holder.size;
+            victims.push(holder);
         }
         // A large victim can make cheaper ones unnecessary.
         let mut excess = freed.checked_sub(shortfall)?;
@@ -234,20 +234,20 @@ impl<'a> EngineRoom<'a> {
         Some(leases.find_map(|lease| recall::class_of(state, lease)).unwrap_or(declared).clone())
     }
 
-    fn occupant(&self, request: &'a NodeRequest, checkpoints: &CheckpointTimes) -> Occupant<'a> {
+    fn holder(&self, request: &'a NodeRequest, checkpoints: &CheckpointTimes) -> RoomHolder<'a> {
         let state = self.state;
         let lease = state.lease_on(request);
         let priority = match lease {
             Some(lease) => state.is_own(&lease.home).then_some(lease.spec.priority),
             None => engines::waiting_job(state, &request.spec.attempt).map(|it| it.spec().priority),
         };
-        let cost = OccupantCost {
+        let cost = RoomHolderCost {
             is_running: lease.is_some(),
             priority,
             lost_work: lease.map_or(0, |it| recall::lost_work(it, self.at, checkpoints.of(it))),
             age: Reverse(request.id),
         };
-        Occupant { request, lease, size: engine_limits::size(state, &request.spec), cost }
+        RoomHolder { request, lease, size: engine_limits::size(state, &request.spec), cost }
     }
 
     fn release(&mut self, request: &NodeRequest) {

@@ -98,7 +98,7 @@ fn a_blocked_sweep_yields_to_a_colleague_and_names_its_cause() {
 }
 
 #[test]
-fn a_request_at_its_users_limit_keeps_its_place_while_nobody_needs_it() {
+fn a_request_at_its_users_limit_keeps_its_place_while_no_other_job_waits() {
     let mut site = berlin();
     site.submit(1, JobSpec { array: 5, ..gang(1, 8) });
     site.cluster_answers(600, Pending, Some(Obstacle::Limit));
