@@ -328,6 +328,9 @@ impl Leader {
         report.lending_pauses = lend::pauses(state, self.at);
         report.files = self.peer_files(now, state, home);
         report.engine_capacity = engines::offers::capacity(state, home);
+        let classes = report.capacity.iter().chain(&report.engine_capacity).map(|it| &it.class);
+        report.unlent_classes =
+            classes.filter(|it| !lend::lends_any(state, home, it)).cloned().collect();
         report.requests = self.engines().guest_requests(state, home);
         let demand = self.peers.demand_of(home);
         report.obstacles =

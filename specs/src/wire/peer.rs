@@ -242,6 +242,8 @@ crate::message! {
         120 => engine_capacity: Vec<ClassCapacity>,
         121 => requests: Vec<GuestRequest>,
         122 => obstacles: Vec<GuestObstacle>,
+        /// The classes of which the lend rules give this home nothing.
+        123 => unlent_classes: Vec<GpuClass>,
         /// None from a host below `ClusterVersion::SESSIONS`.
         130 => allows_sessions: Option<bool>,
         /// None from a host below `ClusterVersion::USAGE`.

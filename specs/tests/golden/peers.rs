@@ -182,6 +182,7 @@ fn peer_report() -> peer::PeerReport {
         private_data: vec![7],
         engine_capacity: vec![capacity()],
         obstacles: vec![super::engines::guest_obstacle()],
+        unlent_classes: vec![capacity().class],
         requests: vec![super::engines::guest_request()],
         usage: Some(super::usage::of_host()),
     }

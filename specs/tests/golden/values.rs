@@ -823,13 +823,11 @@ pub(crate) fn telling_capacity() -> peer::ClassCapacity {
         node_memory_mib_max: 2_097_152,
         attributes: vec!["fabric=ndr".to_owned()],
         reports_attributes: true,
-        ..carrying_capacity()
+        proven: GpuCount(61),
+        gpu_cpu_milli: 28_000,
+        gpu_memory_mib: 262_144,
+        ..capacity()
     }
-}
-
-pub(crate) fn carrying_capacity() -> peer::ClassCapacity {
-    let proven = GpuCount(61);
-    peer::ClassCapacity { gpu_cpu_milli: 28_000, gpu_memory_mib: 262_144, proven, ..capacity() }
 }
 
 pub(crate) fn site_view() -> client::SiteView {

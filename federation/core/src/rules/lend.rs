@@ -160,6 +160,11 @@ fn is_closed(state: &State, grant: &Grant) -> bool {
     })
 }
 
+/// False if the rules give the home no GPUs of the class.
+pub(crate) fn lends_any(state: &State, home: &SiteId, class: &GpuClass) -> bool {
+    rule_for(state, home, class).is_some_and(|rule| rule.gpus_max > GpuCount::ZERO)
+}
+
 /// True if the rules allow this grant on the current state.
 pub(crate) fn allows(state: &State, home: &SiteId, slots: &[GrantSlot]) -> bool {
     let are_requested =

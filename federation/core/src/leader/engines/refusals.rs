@@ -164,8 +164,8 @@ fn could_host(state: &State, sites: &Sites<'_>, request: Request<'_>, peer: &Pee
     fits::may_leave(state, spec)
         && fits::may_go(state, spec, &peer.site, peer.country)
         && credentials::unshared(state, request.job, spec, &peer.site).is_none()
-        && sites
-            .status(&peer.site)
-            .filter(|status| status.at != Instant(0))
-            .is_none_or(|it| it.capacity.iter().any(|it| could_hold(it, spec)))
+        && sites.status(&peer.site).filter(|status| status.at != Instant(0)).is_none_or(|status| {
+            let mut classes = status.capacity.iter();
+            classes.any(|it| could_hold(it, spec) && !status.unlent_classes.contains(&it.class))
+        })
 }

@@ -99,6 +99,7 @@ pub(super) fn report(
         files: None,
         engine_capacity: Vec::new(),
         obstacles: Vec::new(),
+        unlent_classes: Vec::new(),
         requests: Vec::new(),
         allows_sessions: sessions::allows_guests(state),
         usage: None,

@@ -78,6 +78,7 @@ pub(crate) struct PeerStatus {
     pub has_engines: bool,
     pub requests: BTreeMap<JobId, GuestRequest>,
     pub obstacles: BTreeMap<JobId, GuestObstacle>,
+    pub unlent_classes: Vec<GpuClass>,
     /// When the report arrived.
     pub at: Instant,
 }
