@@ -280,6 +280,7 @@ class Chart(ClusterTest):
         self.assertEqual(self.own("exec", "berlin-web-0", "--", "cat", "/oidc/secret"), "words")
         site = self.log_in()
         site.wait_until("both engines are ready", lambda: site.node_states() == {"kubernetes": "ready", "mig": "ready"})
+        site.run("quota", "set", "vision", "--max=8")
         job = self.start(site, WAITS_FOR_SIGNAL, "--account=vision", "--model=h100-1g")
         self.wait_for_log(site, job, "started")
 
