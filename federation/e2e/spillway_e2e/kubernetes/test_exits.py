@@ -24,8 +24,15 @@ def causes(job: Any) -> list[str]:
 
 
 class Exits(ClusterTest):
-    def running_pod(self) -> str:
-        return self.kubectl("get", "pods", "--field-selector=status.phase=Running", "--output=name").strip()
+    def running_pods(self) -> list[str]:
+        running = "--field-selector=status.phase=Running"
+        return self.kubectl("get", "pods", running, "--output=jsonpath={.items[*].metadata.name}").split()
+
+    def evict(self, pod: str) -> None:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        body = json.dumps({**eviction, "deleteOptions": {"gracePeriodSeconds": 1}})
+        path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/eviction"
+        self.cluster.kubectl("create", f"--raw={path}", "--filename=-", stdin=body)
 
     def check_memory_kill(self, site: Site, command: str) -> None:
         job = self.start(site, f"echo loading; sleep 2; date +%s; {command}", "--memory=300Mi")
@@ -54,27 +61,31 @@ class Exits(ClusterTest):
     def test_exceeded_storage_is_the_exit_of_a_job_and_of_a_gang(self) -> None:
         site = self.found()
         self.add_engine(site, template=SMALL_SCRATCH)
-        script = '[ "$RANK" = {} ] && fallocate -l {} /{}/fill; sleep 600'
-        retried = self.start(site, script.format(0, 2**21, "scratch"), "--retries=1", "--retry-on=exit")
+        script = '[ "${{RANK:-0}}" = {} ] && fallocate -l {} /{}/fill; sleep 600'
+        command = ["sh", "-c", script.format(0, 2**21, "scratch")]
+        pod = {"restartPolicy": "Never", "containers": [{"name": "main", "image": BUSYBOX, "command": command}]}
+        spec = {"backoffLimit": 1, "template": {"spec": pod}}
+        file = site.directory / "job.yaml"
+        file.write_text(json.dumps({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "a"}, "spec": spec}))
+        retried = site.run("job", "run", "-o", "name", str(file)).strip()
         gang = self.start(site, script.format(1, 2**21, "scratch"), "--nodes=2")
         large = self.start(site, script.format(0, 2**30, ".spillway"), "--disk=1Mi")
         for job, attempts, words in [(retried, 2, "EmptyDir"), (gang, 1, "EmptyDir"), (large, 1, "ephemeral")]:
             self.assertEqual(causes(self.wait(site, job)), ["disk-limit"] * attempts, site.run("job", "show", job))
             self.assertIn(words, site.run("job", "show", job))
 
-    def test_an_evicted_job_restarts_at_once_even_if_its_agent_is_killed(self) -> None:
+    def test_an_evicted_gang_restarts_at_once_even_if_its_agents_are_killed(self) -> None:
         site = self.found()
         self.add_engine(site)
         script = '[ "$SPILLWAY_EPOCH" = 2 ] && trap "" TERM; echo "attempt $SPILLWAY_EPOCH"; sleep 600'
-        job = self.start(site, script, "--retries=1")
+        job = self.start(site, script, "--retries=1", "--nodes=2")
         self.wait_for_log(site, job, "attempt 1")
         for epoch in [1, 2]:
-            pod = self.running_pod().removeprefix("pod/")
-            self.assertIn(f"attempt {epoch}\n", self.kubectl("logs", pod, "--container=job"))
-            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
-            body = json.dumps({**eviction, "deleteOptions": {"gracePeriodSeconds": 3}})
-            path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/eviction"
-            self.cluster.kubectl("create", f"--raw={path}", "--filename=-", stdin=body)
+            site.wait_until("both pods run", lambda: len(self.running_pods()) == 2)
+            pods = self.running_pods()
+            self.assertIn(f"attempt {epoch}\n", self.kubectl("logs", pods[0], "--container=job"))
+            for pod in pods:
+                self.evict(pod)
             evicted_at = time.time()
             self.wait_for_log(site, job, f"attempt {epoch + 1}")
             seconds = site.job(job)["attempts"][epoch]["started_ms"] / 1000 - evicted_at
