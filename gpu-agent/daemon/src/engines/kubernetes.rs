@@ -27,8 +27,8 @@ use specs::id::NodeRequestId;
 use specs::job::pod::PodOptions;
 use specs::unit::{GpuCount, Millis};
 use specs::wire::engine::{
-    AllocationShape, EngineAdvice, EngineDescription, EngineOrders, Obstacle, PodRequest,
-    RequestOrder,
+    AllocationPhase, AllocationReport, AllocationShape, EngineAdvice, EngineDescription,
+    EngineOrders, Obstacle, PodRequest, RequestOrder,
 };
 
 use super::{Cluster, RequestNames, advice_without_storage};
@@ -75,6 +75,29 @@ impl Kubernetes {
             Self { settings: JobSettings { env: env.clone(), options, tenants }, namespaces };
         Box::pin(cluster.check()).await?;
         Ok(cluster)
+    }
+
+    /// A request with nodes has not ended just because its namespace refuses the listing.
+    fn add_unlisted(
+        &self,
+        names: &RequestNames,
+        orders: &BTreeMap<NodeRequestId, &RequestOrder>,
+        listed: &mut Vec<ListedAllocation>,
+    ) {
+        let tenants = &self.settings.tenants;
+        for order in orders.values().filter(|order| order.token.is_none()) {
+            let Some(scope) = tenants.scope_of(order) else { continue };
+            let name = tenants.namespace(&scope);
+            let is_refused =
+                self.namespaces.get(name).is_some_and(|it| it.advice.lacks(NamespaceNeed::Listing));
+            if is_refused && listed.iter().all(|it| it.report.request != order.request) {
+                let detail = format!("the engine may not list the namespace {name}");
+                listed.push(ListedAllocation {
+                    id: format!("{name}/{}", names.name(order.request)),
+                    report: AllocationReport::new(order.request, AllocationPhase::Running, detail),
+                });
+            }
+        }
     }
 
     /// Only the site's default settings can stop the engine. Those of one account cost no other.
@@ -209,6 +232,7 @@ impl Cluster for Kubernetes {
             let part = namespace.list(&names, &orders).await.map_err(|error| error.to_string())?;
             listed.extend_from_slice(part);
         }
+        self.add_unlisted(&names, &orders, &mut listed);
         Ok(listed)
     }
 
