@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fabric_quic::env::Env;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod, PodStatus};
 use kube::ResourceExt;
-use kube::api::{Api, WatchEvent, WatchParams};
+use kube::api::{Api, ListParams, WatchEvent, WatchParams};
 use kube::core::Status;
 use parking_lot::Mutex;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::engine::{AllocationEnd, DETAIL_BYTES_MAX};
 
-use super::api::{ApiError, NamespaceApi};
+use super::api::{ApiError, NamespaceApi, call};
 use super::manifest::{ENGINE_LABEL, REQUEST_LABEL};
 use crate::attempt::exceeded_limit::exceeded;
 
@@ -37,6 +37,8 @@ pub(super) struct PodEnds(Arc<Mutex<PodWatch>>);
 #[derive(Default)]
 struct PodWatch {
     is_open: bool,
+    /// A Job was listed since the current call of the watch began.
+    is_needed: bool,
     refusal: Option<Box<Status>>,
     /// By the name of their Job.
     deleted: BTreeMap<String, DeletedPods>,
@@ -52,11 +54,12 @@ impl PodEnds {
     /// The ends among the listed and the deleted pods of a Job.
     pub(super) fn of(&self, api: &NamespaceApi, job: &str, pods: &[&Pod]) -> Vec<AllocationEnd> {
         let mut watch = self.0.lock();
+        watch.is_needed = true;
         let engine = pods.first().and_then(|pod| pod.labels().get(ENGINE_LABEL));
         if let Some(engine) = engine.filter(|_| !watch.is_open) {
             watch.is_open = true;
-            let which = WatchParams::default().labels(&format!("{ENGINE_LABEL}={engine}"));
-            api.env.spawn(Self(self.0.clone()).run(api.env.clone(), api.api(), which));
+            let labels = format!("{ENGINE_LABEL}={engine}");
+            api.env.spawn(Self(self.0.clone()).run(api.env.clone(), api.api(), labels));
         }
         let deleted = watch.deleted.get(job).into_iter().flat_map(|it| it.ends.iter().cloned());
         pods.iter().filter_map(|pod| end_of(pod)).chain(deleted).collect()
@@ -67,25 +70,35 @@ impl PodEnds {
         self.0.lock().refusal.clone().map_or(Ok(()), |status| Err(ApiError::Refused(status)))
     }
 
-    /// Runs one watch. The next listing with a pod starts another.
-    async fn run(self, env: Env, api: Api<Pod>, which: WatchParams) {
-        let ended = env.timeout(WATCH_SPAN, Box::pin(self.follow(&env, &api, &which))).await;
-        if let Ok(Err(kube::Error::Api(status))) = ended
-            && status.is_forbidden()
-        {
-            self.0.lock().refusal = Some(status);
-            env.sleep(WATCH_SPAN).await;
+    /// After a failure, the next listing with a pod starts another watch.
+    async fn run(self, env: Env, api: Api<Pod>, labels: String) {
+        match Box::pin(self.follow(&env, &api, &labels)).await {
+            Ok(()) => {}
+            Err(ApiError::Refused(status)) if status.is_forbidden() => {
+                self.0.lock().refusal = Some(status);
+                env.sleep(WATCH_SPAN).await;
+            }
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot watch pods; the job of a deleted pod may wait for a node lease"
+            ),
         }
         self.0.lock().is_open = false;
     }
 
-    async fn follow(&self, env: &Env, api: &Api<Pod>, which: &WatchParams) -> kube::Result<()> {
-        let mut events = api.watch(which, "0").await?.boxed();
-        while let Some(event) = events.try_next().await? {
-            let mut watch = self.0.lock();
-            watch.refusal = None;
-            if let WatchEvent::Deleted(pod) = event {
-                watch.handle_deletion(env.clock.now(), &pod);
+    /// Watches without a gap while the namespace has Jobs.
+    async fn follow(&self, env: &Env, api: &Api<Pod>, labels: &str) -> Result<(), ApiError> {
+        // An API server with an older etcd refuses a watch that names no version.
+        let listed = call(env, api.list(&ListParams::default().limit(1))).await?;
+        let mut version = listed.metadata.resource_version.unwrap_or_default();
+        let which = WatchParams::default().labels(labels);
+        while std::mem::take(&mut self.0.lock().is_needed) {
+            let since = version.clone();
+            let mut events = call(env, api.watch(&which, &since)).await?.boxed();
+            self.0.lock().refusal = None;
+            while let Ok(Some(event)) = env.timeout(WATCH_SPAN, events.next()).await {
+                let event = event.map_err(|error| ApiError::NoAnswer(error.to_string()))?;
+                version = self.0.lock().handle_event(env.clock.now(), event)?;
             }
         }
         Ok(())
@@ -93,6 +106,20 @@ impl PodEnds {
 }
 
 impl PodWatch {
+    /// Returns the version from which the watch continues.
+    fn handle_event(&mut self, now: Instant, event: WatchEvent<Pod>) -> Result<String, ApiError> {
+        if let WatchEvent::Deleted(pod) = &event {
+            self.handle_deletion(now, pod);
+        }
+        match event {
+            WatchEvent::Added(pod) | WatchEvent::Modified(pod) | WatchEvent::Deleted(pod) => {
+                Ok(pod.metadata.resource_version.unwrap_or_default())
+            }
+            WatchEvent::Bookmark(bookmark) => Ok(bookmark.metadata.resource_version),
+            WatchEvent::Error(status) => Err(ApiError::Failed(status.message)),
+        }
+    }
+
     fn handle_deletion(&mut self, now: Instant, pod: &Pod) {
         self.deleted.retain(|_, pods| now.since(pods.last_at) < RETENTION);
         let Some(job) = pod.labels().get(REQUEST_LABEL) else { return };
