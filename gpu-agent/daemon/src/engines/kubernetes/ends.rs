@@ -23,6 +23,8 @@ use crate::attempt::exceeded_limit::exceeded;
 
 /// The API server ends a watch shortly before this time. A refused one is repeated after it.
 const WATCH_SPAN: Millis = Millis(300_000);
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 /// How long the end of a deleted pod is kept.
 const RETENTION: Millis = Millis(300_000);
 /// The kubelet's messages for a pod that has exceeded its own limit of storage begin with these.
@@ -167,15 +169,20 @@ fn outcome_of(
         let detail = describe(reason, disruption.message.as_deref().unwrap_or_default());
         return Some(Outcome::of(Ending::Lost, detail).by(Cause::Evicted));
     }
-    if exit.is_some_and(|exit| exit.reason.as_deref() == Some("OOMKilled") && exit.exit_code != 0) {
+    if exit
+        .is_some_and(|exit| exit.reason.as_deref() == Some("OOMKilled") && exit.exit_code == KILLED)
+    {
         let detail = "its pod ran out of memory (OOMKilled); raise `spec.resources.memory`";
         return Some(exceeded(Cause::MemoryLimit, detail.into()));
     }
     if is_deleted {
         return Some(Outcome::of(Ending::Lost, "its pod was deleted").by(Cause::Evicted));
     }
-    // The kubelet names the reason of an eviction only after the container's exit.
-    let exit = exit.filter(|it| it.exit_code != 0 || status.phase.as_deref() != Some("Running"))?;
+    // The kubelet names the reason of an eviction only with the pod's final phase. Another container
+    // can delay that phase for ever.
+    let is_final = status.phase.as_deref() != Some("Running");
+    let has_others = pod.spec.as_ref().is_some_and(|spec| spec.containers.len() > 1);
+    let exit = exit.filter(|it| is_final || (has_others && it.exit_code == KILLED))?;
     Some(Outcome::of(
         Ending::Lost,
         format!("its pod's container exited with code {}", exit.exit_code),

@@ -1,9 +1,10 @@
 //! Starts the temporary agent of a pod.
 
 use std::env;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_quic::env::Env;
-use specs::fault::Fault;
+use specs::fault::{Fault, FaultCode};
 use specs::job::pod::{AGENT_FOLDER, INDEX_VARIABLE};
 
 use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions, variable};
@@ -13,7 +14,7 @@ pub(super) const MACHINE_VARIABLE: &str = "SPILLWAY_POD_MACHINE";
 pub(super) const NAME_VARIABLE: &str = "SPILLWAY_POD_NAME";
 
 /// # Errors
-/// This is not the pod of an engine, or the agent cannot start.
+/// This is not the pod of an engine, the agent cannot start, or Kubernetes has ended the pod.
 pub async fn run_pod(
     env: Env,
     options: NodeOptions,
@@ -36,7 +37,17 @@ pub async fn run_pod(
             is_pod: true,
         },
     };
-    temporary::run(env, options, terminated).await
+    let is_terminated = AtomicBool::new(false);
+    let terminated = async {
+        terminated.await;
+        is_terminated.store(true, Ordering::Relaxed);
+    };
+    temporary::run(env, options, terminated).await?;
+    // The kubelet drops the reason of an eviction if the container exits with 0.
+    if is_terminated.load(Ordering::Relaxed) {
+        return Err(Fault::new(FaultCode::Conflict, "Kubernetes has ended this pod"));
+    }
+    Ok(())
 }
 
 /// A container sees only its own GPUs, unless it is privileged. The device plugin may name them.
