@@ -34,7 +34,8 @@ class Failures(EngineTest):
         ada = User(site, "ada")
         impossible = ada.start("true", "--time=2h")
         self.assertEqual(ada.wait(ada.start("true", "--time=1m"))["exit_code"], 0)
-        self.assertIn("PartitionTimeLimit", ada.why(impossible))
+        self.assertEqual(ada.wait(impossible)["state"], "refused")
+        self.assertRegex(ada.why(impossible), "PartitionConfig|PartitionTimeLimit")
 
     def test_a_suspended_job_is_cancelled_before_its_next_attempt(self) -> None:
         site = self.found("--node-lease=30s")

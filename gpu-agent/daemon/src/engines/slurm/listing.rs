@@ -65,6 +65,10 @@ fn parse_job(fields: &[&str], names: &RequestNames, program: &Path) -> Option<Sl
     let state = state.to_lowercase();
     let detail = match phase {
         AllocationPhase::Pending if reason == "None" => format!("Slurm job {id} is {state}"),
+        // Slurm names the limit only in a later scheduling cycle.
+        AllocationPhase::Pending if reason == "PartitionConfig" => format!(
+            "Slurm job {id} is {state} ({reason}): the partition does not allow its time or size"
+        ),
         AllocationPhase::Pending => format!("Slurm job {id} is {state} ({reason})"),
         AllocationPhase::Running => {
             format!("Slurm job {id} is {state} on {nodes}{}", cause.unwrap_or_default())
