@@ -4,6 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use specs::wire::engine::{AllocationPhase, Obstacle, PodRequest};
 
+use super::dependents::SECRET_PREFIX;
 use super::obstacles;
 
 /// A container is in one of these states on its way to running.
@@ -77,6 +78,10 @@ impl JobObjects<'_> {
         let Some(mut condition) = worst else {
             return JobState { phase, condition: JobCondition::new(None, self.progress()) };
         };
+        // The engine creates a Job's Secret only once, so the request has to be repeated.
+        if condition.text.contains(&format!("secret \"{SECRET_PREFIX}")) {
+            return JobState { phase: AllocationPhase::Ended, condition };
+        }
         let wanted = wanted_pods(self.job);
         if (1..wanted).contains(&placed) && condition.machine.is_none() {
             condition.text =
