@@ -114,11 +114,14 @@ class Exits(EngineTest):
         time.sleep(25)
         self.assertEqual([it["ended_ms"] for it in self.ada.job(job)["attempts"]], [None])
 
-    def test_the_time_of_a_silent_agent_is_billed(self) -> None:
+    def test_the_time_of_a_silent_agent_is_billed_under_any_name(self) -> None:
         job = self.start("sleep 600", "--retries=0")
         self.pause_agent()
-        time.sleep(30)
-        self.cluster.run("scancel", "--signal=KILL", *self.cluster.jobs())
+        [allocation] = self.cluster.jobs()
+        time.sleep(5)
+        self.cluster.run("scontrol", "update", f"JobId={allocation}", "JobName=mine")
+        time.sleep(25)
+        self.cluster.run("scancel", "--signal=KILL", allocation)
         self.cluster.wait_until_idle()
         held = time.time() - self.ada.job(job)["attempts"][0]["started_ms"] / 1000
         self.wait_until_released(self.site)

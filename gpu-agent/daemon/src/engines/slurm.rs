@@ -88,6 +88,7 @@ pub struct Slurm {
     fully_listed_at: Option<Instant>,
     /// The users that had allocations in the last listing, or have submitted since.
     active_uids: BTreeSet<u32>,
+    known: listing::KnownJobs,
     options: SlurmOptions,
     /// The path of this program, here and on the compute nodes.
     program: PathBuf,
@@ -121,6 +122,7 @@ impl Slurm {
             dry_run: None,
             fully_listed_at: None,
             active_uids: BTreeSet::new(),
+            known: BTreeMap::new(),
             options,
             program,
             uids: BTreeMap::new(),
@@ -216,6 +218,8 @@ impl Slurm {
                 jobs.extend(self.squeue(names, Some(uid)).await?);
             }
         }
+        self.known =
+            jobs.iter().map(|it| (it.allocation.id.clone(), it.identity.clone())).collect();
         let active = jobs.iter().filter(|it| it.allocation.report.phase != AllocationPhase::Ended);
         self.active_uids = active.map(|job| job.uid).collect();
         if is_full
@@ -236,7 +240,7 @@ impl Slurm {
         let mut arguments = listing::options(&separator);
         arguments.extend(uid.map(|uid| format!("--user={uid}")));
         let text = self.client.run("squeue", arguments).await?;
-        Ok(listing::parse(&text, &separator, names, &self.program))
+        Ok(listing::parse(&text, &separator, names, &self.known, &self.program))
     }
 
     /// A suspended job cannot stop itself when its lease expires, and would resume beside its next
@@ -412,7 +416,8 @@ impl Cluster for Slurm {
 
     async fn cancel(&mut self, names: &RequestNames, which: &Cancellation) {
         // The name protects another job that has this id since a crash of Slurm.
-        let name = format!("--name={}", names.name(which.request));
+        let listed = self.known.get(&which.id).map(|job| job.name.clone());
+        let name = format!("--name={}", listed.unwrap_or_else(|| names.name(which.request)));
         let mut command = self.client.command("scancel", [&name, &which.id]);
         command.arguments.splice(..0, which.only_if_pending.then(|| "--state=PENDING".to_owned()));
         if let Err(error) = command.run(&self.env).await {

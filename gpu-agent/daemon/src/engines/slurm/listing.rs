@@ -1,9 +1,11 @@
 //! Reads the output of `squeue`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use gpu_agent_core::allocations::ListedAllocation;
 use specs::fault::FaultCode;
+use specs::id::NodeRequestId;
 use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle};
 
 use super::obstacles;
@@ -11,14 +13,37 @@ use super::start_problem::StartProblem;
 use crate::engines::RequestNames;
 use crate::remote_shell::expand_hosts;
 
-const FIELDS: [&str; 8] =
-    ["JobID", "UserID", "State", "exit_code", "NodeList", "Name", "Reason", "Comment"];
+const FIELDS: [&str; 9] = [
+    "JobID",
+    "UserID",
+    "State",
+    "exit_code",
+    "NodeList",
+    "Name",
+    "Reason",
+    "Comment",
+    "SubmitTime",
+];
 /// Most machines in the report of one allocation.
 const MACHINES_MAX: usize = 16;
 /// The exit code of `srun` if it cannot execute its program.
 const NOT_EXECUTABLE: [u32; 2] = [2, 13];
 
+/// Recognizes a job after its user has renamed it. Slurm can reuse an id after a crash.
+#[derive(Clone)]
+pub(super) struct JobIdentity {
+    request: NodeRequestId,
+    uid: u32,
+    submit_time: String,
+    /// Its name in the last listing.
+    pub name: String,
+}
+
+/// The jobs of the last listing, by their ids.
+pub(super) type KnownJobs = BTreeMap<String, JobIdentity>;
+
 pub(super) struct SlurmJob {
+    pub identity: JobIdentity,
     pub uid: u32,
     pub is_suspended: bool,
     pub reason: String,
@@ -34,20 +59,31 @@ pub(super) fn options(separator: &str) -> Vec<String> {
     fixed.into_iter().chain([format!("--Format={format}")]).collect()
 }
 
-/// The jobs that have the engine's names.
+/// The jobs that have the engine's names, or had them before.
 pub(super) fn parse(
     text: &str,
     separator: &str,
     names: &RequestNames,
+    known: &KnownJobs,
     program: &Path,
 ) -> Vec<SlurmJob> {
     let fields: Vec<&str> = text.split(separator).collect();
-    fields.chunks(FIELDS.len()).filter_map(|job| parse_job(job, names, program)).collect()
+    fields.chunks(FIELDS.len()).filter_map(|job| parse_job(job, names, known, program)).collect()
 }
 
-fn parse_job(fields: &[&str], names: &RequestNames, program: &Path) -> Option<SlurmJob> {
-    let &[id, uid, state, status, nodes, name, reason, comment] = fields else { return None };
-    let request = names.request(name)?;
+fn parse_job(
+    fields: &[&str],
+    names: &RequestNames,
+    known: &KnownJobs,
+    program: &Path,
+) -> Option<SlurmJob> {
+    let &[id, uid, state, status, nodes, name, reason, comment, submit_time] = fields else {
+        return None;
+    };
+    let uid = uid.parse().ok()?;
+    let before = known.get(id.trim()).filter(|it| it.uid == uid && it.submit_time == submit_time);
+    let request = before.map(|it| it.request).or_else(|| names.request(name))?;
+    let identity = JobIdentity { request, uid, submit_time: submit_time.into(), name: name.into() };
     let id = id.trim().parse::<u64>().ok()?;
     let phase = phase(state);
     let is_suspended = matches!(state, "STOPPED" | "SUSPENDED");
@@ -87,7 +123,7 @@ fn parse_job(fields: &[&str], names: &RequestNames, program: &Path) -> Option<Sl
             ..AllocationReport::new(request, phase, detail)
         },
     };
-    Some(SlurmJob { uid: uid.parse().ok()?, is_suspended, reason: reason.to_owned(), allocation })
+    Some(SlurmJob { identity, uid, is_suspended, reason: reason.to_owned(), allocation })
 }
 
 /// A state of a later Slurm counts as running, which has no consequence for the request.
@@ -127,21 +163,19 @@ fn explain(status: &str, program: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use specs::id::NodeRequestId;
-
     use super::*;
 
     #[test]
     fn only_the_jobs_of_this_engine_are_read() {
         let names = RequestNames::new(&"berlin".parse().unwrap(), &"hpc".parse().unwrap(), &[1]);
         let text = "\
-            7|1000|PENDING|0||spillway-berlin-hpc-01-3|ReqNodeNotAvail, a:b|(null)|\n\
-            8|1000|FAILED|512|n1|spillway-berlin-hpc-01-4|NonZeroExitCode|(null)|\n\
-            9|1000|RUNNING|0|n1|spillway-berlin-hpc-02-4|None|(null)|\n\
-            10|1000|RUNNING|0|n1|spillway-berlin-hpc-01-04|None|(null)|\n\
-            11|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5\n|None|(null)|\n\
-            --me|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5|None|(null)|\n";
-        let jobs = parse(text, "|", &names, Path::new("/bin/agent"));
+            7|1000|PENDING|0||spillway-berlin-hpc-01-3|ReqNodeNotAvail, a:b|(null)|noon|\n\
+            8|1000|FAILED|512|n1|spillway-berlin-hpc-01-4|NonZeroExitCode|(null)|noon|\n\
+            9|1000|RUNNING|0|n1|spillway-berlin-hpc-02-4|None|(null)|noon|\n\
+            10|1000|RUNNING|0|n1|spillway-berlin-hpc-01-04|None|(null)|noon|\n\
+            11|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5\n|None|(null)|noon|\n\
+            --me|1000|RUNNING|0|n1|spillway-berlin-hpc-01-5|None|(null)|noon|\n";
+        let jobs = parse(text, "|", &names, &KnownJobs::new(), Path::new("/bin/agent"));
         let found: Vec<_> = jobs
             .iter()
             .map(|it| (it.allocation.report.request, &*it.allocation.report.detail))
