@@ -68,7 +68,7 @@ class Failures(EngineTest):
         self.wait_until_released(site, seconds=120)
 
     def test_fifty_jobs_finish_while_slurmctld_the_engine_and_the_leader_fail(self) -> None:
-        site = self.found(controllers=3)
+        site = self.found("--node-lease=60s", controllers=3)
         engine = self.add_engine(site, "--max-nodes=8")
         ada = User(site, "ada")
         jobs = ada.start(EXCLUSIVE_WORK.format(work="sleep 8"), "--workdir=.", "--array=50").split()
@@ -78,8 +78,8 @@ class Failures(EngineTest):
         finished.touch()
         finished.chmod(0o666)
         faults = 0
-        while len(set(finished.read_text().split())) < len(jobs):
-            self.assertLess(faults, 200, "the jobs make no progress")
+        # After a crash, slurmctld kills the jobs that it has forgotten. Their leases expire only under a stable leader.
+        while faults < 12 and len(set(finished.read_text().split())) < len(jobs):
             time.sleep(rng.uniform(1, 8))
             victims = [lambda: self.cluster.controller, lambda: engine, site.leader]
             victims[faults % len(victims)]().interrupt(rng)
