@@ -123,6 +123,10 @@ async fn empty(env: &Env, path: PathBuf, order: Option<DeliveryOrder>) -> Result
     let removed = beside::run("delivery", move || {
         // The senders may still be deleting files during the first pass.
         let removed = directory_tree::remove(&path).or_else(|_| directory_tree::remove(&path));
+        // An agent that has just left may have removed it first.
+        if matches!(path.try_exists(), Ok(false)) {
+            return Ok(());
+        }
         removed.map_err(error::disk("remove", &path))
     });
     removed.await.map_err(error::internal)?
