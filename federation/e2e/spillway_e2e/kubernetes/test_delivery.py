@@ -34,7 +34,8 @@ class Deliveries(ClusterTest):
 
     def test_a_gib_of_results_arrives_after_the_time_limit_and_an_eviction(self) -> None:
         job = self.start(self.site, delivery.WRITES_A_GIB, "--time=1m", "--outputs=out")
-        self.assertEqual(self.wait(self.site, job)["state"], "timeout")
+        # `job wait` would wait for the results too.
+        self.site.wait_until("the job times out", lambda: self.site.job(job)["state"] == "timeout")
         self.evict_all(1)
         self.assertTrue(delivery.has_the_gib(self.site, job))
         self.wait_until_clean()
