@@ -148,6 +148,8 @@ crate::message! {
         /// The machines that new allocations must avoid.
         2 => excluded: Vec<String>,
         3 => node_lease: Millis,
+        /// A restore may have lost the requests with lower ids.
+        4 => first_after_restore: NodeRequestId,
     }
 
     /// A request as the cluster has it.

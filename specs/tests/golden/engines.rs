@@ -119,6 +119,7 @@ pub(crate) fn orders() -> EngineOrders {
         requests: vec![request_order()],
         excluded: vec!["node17".into()],
         node_lease: Millis(300_000),
+        first_after_restore: NodeRequestId(5),
     }
 }
 

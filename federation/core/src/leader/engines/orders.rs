@@ -2,10 +2,12 @@
 
 use alloc::string::String;
 
+use specs::id::NodeRequestId;
 use specs::unit::Timestamp;
 use specs::wire::agent::NodeOrders;
 use specs::wire::engine::{EngineOrders, RequestOrder};
 
+use crate::apply::era::{era, first_of_era};
 use crate::rules::engines;
 use crate::state::{NodeRequest, State};
 
@@ -16,6 +18,7 @@ pub(crate) fn complete(state: &State, at: Timestamp, orders: &mut NodeOrders) {
         orders.engine = Some(EngineOrders {
             requests: requests.collect(),
             node_lease: state.terms().node_lease,
+            first_after_restore: NodeRequestId(first_of_era(era(state.last_node_request.0))),
             excluded: engine.excluded_at(at).map(|it| it.machine.clone()).collect(),
         });
     }

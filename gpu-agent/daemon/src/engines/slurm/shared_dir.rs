@@ -102,6 +102,8 @@ impl SharedDir {
             let Some(request) = names.request(&stem) else { continue };
             let leftover = Leftover { request, uid };
             match wanted.get(&request) {
+                // The directory may have the only copy of a result.
+                None if request < orders.first_after_restore => {}
                 None => self.start(leftover, &stem, None),
                 // Any user can give a directory such a name.
                 Some(&Some(order)) if owners.get(&request) == Some(&uid) => {
