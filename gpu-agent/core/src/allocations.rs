@@ -126,7 +126,14 @@ impl Allocations {
                 self.known.extend(ended.map(|report| (request, report)));
                 continue;
             };
-            self.known.insert(request, main.report.clone());
+            // Slurm lists a submission that it has refused as a failed job, without the reason.
+            let is_refused = self
+                .known
+                .get(&request)
+                .is_some_and(|it| it.phase == AllocationPhase::Ended && it.obstacle.is_some());
+            if !is_refused || main.report.phase != AllocationPhase::Ended || order.token.is_none() {
+                self.known.insert(request, main.report.clone());
+            }
             let pending = all.iter().filter(|it| it.report.phase == AllocationPhase::Pending);
             let needless = pending.filter(|it| it.id != main.id || order.token.is_none());
             cancellations.extend(needless.map(|allocation| cancel(allocation, true)));
@@ -288,6 +295,18 @@ mod tests {
         assert_eq!(allocations.list_interval(), IDLE_LIST_INTERVAL);
         assert!(allocations.handle_orders(Revision(2), orders(true)));
         assert_eq!(allocations.list_interval(), LIST_INTERVAL_MIN);
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_reason_when_the_cluster_lists_it() {
+        let mut allocations = started(true);
+        allocations.handle_listing(&[]);
+        allocations.handle_submission(
+            REQUEST,
+            Submission::Refused(Obstacle::Permanent, "too large".into()),
+        );
+        allocations.handle_listing(&[listed("1", Ended)]);
+        assert_eq!(allocations.reports()[0].detail, "too large");
     }
 
     #[test]
