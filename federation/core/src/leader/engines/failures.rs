@@ -10,6 +10,7 @@ use specs::codec::Message;
 use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::version::ClusterVersion;
+use specs::wire::engine::AllocationShape;
 
 use crate::rules::engines;
 use crate::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
@@ -108,6 +109,8 @@ pub(super) struct GroupFailures {
     held_at: Option<Instant>,
     claim_pause: Millis,
     claims_at: Instant,
+    /// Present if the last obstacle was permanent. Another shape may be its correction.
+    refused_shape: Option<AllocationShape>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -160,7 +163,9 @@ impl Failures {
 
     /// True if other jobs may be delayed or stopped for this request.
     pub(super) fn may_claim(&self, now: Instant, spec: &RequestSpec) -> bool {
-        self.groups.get(&RequestGroup::of(spec)).is_none_or(|failures| now >= failures.claims_at)
+        self.groups.get(&RequestGroup::of(spec)).is_none_or(|failures| {
+            now >= failures.claims_at || failures.refused_shape.is_some_and(|it| it != spec.shape)
+        })
     }
 
     /// The users with a recent failure.
@@ -209,7 +214,9 @@ impl Failures {
             .or_default()
             .insert(spec.engine.clone(), failures);
         if failure.kind != FailureKind::Gpu {
-            self.groups.entry(RequestGroup::of(spec)).or_default().add(now, failure);
+            let group = self.groups.entry(RequestGroup::of(spec)).or_default();
+            group.refused_shape = (failure.kind == FailureKind::Permanent).then_some(spec.shape);
+            group.add(now, failure);
         }
     }
 

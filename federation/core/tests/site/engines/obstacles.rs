@@ -118,6 +118,20 @@ fn a_gang_that_has_yielded_keeps_no_room_from_later_jobs() {
 }
 
 #[test]
+fn only_the_correction_of_a_refused_job_takes_room_from_others() {
+    for (minutes, requested) in [(600, BOBS_JOB), (60, 2)] {
+        let mut site = berlin();
+        let urgent = JobSpec { priority: 100, time_limit: Millis(600 * 60_000), ..gang(1, 8) };
+        site.submit(1, urgent.clone());
+        site.cluster_answers(3, Ended, Some(Obstacle::Permanent));
+        site.bob_submits(&gang(3, 8));
+        site.submit(2, JobSpec { time_limit: Millis(minutes * 60_000), ..urgent });
+        site.cluster_answers(35, Pending, None);
+        assert_eq!(site.requested_jobs(), [requested]);
+    }
+}
+
+#[test]
 fn a_permanent_obstacle_ends_the_jobs_and_others_go_first() {
     let mut site = berlin();
     site.submit(1, JobSpec { array: 50, ..gang(1, 8) });
