@@ -52,6 +52,7 @@ engine:
   namespace: ""
   # The GPUs of one node, such as h100:8. Without it, only jobs without GPUs run.
   declare: ""
+  # Jobs may request the GPUs of this many nodes, and as many pods without GPUs.
   maxNodes: 16
   # The GPUs' resource name, if it is not nvidia.com/gpu.
   gpuResource: ""

@@ -67,7 +67,7 @@ pub(crate) struct CommonArgs {
     /// here.
     #[arg(long, value_name = "CLASS:COUNT")]
     declare: Option<Declared>,
-    /// The most nodes that all requests have together, pending or running.
+    /// Limits all requests to the GPUs of this many nodes, and as many nodes without GPUs.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     max_nodes: u32,
     /// An attribute of the cluster's nodes that jobs can require; may be repeated.
