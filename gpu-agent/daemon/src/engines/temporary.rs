@@ -71,9 +71,9 @@ pub struct NodeOptions {
     pub token: Token,
     /// The node's name is this and its rank.
     pub name_prefix: String,
-    /// See [`Allocation::kill_wait`].
+    /// See `Allocation::kill_wait`.
     pub kill_wait: Option<Millis>,
-    /// See [`Allocation::shared_stem`].
+    /// See `Allocation::shared_stem`.
     pub shared_stem: Option<PathBuf>,
     pub gpus: usize,
     pub class: Option<GpuClass>,
