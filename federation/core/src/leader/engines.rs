@@ -54,10 +54,12 @@ pub(crate) struct Engines {
     blocked_groups: BTreeMap<RequestGroup, String>,
     /// The hosts whose engines have refused a job of this site, and why.
     host_refusals: BTreeMap<RequestedAttempt, BTreeMap<SiteId, String>>,
+    /// Since when each refused job has waited for peers that are not full.
+    peer_waits: BTreeMap<RequestedAttempt, Instant>,
     pub advice: BTreeMap<NodeId, Vec<EngineAdvice>>,
 }
 
-specs::collections!(Engines: requests, failures, blocked_groups, host_refusals, advice);
+specs::collections!(Engines: requests, failures, blocked_groups, host_refusals, peer_waits, advice);
 
 #[derive(Debug, Clone, Default)]
 struct TrackedRequest {

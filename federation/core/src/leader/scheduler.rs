@@ -173,7 +173,7 @@ impl Scheduler {
         if plan.has_engines {
             let waiting = &self.pending_jobs.requests(state, &waiting_for_engines);
             let sites = peers.sites(clock, state);
-            commands.extend(self.engines.refuse(at, state, waiting, &sites, indexes));
+            commands.extend(self.engines.refuse(clock, state, waiting, &sites, indexes));
             let claims = self.preemption.claims().iter().chain(self.recalls.claims());
             let claiming = &claims.map(|claim| claim.job).collect::<Vec<_>>();
             let capacity = indexes.capacity();

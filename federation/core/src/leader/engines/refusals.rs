@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use specs::id::SiteId;
 use specs::job::JobSpec;
-use specs::unit::{Instant, Timestamp};
+use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::engine::{DETAIL_BYTES_MAX, GuestObstacle};
 use specs::wire::peer::Demand;
@@ -15,6 +15,7 @@ use specs::wire::peer::Demand;
 use super::failures::RequestGroup;
 use super::{Engines, candidates};
 use crate::command::{Command, RefuseJobs, RefusedJob};
+use crate::leader::clock::LeaderClock;
 use crate::leader::indexes::Indexes;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::sites::Sites;
@@ -24,27 +25,31 @@ use crate::state::{Peer, RequestSpec, State};
 
 /// Most jobs in one command, and in one report to a home.
 const JOBS_MAX: usize = 256;
+/// How long a refused job waits for peers that are not full. Their reports do not show whether their
+/// nodes and lend rules will ever allow it.
+const PEER_WAIT_SPAN: Millis = Millis(300_000);
 
 impl Engines {
     /// Proposes the end of the waiting jobs that have no place left.
     pub(crate) fn refuse(
         &mut self,
-        at: Timestamp,
+        clock: LeaderClock,
         state: &State,
         waiting: &[Request<'_>],
         sites: &Sites<'_>,
         indexes: &mut Indexes,
     ) -> Option<Command> {
         self.record_hosts(state, sites);
+        self.peer_waits.retain(|attempt, _| engines::waiting_job(state, attempt).is_some());
         if state.version < ClusterVersion::SHARED_ENGINES {
             return None;
         }
         let refused = waiting.iter().filter_map(|request| {
-            let refused = self.refusal(state, *request, sites)?;
+            let refused = self.refusal(clock.now, state, *request, sites)?;
             (!has_own_nodes(state, indexes, &request.pending.spec)).then_some(refused)
         });
         let jobs: Vec<RefusedJob> = refused.take(JOBS_MAX).collect();
-        (!jobs.is_empty()).then_some(Command::RefuseJobs(RefuseJobs { jobs, at }))
+        (!jobs.is_empty()).then_some(Command::RefuseJobs(RefuseJobs { jobs, at: clock.at }))
     }
 
     /// A job asks its hosts in turn, so their refusals arrive at different times.
@@ -70,7 +75,8 @@ impl Engines {
 
     /// None unless an engine or a host has refused the job, and no other could run it.
     fn refusal(
-        &self,
+        &mut self,
+        now: Instant,
         state: &State,
         request: Request<'_>,
         sites: &Sites<'_>,
@@ -81,14 +87,22 @@ impl Engines {
             return None;
         }
         let specs = candidates::for_own_job(state, request.job, &request.pending.spec);
-        let mut others = state
+        let others = state
             .peers
             .values()
             .filter(|peer| by_hosts.is_none_or(|it| !it.contains_key(&peer.site)));
         let may_leave = specs.is_empty() || !request.job.is_homebound();
-        if !self.has_given_up(&specs)
-            || (may_leave && others.any(|it| could_host(state, sites, request, it)))
-        {
+        if !self.has_given_up(&specs) {
+            self.peer_waits.remove(&attempt);
+            return None;
+        }
+        let hosts: Vec<&Peer> =
+            others.filter(|peer| may_leave && could_host(state, sites, request, peer)).collect();
+        let since = self.peer_waits.entry(attempt.clone()).or_insert(now);
+        if hosts.iter().any(|peer| is_queued_at(sites, request, peer)) {
+            *since = now;
+        }
+        if !hosts.is_empty() && now.since(*since) < PEER_WAIT_SPAN {
             return None;
         }
         let why = self.obstacle(&specs).or_else(|| by_hosts?.values().next().cloned())?;
@@ -168,4 +182,13 @@ fn could_host(state: &State, sites: &Sites<'_>, request: Request<'_>, peer: &Pee
             let mut classes = status.capacity.iter();
             classes.any(|it| could_hold(it, spec) && !status.unlent_classes.contains(&it.class))
         })
+}
+
+/// True if the job waits in the peer's cluster, or for its busy GPUs. The GPUs of engines are never
+/// reported as free.
+fn is_queued_at(sites: &Sites<'_>, request: Request<'_>, peer: &Peer) -> bool {
+    let Some(status) = sites.status(&peer.site) else { return false };
+    let spec = &*request.pending.spec;
+    let is_full = status.capacity.iter().any(|it| could_hold(it, spec) && it.free < spec.gpus());
+    status.request_for(request.job).is_some() || (is_full && !status.has_engines)
 }

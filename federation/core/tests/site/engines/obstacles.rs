@@ -173,6 +173,23 @@ fn a_job_ends_once_its_home_and_its_host_have_refused_it() {
 }
 
 #[test]
+fn a_refused_gang_ends_if_an_idle_peer_does_not_take_it() {
+    let mut home = berlin();
+    let mut host = current_site("giga");
+    host.start_agent("g1", 8);
+    home.join("giga");
+    host.join("berlin");
+    home.submit(1, gang(2, 4));
+    for _ in 0..29 {
+        exchange(&mut home, &mut host);
+        home.cluster_answers(10, Ended, Some(Obstacle::Permanent));
+    }
+    assert_eq!(home.state_of(1), JobState::Queued);
+    home.cluster_answers(20, Pending, None);
+    assert!(home.refusal_of(1).contains(WORDS));
+}
+
+#[test]
 fn half_gangs_leave_the_cluster_when_another_job_waits_there() {
     let mut site = berlin();
     site.submit(1, JobSpec { array: 5, ..gang(2, 2) });
