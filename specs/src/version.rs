@@ -80,6 +80,8 @@ impl ClusterVersion {
     pub const TENANT_SEPARATION: Self = Self(26);
     /// Engines that keep their users apart: `specs/decisions/0078-requests-that-cannot-start.md`.
     pub const SHARED_ENGINES: Self = Self(27);
+    /// Slurm's commands, and its meaning of resources: `specs/decisions/0081-script-resources.md`.
+    pub const SLURM_COMMANDS: Self = Self(28);
 
     #[must_use]
     pub fn next(self) -> Self {
