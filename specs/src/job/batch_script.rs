@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::script_resources::ScriptResources;
 use super::{ARRAY_MAX, JobSpec, JobSpecError, WORKDIR_BYTES_MAX};
 
 /// Most tasks of a script.
@@ -42,6 +43,8 @@ crate::message! {
         9 => first_number: u64,
         /// The job repeats only the element at this position of the array's indexes.
         10 => repeated: Option<u32>,
+        /// If absent, the job's nodes are fixed, and all steps and tasks share their GPUs.
+        600 => resources: Option<ScriptResources>,
     }
 }
 

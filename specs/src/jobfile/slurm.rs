@@ -77,6 +77,7 @@ impl RawSlurm {
             signals_script: raw.signal_script.unwrap_or_default(),
             first_number: 0,
             repeated: raw.element,
+            resources: None,
         })))
     }
 }
