@@ -54,9 +54,10 @@ const CRATES: &[Rule] = &[
         may_use: &["specs", "fabric/quic", "fabric/daemon"],
         kind: Kind::Shell,
     },
+    Rule { path: "federation/slurm", may_use: &["specs"], kind: Kind::Shell },
     Rule {
         path: "federation/client",
-        may_use: &["specs", "fabric/quic", "fabric/files"],
+        may_use: &["specs", "federation/slurm", "fabric/quic", "fabric/files"],
         kind: Kind::Shell,
     },
     Rule { path: "federation/oidc", may_use: &["specs", "fabric/daemon"], kind: Kind::Shell },
@@ -98,6 +99,7 @@ const CRATES: &[Rule] = &[
         // The emulator as a file that the program carries, and in tests: it stands in for the driver.
         may_use: &[
             "specs",
+            "federation/slurm",
             "gpu-agent/core",
             "gpu-agent/emulator",
             // In tests.
@@ -126,6 +128,7 @@ const CRATES: &[Rule] = &[
             "federation/controller",
             "federation/harness",
             "federation/replay",
+            "federation/slurm",
             "federation/store",
             "fabric/files",
             "fabric/quic",

@@ -1,0 +1,1 @@
+//! Slurm's options, batch scripts and commands, for clients and agents.
