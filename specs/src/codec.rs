@@ -622,7 +622,7 @@ impl<T: Value> Value for Arc<T> {
 
 /// A message that decodes to its default when absent and is not encoded when it is the default. It
 /// is used for fields that were added to an existing message.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OrDefault<T>(pub T);
 
 impl<T> core::ops::Deref for OrDefault<T> {

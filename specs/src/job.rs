@@ -15,6 +15,7 @@ pub mod output_files;
 pub mod packed;
 pub mod pod;
 pub mod progress;
+mod reshape;
 pub mod script_resources;
 pub mod secrets;
 pub(crate) mod variables;

@@ -233,6 +233,7 @@ mod tests {
             memory_mib: 0,
             time_limit: Millis::ZERO,
             is_exclusive: false,
+            deferred: specs::codec::OrDefault::default(),
             disk_mib: 0,
         };
         let token = has_token.then(String::new);

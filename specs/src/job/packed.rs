@@ -13,6 +13,8 @@ use crate::unit::{Millis, Timestamp};
 
 /// The number of [`JobSpec::priority`] on the wire.
 const PRIORITY_TAG: u32 = 3;
+/// The number of [`JobSpec::nodes`] on the wire.
+const NODES_TAG: u32 = 4;
 /// The number of [`JobSpec::gpus_per_node`] on the wire.
 const GPUS_TAG: u32 = 6;
 /// The number of [`JobSpec::time_limit`] on the wire.
@@ -202,6 +204,14 @@ impl PackedSpec {
     /// spec.
     pub fn append_placement_fields(&self, out: &mut Vec<u8>) {
         out.push(self.has_host_network().into());
+        if let Some(script) = self.field::<super::batch_script::BatchScript>(SCRIPT_TAG)
+            && let Some(resources) = script.resources
+        {
+            resources.put(out);
+            for count in [script.tasks, script.tasks_per_node, script.cpus_per_task] {
+                count.put(out);
+            }
+        }
         if self.append_except(&FOR_NO_PLACE, out).is_err() {
             out.extend_from_slice(&self.0);
         }
@@ -242,7 +252,19 @@ impl PackedSpec {
     /// True for a job without GPUs. Decodes only their number.
     #[must_use]
     pub fn is_cpu_only(&self) -> bool {
-        self.field::<u32>(GPUS_TAG).unwrap_or_default() == 0
+        self.gpus_per_node() == 0
+    }
+
+    /// Decodes only this field.
+    #[must_use]
+    pub fn gpus_per_node(&self) -> u32 {
+        self.field(GPUS_TAG).unwrap_or_default()
+    }
+
+    /// Decodes only this field.
+    #[must_use]
+    pub fn nodes(&self) -> u32 {
+        self.field(NODES_TAG).unwrap_or_default()
     }
 
     /// True for `spec.network: host`. Decodes only the launch options.

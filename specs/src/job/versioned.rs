@@ -284,6 +284,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| !spec.secrets.all.is_empty(),
         reset: |spec| spec.secrets = OrDefault::default(),
     },
+    VersionedField {
+        name: "`spec.slurm.options`",
+        since: ClusterVersion::SLURM_COMMANDS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.cluster.as_ref().is_some_and(|options| !options.passed.is_empty()),
+        reset: |spec| spec.cluster.iter_mut().for_each(|options| options.passed.clear()),
+    },
 ];
 
 impl JobSpec {

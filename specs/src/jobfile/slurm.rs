@@ -1,6 +1,7 @@
 //! `spec.slurm`: the options for Slurm engines, and the settings of a batch script.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use serde::Deserialize;
@@ -23,6 +24,8 @@ pub struct RawSlurm {
     pub qos: Option<String>,
     /// The features that the allocated nodes must have, as for `sbatch --constraint`.
     pub constraint: Option<String>,
+    /// Further options of `sbatch` for the allocation, such as `reservation`, by their long names.
+    pub options: Option<BTreeMap<String, String>>,
     /// Makes the command a batch script: it gets the `SLURM_*` variables and `srun`, and its output
     /// files have the placeholders of `sbatch`. Needs `startsOn: first`.
     pub script: Option<RawBatchScript>,
@@ -60,6 +63,7 @@ impl RawSlurm {
             account: self.account.clone().unwrap_or_default(),
             qos: self.qos.clone().unwrap_or_default(),
             constraint: self.constraint.clone().unwrap_or_default(),
+            passed: self.options.clone().unwrap_or_default(),
         };
         (!options.is_empty()).then(|| Box::new(options))
     }

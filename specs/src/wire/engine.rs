@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::codec::OrDefault;
 use crate::gpu::BurnInTier;
 use crate::id::{Epoch, GpuClass, JobId, NodeId, NodeRequestId, SiteId};
 use crate::job::cluster_options::ClusterOptions;
@@ -24,6 +25,10 @@ pub const ATTEMPT_ATTRIBUTE: &str = "spillway/attempt";
 pub const MACHINE_ATTRIBUTE: &str = "spillway/machine";
 /// The attribute of a temporary node that has the id of its Slurm job, or the name of its pod.
 pub const ALLOCATION_ATTRIBUTE: &str = "spillway/allocation";
+/// The attribute of an engine and its nodes that has the kind of its cluster.
+pub const ENGINE_ATTRIBUTE: &str = "spillway/engine";
+/// The [`EngineDescription::kind`] of a Slurm engine.
+pub const SLURM_KIND: &str = "slurm";
 
 crate::enumeration! {
     /// The state of a request in the cluster.
@@ -67,6 +72,9 @@ crate::message! {
         7 => pods: Option<PodSupport>,
         /// It has a Unix user for each account of its guests. The log has it from site version 27.
         500 => separates_guests: bool,
+        /// The size of its usual machine; zero if unknown. The log has both from site version 28.
+        600 => node_cpus: u32,
+        601 => node_memory_mib: u32,
     }
 
     /// Whether an engine has an image for jobs that name none.
@@ -97,6 +105,16 @@ crate::message! {
         6 => is_exclusive: bool,
         /// For each node; zero if the job names no disk space.
         7 => disk_mib: u32,
+        600 => deferred: OrDefault<DeferredAmounts>,
+    }
+
+    /// The amounts that a batch script leaves to the cluster.
+    #[derive(Copy, Default)]
+    pub struct DeferredAmounts {
+        1 => takes_all_memory: bool,
+        2 => has_default_memory: bool,
+        /// The requested CPUs are only a minimum.
+        3 => has_default_cpus: bool,
     }
 
     /// The attempt that a request is for, and whose it is.
@@ -219,6 +237,7 @@ crate::message! {
         4 => pod: Option<Box<PodRequest>>,
         5 => owner: Option<Box<RequestOwner>>,
         6 => disk_mib: u32,
+        600 => deferred: OrDefault<DeferredAmounts>,
     }
 
     /// Why the engines of a host do not start the job of a home.
@@ -293,6 +312,20 @@ impl AllocationShape {
     #[must_use]
     pub fn gpus(&self) -> GpuCount {
         self.gpus_per_node.times(self.nodes)
+    }
+}
+
+impl DeferredAmounts {
+    #[must_use]
+    pub fn of(spec: &JobSpec) -> Self {
+        let Some(script) = &spec.script else { return Self::default() };
+        let Some(given) = script.resources else { return Self::default() };
+        let memory = [given.memory_mib, given.memory_per_cpu_mib, given.memory_per_gpu_mib];
+        Self {
+            takes_all_memory: given.takes_all_memory,
+            has_default_memory: !given.takes_all_memory && memory == [0; 3],
+            has_default_cpus: script.cpus_per_task == 0 && given.cpus_per_gpu == 0,
+        }
     }
 }
 

@@ -8,10 +8,10 @@ use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::EngineCapacity;
 use specs::wire::engine::{
-    AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DeliveryOrder,
-    DemandedAttempt, EngineAdvice, EngineDescription, EngineOrders, EngineReport, EngineView,
-    ExcludedMachine, GuestObstacle, GuestRequest, Obstacle, PodRequest, PodSupport, RequestOrder,
-    RequestOwner,
+    AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DeferredAmounts,
+    DeliveryOrder, DemandedAttempt, EngineAdvice, EngineDescription, EngineOrders, EngineReport,
+    EngineView, ExcludedMachine, GuestObstacle, GuestRequest, Obstacle, PodRequest, PodSupport,
+    RequestOrder, RequestOwner,
 };
 
 use super::values::{capacity, class, job};
@@ -25,6 +25,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&shape()),
         sample(&request_order()),
         sample(&delivery()),
+        sample(&deferred()),
         sample(&owner()),
         sample(&advice()),
         sample(&orders()),
@@ -67,6 +68,7 @@ pub(crate) fn options() -> ClusterOptions {
         account: "physics".into(),
         qos: "long".into(),
         constraint: "nvlink".into(),
+        passed: [("reservation".into(), "course".into())].into(),
     }
 }
 
@@ -79,12 +81,15 @@ fn description() -> EngineDescription {
         nodes_max: 16,
         takes_guests: true,
         separates_guests: true,
+        node_cpus: 128,
+        node_memory_mib: 512_000,
         pods: Some(pod_support()),
     }
 }
 
 fn shape() -> AllocationShape {
     AllocationShape {
+        deferred: specs::codec::OrDefault(deferred()),
         nodes: 2,
         gpus_per_node: GpuCount(4),
         cpu_milli: 32_000,
@@ -93,6 +98,10 @@ fn shape() -> AllocationShape {
         is_exclusive: true,
         disk_mib: 2_048,
     }
+}
+
+fn deferred() -> DeferredAmounts {
+    DeferredAmounts { takes_all_memory: true, has_default_memory: true, has_default_cpus: true }
 }
 
 fn delivery() -> DeliveryOrder {
@@ -184,6 +193,7 @@ pub(crate) fn view() -> EngineView {
 
 pub(crate) fn demanded_attempt() -> DemandedAttempt {
     DemandedAttempt {
+        deferred: specs::codec::OrDefault(deferred()),
         job: job(),
         epoch: Epoch(2),
         owner: Some(Box::new(owner())),

@@ -49,6 +49,8 @@ impl World {
             nodes_max: rng.small(2, 8),
             takes_guests: rng.chance(800),
             separates_guests: false,
+            node_cpus: 0,
+            node_memory_mib: 0,
             pods: None,
         };
         let cluster = Cluster {

@@ -303,6 +303,7 @@ fn slurm(spec: &JobSpec) -> Value {
         "account": non_empty(&options.account),
         "qos": non_empty(&options.qos),
         "constraint": non_empty(&options.constraint),
+        "options": Some(&options.passed).filter(|passed| !passed.is_empty()),
         "script": script,
     })
 }

@@ -123,6 +123,10 @@ impl Engines {
         let recorded = state.engines.get(&report.node)?.description.as_ref();
         let mut description = engine.description.clone();
         description.separates_guests &= state.version >= ClusterVersion::SHARED_ENGINES;
+        if state.version < ClusterVersion::SLURM_COMMANDS {
+            description.node_cpus = 0;
+            description.node_memory_mib = 0;
+        }
         (recorded != Some(&description)).then(|| {
             Command::RecordEngine(RecordEngine {
                 node: report.node.clone(),

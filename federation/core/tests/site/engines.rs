@@ -67,6 +67,8 @@ impl Site {
             nodes_max: NODES_MAX,
             takes_guests: true,
             separates_guests: false,
+            node_cpus: 0,
+            node_memory_mib: 0,
             pods: None,
         };
         let engine = EngineReport { description, allocations, advice: Vec::new() };

@@ -19,7 +19,7 @@ use specs::gpu::InventorySource;
 use specs::id::{Incarnation, NodeRequestId};
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Inventory, NodeFacts};
-use specs::wire::engine::{EngineAdvice, EngineDescription, EngineReport};
+use specs::wire::engine::{ENGINE_ATTRIBUTE, EngineAdvice, EngineDescription, EngineReport};
 use specs::wire::image::ContainerSupport;
 use tokio::sync::Notify;
 
@@ -104,7 +104,9 @@ async fn serve(
     let description = cluster.description();
     description.check().map_err(error::invalid_argument)?;
     let attributes = options.attributes.iter().map(|it| (it.name.clone(), it.value.clone()));
-    let facts = NodeFacts { attributes: attributes.collect(), ..NodeFacts::default() };
+    let kind = (ENGINE_ATTRIBUTE.to_owned(), description.kind.clone());
+    let facts =
+        NodeFacts { attributes: attributes.chain([kind]).collect(), ..NodeFacts::default() };
     facts.check().map_err(error::invalid_argument)?;
 
     let data_dir = DataDir::lock(&options.directory)?;

@@ -172,6 +172,7 @@ impl JobSettings {
             memory_mib: 0,
             time_limit: Millis::ZERO,
             is_exclusive: false,
+            deferred: specs::codec::OrDefault::default(),
             disk_mib: 0,
         };
         RequestOrder {
@@ -201,6 +202,8 @@ impl Cluster for Kubernetes {
             nodes_max: options.nodes_max,
             takes_guests: tenants.takes_guests(),
             separates_guests: false,
+            node_cpus: 0,
+            node_memory_mib: 0,
             pods: Some(tenants.pod_support()),
         }
     }

@@ -24,6 +24,7 @@ use specs::id::NodeRequestId;
 use specs::unit::{GpuCount, Instant, Millis};
 use specs::wire::engine::{
     AllocationPhase, EngineAdvice, EngineDescription, EngineOrders, Obstacle, RequestOrder,
+    SLURM_KIND,
 };
 
 use super::{Cluster, RequestNames, advice_without_storage};
@@ -326,13 +327,15 @@ impl Cluster for Slurm {
         let declared = self.options.declared.as_ref();
         let separates_guests = !self.options.account_users.is_empty();
         EngineDescription {
-            kind: "slurm".into(),
+            kind: SLURM_KIND.into(),
             partition: self.options.partition.clone(),
             class: declared.map(|declared| declared.class.clone()),
             gpus_per_node: GpuCount(declared.map_or(0, |declared| declared.count.into())),
             nodes_max: self.options.nodes_max,
             takes_guests: self.options.guest_user.is_some() || separates_guests,
             separates_guests,
+            node_cpus: self.partition.usual_size.cpus,
+            node_memory_mib: self.partition.usual_size.memory_mib,
             pods: None,
         }
     }

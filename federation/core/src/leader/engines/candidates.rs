@@ -5,11 +5,14 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use specs::codec::OrDefault;
 use specs::id::SiteId;
 use specs::job::container::ContainerSpec;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::version::ClusterVersion;
-use specs::wire::engine::{AllocationShape, DemandedAttempt, PodRequest, RequestOwner};
+use specs::wire::engine::{
+    AllocationShape, DeferredAmounts, DemandedAttempt, PodRequest, RequestOwner,
+};
 use specs::wire::peer::Demand;
 
 use crate::rules::engines::{self, KnownEngine};
@@ -24,7 +27,7 @@ pub(crate) fn for_own_job(state: &State, job: &Job, spec: &JobSpec) -> Vec<Reque
     let requests = engines::suitable(state, spec).into_iter().map(|engine| RequestSpec {
         user: Some(job.unix_user().into()),
         options: spec.cluster.clone(),
-        ..request(state, engine, &owner, spec)
+        ..request(state, engine, &owner, spec, DeferredAmounts::of(spec))
     });
     requests.collect()
 }
@@ -48,7 +51,7 @@ pub(super) fn for_guest(
     engines::known(state)
         .filter(|engine| engine.description.takes_guests)
         .filter(|engine| engine.suits_guest(state, job, demanded.pod.is_some()))
-        .map(|engine| request(state, engine, &owner, job))
+        .map(|engine| request(state, engine, &owner, job, demanded.deferred.0))
         .collect()
 }
 
@@ -61,7 +64,9 @@ fn request(
     engine: KnownEngine<'_>,
     owner: &RequestOwner,
     job: &JobSpec,
+    deferred: DeferredAmounts,
 ) -> RequestSpec {
+    let deferred = Some(deferred).filter(|_| state.version >= ClusterVersion::SLURM_COMMANDS);
     let is_current = state.version >= ClusterVersion::SHARED_ENGINES;
     RequestSpec {
         engine: engine.node.id.clone(),
@@ -72,7 +77,8 @@ fn request(
             cpu_milli: job.needs.cpu_milli,
             memory_mib: job.needs.memory_mib,
             time_limit: job.time_limit,
-            is_exclusive: job.needs.exclusive,
+            is_exclusive: job.needs.exclusive && !job.is_exclusive_for_memory(),
+            deferred: OrDefault(deferred.unwrap_or_default()),
             disk_mib: if is_current { job.disk_mib } else { 0 },
         },
         class: engine.class_for(job),

@@ -32,17 +32,46 @@ impl BatchRequest<'_> {
         options.push(format!("--partition={}", self.options.partition));
         options.extend(self.step_options());
         options.extend(self.options.gres_option(shape.gpus_per_node.0));
-        let has_memory = shape.memory_mib > 0 && !partition.lacks_memory;
-        options.extend(has_memory.then(|| format!("--mem={}M", shape.memory_mib)));
+        options.extend(self.memory_option().filter(|_| !partition.lacks_memory));
+        if shape.deferred.has_default_cpus && shape.cpu_milli > 0 {
+            options.push(format!("--mincpus={}", shape.cpu_milli.div_ceil(1_000)));
+        }
         options.extend(partition.federated_as.as_ref().map(|name| format!("--clusters={name}")));
         options.extend(self.minutes().map(|minutes| format!("--time={minutes}")));
         options.extend(shape.is_exclusive.then(|| "--exclusive".to_owned()));
-        options.extend((!excluded.is_empty()).then(|| format!("--exclude={}", excluded.join(","))));
-        if let Some(job) = &self.order.options {
-            let named =
-                [("account", &job.account), ("qos", &job.qos), ("constraint", &job.constraint)];
-            let given = named.into_iter().filter(|(_, value)| !value.is_empty());
-            options.extend(given.map(|(name, value)| format!("--{name}={value}")));
+        options.extend(self.job_options(excluded));
+        options
+    }
+
+    fn memory_option(&self) -> Option<String> {
+        let shape = self.order.shape;
+        if shape.deferred.takes_all_memory {
+            return Some("--mem=0".into());
+        }
+        let is_named = shape.memory_mib > 0 && !shape.deferred.has_default_memory;
+        is_named.then(|| format!("--mem={}M", shape.memory_mib))
+    }
+
+    /// Slurm reads only the last `--exclude`, so it has the machines of the site, the operator and
+    /// the job.
+    fn job_options(&self, excluded: &[String]) -> Vec<String> {
+        let mut job = self.order.options.as_deref().cloned().unwrap_or_default();
+        let mut excluded = excluded.to_vec();
+        excluded.extend(super::sbatch_options::excluded(&self.options.sbatch_options));
+        excluded.extend(job.passed.remove("exclude").filter(|list| !list.is_empty()));
+        let named = [
+            ("exclude", excluded.join(",")),
+            ("account", job.account),
+            ("qos", job.qos),
+            ("constraint", job.constraint),
+        ];
+        let given = named.into_iter().filter(|(_, value)| !value.is_empty());
+        let mut options: Vec<String> =
+            given.map(|(name, value)| format!("--{name}={value}")).collect();
+        for (name, value) in job.passed {
+            // Any other option without `=` would take the next one as its value.
+            let is_switch = name == "contiguous";
+            options.push(if is_switch { format!("--{name}") } else { format!("--{name}={value}") });
         }
         options
     }
@@ -92,7 +121,8 @@ impl BatchRequest<'_> {
         let mut options =
             vec![format!("--nodes={}", shape.nodes), "--ntasks-per-node=1".to_owned()];
         let cpus = shape.cpu_milli.div_ceil(1_000);
-        options.extend((cpus > 0).then(|| format!("--cpus-per-task={cpus}")));
+        let is_named = cpus > 0 && !shape.deferred.has_default_cpus;
+        options.extend(is_named.then(|| format!("--cpus-per-task={cpus}")));
         options
     }
 

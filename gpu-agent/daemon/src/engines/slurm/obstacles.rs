@@ -46,24 +46,34 @@ const LIMITED: &[&str] = &[
     "PerAccount",
     "PerUser",
     "QOS",
+    "Reservation",
     "held",
 ];
 /// Parts of the messages with which Slurm refuses a job that it will never accept.
 const INVALID: &[&str] = &[
+    "Access denied to requested reservation",
+    "Invalid --",
     "Invalid GRES specification",
     "Invalid Trackable RESource",
     "Invalid account",
     "Invalid feature specification",
     "Invalid generic resource",
+    "Invalid license specification",
+    "Invalid node name specified",
     "Invalid qos specification",
+    "Invalid wckey specification",
     "Job has invalid qos",
     "Memory required by task is not available",
     "Memory specification can not be satisfied",
     "More processors requested than permitted",
     "Requested node configuration is not available",
+    "Requested reservation is invalid",
     "Requested time limit is invalid",
+    "Temporary disk specification",
     "Time limit specification required",
     "count specification invalid",
+    "mutually exclusive",
+    "unrecognized option",
 ];
 
 /// None if the job waits only for free machines. An unknown reason counts as stalled, so that the

@@ -1,5 +1,7 @@
 //! Reads the settings of the engine's partition.
 
+use std::collections::BTreeMap;
+
 use specs::unit::Millis;
 use specs::wire::engine::EngineAdvice;
 
@@ -12,6 +14,7 @@ const MEMORY_UNSET: &str = "1";
 #[derive(Default)]
 pub(super) struct Partition {
     pub machines: Vec<String>,
+    pub usual_size: MachineSize,
     /// The nodes that a job may have, such as `2` or `1-infinite`.
     job_size: String,
     /// Slurm does not know the memory of its nodes, and refuses every request for memory.
@@ -22,17 +25,26 @@ pub(super) struct Partition {
     pub federated_as: Option<String>,
 }
 
+/// Zero is unknown.
+#[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MachineSize {
+    pub cpus: u32,
+    pub memory_mib: u32,
+}
+
 impl Partition {
     pub(super) async fn read(client: &SlurmClient, name: &str) -> Result<Self, CommandError> {
         let rows = nodes(client, name).await?;
         let machines = rows.iter().filter_map(|row| row.first().cloned()).collect();
-        let Some([_, _, preemption, sharing, job_size]) = rows.first().map(Vec::as_slice) else {
+        let Some([_, _, preemption, sharing, job_size, ..]) = rows.first().map(Vec::as_slice)
+        else {
             return Ok(Self { machines, ..Self::default() });
         };
         let federation = client.run("scontrol", ["show", "federation"]).await.unwrap_or_default();
         let own = federation.lines().find_map(|line| line.strip_prefix("Self:")?.split(':').next());
         Ok(Self {
             machines,
+            usual_size: usual_size(&rows),
             job_size: job_size.clone(),
             lacks_memory: rows.iter().all(|row| row.get(1).is_some_and(|it| it == MEMORY_UNSET)),
             suspension: suspension(client, preemption, sharing).await,
@@ -63,12 +75,24 @@ impl Partition {
     }
 }
 
-/// For each node: its name and memory, and the partition's `PreemptMode`, `OverSubscribe` and
-/// job size.
+/// The size that most machines have.
+fn usual_size(rows: &[Vec<String>]) -> MachineSize {
+    let mut counts: BTreeMap<MachineSize, usize> = BTreeMap::new();
+    for row in rows {
+        let [_, memory, _, _, _, cpus] = row.as_slice() else { continue };
+        let memory_mib = if memory == MEMORY_UNSET { 0 } else { memory.parse().unwrap_or(0) };
+        let size = MachineSize { cpus: cpus.parse().unwrap_or(0), memory_mib };
+        *counts.entry(size).or_default() += 1;
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(size, _)| size).unwrap_or_default()
+}
+
+/// For each node: its name, its memory, the partition's `PreemptMode`, `OverSubscribe` and job size,
+/// and its CPUs.
 async fn nodes(client: &SlurmClient, name: &str) -> Result<Vec<Vec<String>>, CommandError> {
     let partition = format!("--partition={name}");
     let text = client
-        .run("sinfo", ["--noheader", "--Node", "--format=%N %m %M %h %s", &partition])
+        .run("sinfo", ["--noheader", "--Node", "--format=%N %m %M %h %s %c", &partition])
         .await?;
     Ok(text.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect())
 }

@@ -4,6 +4,8 @@ use specs::wire::engine::EngineAdvice;
 
 const CLUSTERS: KnownOption =
     KnownOption { long: "--clusters", shortest: "--cluster", short: Some("-M"), has_value: true };
+const EXCLUDE: KnownOption =
+    KnownOption { long: "--exclude", shortest: "--exclud", short: Some("-x"), has_value: true };
 /// With each of these, a submission does not return one Slurm job that runs the agents.
 const UNUSABLE: [KnownOption; 6] = [
     KnownOption { long: "--array", shortest: "--ar", short: Some("-a"), has_value: true },
@@ -60,6 +62,16 @@ impl SbatchOptions {
             });
         }
     }
+}
+
+/// The machines that the options exclude, unless a file lists them.
+pub(super) fn excluded(words: &[String]) -> Option<String> {
+    let mut list = None;
+    let mut rest = words.iter().map(String::as_str);
+    while let Some(word) = rest.next() {
+        list = EXCLUDE.value(word, &mut rest).or(list);
+    }
+    list.filter(|list| !list.is_empty() && !list.contains('/')).map(str::to_owned)
 }
 
 impl KnownOption {
