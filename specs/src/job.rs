@@ -17,6 +17,7 @@ pub mod pod;
 pub mod progress;
 mod reshape;
 pub mod script_resources;
+mod script_shape;
 pub mod secrets;
 pub(crate) mod variables;
 pub mod versioned;

@@ -83,13 +83,6 @@ impl BatchScript {
         self.indexes().get(self.repeated.unwrap_or(element) as usize).copied()
     }
 
-    /// `SLURM_NTASKS`; none if the script names no tasks.
-    #[must_use]
-    pub fn task_count(&self, nodes: u32) -> Option<u32> {
-        let counts = [self.tasks, self.tasks_per_node.saturating_mul(nodes)];
-        counts.into_iter().find(|count| *count > 0)
-    }
-
     /// The tasks of each node, by rank.
     #[must_use]
     pub fn layout(&self, nodes: u32) -> Vec<u32> {
@@ -109,6 +102,11 @@ impl BatchScript {
             if text.len() > most || text.contains('\0') {
                 return invalid(path, format!("is longer than {most} bytes, or contains a NUL"));
             }
+        }
+        if self.resources.is_some()
+            && let Err(reason) = self.shape(None)
+        {
+            return invalid("spec.slurm.script.resources", reason);
         }
         let tasks = self.task_count(spec.nodes).unwrap_or(spec.nodes);
         super::within("spec.slurm.script.ntasks", tasks, spec.nodes, TASKS_MAX)?;

@@ -291,6 +291,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.cluster.as_ref().is_some_and(|options| !options.passed.is_empty()),
         reset: |spec| spec.cluster.iter_mut().for_each(|options| options.passed.clear()),
     },
+    VersionedField {
+        name: "`spec.slurm.script.resources`",
+        since: ClusterVersion::SLURM_COMMANDS,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.script.as_ref().is_some_and(|script| script.resources.is_some()),
+        reset: |spec| spec.script.iter_mut().for_each(|script| script.resources = None),
+    },
 ];
 
 impl JobSpec {

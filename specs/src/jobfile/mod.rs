@@ -63,7 +63,7 @@ pub use raw::{
     RawTopology,
 };
 pub use secrets::{RawSecret, RawSecretUse, secret_name};
-pub use slurm::{RawBatchScript, RawSlurm};
+pub use slurm::{RawBatchScript, RawScriptResources, RawSlurm};
 pub use value::closest;
 
 /// The JSON Schema of a job file, for editors. A test holds it to the types.

@@ -65,7 +65,7 @@ pub(super) fn disk_mib(raw: &RawSpec) -> Result<u32, JobFileError> {
     size("spec.resources.disk", "disk space", raw.resources.disk.as_deref())
 }
 
-fn size(path: &str, resource: &str, written: Option<&str>) -> Result<u32, JobFileError> {
+pub(super) fn size(path: &str, resource: &str, written: Option<&str>) -> Result<u32, JobFileError> {
     let Some(written) = written else { return Ok(0) };
     match parse_mib(written) {
         Some(mib) => stated(path, Some(mib)),

@@ -7,9 +7,11 @@ use alloc::string::String;
 use serde::Deserialize;
 
 use super::error::JobFileError;
+use super::node_requirements::size;
 use super::value::number;
 use crate::job::batch_script::BatchScript;
 use crate::job::cluster_options::ClusterOptions;
+use crate::job::script_resources::ScriptResources;
 
 /// Settings that come from Slurm.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -54,6 +56,44 @@ pub struct RawBatchScript {
     pub append: Option<bool>,
     /// `spec.time.signal` is sent to the script, and not to the tasks of `srun`.
     pub signal_script: Option<bool>,
+    /// The resource directives. The site computes the job's nodes, GPUs, CPUs and memory from them.
+    /// If absent, those are fixed, and all steps and tasks share the GPUs of their node.
+    pub resources: Option<RawScriptResources>,
+}
+
+/// The resource directives of a batch script.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RawScriptResources {
+    /// `--nodes`, or the start of its range.
+    pub min_nodes: Option<u32>,
+    /// The end of that range; `minNodes` if absent.
+    pub max_nodes: Option<u32>,
+    /// `--gpus`, for the whole job.
+    pub gpus: Option<u32>,
+    /// `--gpus-per-node` or `--gres`.
+    pub gpus_per_node: Option<u32>,
+    /// `--gpus-per-task`.
+    pub gpus_per_task: Option<u32>,
+    /// `--ntasks-per-gpu`.
+    pub ntasks_per_gpu: Option<u32>,
+    /// `--cpus-per-gpu`.
+    pub cpus_per_gpu: Option<u32>,
+    /// `--mincpus`, for each node.
+    pub min_cpus: Option<u32>,
+    /// `--mem`, for each node, such as `64Gi`.
+    pub memory: Option<String>,
+    /// `--mem-per-cpu`.
+    pub memory_per_cpu: Option<String>,
+    /// `--mem-per-gpu`.
+    pub memory_per_gpu: Option<String>,
+    /// `--mem=0`: the job has all memory of its nodes.
+    pub all_memory: Option<bool>,
+    /// `--overcommit`: tasks share CPUs.
+    pub overcommit: Option<bool>,
+    /// `--exclusive`: the job has all CPUs and GPUs of its nodes.
+    pub exclusive: Option<bool>,
 }
 
 impl RawSlurm {
@@ -81,7 +121,40 @@ impl RawSlurm {
             signals_script: raw.signal_script.unwrap_or_default(),
             first_number: 0,
             repeated: raw.element,
-            resources: None,
+            resources: raw.resources.as_ref().map(RawScriptResources::read).transpose()?,
         })))
+    }
+}
+
+impl RawScriptResources {
+    fn read(&self) -> Result<ScriptResources, JobFileError> {
+        Ok(ScriptResources {
+            nodes_min: self.min_nodes.unwrap_or_default(),
+            nodes_max: self.max_nodes.unwrap_or_default(),
+            gpus: self.gpus.unwrap_or_default(),
+            gpus_per_node: self.gpus_per_node.unwrap_or_default(),
+            gpus_per_task: self.gpus_per_task.unwrap_or_default(),
+            tasks_per_gpu: self.ntasks_per_gpu.unwrap_or_default(),
+            cpus_per_gpu: self.cpus_per_gpu.unwrap_or_default(),
+            cpus_min: self.min_cpus.unwrap_or_default(),
+            memory_mib: size(
+                "spec.slurm.script.resources.memory",
+                "memory",
+                self.memory.as_deref(),
+            )?,
+            memory_per_cpu_mib: size(
+                "spec.slurm.script.resources.memoryPerCpu",
+                "memory",
+                self.memory_per_cpu.as_deref(),
+            )?,
+            memory_per_gpu_mib: size(
+                "spec.slurm.script.resources.memoryPerGpu",
+                "memory",
+                self.memory_per_gpu.as_deref(),
+            )?,
+            takes_all_memory: self.all_memory.unwrap_or_default(),
+            overcommits: self.overcommit.unwrap_or_default(),
+            is_exclusive: self.exclusive.unwrap_or_default(),
+        })
     }
 }

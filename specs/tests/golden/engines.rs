@@ -5,6 +5,7 @@ use specs::id::{Epoch, NodeRequestId};
 use specs::job::batch_script::BatchScript;
 use specs::job::cluster_options::ClusterOptions;
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
+use specs::job::script_resources::ScriptResources;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::client::EngineCapacity;
 use specs::wire::engine::{
@@ -20,6 +21,7 @@ use super::{Sample, sample};
 pub(crate) fn all() -> Vec<Sample> {
     vec![
         sample(&script()),
+        sample(&script_resources()),
         sample(&options()),
         sample(&description()),
         sample(&shape()),
@@ -59,6 +61,26 @@ pub(crate) fn script() -> BatchScript {
         signals_script: true,
         first_number: 100_000_001,
         repeated: Some(3),
+        resources: Some(script_resources()),
+    }
+}
+
+fn script_resources() -> ScriptResources {
+    ScriptResources {
+        nodes_min: 2,
+        nodes_max: 4,
+        gpus: 16,
+        gpus_per_node: 8,
+        gpus_per_task: 1,
+        tasks_per_gpu: 3,
+        cpus_per_gpu: 6,
+        cpus_min: 12,
+        memory_mib: 65_536,
+        memory_per_cpu_mib: 2_048,
+        memory_per_gpu_mib: 8_192,
+        takes_all_memory: true,
+        overcommits: true,
+        is_exclusive: true,
     }
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
 use specs::job::pod::{PodOptions, PodSource};
 use specs::job::progress::ProgressPolicy;
+use specs::job::script_resources::ScriptResources;
 use specs::job::secrets::SecretUse;
 use specs::job::{
     JobFeature, JobSpec, LimitSignal, NodeRequirements, RETRY_CAUSES, ResumePolicy, SIGNALS,
@@ -296,6 +297,7 @@ fn slurm(spec: &JobSpec) -> Value {
             "element": script.repeated,
             "append": script.appends.then_some(true),
             "signalScript": script.signals_script.then_some(true),
+            "resources": script.resources.map(script_resources),
         })
     });
     json!({
@@ -305,6 +307,26 @@ fn slurm(spec: &JobSpec) -> Value {
         "constraint": non_empty(&options.constraint),
         "options": Some(&options.passed).filter(|passed| !passed.is_empty()),
         "script": script,
+    })
+}
+
+fn script_resources(resources: ScriptResources) -> Value {
+    json!({
+        "minNodes": non_zero(resources.nodes_min),
+        "maxNodes": non_zero(resources.nodes_max),
+        "gpus": non_zero(resources.gpus),
+        "gpusPerNode": non_zero(resources.gpus_per_node),
+        "gpusPerTask": non_zero(resources.gpus_per_task),
+        "ntasksPerGpu": non_zero(resources.tasks_per_gpu),
+        "cpusPerGpu": non_zero(resources.cpus_per_gpu),
+        "minCpus": non_zero(resources.cpus_min),
+        "memory": non_zero(resources.memory_mib).map(|mib| mebibytes(mib.into())),
+        "memoryPerCpu": non_zero(resources.memory_per_cpu_mib).map(|mib| mebibytes(mib.into())),
+        "memoryPerGpu": non_zero(resources.memory_per_gpu_mib).map(|mib| mebibytes(mib.into())),
+        "allMemory": resources.takes_all_memory.then_some(true),
+        "overcommit": resources.overcommits.then_some(true),
+        // This key is always present, because an empty object is removed.
+        "exclusive": resources.is_exclusive,
     })
 }
 
