@@ -1,1 +1,6 @@
 //! Slurm's options, batch scripts and commands, for clients and agents.
+
+pub mod getopt;
+pub mod options;
+pub mod values;
+pub mod variables;
