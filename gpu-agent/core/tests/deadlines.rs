@@ -174,6 +174,7 @@ fn launch() -> Launch {
         ports: 0,
         hosts: Vec::new(),
         session_wait: Millis::ZERO,
+        step_logins: Vec::new(),
         gang_key: Blob::default(),
         run_as: String::new(),
         pool_uid: 0,

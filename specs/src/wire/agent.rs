@@ -263,6 +263,8 @@ crate::message! {
         28 => session_wait: Millis,
         /// The values for `spec.secrets`. The node refuses the attempt if one is missing.
         420 => secrets: Vec<super::secret::AttemptSecret>,
+        /// The logins of a batch script's account, because a step names its image when it starts.
+        680 => step_logins: Vec<super::image::StepLogin>,
     }
 
     /// Where the programs of a job can be reached.

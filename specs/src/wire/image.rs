@@ -14,6 +14,8 @@ use crate::job::image::{is_digest, is_image_id};
 pub const USERNAME_BYTES_MAX: usize = 256;
 /// Longest password, in bytes. Cloud registries use tokens and key files of up to 4 KiB.
 pub const PASSWORD_BYTES_MAX: usize = 8_192;
+/// Most logins that the steps of a batch script can use.
+pub const STEP_LOGINS_MAX: usize = 16;
 
 crate::message! {
     /// Whether a node can run containers.
@@ -73,6 +75,12 @@ crate::message! {
         2 => password: Password,
         /// The password, encrypted with a key of the site that stores it.
         3 => sealed: Blob,
+    }
+
+    /// A login that a step of a batch script may need.
+    pub struct StepLogin {
+        1 => registry: String,
+        2 => credential: RegistryCredential,
     }
 }
 

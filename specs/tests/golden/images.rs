@@ -9,7 +9,7 @@ use specs::wire::client::{
 };
 use specs::wire::image::{
     ContainerSupport, ImageOrder, ImageStatus, Password, PullProgress, RegistryCredential,
-    ResolvedImage,
+    ResolvedImage, StepLogin,
 };
 
 use super::values::{account, site};
@@ -26,6 +26,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&order()),
         sample(&PROGRESS),
         sample(&credential()),
+        sample(&step_login()),
         sample(&RegistryLoginRequest {
             registry: "nvcr.io".to_owned(),
             account: Some(account()),
@@ -65,6 +66,10 @@ pub(crate) fn status() -> ImageStatus {
 
 pub(crate) fn order() -> ImageOrder {
     ImageOrder { image: resolved(), may_start: true }
+}
+
+pub(crate) fn step_login() -> StepLogin {
+    StepLogin { registry: "nvcr.io".into(), credential: credential() }
 }
 
 pub(crate) fn credential() -> RegistryCredential {

@@ -455,6 +455,7 @@ pub(crate) fn launch() -> agent::Launch {
         network: Some(super::network::lease().into()),
         pool_uid: 2_100_000_007,
         credential: Some(images::credential()),
+        step_logins: vec![images::step_login()],
         secrets: vec![super::secrets::of_attempt()],
         files: Some(Box::new(files::start_files())),
     }

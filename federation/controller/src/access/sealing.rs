@@ -9,7 +9,9 @@ use std::mem;
 use specs::codec::Blob;
 use specs::job::secrets::JOB_SECRETS_MAX;
 use specs::wire::agent::NodeOrders;
-use specs::wire::image::{PASSWORD_BYTES_MAX, Password, RegistryCredential, USERNAME_BYTES_MAX};
+use specs::wire::image::{
+    PASSWORD_BYTES_MAX, Password, RegistryCredential, StepLogin, USERNAME_BYTES_MAX,
+};
 use specs::wire::peer::PeerOrders;
 use specs::wire::secret::{AttemptSecret, JOB_SECRET_BYTES_MAX, SecretValue};
 
@@ -26,6 +28,10 @@ pub(crate) fn seal(shared: &Shared, plain: &[u8]) -> Blob {
 pub(crate) fn open_for_node(shared: &Shared, orders: &mut NodeOrders) {
     for launch in orders.leases.iter_mut().filter_map(|order| order.launch.as_mut()) {
         launch.credential = launch.credential.take().and_then(|it| open_login(shared, it));
+        let logins = mem::take(&mut launch.step_logins).into_iter();
+        launch.step_logins.extend(logins.filter_map(|StepLogin { registry, credential }| {
+            Some(StepLogin { registry, credential: open_login(shared, credential)? })
+        }));
         launch.secrets.retain_mut(|it| open_secret(shared, it));
     }
 }

@@ -6,18 +6,18 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use specs::codec::Blob;
+use specs::codec::{Blob, Message};
 use specs::gpu::GpuState;
 use specs::id::LeaseId;
 use specs::job::packed::PackedSpec;
-use specs::job::{JobSpec, OnPartition};
+use specs::job::{JobFeature, JobSpec, OnPartition};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{
     DesiredState, JobEndpoint, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
     ValidityKind,
 };
-use specs::wire::image::RegistryCredential;
+use specs::wire::image::{RegistryCredential, StepLogin};
 
 use super::nodes::{burn_in_permits, features, isolation, maintenance, reclaim};
 use crate::apply;
@@ -100,7 +100,11 @@ pub(crate) fn node_orders(
         let awaits_image = report.images.iter().any(|status| status.lease == lease.id);
         // An agent never starts an attempt with that validity.
         let may_start = validity.kind != ValidityKind::AsBefore;
-        let spec = if is_ready && may_start { budget.take(lease) } else { None };
+        let spec = if is_ready && may_start {
+            budget.take(lease, &step_logins(state, lease, node))
+        } else {
+            None
+        };
         orders.leases.push(LeaseOrder {
             lease: lease.id,
             home: lease.home.clone(),
@@ -156,9 +160,11 @@ struct AnswerBudget {
 
 impl AnswerBudget {
     /// The whole spec, if it fits. The first spec always fits.
-    fn take(&mut self, lease: &Lease) -> Option<Arc<JobSpec>> {
+    fn take(&mut self, lease: &Lease, logins: &[StepLogin]) -> Option<Arc<JobSpec>> {
         let packed = lease.spec.packed();
-        let bytes = packed.size() + rules::credentials::size_of_secrets(&lease.secrets);
+        let login_bytes: usize = logins.iter().map(|login| login.encode().len()).sum();
+        let bytes =
+            packed.size() + login_bytes + rules::credentials::size_of_secrets(&lease.secrets);
         if bytes > self.left && self.is_used {
             self.left = 0;
             return None;
@@ -203,6 +209,7 @@ fn launch(state: &State, lease: &Lease, node: &Node, spec: Arc<JobSpec>) -> Opti
         network: lease.network.clone(),
         // The agent of a temporary node runs as the tenant, and pulls nothing.
         credential: credential(state, lease).filter(|_| !node.is_temporary()),
+        step_logins: step_logins(state, lease, node),
         secrets: lease.secrets.clone(),
         files,
     })
@@ -215,6 +222,19 @@ fn credential(state: &State, lease: &Lease) -> Option<RegistryCredential> {
     }
     let job = state.jobs.get(&lease.job)?;
     Some(rules::credentials::login_of(state, job, &lease.spec)?.record.credential())
+}
+
+/// Only a node that could get these logins with an image gets them. A peer gets none.
+fn step_logins(state: &State, lease: &Lease, node: &Node) -> Vec<StepLogin> {
+    let may_pull = lease.spec.script.is_some()
+        && state.is_own(&lease.home)
+        && !node.is_temporary()
+        && node.facts.attributes.contains_key(&JobFeature::Image.attribute());
+    if !may_pull {
+        return Vec::new();
+    }
+    let job = state.jobs.get(&lease.job);
+    job.map(|job| rules::credentials::step_logins(state, &job.account())).unwrap_or_default()
 }
 
 fn default_run_as(state: &State) -> String {

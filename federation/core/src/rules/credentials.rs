@@ -1,6 +1,7 @@
 //! Which registry login and which secrets a job uses, and which peers may therefore run it.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
@@ -8,7 +9,7 @@ use specs::id::{AccountId, SecretName, SiteId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::job::secrets::JobSecrets;
-use specs::wire::image::RegistryCredential;
+use specs::wire::image::{RegistryCredential, STEP_LOGINS_MAX, StepLogin};
 use specs::wire::secret::{AttemptSecret, JOB_SECRET_BYTES_MAX};
 
 use crate::state::charge::account_of;
@@ -42,6 +43,25 @@ pub(crate) fn login_of<'a>(
 ) -> Option<JobCredential<'a, RegistryLogin>> {
     let registry = spec.container.as_ref()?.registry()?;
     nearest(&state.registry_logins, &job.account(), &registry)
+}
+
+/// The logins that the account's jobs may use. Those of the nearest account come first.
+pub(crate) fn step_logins(state: &State, account: &AccountId) -> Vec<StepLogin> {
+    let mut logins: Vec<StepLogin> = Vec::new();
+    let owners: Vec<AccountId> = account.line().collect();
+    for owner in owners.iter().rev() {
+        let first = CredentialKey { account: owner.clone(), name: String::new() };
+        for (key, login) in state.registry_logins.range(first..) {
+            if key.account != *owner || logins.len() == STEP_LOGINS_MAX {
+                break;
+            }
+            if logins.iter().all(|nearer| nearer.registry != key.name) {
+                logins
+                    .push(StepLogin { registry: key.name.clone(), credential: login.credential() });
+            }
+        }
+    }
+    logins
 }
 
 /// The secrets of a job, each once. Fails if the job cannot get all of them.

@@ -256,6 +256,7 @@ fn launch(gpus: &[GpuInfo], is_isolated: bool) -> Launch {
         ports: 0,
         hosts: Vec::new(),
         session_wait: Millis::ZERO,
+        step_logins: Vec::new(),
         gang_key: Default::default(),
         run_as: if is_isolated { RunAs::Pool } else { RunAs::Agent }.to_string(),
         pool_uid: UID,

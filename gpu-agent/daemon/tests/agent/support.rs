@@ -73,6 +73,7 @@ pub(crate) fn launch(spec: JobSpec) -> Launch {
         ports: 16,
         hosts: Vec::new(),
         session_wait: Millis::ZERO,
+        step_logins: Vec::new(),
         gang_key: Default::default(),
         run_as: String::new(),
         pool_uid: 0,
