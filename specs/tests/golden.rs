@@ -20,6 +20,7 @@ mod failures;
 mod files;
 mod images;
 mod isolation;
+mod job_calls;
 mod job_versions;
 mod joins;
 mod lending;

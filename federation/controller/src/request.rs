@@ -171,6 +171,7 @@ impl ClientRequest {
             at,
             commands,
             objects: Vec::new(),
+            attempt: self.principal.as_ref().and_then(Principal::attempt_key),
         }
     }
 }

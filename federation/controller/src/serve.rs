@@ -364,6 +364,7 @@ fn assemble(
         confirmation: SharedConfirmation::default(),
         wakeups: WakeupQueue::default(),
         agent_load: AgentLoad::default(),
+        call_rates: Mutex::default(),
         pending_audit: PendingAudit::default(),
         audit_settings: Mutex::new(data_dir.config.audit.clone()),
         audit_copy_error: Mutex::default(),

@@ -33,6 +33,7 @@ use crate::history::recorder::Recorder;
 use crate::leader_lock::LeaderLock;
 use crate::progress_watchdog::ProgressCounters;
 use crate::reachability::agent_load::AgentLoad;
+use crate::reachability::call_rates::CallRates;
 use crate::reachability::connections::Connections;
 use crate::reachability::peer_calls::PeerLink;
 use crate::reachability::protocol_alarms::ProtocolAlarms;
@@ -72,6 +73,7 @@ pub(crate) struct Shared {
     /// The agents that have new orders.
     pub(crate) wakeups: WakeupQueue,
     pub(crate) agent_load: AgentLoad,
+    pub(crate) call_rates: Mutex<CallRates>,
     /// Wakes the leader's loop.
     pub(crate) plan: Notify,
     /// Wakes the reconciliation of the group's members.

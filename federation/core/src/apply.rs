@@ -103,6 +103,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::CancelJob(it) => job::cancel(state, fx, it.job, it.at),
         Command::CancelJobs(it) => job::cancel_all(state, fx, it),
         Command::RestartJob(it) => restart::restart(state, fx, it),
+        Command::RequeueJob(it) => restart::requeue(state, fx, it),
         Command::SetTimeLimit(it) => time_limit::set(state, fx, it),
         Command::ArchiveJobs(it) => archive::archive(state, it),
         Command::RegisterNode(it) => node::register(state, fx, it),

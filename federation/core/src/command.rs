@@ -869,6 +869,7 @@ specs::choice! {
         217 => RecordCheckpoint(RecordCheckpoint),
         218 => StopStalledLease(StopStalledLease),
         220 => RestartJob(RestartJob),
+        730 => RequeueJob(RequeueJob),
         230 => SetRepairPolicy(SetRepairPolicy),
         231 => PreemptLoans(PreemptJobs),
         340 => RecoverUsage(RecoverUsage),

@@ -67,8 +67,8 @@ pub use command::{
 };
 pub use command::{
     AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordImage, RecordIsolation,
-    RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RestartJob,
-    SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
+    RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RequeueJob,
+    RestartJob, SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
 };
 pub use command::{AllocationTime, CountAllocations};
 pub use command::{
@@ -101,8 +101,8 @@ pub use leader::{
     Alarm, ComparedCounts, Leader, Standby, StoreNews, is_large_site, long_report_interval,
 };
 pub use rules::access::{
-    KeyCheck, Principal, authenticate, check_controller_key, check_node_key, first_use,
-    invalid_key, principal_of,
+    CallingAttempt, KeyCheck, Principal, authenticate, check_controller_key, check_node_key,
+    first_use, invalid_key, principal_of,
 };
 pub use rules::account::{check_not_revived, is_purged};
 pub use rules::credentials::check_secrets;
@@ -116,6 +116,7 @@ pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
 pub use rules::host_network::NetworkUser;
+pub use rules::job_calls::{calling_lease, inherit_from_parent, principal_of_attempt};
 pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::quota::{check_cpu_quota, with_priority};

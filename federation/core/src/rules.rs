@@ -14,6 +14,7 @@ pub(crate) mod goodput;
 pub(crate) mod health;
 pub(crate) mod host_network;
 pub(crate) mod isolation;
+pub(crate) mod job_calls;
 pub(crate) mod lend;
 pub(crate) mod metering;
 pub(crate) mod network;

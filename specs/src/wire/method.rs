@@ -404,6 +404,9 @@ methods! {
         Agent Internal Changes Leader 0x10_4000 5_000 FIRST;
     220 NodeLogStatus "node.log-status" (LogStatusQuery -> LogStatus)
         Agent Internal Reads Leader 4_096 10_000 COPIES;
+    // The request is a `wire::job_call::AttemptCall`, as is that of `PeerJobCall`.
+    730 NodeJobCall "node.job-call" (untyped)
+        Agent Internal Changes Leader 0x10_1000 15_000 SLURM_COMMANDS;
     210 NodeNudge "node.nudge" (Wakeup -> Wakeup) Node Internal Reads Direct 64 2_000 FIRST;
     211 NodeLogs "node.logs" (NodeLogs -> LogChunk) Node Internal Reads Direct 4_096 35_000 FIRST;
     212 NodeDialStore "node.dial-store" (StoreAddress -> StoreDialed)
@@ -425,6 +428,8 @@ methods! {
         Peer Internal Changes Leader 0x100_4000 5_000 FIRST;
     320 PeerLogStatus "peer.log-status" (LogStatusQuery -> LogStatus)
         Peer Internal Reads Leader 4_096 5_000 COPIES;
+    731 PeerJobCall "peer.job-call" (untyped)
+        Peer Internal Changes Leader 0x1_0000 10_000 SLURM_COMMANDS;
     // The site's own Raft group; the bodies belong to the controller.
     400 RaftAppend "raft.append" (untyped) Raft Internal Changes Direct 0x200_0000 5_000 FIRST;
     401 RaftVote "raft.vote" (untyped) Raft Internal Changes Direct 0x1_0000 2_000 FIRST;

@@ -6,6 +6,7 @@ pub mod client;
 pub mod engine;
 pub mod failure;
 pub mod image;
+pub mod job_call;
 pub mod join;
 pub mod listing;
 pub mod method;

@@ -46,6 +46,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(super::nodes::all());
     all.extend(settings::all());
     all.extend(output::all());
+    all.extend(super::job_calls::all());
     all.extend(images::all());
     all.extend(super::secrets::all());
     all.extend(lending::all());

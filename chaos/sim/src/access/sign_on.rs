@@ -135,6 +135,7 @@ impl AccessWorld {
             at,
             commands: vec![Command::SignIn(command.clone())],
             objects: Vec::new(),
+            attempt: None,
         };
         let commands = vec![Command::Audited(envelope)];
         let proposal = Proposal { site: MAIN, commands, origin: Origin::Internal };

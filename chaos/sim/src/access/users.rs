@@ -106,7 +106,15 @@ impl AccessWorld {
         origin: Origin,
     ) {
         let at = self.wall;
-        let envelope = Audited { actor, gateway: None, method, at, commands, objects: Vec::new() };
+        let envelope = Audited {
+            actor,
+            gateway: None,
+            method,
+            at,
+            commands,
+            objects: Vec::new(),
+            attempt: None,
+        };
         let proposal = Proposal { site: MAIN, commands: vec![Command::Audited(envelope)], origin };
         self.schedule(ENVELOPE_DELAY_MAX, Payload::Proposal(proposal));
     }

@@ -302,7 +302,7 @@ impl World {
             Command::RequestBurnIns(_) => (Mark::BurnInsWanted, 1),
             Command::RecordHealth(_) => (Mark::GpusSpared, spared(before, after)),
             Command::RecordProofs(it) => (Mark::ProofsVerified, it.proofs.len() as u64),
-            Command::RestartJob(_) => (Mark::JobsRestarted, 1),
+            Command::RestartJob(_) | Command::RequeueJob(_) => (Mark::JobsRestarted, 1),
             Command::SetTimeLimit(_) => (Mark::LimitsChanged, 1),
             Command::SetSite(_) | Command::EndOldTerms(_) => (Mark::TermsChanged, 1),
             Command::RemoveNode(_) | Command::FenceNode(_) => (Mark::NodesRemoved, 1),

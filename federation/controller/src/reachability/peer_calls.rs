@@ -140,8 +140,8 @@ pub(crate) async fn call_peer(
 ) -> Result<Bytes, Fault> {
     let call = Call::new(shared, peer, method, body.into(), wait)?;
     let answer = call.make(&other_controllers(shared)).await;
-    // A home may refuse output over a sound link: it is busy, or of an earlier release.
-    if [Method::PeerOutput, Method::PeerLogStatus].contains(&method) {
+    // A home may refuse these over a sound link: it is busy, or of an earlier release.
+    if [Method::PeerOutput, Method::PeerLogStatus, Method::PeerJobCall].contains(&method) {
         return answer;
     }
     let clock = &shared.env.clock;

@@ -180,7 +180,7 @@ pub(super) async fn dispatch(
         | Method::OutputList | Method::OutputFetch
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
-        | Method::FolderCheck
+        | Method::FolderCheck | Method::NodeJobCall | Method::PeerJobCall
         | Method::FolderCommit | Method::FolderHold | Method::Forward | Method::SessionOpen
         | Method::SessionEnter | Method::NodeDialStore | Method::UsageFetch => {
             Err(not_for_us(request.method))

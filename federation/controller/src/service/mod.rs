@@ -19,6 +19,7 @@ use specs::wire::client::GatewayCall;
 use specs::wire::method::{Method, Plane};
 
 use self::dispatch::{answer_member, dispatch, not_for_us};
+use self::job_calls::RoutedCall;
 use crate::access::authenticate::{self, Consistency};
 use crate::access::{audited, members};
 use crate::reachability::connections::Connections;
@@ -39,6 +40,7 @@ mod files;
 mod forward;
 mod invitation;
 mod job;
+mod job_calls;
 mod job_check;
 mod job_status;
 mod kept_log;
@@ -211,6 +213,12 @@ async fn answer(shared: &Arc<Shared>, mut request: ClientRequest) -> Result<Byte
         let call: GatewayCall = decode(&request.body)?;
         let state = shared.confirm().await?;
         request = authenticate::unwrap_gateway_call(shared, &state, &request, &call)?;
+    }
+    if [Method::NodeJobCall, Method::PeerJobCall].contains(&request.method) {
+        request = match Box::pin(job_calls::route(shared, &request)).await? {
+            RoutedCall::Here(inner) => *inner,
+            RoutedCall::Answered(answer) => return Ok(answer),
+        };
     }
     let answer = dispatch(shared, &request).await;
     if let Err(fault) = &answer

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 mod audit_values;
+mod job_calls;
 pub(crate) mod keys;
 pub(crate) mod machines;
 pub(crate) mod merge;
@@ -20,6 +21,7 @@ use specs::wire::permission::Permission;
 
 use crate::command::{AdmitJobs, Audited, Command};
 use crate::rules::access::{Principal, authenticate};
+use crate::rules::job_calls::principal_of_attempt;
 use crate::rules::reservation::check_extension;
 use crate::state::State;
 
@@ -28,6 +30,11 @@ use crate::state::State;
 pub(crate) fn authorize(state: &State, request: &Audited) -> Result<Option<Principal>, Fault> {
     if request.method.permission() == Permission::Internal {
         return Ok(None);
+    }
+    if let Some(attempt) = &request.attempt {
+        let principal = principal_of_attempt(state, attempt, request.at)?;
+        principal.authorize(request.method)?;
+        return Ok(Some(principal));
     }
     if let Some(gateway) = &request.gateway {
         authenticate_actor(state, gateway, request.at)?.authorize(Method::GatewayCall)?;
@@ -61,6 +68,7 @@ fn check_scope(
     command: &Command,
     at: Timestamp,
 ) -> Result<(), Fault> {
+    job_calls::check(state, principal, command, changed_jobs(command))?;
     if let Command::AdmitJobs(admit) = command {
         return check_admission(state, principal, admit);
     }
@@ -117,6 +125,8 @@ fn changed_jobs(command: &Command) -> &[JobId] {
     } else if let Command::RequestSnapshots(it) = command {
         &it.jobs
     } else if let Command::RestartJob(it) = command {
+        core::slice::from_ref(&it.job)
+    } else if let Command::RequeueJob(it) = command {
         core::slice::from_ref(&it.job)
     } else if let Command::CancelJob(it) = command {
         core::slice::from_ref(&it.job)

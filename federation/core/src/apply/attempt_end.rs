@@ -4,6 +4,9 @@ use specs::id::{Epoch, JobId, NodeId};
 use specs::unit::Timestamp;
 use specs::wire::agent::Outcome;
 
+use crate::rules::restart::requested_stop;
+use crate::state::State;
+
 /// Which attempt ended, how and when.
 pub(crate) struct AttemptEnd {
     pub(crate) job: JobId,
@@ -13,4 +16,16 @@ pub(crate) struct AttemptEnd {
     pub(crate) place: Option<NodeId>,
     pub(crate) started_at: Timestamp,
     pub(crate) ended_at: Timestamp,
+}
+
+impl AttemptEnd {
+    /// The end that counts if the job was requeued or has cancelled itself; none if it is this one.
+    pub(crate) fn as_requested_stop(&self, state: &State) -> Option<Self> {
+        let job = state.jobs.get(&self.job)?;
+        if !job.attempt(self.epoch)?.is_result_ignored() {
+            return None;
+        }
+        let outcome = requested_stop(job, &self.outcome)?;
+        Some(Self { outcome, place: self.place.clone(), ..*self })
+    }
 }

@@ -220,6 +220,8 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         is_recalled: false,
         has_own_work_folder: false,
         is_restarted: false,
+        is_requeued: false,
+        has_cancelled_itself: false,
     });
 }
 
@@ -248,6 +250,8 @@ fn record_end(job: &mut Job, end: &AttemptEnd) {
 /// Ends the current attempt: the job ends, or is queued for a retry. The caller has removed the job
 /// from the indexes of its phase.
 pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
+    let replaced = end.as_requested_stop(state);
+    let end = replaced.as_ref().unwrap_or(end);
     fx.insert(Effect::Plan);
     count_end(state, end, at);
     retry::reset_after_checkpoint(state, end);
@@ -258,7 +262,9 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         return;
     }
     service::record_service(job, end, at);
+    let is_requeued = job.attempt(end.epoch).is_some_and(|attempt| attempt.is_requeued);
     let preempted = job.attempt(end.epoch).is_some_and(|it| it.is_preempted() || it.is_restarted)
+        || is_requeued
         || is_recalled(job, end);
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
@@ -276,6 +282,9 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     job.own_failures += u32::from(is_loss && retry::is_own_failure(version, &end.outcome));
     if version >= ClusterVersion::ENDINGS && !preempted {
         retry::record_attempt(version, job, end, is_loss, at);
+    }
+    if is_requeued {
+        retry::delay_requeue(job, end, at);
     }
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.spec.time_limit());
@@ -303,6 +312,9 @@ pub(crate) fn record_late_result(
     let cause = end.outcome.cause_at(state.version);
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if job.has_ended() || !end.outcome.is_own() {
+        return;
+    }
+    if job.attempt(end.epoch).is_some_and(Attempt::is_result_ignored) {
         return;
     }
     // The job is retried after such a result, and the retry is already under way.

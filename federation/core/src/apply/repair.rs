@@ -32,6 +32,9 @@ pub(super) fn handle_retry(state: &mut State, end: &AttemptEnd, at: Timestamp) {
 }
 
 fn needs_repair(job: &Job, end: &AttemptEnd) -> bool {
+    if job.attempt(end.epoch).is_some_and(|attempt| attempt.has_given_up_place()) {
+        return false;
+    }
     let spec = job.spec();
     let has_yielded = job.attempt(end.epoch).is_none_or(|it| it.is_preempted() || it.is_recalled);
     if has_yielded || !can_claim(&spec) {

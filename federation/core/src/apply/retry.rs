@@ -48,6 +48,8 @@ pub(crate) const SPARED_MAX: u32 = 16;
 const PAUSE_MIN: Millis = Millis(1_000);
 /// The shortest backoff after a registry was unreachable.
 const REGISTRY_PAUSE_MIN: Millis = Millis(5_000);
+/// The shortest time from the start of a requeued attempt to the start of the next one.
+const REQUEUE_INTERVAL: Millis = Millis(5_000);
 /// An attempt that ran this long resets the backoff.
 const RAN_WELL: Millis = Millis(600_000);
 /// Maximum number of nodes that a job avoids.
@@ -301,6 +303,15 @@ pub(crate) fn record_attempt(
         tries.avoid_node(node);
     }
     job.tries = Some(Box::new(tries));
+}
+
+/// Slows down a script that requeues itself as soon as it starts.
+pub(crate) fn delay_requeue(job: &mut Job, end: &AttemptEnd, at: Timestamp) {
+    let ran = Millis(end.ended_at.0.saturating_sub(end.started_at.0));
+    if ran < REQUEUE_INTERVAL {
+        let until = Timestamp(at.0.saturating_add(REQUEUE_INTERVAL.minus(ran).0));
+        job.tries.get_or_insert_default().not_before = until;
+    }
 }
 
 impl RetryState {

@@ -80,6 +80,7 @@ impl Command {
             Self::SetTrust(_) | Self::RecordHealth(_) | Self::CordonGpu(_) => {
                 ClusterVersion::HEALTH
             }
+            Self::RequeueJob(_) => ClusterVersion::SLURM_COMMANDS,
             Self::PreemptJobs(_) => ClusterVersion::PREEMPTION,
             Self::PreemptLoans(_) | Self::SetRepairPolicy(_) | Self::RestartJob(_) => {
                 ClusterVersion::REPAIRS
@@ -122,7 +123,11 @@ impl Command {
             Self::RecordFeatures(_) => ClusterVersion::FEATURES,
             Self::AdmitDependentJobs(_) => ClusterVersion::WORKFLOWS,
             Self::Audited(it) => {
-                it.commands.iter().map(Self::since).fold(ClusterVersion::USERS, Ord::max)
+                let own = match it.attempt {
+                    Some(_) => ClusterVersion::SLURM_COMMANDS,
+                    None => ClusterVersion::USERS,
+                };
+                it.commands.iter().map(Self::since).fold(own, Ord::max)
             }
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,

@@ -26,6 +26,9 @@ specs::message! {
         5 => commands: Vec<Command>,
         /// For a request without commands: the secrets that it reads, or the objects it acts on.
         6 => objects: Vec<String>,
+        /// The running attempt that acts for its submitter, in place of the actor's key. It is
+        /// absent below `ClusterVersion::SLURM_COMMANDS`.
+        730 => attempt: Option<super::AttemptKey>,
     }
 
     /// A request that a controller has refused.

@@ -217,6 +217,7 @@ impl RollbackWatch {
             at,
             commands: [Command::RecoverFromRollback(recover)].into(),
             objects: Vec::new(),
+            attempt: None,
         }))
     }
 

@@ -9,7 +9,8 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::id::{
-    AccountId, ControllerId, DataName, KeyId, NodeId, ReservationName, Revision, UserId,
+    AccountId, ControllerId, DataName, Epoch, JobId, KeyId, NodeId, ReservationName, Revision,
+    SiteId, UserId,
 };
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
@@ -37,6 +38,17 @@ pub struct Principal {
     pub created: Revision,
     /// See [`User::has_own_account`].
     pub has_own_account: bool,
+    /// Present if a running job acts for the user.
+    pub attempt: Option<CallingAttempt>,
+}
+
+/// The attempt from which a request comes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CallingAttempt {
+    pub job: JobId,
+    pub epoch: Epoch,
+    /// The peer at which it runs. Such an attempt sees only its own job.
+    pub peer: Option<SiteId>,
 }
 
 impl Principal {
@@ -52,6 +64,7 @@ impl Principal {
             expires_at: None,
             created: Revision(0),
             has_own_account: true,
+            attempt: None,
         }
     }
 
@@ -87,6 +100,9 @@ impl Principal {
     /// The jobs of a purged account are visible only to users that see all accounts.
     #[must_use]
     pub fn sees(&self, state: &State, job: &Job) -> bool {
+        if let Some(attempt) = self.attempt.as_ref().filter(|attempt| attempt.peer.is_some()) {
+            return attempt.job == job.id;
+        }
         self.sees_all_accounts || (self.sees_account(&job.account()) && !is_purged(state, job))
     }
 
@@ -111,6 +127,7 @@ impl Principal {
     }
 
     /// The account of a new job that names `named`. None stands for the submitter's own account.
+    /// A job's successor always has that job's account.
     ///
     /// # Errors
     /// The principal has no such account, or has none and the job names none.
@@ -119,6 +136,9 @@ impl Principal {
         state: &State,
         named: Option<&AccountId>,
     ) -> Result<Option<AccountId>, Fault> {
+        if let Some(parent) = self.attempt.as_ref().and_then(|it| state.jobs.get(&it.job)) {
+            return Ok(parent.spec.account());
+        }
         let Some(account) = named.or(self.accounts.first()) else {
             return if self.has_own_account { Ok(None) } else { Err(self.no_account()) };
         };
@@ -185,7 +205,7 @@ pub fn principal_of(
     let user = state.users.get(name);
     let principal = match (record.kind, user) {
         (KeyKind::Directory, _) => directory_principal(name, user),
-        (_, Some(user)) => user_principal(name, user, record),
+        (_, Some(user)) => user_principal(name, user, Some(record)),
         (_, None) => return Err(invalid_key(state, key)),
     };
     if principal.expires_at.is_some_and(|end| at >= end) {
@@ -208,9 +228,20 @@ fn directory_principal(name: &UserId, user: Option<&User>) -> Principal {
     Principal { accounts: user.rights.accounts.clone(), created: user.created, ..administrator }
 }
 
-fn user_principal(name: &UserId, user: &User, record: &KeyRecord) -> Principal {
+/// The present rights of a user, whichever credential it uses.
+pub(super) fn principal_by_name(state: &State, name: &UserId) -> Option<Principal> {
+    let user = state.users.get(name);
+    let mut keys = state.keys_of(&KeyHolder::User(name.clone()));
+    if keys.any(|(_, record)| record.kind == KeyKind::Directory) {
+        return Some(directory_principal(name, user));
+    }
+    Some(user_principal(name, user?, None))
+}
+
+fn user_principal(name: &UserId, user: &User, record: Option<&KeyRecord>) -> Principal {
     let rights = &user.rights;
-    let role = record.role.filter(|limit| rights.role.includes(*limit)).unwrap_or(rights.role);
+    let limit = record.and_then(|record| record.role);
+    let role = limit.filter(|limit| rights.role.includes(*limit)).unwrap_or(rights.role);
     Principal {
         user: name.clone(),
         role,
@@ -218,9 +249,10 @@ fn user_principal(name: &UserId, user: &User, record: &KeyRecord) -> Principal {
         sees_all_accounts: sees_all(rights.role, &rights.accounts)
             && sees_all(role, &rights.accounts),
         key: None,
-        expires_at: rights.expires_at.into_iter().chain(record.expires_at).min(),
+        expires_at: rights.expires_at.into_iter().chain(record.and_then(|it| it.expires_at)).min(),
         created: user.created,
         has_own_account: user.has_own_account,
+        attempt: None,
     }
 }
 

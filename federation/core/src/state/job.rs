@@ -13,7 +13,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::usage::Goodput;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
-use specs::wire::agent::{JobEndpoint, Outcome};
+use specs::wire::agent::{Cause, JobEndpoint, Outcome};
 use specs::wire::client::JobState;
 use specs::wire::image::ResolvedImage;
 use specs::wire::parts::StartFiles;
@@ -136,6 +136,11 @@ specs::message! {
         130 => has_own_work_folder: bool,
         /// A user has requested its restart. Never below [`ClusterVersion::REPAIRS`].
         220 => is_restarted: bool,
+        /// The job runs again, however this attempt ends. This field and the next are never set
+        /// below [`ClusterVersion::SLURM_COMMANDS`].
+        730 => is_requeued: bool,
+        /// The job ends as cancelled, however this attempt ends.
+        731 => has_cancelled_itself: bool,
     }
 
     /// The record that an attempt was preempted.
@@ -172,6 +177,20 @@ impl Attempt {
     /// True if it was stopped for another job or called back, which costs no retry.
     pub(crate) fn is_preempted(&self) -> bool {
         self.preempted.is_some() || self.yielded.is_some()
+    }
+
+    /// True if neither its exit code nor its time limit decides the job's end.
+    pub(crate) fn is_result_ignored(&self) -> bool {
+        self.is_requeued || self.has_cancelled_itself
+    }
+
+    /// True if a requeue has moved the job to the end of the queue. A trap that answers a
+    /// preemption, a restart or a failure with a requeue does not.
+    pub(crate) fn has_given_up_place(&self) -> bool {
+        self.is_requeued
+            && !self.is_restarted
+            && !self.is_preempted()
+            && self.outcome.as_ref().and_then(Outcome::cause) == Some(Cause::Restarted)
     }
 }
 
@@ -222,6 +241,8 @@ impl Job {
     /// The time by which it should start.
     fn should_start(&self) -> Timestamp {
         let queued_at = self.requeued_at().unwrap_or(self.submitted_at);
+        let requeued = self.attempts.iter().rfind(|attempt| attempt.has_given_up_place());
+        let queued_at = requeued.map_or(queued_at, |attempt| attempt.ended_at.max(queued_at));
         let default = queued_at.0.saturating_add(START_WITHIN.0);
         let latest = self.spec.latest_start(self.submitted_at);
         Timestamp(latest.map_or(default, |latest| latest.0.min(default)))

@@ -181,7 +181,7 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
             alloc::format!("is being {yielded}")
         }
         JobPhase::Leased(_) | JobPhase::Loaned(_)
-            if !job.cancel && last.is_some_and(|it| it.is_restarted) =>
+            if !job.cancel && last.is_some_and(|it| it.is_restarted || it.is_requeued) =>
         {
             "is being restarted".into()
         }

@@ -82,6 +82,7 @@ fn audit_entry_names_the_changed_settings() {
         at: site.wall(),
         commands: vec![Command::SetIsolation(SetIsolation { change })],
         objects: Vec::new(),
+        attempt: None,
     };
     let mut records = JournalRecords::default();
     apply_with_journals(&mut site.state, &Command::Audited(envelope), &mut records);

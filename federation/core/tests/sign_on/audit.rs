@@ -16,7 +16,15 @@ fn actor(name: &str, key: KeyId) -> Actor {
 }
 
 fn envelope(actor: Actor, method: Method, command: Command) -> Audited {
-    Audited { actor, gateway: None, method, at: AT, commands: vec![command], objects: Vec::new() }
+    Audited {
+        actor,
+        gateway: None,
+        method,
+        at: AT,
+        commands: vec![command],
+        objects: Vec::new(),
+        attempt: None,
+    }
 }
 
 fn through(gateway: Option<KeyId>, command: &SignIn) -> Audited {

@@ -62,6 +62,7 @@ fn envelope(actor: Actor, method: Method, command: Command) -> Command {
         at: AT,
         commands,
         objects: Vec::new(),
+        attempt: None,
     })
 }
 

@@ -96,6 +96,9 @@ fn apply_one(
         objects.extend(refused.map(|object| AuditObject { refusal: refusal.into(), ..object }));
     } else {
         capture.finish(state, &reply, objects);
+        if let Some(caller) = principal.and_then(|principal| principal.attempt.as_ref()) {
+            super::job_calls::record_own_cancel(state, caller, super::changed_jobs(command));
+        }
     }
     reply
 }

@@ -148,6 +148,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::CancelJob(_)
         | Command::CancelJobs(_)
         | Command::RestartJob(_)
+        | Command::RequeueJob(_)
         | Command::SetTimeLimit(_)
         | Command::DeleteJobFiles(_)
         | Command::DeleteRecovered(_)
@@ -339,6 +340,8 @@ impl AuditAttributes {
         self.set("cancelled", job.cancel);
         let restarted = job.attempts.last().filter(|attempt| attempt.is_restarted);
         self.set_some("restarted_attempt", restarted.map(|attempt| attempt.epoch));
+        let requeued = job.attempts.last().filter(|attempt| attempt.is_requeued);
+        self.set_some("requeued_attempt", requeued.map(|attempt| attempt.epoch));
         self.set("time_limit_ms", job.spec.time_limit());
         Some(())
     }

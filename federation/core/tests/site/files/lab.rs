@@ -170,6 +170,7 @@ pub(super) fn user(name: &str) -> FolderCaller {
         expires_at: None,
         created: Revision(0),
         has_own_account: true,
+        attempt: None,
     })
 }
 
