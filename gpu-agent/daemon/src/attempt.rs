@@ -10,6 +10,7 @@ pub(crate) mod exceeded_limit;
 pub(crate) mod files;
 pub(crate) mod image;
 pub(crate) mod isolation;
+pub(crate) mod job_calls;
 pub(crate) mod job_files;
 pub(crate) mod mount_wait;
 pub(crate) mod namespace;

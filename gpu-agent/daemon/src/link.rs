@@ -11,6 +11,7 @@
 pub(crate) mod certificate_renewal;
 pub(crate) mod connect;
 pub(crate) mod enrol;
+pub(crate) mod job_calls;
 pub(crate) mod node_rename;
 pub(crate) mod revocations;
 pub(crate) mod service;

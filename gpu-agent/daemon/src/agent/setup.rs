@@ -37,6 +37,7 @@ use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
 use crate::link::certificate_renewal::{self, SharedCredentials};
 use crate::link::connect::{Connected, connect};
+use crate::link::job_calls;
 use crate::link::service::JobServices;
 use crate::metrics::Metrics;
 use crate::node::facts;
@@ -95,6 +96,7 @@ impl Agent {
         metrics.watch_certificate(credentials.clone());
         log_start(&config, incarnation, &gpus, endpoint.local_address(), metrics_at);
 
+        env.spawn(job_calls::run(link.clone(), files.clone()));
         let uploads = Uploader::start(&endpoint, &config, &files, &adopted, &link);
         let job_files = JobFiles::load(&endpoint, &config, &files, &adopted, &wake)
             .map_err(error::disk("read", path))?;

@@ -20,6 +20,7 @@
 //!                   /forgotten    the controllers have the outcome
 //!                   /sent         the job's home has the output
 //!   attempts/spare-<pid>          prepared by an idle supervisor; becomes its next attempt
+//!   job-calls                     the socket by which supervisors pass on their scripts' requests
 //!   staging/<lease>               the job's files while they are fetched; becomes `work`
 //!   outbox/<lease>                its files that no store has yet; the attempt stays meanwhile
 //!   file-cache/<lease>            its outbox and work folder, for the job's next attempt
@@ -68,6 +69,7 @@ const FREE_BYTES: u64 = 2 << 30;
 const PROBE: &str = "probe";
 const SPARE_PREFIX: &str = "spare-";
 const SUPERVISOR: &str = "supervisor";
+const JOB_CALLS: &str = "job-calls";
 const SESSIONS: &str = "sessions";
 pub(crate) const GANG: &str = "gang";
 pub(crate) const HOSTS: &str = "hosts";
@@ -375,6 +377,17 @@ impl Attempts {
 
     pub(crate) fn connect_to_gang(&self, lease: LeaseId) -> io::Result<UnixStream> {
         socket_file::connect(&self.path(lease), GANG)
+    }
+
+    /// Replaces the socket of the agent's previous process.
+    pub(crate) fn listen_for_job_calls(&self) -> io::Result<UnixListener> {
+        // The socket is missing at the first start. Any other error makes the next line fail.
+        let _ = fs::remove_file(self.directory.with_file_name(JOB_CALLS));
+        socket_file::listen(&self.directory.with_file_name("."), JOB_CALLS)
+    }
+
+    pub(crate) fn connect_for_job_call(&self) -> io::Result<UnixStream> {
+        socket_file::connect(&self.directory.with_file_name("."), JOB_CALLS)
     }
 
     pub(crate) fn listen_for_sessions(&self, lease: LeaseId) -> io::Result<UnixListener> {

@@ -1,4 +1,4 @@
-//! The files that make `srun` and `scontrol` in a batch script run Spillway's own commands.
+//! The files that make a batch script run Spillway's versions of Slurm's commands.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -15,10 +15,25 @@ pub(crate) const BASH_ENV: &str = "bash-env";
 /// The variable with the job's own `BASH_ENV`.
 pub(crate) const OWN_BASH_ENV: &str = "SPILLWAY_BASH_ENV";
 
+/// The file in that folder that `SLURM_CONF` names.
+pub(crate) const SLURM_CONF: &str = "slurm.conf";
+/// The variable with the `SLURM_CONF` of the node's cluster.
+pub(crate) const CLUSTER_SLURM_CONF: &str = "SPILLWAY_SLURM_CONF";
+
 /// The profile of a login shell resets `PATH`. Bash reads `BASH_ENV` afterwards.
-const BASH_ENV_TEXT: &str = r#"if shopt -q login_shell; then PATH=${BASH_SOURCE[0]%/*}:$PATH; fi
+///
+/// On a node with Slurm, a trap moves the folder to the front after the script has changed `PATH`.
+/// Shell functions would not reach other programs, and would change the `$!` of `srun … &`.
+const BASH_ENV_TEXT: &str = r#"_spillway_bin=${BASH_SOURCE[0]%/*}
+if shopt -q login_shell; then PATH=$_spillway_bin:$PATH; fi
+if [ -n "${SPILLWAY_SLURM_CONF:-}" ] || [ -x /usr/bin/srun ]; then
+    trap '{ [[ ${PATH-} == "$_spillway_bin":* ]] || PATH=$_spillway_bin:${PATH-}; } 2>/dev/null' DEBUG
+fi
 if [ -r "${SPILLWAY_BASH_ENV:-}" ]; then . "$SPILLWAY_BASH_ENV"; fi
 "#;
+/// Slurm's programs print a line that they cannot parse, and exit. They would wait for a missing file.
+const SLURM_CONF_TEXT: &str =
+    "Slurm does not know this Spillway job. Call the command by its name, without a path.\n";
 
 /// Creates the folder beside the remote shell in `directory`.
 pub(crate) fn write(directory: &Path) -> io::Result<()> {
@@ -28,6 +43,11 @@ pub(crate) fn write(directory: &Path) -> io::Result<()> {
     for name in SLURM_COMMANDS {
         symlink(Path::new("..").join(REMOTE_SHELL), folder.join(name))?;
     }
-    fs::write(folder.join(BASH_ENV), BASH_ENV_TEXT)?;
-    fs::set_permissions(folder.join(BASH_ENV), Permissions::from_mode(0o644))
+    write_readable(&folder.join(BASH_ENV), BASH_ENV_TEXT)?;
+    write_readable(&folder.join(SLURM_CONF), SLURM_CONF_TEXT)
+}
+
+fn write_readable(path: &Path, text: &str) -> io::Result<()> {
+    fs::write(path, text)?;
+    fs::set_permissions(path, Permissions::from_mode(0o644))
 }

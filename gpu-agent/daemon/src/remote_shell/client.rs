@@ -4,6 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
@@ -91,9 +92,13 @@ impl Invocation {
 }
 
 pub(super) fn request_access() -> Option<GangAccess> {
+    Inbox::default().wait(&mut connect_to_supervisor()?).ok()
+}
+
+pub(super) fn connect_to_supervisor() -> Option<UnixStream> {
     let attempts = Attempts::below(Path::new(&std::env::var_os(DIRECTORY_MARK)?));
     let lease = std::env::var(LEASE_MARK).ok()?.parse().ok()?;
-    Inbox::default().wait(&mut attempts.connect_to_gang(lease).ok()?).ok()
+    attempts.connect_to_gang(lease).ok()
 }
 
 pub(super) fn changed_variables(access: &GangAccess) -> Vec<Variable> {

@@ -151,7 +151,8 @@ impl ServerState {
             return Ok(());
         }
         stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
-        stream.write_all(&frame(&self.access))
+        stream.write_all(&frame(&self.access))?;
+        self.context.calls.as_ref().map_or(Ok(()), |calls| calls.serve(stream))
     }
 
     fn serve(&self, unauthenticated: Arc<TcpStream>) -> io::Result<()> {

@@ -20,6 +20,7 @@ use super::channel::{
     Channel, Chunk, CommandExit, Heartbeat, Packet, PacketReceiver, PacketSender, RemoteCommand,
     Variable,
 };
+use crate::attempt::job_calls::JobCallRelay;
 use crate::attempt::session_children::SessionChildren;
 use crate::attempt::task_context::TaskContext;
 
@@ -32,6 +33,8 @@ pub(crate) struct CommandContext {
     pub(crate) task: Arc<TaskContext>,
     pub(crate) stdout: File,
     pub(crate) stderr: File,
+    /// Present for a batch script.
+    pub(crate) calls: Option<JobCallRelay>,
 }
 
 impl CommandContext {

@@ -162,6 +162,10 @@ impl Environment<'_> {
             variables.0.insert(slurm_commands::OWN_BASH_ENV.into(), own);
         }
         variables.set_path("BASH_ENV", commands.join(slurm_commands::BASH_ENV));
+        if let Some(real) = variables.0.remove(OsStr::new("SLURM_CONF")) {
+            variables.0.insert(slurm_commands::CLUSTER_SLURM_CONF.into(), real);
+        }
+        variables.set_path("SLURM_CONF", commands.join(slurm_commands::SLURM_CONF));
         let path = variables.0.remove(OsStr::new("PATH")).unwrap_or_else(|| PATH_DEFAULT.into());
         variables.0.insert("PATH".into(), [commands.into(), path].join(OsStr::new(":")));
     }

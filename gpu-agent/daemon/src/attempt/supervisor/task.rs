@@ -17,6 +17,7 @@ use specs::wire::agent::{Cause, LogStream, Outcome};
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
+use crate::attempt::job_calls::JobCallRelay;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
 use crate::attempt::secrets;
@@ -143,6 +144,7 @@ pub(super) fn prepare(
             task: first.clone(),
             stdout: open_log(attempts, assignment.lease, 0, LogStream::Stdout)?,
             stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
+            calls: JobCallRelay::new(attempts, assignment, first),
         };
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }

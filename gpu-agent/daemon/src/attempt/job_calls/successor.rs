@@ -1,0 +1,108 @@
+//! Removes from a job that a script submits whatever ends with the script's attempt.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use specs::fault::{Fault, FaultCode};
+use specs::job::JobSpec;
+use specs::job::files::WORK_FOLDER;
+
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::Assignment;
+use crate::attempt::task_context::TaskContext;
+
+/// A shorter secret occurs in other text by chance, so only an equal text counts as a copy.
+const DISTINCT_BYTES_MIN: usize = 8;
+/// An isolated attempt has its own folders at these paths.
+const SANDBOX_FOLDERS: [&str; 4] = [WORK_FOLDER, "/tmp", "/var/tmp", "/dev/shm"];
+
+/// The running job that submits another.
+pub(super) struct ParentJob {
+    spec: Arc<JobSpec>,
+    task: Arc<TaskContext>,
+    /// The directory of the agent's attempts.
+    attempts: PathBuf,
+    secrets: Vec<String>,
+}
+
+impl ParentJob {
+    pub(super) fn new(
+        attempts: &Attempts,
+        assignment: &Assignment,
+        task: &Arc<TaskContext>,
+    ) -> Self {
+        let values = assignment.launch.secrets.iter().map(|secret| secret.value.as_variable());
+        let texts = values.filter_map(|value| str::from_utf8(value).ok());
+        Self {
+            spec: assignment.launch.spec.clone(),
+            task: task.clone(),
+            attempts: attempts.directory().to_owned(),
+            secrets: texts.filter(|text| !text.is_empty()).map(str::to_owned).collect(),
+        }
+    }
+
+    /// Returns the variables that the successor does not get because they contain a secret.
+    pub(super) fn detach(&self, successor: &mut JobSpec) -> Result<Vec<String>, Fault> {
+        self.check_workdir(successor)?;
+        let mut new_words =
+            successor.command.iter().filter(|word| !self.spec.command.contains(word));
+        if new_words.any(|word| word.len() >= DISTINCT_BYTES_MIN && self.has_secret(word)) {
+            let message = "the script or one of its arguments contains the value of a secret";
+            return Err(Fault::new(FaultCode::InvalidArgument, message)
+                .with_hint("the new job gets the same secrets, so let it read the variable"));
+        }
+        let mut withheld = Vec::new();
+        for (name, value) in std::mem::take(&mut successor.env) {
+            let Some(value) = self.exported_value(&name, value) else { continue };
+            if self.spec.env.get(&name) != Some(&value) && self.has_secret(&value) {
+                withheld.push(name);
+                continue;
+            }
+            successor.env.insert(name, value);
+        }
+        Ok(withheld)
+    }
+
+    /// The successor's node sets the variables again that this node has set. Slurm's variables
+    /// follow from the successor's own directives.
+    fn exported_value(&self, name: &str, value: String) -> Option<String> {
+        let at_start = self.task.env.get(OsStr::new(name));
+        if !name.starts_with("SLURM_") && at_start.is_some_and(|it| *it == *value) {
+            return self.spec.env.get(name).cloned();
+        }
+        if name != "PATH" {
+            return Some(value);
+        }
+        let folders = value.split(':').filter(|it| !Path::new(it).starts_with(&self.attempts));
+        // Each job of a chain may add the same folders again.
+        let mut seen = BTreeSet::new();
+        Some(folders.filter(|folder| seen.insert(*folder)).collect::<Vec<_>>().join(":"))
+    }
+
+    fn has_secret(&self, text: &str) -> bool {
+        self.secrets.iter().any(|secret| {
+            text == secret || (secret.len() >= DISTINCT_BYTES_MIN && text.contains(secret))
+        })
+    }
+
+    fn check_workdir(&self, successor: &JobSpec) -> Result<(), Fault> {
+        let workdir = Path::new(&successor.workdir);
+        let container = self.spec.container.as_ref();
+        let is_mounted = container.is_some_and(|it| it.mount_at(&successor.workdir).is_some());
+        let is_in_sandbox = self.task.sandbox.is_some()
+            && !is_mounted
+            && successor.workdir != self.spec.workdir
+            && SANDBOX_FOLDERS.iter().any(|folder| workdir.starts_with(folder));
+        let attempts = self.attempts.canonicalize().unwrap_or_else(|_| self.attempts.clone());
+        if !is_in_sandbox && !workdir.starts_with(&self.attempts) && !workdir.starts_with(attempts)
+        {
+            return Ok(());
+        }
+        let message = format!("the files in {} end with this job", workdir.display());
+        Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(
+            "submit from a shared directory, or continue this job with `scontrol requeue` and a checkpoint",
+        ))
+    }
+}
