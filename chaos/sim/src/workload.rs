@@ -9,6 +9,7 @@ pub(crate) mod engines;
 mod files;
 mod images;
 pub(crate) mod isolation;
+mod job_calls;
 mod manual_fencing;
 pub(crate) mod node_attributes;
 mod node_removal;
@@ -351,6 +352,7 @@ impl World {
                 | Operation::Depose
                 | Operation::Restart
                 | Operation::RestartAttempt { .. }
+                | Operation::JobCall { .. }
                 | Operation::Leave { .. }
                 | Operation::SwitchOff
                 | Operation::DeclareFenced { .. }
@@ -366,6 +368,9 @@ impl World {
         }
         if let Operation::RestartAttempt { job, epoch } = operation {
             self.restart_attempt(site, job, epoch);
+        }
+        if let Operation::JobCall { job, epoch, cancels } = operation {
+            self.call_from_job(site, job, epoch, cancels);
         }
         if operation == Operation::Depose {
             self.depose(site);
@@ -445,6 +450,7 @@ impl World {
             | Operation::Depose
             | Operation::Restart
             | Operation::RestartAttempt { .. }
+            | Operation::JobCall { .. }
             | Operation::Leave { .. }
             | Operation::SwitchOff
             | Operation::DeclareFenced { .. } => None,

@@ -17,6 +17,7 @@ mod gpu_faults;
 mod host_networks;
 pub(crate) mod images;
 pub(crate) mod isolation;
+mod job_calls;
 mod l1_recovery;
 mod l3_cancel;
 pub(crate) mod l5_repair;

@@ -175,6 +175,7 @@ impl World {
         found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));
         found.extend(super::restarts::on_commit(&entry.command, &before, &after));
+        found.extend(super::job_calls::on_commit(self, &entry.command, &before, &after));
         found.extend(evictions::on_commit(&entry.command, &before, &after));
         found.extend(super::recalls::on_commit(&entry.command, &before, &after));
         found.extend(super::files::on_commit(self, site, &entry, &before));

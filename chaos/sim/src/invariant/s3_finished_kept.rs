@@ -136,7 +136,7 @@ fn home_has_it(world: &World, known: &KnownAttempt) -> bool {
     let attempt = job.attempts.iter().find(|it| it.epoch == known.epoch);
     job.has_ended()
         || job.kept.is_some()
-        || attempt.is_none_or(|attempt| is_exit(attempt.outcome.as_ref()))
+        || attempt.is_none_or(|attempt| is_exit(attempt.outcome.as_ref()) || attempt.is_requeued)
 }
 
 /// The failure of such a gang counts as its call-back or restart, which the host may not know.

@@ -145,6 +145,7 @@ impl World {
         self.draw_xid(at, lease, false);
         self.turn_to_end(at, lease);
         self.begin_executing(at, lease, true);
+        self.plan_job_call(at, lease);
         self.watch_deadline(at);
         let soon = self.rng.below(5);
         let notice = Notice::Started(wall);

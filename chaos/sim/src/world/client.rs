@@ -35,6 +35,12 @@ pub(crate) enum Operation {
         job: JobId,
         epoch: Epoch,
     },
+    /// The attempt cancels or requeues its own job.
+    JobCall {
+        job: JobId,
+        epoch: Epoch,
+        cancels: bool,
+    },
     Isolation,
     Lend,
     Depose,

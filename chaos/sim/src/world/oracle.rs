@@ -60,6 +60,8 @@ pub(crate) struct Oracle {
     /// The distinct user ids that launches have carried.
     pub(crate) uids: Vec<UidUse>,
     pub(crate) executing: BTreeMap<JobId, Vec<Executing>>,
+    /// The attempts that have cancelled their own jobs.
+    pub(crate) own_cancels: BTreeSet<(JobId, Epoch)>,
     pub(crate) gpus: BTreeMap<(NodeRef, GpuIndex), (LeaseId, KnownAttempt)>,
     pub(crate) started: BTreeSet<(NodeRef, LeaseId)>,
     /// The id of the image that each node of a lease has last pulled, by site.
