@@ -17,6 +17,7 @@ pub const PASSED_OPTIONS: &[&str] = &[
     "cpu-freq",
     "exclude",
     "gpu-freq",
+    "gres",
     "gres-flags",
     "hint",
     "licenses",
@@ -82,6 +83,10 @@ impl ClusterOptions {
             let reason = "a node list must name nodes, not a file".into();
             return Err(JobSpecError { path: "spec.slurm.options", reason });
         }
+        if self.passed.get("gres").is_some_and(|list| list.split(',').any(is_gpu_resource)) {
+            let reason = "`gres` must name no GPUs; request them in `spec.resources.gpus`".into();
+            return Err(JobSpecError { path: "spec.slurm.options", reason });
+        }
         let passed = self.passed.values().map(|value| ("spec.slurm.options", value));
         let options = [
             ("spec.slurm.partition", &self.partition),
@@ -100,4 +105,10 @@ impl ClusterOptions {
         }
         Ok(())
     }
+}
+
+/// True if one entry of `--gres` requests GPUs or parts of one.
+#[must_use]
+pub fn is_gpu_resource(entry: &str) -> bool {
+    entry.split([':', '/', '=']).any(|word| matches!(word.trim(), "gpu" | "mps" | "shard"))
 }

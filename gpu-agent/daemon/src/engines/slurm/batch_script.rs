@@ -68,6 +68,12 @@ impl BatchRequest<'_> {
         let given = named.into_iter().filter(|(_, value)| !value.is_empty());
         let mut options: Vec<String> =
             given.map(|(name, value)| format!("--{name}={value}")).collect();
+        // Slurm also reads only the last `--gres`.
+        if let Some(gpus) = self.options.gres_option(self.order.shape.gpus_per_node.0)
+            && let Some(others) = job.passed.remove("gres")
+        {
+            options.push(format!("{gpus},{others}"));
+        }
         for (name, value) in job.passed {
             // Any other option without `=` would take the next one as its value.
             let is_switch = name == "contiguous";
