@@ -137,7 +137,13 @@ fn job_file(job: Job) -> Result<RawJobFile, JobFileError> {
     spec.retry.max = Some(settings.backoff_limit.unwrap_or(BACKOFF_LIMIT).min(RETRIES_MAX.into()));
     spec.retry.on = Some(["exit", "node", "lease"].map(String::from).into());
     let metadata = RawMetadata { name, labels };
-    Ok(RawJobFile { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec })
+    Ok(RawJobFile {
+        api_version: API_VERSION.into(),
+        kind: KIND.into(),
+        metadata,
+        spec,
+        warnings: None,
+    })
 }
 
 fn is_indexed(settings: &JobSettings) -> Result<bool, JobFileError> {

@@ -27,6 +27,8 @@ pub struct RawJobFile {
     pub kind: String,
     pub metadata: RawMetadata,
     pub spec: RawSpec,
+    /// What `job check -o json` found in a batch script, as `FILE:LINE: TEXT`. It has no effect.
+    pub warnings: Option<Vec<String>>,
 }
 
 /// The job's name.

@@ -108,7 +108,9 @@ impl RawSlurm {
         (!options.is_empty()).then(|| Box::new(options))
     }
 
-    pub(super) fn batch_script(&self) -> Result<Option<Box<BatchScript>>, JobFileError> {
+    /// # Errors
+    /// A field of the script is not valid.
+    pub fn batch_script(&self) -> Result<Option<Box<BatchScript>>, JobFileError> {
         let Some(raw) = self.script.clone() else { return Ok(None) };
         Ok(Some(Box::new(BatchScript {
             job_name: raw.job_name.unwrap_or_default(),
