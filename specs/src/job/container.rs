@@ -69,7 +69,9 @@ impl ContainerSpec {
         self.check_mounts().map_err(|reason| JobSpecError { path: "spec.run.mounts", reason })
     }
 
-    fn check_mounts(&self) -> Result<(), String> {
+    /// # Errors
+    /// A mount is invalid, or there are too many.
+    pub fn check_mounts(&self) -> Result<(), String> {
         if self.mounts.len() > MOUNTS_MAX {
             return Err(format!("{} are more than {MOUNTS_MAX}", self.mounts.len()));
         }
