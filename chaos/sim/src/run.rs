@@ -135,6 +135,7 @@ pub fn run_repairs(seed: u64, with_trace: bool) -> Run {
     world.knobs.enable_repairs();
     setup::populate(&mut world);
     world.enable_repairs(seed);
+    world.enable_job_calls(seed);
     let events = run_events(&mut world);
     finish(seed, world, events)
 }

@@ -4,6 +4,7 @@
 use federation_core::{AddUser, AttemptKey, Audited, CancelJob, Command, NewToken, RequeueJob};
 use specs::codec::Blob;
 use specs::id::{Epoch, JobId, KeyId, LeaseId, UserId};
+use specs::random::Rng;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::client::{Actor, UserRights, UserRole};
@@ -14,9 +15,20 @@ use crate::world::setup::raise_to;
 use crate::world::{Event, NodeRef, World};
 
 impl World {
-    /// Adds the submitter as a user, whose rights its jobs then use.
-    pub(crate) fn enable_job_calls(&mut self, site: usize) {
-        raise_to(self, site, ClusterVersion::SLURM_COMMANDS);
+    /// Affects half of the runs. Sites without repairs stay as hosts of an earlier version.
+    pub(crate) fn enable_job_calls(&mut self, seed: u64) {
+        if Rng::of(seed, "job calls").chance(500) {
+            return;
+        }
+        for site in 0..self.sites.len() {
+            if self.sites[site].log.latest().version >= ClusterVersion::REPAIRS {
+                raise_to(self, site, ClusterVersion::SLURM_COMMANDS);
+                self.add_submitter(site);
+            }
+        }
+    }
+
+    fn add_submitter(&mut self, site: usize) {
         let rights = UserRights {
             role: UserRole::Operator,
             accounts: Vec::new(),

@@ -15,7 +15,6 @@ impl World {
     /// Some of the first site's peers keep an earlier version.
     pub(crate) fn enable_repairs(&mut self, seed: u64) {
         let mut rng = Rng::of(seed, "repairs");
-        let has_job_calls = Rng::of(seed, "job calls").chance(300);
         self.oracle.run_times = Some(BTreeMap::new());
         for site in 0..self.sites.len() {
             if site > 0 && rng.chance(150) {
@@ -24,9 +23,6 @@ impl World {
             raise_to(self, site, ClusterVersion::REPAIRS);
             let policy = SetRepairPolicy { preempts_equal_priority: rng.chance(700) };
             self.append_directly(site, Command::SetRepairPolicy(policy));
-            if has_job_calls {
-                self.enable_job_calls(site);
-            }
         }
         self.plan_restarts();
     }
