@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use specs::job::script_resources::ScriptResources;
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::wire::agent::NodeFacts;
 
@@ -45,7 +46,10 @@ impl NodeResources {
 
     pub(super) fn limits_of(&self, spec: &JobSpec) -> AttemptLimits {
         let share_ppm = self.share_ppm(spec);
+        // A script has more than it has reserved only if it is alone on the node.
+        let script = spec.script_resources().filter(|_| spec.needs.exclusive).unwrap_or_default();
         let cpu_milli = match spec.needs.cpu_milli {
+            _ if script.is_exclusive => self.cpu_milli.max(SHARE_CPU_MILLI_MIN),
             0 => part(self.cpu_milli, share_ppm).max(SHARE_CPU_MILLI_MIN),
             requested => requested.into(),
         };
@@ -55,9 +59,25 @@ impl NodeResources {
             0 => share_mib.max(SHARE_MEMORY_MIB_MIN),
             requested => u64::from(requested).max(MEMORY_MIB_MIN),
         };
+        let memory_mib = memory_mib.max(self.memory_of_script(script, spec).min(share_mib));
         let processes_max = PROCESSES_PER_GPU_MAX * u64::from(spec.gpus_per_node.0.max(1));
         let processes = part(self.processes, share_ppm).clamp(PROCESSES_MIN, processes_max);
         AttemptLimits { cpu_milli, memory_mib, processes, share_ppm }
+    }
+
+    /// The MiB that `--mem=0` or `--exclusive` give a script; zero without them.
+    fn memory_of_script(&self, script: ScriptResources, spec: &JobSpec) -> u64 {
+        if script.takes_all_memory {
+            return self.memory_mib;
+        }
+        if !script.is_exclusive {
+            return 0;
+        }
+        let cpus = u32::try_from(self.cpu_milli / 1_000).unwrap_or(u32::MAX);
+        match script.memory_for(cpus, spec.gpus_per_node.0) {
+            0 => self.memory_mib,
+            named => named.into(),
+        }
     }
 
     /// The job's share of the node, in millionths: by its GPUs, or by its CPUs if it has no GPU.
@@ -90,6 +110,7 @@ fn kernel_setting(name: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use specs::job::batch_script::BatchScript;
     use specs::unit::GpuCount;
 
     use super::*;
@@ -118,6 +139,31 @@ mod tests {
         exclusive.needs.0.exclusive = true;
         for spec in [job(8), exclusive] {
             assert_eq!(NODE.limits_of(&spec).memory_mib, (2 << 20) - 8_192);
+        }
+    }
+
+    #[test]
+    fn script_that_is_alone_has_all_that_it_requests_of_the_node() {
+        let exclusive = ScriptResources { is_exclusive: true, ..ScriptResources::default() };
+        let all_memory = ScriptResources { takes_all_memory: true, ..ScriptResources::default() };
+        let cases = [
+            (exclusive, (224_000, (2 << 20) - 8_192)),
+            (ScriptResources { memory_mib: 100, ..exclusive }, (224_000, 100)),
+            (ScriptResources { memory_per_cpu_mib: 100, ..exclusive }, (224_000, 22_400)),
+            (all_memory, (1_000, (2 << 20) - 8_192)),
+        ];
+        for (resources, expected) in cases {
+            let script = BatchScript { resources: Some(resources), ..BatchScript::default() };
+            let shape = script.shape(None).unwrap();
+            let mut spec = JobSpec { script: Some(Box::new(script)), ..job(0) }.with_shape(shape);
+            let limits = NODE.limits_of(&spec);
+            assert_eq!((limits.cpu_milli, limits.memory_mib), expected);
+            spec.needs.0.exclusive = false;
+            let limits = NODE.limits_of(&spec);
+            assert_eq!(
+                (limits.cpu_milli, limits.memory_mib),
+                (1_000, spec.needs.memory_mib.into())
+            );
         }
     }
 

@@ -10,13 +10,15 @@ use std::net::Ipv6Addr;
 use std::ops::Range;
 use std::path::Path;
 
+use fabric_quic::env::Env;
 use nix::unistd::{User, geteuid};
 use specs::job::batch_script::BatchScript;
 use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::files::WORK_FOLDER;
 
 use super::launcher_files::LauncherFiles;
-use super::{prolog_variables, slurm_variables};
+use super::prolog_variables;
+use super::slurm_variables::PlacedScript;
 use crate::attempt::activity::PROGRESS_VARIABLE;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
@@ -37,6 +39,7 @@ const INHERITED: &[&str] =
 
 /// Builds the environments of an attempt's tasks on this node.
 pub(super) struct Environment<'a> {
+    pub(super) env: &'a Env,
     pub(super) assignment: &'a Assignment,
     pub(super) attempts: &'a Attempts,
     pub(super) files: &'a LauncherFiles,
@@ -154,7 +157,10 @@ impl Environment<'_> {
         let own = own.to_string_lossy();
         let workdir =
             if launch.spec.workdir.is_empty() { &own } else { launch.spec.workdir.as_str() };
-        for (name, value) in slurm_variables::of_script(self.assignment, script, workdir) {
+        let user = self.sandbox.map(Sandbox::user);
+        let placed =
+            PlacedScript { env: self.env, assignment: self.assignment, script, workdir, user };
+        for (name, value) in placed.variables() {
             variables.set(name, value);
         }
         let commands = self.attempts.path(self.assignment.lease).join(slurm_commands::FOLDER);

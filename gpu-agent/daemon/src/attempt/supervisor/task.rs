@@ -110,8 +110,14 @@ pub(super) fn prepare(
     };
     let hosts = host_list::expand(&assignment.launch.hosts);
     let interface = network::gang_interface(&hosts, assignment.launch.node_rank as usize);
-    let environment =
-        Environment { assignment, attempts, files: &files, sandbox: sandbox.as_ref(), interface };
+    let environment = Environment {
+        env,
+        assignment,
+        attempts,
+        files: &files,
+        sandbox: sandbox.as_ref(),
+        interface,
+    };
     let container = sandbox.as_ref().and_then(Sandbox::container);
     let mut pipes = OutputPipes::default();
     let mut tasks = Vec::new();
