@@ -16,9 +16,11 @@ pub mod packed;
 pub mod pod;
 pub mod progress;
 mod reshape;
+pub mod script_number;
 pub mod script_resources;
 mod script_shape;
 pub mod secrets;
+pub mod user_signal;
 pub(crate) mod variables;
 pub mod versioned;
 

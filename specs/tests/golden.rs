@@ -32,6 +32,7 @@ mod output;
 mod page;
 mod peers;
 mod reservations;
+mod script_jobs;
 mod secrets;
 mod sessions;
 mod settings;
@@ -59,6 +60,8 @@ const SOURCES: &[&str] = &[
     "job/pod",
     "job/progress",
     "job/secrets",
+    "job/script_number",
+    "job/user_signal",
     "quota",
     "signals",
     "site",
@@ -105,6 +108,7 @@ const SOURCES: &[&str] = &[
     "wire/parts",
     "wire/peer",
     "wire/revocation",
+    "wire/script_jobs",
     "wire/secret",
     "wire/session",
     "wire/store",

@@ -239,6 +239,7 @@ impl Node {
                 }
                 Action::Extend { .. }
                 | Action::Limit { .. }
+                | Action::Signal { .. }
                 | Action::Forget { .. }
                 | Action::Image { .. }
                 | Action::Reboot => {}

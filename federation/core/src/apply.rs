@@ -48,10 +48,12 @@ mod service;
 pub(crate) mod site;
 mod sized_classes;
 mod stall;
+pub(crate) mod start_wait;
 mod terms;
 mod time_limit;
 pub(crate) mod uid_pool;
 mod usage;
+mod user_signal;
 pub(crate) mod version;
 mod yielding;
 
@@ -106,6 +108,9 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RequeueJob(it) => restart::requeue(state, fx, it),
         Command::SetTimeLimit(it) => time_limit::set(state, fx, it),
         Command::ArchiveJobs(it) => archive::archive(state, it),
+        Command::SignalJob(it) => user_signal::send(state, fx, it),
+        Command::HoldJobs(it) => start_wait::hold(state, fx, it),
+        Command::ReachStartTime(it) => start_wait::reach(state, fx, it),
         Command::RegisterNode(it) => node::register(state, fx, it),
         Command::SuspectNode(it) => node::suspect(state, it),
         Command::ClearNodeSuspicion(it) => node::clear_suspicion(state, fx, it),

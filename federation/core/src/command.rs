@@ -10,6 +10,7 @@ mod isolation;
 mod lending;
 mod repair;
 mod restart;
+mod scripts;
 mod secret;
 mod sso;
 mod usage;
@@ -49,6 +50,7 @@ pub use isolation::*;
 pub use lending::*;
 pub use repair::*;
 pub use restart::*;
+pub use scripts::*;
 pub use secret::*;
 pub use sso::*;
 pub use usage::*;
@@ -545,6 +547,8 @@ specs::message! {
         20 => limits: Vec<AttemptLimit>,
         /// The attempts in `stop` that users restart. Empty below [`ClusterVersion::REPAIRS`].
         220 => restart: Vec<AttemptKey>,
+        /// Empty below [`ClusterVersion::SLURM_COMMANDS`].
+        700 => signals: Vec<GuestSignals>,
     }
 
     /// How long an attempt of a home's job may run; zero for no limit.
@@ -872,6 +876,9 @@ specs::choice! {
         730 => RequeueJob(RequeueJob),
         230 => SetRepairPolicy(SetRepairPolicy),
         231 => PreemptLoans(PreemptJobs),
+        700 => SignalJob(SignalJob),
+        701 => HoldJobs(HoldJobs),
+        702 => ReachStartTime(ReachStartTime),
         340 => RecoverUsage(RecoverUsage),
         341 => DeleteRecovered(DeleteRecovered),
         420 => SetSecret(SetSecret),

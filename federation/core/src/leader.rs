@@ -48,6 +48,7 @@ use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::peer::{PeerOrders, PeerReport, ProofKey, ShownProof};
 
 use crate::apply::restore;
+use crate::apply::start_wait;
 use crate::command::{Command, EndRecovery};
 use crate::rules::lend;
 use crate::rules::metering::batches::outbox_for;
@@ -428,6 +429,7 @@ impl Leader {
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));
             commands.extend(nodes.poll_stalls(now, state));
             commands.extend(maintenance::advance_reboots(state, at));
+            commands.extend(start_wait::poll(state, at));
         }
         if let Some(permits) = nodes.poll_burn_ins(now, state, is_check_due) {
             commands.push(Command::PermitBurnIns(permits));

@@ -83,6 +83,7 @@ pub use command::{
 };
 pub use command::{EndAllocation, RefuseJobs, RefusedJob};
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
+pub use command::{HoldJobs, SignalJob};
 pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
     WithdrawJobs,
@@ -136,6 +137,7 @@ pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
 pub use state::few::Few;
 pub use state::lease_spec::LeaseSpec;
 pub use state::maintenance::{NodeHistory, Reboot};
+pub use state::scripts::NumberSet;
 pub use state::snapshot_chunk::{CHUNK_BYTES_MAX, Chunk, ChunkError, StateBuilder};
 pub use state::table::{Index, Table};
 pub use state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
@@ -155,8 +157,10 @@ pub use state::{
 };
 pub use state::{
     FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason, Repair,
+    StartWait,
 };
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
+pub use view::client::script_numbers::{array_elements, numbered_jobs, scripts_from};
 pub use view::client::{
     ArrayElements, GrantPlace, JobQuery, JobScope, LoanPlace, Outlines, check_filter, count_states,
     gpu_views, gpu_views_of, grant_views, ids_from, if_submitted, job_state, job_status, job_view,
@@ -176,6 +180,7 @@ pub use view::quota::{no_quota, quota_views};
 pub use view::recovered::recovered_results;
 pub use view::redaction::Redaction;
 pub use view::reservation::reservation_views;
+pub use view::scripts::{matches_script, script_group, script_job};
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::{UsageSelection, budget_remark};

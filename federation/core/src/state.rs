@@ -23,6 +23,7 @@ mod repair;
 mod reservation;
 pub(crate) mod restore;
 pub(crate) mod retry;
+pub(crate) mod scripts;
 mod site;
 pub(crate) mod snapshot_chunk;
 pub(crate) mod table;
@@ -78,7 +79,7 @@ pub use files::{
 pub(crate) use job::{
     ATTEMPTS_MAX, Ended, Leased, PreemptedJobs, Preemption, Queued, RequestRecord,
 };
-pub use job::{Attempt, GoodputRecord, Job, JobPhase, Loan};
+pub use job::{Attempt, GoodputRecord, Job, JobPhase, Loan, StartWait};
 pub(crate) use lease::{FaultyGpu, LAPSED_MAX, Stall};
 pub use lease::{Lease, NodeAllocation, StopReason};
 pub use lending::{FormerPeer, GuestTerms, Peering, Recall, RecallHold, RecallReason};
@@ -291,13 +292,14 @@ pub struct State {
     pub(crate) revoked_keys: Index<KeyId, ()>,
     /// The bytes of the folders of each account and its subaccounts.
     pub(crate) stored_bytes: Index<AccountId, u64>,
+    pub(crate) scripts: scripts::ScriptIndex,
     /// The total number of GPUs of all nodes.
     pub(crate) gpus: u32,
 }
 
 specs::collections! {
     State: agreed, queue, ended, node_leases, node_lapsed, peer_loans, drawn, named, beside, used,
-    running, permits, reserved, dependents, holder_keys, revoked_keys, stored_bytes
+    running, permits, reserved, dependents, holder_keys, revoked_keys, stored_bytes, scripts
 }
 
 impl core::ops::Deref for State {
@@ -445,6 +447,7 @@ impl State {
         let ended = ended.into_iter().collect();
         Self {
             stored_bytes: files::index_stored_bytes(&agreed.folders),
+            scripts: scripts::ScriptIndex::of(&agreed.jobs),
             holder_keys: access::index_holders(&agreed),
             revoked_keys: access::index_revoked(&agreed),
             agreed,

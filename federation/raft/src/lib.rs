@@ -47,6 +47,7 @@ mod version_gate;
 mod wire;
 
 pub use archive::ArchiveView;
+pub use archive::scripts::{FoundScripts, ScriptSearch, name_hash};
 pub use config::{
     COMMAND_MAX_BYTES, CutLog, ElectionTimeout, ElectionTimeoutError, KEPT_ENTRIES, RaftConfig,
     SNAPSHOT_BYTES, SNAPSHOT_ENTRIES,

@@ -11,6 +11,7 @@ use specs::id::{
 };
 use specs::isolation::NodeIsolation;
 use specs::job::JobFeature;
+use specs::job::user_signal::SignalOrder;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{
     AttemptPhase, AttemptReport, Cause, Checkpoint, DesiredState, Ending, Inventory, Launch,
@@ -45,6 +46,8 @@ pub enum Action {
     Stop { lease: LeaseId },
     /// Set the attempt's time limit, which counts from its start. Zero means no limit.
     Limit { lease: LeaseId, time_limit: Millis },
+    /// Send those of these signals that the attempt has not had. Each order repeats them.
+    Signal { lease: LeaseId, signals: Vec<SignalOrder> },
     /// Use this image, and start the tasks if the order allows it.
     Image { lease: LeaseId, order: ImageOrder },
     /// Kill the processes at once: the deadline has passed.
@@ -449,6 +452,7 @@ impl Runner {
             checkpoints: self.checkpoints.clone(),
             trouble: self.trouble.clone().or_else(|| self.reboot_trouble()),
             supports_limits: true,
+            supports_signals: true,
             process: self.process,
             machine: self.machine,
             features: self.features(),
@@ -609,6 +613,9 @@ impl Runner {
         if let Some(time_limit) = order.time_limit.filter(|limit| *limit != attempt.time_limit) {
             attempt.time_limit = time_limit;
             self.actions.push_back(Action::Limit { lease, time_limit });
+        }
+        if !order.signals.is_empty() {
+            self.actions.push_back(Action::Signal { lease, signals: order.signals });
         }
         if let Some(order) = order.image.filter(|_| self.images.contains_key(&lease)) {
             if order.may_start {

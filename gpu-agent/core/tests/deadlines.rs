@@ -57,6 +57,7 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
         validity: validity.clone(),
         launch: None,
         time_limit: None,
+        signals: Vec::new(),
         image: None,
     };
     NodeOrders {

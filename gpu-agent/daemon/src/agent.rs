@@ -396,6 +396,7 @@ impl Agent {
             }
             Action::Stop { lease } => self.running.stop(lease),
             Action::Kill { lease } => self.running.kill(lease),
+            Action::Signal { lease, signals } => self.running.set_signals(lease, signals),
             Action::Limit { lease, time_limit } => {
                 tracing::info!(%lease, seconds = time_limit.0 / 1_000, "has another time limit");
                 self.running.set_time_limit(lease, time_limit);
@@ -469,6 +470,7 @@ impl Agent {
                 deadline,
                 end: None,
                 time_limit: None,
+                signals: Vec::new(),
                 limit: self.runner.limit(lease),
                 warn_at: self.runner.warn_at(lease),
                 image: None,

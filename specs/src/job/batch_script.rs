@@ -7,11 +7,15 @@ use alloc::vec::Vec;
 
 use super::script_resources::ScriptResources;
 use super::{ARRAY_MAX, JobSpec, JobSpecError, WORKDIR_BYTES_MAX};
+use crate::codec::OrDefault;
+use crate::unit::{Millis, Timestamp};
 
 /// Most tasks of a script.
 pub const TASKS_MAX: u32 = 1 << 20;
 /// Longest `SLURM_JOB_NAME`, in bytes.
 pub const JOB_NAME_BYTES_MAX: usize = 1_024;
+/// Longest comment, in bytes.
+pub const COMMENT_BYTES_MAX: usize = 4_096;
 /// Longest list of array indexes, in bytes.
 pub const INDEXES_BYTES_MAX: usize = 16_384;
 /// The letters that may follow `%` and a width in the name of an output file.
@@ -22,6 +26,19 @@ const WIDTH_MAX: usize = 10;
 const NO_ARRAY_INDEX: u32 = 4_294_967_294;
 
 crate::message! {
+    /// What a script waits for besides its dependencies.
+    #[derive(Default, Copy)]
+    pub struct StartConditions {
+        /// It waits for the end of its submitter's earlier scripts of the same name.
+        1 => is_singleton: bool,
+        /// It is admitted with a hold.
+        2 => is_held: bool,
+        /// The earliest start; zero for none.
+        3 => begin_at: Timestamp,
+        /// The same, relative to the admission.
+        4 => begin_after: Millis,
+    }
+
     /// The job's command is a batch script. It runs once, and starts its tasks with `srun`.
     #[derive(Default)]
     pub struct BatchScript {
@@ -45,6 +62,11 @@ crate::message! {
         10 => repeated: Option<u32>,
         /// If absent, the job's nodes are fixed, and all steps and tasks share their GPUs.
         600 => resources: Option<ScriptResources>,
+        /// Only the home reads these.
+        700 => start: OrDefault<StartConditions>,
+        /// The script's file where it was submitted. Only listings show it, as they do the comment.
+        701 => path: String,
+        702 => comment: String,
     }
 }
 
@@ -97,6 +119,8 @@ impl BatchScript {
         let texts = [
             ("spec.slurm.script.jobName", &self.job_name, JOB_NAME_BYTES_MAX),
             ("spec.slurm.script.submitDir", &self.submit_dir, WORKDIR_BYTES_MAX),
+            ("spec.slurm.script.path", &self.path, WORKDIR_BYTES_MAX),
+            ("spec.slurm.script.comment", &self.comment, COMMENT_BYTES_MAX),
         ];
         for (path, text, most) in texts {
             if text.len() > most || text.contains('\0') {

@@ -340,6 +340,12 @@ impl PackedSpec {
         self.find(SCRIPT_TAG, Wire::Bytes).is_some()
     }
 
+    /// Decodes only this field.
+    #[must_use]
+    pub fn script(&self) -> Option<super::batch_script::BatchScript> {
+        self.field(SCRIPT_TAG)
+    }
+
     /// The same with another number for its batch script, if it is one.
     ///
     /// # Panics

@@ -298,6 +298,25 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.script.as_ref().is_some_and(|script| script.resources.is_some()),
         reset: |spec| spec.script.iter_mut().for_each(|script| script.resources = None),
     },
+    VersionedField {
+        name: "`--hold`, `--begin` or `--dependency=singleton`",
+        since: ClusterVersion::SLURM_COMMANDS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.script.as_ref().is_some_and(|it| it.start != OrDefault::default()),
+        reset: |spec| spec.script.iter_mut().for_each(|it| it.start = OrDefault::default()),
+    },
+    VersionedField {
+        name: "the path or the comment of a script",
+        since: ClusterVersion::SLURM_COMMANDS,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.script.iter().any(|it| !it.path.is_empty() || !it.comment.is_empty()),
+        reset: |spec| {
+            if let Some(script) = &mut spec.script {
+                script.path.clear();
+                script.comment.clear();
+            }
+        },
+    },
 ];
 
 impl JobSpec {

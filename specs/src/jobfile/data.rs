@@ -55,15 +55,16 @@ pub(super) fn deadline(written: &RawTime) -> Result<Option<JobDeadline>, JobFile
             }
             Ok(Some(JobDeadline { within: span, by: Timestamp(0) }))
         }
-        (None, Some(text)) => match parse_time(text) {
-            Some(by) => Ok(Some(JobDeadline { within: Millis::ZERO, by })),
-            None => {
-                let reason = format!("`{}` is not a time with its zone", shown(text));
-                let hint = "write it as `2026-12-24T06:00:00+01:00` or with `Z`";
-                Err(JobFileError::new(Path::of(by), reason).with_hint(hint))
-            }
-        },
+        (None, Some(text)) => Ok(Some(JobDeadline { within: Millis::ZERO, by: time(by, text)? })),
     }
+}
+
+pub(super) fn time(path: &'static str, text: &str) -> Result<Timestamp, JobFileError> {
+    parse_time(text).ok_or_else(|| {
+        let reason = format!("`{}` is not a time with its zone", shown(text));
+        let hint = "write it as `2026-12-24T06:00:00+01:00` or with `Z`";
+        JobFileError::new(Path::of(path), reason).with_hint(hint)
+    })
 }
 
 /// A time as RFC 3339 writes it, from 1970 to 9999. PyYAML writes a space in place of the `T`.

@@ -6,12 +6,15 @@ use alloc::string::String;
 
 use serde::Deserialize;
 
+use super::data::time;
 use super::error::JobFileError;
 use super::node_requirements::size;
-use super::value::number;
-use crate::job::batch_script::BatchScript;
+use super::value::{number, span};
+use crate::codec::OrDefault;
+use crate::job::batch_script::{BatchScript, StartConditions};
 use crate::job::cluster_options::ClusterOptions;
 use crate::job::script_resources::ScriptResources;
+use crate::unit::Millis;
 
 /// Settings that come from Slurm.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -56,6 +59,18 @@ pub struct RawBatchScript {
     pub append: Option<bool>,
     /// `spec.time.signal` is sent to the script, and not to the tasks of `srun`.
     pub signal_script: Option<bool>,
+    /// The job waits for the end of your earlier batch scripts with the same `SLURM_JOB_NAME`.
+    pub singleton: Option<bool>,
+    /// The job waits for `scontrol release`.
+    pub hold: Option<bool>,
+    /// The earliest start, such as `2026-12-24T06:00:00+01:00`.
+    pub begin_at: Option<String>,
+    /// The earliest start after the submission, such as `90m`.
+    pub begin_after: Option<String>,
+    /// The script's file, which `scontrol show job` prints as `Command`.
+    pub path: Option<String>,
+    /// A text that `squeue` and `sacct` print.
+    pub comment: Option<String>,
     /// The resource directives. The site computes the job's nodes, GPUs, CPUs and memory from them.
     /// If absent, those are fixed, and all steps and tasks share the GPUs of their node.
     pub resources: Option<RawScriptResources>,
@@ -113,6 +128,9 @@ impl RawSlurm {
     pub fn batch_script(&self) -> Result<Option<Box<BatchScript>>, JobFileError> {
         let Some(raw) = self.script.clone() else { return Ok(None) };
         Ok(Some(Box::new(BatchScript {
+            start: OrDefault(start_conditions(&raw)?),
+            path: raw.path.unwrap_or_default(),
+            comment: raw.comment.unwrap_or_default(),
             job_name: raw.job_name.unwrap_or_default(),
             submit_dir: raw.submit_dir.unwrap_or_default(),
             tasks: number("spec.slurm.script.ntasks", raw.ntasks, 0)?,
@@ -159,4 +177,18 @@ impl RawScriptResources {
             is_exclusive: self.exclusive.unwrap_or_default(),
         })
     }
+}
+
+fn start_conditions(raw: &RawBatchScript) -> Result<StartConditions, JobFileError> {
+    let begin_at = raw.begin_at.as_deref().map(|text| time("spec.slurm.script.beginAt", text));
+    Ok(StartConditions {
+        is_singleton: raw.singleton.unwrap_or_default(),
+        is_held: raw.hold.unwrap_or_default(),
+        begin_at: begin_at.transpose()?.unwrap_or_default(),
+        begin_after: span(
+            "spec.slurm.script.beginAfter",
+            raw.begin_after.as_deref(),
+            Millis::ZERO,
+        )?,
+    })
 }

@@ -217,6 +217,8 @@ crate::message! {
         211 => activity: Vec<AttemptActivity>,
         /// The temporary node's agent is gone. This report is from the delivery of its files.
         550 => is_delivery: bool,
+        /// It obeys [`LeaseOrder::signals`].
+        700 => supports_signals: bool,
     }
 
     /// How long an attempt may go on.
@@ -291,6 +293,8 @@ crate::message! {
         20 => time_limit: Option<Millis>,
         /// The response to an [`ImageStatus`], once a node of the attempt has resolved the image.
         21 => image: Option<ImageOrder>,
+        /// The latest signal of each kind that users have sent, the oldest first.
+        700 => signals: Vec<crate::job::user_signal::SignalOrder>,
     }
 
     /// The complete desired state of a node. A lease that is not listed must not run.
@@ -424,6 +428,7 @@ impl NodeReport {
             checkpoints: Vec::new(),
             trouble: None,
             supports_limits: true,
+            supports_signals: true,
             process: 0,
             machine: 0,
             reboot: None,

@@ -363,6 +363,13 @@ methods! {
         Client ManageJobs Changes Leader 4_096 10_000 FIRST;
     676 FilesRemove "files.remove" (JobSelector -> Empty)
         Client ManageJobs Changes Leader 4_096 10_000 FIRST;
+    // Slurm's commands. `wire::script_jobs`.
+    725 ScriptList "script.list" (ScriptQuery -> ScriptPage)
+        Client Read Reads Leader 0x10_0000 10_000 SLURM_COMMANDS;
+    726 ScriptChange "script.change" (ScriptChange -> ScriptsChanged)
+        Client ManageJobs Changes Leader 0x10_0000 10_000 SLURM_COMMANDS;
+    727 ScriptSite "script.site" (Page -> ScriptSite)
+        Client Read Reads Leader 4_096 10_000 SLURM_COMMANDS;
     // Stores. `wire::store`.
     700 StoreReport "store.report" (StoreReport -> StoreOrders)
         Store Internal Changes Leader 0x100_0000 5_000 FIRST;

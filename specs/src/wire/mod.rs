@@ -17,6 +17,7 @@ pub mod parts;
 pub mod peer;
 pub mod permission;
 pub mod revocation;
+pub mod script_jobs;
 pub mod secret;
 pub mod session;
 pub mod store;

@@ -250,6 +250,8 @@ crate::message! {
         140 => usage: Option<HostUsage>,
         /// The guests that have a silent node, or are being stopped after a failure.
         230 => failing: Vec<JobId>,
+        /// It obeys [`LoanOrder::signals`].
+        700 => supports_signals: bool,
     }
 
     /// GPUs that a host does not lend for a while after a recall.
@@ -296,6 +298,8 @@ crate::message! {
         20 => time_limit: Option<Millis>,
         /// The loan is to be stopped because a user restarts the job, so another loan follows.
         220 => is_restart: bool,
+        /// The latest signal of each kind that users have sent, the oldest first.
+        700 => signals: Vec<crate::job::user_signal::SignalOrder>,
     }
 
     /// Capacity that a home would use if it were granted.
@@ -471,7 +475,11 @@ impl Field for Loans {
                 let secrets = body.secrets.clone();
                 let body =
                     Some(LoanBody { spec, slots, submitter, credential, files, secrets, ..*body });
-                put_present(&LoanOrder { body, ..*order }, tag, out);
+                put_present(
+                    &LoanOrder { body, signals: order.signals.clone(), ..*order },
+                    tag,
+                    out,
+                );
             } else {
                 put_present(order, tag, out);
             }

@@ -61,6 +61,9 @@ pub(crate) fn script() -> BatchScript {
         signals_script: true,
         first_number: 100_000_001,
         repeated: Some(3),
+        start: specs::codec::OrDefault(super::script_jobs::start()),
+        path: "/home/ada/train.sh".into(),
+        comment: "first try".into(),
         resources: Some(script_resources()),
     }
 }

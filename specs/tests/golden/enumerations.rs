@@ -20,6 +20,7 @@ use specs::wire::method::Method;
 use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
+use specs::wire::script_jobs::ScriptState;
 use specs::wire::session::SessionKind;
 use specs::wire::store::CopyState;
 
@@ -68,6 +69,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         CgroupLayout,
         GuestPolicy,
         SessionKind,
+        ScriptState,
         RecordStatus,
         UsageView,
         RecordLog,

@@ -124,6 +124,7 @@ fn loan_body() -> peer::LoanBody {
 
 fn loan_order() -> peer::LoanOrder {
     peer::LoanOrder {
+        signals: vec![super::script_jobs::signal_order()],
         job: job(),
         epoch: Epoch(6),
         want: DesiredState::Run,
@@ -171,6 +172,7 @@ fn peer_report() -> peer::PeerReport {
         proofs: vec![shown_proof()],
         reads_shared: true,
         supports_limits: true,
+        supports_signals: true,
         addresses: vec!["g1.giga:7000".to_owned()],
         sized: Some(sized_classes()),
         runs_images: true,

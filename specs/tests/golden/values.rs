@@ -40,6 +40,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(engines::all());
     all.extend(super::failures::all());
     all.extend(super::sessions::all());
+    all.extend(super::script_jobs::all());
     all.extend(super::usage::all());
     all.extend(super::backups::all());
     all.extend(enrolment::all());
@@ -468,6 +469,7 @@ pub(crate) fn endpoint() -> agent::JobEndpoint {
 
 pub(crate) fn lease_order() -> agent::LeaseOrder {
     agent::LeaseOrder {
+        signals: vec![super::script_jobs::signal_order()],
         lease: LeaseId(42),
         home: site("berlin"),
         job: job(),
@@ -534,6 +536,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             checkpoints: vec![checkpoint()],
             trouble: Some(trouble()),
             supports_limits: true,
+            supports_signals: true,
             process: 77,
             machine: 78,
             features: vec!["starts-on-first".to_owned()],
@@ -636,12 +639,6 @@ pub(crate) fn site_why() -> client::SiteWhy {
     }
 }
 
-fn submitted() -> client::JobSubmitted {
-    let jobs = vec![job()];
-    let revision = Revision(79);
-    client::JobSubmitted { jobs, revision, repeated: true, remark: "no quota".to_owned() }
-}
-
 pub(crate) fn client_jobs() -> Vec<Sample> {
     vec![
         sample(&client::JobSubmit { request: request(), spec: spec() }),
@@ -652,14 +649,14 @@ pub(crate) fn client_jobs() -> Vec<Sample> {
         }),
         sample(&client::JobsRestarted { jobs: vec![job_view()] }),
         sample(&client::JobsSet { jobs: vec![job_view()], remarks: vec!["b1".to_owned()] }),
-        sample(&submitted()),
+        sample(&super::script_jobs::submitted()),
         sample(&client::SubmitFrame {
             number: 7,
             submit: client::JobSubmit { request: request(), spec: spec() },
         }),
         sample(&client::SubmitAnswer {
             number: 7,
-            submitted: Some(submitted()),
+            submitted: Some(super::script_jobs::submitted()),
             fault: Some(Fault::new(FaultCode::Busy, "later")),
         }),
         sample(&client::JobSelector { text: "llama".to_owned() }),

@@ -171,6 +171,7 @@ impl AccessWorld {
                 }
                 Action::Extend { .. }
                 | Action::Limit { .. }
+                | Action::Signal { .. }
                 | Action::Image { .. }
                 | Action::Forget { .. }
                 | Action::Reboot => {}

@@ -348,7 +348,8 @@ impl World {
                 Some(Reply::Jobs { jobs, repeated }) => {
                     let revision = state.revision;
                     let remark = String::new();
-                    let submitted = JobSubmitted { jobs, revision, repeated, remark };
+                    let submitted =
+                        JobSubmitted { jobs, revision, repeated, remark, script_number: 0 };
                     network::answer(Method::JobSubmit, &submitted)
                 }
                 Some(Reply::Refused(fault)) => Err(fault),

@@ -303,6 +303,7 @@ impl World {
                 }
                 Action::Stop { lease } => self.stop_process(at, lease),
                 Action::Kill { lease } => self.fence_process(at, lease),
+                Action::Signal { .. } => {}
                 Action::Limit { lease, time_limit } => self.limit_process(at, lease, time_limit),
                 Action::Image { lease, order } => self.order_image(at, lease, order),
                 Action::Forget { lease } => self.forget_result(at, lease),

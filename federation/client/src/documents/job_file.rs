@@ -297,6 +297,12 @@ fn slurm(spec: &JobSpec) -> Value {
             "element": script.repeated,
             "append": script.appends.then_some(true),
             "signalScript": script.signals_script.then_some(true),
+            "singleton": script.start.is_singleton.then_some(true),
+            "hold": script.start.is_held.then_some(true),
+            "beginAt": Some(script.start.begin_at).filter(|at| at.0 > 0).map(moment),
+            "beginAfter": Some(script.start.begin_after).filter(|delay| delay.0 > 0).map(span),
+            "path": non_empty(&script.path),
+            "comment": non_empty(&script.comment),
             "resources": script.resources.map(script_resources),
         })
     });

@@ -14,8 +14,9 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, audit, backup, burn_in, controller, credentials, enrol, events, files, invitation, job,
     job_check, job_status, lending, listing, login, logs, maintenance, output, output_copies,
-    overview, peer, peer_probe, quota, recovered, renew, reserve, restart, sessions, settings,
-    signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
+    overview, peer, peer_probe, quota, recovered, renew, reserve, restart, script_change,
+    script_list, sessions, settings, signals, site, sso, store_requests, stores, submit, upgrade,
+    usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -95,6 +96,9 @@ pub(super) async fn dispatch(
         JobLogs(body) => Box::pin(logs::for_client(shared, request, body)).await,
         JobExec(body) => sessions::stores_for(shared, request, body).await,
         JobPortForward(body) => sessions::stores_for(shared, request, body).await,
+        ScriptList(body) => Box::pin(script_list::list(shared, request, body)).await,
+        ScriptSite(body) => script_list::describe_site(shared, request, body).await,
+        ScriptChange(body) => Box::pin(script_change::change(shared, request, body)).await,
         NodeDrain(body) => site::drain(shared, request, body).await,
         NodeRemove(body) => site::remove_node(shared, request, body).await,
         NodeFence(body) => site::fence(shared, request, body).await,

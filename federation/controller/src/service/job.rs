@@ -90,9 +90,7 @@ pub(crate) async fn set(
     request: &ClientRequest,
     args: JobSet,
 ) -> Result<JobsSet, Fault> {
-    if args.time_limit > TIME_LIMIT_MAX {
-        return Err(Fault::new(FaultCode::InvalidArgument, "a time limit is at most a year"));
-    }
+    check_time_limit(args.time_limit)?;
     let state = shared.confirm().await?;
     state.version.require(ClusterVersion::ENDINGS, "changing a time limit")?;
     let found = lookup::find(shared, request, &state, &args.text).await?;
@@ -104,15 +102,30 @@ pub(crate) async fn set(
     let command = SetTimeLimit { jobs: jobs.clone(), time_limit: args.time_limit };
     audited::propose(shared, request, Command::SetTimeLimit(command)).await?;
     let state = shared.group.state();
-    let old = shared.with_leader(|leader, _| keep_old_limits(&state, leader, &jobs))?;
-    let note = "is of an earlier release: what runs there keeps the limit it began with";
-    let remarks = old.into_iter().map(|name| format!("{name} {note}")).collect();
+    let remarks = old_limit_remarks(shared, &state, &jobs)?;
     let mut outlines = Outlines::default();
     let views = jobs.iter().filter_map(|id| state.jobs.get(id));
     let principal = request.principal()?;
     let views = views.map(|job| listing::view(shared, principal, &state, job, outlines.of(job)));
     let budget = PageBudget::new(&Page::default(), 0);
     Ok(JobsSet { jobs: fill(budget, views.map(|it| (Page::default(), it))).items, remarks })
+}
+
+pub(super) fn check_time_limit(time_limit: Millis) -> Result<(), Fault> {
+    if time_limit > TIME_LIMIT_MAX {
+        return Err(Fault::new(FaultCode::InvalidArgument, "a time limit is at most a year"));
+    }
+    Ok(())
+}
+
+pub(super) fn old_limit_remarks(
+    shared: &Shared,
+    state: &State,
+    jobs: &[JobId],
+) -> Result<Vec<String>, Fault> {
+    let old = shared.with_leader(|leader, _| keep_old_limits(state, leader, jobs))?;
+    let note = "is of an earlier release: what runs there keeps the limit it began with";
+    Ok(old.into_iter().map(|name| format!("{name} {note}")).collect())
 }
 
 /// The jobs to cancel, in their current state. All references are resolved before any job is

@@ -25,7 +25,7 @@ use crate::request::{ClientRequest, decode};
 use crate::shared::Shared;
 
 /// The methods that a job may call wherever it runs.
-const GUEST_METHODS: &[Method] = &[];
+const GUEST_METHODS: &[Method] = &[Method::ScriptList, Method::ScriptChange, Method::ScriptSite];
 /// The further methods of a job that runs at its home.
 const HOME_METHODS: &[Method] = &[Method::JobSubmit, Method::JobCheck];
 

@@ -1,16 +1,24 @@
 //! Finds the jobs that a text names, in the state and in the archive.
 //!
-//! A complete id has precedence, and a text that is both a name and a prefix of another id is an
-//! error. The state is searched before the archive. A name refers to the user's own jobs first.
+//! A complete id and the number of a batch script have precedence. A text that is both a name and a
+//! prefix of another id is an error. The state is searched before the archive. A name refers to the
+//! user's own jobs first.
 //!
 //! Only jobs that the user may see are considered, so a hidden job is reported like an unknown one.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::io;
 
-use federation_core::{Job, JobQuery, JobScope, Principal, State, ids_from, resolve_jobs_for};
+use federation_core::{
+    Job, JobQuery, JobScope, NumberSet, Principal, State, array_elements, ids_from, numbered_jobs,
+    resolve_jobs_for,
+};
+use federation_raft::ScriptSearch;
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
+use specs::job::ARRAY_MAX;
+use specs::job::script_number::ScriptNumber;
 
 use crate::access::audited;
 use crate::request::ClientRequest;
@@ -30,6 +38,8 @@ impl<'a> FoundJob<'a> {
 
 /// Most archived jobs with one prefix that are searched for a visible one.
 const PREFIX_MATCHES_MAX: usize = 256;
+/// Most arrays of which one request names single elements. Each may need a search of the archive.
+const INDEXED_ARRAYS_MAX: usize = 1_000;
 
 /// The jobs that `text` names, ordered by array index; at least one.
 pub(crate) async fn find<'a>(
@@ -81,6 +91,13 @@ async fn find_anywhere<'a>(
     text: &str,
 ) -> Result<Vec<FoundJob<'a>>, Fault> {
     let query = JobQuery::parse(text).within(JobScope::Visible(principal));
+    if let Some(number) = query.number() {
+        let mut found = find_by_number(shared, state, number).await?;
+        found.retain(|it| query.elements().include(&it.job) && principal.sees(state, &it.job));
+        if !found.is_empty() {
+            return Ok(found);
+        }
+    }
     if query.complete_id().is_none() {
         for owner in [Owner::User, Owner::Any] {
             if let Some(found) = find_by_name(shared, principal, owner, state, query).await? {
@@ -106,6 +123,69 @@ async fn find_anywhere<'a>(
         Err(fault) => return Err(fault),
     };
     if query.has_elements() { add_archived_elements(shared, query, found).await } else { Ok(found) }
+}
+
+/// The jobs that a number names, including hidden ones.
+async fn find_by_number<'a>(
+    shared: &Shared,
+    state: &'a State,
+    number: ScriptNumber,
+) -> Result<Vec<FoundJob<'a>>, Fault> {
+    let jobs = numbered_jobs(state, number);
+    let is_array = number.index.is_none() && array_elements(state, number.number).next().is_some();
+    let expected = jobs.first().filter(|_| is_array).map_or(1, |job| job.spec().array as usize);
+    let mut found: Vec<FoundJob<'a>> = jobs.into_iter().map(FoundJob::in_state).collect();
+    if found.len() < expected {
+        let numbers = number_set(shared, state, &[number]).await?;
+        let more = archived_numbers(shared, state, numbers, ARRAY_MAX as usize).await?;
+        found.extend(more.into_iter().map(archived));
+        found.sort_by_key(|it| it.job.array_index);
+    }
+    Ok(found)
+}
+
+/// Replaces each index by the number of its element. That needs one member of each such array.
+pub(crate) async fn number_set(
+    shared: &Shared,
+    state: &State,
+    numbers: &[ScriptNumber],
+) -> Result<NumberSet, Fault> {
+    let mut set = NumberSet::default();
+    let mut indexed: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+    for number in numbers {
+        match number.index {
+            Some(index) => indexed.entry(number.number).or_default().push(index),
+            None => set.add(number.number),
+        }
+    }
+    if indexed.len() > INDEXED_ARRAYS_MAX {
+        let message = format!("a request names elements of at most {INDEXED_ARRAYS_MAX} arrays");
+        return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint("name whole arrays"));
+    }
+    for (first, indexes) in indexed {
+        if let Some((_, member)) = array_elements(state, first).next() {
+            set.add_elements(member, &indexes);
+            continue;
+        }
+        let array = NumberSet { arrays: [first].into(), ..NumberSet::default() };
+        if let Some(member) = archived_numbers(shared, state, array, 1).await?.first() {
+            set.add_elements(member, &indexes);
+        }
+    }
+    Ok(set)
+}
+
+async fn archived_numbers(
+    shared: &Shared,
+    state: &State,
+    numbers: NumberSet,
+    most: usize,
+) -> Result<Vec<Job>, Fault> {
+    let numbers = Some(numbers);
+    let search =
+        ScriptSearch { numbers, archived: state.archived, most, ..ScriptSearch::default() };
+    let found = shared.group.archived_scripts(search).await.map_err(|it| archive_fault(&it))?;
+    Ok(found.jobs.into_values().collect())
 }
 
 /// As [`find`], without the archive.

@@ -63,6 +63,8 @@ mod renew;
 mod request_tokens;
 mod reserve;
 mod restart;
+mod script_change;
+mod script_list;
 mod sessions;
 mod settings;
 mod signals;

@@ -197,6 +197,7 @@ async fn admit(
         };
     }
     let at = shared.env.clock.wall();
+    let has_scripts = submits.iter().any(|it| it.spec.script.is_some());
     let mut commands = Vec::with_capacity(submits.len());
     let mut checked = Vec::with_capacity(submits.len());
     for submit in submits {
@@ -216,7 +217,23 @@ async fn admit(
         let id = id?;
         agreed.next().unwrap_or_else(lost).map_err(|fault| with_own_id(shared, request, &id, fault))
     });
-    outcomes.collect()
+    let mut outcomes: Vec<SubmitOutcome> = outcomes.collect();
+    if has_scripts {
+        for submitted in outcomes.iter_mut().flatten() {
+            submitted.script_number =
+                Box::pin(script_number(shared, &submitted.jobs)).await.unwrap_or_default();
+        }
+    }
+    outcomes
+}
+
+/// The number that the admission has assigned. The jobs of a repeated request may be archived by now.
+async fn script_number(shared: &Shared, jobs: &[JobId]) -> Option<u64> {
+    let state = shared.group.state();
+    if let Some(job) = jobs.iter().find_map(|id| state.jobs.get(id)) {
+        return Some(job.spec.script()?.first_number);
+    }
+    shared.group.archived_job(*jobs.first()?).await.ok()??.script_number()
 }
 
 /// Checks one submission, and builds its command.
@@ -338,7 +355,8 @@ async fn command_of(
     spec: &JobSpec,
     admit: AdmitJobs,
 ) -> Result<Command, Fault> {
-    if spec.after.all.is_empty() {
+    let is_singleton = spec.script.as_ref().is_some_and(|script| script.start.is_singleton);
+    if spec.after.all.is_empty() && !is_singleton {
         return Ok(Command::AdmitJobs(admit));
     }
     let after = match dependencies::resolve(shared, request, state, spec).await {
@@ -364,7 +382,7 @@ fn submitted(committed: Committed) -> SubmitOutcome {
     let revision = committed.revision;
     match committed.reply {
         Reply::Jobs { jobs, repeated } => {
-            Ok(JobSubmitted { jobs, revision, repeated, remark: String::new() })
+            Ok(JobSubmitted { jobs, revision, repeated, remark: String::new(), script_number: 0 })
         }
         Reply::Refused(fault) => Err(fault),
         Reply::Done

@@ -118,6 +118,10 @@ fn changed_jobs(command: &Command) -> &[JobId] {
         &it.jobs
     } else if let Command::SetTimeLimit(it) = command {
         &it.jobs
+    } else if let Command::HoldJobs(it) = command {
+        &it.jobs
+    } else if let Command::SignalJob(it) = command {
+        core::slice::from_ref(&it.job)
     } else if let Command::DeleteRecovered(it) = command {
         core::slice::from_ref(&it.job)
     } else if let Command::DeleteJobFiles(it) = command {

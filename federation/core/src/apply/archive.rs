@@ -37,6 +37,9 @@ pub(crate) fn archive(state: &mut State, command: &ArchiveJobs) -> Reply {
         if let Some(key) = state.jobs.get(id).and_then(EndKey::of) {
             state.ended.remove(&key);
         }
+        if let Some(number) = state.jobs.get(id).and_then(Job::script_number) {
+            state.scripts.all.remove(&number);
+        }
         state.agreed.jobs.remove(id);
         super::files::folders::collect_garbage(state, *id);
         state.agreed.archived += 1;

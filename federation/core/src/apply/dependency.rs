@@ -21,6 +21,9 @@ use crate::command::{AdmitDependentJobs, Reply, ResolvedDependency};
 use crate::state::dependencies::{Awaited, AwaitedKey, BlockedJobs, DependentKey};
 use crate::state::{Job, State};
 
+/// The position of `singleton`, which is not an entry of `spec.after`.
+const SINGLETON_POSITION: u32 = u32::MAX;
+
 /// An admission whose jobs can never start.
 struct Unsatisfiable {
     admission: Revision,
@@ -128,8 +131,7 @@ fn await_jobs(
     }
     for job in active {
         let key = AwaitedKey { admission, dependency: position, job };
-        state.agreed.awaited.insert(key, Awaited { condition });
-        state.dependents.insert(key.into(), ());
+        remember(state, key, condition);
     }
     Ok(())
 }
@@ -157,6 +159,10 @@ fn release_if_satisfied(state: &mut State, fx: &mut Effects, admission: Revision
     if state.awaited_by(admission).next().is_some() {
         return;
     }
+    if let Some(job) = singleton_predecessor(state, admission) {
+        let key = AwaitedKey { admission, dependency: SINGLETON_POSITION, job };
+        return remember(state, key, Condition::Any);
+    }
     for id in unblock(state, admission) {
         let Some(job) = state.agreed.jobs.get(&id) else { continue };
         if state.agreed.is_blocked(job) {
@@ -165,6 +171,21 @@ fn release_if_satisfied(state: &mut State, fx: &mut Effects, admission: Revision
         state.queue.insert(job.queue_key(), job.spec.time_limit());
         fx.insert(Effect::Plan);
     }
+}
+
+/// The latest earlier script that a blocked singleton has to wait for. It awaits one at a time, so
+/// that the records of a chain are linear in its length.
+fn singleton_predecessor(state: &State, admission: Revision) -> Option<JobId> {
+    let blocked = state.blocked.get(&admission)?;
+    let job = blocked.jobs.as_slice().iter().find_map(|id| state.jobs.get(id))?;
+    let script = job.spec.script().filter(|script| script.start.is_singleton)?;
+    let spec = job.spec();
+    let earlier = state.scripts.active.range(..script.first_number);
+    let earlier: Vec<JobId> = earlier.map(|(_, id)| *id).collect();
+    earlier.into_iter().rfind(|id| {
+        let other = state.jobs.get(id).filter(|other| other.submitter == job.submitter);
+        other.is_some_and(|other| other.script_name().as_deref() == Some(script.name(&spec)))
+    })
 }
 
 /// Ends the jobs of the admission, and returns them.
@@ -202,6 +223,11 @@ fn unblock(state: &mut State, admission: Revision) -> Vec<JobId> {
     let Some(blocked) = state.agreed.blocked.take(&admission) else { return Vec::new() };
     let jobs = blocked.jobs.as_slice().iter().copied();
     jobs.filter(|id| state.jobs.get(id).is_some_and(Job::is_queued)).collect()
+}
+
+fn remember(state: &mut State, key: AwaitedKey, condition: Condition) {
+    state.agreed.awaited.insert(key, Awaited { condition });
+    state.dependents.insert(key.into(), ());
 }
 
 fn forget(state: &mut State, key: AwaitedKey) {

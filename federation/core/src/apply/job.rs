@@ -15,7 +15,7 @@ use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
 use super::files::waits;
 use super::retry::{self, RetryDecision};
-use super::{dependency, lease, quota, script_number, service, usage};
+use super::{dependency, lease, quota, script_number, service, start_wait, usage};
 use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
 use crate::state::charge::account_of;
@@ -67,8 +67,10 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
         let new = Job::queued(id, spec.clone(), &command.submitter, command.at, state.revision);
         let job = Job { array_index, unix_name: unix_name.clone(), ..new };
         state.queue.insert(job.queue_key(), job.spec.time_limit());
+        state.scripts.insert(&job);
         state.agreed.jobs.insert(id, job);
     }
+    start_wait::handle_admission(state, command);
     if let Some(files) = &files {
         waits::handle_admission(state, command, files);
     }
@@ -188,6 +190,7 @@ pub(super) fn mark_ended(
     let key = job.queue_key();
     job.phase = JobPhase::Ended(Box::new(Ended { state: end, outcome, at }));
     state.ended.insert(EndKey { at, job: id }, ());
+    state.scripts.deactivate(job);
     let leases: Vec<LeaseId> = job.attempts.iter().map(|attempt| attempt.lease).collect();
     state.queue.remove(&key);
     state.agreed.repairs.remove(&id);
@@ -290,6 +293,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     state.queue.insert(job.queue_key(), job.spec.time_limit());
     waits::handle_retry(state, end);
     super::credentials::update_wait(state, end.job);
+    start_wait::handle_retry(state, end.job);
     end_if_reservation_ended(state, fx, end.job, at);
 }
 

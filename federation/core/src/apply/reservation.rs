@@ -235,6 +235,7 @@ pub(super) fn end_jobs_without_reservation(state: &mut State, fx: &mut Effects, 
     }
     let blocked = state.blocked.values().flat_map(|it| it.jobs.as_slice()).copied();
     let blocked = blocked.chain(state.file_waits.keys().copied());
+    let blocked = blocked.chain(state.scripts.waiting.keys().map(|key| key.job));
     let queued: Vec<JobId> = state.queue.keys().map(|key| key.job).chain(blocked).collect();
     for id in queued {
         super::job::end_if_reservation_ended(state, fx, id, at);

@@ -1,20 +1,17 @@
 //! Numbers batch scripts, which expect a number in `SLURM_JOB_ID`.
 
 use specs::job::packed::PackedSpec;
+use specs::job::script_number::NUMBER_BLOCK;
 use specs::version::ClusterVersion;
 
 use crate::state::State;
-
-/// The numbers begin above 67,043,328, the highest job id of a Slurm cluster. A script therefore
-/// never truncates the `slurm-%j.out` of an earlier Slurm job. A restore skips to the next multiple.
-const BLOCK: u64 = 100_000_000;
 
 /// The spec of new jobs. For a script, it has a number for each of them.
 pub(super) fn assign(state: &mut State, spec: &PackedSpec, jobs: usize) -> PackedSpec {
     if !spec.has_script() {
         return spec.clone();
     }
-    let last = state.last_script_number.max(BLOCK);
+    let last = state.last_script_number.max(NUMBER_BLOCK);
     state.agreed.last_script_number = last.saturating_add(jobs as u64);
     spec.with_script_number(last.saturating_add(1))
 }
@@ -22,6 +19,7 @@ pub(super) fn assign(state: &mut State, spec: &PackedSpec, jobs: usize) -> Packe
 /// Skips the numbers that the site may have assigned since its backup.
 pub(super) fn skip_lost(state: &mut State) {
     if state.version >= ClusterVersion::ENGINES {
-        state.agreed.last_script_number = (state.last_script_number.max(BLOCK) / BLOCK + 1) * BLOCK;
+        state.agreed.last_script_number =
+            (state.last_script_number.max(NUMBER_BLOCK) / NUMBER_BLOCK + 1) * NUMBER_BLOCK;
     }
 }

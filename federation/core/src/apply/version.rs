@@ -144,6 +144,9 @@ impl Command {
             | Self::SetYieldingHomes(_)
             | Self::WithdrawJobs(_)
             | Self::RemovePeer(_) => ClusterVersion::RECALLS,
+            Self::SignalJob(_) | Self::HoldJobs(_) | Self::ReachStartTime(_) => {
+                ClusterVersion::SLURM_COMMANDS
+            }
             Self::DropCopies(_) => ClusterVersion::COPIES,
             Self::EnrolStore(command) if command.owner.is_some() => ClusterVersion::STORES,
             Self::EnrolStore(_)

@@ -115,6 +115,7 @@ pub(crate) fn node_orders(
             launch: spec.and_then(|spec| launch(state, lease, node, spec)),
             time_limit: (state.version >= ClusterVersion::ENDINGS).then_some(lease.spec.time_limit),
             image: awaits_image.then(|| apply::image::order(lease, &node.id)).flatten(),
+            signals: lease.signals().to_vec(),
         });
     }
     if report.attempts.is_empty() && orders.leases.is_empty() && orders.permits.is_empty() {

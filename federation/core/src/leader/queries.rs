@@ -211,6 +211,18 @@ impl Leader {
         self.peers.host(peer)?.costs(now)
     }
 
+    /// True if an agent or the host of the job's attempt is known to ignore the signals of users.
+    #[must_use]
+    pub fn ignores_signals(&self, state: &State, job: &Job) -> bool {
+        let Some(attempt) = job.attempts.last().filter(|it| it.outcome.is_none()) else {
+            return false;
+        };
+        if !state.is_own(&attempt.host) {
+            return self.peers.host(&attempt.host).is_some_and(|host| host.lacks_signals);
+        }
+        attempt.nodes.iter().any(|node| self.nodes.get(node).is_some_and(|node| node.lacks_signals))
+    }
+
     /// Like [`Leader::supports_limits`], for this site's jobs at a peer.
     pub(crate) fn host_supports_limits(&self, peer: &SiteId) -> bool {
         self.peers.host(peer).is_none_or(TrackedHost::may_heed_limits)

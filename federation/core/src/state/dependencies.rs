@@ -64,11 +64,13 @@ pub(crate) fn index_dependents(agreed: &AgreedState) -> Index<DependentKey, ()> 
 }
 
 impl AgreedState {
-    /// True if the job waits for other jobs to end, for files to arrive, or for a secret.
+    /// True if the job waits for other jobs to end, for files to arrive, for a secret, for its
+    /// start time, or for its release.
     #[must_use]
     pub fn is_blocked(&self, job: &Job) -> bool {
         job.is_queued()
             && (self.blocked.contains(&job.order)
+                || job.start_wait.is_some()
                 || self.file_waits.contains(&job.id)
                 || self.secret_waits.contains(&job.id))
     }

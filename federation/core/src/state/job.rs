@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, Revision, SiteId, UnixName};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
+use specs::job::user_signal::SignalOrder;
 use specs::site::Notice;
 use specs::unit::{Millis, Timestamp};
 use specs::usage::Goodput;
@@ -69,6 +70,16 @@ specs::message! {
         210 => own_failures: u32,
         /// None until a job that has run is placed again, and below [`ClusterVersion::REPAIRS`].
         220 => goodput: Option<Box<GoodputRecord>>,
+        /// Only a batch script has it, and only from [`ClusterVersion::SLURM_COMMANDS`].
+        700 => start_wait: Option<Box<StartWait>>,
+    }
+
+    /// What keeps a queued script out of the planner's queue. Invariant: one of the fields is set.
+    #[derive(Default, Copy, PartialOrd, Ord)]
+    pub struct StartWait {
+        1 => is_held: bool,
+        /// The earliest start, by the clock of leaders; zero for none.
+        2 => until: Timestamp,
     }
 
     /// The goodput of a job's earlier attempts.
@@ -103,6 +114,9 @@ specs::message! {
         20 => notice: Option<Notice>,
         /// Present for a job with files.
         30 => files: Option<Box<StartFiles>>,
+        /// The latest signal of each kind, the oldest first. Empty below
+        /// [`ClusterVersion::SLURM_COMMANDS`].
+        700 => signals: Vec<SignalOrder>,
     }
 
     /// A job in its final state.
@@ -224,6 +238,7 @@ impl Job {
             service: None,
             unix_name: None,
             goodput: None,
+            start_wait: None,
         }
     }
 
@@ -299,6 +314,13 @@ impl Job {
             JobPhase::Ended(_) => true,
             JobPhase::Queued(_) | JobPhase::Leased(_) | JobPhase::Loaned(_) => false,
         }
+    }
+
+    /// When its home recorded its end.
+    #[must_use]
+    pub fn ended_at(&self) -> Option<Timestamp> {
+        let JobPhase::Ended(ended) = &self.phase else { return None };
+        Some(ended.at)
     }
 
     /// True if it has ended with exit code 0.

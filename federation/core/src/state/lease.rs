@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use specs::id::{AccountId, Epoch, GpuIndex, Incarnation, JobId, LeaseId, NodeId, SiteId};
 use specs::isolation::network::LeaseNetwork;
+use specs::job::user_signal::SignalOrder;
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
@@ -63,13 +64,16 @@ specs::message! {
         420 => secrets: Vec<specs::wire::secret::AttemptSecret>,
     }
 
-    /// The events during an attempt that decide how its end counts.
+    /// The rare events during an attempt. Most of them decide how its end counts.
     #[derive(Default)]
     pub struct LeaseEvents {
         1 => gpu_fault: Option<FaultyGpu>,
         2 => stall: Option<Stall>,
         /// Its first checkpoint, or the last one that a lost node has reported. Zero for none.
         3 => saved_at: Timestamp,
+        /// The latest signal of each kind, the oldest first. Empty below
+        /// [`ClusterVersion::SLURM_COMMANDS`].
+        700 => signals: Vec<SignalOrder>,
     }
 
     /// The first GPU of a lease that had a hardware fault.
@@ -154,6 +158,10 @@ impl Lease {
     /// See [`LeaseEvents::saved_at`].
     pub(crate) fn saved_at(&self) -> Timestamp {
         self.events.as_ref().map_or(Timestamp::ZERO, |events| events.saved_at)
+    }
+
+    pub(crate) fn signals(&self) -> &[SignalOrder] {
+        self.events.as_ref().map_or(&[], |events| &events.signals)
     }
 
     /// True for the node with rank 0.

@@ -2,6 +2,7 @@
 
 pub(super) mod job_query;
 pub(super) mod listing;
+pub(crate) mod script_numbers;
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
@@ -174,6 +175,8 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     let preempted = last.and_then(|it| it.preempted.as_ref()).map(|it| it.by);
     let yielded = last.and_then(super::yielding::in_words);
     match &job.phase {
+        JobPhase::Queued(_) if job.is_held() => "is held".into(),
+        JobPhase::Queued(_) if job.start_wait.is_some() => "waits for its start time".into(),
         JobPhase::Queued(_) if let Some(yielded) = yielded => {
             alloc::format!("requeued; the last attempt was {yielded}")
         }

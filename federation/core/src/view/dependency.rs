@@ -1,10 +1,12 @@
-//! Describes the dependencies that a blocked job waits for.
+//! Describes the dependencies, the hold and the start time that a blocked job waits for.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use specs::unit::{Millis, Timestamp};
 use specs::wire::client::QueueWhy;
 
+use super::why::messages::span;
 use crate::state::dependencies::{Awaited, AwaitedKey};
 use crate::state::{Job, State};
 
@@ -19,8 +21,8 @@ pub(crate) fn reason(state: &State, job: &Job) -> Option<String> {
     Some(alloc::format!("waits for the end of {}{others}", first.job))
 }
 
-/// One line for each awaited job.
-pub(crate) fn why(state: &State, job: &Job) -> Vec<QueueWhy> {
+/// One line for each awaited job, and one for a hold or a start time.
+pub(crate) fn why(state: &State, job: &Job, at: Timestamp) -> Vec<QueueWhy> {
     let listed = state.awaited_by(job.order).take(LISTED_MAX);
     let mut lines: Vec<QueueWhy> =
         listed.filter_map(|(key, awaited)| line(state, key, awaited)).collect();
@@ -29,7 +31,20 @@ pub(crate) fn why(state: &State, job: &Job) -> Vec<QueueWhy> {
         let constraint = alloc::format!("it waits for {more} more jobs");
         lines.push(QueueWhy { constraint, change: String::new() });
     }
+    lines.extend(start_wait(job, at));
     lines
+}
+
+/// Describes a hold or a start time.
+fn start_wait(job: &Job, at: Timestamp) -> Option<QueueWhy> {
+    let wait = job.start_wait.as_ref()?;
+    if wait.is_held {
+        let change = alloc::format!("`scontrol release {}`", job.script_number()?);
+        return Some(QueueWhy { constraint: "it is held".into(), change });
+    }
+    let left = span(Millis(wait.until.0.saturating_sub(at.0)));
+    let change = alloc::format!("a wait of {left}");
+    Some(QueueWhy { constraint: "its start time has not come".into(), change })
 }
 
 fn line(state: &State, key: &AwaitedKey, awaited: &Awaited) -> Option<QueueWhy> {

@@ -3,11 +3,13 @@
 
 use alloc::vec::Vec;
 
+use specs::job::script_number::ScriptNumber;
 use specs::unit::Timestamp;
 use specs::wire::client::{JobCounts, JobGroup, JobOverviewQuery};
 
 use super::client::ids_from;
 use super::client::listing::has_failed;
+use super::client::script_numbers::numbered_jobs;
 use crate::rules::access::Principal;
 use crate::state::{Job, JobPhase, State};
 
@@ -104,12 +106,15 @@ fn matching_runs<'a>(
 ) -> Vec<AdmissionRun<'a>> {
     let member = query.member.map(|id| state.jobs.get(&id).map(|job| job.order));
     let ids = ids_from(&query.text).filter(|_| query.text.len() >= ID_PREFIX_BYTES_MIN);
+    let numbered = ScriptNumber::parse(&query.text)
+        .and_then(|number| Some(numbered_jobs(state, number).first()?.order));
     let mut runs: Vec<AdmissionRun<'a>> = Vec::new();
     for job in state.jobs.values() {
         let matches = member.is_none_or(|order| order == Some(job.order))
             && (query.submitter.is_empty() || job.submitter == query.submitter)
             && (query.text.is_empty()
                 || ids.is_some_and(|(from, to)| (from..=to).contains(&job.id))
+                || numbered == Some(job.order)
                 || job.spec.name_contains(&query.text))
             && query.account.as_ref().is_none_or(|account| job.account().is_within(account))
             && principal.sees(state, job);

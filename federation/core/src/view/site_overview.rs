@@ -146,11 +146,13 @@ fn unfit(state: &State, node: &Node) -> Option<UnfitNode> {
     })
 }
 
-/// Includes the jobs that wait for other jobs, files or secrets, which are in no queue.
+/// Includes the jobs that wait for other jobs, files, secrets or their start, which are in no queue.
 fn queued_jobs(state: &State) -> u32 {
     let dependent: u32 = state.blocked.values().map(|blocked| blocked.waiting).sum();
     let for_secrets = state.secret_waits.keys().filter(|id| !state.file_waits.contains(*id));
     let awaiting = state.file_waits.keys().chain(for_secrets).filter_map(|id| state.jobs.get(id));
+    let held = state.scripts.waiting.keys().filter_map(|key| state.jobs.get(&key.job));
+    let awaiting = awaiting.filter(|job| job.start_wait.is_none()).chain(held);
     let awaiting = awaiting.filter(|job| job.is_queued() && !state.blocked.contains(&job.order));
     saturating_u32(state.queue.len() + awaiting.count()) + dependent
 }

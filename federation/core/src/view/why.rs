@@ -92,7 +92,7 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
     if let Some(reason) = credentials::unusable(state, job) {
         return alloc::vec![reason.at(&site.site)];
     }
-    if state.blocked.contains(&job.order) {
+    if state.blocked.contains(&job.order) || job.start_wait.is_some() {
         return Vec::new();
     }
     if state.is_blocked(job) {

@@ -14,6 +14,7 @@ use specs::wire::client::NumberedRecord;
 use specs::wire::method::Method;
 
 use super::ArchiveView;
+use super::scripts::{FoundScripts, ScriptSearch};
 use super::serve::{LISTED_BYTES, PIECE_BYTES, PIECE_JOBS};
 use super::store::ArchivedRecord;
 use crate::members::Member;
@@ -223,6 +224,17 @@ impl RaftNode {
         let name = name.to_owned();
         let archive = &self.inner.own.archive;
         archive.off_thread(move |archive| archive.find_named(&name, most, accept)).await
+    }
+
+    /// The batch scripts in this member's archive that match.
+    ///
+    /// # Errors
+    /// The archive of this member cannot be read.
+    pub async fn archived_scripts(&self, search: ScriptSearch) -> io::Result<FoundScripts> {
+        if search.archived == 0 {
+            return Ok(FoundScripts::default());
+        }
+        self.inner.own.archive.off_thread(move |archive| archive.find_scripts(&search)).await
     }
 
     /// Applies `map` to each of these jobs that this member's archive has, one job in memory at a

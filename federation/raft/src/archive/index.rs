@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!  0000008193.index   by number: name hash u32 | by number: file u32, offset u32
-//!                     | by id: id u128, position in the chunk u32              (little-endian)
+//!                     | by id: id u128, position in the chunk u32
+//!                     | by number: the entry of a batch script                 (little-endian)
 //! ```
 //!
 //! The files are never synced, because each start builds them again from the records. A chunk whose
@@ -18,6 +19,8 @@ use bytes::{Buf, BufMut};
 use federation_wal::{Disk, DiskFile};
 use specs::id::JobId;
 
+use super::scripts::{SCRIPT_BYTES, ScriptBounds, ScriptEntry, ScriptSearch};
+
 pub(super) const SUFFIX: &str = ".index";
 const CHUNK_JOBS: u32 = 8_192;
 const NAME_BYTES: u32 = 4;
@@ -25,6 +28,7 @@ const PLACE_BYTES: u32 = 8;
 const ID_BYTES: u32 = 20;
 const PLACES_START: u32 = CHUNK_JOBS * NAME_BYTES;
 const IDS_START: u32 = PLACES_START + CHUNK_JOBS * PLACE_BYTES;
+const SCRIPTS_START: u32 = IDS_START + CHUNK_JOBS * ID_BYTES;
 
 /// The location of a record.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +42,7 @@ pub(super) struct IndexEntry {
     pub(super) job: JobId,
     pub(super) name_hash: u32,
     pub(super) place: Place,
+    pub(super) script: ScriptEntry,
 }
 
 /// By the position in their chunk.
@@ -48,6 +53,7 @@ enum IndexChunk {
     /// Ids begin with their time, so most chunks need not be read for one.
     OnDisk {
         ids: RangeInclusive<JobId>,
+        scripts: Option<ScriptBounds>,
     },
 }
 
@@ -87,8 +93,9 @@ impl ArchiveIndex {
         if entries.len() < CHUNK_JOBS as usize {
             return;
         }
+        let scripts = ScriptBounds::of(entries.values().map(|entry| entry.script));
         match ChunkFile::write(&*self.disk, first, entries) {
-            Ok(ids) => *chunk = IndexChunk::OnDisk { ids },
+            Ok(ids) => *chunk = IndexChunk::OnDisk { ids, scripts },
             Err(error) => tracing::debug!(%error, "a part of the archive's index stays in memory"),
         }
     }
@@ -147,7 +154,7 @@ impl ArchiveIndex {
             }
             let positions = match chunk {
                 IndexChunk::InMemory(entries) => select(entries, |it| wanted.contains(&it.job)),
-                IndexChunk::OnDisk { ids }
+                IndexChunk::OnDisk { ids, .. }
                     if ids.end() < wanted.start() || wanted.end() < ids.start() =>
                 {
                     continue;
@@ -171,6 +178,36 @@ impl ArchiveIndex {
             numbers.extend(positions.into_iter().map(|position| first + u64::from(position)));
         }
         Ok(numbers)
+    }
+
+    /// The numbers of the matching records, by the numbers of their scripts.
+    pub(super) fn find_scripts(&self, search: &ScriptSearch) -> io::Result<BTreeMap<u64, u64>> {
+        let mut found = BTreeMap::new();
+        for (first, chunk) in &self.chunks {
+            let highest = found.keys().next_back().filter(|_| found.len() >= search.most);
+            let entries = match chunk {
+                IndexChunk::InMemory(entries) => {
+                    entries.iter().map(|(position, entry)| (*position, entry.script)).collect()
+                }
+                IndexChunk::OnDisk { scripts: Some(bounds), .. }
+                    if search.may_match(bounds)
+                        && highest.is_none_or(|highest| bounds.numbers.start() < highest) =>
+                {
+                    self.open(*first)?.scripts()?
+                }
+                IndexChunk::OnDisk { .. } => continue,
+            };
+            for (position, entry) in entries {
+                let number = first + u64::from(position);
+                if number <= search.archived && search.matches(&entry) {
+                    found.insert(entry.number, number);
+                }
+            }
+            while found.len() > search.most {
+                found.pop_last();
+            }
+        }
+        Ok(found)
     }
 
     fn open(&self, first: u64) -> io::Result<ChunkFile> {
@@ -218,6 +255,9 @@ impl ChunkFile {
             bytes.put_u128_le(job.0);
             bytes.put_u32_le(*position);
         }
+        for entry in entries.values() {
+            entry.script.put(&mut bytes);
+        }
         disk.create(&file_name(first), bytes.len() as u64)?.write_at(0, &bytes)?;
         Ok(by_id[0].0..=by_id[by_id.len() - 1].0)
     }
@@ -233,6 +273,12 @@ impl ChunkFile {
         Ok(Place { file: bytes.get_u32_le(), offset: bytes.get_u32_le() })
     }
 
+    /// The entries of scripts, each with its position.
+    fn scripts(&mut self) -> io::Result<Vec<(u32, ScriptEntry)>> {
+        let mut bytes = self.read(SCRIPTS_START, CHUNK_JOBS * SCRIPT_BYTES)?;
+        Ok((0..CHUNK_JOBS).map(|position| (position, ScriptEntry::get(&mut bytes))).collect())
+    }
+
     fn entries(mut self) -> io::Result<ChunkEntries> {
         let mut names = self.read(0, PLACES_START)?;
         let mut places = self.read(PLACES_START, CHUNK_JOBS * PLACE_BYTES)?;
@@ -242,10 +288,10 @@ impl ChunkFile {
             let job = JobId(ids.get_u128_le());
             jobs.insert(ids.get_u32_le(), job);
         }
-        let entries = (0..CHUNK_JOBS).filter_map(|position| {
+        let entries = self.scripts()?.into_iter().filter_map(|(position, script)| {
             let name_hash = names.get_u32_le();
             let place = Place { file: places.get_u32_le(), offset: places.get_u32_le() };
-            Some((position, IndexEntry { job: *jobs.get(&position)?, name_hash, place }))
+            Some((position, IndexEntry { job: *jobs.get(&position)?, name_hash, place, script }))
         });
         Ok(entries.collect())
     }
@@ -279,16 +325,30 @@ impl ChunkFile {
 
 #[cfg(test)]
 mod tests {
+    use federation_core::NumberSet;
     use federation_wal::sim_disk::SimDisk;
+    use specs::unit::Timestamp;
 
     use super::*;
 
     const JOBS: u32 = 2 * CHUNK_JOBS + 10;
 
-    /// The ids descend.
+    /// The ids and the numbers of scripts descend. Each array has ten elements.
     fn entry(number: u32) -> IndexEntry {
         let place = Place { file: number / 100, offset: number };
-        IndexEntry { job: JobId((2 * (JOBS - number)).into()), name_hash: number % 8_000, place }
+        let own = u64::from(JOBS + 10 - number);
+        let script = ScriptEntry {
+            number: own,
+            array: own / 10 * 10,
+            ended_at: Timestamp(number.into()),
+            name_hash: number % 8_000,
+        };
+        IndexEntry {
+            script,
+            job: JobId((2 * (JOBS - number)).into()),
+            name_hash: number % 8_000,
+            place,
+        }
     }
 
     fn filled(disk: &SimDisk) -> ArchiveIndex {
@@ -315,6 +375,25 @@ mod tests {
             assert!(index.find(&(JobId(999)..=JobId(999)), 9).unwrap().is_empty());
             assert_eq!(index.find(&(JobId(0)..=JobId(99)), usize::MAX).unwrap().len(), 50);
             assert_eq!(index.find_named(390).unwrap(), [390, 8_390, 16_390]);
+        }
+    }
+
+    #[test]
+    fn scripts_are_found_by_number_name_and_time_across_chunks() {
+        let mut index = filled(&SimDisk::new(1 << 30));
+        // The first chunk is read back into memory.
+        index.remove(1..2);
+        let all = ScriptSearch { archived: u64::MAX, most: 4, ..ScriptSearch::default() };
+        let numbers = Some(NumberSet { jobs: [15].into(), arrays: [8_210].into() });
+        let cases: [(ScriptSearch, &[u64]); 5] = [
+            (ScriptSearch { numbers, ..all.clone() }, &[15, 8_210, 8_211, 8_212]),
+            (ScriptSearch { from: 18, ..all.clone() }, &[18, 19, 20, 21]),
+            (ScriptSearch { name_hashes: vec![390], ..all.clone() }, &[14, 8_014, 16_014]),
+            (ScriptSearch { ended_since: Timestamp(16_384), from: 19, ..all.clone() }, &[19, 20]),
+            (ScriptSearch { archived: 3, ..all }, &[16_401, 16_402]),
+        ];
+        for (search, expected) in cases {
+            assert_eq!(Vec::from_iter(index.find_scripts(&search).unwrap().into_keys()), expected);
         }
     }
 

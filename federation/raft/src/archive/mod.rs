@@ -15,6 +15,7 @@
 pub(crate) mod fetch;
 mod index;
 pub(crate) mod retention;
+pub(crate) mod scripts;
 pub(crate) mod serve;
 pub(crate) mod store;
 
@@ -31,6 +32,7 @@ use specs::id::JobId;
 use tokio::sync::oneshot;
 
 use crate::snapshot::{self, Threads};
+use scripts::{FoundScripts, ScriptEntry, ScriptSearch};
 use store::{ArchivedRecord, Store};
 
 /// Jobs that were removed from the state and are not written yet.
@@ -316,13 +318,34 @@ impl Archive {
                 if !job.spec.is_named(name) || !accept(&job) {
                     continue;
                 }
-                // Each element of an array is stored with a copy of the spec, of up to 128 KiB.
-                if let Some(previous) = found.last().filter(|previous| previous.spec == job.spec) {
-                    job.spec = previous.spec.clone();
-                }
+                share_spec(&mut job, found.last());
                 found.push(job);
             }
             Ok(found)
+        })
+    }
+
+    /// The batch scripts that match. Blocks.
+    pub(crate) fn find_scripts(&self, search: &ScriptSearch) -> io::Result<FoundScripts> {
+        self.write_unless_full()?;
+        self.with_store(Access::Reads, |store| {
+            let mut records = store.find_scripts(search)?;
+            for (number, job) in self.pending.lock().range(..=search.archived) {
+                let entry = ScriptEntry::of(job);
+                if search.matches(&entry) {
+                    records.insert(entry.number, *number);
+                }
+            }
+            let next = records.keys().nth(search.most.saturating_sub(1)).map(|last| last + 1);
+            let mut jobs = BTreeMap::new();
+            for (script, number) in records.into_iter().take(search.most) {
+                let Some(mut job) = self.read_one(store, number)?.and_then(fetch::read) else {
+                    continue;
+                };
+                share_spec(&mut job, jobs.values().next_back());
+                jobs.insert(script, job);
+            }
+            Ok(FoundScripts { jobs, next })
         })
     }
 
@@ -363,6 +386,13 @@ impl Archive {
         });
         (self.threads)("archive", task)?;
         outcome.await.map_err(|_| io::Error::other("the work on the archive has panicked"))?
+    }
+}
+
+/// Each element of an array is stored with a copy of the spec, of up to 128 KiB.
+fn share_spec(job: &mut Job, previous: Option<&Job>) {
+    if let Some(previous) = previous.filter(|previous| previous.spec == job.spec) {
+        job.spec = previous.spec.clone();
     }
 }
 

@@ -12,6 +12,7 @@
 //! * Jobs that were dropped to stay within the size limit ([`super::retention`]) are neither held
 //!   nor missing.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use specs::id::JobId;
 
 use super::index::{self, ArchiveIndex, IndexEntry, Place};
 use super::retention::{self, Files};
+use super::scripts::{ScriptEntry, ScriptSearch, name_hash};
 
 const MARK: u32 = u32::from_le_bytes(*b"arch");
 const HEAD_BYTES: usize = 40;
@@ -135,7 +137,7 @@ impl Store {
         let Ok(offset) = u32::try_from(offset) else { return };
         if number > self.dropped {
             let place = Place { file: self.files.note(number), offset };
-            self.index.insert(number, IndexEntry { job, name_hash: name_hash_of(record), place });
+            self.index.insert(number, entry_of(job, place, record));
         }
     }
 
@@ -274,13 +276,25 @@ impl Store {
 
     /// The numbers of the jobs that may have this name, ascending. Names can share a hash.
     pub(crate) fn candidates_named(&self, name: &str) -> io::Result<Vec<u64>> {
-        self.index.find_named(crc32c::crc32c(name.as_bytes()))
+        self.index.find_named(name_hash(name))
+    }
+
+    /// The numbers of the matching records, by the numbers of their scripts.
+    pub(crate) fn find_scripts(&self, search: &ScriptSearch) -> io::Result<BTreeMap<u64, u64>> {
+        self.index.find_scripts(search)
     }
 }
 
-/// The hash of the name of an encoded job; zero if the job cannot be decoded.
-fn name_hash_of(record: &[u8]) -> u32 {
-    Job::decode(record).map_or(0, |job| crc32c::crc32c(job.spec().name().as_bytes()))
+/// The entry of an encoded job. Only its id finds a job that cannot be decoded.
+fn entry_of(job: JobId, place: Place, record: &[u8]) -> IndexEntry {
+    let decoded = Job::decode(record).ok();
+    let name_hash = decoded.as_ref().map_or(0, |job| name_hash(job.spec().name()));
+    IndexEntry {
+        job,
+        name_hash,
+        place,
+        script: decoded.as_ref().map(ScriptEntry::of).unwrap_or_default(),
+    }
 }
 
 /// The head of a frame.

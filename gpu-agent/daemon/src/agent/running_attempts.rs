@@ -10,6 +10,7 @@ use specs::gpu::GpuInfo;
 use specs::id::{GpuIndex, LeaseId};
 use specs::isolation::NodeIsolation;
 use specs::isolation::network::NetworkOrders;
+use specs::job::user_signal::SignalOrder;
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Ending, Outcome};
@@ -142,6 +143,11 @@ impl RunningAttempts {
     pub(super) fn set_time_limit(&self, lease: LeaseId, time_limit: Millis) {
         let Some(attempt) = self.attempts.get(&lease) else { return };
         attempt.orders.send_modify(|orders| orders.time_limit = Some(time_limit));
+    }
+
+    pub(super) fn set_signals(&self, lease: LeaseId, signals: Vec<SignalOrder>) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        attempt.orders.send_modify(|orders| orders.signals = signals);
     }
 
     pub(super) fn set_image(&self, lease: LeaseId, order: ImageOrder) {

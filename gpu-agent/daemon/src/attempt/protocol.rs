@@ -150,6 +150,8 @@ specs::message! {
         6 => image: Option<ImageOrder>,
         /// What a separate network can reach. None leaves that as it is.
         400 => network: Option<Arc<NetworkAccess>>,
+        /// The latest signal of each kind that users have sent, the oldest first.
+        700 => signals: Vec<specs::job::user_signal::SignalOrder>,
     }
 
     /// A supervisor's first message to an agent that adopts its attempt. Small, so that writing it
@@ -327,6 +329,7 @@ mod tests {
             deadline: Some(Instant(deadline)),
             end: Some(end),
             time_limit: None,
+            signals: Vec::new(),
             limit: None,
             warn_at: None,
             image: None,

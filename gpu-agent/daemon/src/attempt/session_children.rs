@@ -77,6 +77,14 @@ impl SessionChildren {
         }
     }
 
+    /// As [`Self::signal`], for every child.
+    pub(crate) fn signal_all(&self, number: i32) {
+        let children: Vec<i32> = self.0.lock().waiting.keys().copied().collect();
+        for child in children.into_iter().filter_map(Pid::from_raw) {
+            self.signal(child, number);
+        }
+    }
+
     /// Refuses further spawns.
     pub(crate) fn close(&self) {
         self.0.lock().is_closed = true;

@@ -323,9 +323,7 @@ impl Supervisor {
                 reaper.start_no_more();
             }
             reaper.accept_remote_commands();
-            if let Some(number) = attempt.poll_signal(self.env.clock.now()) {
-                reaper.send_limit_signal(number, self.assignment.launch.spec.script.as_deref());
-            }
+            self.send_signals(attempt, reaper);
             match attempt.poll_step() {
                 Step::LetRun => {}
                 Step::Terminate => reaper.terminate(attempt.grace_period(self.env.clock.now())),
@@ -352,6 +350,15 @@ impl Supervisor {
             let rest = if is_over || has_commands { TICK_REST } else { TICK };
             let rest = monitor_at.map_or(rest, |at| at.since(now));
             self.wait(attempt, reaper, if busy { TICK_BUSY } else { rest });
+        }
+    }
+
+    fn send_signals(&self, attempt: &mut AttemptState, reaper: &Reaper) {
+        if let Some(number) = attempt.poll_signal(self.env.clock.now()) {
+            reaper.send_limit_signal(number, self.assignment.launch.spec.script.as_deref());
+        }
+        while let Some(signal) = attempt.poll_user_signal(&self.assignment.orders.signals) {
+            reaper.send_user_signal(signal);
         }
     }
 

@@ -243,6 +243,8 @@ impl HollowAgent {
             Action::Kill { lease } => {
                 self.end(lease, Outcome::of(Ending::Fenced, "its lease was not renewed in time"));
             }
+            // A hollow attempt has no processes.
+            Action::Signal { .. } => {}
             Action::Limit { lease, time_limit } => self.attempts.set_time_limit(lease, time_limit),
             Action::Extend { .. }
             | Action::Image { .. }

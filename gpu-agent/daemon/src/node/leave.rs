@@ -62,6 +62,7 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
                 deadline,
                 end,
                 time_limit: None,
+                signals: Vec::new(),
                 limit: None,
                 warn_at: None,
                 image: None,

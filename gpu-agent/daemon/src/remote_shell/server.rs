@@ -114,6 +114,11 @@ impl RemoteShellServer {
         self.shared.children.handle_exit(pid, code);
     }
 
+    /// Signals the commands on this node, which include the tasks of `srun`.
+    pub(crate) fn signal_commands(&self, number: i32) {
+        self.shared.children.signal_all(number);
+    }
+
     pub(crate) fn refuse_commands(&self) {
         self.shared.children.close();
     }

@@ -167,6 +167,7 @@ impl Controller {
             validity: LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO },
             launch: Some(launch),
             time_limit: None,
+            signals: Vec::new(),
             image: None,
         };
         state.orders.insert(lease, order);

@@ -66,6 +66,7 @@ fn orders(deadline: Option<Instant>, end: Option<End>) -> SupervisorOrders {
         deadline,
         end,
         time_limit: None,
+        signals: Vec::new(),
         limit: None,
         warn_at: None,
         image: None,

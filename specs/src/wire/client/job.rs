@@ -60,6 +60,9 @@ crate::message! {
         3 => repeated: bool,
         /// A warning about a probable mistake in the submission; usually empty.
         4 => remark: String,
+        /// The number of a batch script or of its array. It is zero for other jobs, and from earlier
+        /// releases.
+        700 => script_number: u64,
     }
 
     /// One of many submissions on a lane.

@@ -151,6 +151,8 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         | Command::RequeueJob(_)
         | Command::SetTimeLimit(_)
         | Command::DeleteJobFiles(_)
+        | Command::HoldJobs(_)
+        | Command::SignalJob(_)
         | Command::DeleteRecovered(_)
         | Command::RequestSnapshots(_) => {
             return jobs(super::changed_jobs(command));
@@ -343,6 +345,12 @@ impl AuditAttributes {
         let requeued = job.attempts.last().filter(|attempt| attempt.is_requeued);
         self.set_some("requeued_attempt", requeued.map(|attempt| attempt.epoch));
         self.set("time_limit_ms", job.spec.time_limit());
+        self.set_some("held", job.is_held().then_some(true));
+        let signal = crate::apply::user_signal::of_job(state, job).last();
+        self.set_some(
+            "signal",
+            signal.map(|it| format!("{} at revision {}", it.signal.number, it.revision.0)),
+        );
         Some(())
     }
 

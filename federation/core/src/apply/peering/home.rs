@@ -61,6 +61,7 @@ pub(crate) fn assign_there(
         stop: None,
         phase: GuestPhase::Admitted,
         endpoint: None,
+        signals: Vec::new(),
         notice: (state.version >= rules::recall::SINCE)
             .then(|| rules::recall::notice_of(state, plan)),
         files: apply::files::waits::handle_placement(state, &job),

@@ -18,7 +18,7 @@ use specs::wire::peer::{GuestPhase, LoanBody, LoanOrder, LoanSlot};
 
 use super::reclaim::{self, recalled};
 use crate::apply::effect::{Effect, Effects};
-use crate::apply::{job, lease, metering, restore, time_limit, uid_pool};
+use crate::apply::{job, lease, metering, restore, time_limit, uid_pool, user_signal};
 use crate::command::{
     ApplyPeerOrders, AttemptKey, CreateGrant, ExpireGrant, PartPlan, RecallGrant, ReclaimGpus,
     Reply,
@@ -203,6 +203,7 @@ pub(crate) fn apply_orders(
         }
     }
     time_limit::apply_orders(state, fx, command);
+    user_signal::apply_orders(state, fx, command);
     let mut specs = Specs::default();
     for order in command.admit.iter() {
         admit(state, fx, &command.peer, order, &mut specs, command.at);

@@ -339,6 +339,7 @@ fn a_loan_from_before_the_restore_never_runs_again() {
             want: DesiredState::Run,
             body,
             time_limit: None,
+            signals: Vec::new(),
             is_restart: false,
         };
         judge(&state, &"paris".parse().unwrap(), &order, &mut Specs::default(), Timestamp(0))

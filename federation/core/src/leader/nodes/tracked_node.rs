@@ -80,6 +80,7 @@ pub(crate) struct TrackedNode {
     pub burn_ins: BTreeMap<GpuIndex, Arc<BurnInResult>>,
     pub supports_permits: bool,
     pub supports_limits: bool,
+    pub lacks_signals: bool,
     /// The release of the agent. An incarnation can continue under another release.
     pub version: String,
     pub abilities: Option<AgentAbilities>,
@@ -136,6 +137,7 @@ impl TrackedNode {
             report.images.iter().map(|status| (status.lease, status.downloaded_bytes)).collect();
         self.supports_permits = report.supports_permits;
         self.supports_limits = report.supports_limits;
+        self.lacks_signals = !report.supports_signals;
         self.version.clone_from(&report.inventory.version);
         let proofs = gpus.iter().filter_map(|gpu| Some((&gpu.health.index, gpu.proof.as_ref()?)));
         if !proofs.clone().eq(&self.proofs) {

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use specs::id::{Epoch, JobId, Revision, SiteId};
 use specs::job::packed::PackedSpec;
+use specs::job::user_signal::SIGNAL_ORDERS_MAX;
 use specs::job::{JobSpec, TIME_LIMIT_MAX};
 use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
@@ -13,7 +14,7 @@ use specs::wire::image::RegistryCredential;
 use specs::wire::peer::{GuestPhase, LoanOrder, Loans, PeerOrders};
 
 use crate::apply::peering::host::{Admission, Specs, in_use, judge};
-use crate::command::{ApplyPeerOrders, AttemptKey, AttemptLimit};
+use crate::command::{ApplyPeerOrders, AttemptKey, AttemptLimit, GuestSignals};
 use crate::rules::peer_proofs;
 use crate::state::{GuestKey, State};
 
@@ -45,6 +46,7 @@ pub(super) fn command(
         shown: sent.revision,
         limits: Vec::new(),
         restart: Vec::new(),
+        signals: Vec::new(),
     };
     add_loans(state, orders, &mut command);
     add_guests(state, orders, sent, &mut command);
@@ -57,11 +59,12 @@ pub(super) fn command(
         && command.stop.is_empty()
         && command.forget.is_empty()
         && command.limits.is_empty()
+        && command.signals.is_empty()
         && command.returned.is_empty();
     (!is_empty).then_some(command)
 }
 
-/// Adds the new loans, and the changed time limits of known ones.
+/// Adds the new loans, and the changed time limits and the signals of known ones.
 fn add_loans(state: &State, orders: &PeerOrders, command: &mut ApplyPeerOrders) {
     let mut specs = Specs::default();
     // The elements of an array share one spec, which is converted once.
@@ -77,7 +80,10 @@ fn add_loans(state: &State, orders: &PeerOrders, command: &mut ApplyPeerOrders) 
                 }
                 command.admit.push(storable_order(state, loan, last.as_ref()));
             }
-            Admission::Known => command.limits.extend(changed_limit(state, &orders.home, loan)),
+            Admission::Known => {
+                command.limits.extend(changed_limit(state, &orders.home, loan));
+                command.signals.extend(new_signals(state, &orders.home, loan));
+            }
             Admission::Later => {}
         }
     }
@@ -141,7 +147,8 @@ impl StorableSpec {
 /// The order as it enters the log. An order with an incomplete spec loses its slots, so that
 /// members which do not know the dropped fields refuse it too.
 fn storable_order(state: &State, order: &LoanOrder, spec: Option<&StorableSpec>) -> LoanOrder {
-    let mut order = LoanOrder { time_limit: None, is_restart: false, ..order.clone() };
+    let mut order =
+        LoanOrder { time_limit: None, is_restart: false, signals: Vec::new(), ..order.clone() };
     let Some(body) = &mut order.body else { return order };
     if let Some(spec) = spec {
         body.spec = spec.stored.clone();
@@ -185,4 +192,18 @@ fn changed_limit(state: &State, home: &SiteId, loan: &LoanOrder) -> Option<Attem
     let lease = state.leases.get(&guest.lease?)?;
     let is_new = lease.spec.time_limit != time_limit && time_limit <= TIME_LIMIT_MAX;
     is_new.then_some(AttemptLimit { job, epoch, time_limit })
+}
+
+/// The signals of a guest, if its home has recorded another one.
+fn new_signals(state: &State, home: &SiteId, loan: &LoanOrder) -> Option<GuestSignals> {
+    let latest = loan.signals.last().filter(|_| state.version >= ClusterVersion::SLURM_COMMANDS)?;
+    let LoanOrder { job, epoch, .. } = *loan;
+    let guest = state.guests.get(&GuestKey { home: home.clone(), job, epoch })?;
+    let known = state.leases.get(&guest.lease?)?.signals().last();
+    let is_new = known.is_none_or(|known| known.revision < latest.revision);
+    (is_new && loan.signals.len() <= SIGNAL_ORDERS_MAX).then(|| GuestSignals {
+        job,
+        epoch,
+        signals: loan.signals.clone(),
+    })
 }

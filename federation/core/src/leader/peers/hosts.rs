@@ -36,6 +36,7 @@ pub(crate) struct TrackedHost {
     /// According to its last report.
     status: PeerStatus,
     supports_limits: bool,
+    pub lacks_signals: bool,
     proof_requests: ProofRequests,
     /// The last loan whose spec was sent. The next answer continues after it.
     last_spec_sent: Option<JobId>,
@@ -55,6 +56,7 @@ impl TrackedHost {
         let is_heard = self.heartbeat.record(clock.now, report.question, report.answered);
         self.status = status_of(clock.now, state, report);
         self.supports_limits = report.supports_limits;
+        self.lacks_signals = !report.supports_signals;
 
         let mut commands = Vec::new();
         let guests = guest_updates(state, report);

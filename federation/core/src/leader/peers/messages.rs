@@ -101,6 +101,7 @@ pub(super) fn report(
         obstacles: Vec::new(),
         unlent_classes: Vec::new(),
         requests: Vec::new(),
+        supports_signals: state.version >= ClusterVersion::SLURM_COMMANDS,
         allows_sessions: sessions::allows_guests(state),
         usage: None,
     })
@@ -187,6 +188,7 @@ pub(super) fn orders(
             want: if loan.stop.is_some() { DesiredState::Stop } else { DesiredState::Run },
             body: None,
             time_limit: job.changed_limit(),
+            signals: loan.signals.clone(),
             is_restart: loan.stop == Some(StopReason::Restart) && !job.cancel,
         });
     }

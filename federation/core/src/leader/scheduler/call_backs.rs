@@ -208,6 +208,7 @@ fn can_return(state: &State, job: &Job) -> bool {
             job.last_yield() == Some(YieldReason::Returning)
                 && can_start
                 && !state.secret_waits.contains(&job.id)
+                && !job.is_held()
         }
         JobPhase::Loaned(loan) => !job.cancel && is_heard(state, &loan.peer),
         JobPhase::Leased(_) | JobPhase::Ended(_) => false,

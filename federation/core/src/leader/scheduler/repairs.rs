@@ -207,12 +207,13 @@ impl TrackedRepair {
 enum Preparation {
     Ongoing,
     Done,
-    /// The host has too little space for the job's files, or cannot get one of its credentials.
+    /// The host has too little space for the job's files, or cannot get one of its credentials. A
+    /// held job counts as well.
     Impossible,
 }
 
 fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -> Preparation {
-    if state.secret_waits.contains(&job.id) {
+    if state.secret_waits.contains(&job.id) || job.is_held() {
         return Preparation::Impossible;
     }
     let started = job.attempts.last().filter(|attempt| attempt.started_at != Timestamp::ZERO);

@@ -1,5 +1,5 @@
 //! Which jobs a text names: `job_0197…`, the beginning of an id, `sweep`, `sweep[3]`,
-//! `sweep[3-9]`.
+//! `sweep[3-9]`, or the number of a batch script.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -7,9 +7,11 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, Revision};
+use specs::job::script_number::ScriptNumber;
 use specs::unit::{Millis, Timestamp};
 
 use super::job_state;
+use super::script_numbers::numbered_jobs;
 use crate::rules::access::Principal;
 use crate::state::{Job, State};
 use crate::view::why::messages::span;
@@ -136,6 +138,12 @@ impl<'a> JobQuery<'a> {
         self.name.parse().ok()
     }
 
+    /// The text as the number of a batch script. It is a name only if no visible script has it.
+    #[must_use]
+    pub fn number(self) -> Option<ScriptNumber> {
+        ScriptNumber::parse(self.name)
+    }
+
     /// The active job of that name, or else the latest that ended; none if no job has the name.
     ///
     /// # Errors
@@ -247,6 +255,11 @@ fn resolve<'a>(
 ) -> Result<Vec<JobId>, Fault> {
     if query.complete_id().is_some() {
         return query.by_id(state);
+    }
+    let mut numbered = query.number().map(|it| numbered_jobs(state, it)).unwrap_or_default();
+    numbered.retain(|job| query.elements.include(job) && query.scope.includes(state, job));
+    if !numbered.is_empty() {
+        return Ok(numbered.into_iter().map(|job| job.id).collect());
     }
     for scope in name_scopes {
         if let Some(found) = query.within(*scope).by_name(state, at)? {

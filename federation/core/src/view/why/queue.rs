@@ -31,7 +31,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         return [stopping(state, job, &spec)].into_iter().chain(last_yield(job)).collect();
     };
     if state.is_blocked(job) {
-        return view::dependency::why(state, job);
+        return view::dependency::why(state, job, at);
     }
     let mut found = Vec::new();
     if let Some(stopping) =

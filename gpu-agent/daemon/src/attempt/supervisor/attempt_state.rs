@@ -1,7 +1,9 @@
 //! A supervisor's decisions: when to terminate the tasks, when to kill them, and which outcome to
 //! report. Uses no processes and no clock.
 
+use specs::id::Revision;
 use specs::job::LimitSignal;
+use specs::job::user_signal::{SignalOrder, UserSignal};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Ending, Outcome};
 
@@ -44,6 +46,8 @@ pub(super) struct AttemptState {
     signal: Option<LimitSignal>,
     /// The end of the time limit for which the signal was last sent.
     signalled: Option<Instant>,
+    /// The revision of the last signal of a user that was sent.
+    last_user_signal: Revision,
     terminate: bool,
     /// When the tasks were terminated.
     terminated_at: Option<Instant>,
@@ -68,6 +72,7 @@ impl AttemptState {
             kill_at: None,
             signal: None,
             signalled: None,
+            last_user_signal: Revision(0),
             terminate: false,
             terminated_at: None,
             overran: None,
@@ -99,6 +104,14 @@ impl AttemptState {
         }
         self.signalled = self.time_limit_at();
         self.signal.map(|it| it.number)
+    }
+
+    /// The next of these signals that the tasks have not had. None is sent before they have started.
+    pub(super) fn poll_user_signal(&mut self, orders: &[SignalOrder]) -> Option<UserSignal> {
+        self.started_at?;
+        let next = orders.iter().find(|order| order.revision > self.last_user_signal)?;
+        self.last_user_signal = next.revision;
+        Some(next.signal)
     }
 
     pub(super) fn handle_started(&mut self, now: Instant) {
@@ -303,6 +316,7 @@ mod tests {
             deadline: Some(Instant(deadline)),
             end: None,
             time_limit: None,
+            signals: Vec::new(),
             limit: None,
             warn_at: None,
             image: None,
@@ -414,6 +428,20 @@ mod tests {
         assert_eq!(attempt.poll_step(), Step::Kill);
         let outcome = attempt.into_outcome();
         assert_eq!((outcome.ending, outcome.cause()), (Ending::Stopped, Some(Cause::TimeLimit)));
+    }
+
+    #[test]
+    fn repeated_and_late_orders_send_no_signal_twice() {
+        let orders = [15, 12].map(|number| SignalOrder {
+            revision: Revision((20 - number).into()),
+            signal: UserSignal { number, to_script: false, to_steps: true },
+        });
+        assert_eq!(AttemptState::new(1, GRACE, Millis::ZERO).poll_user_signal(&orders), None);
+        let mut attempt = started(1);
+        assert_eq!(attempt.poll_user_signal(&orders), Some(orders[0].signal));
+        assert_eq!(attempt.poll_user_signal(&orders), Some(orders[1].signal));
+        assert_eq!(attempt.poll_user_signal(&orders), None);
+        assert_eq!(attempt.poll_user_signal(&orders[..1]), None);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use rustix::process::{
     test_kill_process_group, wait, waitpid,
 };
 use specs::job::batch_script::BatchScript;
+use specs::job::user_signal::UserSignal;
 use specs::released::first_exit::ended_first;
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Cause, Outcome};
@@ -278,6 +279,30 @@ impl Reaper {
             alive.iter().for_each(|process| process_table::signal(process, signal));
         } else {
             Self::send_caught(signal, &alive, &all);
+        }
+    }
+
+    /// Sends the signal of `scancel`. As with Slurm, it ends a receiver that does not catch it.
+    pub(super) fn send_user_signal(&self, sent: UserSignal) {
+        let Some(signal) = i32::try_from(sent.number).ok().and_then(Signal::from_named_raw) else {
+            return;
+        };
+        if sent.to_script {
+            let all = process_table::processes();
+            let mut receivers: BTreeSet<i32> = self.tasks.keys().copied().collect();
+            if sent.to_steps {
+                let below = process_table::descendants(&receivers, &all).into_iter();
+                // `srun` would pass it to its tasks a second time.
+                receivers.extend(
+                    below.filter(|pid| wrapper_processes::program(*pid).as_deref() != Some("srun")),
+                );
+            }
+            for process in all.iter().filter(|process| receivers.contains(&process.pid)) {
+                process_table::signal(process, signal);
+            }
+        }
+        if let Some(shell) = self.remote_shell.as_ref().filter(|_| sent.to_steps) {
+            shell.signal_commands(signal.as_raw());
         }
     }
 

@@ -1,0 +1,150 @@
+//! Batch scripts as `squeue` and `sacct` list them.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::job::JobSpec;
+use specs::unit::Timestamp;
+use specs::wire::agent::{Cause, Ending};
+use specs::wire::client::JobState;
+use specs::wire::script_jobs::{ScriptGroup, ScriptJob, ScriptQuery, ScriptState};
+
+use super::client::{job_state, job_status};
+use super::redaction::Redaction;
+use crate::rules::access::Principal;
+use crate::rules::quota::{PlannedUse, QuotaExceeded};
+use crate::state::{Ended, Job, JobPhase, State};
+
+/// True if the principal sees the script, and it matches all of the query but its numbers.
+#[must_use]
+pub fn matches_script(
+    state: &State,
+    principal: &Principal,
+    job: &Job,
+    query: &ScriptQuery,
+) -> bool {
+    let ScriptQuery { names, users, states, .. } = query;
+    job.ended_at().is_none_or(|end| query.ended_since.is_some_and(|since| since <= end))
+        && query.submitted_until.is_none_or(|until| job.submitted_at <= until)
+        && (!query.is_own || principal.owns(job))
+        && (users.is_empty()
+            || users.iter().any(|it| *it == job.submitter || it == job.unix_user()))
+        && (states.is_empty() || states.contains(&script_state(state, job)))
+        && (names.is_empty() || job.script_name().is_some_and(|name| names.contains(&name)))
+        && principal.sees(state, job)
+}
+
+/// The group of the job, still without jobs.
+#[must_use]
+pub fn script_group(redaction: Redaction<'_>, job: &Job) -> ScriptGroup {
+    let mut spec = job.whole_spec();
+    redaction.spec(job, &mut spec);
+    let listed = Arc::make_mut(&mut spec);
+    listed.command.clear();
+    listed.env.clear();
+    ScriptGroup {
+        spec,
+        submitter: job.submitter.clone(),
+        unix_user: job.unix_user().into(),
+        account: job.account(),
+        submitted_at: job.submitted_at,
+        jobs: Vec::new(),
+    }
+}
+
+/// The row of a job. `spec` and `indexes` are those of its group.
+#[must_use]
+pub fn script_job(state: &State, job: &Job, spec: &JobSpec, indexes: &[u32]) -> ScriptJob {
+    let script = spec.script.as_deref();
+    let position = script.and_then(|it| it.repeated).unwrap_or(job.array_index);
+    let status = job_status(state, job);
+    let attempt = job.attempts.last().filter(|_| !job.is_queued());
+    let attempt_end = attempt.map(|it| it.ended_at).filter(|at| *at != Timestamp::ZERO);
+    ScriptJob {
+        id: job.id,
+        number: script.map_or(0, |it| it.number(job.array_index)),
+        index: indexes.get(position as usize).copied(),
+        state: script_state(state, job),
+        reason: reason(state, job, spec).into(),
+        exit_code: status.exit_code.filter(|_| status.signal == 0).unwrap_or_default(),
+        signal: status.signal,
+        epoch: job.epoch,
+        started_at: attempt.map(|it| it.started_at).unwrap_or_default(),
+        ended_at: job.ended_at().map(|at| attempt_end.unwrap_or(at)).unwrap_or_default(),
+        nodes: attempt.map(|it| it.nodes.clone()).unwrap_or_default(),
+    }
+}
+
+fn script_state(state: &State, job: &Job) -> ScriptState {
+    match &job.phase {
+        JobPhase::Queued(_) => ScriptState::Pending,
+        JobPhase::Leased(_) | JobPhase::Loaned(_)
+            if job_state(state, job) == JobState::Stopping =>
+        {
+            ScriptState::Completing
+        }
+        JobPhase::Leased(_) | JobPhase::Loaned(_) => ScriptState::Running,
+        JobPhase::Ended(ended) => final_state(job, ended),
+    }
+}
+
+fn final_state(job: &Job, ended: &Ended) -> ScriptState {
+    if ended.outcome.is_success() {
+        return ScriptState::Completed;
+    }
+    if job.cancel && ended.state == JobState::Cancelled {
+        return ScriptState::Cancelled;
+    }
+    match ended.outcome.cause() {
+        Some(Cause::TimeLimit) => ScriptState::Timeout,
+        Some(Cause::MemoryLimit) => ScriptState::OutOfMemory,
+        Some(Cause::Node | Cause::Lease | Cause::Gpu) => ScriptState::NodeFail,
+        Some(Cause::Evicted) => ScriptState::Preempted,
+        Some(Cause::Dependency | Cause::Reservation) => ScriptState::Cancelled,
+        None if ended.state == JobState::Lost => ScriptState::NodeFail,
+        Some(_) | None => ScriptState::Failed,
+    }
+}
+
+fn reason(state: &State, job: &Job, spec: &JobSpec) -> &'static str {
+    let ended = match &job.phase {
+        JobPhase::Queued(_) => return pending_reason(state, job, spec),
+        JobPhase::Leased(_) | JobPhase::Loaned(_) => return "",
+        JobPhase::Ended(ended) => ended,
+    };
+    if ended.outcome.cause() == Some(Cause::Dependency) {
+        return "DependencyNeverSatisfied";
+    }
+    match final_state(job, ended) {
+        ScriptState::Failed if ended.state == JobState::Refused => "JobLaunchFailure",
+        ScriptState::Failed if ended.outcome.ending == Ending::Exited => "NonZeroExitCode",
+        ScriptState::Timeout => "TimeLimit",
+        ScriptState::OutOfMemory => "OutOfMemory",
+        ScriptState::NodeFail => "NodeDown",
+        ScriptState::Pending
+        | ScriptState::Running
+        | ScriptState::Completing
+        | ScriptState::Completed
+        | ScriptState::Failed
+        | ScriptState::Cancelled
+        | ScriptState::Preempted => "",
+    }
+}
+
+fn pending_reason(state: &State, job: &Job, spec: &JobSpec) -> &'static str {
+    if let Some(wait) = &job.start_wait {
+        return if wait.is_held { "JobHeldUser" } else { "BeginTime" };
+    }
+    if state.blocked.contains(&job.order) {
+        return "Dependency";
+    }
+    match PlannedUse::default().closed(state, job, spec) {
+        Ok(_) if spec.reservation.is_some() => "Reservation",
+        Ok(_) => "Resources",
+        Err(QuotaExceeded::Account { .. }) => "AssocGrpGRES",
+        Err(QuotaExceeded::Cpus { .. }) => "AssocGrpCpuLimit",
+        Err(QuotaExceeded::Array { .. }) => "JobArrayTaskLimit",
+        Err(QuotaExceeded::Closed { .. }) => "InvalidAccount",
+        Err(QuotaExceeded::Budget { .. }) => "AssocGrpBillingMinutes",
+    }
+}
