@@ -1,6 +1,7 @@
 //! Slurm's options, batch scripts and commands, for clients and agents.
 
 pub mod getopt;
+pub mod hostlist;
 pub mod options;
 pub mod values;
 pub mod variables;
