@@ -321,6 +321,7 @@ pub const OUTPUTS: &[(&str, OutputVariable)] = &[
     ("SLURM_TASKS_PER_NODE", ALWAYS),
     ("SLURM_TASK_PID", Unset("use `$$`")),
     ("SLURM_THREADS_PER_CORE", WITH_OPTION),
+    ("SLURM_TMPDIR", ALWAYS),
     ("SLURM_TOPOLOGY_ADDR", ALWAYS),
     ("SLURM_TOPOLOGY_ADDR_PATTERN", ALWAYS),
     ("SLURM_TRES_PER_TASK", WITH_OPTION),

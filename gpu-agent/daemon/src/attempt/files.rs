@@ -13,6 +13,7 @@
 //!                   /hosts, hosts.mpich   the job's nodes, for launchers
 //!                   /spillway-rsh, gang   the remote shell, and its socket to the supervisor
 //!                   /private      of an isolated attempt: its /tmp, /var/tmp and checkpoint file
+//!                   /script-tmp   the `SLURM_TMPDIR` of a batch script that is not isolated
 //!                   /container    what is needed to read the work folder of a container
 //!                   /secrets      a link to its secret files in memory, if it is not isolated
 //!                   /cgroups      the paths of its cgroups, until the agent has seen them removed
@@ -173,6 +174,7 @@ impl Attempts {
         {
             fs::rename(announcement, self.path(lease).join(LAST_CHECKPOINT))?;
         }
+        directory_tree::remove(&self.script_tmp(lease))?;
         directory_tree::remove(&self.private(lease))
     }
 
@@ -184,6 +186,10 @@ impl Attempts {
     /// The same for an isolated attempt.
     pub(crate) fn private_progress(&self, lease: LeaseId) -> PathBuf {
         self.path(lease).join(PRIVATE_CHECKPOINTS).join(PROGRESS)
+    }
+
+    pub(crate) fn script_tmp(&self, lease: LeaseId) -> PathBuf {
+        self.path(lease).join("script-tmp")
     }
 
     pub(crate) fn gpu_fault(&self, lease: LeaseId) -> Option<GpuFault> {

@@ -157,6 +157,7 @@ impl Environment<'_> {
         let own = own.to_string_lossy();
         let workdir =
             if launch.spec.workdir.is_empty() { &own } else { launch.spec.workdir.as_str() };
+        variables.set_if_missing("SLURM_TMPDIR", self.script_tmp());
         let user = self.sandbox.map(Sandbox::user);
         let placed =
             PlacedScript { env: self.env, assignment: self.assignment, script, workdir, user };
@@ -174,6 +175,15 @@ impl Environment<'_> {
         variables.set_path("SLURM_CONF", commands.join(slurm_commands::SLURM_CONF));
         let path = variables.0.remove(OsStr::new("PATH")).unwrap_or_else(|| PATH_DEFAULT.into());
         variables.0.insert("PATH".into(), [commands.into(), path].join(OsStr::new(":")));
+    }
+
+    /// Scripts may empty this folder, so it never contains their working directory.
+    fn script_tmp(&self) -> OsString {
+        match self.sandbox {
+            Some(_) if self.assignment.launch.spec.workdir.is_empty() => "/tmp".into(),
+            Some(_) => WORK_FOLDER.into(),
+            None => self.attempts.script_tmp(self.assignment.lease).into(),
+        }
     }
 
     fn set_prolog(&self, variables: &mut Variables) {

@@ -104,6 +104,7 @@ pub(super) fn prepare(
         }
         None => {
             check_workdir(&workdir, assignment)?;
+            create_script_tmp(attempts, assignment)?;
             secrets::create_unisolated(env, &assignment.launch, &attempts.path(assignment.lease))?;
             None
         }
@@ -199,6 +200,14 @@ fn check_workdir(workdir: &Path, assignment: &Assignment) -> Result<(), Refusal>
         let why = format!("cannot enter `{}` on {}: {error}", workdir.display(), assignment.node);
         Refusal::new(Cause::Directory, why)
     })
+}
+
+fn create_script_tmp(attempts: &Attempts, assignment: &Assignment) -> Result<(), Refusal> {
+    if assignment.launch.spec.script.is_none() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(attempts.script_tmp(assignment.lease))
+        .map_err(|error| Refusal::new(Cause::Disk, format!("cannot create SLURM_TMPDIR: {error}")))
 }
 
 fn open_log(
