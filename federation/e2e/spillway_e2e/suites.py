@@ -62,6 +62,7 @@ SUITES = {
     "slurm": isolated(Kind.UNITTEST, "slurm.test_slurm", *SLURM),
     "slurm-failures": isolated(Kind.UNITTEST, "slurm.test_failures", *SLURM),
     "slurm-shared": isolated(Kind.UNITTEST, "slurm.test_shared", *SLURM, *programs("mariadbd slurmdbd")),
+    "slurm-shapes": isolated(Kind.UNITTEST, "slurm.test_shapes", *SLURM, Program("cc")),
     "slurm-exits": isolated(Kind.UNITTEST, "slurm.test_exits", *SLURM),
     "slurm-delivery": isolated(Kind.UNITTEST, "slurm.test_delivery", *SLURM),
     "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),

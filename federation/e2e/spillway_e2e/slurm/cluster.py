@@ -50,7 +50,10 @@ PartitionName=spare Nodes=ALL PriorityTier=1 GraceTime=10
 
 
 class Cluster:
-    def __init__(self, slurm_conf: str = SLURM_CONF) -> None:
+    # A suite may replace this before its first test.
+    slurm_conf = SLURM_CONF
+
+    def __init__(self) -> None:
         socket.sethostname("localhost")
         self.lab = Lab(nodes=0, gpus=GPUS, run_as="submitter", spare_machines=2 + len(MACHINES))
         self.add_users()
@@ -58,7 +61,7 @@ class Cluster:
         self.slurm = Site(directory=self.lab.new_workdir(), has_sessions=True)
         self.slurm.directory.chmod(0o755)
         self.machines = {name: self.lab.add_machine(int(name[1:])) for name in MACHINES}
-        self.configure(slurm_conf)
+        self.configure()
         # In the foreground, Slurm's daemons write core dumps to their working directory.
         self.in_directory = ["env", f"--chdir={self.slurm.directory}"]
         self.controller = Daemon(self.slurm, "slurmctld", [*self.in_directory, "slurmctld", "-D"])
@@ -76,10 +79,11 @@ class Cluster:
             (self.lab.directory / file).write_text(lines + Path("/etc", file).read_text())
             self.lab.shell(f"mount --bind {file} /etc/{file}")
 
-    def configure(self, slurm_conf: str) -> None:
+    def configure(self) -> None:
         directory = self.slurm.directory
         os.environ["SLURM_CONF"] = str(directory / "slurm.conf")
-        (directory / "slurm.conf").write_text(slurm_conf.format(directory=directory, address=LOGIN_ADDRESS, gpus=GPUS))
+        settings = self.slurm_conf.format(directory=directory, address=LOGIN_ADDRESS, gpus=GPUS)
+        (directory / "slurm.conf").write_text(settings)
         (directory / "gres.conf").write_text(f"Name=gpu Type=h100 File={directory}/gpu[0-{GPUS - 1}]\n")
         for index in range(GPUS):
             # Slurm accepts any character device as a GPU.

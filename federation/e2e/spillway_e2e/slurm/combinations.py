@@ -3,6 +3,8 @@
 import random
 from dataclasses import dataclass
 
+# Slurm lets some steps wait that can never start.
+STEP_SECONDS = 60
 # Appends its label and the variables of Slurm to a file. In the output of `srun`, long lines of different tasks mix.
 PROBE = """'BEGIN {
     line = "probe\\t" ARGV[1]
@@ -74,8 +76,8 @@ class Combination:
 #SBATCH --job-name=shape {self.directives}
 probe={PROBE}
 awk "$probe" script
-srun awk "$probe" plain
-srun {self.step_options} awk "$probe" step
+timeout {STEP_SECONDS} srun awk "$probe" plain
+timeout {STEP_SECONDS} srun {self.step_options} awk "$probe" step
 echo finished
 """
 

@@ -1,0 +1,115 @@
+"""Seeded combinations of resource directives and options of `srun`, on real Slurm and on Spillway."""
+
+import os
+import random
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from functools import cache
+from itertools import islice
+from pathlib import Path
+
+from spillway_e2e.harness import Site
+from spillway_e2e.slurm.cluster import GPUS, SLURM_CONF, Cluster, EngineTest, User, as_user, cluster
+from spillway_e2e.slurm.combinations import Combination, read_probes
+from spillway_e2e.slurm.comparison import UNSET, Run, differences, unexplained
+
+SEED = int(os.environ.get("SEED", "1"))
+COMBINATIONS = int(os.environ.get("COMBINATIONS", "200"))
+CPUS = 16
+MEMORY_MIB = 64_000
+# A preloaded library shows an agent as many CPUs as Slurm's nodes declare.
+AFFINITY = f"""
+#include <string.h>
+int sched_getaffinity(int pid, size_t size, void *mask) {{
+    memset(mask, 0, size);
+    memset(mask, 0xff, {CPUS // 8});
+    return 0;
+}}
+"""
+
+
+@cache
+def site_on_slurms_machines() -> Site:
+    lab = cluster().lab
+    (lab.directory / "affinity.c").write_text(AFFINITY)
+    (lab.directory / "meminfo").write_text(f"MemTotal: {MEMORY_MIB * 1024} kB\n")
+    lab.shell("cc -shared -fPIC -o affinity.so affinity.c")
+    for name, enter in cluster().machines.items():
+        subprocess.run([*enter, "mount", "--bind", lab.directory / "meminfo", "/proc/meminfo"], check=True)
+        lab.site.add_node(name, gpus=GPUS, wrapper=[*enter, "env", f"LD_PRELOAD={lab.directory}/affinity.so"])
+    return lab.site
+
+
+def prepare(combination: Combination) -> Path:
+    directory = cluster().lab.new_workdir()
+    (directory / "job.sbatch").write_text(combination.script())
+    return directory
+
+
+def read(directory: Path, pattern: str) -> str:
+    return "".join(path.read_text() for path in directory.glob(pattern))
+
+
+def runnable_combinations() -> Iterator[Combination]:
+    generator = random.Random(SEED)
+    while True:
+        combination = Combination.draw(generator)
+        test = ["sbatch", "--test-only", *combination.directives.split(), "--wrap=true"]
+        if subprocess.run(test, capture_output=True, check=False).returncode == 0:
+            yield combination
+
+
+def run_on_slurm(combination: Combination) -> Run:
+    """Slurm's choices depend on other jobs, so the cluster is idle."""
+    directory = prepare(combination)
+    subprocess.run([*as_user("ada"), "sbatch", "--quiet", "job.sbatch"], cwd=directory, check=True)
+    cluster().slurm.wait_until("the script ends", lambda: not cluster().jobs(), pause=0.2)
+    return Run(read_probes(read(directory, "probes-*")), output=read(directory, "*.out"))
+
+
+def run_on_spillway(combination: Combination, user: User) -> Run:
+    directory = prepare(combination)
+    user.work_in(directory)
+    submitted = user.call("job", "run", "-o", "name", "job.sbatch")
+    if submitted.returncode == 0:
+        user.wait(submitted.stdout.strip())
+    return Run(read_probes(read(directory, "probes-*")), submitted.stderr, read(directory, "*.out"))
+
+
+class Shapes(EngineTest):
+    @classmethod
+    def setUpClass(cls) -> None:
+        size = f"Sockets=1 CoresPerSocket={CPUS} RealMemory={MEMORY_MIB}"
+        settings = SLURM_CONF.replace("CPUs=8 RealMemory=16000", size)
+        Cluster.slurm_conf = settings.replace("CR_Core", "CR_Core_Memory\nDefMemPerCPU=1000")
+
+    def test_ordinary_nodes_give_what_slurm_gives_or_a_note(self) -> None:
+        self.compare(User(site_on_slurms_machines(), "ada"), COMBINATIONS)
+
+    def test_an_engine_gives_what_slurm_gives_or_a_note(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        self.compare(User(site, "ada"), COMBINATIONS // 10)
+
+    def test_a_script_that_uses_an_unset_variable_gets_a_warning(self) -> None:
+        user = User(site_on_slurms_machines(), "ada")
+        (user.home / "job.sbatch").write_text("#!/bin/sh\n#SBATCH -n1\n" + "".join(f"echo ${it}\n" for it in UNSET))
+        warnings = user.call("job", "check", "job.sbatch").stderr
+        self.assertEqual([name for name in UNSET if name not in warnings], [])
+
+    def compare(self, user: User, count: int) -> None:
+        verdicts: Counter[str] = Counter()
+        for combination in islice(runnable_combinations(), count):
+            slurm = run_on_slurm(combination)
+            spillway = run_on_spillway(combination, user)
+            self.cluster.wait_until_idle()
+            found = differences(combination.directives, slurm, spillway)
+            problems = unexplained(found, spillway)
+            verdicts["unexplained" if problems else "noted" if any(found.values()) else "equal"] += 1
+            with self.subTest(seed=SEED, **vars(combination)):
+                self.assertTrue(slurm.probes["script"], slurm.output)
+                if problems:
+                    self.fail("\n".join([*problems, slurm.output, spillway.submission, spillway.output]))
+        print(f"SEED={SEED}: {dict(verdicts)}", file=sys.stderr)
