@@ -3,5 +3,6 @@
 pub mod getopt;
 pub mod hostlist;
 pub mod options;
+pub mod step;
 pub mod values;
 pub mod variables;
