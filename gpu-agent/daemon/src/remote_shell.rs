@@ -23,6 +23,8 @@ mod scontrol;
 mod server;
 mod session;
 mod srun;
+mod step_processes;
+mod step_scheduler;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
@@ -62,7 +64,7 @@ pub fn run(env: &Env, name: &str, arguments: impl Iterator<Item = OsString>) -> 
     let given = arguments.next_if(|argument| given_name(argument).is_some());
     let name = given.as_deref().and_then(given_name).unwrap_or(name);
     let (ended, failure) = match name {
-        "srun" => (srun::run(env, arguments), SLURM_FAILURE),
+        "srun" => (Ok(srun::run(env, arguments)), SLURM_FAILURE),
         "scontrol" => (scontrol::run(arguments), SLURM_FAILURE),
         _ => (client::run(env, arguments), FAILURE),
     };

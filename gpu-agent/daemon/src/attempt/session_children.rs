@@ -90,6 +90,10 @@ impl SessionChildren {
         self.0.lock().is_closed = true;
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
+    }
+
     pub(crate) fn is_spawning(&self) -> bool {
         self.0.lock().spawning > 0
     }

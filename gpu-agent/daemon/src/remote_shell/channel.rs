@@ -11,7 +11,10 @@ use std::time::Duration;
 
 use fabric_quic::crypto::Crypto;
 use fabric_quic::env::Env;
+use federation_slurm::step::{StepDemand, StepGrant, StepJob};
 use specs::codec::{Blob, Message};
+use specs::job::batch_script::BatchScript;
+use specs::job::host_list;
 use specs::unit::Millis;
 
 use crate::attempt::protocol::{Inbox, frame};
@@ -20,7 +23,7 @@ use crate::attempt::protocol::{Inbox, frame};
 pub(super) const SILENCE_MAX: Millis = Millis(8_000);
 /// The time for each address of a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
-const CHUNK_BYTES: usize = 32 << 10;
+pub(super) const CHUNK_BYTES: usize = 32 << 10;
 
 specs::message! {
     /// The addresses and the key of a gang. A supervisor sends this to the clients on its own node.
@@ -32,6 +35,9 @@ specs::message! {
         4 => own_rank: u32,
         /// The environment with which the node's first task starts.
         5 => task_variables: Vec<Variable>,
+        660 => script: Option<BatchScript>,
+        /// The names of the task's variables that the submitter has set.
+        661 => submitted_names: Vec<String>,
     }
 
     pub struct Variable {
@@ -47,6 +53,8 @@ specs::message! {
         3 => client_path: String,
         /// It is a task of `srun`. Paths in the client's attempt directory become this node's.
         4 => is_step: bool,
+        /// Its processes are killed when the step with this id ends.
+        660 => step: Option<u32>,
     }
 
     /// The first message in each direction.
@@ -73,6 +81,10 @@ specs::message! {
         1 => number: i32,
     }
 
+    pub struct StepNumber {
+        1 => id: u32,
+    }
+
     pub struct Heartbeat {}
 }
 
@@ -93,6 +105,27 @@ specs::choice! {
         8 => AwaitSave(Heartbeat),
         /// Signals the command's process group, unless the attempt is being stopped.
         9 => Signal(SignalNumber),
+        /// In place of a command, to the first node. The step lasts until the client sends `Exit`
+        /// or disconnects. The server answers with `Exit` when its resources are free again.
+        660 => StartStep(StepDemand),
+        661 => StepGranted(StepGrant),
+        /// Too many steps are waiting. The client asks again later.
+        662 => QueueFull(Heartbeat),
+        /// In place of a command: the server kills the step's processes, and then sends `Exit`.
+        663 => EndStep(StepNumber),
+    }
+}
+
+impl GangAccess {
+    pub(super) fn step_job(&self) -> StepJob {
+        let variables = self.task_variables.iter().filter_map(|Variable { name, value }| {
+            String::from_utf8(name.0.clone()).ok().zip(String::from_utf8(value.0.clone()).ok())
+        });
+        StepJob {
+            script: self.script.clone().unwrap_or_default(),
+            hosts: host_list::expand(&self.hosts),
+            variables: variables.collect(),
+        }
     }
 }
 

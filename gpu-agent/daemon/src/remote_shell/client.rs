@@ -40,13 +40,14 @@ pub(super) fn run(env: &Env, arguments: impl Iterator<Item = OsString>) -> Resul
     let access = request_access().ok_or("only the processes of a running gang can use this")?;
     let variables = if exports { changed_variables(&access) } else { Vec::new() };
     let client_path = std::env::var(PATH_VARIABLE).unwrap_or_default();
-    let request = RemoteCommand { line: Blob(command), variables, client_path, is_step: false };
+    let request =
+        RemoteCommand { line: Blob(command), variables, client_path, is_step: false, step: None };
     let target = Target::find(access, &host)?;
     let Channel { mut sender, receiver } = target.connect(env)?;
     sender.send(&Packet::Command(request)).map_err(|error| lost(&host, &error))?;
     let input = thread::Builder::new().name("input".into());
     input.spawn(move || send_input(sender, reads_stdin)).map_err(|error| error.to_string())?;
-    print_output(receiver, &host)
+    copy_output(receiver, &host, io::stdout())
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -200,10 +201,15 @@ fn send_input(mut sender: PacketSender, reads_stdin: bool) -> io::Result<()> {
     sender.send(&Packet::Stdin(Chunk::new([])))
 }
 
-fn print_output(mut receiver: PacketReceiver, host: &str) -> Result<u8, String> {
+/// Returns the command's exit code. Its errors go to the standard error.
+pub(super) fn copy_output(
+    mut receiver: PacketReceiver,
+    host: &str,
+    mut output: impl Write,
+) -> Result<u8, String> {
     loop {
         match receiver.receive().map_err(|error| lost(host, &error))? {
-            Packet::Stdout(chunk) => print(io::stdout(), &chunk)?,
+            Packet::Stdout(chunk) => print(&mut output, &chunk)?,
             Packet::Stderr(chunk) => print(io::stderr(), &chunk)?,
             Packet::Exit(exit) => return Ok(u8::try_from(exit.code).unwrap_or(FAILURE)),
             Packet::Refused(reason) => {
@@ -214,7 +220,11 @@ fn print_output(mut receiver: PacketReceiver, host: &str) -> Result<u8, String> 
             | Packet::Command(_)
             | Packet::Stdin(_)
             | Packet::AwaitSave(_)
-            | Packet::Signal(_) => {}
+            | Packet::Signal(_)
+            | Packet::StartStep(_)
+            | Packet::StepGranted(_)
+            | Packet::QueueFull(_)
+            | Packet::EndStep(_) => {}
         }
     }
 }

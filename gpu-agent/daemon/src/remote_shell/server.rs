@@ -2,6 +2,7 @@
 //! connection has its own thread.
 
 use std::collections::VecDeque;
+use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -20,6 +21,8 @@ use super::PROGRAM;
 use super::channel::{Channel, GangAccess, Heartbeat, Packet, Side, Variable};
 use super::save_barrier::SaveBarrier;
 use super::session::{self, CommandContext};
+use super::step_processes::StepProcesses;
+use super::step_scheduler::StepScheduler;
 use crate::attempt::process_table;
 use crate::attempt::protocol::frame;
 use crate::attempt::session_children::SessionChildren;
@@ -44,6 +47,8 @@ struct ServerState {
     context: CommandContext,
     children: Arc<SessionChildren>,
     barrier: Arc<SaveBarrier>,
+    steps: StepProcesses,
+    scheduler: StepScheduler,
 }
 
 impl RemoteShellServer {
@@ -55,7 +60,12 @@ impl RemoteShellServer {
         local: UnixListener,
         context: CommandContext,
     ) -> Self {
+        let submitted = launch.spec.env.iter().filter(|(name, value)| {
+            context.task.env.get(OsStr::new(name)).is_some_and(|own| own == value.as_str())
+        });
         let access = GangAccess {
+            script: launch.spec.script.as_deref().cloned(),
+            submitted_names: submitted.map(|(name, _)| name.clone()).collect(),
             hosts: launch.hosts.clone(),
             port: launch.master_port.saturating_add(launch.ports),
             key: launch.gang_key.clone(),
@@ -76,8 +86,18 @@ impl RemoteShellServer {
             let _ = writeln!(&context.stderr, "{PROGRAM}: cannot listen on port {port}: {error}");
         }
         let children = Arc::default();
+        let steps = StepProcesses::new(&children);
+        let scheduler = StepScheduler::new(env, &access, &children);
         let barrier = SaveBarrier::new(env, &access);
-        let shared = Arc::new(ServerState { env: env.clone(), access, context, children, barrier });
+        let shared = Arc::new(ServerState {
+            env: env.clone(),
+            access,
+            context,
+            children,
+            barrier,
+            steps,
+            scheduler,
+        });
         Self { local, remote: remote.ok().flatten(), unauthenticated: VecDeque::new(), shared }
     }
 
@@ -174,8 +194,14 @@ impl ServerState {
         if let Packet::AwaitSave(_) = request {
             return self.barrier.serve(channel.sender);
         }
+        if let Packet::StartStep(demand) = request {
+            return self.scheduler.serve(channel, demand);
+        }
+        if let Packet::EndStep(step) = request {
+            return self.steps.serve_end(channel.sender, step.id);
+        }
         let Packet::Command(command) = request else { return Ok(()) };
-        session::run(channel, &command, &self.context, &self.children)
+        session::run(channel, &command, &self.context, &self.children, &self.steps)
     }
 }
 

@@ -20,6 +20,7 @@ use super::channel::{
     Channel, Chunk, CommandExit, Heartbeat, Packet, PacketReceiver, PacketSender, RemoteCommand,
     Variable,
 };
+use super::step_processes::StepProcesses;
 use crate::attempt::job_calls::JobCallRelay;
 use crate::attempt::session_children::SessionChildren;
 use crate::attempt::task_context::TaskContext;
@@ -75,10 +76,12 @@ pub(super) fn run(
     request: &RemoteCommand,
     context: &CommandContext,
     children: &Arc<SessionChildren>,
+    steps: &StepProcesses,
 ) -> io::Result<()> {
     let Channel { mut sender, receiver } = channel;
     let (exit_sender, exit) = mpsc::channel();
-    let child = match children.spawn(&mut context.command(request), exit_sender.clone()) {
+    let child = match steps.spawn(request.step, &mut context.command(request), exit_sender.clone())
+    {
         Ok(child) => child,
         Err(error) => return sender.send(&Packet::Refused(Chunk::new(error.to_string()))),
     };
@@ -98,7 +101,7 @@ pub(super) fn run(
     thread::Builder::new()
         .name("rsh-input".into())
         .spawn(move || input.forward(receiver, stdin, &group))?;
-    if let Some(code) = session.wait(&exit) {
+    if let Some(code) = session.wait(&exit, steps, request.step) {
         session.send(&Packet::Exit(CommandExit { code }));
     }
     session.is_closed.store(true, Ordering::Relaxed);
@@ -125,12 +128,17 @@ impl Session {
 
     /// Sends heartbeats until all senders of `exit` are dropped: the process has exited and its
     /// output is forwarded.
-    fn wait(&self, exit: &Receiver<i32>) -> Option<i32> {
+    fn wait(&self, exit: &Receiver<i32>, steps: &StepProcesses, step: Option<u32>) -> Option<i32> {
         let mut code = None;
         loop {
             match exit.recv_timeout(HEARTBEAT_INTERVAL) {
                 Ok(received) => code = Some(received),
-                Err(RecvTimeoutError::Timeout) => drop(self.send(&Packet::Heartbeat(Heartbeat {}))),
+                Err(RecvTimeoutError::Timeout) => {
+                    self.send(&Packet::Heartbeat(Heartbeat {}));
+                    if let Some(step) = step.filter(|_| code.is_some()) {
+                        steps.kill_leftovers(step);
+                    }
+                }
                 Err(RecvTimeoutError::Disconnected) => return code,
             }
         }
