@@ -103,7 +103,7 @@ fn operation(generator: &mut SchemaGenerator, route: &Route) -> Value {
 
 fn path_parameter(name: &str) -> Value {
     let description = match name {
-        "job" => "A job's name, id or id prefix; `sweep[3]` for an element of an array.",
+        "job" => "A job's name, number, id or id prefix; `sweep[3]` for an element of an array.",
         "secret" => "A secret's name.",
         "node" => "A node's name.",
         "index" => "The GPU's index on its node.",

@@ -47,7 +47,7 @@ pub(super) fn parse_label(text: &str) -> Result<(String, String), String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct JobShowArgs {
-    /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
+    /// Job names, numbers, ids or id prefixes; `sweep[3]` for an element of an array
     #[arg(required = true, value_name = "JOB")]
     pub(crate) jobs: Vec<String>,
     /// Also print the values of the job's environment variables
@@ -81,7 +81,7 @@ pub(crate) enum ShowFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct JobCancelArgs {
-    /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
+    /// Job names, numbers, ids or id prefixes; `sweep[3]` for an element of an array
     #[arg(
         required_unless_present_any = ["state", "label", "account", "submitter"],
         value_name = "JOB"

@@ -81,7 +81,7 @@ async fn to_end(app: &App, begun: Instant, mut client: Client, follower: Followe
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// A job name, id or id prefix
+    /// A job name, number, id or id prefix
     pub(crate) job: String,
     /// Stream the output until the job ends, across failovers and restarts
     #[arg(long, short)]

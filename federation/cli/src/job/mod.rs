@@ -123,14 +123,14 @@ pub(crate) enum JobCommand {
     Set(SetArgs),
     /// Wait until a job ends, and exit with the job's exit code
     Wait {
-        /// A job name, id or id prefix
+        /// A job name, number, id or id prefix
         job: String,
         #[command(flatten)]
         format: FormatArgs,
     },
     /// Explain, for each site, why a job is not running there
     Why {
-        /// A job name, id or id prefix
+        /// A job name, number, id or id prefix
         job: String,
         #[command(flatten)]
         format: FormatArgs,

@@ -16,7 +16,7 @@ use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct JobRerunArgs {
-    /// A job name, id or id prefix; `sweep[3]` or `sweep[3-9]` for elements of an array
+    /// A job name, number, id or id prefix; `sweep[3]` or `sweep[3-9]` for elements of an array
     #[arg(value_name = "JOB")]
     text: String,
     /// Continue from the last checkpoint of the job, which must have ended

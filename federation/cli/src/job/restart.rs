@@ -13,7 +13,7 @@ use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
-    /// A job name, id or id prefix; an array's name selects its running elements
+    /// A job name, number, id or id prefix; an array's name selects its running elements
     job: String,
     /// Restart only this attempt, so that the command is safe to repeat [default: the current one]
     #[arg(long, value_name = "N")]

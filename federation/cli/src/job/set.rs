@@ -14,7 +14,7 @@ use crate::output::note;
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// A job name, id or id prefix
+    /// A job name, number, id or id prefix
     job: String,
     /// Stop the job after this long, counted from its start: `90m`, `3d`, or `none`
     #[arg(long, value_parser = parse_limit, value_name = "SPAN")]

@@ -20,7 +20,7 @@ const WATCH_INTERVAL: Millis = Millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct JobStateArgs {
-    /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
+    /// Job names, numbers, ids or id prefixes; `sweep[3]` for an element of an array
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
     /// Print the states, then each change, until all jobs have ended

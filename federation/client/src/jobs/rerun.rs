@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use specs::fault::FaultCode;
 use specs::id::{JobId, JobName, NAME_LEN_MAX};
 use specs::job::JobSpec;
+use specs::job::batch_script::StartConditions;
 use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::output_files::placeholders;
 use specs::unit::Millis;
@@ -42,9 +43,14 @@ pub async fn plan(
     client: &mut Client,
     text: &str,
     shown: &ShownJobs,
-    spec: JobSpec,
+    mut spec: JobSpec,
     start: RerunStart,
 ) -> ClientResult<RerunPlan> {
+    // A hold and a start time belong to one submission.
+    if let Some(script) = &mut spec.script {
+        let is_singleton = script.start.is_singleton;
+        script.start.0 = StartConditions { is_singleton, ..StartConditions::default() };
+    }
     let originals = &shown.views.jobs;
     if start == RerunStart::Checkpoint {
         client.require_version(ClusterVersion::REPAIRS, "`job rerun --resume`").await?;

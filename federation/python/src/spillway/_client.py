@@ -58,9 +58,9 @@ class Client:
             ids = submit(self._connection, job, archive, request_id or new_id())
         return self._one_handle([Job(self._connection, id) for id in ids])
 
-    def job(self, job: str) -> Job:
-        """Finds a job or an array by its id, a prefix of its id, or its name."""
-        answer = self._connection.json("GET", job_path(job))
+    def job(self, job: str | int) -> Job:
+        """Finds a job or an array by its id, a prefix of its id, its name, or its `SLURM_JOB_ID`."""
+        answer = self._connection.json("GET", job_path(str(job)))
         return self._one_handle([self._job(document) for document in answer.get("items", [answer])])
 
     def jobs(

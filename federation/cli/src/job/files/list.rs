@@ -9,7 +9,7 @@ use crate::options::FormatArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct FilesListArgs {
-    /// A job name, id or id prefix; `sweep[3]` for an element of an array
+    /// A job name, number, id or id prefix; `sweep[3]` for an element of an array
     #[arg(value_name = "JOB")]
     text: String,
     /// List each uploaded file, instead of one row for each upload

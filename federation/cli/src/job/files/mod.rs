@@ -17,7 +17,7 @@ pub(crate) enum FilesCommand {
     /// Delete the stored files and logs of ended jobs; an upload stays while an active job needs it
     #[command(visible_alias = "remove")]
     Rm {
-        /// Job names, ids or id prefixes; `sweep[3]` for an element of an array
+        /// Job names, numbers, ids or id prefixes; `sweep[3]` for an element of an array
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },

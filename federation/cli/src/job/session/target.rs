@@ -24,7 +24,7 @@ const EXPLAIN_SPAN: Millis = Millis(2_000);
 
 #[derive(Debug, Args)]
 pub(super) struct TaskArgs {
-    /// A job name, id or id prefix; `sweep[3]` for an element of an array
+    /// A job name, number, id or id prefix; `sweep[3]` for an element of an array
     #[arg(value_name = "JOB")]
     pub(super) job: String,
     /// Which task, by its RANK
