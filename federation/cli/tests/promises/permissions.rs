@@ -97,14 +97,17 @@ node.remove | node rm {node}
 controller.remove | controller remove {} | controller add --dir {n} --listen {address}
 controller.add | controller add --dir {n} --listen {address}
 ";
-/// No command has one of these as its purpose. The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 10] = [
+/// No subcommand has one of these as its purpose. The controller's tests call them.
+const WITHOUT_COMMAND: [&str; 13] = [
     "event.list",
     "gateway.call",
     "history.show",
     "job.overview",
     "node.show",
     "revocation.status",
+    "script.change",
+    "script.list",
+    "script.site",
     "site.overview",
     "sso.sign-in",
     "sso.sign-out",

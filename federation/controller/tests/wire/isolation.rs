@@ -6,6 +6,8 @@ use federation_client::SubmitLane;
 use specs::codec::{Message, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{Epoch, JobId, NodeId};
+use specs::job::JobSpec;
+use specs::job::script_number::ScriptNumber;
 use specs::unit::Millis;
 use specs::wire::agent::LogStream;
 use specs::wire::client::{
@@ -14,6 +16,7 @@ use specs::wire::client::{
 };
 use specs::wire::listing::{JobLookup, JobStatusQuery};
 use specs::wire::method::{Method, rpc};
+use specs::wire::script_jobs::{ScriptAction, ScriptChange, ScriptQuery};
 
 use crate::site::{Site, await_that, call, call_raw, job, job_list, submission};
 use crate::users::{accounts, no_change, stale, user};
@@ -254,4 +257,35 @@ async fn a_name_refers_to_the_users_own_job_and_not_to_that_of_a_removed_namesak
     // The request id of the removed user does not return its job either.
     assert_ne!(submit(&namesake, "first", "mine", "").await.unwrap(), own);
     assert_eq!(show(&colleague, &own.to_string()).await.unwrap().jobs[0].state, JobState::Queued);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_number_of_a_script_is_stable_and_hidden_from_other_accounts() {
+    let Tenants { site, ada, bob, .. } = Box::pin(Tenants::start()).await;
+    let mut spec = JobSpec { script: Some(Box::default()), ..JobSpec::clone(&job("batch", "")) };
+    spec.launch.0.starts_on_first = true;
+    let question = submission("batch", spec.into());
+    let owner = site.connect_as(&bob, site.leader).await;
+    let first = call(&owner, rpc::JobSubmit, &question).await.unwrap();
+    let repeated = call(&owner, rpc::JobSubmit, &question).await.unwrap();
+    assert_eq!([first.script_number, repeated.script_number], [100_000_001; 2]);
+
+    let other = site.connect_as(&ada, site.leader).await;
+    for (left, right) in probes_by_text("100000001").iter().zip(&probes_by_text("100000002")) {
+        let expected = refusals(&other, right, "100000002").await;
+        assert_eq!(refusals(&other, left, "100000001").await, expected);
+    }
+    let attempts = vec![JobAttempt { job: first.jobs[0], epoch: Epoch(0) }];
+    let hold =
+        ScriptChange { attempts, action: ScriptAction::Hold(Empty {}), listed: first.revision };
+    let answer = call(&other, rpc::ScriptChange, &hold).await.unwrap();
+    assert_eq!(answer.refusals[0].fault.code, FaultCode::NotFound);
+    site.await_audit_entry("ada", Method::ScriptChange, "not-found").await;
+    for numbers in [Vec::new(), Vec::from_iter(ScriptNumber::parse("100000001"))] {
+        let query = ScriptQuery { numbers, ..ScriptQuery::default() };
+        assert_eq!(call(&other, rpc::ScriptList, &query).await.unwrap().groups, []);
+        let page = call(&owner, rpc::ScriptList, &query).await.unwrap();
+        assert_eq!(page.groups[0].jobs[0].reason, "Resources");
+        assert!(!contains(&page.encode(), b"value-of-batch"));
+    }
 }

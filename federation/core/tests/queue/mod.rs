@@ -27,6 +27,7 @@ mod replanning;
 mod reservations;
 mod restarts;
 mod retries;
+mod script_commands;
 mod shared_gpus;
 mod sized_classes;
 mod spill;
