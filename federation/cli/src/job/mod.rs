@@ -5,6 +5,7 @@ mod cancel;
 mod check;
 mod dependencies;
 mod describe;
+#[path = "../../../slurm/src/script/exported_variables.rs"]
 mod exported_variables;
 mod files;
 mod flags;
@@ -15,7 +16,9 @@ mod lookup;
 mod programs;
 mod rerun;
 mod restart;
+#[path = "../../../slurm/src/script.rs"]
 mod sbatch;
+#[path = "../../../slurm/src/script/launcher.rs"]
 mod script;
 mod secrets;
 mod session;

@@ -1,6 +1,8 @@
 //! Converts a Slurm batch script to a job.
 
+#[path = "script/directives.rs"]
 pub(super) mod directives;
+#[path = "script/notations.rs"]
 pub(super) mod values;
 
 use std::path::{self, Path};
@@ -207,4 +209,5 @@ fn export(export: &Export, spec: &mut JobSpec) -> Outcome<()> {
 }
 
 #[cfg(test)]
+#[path = "script/tests.rs"]
 mod tests;
