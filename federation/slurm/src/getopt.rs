@@ -208,8 +208,9 @@ fn find_long(flags: &[Flag], name: &str) -> Result<Flag, String> {
 }
 
 fn unknown(flags: &[Flag], name: &str) -> String {
-    match specs::jobfile::closest(name, flags.iter().flat_map(|flag| flag.long_names())) {
-        Some(meant) => format!("`--{name}` is not a known option; did you mean `--{meant}`?"),
+    let names = flags.iter().flat_map(|flag| flag.long_names());
+    match specs::jobfile::closest(name, names.filter(|it| it.len().abs_diff(name.len()) <= 2)) {
+        Some(meant) => format!("`--{name}` is not a known option (did you mean `--{meant}`?)"),
         None => format!("`--{name}` is not a known option"),
     }
 }

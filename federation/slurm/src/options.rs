@@ -97,3 +97,6 @@ pub(crate) fn flags(program: Program) -> Vec<Flag> {
 fn find(program: Program, name: &str) -> Option<&'static OptionRow> {
     OPTIONS.iter().find(|row| row.flag.name() == name && row.of(program).is_some())
 }
+
+#[cfg(test)]
+mod tests;

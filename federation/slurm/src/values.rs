@@ -100,6 +100,7 @@ pub fn time_limit(text: &str) -> Result<Option<Millis>, String> {
 
 fn seconds_of(text: &str) -> Option<u64> {
     let (days, clock) = text.split_once('-').map_or((None, text), |(days, it)| (Some(days), it));
+    let clock = if days.is_some() && clock.is_empty() { "0" } else { clock };
     let parts: Vec<u64> =
         clock.split(':').map(|it| number(it).ok().map(u64::from)).collect::<Option<_>>()?;
     let days = days.map(number).transpose().ok()?;

@@ -1,8 +1,6 @@
 //! `federation job check`: shows how job files are parsed, and where their jobs could run. Submits
 //! nothing.
 
-use std::path::Path;
-
 use federation_client::Client;
 use federation_client::documents::job_file::{EnvValues, as_file, yaml};
 use federation_client::jobs::files::upload::PendingUploads;
@@ -24,7 +22,7 @@ use crate::output::{self, Console, note, pairs};
 pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     let mut exit_code = 0;
     let mut valid = Vec::new();
-    for input in input::read(&args.files, &args.job) {
+    for input in input::read(&args.files, &args.job, app.env().clock.wall()) {
         match input {
             Ok(input) => valid.push(input),
             Err(failure) => {
@@ -35,15 +33,16 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     }
     // A file can be checked without a site.
     let mut client = if valid.is_empty() { None } else { client(app) };
-    for (nth, Input { file, spec, remark }) in valid.iter().enumerate() {
+    for (nth, input) in valid.iter().enumerate() {
+        let Input { spec, remark, .. } = input;
         if nth > 0 {
             output::line(separator(args.format), "")?;
         }
-        print(args.format, file, spec)?;
+        print(args.format, input)?;
         if !remark.is_empty() {
             note(&format!("note: {remark}"));
         }
-        warnings::print(file, spec);
+        input.print_warnings();
         warnings::suggest_binding(spec);
         if let Err(failure) =
             PendingUploads::scan(std::iter::once(spec), &Console).map_err(Failure::from)
@@ -95,9 +94,17 @@ fn separator(format: CheckFormat) -> &'static str {
 }
 
 /// Prints the parsed job.
-fn print(format: CheckFormat, file: &Path, spec: &JobSpec) -> Outcome<()> {
+fn print(format: CheckFormat, input: &Input) -> Outcome<()> {
+    let Input { file, spec, warnings, .. } = input;
     match format {
-        CheckFormat::Json => output::line(&format!("{:#}", as_file(spec, EnvValues::Shown)), "\n"),
+        CheckFormat::Json => {
+            let mut document = as_file(spec, EnvValues::Shown);
+            if !warnings.is_empty() {
+                let name = crate::input_file::name(file);
+                document["warnings"] = warnings.iter().map(|it| it.summary(&name)).collect();
+            }
+            output::line(&format!("{document:#}"), "\n")
+        }
         CheckFormat::Yaml => output::line(&yaml(&as_file(spec, EnvValues::Shown)), ""),
         CheckFormat::Table => {
             let mut rows = vec![

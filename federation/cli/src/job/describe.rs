@@ -7,10 +7,9 @@ use federation_client::documents::job_file::{
     EnvValues, mebibytes, own_attributes, retry_causes, script, span,
 };
 use federation_client::documents::job_files;
+use federation_slurm::script::{Script, quoted};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
-
-use super::script::Script;
 
 /// Limits on the part of a command that is shown.
 const COMMAND_LINES_MAX: usize = 20;
@@ -131,15 +130,6 @@ fn placement(spec: &JobSpec) -> String {
         rules.push(format!("on GPUs with a {} proof", proof.tier));
     }
     if rules.is_empty() { "anywhere".to_owned() } else { rules.join("; ") }
-}
-
-/// Quotes a word for a shell, if necessary.
-pub(super) fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c));
-    if !word.is_empty() && is_plain {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 fn shell_words(words: &[String]) -> String {

@@ -1,19 +1,18 @@
 //! Flags that describe a job. They set the fields of a job file, and are checked by the same rules.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::path::{self, PathBuf};
 
 use clap::Args;
+use federation_slurm::script::{Directives, Overrides, ResourceOverrides, export_all};
 use specs::id::JobName;
-use specs::job::{JobSpec, NODES_MAX};
+use specs::job::JobSpec;
 use specs::jobfile::{
     JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawSpec, parse_span,
 };
 
 use super::args::parse_label;
-use super::exported_variables::export_all;
-use super::sbatch::directives::Directives;
-use super::sbatch::values::{ArrayIndexes, Export};
 use crate::error::{Failure, Outcome};
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Args)]
@@ -206,37 +205,7 @@ impl JobFlags {
         if !self.export.as_ref().is_some_and(|which| which.eq_ignore_ascii_case("ALL")) {
             return Ok(());
         }
-        export_all(spec)
-    }
-
-    /// Applies the flags that change what a batch script's other directives mean. Returns the flags
-    /// that are left.
-    pub(super) fn override_directives(&self, directives: &mut Directives) -> Outcome<Self> {
-        let mut rest = self.clone();
-        set(&mut directives.name, rest.name.take().map(|name| name.to_string()));
-        // A value that is out of range stays a flag, and is refused as one.
-        let counts = 1..=u64::from(NODES_MAX);
-        if let Some(nodes) = rest.nodes.take_if(|count| counts.contains(count)) {
-            directives.nodes = Some(nodes);
-            directives.tasks.take_if(|tasks| *tasks < nodes || directives.tasks_per_node.is_some());
-        }
-        if let Some(count) = rest.tasks_per_node.take_if(|count| counts.contains(count)) {
-            directives.tasks = None;
-            directives.tasks_per_node = Some(count);
-        }
-        if let Some(limit) = self.time.as_deref().and_then(parse_span) {
-            directives.time_limit = Some(limit);
-        }
-        if let Some(which) = rest.export.take() {
-            directives.export =
-                Export { copies_all: which.eq_ignore_ascii_case("ALL"), variables: Vec::new() };
-        }
-        if let Some(text) = rest.array.take() {
-            let indexes =
-                array_indexes(&text).map_err(|why| Failure::usage(format!("--array: {why}")))?;
-            directives.array = Some(indexes);
-        }
-        Ok(rest)
+        export_all(spec, &environment()).map_err(|it| Failure::usage(it.message).with_hint(it.hint))
     }
 
     /// Reports an error under the name of the flag that set the field, if one did.
@@ -250,14 +219,24 @@ impl JobFlags {
     }
 
     fn set_resources(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
-        set(&mut spec.replicas.nodes, self.nodes);
-        set(&mut spec.replicas.tasks_per_node, self.tasks_per_node);
-        set(&mut spec.resources.cpus, self.cpus);
-        set(&mut spec.resources.memory, self.memory.clone());
+        let overrides = self.resources();
+        if spec.slurm.script.as_ref().is_none_or(|script| script.resources.is_none()) {
+            self.set_shape(spec)?;
+        } else if overrides != ResourceOverrides::default() {
+            overrides.apply(spec)?;
+        }
         set(&mut spec.resources.disk, self.disk.clone());
         if !self.model.is_empty() {
             spec.resources.gpus.model = Some(OneOrMany::Many(self.model.clone()));
         }
+        Ok(())
+    }
+
+    fn set_shape(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
+        set(&mut spec.replicas.nodes, self.nodes);
+        set(&mut spec.replicas.tasks_per_node, self.tasks_per_node);
+        set(&mut spec.resources.cpus, self.cpus);
+        set(&mut spec.resources.memory, self.memory.clone());
         let count = match self.gpus {
             Some(total) => Some(gpus_per_node(total, spec.replicas.nodes.unwrap_or(1))?),
             None => self.gpus_per_node,
@@ -376,7 +355,9 @@ impl JobFlags {
             "spec.resources.gpus.count" => ("--gpus-per-node", self.gpus_per_node.is_some()),
             "spec.resources.gpus.model" => ("--model", !self.model.is_empty()),
             "spec.resources.cpus" => ("--cpus", self.cpus.is_some()),
-            "spec.resources.memory" => ("--memory", self.memory.is_some()),
+            "spec.resources.memory" | "spec.slurm.script.resources.memory" => {
+                ("--memory", self.memory.is_some())
+            }
             "spec.resources.disk" => ("--disk", self.disk.is_some()),
             "spec.replicas.nodes" => ("--nodes", self.nodes.is_some()),
             "spec.replicas.tasksPerNode" => ("--tasks-per-node", self.tasks_per_node.is_some()),
@@ -411,6 +392,63 @@ impl JobFlags {
         };
         is_given.then(|| flag.to_owned())
     }
+}
+
+impl Overrides for JobFlags {
+    fn directives(&self, directives: &mut Directives) {
+        let limit = self.time.as_deref().and_then(parse_span);
+        let options = [
+            ("job-name", self.name.as_ref().map(JobName::to_string)),
+            ("time", limit.map(|limit| format!("0:{}", limit.0 / 1_000))),
+            ("export", self.export.clone()),
+            ("array", self.array.as_deref().map(array_indexes)),
+            ("reservation", self.reservation.as_ref().map(|_| String::new())),
+            ("output", self.stdout.as_ref().map(|_| String::new())),
+            ("error", self.stderr.as_ref().map(|_| String::new())),
+            ("nice", self.priority.map(|_| "0".into())),
+        ];
+        for (name, value) in options {
+            let Some(value) = value else { continue };
+            directives.set(name, value);
+        }
+    }
+
+    fn resources(&self) -> ResourceOverrides {
+        ResourceOverrides {
+            nodes: self.nodes,
+            tasks_per_node: self.tasks_per_node,
+            gpus: self.gpus,
+            gpus_per_node: self.gpus_per_node,
+            cpus: self.cpus,
+            memory: self.memory.clone(),
+            is_exclusive: self.exclusive,
+        }
+    }
+
+    fn keeps_files(&self) -> bool {
+        self.has_upload()
+    }
+
+    fn convert(&self, file: RawJobFile) -> Result<JobSpec, JobFileError> {
+        if self.has_upload() && !file.spec.run.workdir.is_empty() {
+            let reason = "with --upload, the script cannot name its own working directory";
+            return Err(JobFileError::new(Path::of("spec.run.workdir"), reason)
+                .with_hint("remove `#SBATCH --chdir`; the job starts in the uploaded folder"));
+        }
+        Self { array: None, ..self.clone() }.convert(file)
+    }
+
+    fn flag_for(&self, path: &Path) -> Option<String> {
+        Self::flag_for(self, path)
+    }
+}
+
+/// The variables of this process, with U+FFFD for bytes that are not UTF-8.
+pub(super) fn environment() -> BTreeMap<String, String> {
+    let variables = env::vars_os();
+    variables
+        .map(|(name, value)| (name.display().to_string(), value.display().to_string()))
+        .collect()
 }
 
 fn checkpoint_of<'a>(
@@ -499,12 +537,12 @@ fn parse_array(text: &str) -> Result<ArrayRange, String> {
 }
 
 /// The indexes for a batch script. A plain number is a count here too, unlike in a directive.
-fn array_indexes(text: &str) -> Result<ArrayIndexes, String> {
+fn array_indexes(text: &str) -> String {
     let (range, limit) = text.split_at(text.find('%').unwrap_or(text.len()));
     match range.parse::<u64>() {
-        Ok(0) => Err("an array has at least one element".into()),
-        Ok(count) => format!("0-{}{limit}", count - 1).parse(),
-        Err(_) => text.parse(),
+        Ok(count @ 1..) => format!("0-{}{limit}", count - 1),
+        Ok(0) => String::new(),
+        Err(_) => text.to_owned(),
     }
 }
 

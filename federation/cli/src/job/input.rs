@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
 use federation_client::jobs::files::upload::resolve_paths;
+use federation_slurm::script::{self, BatchJob, Problem, Script, is_script};
 use serde_json::{Value, json};
 use specs::job::JobSpec;
 use specs::jobfile::{self, API_VERSION, Format, KIND};
+use specs::unit::Timestamp;
 
 use super::flags::JobFlags;
-use super::sbatch::{self, BatchJob};
-use super::script::{self, Script, is_script};
+use super::sbatch;
 use super::warnings::remark;
 use crate::args::Cli;
 use crate::error::{Failure, Outcome};
@@ -38,11 +39,23 @@ pub(crate) struct Input {
     pub(crate) spec: JobSpec,
     /// What the file asks for in vain; usually empty.
     pub(crate) remark: String,
+    /// The lines of a batch script that will fail.
+    pub(crate) warnings: Vec<Problem>,
 }
 
 impl Input {
     pub(crate) fn new(file: PathBuf, spec: JobSpec) -> Self {
-        Self { file, spec, remark: String::new() }
+        Self { file, spec, remark: String::new(), warnings: Vec::new() }
+    }
+
+    pub(crate) fn print_warnings(&self) {
+        for warning in &self.warnings {
+            note(&format!("warning: {}", warning.located(&input_file::name(&self.file))));
+            if !warning.hint.is_empty() {
+                note(&format!("  hint: {}", warning.hint));
+            }
+        }
+        super::warnings::print(&self.file, &self.spec);
     }
 }
 
@@ -89,7 +102,7 @@ fn is_program(path: &Path) -> bool {
 }
 
 /// Reads the jobs that the operands describe, with one result for each job.
-pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input>> {
+pub(crate) fn read(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> Vec<Outcome<Input>> {
     if flags.operands_are_command {
         return vec![from_command(operands, flags)];
     }
@@ -100,7 +113,7 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
         let mut ignored = Vec::new();
         let spec = match input_file::read_text(&file, FILE_BYTES_MAX) {
             Ok(text) if index == 0 && is_script(&text, &name) => {
-                return vec![from_script(file, &text, &operands[1..], flags)];
+                return vec![from_script(file, &text, &operands[1..], flags, now)];
             }
             Ok(text) => {
                 ignored = jobfile::ignored_fields(&text, Format::of(&name));
@@ -116,7 +129,7 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags) -> Vec<Outcome<Input
             Err(failure) => Err(failure),
         };
         let spec = spec.and_then(|mut spec| Ok(resolve_paths(&mut spec, &file).map(|()| spec)?));
-        inputs.push(spec.map(|spec| Input { file, spec, remark: remark(&ignored) }));
+        inputs.push(spec.map(|spec| Input { remark: remark(&ignored), ..Input::new(file, spec) }));
     }
     inputs
 }
@@ -143,11 +156,13 @@ fn from_script(
     text: &str,
     operands: &[OsString],
     flags: &JobFlags,
+    now: Timestamp,
 ) -> Outcome<Input> {
-    let script = Script::new(&file, text, arguments(operands, "script")?)?;
-    if sbatch::directives::has_directives(text) {
-        let BatchJob { spec, remark } = sbatch::to_job(&input_file::name(&file), &script, flags)?;
-        return Ok(Input { file, spec, remark });
+    let script = Script::new(&file, text, arguments(operands, "script")?)
+        .map_err(|problem| Problem::fault(&[problem], &input_file::name(&file)))?;
+    if script::has_directives(text) {
+        let BatchJob { spec, ignored, warnings, .. } = sbatch::to_job(&file, &script, flags, now)?;
+        return Ok(Input { file, spec, remark: remark(&ignored), warnings });
     }
     let spec = from_words(&script::job_name(&script.file_name), &script.command(), flags)?;
     Ok(Input::new(file, spec))

@@ -5,8 +5,6 @@ mod cancel;
 mod check;
 mod dependencies;
 mod describe;
-#[path = "../../../slurm/src/script/exported_variables.rs"]
-mod exported_variables;
 mod files;
 mod flags;
 pub(crate) mod input;
@@ -16,10 +14,7 @@ mod lookup;
 mod programs;
 mod rerun;
 mod restart;
-#[path = "../../../slurm/src/script.rs"]
 mod sbatch;
-#[path = "../../../slurm/src/script/launcher.rs"]
-mod script;
 mod secrets;
 mod session;
 mod set;

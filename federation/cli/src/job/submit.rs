@@ -14,13 +14,13 @@ use federation_client::{Client, ClientResult, jobs};
 use serde_json::json;
 use specs::fault::FaultCode;
 use specs::id::{JobId, RequestId};
-use specs::unit::Instant;
+use specs::unit::{Instant, Timestamp};
 use specs::wire::client::{JobSubmit, JobSubmitted};
 
 use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::session::interactive;
-use super::{dependencies, logs, wait, warnings};
+use super::{dependencies, logs, wait};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
@@ -31,24 +31,24 @@ const INTERACTIVE_NAME: &str = "interactive";
 
 pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     let begun = app.env().clock.now();
+    let now = app.env().clock.wall();
     if args.interactive {
-        let input = read_interactive(&args.files, &args.job)?;
+        let input = read_interactive(&args.files, &args.job, now)?;
         super::secrets::suggest(&input.spec);
         return submit(app, begun, &args.submit, vec![input]).await;
     }
-    let inputs = input::read(&args.files, &args.job).into_iter().collect::<Outcome<Vec<_>>>()?;
+    let inputs =
+        input::read(&args.files, &args.job, now).into_iter().collect::<Outcome<Vec<_>>>()?;
     if args.job.name.is_some() && inputs.len() > 1 {
         return Err(for_one_job("--name", inputs.len()));
     }
-    for Input { file, spec, .. } in &inputs {
-        warnings::print(file, spec);
-    }
+    inputs.iter().for_each(Input::print_warnings);
     submit(app, begun, &args.submit, inputs).await
 }
 
 /// A job file or an `#SBATCH` script gives the resources, and a shell replaces its command.
-fn read_interactive(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
-    let mut inputs = input::read(operands, flags).into_iter().collect::<Outcome<Vec<_>>>()?;
+fn read_interactive(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> Outcome<Input> {
+    let mut inputs = input::read(operands, flags, now).into_iter().collect::<Outcome<Vec<_>>>()?;
     if inputs.len() > 1 {
         return Err(Failure::usage("--interactive works with one job file"));
     }

@@ -4,11 +4,11 @@
 use std::borrow::Borrow;
 use std::path::Path;
 
+use federation_slurm::script::Script;
 use specs::job::JobSpec;
 use specs::jobfile::{self, Format};
 
 use super::programs::{self, Program};
-use super::script::Script;
 use crate::input_file;
 use crate::output::note;
 

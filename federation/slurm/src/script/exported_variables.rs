@@ -1,13 +1,15 @@
 //! The variables that `--export ALL` copies: the user's settings, and nothing that describes the user's
 //! machine or session. `--env NAME` copies any of the others.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use specs::job::JobSpec;
 use specs::job::container::ContainerSpec;
 use specs::jobfile::{ENV_RESERVED, is_shell_identifier};
 
-use crate::error::{Failure, Outcome};
+use super::problem::Problem;
+use crate::values::Export;
 
 /// Names, separated by spaces. A final `*` stands for any text.
 const SESSION_VARIABLES: &[&str] = &[
@@ -35,47 +37,72 @@ const RUNTIME_DIRECTORIES: &str = "/run/user/";
 /// Variables that an image's programs depend on.
 const IMAGE_VARIABLES: &[&str] = &["LD_LIBRARY_PATH", "LD_PRELOAD", "PATH", "PYTHONPATH"];
 
-/// Copies this environment into the job. The values are literal, so the checks for mistakes in job
-/// files do not apply to them.
-pub(super) fn export_all(spec: &mut JobSpec) -> Outcome<()> {
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy().into_owned();
-        if !is_exported(spec, &name, &value.to_string_lossy()) {
+type Environment = BTreeMap<String, String>;
+
+/// Copies the submitter's environment into the job. The values are literal, so the checks for
+/// mistakes in job files do not apply to them.
+///
+/// # Errors
+/// The environment is too large, or has a variable that was not valid UTF-8.
+pub fn export_all(spec: &mut JobSpec, environment: &Environment) -> Result<(), Problem> {
+    for (name, value) in environment {
+        if !is_exported(spec, environment, name, value) {
             continue;
         }
-        let Ok(value) = value.into_string() else {
-            let failure = Failure::usage(format!("--export: `{name}` is not valid UTF-8"));
-            return Err(failure.with_hint("unset the variable"));
-        };
-        spec.env.insert(name, value);
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            let problem = Problem::new(format!("--export: `{name}` is not valid UTF-8"));
+            return Err(problem.with_hint("unset the variable"));
+        }
+        spec.env.insert(name.clone(), value.clone());
     }
     spec.check().map_err(|error| {
-        Failure::usage(format!("--export: the environment is invalid: {}", error.reason))
+        Problem::new(format!("--export: the environment is invalid: {}", error.reason))
             .with_hint("copy only the variables that the job needs, with --env NAME")
     })
 }
 
-fn is_exported(spec: &JobSpec, name: &str, value: &str) -> bool {
+/// Adds the variables of `--export`. Those that the job has already have precedence.
+pub(super) fn export(
+    export: &Export,
+    spec: &mut JobSpec,
+    environment: &Environment,
+) -> Result<(), Problem> {
+    for (name, value) in &export.variables {
+        let value = value.as_ref().or_else(|| environment.get(name));
+        if let Some(value) = value.filter(|_| !ENV_RESERVED.contains(&name.as_str()))
+            && !spec.secrets.sets_variable(name)
+        {
+            spec.env.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    }
+    if export.copies_all {
+        return export_all(spec, environment);
+    }
+    spec.check().map_err(|error| Problem::new(format!("--export: {}", error.reason)))
+}
+
+fn is_exported(spec: &JobSpec, environment: &Environment, name: &str, value: &str) -> bool {
     let is_of_other_job = spec.script.is_some() && name.starts_with("SLURM");
     !name.starts_with("SPILLWAY_")
         && !is_of_other_job
-        && !is_default_rendezvous_id(name, value)
+        && !is_default_rendezvous_id(environment, name, value)
         && !ENV_RESERVED.contains(&name)
         && !spec.env.contains_key(name)
         && !spec.secrets.sets_variable(name)
         && spec.secrets.all.iter().all(|secret| secret.name.as_str() != name)
-        && !is_of_session(name, value)
+        && !is_of_session(environment, name, value)
         && spec.container.as_deref().is_none_or(|container| applies_in(container, name, value))
 }
 
 /// A job that submits other jobs must not give all of them its own rendezvous id.
-fn is_default_rendezvous_id(name: &str, value: &str) -> bool {
-    name == "PET_RDZV_ID" && std::env::var("SPILLWAY_JOB_ID").is_ok_and(|job| value.contains(&job))
+fn is_default_rendezvous_id(environment: &Environment, name: &str, value: &str) -> bool {
+    name == "PET_RDZV_ID"
+        && environment.get("SPILLWAY_JOB_ID").is_some_and(|job| value.contains(job))
 }
 
-fn is_of_session(name: &str, value: &str) -> bool {
+fn is_of_session(environment: &Environment, name: &str, value: &str) -> bool {
     if HOME_DIRECTORIES.contains(&name) {
-        return std::env::var_os("HOME").is_some_and(|home| Path::new(value).starts_with(home));
+        return environment.get("HOME").is_some_and(|home| Path::new(value).starts_with(home));
     }
     let path = value.trim_start_matches("unix://");
     let mut patterns = SESSION_VARIABLES.iter().flat_map(|names| names.split(' '));

@@ -11,8 +11,8 @@ use specs::job::{COMMAND_BYTES_MAX, JobSpec};
 use specs::jobfile::is_shell_identifier;
 use specs::jobfile::{self, Format};
 
-use super::describe::quoted;
-use crate::error::{Failure, Outcome};
+use super::directives::has_directives;
+use super::problem::Problem;
 
 /// The shell command up to the interpreter. `$0` is the file name and `$1` the script. The
 /// interpreter is executed explicitly because the agent's directory may be mounted `noexec`.
@@ -28,14 +28,14 @@ const DEFAULT_NAME: &str = "script";
 
 /// A script with its arguments.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Script {
-    pub(crate) file_name: String,
-    pub(crate) text: String,
-    pub(crate) arguments: Vec<String>,
+pub struct Script {
+    pub file_name: String,
+    pub text: String,
+    pub arguments: Vec<String>,
 }
 
 /// True if `text` is a script. A job file with a `#!` line, which makes it executable, is not one.
-pub(crate) fn is_script(text: &str, file_name: &str) -> bool {
+pub fn is_script(text: &str, file_name: &str) -> bool {
     let first_line = text.lines().next().unwrap_or_default();
     first_line.starts_with("#!")
         && !first_line.split_whitespace().any(|word| Path::new(word).ends_with("federation"))
@@ -45,16 +45,14 @@ pub(crate) fn is_script(text: &str, file_name: &str) -> bool {
 impl Script {
     /// # Errors
     /// The script is too long, or has directives for another system than Slurm, which would be ignored silently.
-    pub(crate) fn new(path: &Path, text: &str, arguments: Vec<String>) -> Outcome<Self> {
-        let name = crate::input_file::name(path);
+    pub fn new(path: &Path, text: &str, arguments: Vec<String>) -> Result<Self, Problem> {
         // A script for several batch systems is read as one for Slurm.
-        let foreign = if super::sbatch::directives::has_directives(text) { "" } else { text };
+        let foreign = if has_directives(text) { "" } else { text };
         for (number, line) in (1..).zip(foreign.lines()) {
             let Some(kind) = jobfile::batch_directive(line) else { continue };
-            let message =
-                format!("{name}:{number}: this is {kind}; Spillway does not read its directives");
-            return Err(Failure::usage(message).with_hint(
-                "remove the directives and pass flags instead, such as `federation job run --nodes 2 \
+            let message = format!("this is {kind}; Spillway does not read its directives");
+            return Err(Problem::new(message).at(number).with_hint(
+ "remove the directives and pass flags instead, such as `federation job run --nodes 2 \
                  --gpus-per-node 8 --time 2h SCRIPT`",
             ));
         }
@@ -66,17 +64,24 @@ impl Script {
         let bytes: usize = script.command().iter().map(String::len).sum();
         if bytes > COMMAND_BYTES_MAX {
             let message = format!(
-                "{name}: the script and its arguments need {bytes} bytes; the limit is {COMMAND_BYTES_MAX}"
+                "the script and its arguments need {bytes} bytes; the limit is {COMMAND_BYTES_MAX}"
             );
-            return Err(Failure::usage(message).with_hint(
+            return Err(Problem::new(message).with_hint(
                 "store it where the nodes can read it, and submit a script that calls it",
             ));
         }
         Ok(script)
     }
 
+    /// The script of `sbatch --wrap`.
+    #[must_use]
+    pub fn wrap(command: &str) -> Self {
+        let text = format!("#!/bin/sh\n{command}\n");
+        Self { file_name: "wrap".into(), text, arguments: Vec::new() }
+    }
+
     /// The script of a command that [`Script::command`] made.
-    pub(crate) fn from_command(command: &[String]) -> Option<Self> {
+    pub fn from_command(command: &[String]) -> Option<Self> {
         let [_, _, launcher, file_name, text, arguments @ ..] = command else { return None };
         launcher.starts_with(LAUNCHER).then(|| Self {
             file_name: file_name.clone(),
@@ -85,10 +90,18 @@ impl Script {
         })
     }
 
-    pub(crate) fn command(&self) -> Vec<String> {
+    pub fn command(&self) -> Vec<String> {
+        self.command_with_input(None)
+    }
+
+    /// `input` is a shell's word for the file that becomes the script's standard input.
+    pub(super) fn command_with_input(&self, input: Option<&str>) -> Vec<String> {
+        let redirection = input.map(|word| format!(" <{word}")).unwrap_or_default();
         let interpreter: Vec<String> = interpreter(&self.text).into_iter().map(quoted).collect();
-        let launcher =
-            format!("{LAUNCHER} {} \"$SPILLWAY_SCRIPT\" \"$@\"\n", interpreter.join(" "));
+        let launcher = format!(
+            "{LAUNCHER} {} \"$SPILLWAY_SCRIPT\" \"$@\"{redirection}\n",
+            interpreter.join(" ")
+        );
         let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned(), launcher];
         command.extend([self.file_name.clone(), self.text.clone()]);
         command.extend(self.arguments.iter().cloned());
@@ -97,7 +110,7 @@ impl Script {
 
     /// A command that passes the script to its interpreter as text, for the analysis of its
     /// programs.
-    pub(crate) fn inline_command(&self) -> Vec<String> {
+    pub fn inline_command(&self) -> Vec<String> {
         let mut command: Vec<String> =
             interpreter(&self.text).into_iter().map(str::to_owned).collect();
         command.extend(["-c".to_owned(), self.text.clone()]);
@@ -106,7 +119,7 @@ impl Script {
 }
 
 /// A file name, with `-` in place of the characters that a job name cannot have.
-pub(super) fn job_name(file_name: &str) -> String {
+pub fn job_name(file_name: &str) -> String {
     let mut name = String::new();
     for c in file_name.chars().take(NAME_LEN_MAX) {
         let is_valid = c.is_ascii_alphanumeric() || c == '_' || (c == '.' && !name.ends_with('.'));
@@ -118,15 +131,25 @@ pub(super) fn job_name(file_name: &str) -> String {
 
 /// Starts a script through Bash if the job has variables that `/bin/sh` may drop, such as the
 /// exported function `BASH_FUNC_module%%`.
-pub(crate) fn preserve_environment(spec: &mut JobSpec) {
+pub fn preserve_environment(spec: &mut JobSpec) {
     let needs_bash = spec.env.keys().any(|name| !is_shell_identifier(name));
     if needs_bash && Script::from_command(&spec.command).is_some() {
         spec.command[0] = "/bin/bash".to_owned();
     }
 }
 
+/// Quotes a word for a shell, if necessary.
+#[must_use]
+pub fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./=:,@%+".contains(c));
+    if !word.is_empty() && is_plain {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', "'\\''"))
+}
+
 /// The words of the `#!` line.
-fn interpreter(text: &str) -> Vec<&str> {
+pub(super) fn interpreter(text: &str) -> Vec<&str> {
     let line = text.lines().next().unwrap_or_default().trim_start_matches("#!").trim();
     match line.split_once([' ', '\t']) {
         None if line.is_empty() => vec!["/bin/sh"],
@@ -142,7 +165,7 @@ fn interpreter(text: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    fn script(path: &str, text: &str) -> Outcome<Script> {
+    fn script(path: &str, text: &str) -> Result<Script, Problem> {
         Script::new(Path::new(path), text, vec!["a b".to_owned()])
     }
 
@@ -168,7 +191,7 @@ mod tests {
     fn batch_directives_are_refused_with_their_line() {
         for directive in ["#PBS -l nodes=2", "#BSUB -n 2", "#$ -cwd", "#FLUX: -N2"] {
             let failure = script("a.sh", &format!("#!/bin/sh\n\n{directive}\ntrue\n")).unwrap_err();
-            assert!(failure.message().starts_with("a.sh:3: this is a"), "{failure:?}");
+            assert!(failure.located("a.sh").starts_with("a.sh:3: this is a"), "{failure:?}");
         }
         assert!(script("a.sh", "#!/bin/sh\n##SBATCH -N 2\n").is_ok());
     }
@@ -176,7 +199,7 @@ mod tests {
     #[test]
     fn oversized_script_is_refused() {
         let text = format!("#!/bin/sh\n#{}", "x".repeat(COMMAND_BYTES_MAX));
-        assert!(script("a.sh", &text).unwrap_err().message().contains("the limit is 65536"));
+        assert!(script("a.sh", &text).unwrap_err().message.contains("the limit is 65536"));
     }
 
     #[test]

@@ -1,46 +1,64 @@
-use clap::Parser;
-use federation_client::documents::job_file::{EnvValues, as_file};
 use specs::job::batch_script::BatchScript;
+use specs::unit::Millis;
 
 use super::*;
+use crate::options::{self, Program};
 
-#[derive(Parser)]
-struct Line {
-    #[command(flatten)]
-    flags: JobFlags,
+/// `line` has the variables and the options of `sbatch`.
+fn submit(text: &str, line: &str) -> Result<BatchJob, Vec<Problem>> {
+    let words = line.split_whitespace().map(str::to_owned);
+    let (options, variables): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with('-'));
+    let variables = variables.iter().filter_map(|it| it.split_once('=')).chain([("PATH", "/bin")]);
+    read(&Submission {
+        script: &Script::new("a".as_ref(), &format!("#!/bin/bash\n{text}\n"), Vec::new()).unwrap(),
+        path: "",
+        options: &options::parse(Program::Sbatch, &options).options,
+        environment: &variables.map(|(name, value)| (name.into(), value.into())).collect(),
+        directory: Some("/home/ada"),
+        host: "",
+        now: now(),
+        check_command: |_, words| Err(words.join(" ")),
+    })
 }
 
-fn convert(directives: &[&str], flags: &str) -> Outcome<BatchJob> {
-    let header: String = directives.iter().map(|it| format!("#SBATCH {it}\n")).collect();
-    let text = format!("#!/bin/bash\n{header}\nsrun true\n");
-    let script = Script::new(Path::new("a.sbatch"), &text, Vec::new())?;
-    let line = Line::parse_from(["run"].into_iter().chain(flags.split_whitespace()));
-    to_job("a.sbatch", &script, &line.flags)
+fn now() -> ZonedDateTime {
+    "2030-06-15T14:00+02:00[+02:00]".parse().unwrap()
+}
+
+fn header(directives: &[&str]) -> String {
+    format!("#SBATCH {}", directives.join("\n#SBATCH "))
 }
 
 fn spec(directives: &[&str]) -> JobSpec {
-    convert(directives, "").unwrap().spec
+    submit(&header(directives), "").unwrap().spec
 }
 
 fn script(spec: &JobSpec) -> &BatchScript {
     spec.script.as_deref().unwrap()
 }
 
+fn warnings(body: &str) -> Vec<String> {
+    submit(body, "").unwrap().warnings.iter().map(|it| it.summary("a")).collect()
+}
+
 #[test]
 fn a_script_gets_the_defaults_of_sbatch() {
     let spec = spec(&["-J 'my run' # a comment"]);
-    let current = std::env::current_dir().unwrap();
     assert_eq!((spec.name(), script(&spec).job_name.as_str()), ("my-run", "my run"));
     assert!(spec.is_cpu_only() && spec.launch.starts_on_first && !spec.placement.spill);
-    assert_eq!(Path::new(&spec.workdir), current);
+    assert_eq!(spec.workdir, "/home/ada");
     assert_eq!(spec.output_files.stdout, "slurm-%j.out");
-    assert_eq!(spec.env.get("PATH"), std::env::var("PATH").ok().as_ref());
+    assert_eq!(spec.env["PATH"], "/bin");
 }
 
 #[test]
 fn resources_follow_from_their_usual_spellings() {
     // Nodes, and the GPUs, CPUs and MiB of each.
-    let cases: [(&[&str], [u32; 4]); 8] = [
+    let cases: [(&[&str], [u32; 4]); 12] = [
+        (&["--gpus=8", "--gpus-per-node=4"], [2, 4, 0, 0]),
+        (&["-w n[1-3]", "--gres=nvme:10,gpu:rtx_3090:2"], [3, 2, 0, 0]),
+        (&["-n2 --tres-per-task=cpu=3,gres/gpu:a100=2"], [1, 4, 6, 0]),
+        (&["--node=2 --gre=gpu --mem-per-cpu=1G --mem=5"], [2, 1, 0, 5]),
         (&["-N2 --gres=gpu:h100:4", "--mem 500"], [2, 4, 0, 500]),
         (&["--gres gpu", "-c 8", "--mem-per-cpu=2G"], [1, 1, 8, 16_384]),
         (&["--ntasks=8", "--ntasks-per-node=4", "--gpus-per-task=1"], [2, 4, 4, 0]),
@@ -88,8 +106,8 @@ fn arrays_keep_their_indexes() {
 #[test]
 fn export_selects_variables() {
     let spec = spec(&["--export=PATH,MODE=fast"]);
-    assert_eq!(spec.env.keys().collect::<Vec<_>>(), ["MODE", "PATH"]);
-    assert!(self::spec(&["--export=NONE"]).env.is_empty());
+    assert_eq!(spec.env.keys().collect::<Vec<_>>(), ["MODE", "PATH", "SLURM_EXPORT_ENV"]);
+    assert!(!self::spec(&["--export=NONE"]).env.contains_key("PATH"));
 }
 
 #[test]
@@ -100,72 +118,134 @@ fn a_signal_that_is_due_at_once_leaves_time_for_the_trap() {
 }
 
 #[test]
-fn flags_override_directives() {
-    let directives =
-        ["-N 2 --ntasks-per-node=2 -a 1-9 -t 10 -J a --gres=gpu:4 -p gpu --export=ALL"];
-    let flags =
-        "-N 3 --tasks-per-node 4 -a 5,7 -t 1h -J b --gpus-per-node 1 --partition big --export NONE";
-    let spec = convert(&directives, flags).unwrap().spec;
-    assert_eq!((spec.nodes, spec.tasks_per_node, script(&spec).layout(3)), (3, 1, vec![4; 3]));
-    assert_eq!((spec.array, script(&spec).indexes()), (2, vec![5, 7]));
-    assert_eq!((spec.time_limit, script(&spec).name(&spec)), (Millis(3_600_000), "b"));
-    assert_eq!((spec.gpus_per_node.0, spec.cluster.unwrap().partition.as_str()), (1, "big"));
-    assert!(spec.env.is_empty());
+fn the_command_line_overrides_variables_and_those_override_directives() {
+    let line = "SBATCH_QOS=b SBATCH_ACCOUNT=b SBATCH_WAIT=1 SLURM_NTASKS=9 -Ac --parsable";
+    let job = submit("#SBATCH -p a -q a -A a", line).unwrap();
+    let cluster = job.spec.cluster.unwrap();
+    assert_eq!([cluster.partition, cluster.qos, cluster.account], ["a", "b", "c"]);
+    assert!(job.client.waits && job.client.is_parsable && !job.client.is_test);
+    assert!(!job.spec.env.contains_key("SLURM_NTASKS"));
 }
 
 #[test]
-fn only_an_upload_lets_a_script_spill() {
-    let spec = convert(&["--gpus=1"], "--upload .").unwrap().spec;
-    assert!(spec.placement.spill && spec.workdir.is_empty() && script(&spec).submit_dir.is_empty());
+fn options_for_the_cluster_are_passed() {
+    let spec = spec(&["--gres=gpu:V100_32:1,nvme:9 --contiguous --exclude= --reservation=r"]);
+    assert!(spec.gpu_classes.iter().any(|class| class.as_str() == "v100-32gb"));
+    let passed = spec.cluster.unwrap().passed;
+    assert_eq!(
+        format!("{passed:?}"),
+        r#"{"contiguous": "", "gres": "nvme:9", "reservation": "r"}"#
+    );
 }
 
 #[test]
-fn mail_is_ignored_with_one_remark() {
-    let job = convert(&["--mail-type=END", "--mail-user a@b", "--wait-all-nodes=1"], "").unwrap();
-    assert_eq!(job.remark, "ignored: --mail-type, --mail-user, --wait-all-nodes");
+fn dependencies_name_jobs_by_number() {
+    let spec = spec(&["-a 1-3 -d afterok:100000001:100000002_4,singleton,afternotok:100000009"]);
+    let after: Vec<String> = spec.after.all.iter().map(ToString::to_string).collect();
+    assert_eq!(after, ["100000001:ok", "100000002_4:ok", "100000009:failed"]);
+    assert_eq!(spec.array_running_max, 1);
 }
 
 #[test]
-fn directives_end_at_the_first_command() {
-    let text = "#!/bin/sh\n# a comment\n\n#SBATCH -N 2\ntrue\n#SBATCH --bogus\n";
-    let directives = Directives::read("a", text).unwrap();
-    assert_eq!((directives.nodes, directives.ignored.len()), (Some(2), 1));
-}
-
-#[test]
-fn errors_name_the_line() {
+fn a_start_time_is_the_next_such_local_time() {
     let cases = [
-        ("--dependency=afterok:1", "--after"),
+        ("teatime", "2030-06-15T14:00Z"),
+        ("9:30", "2030-06-16T07:30Z"),
+        ("9:30PM", "2030-06-15T19:30Z"),
+        ("tomorrow", "2030-06-15T22:00Z"),
+        ("2031-01-20T12:34:00", "2031-01-20T10:34Z"),
+        ("01/20-08:00", "2031-01-20T06:00Z"),
+        ("070132", "2032-06-30T22:00Z"),
+    ];
+    for (text, time) in cases {
+        assert_eq!(
+            begin::read(text, &now()),
+            Ok(begin::Begin::At(time.parse().unwrap())),
+            "{text}"
+        );
+    }
+    assert_eq!(begin::read("now+2hour", &now()), Ok(begin::Begin::After { seconds: 7_200 }));
+}
+
+#[test]
+fn file_names_that_slurm_takes_literally_are_accepted() {
+    let job = submit("#SBATCH -o 5%-%3a-%q%% -e $NAME.err", "").unwrap();
+    assert_eq!(job.spec.output_files.stdout, "5%%-%3a-%%q%%");
+    assert_eq!(job.spec.output_files.stderr, "_NAME.err");
+    assert_eq!(job.warnings[0].line, Some(2));
+}
+
+#[test]
+fn one_list_names_all_that_is_ignored() {
+    let job = submit("#SBATCH --mail-type=END\nsrun --cpu_bind=$B a\n#SBATCH --bogus", "").unwrap();
+    assert_eq!(
+        job.ignored,
+        ["--mail-type", "directives after the first command", "srun --cpu-bind"]
+    );
+}
+
+#[test]
+fn all_errors_are_reported_with_their_lines() {
+    let cases = [
+        ("--dependency=afterok:1", "not the number of a Spillway job"),
         ("hetjob", "component"),
-        ("--wait", "--wait"),
-        ("--hint=nomultithread", "`--hint` is not supported"),
-        ("--gres=tmpdisk:1G", "only `gpu"),
+        ("--bb=x", "copy the data"),
+        ("--partiton gpu", "`--partition`"),
+        ("--gres=shard:1", "whole GPUs"),
         ("--time=1h", "is not a time"),
         ("--mem=1.5G", "is not a size"),
         ("--nodes", "needs a value"),
         ("-N 99999", "is not between"),
-        ("--exclusive=user", "a value is not supported"),
         ("-J \"open", "is not closed"),
         ("-o $HOME/out", "no shell expands"),
-        ("-o out-%q", "is not a placeholder"),
+        ("-e logs/", "not the path of a file"),
         ("--array=0-20000", "at most 10000"),
         ("--signal=KILL@5", "is not one of"),
     ];
-    for (directive, expected) in cases {
-        let failure = convert(&["-c 1", directive], "").map(|_| ()).unwrap_err();
-        let text = format!("{failure:?}");
-        assert!(failure.message().starts_with("a.sbatch:3: "), "{directive}: {text}");
-        assert!(text.contains(expected) && failure.exit_code() == 2, "{directive}: {text}");
+    let errors = submit(&header(&cases.map(|(directive, _)| directive)), "").unwrap_err();
+    assert_eq!(errors.len(), cases.len(), "{errors:?}");
+    for ((error, (_, expected)), line) in errors.iter().zip(cases).zip(2..) {
+        assert!(error.line == Some(line) && error.summary("a").contains(expected), "{error:?}");
     }
 }
 
 #[test]
-fn the_printed_job_file_describes_the_same_job() {
-    let spec = spec(&[
-        "-N2 -n3 -c2 -G2 -a 3 -t 5 --signal=B:10@9 --open-mode=append --export=NONE --no-requeue",
-        "-p gpu -A lab -q high -C 'a&b' -o %x-%4a.out -e %u.err",
-    ]);
-    let text = as_file(&spec, EnvValues::Shown).to_string();
-    let read = specs::jobfile::read(&text, specs::jobfile::Format::Yaml, "a.json").unwrap();
-    assert_eq!(read, JobSpec { is_priority_default: false, ..spec });
+fn lines_that_will_fail_have_a_warning() {
+    let cases = [
+        ("srun -l \\\n --bcast a", "a:2: srun: --bcast"),
+        ("A=\" \\\n --wait=60\"\nA+=' --x11'\ntime srun $A a 2>&1 | tee log", "a:5: srun: --x11"),
+        ("declare -a A=(\n -n \"$N\" # tasks\n --x11\n)\nsrun \"${A[@]}\" a", "a:6: srun: --x11"),
+        ("C=\"srun -o $D/x --x11 a\"\neval \"$C\"", "a:3: srun: --x11"),
+        (": \"${I:=$D/a.sqsh}\"\nsrun --container-image $I a", "Pyxis"),
+        ("cat <<-'E'\nit's\n\tE\nip=\"$(srun -n x hostname)\"", "a:5: srun: "),
+        ("trap 'scontrol reboot >log' USR1", "a:2: scontrol: reboot"),
+        ("if true; then sbcast a b; fi", "a:2: sbcast"),
+        ("a ${SLURM_HET_SIZE}\nb $SLURM_HET_SIZE", "a:2: Spillway does not set"),
+    ];
+    for (body, expected) in cases {
+        let found = warnings(body);
+        assert!(found.len() == 1 && found[0].contains(expected), "{body}: {found:?}");
+    }
+}
+
+#[test]
+fn what_only_the_running_script_knows_has_no_warning() {
+    let bodies = [
+        "srun -n $((2 << N)) -N`nodes` --ntasks-per-node=\"$(count \")\")\" --$MORE $PYTHON --x11",
+        "N=0\n((N++))\nsrun -n $N a --bcast",
+        "N=-1\n((N += 2))\nsrun -n $N a",
+        "echo srun --x11 # srun --x11\ncat <<E\nsrun --x11\nE",
+        "case $1 in\nsalloc) a;;\nesac\ncommand -v seff && seff 1",
+        "SLURM_A=1\nb $SLURM_A ${SLURM_B:-2} $SLURM_JOB_ID\n[ -n \"$SLURM_C\" ] && b $SLURM_C",
+    ];
+    for body in bodies {
+        assert_eq!(warnings(body), [""; 0], "{body}");
+    }
+}
+
+#[test]
+fn nesting_and_expansion_are_bounded() {
+    for part in ["$(", "a=(", "\"`", "A=\"-l $A $A\"\n", "eval ", "<<é\\"] {
+        assert_eq!(warnings(&format!("seff\n{}", part.repeat(2_000))).len(), 1, "{part}");
+    }
 }

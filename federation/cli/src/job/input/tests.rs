@@ -20,7 +20,7 @@ fn job(text: &str, arguments: &str) -> Outcome<JobSpec> {
     let line = mark_operands(line.split(' ').map(OsString::from).collect());
     let cli = Cli::try_parse_from(line).map_err(|error| Failure::usage(error.to_string()))?;
     let Command::Job(JobCommand::Run(args)) = cli.command else { panic!("not `job run`") };
-    read(&args.files, &args.job).remove(0).map(|input| input.spec)
+    read(&args.files, &args.job, Timestamp(0)).remove(0).map(|input| input.spec)
 }
 
 #[test]

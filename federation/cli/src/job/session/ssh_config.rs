@@ -3,11 +3,11 @@
 use std::{env, path};
 
 use clap::Args;
+use federation_slurm::script::quoted;
 use specs::id::JobName;
 
 use crate::app::App;
 use crate::error::{Failure, Outcome};
-use crate::job::describe::quoted;
 use crate::output;
 
 /// The end of the host names that stand for jobs.
