@@ -1,4 +1,4 @@
-//! The options in the manual pages of Slurm 22.05 to 26.05, their undocumented aliases, and the
+//! The options in the manual pages of Slurm since 22.05, their undocumented aliases, and the
 //! options of common plug-ins. `reference/slurm-options.md` is generated from this table.
 
 use super::OptionRow;
@@ -130,7 +130,7 @@ pub const OPTIONS: &[OptionRow] = &[
     sbatch(Flag::switch("ignore-pbs"), Honoured("`#PBS` and `#BSUB` lines are never read")),
     srun(Flag::valued("ignore-signals"), Refused("ignore the signals in the tasks")),
     srun(Flag::optional("immediate I"), AS_SLURM),
-    each(Flag::valued("input i"), Honoured("the name has no placeholders"), AS_SLURM),
+    both(Flag::valued("input i"), AS_SLURM),
     both(Flag::valued("job-name J"), AS_SLURM),
     srun(Flag::valued("jobid"), AS_SLURM),
     srun(Flag::optional("kill-on-bad-exit K"), AS_SLURM),
@@ -157,14 +157,18 @@ pub const OPTIONS: &[OptionRow] = &[
     srun(Flag::valued("msg-timeout"), TUNING),
     srun(Flag::switch("multi-prog"), AS_SLURM),
     each(Flag::valued("network"), PASSED, TUNING),
-    each(Flag::optional("nice"), Honoured("a positive value lowers the job's priority"), OF_JOB),
+    each(
+        Flag::optional("nice"),
+        Honoured("any positive value gives priority 0, so the job may be preempted"),
+        OF_JOB,
+    ),
     srun(Flag::switch("no-allocate Z"), Refused("remove it; a step runs on the nodes of its job")),
     both(Flag::optional("no-kill k"), NODE_LOSS),
     sbatch(Flag::switch("no-requeue"), Honoured("the job has no retries")),
     each(Flag::valued("nodefile F"), Refused("name the nodes with `--nodelist`"), AS_SLURM),
     each(
         Flag::valued("nodelist w"),
-        Passed("the job has at least as many nodes as the list"),
+        Passed("without `--nodes`, the job has as many nodes as the list"),
         AS_SLURM,
     ),
     both(Flag::valued("nodes N"), AS_SLURM),
