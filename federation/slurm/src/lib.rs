@@ -1,5 +1,6 @@
 //! Slurm's options, batch scripts and commands, for clients and agents.
 
+pub mod commands;
 pub mod getopt;
 pub mod hostlist;
 pub mod options;
