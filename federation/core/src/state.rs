@@ -259,8 +259,8 @@ specs::collections! {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {
     pub(crate) agreed: AgreedState,
-    /// Queued jobs. The value is the time limit, so that a diff of the queue shows a changed limit.
-    pub(crate) queue: Index<QueueKey, Millis>,
+    /// Queued jobs.
+    pub(crate) queue: Index<QueueKey, index::QueueEntry>,
     /// Jobs that have ended, in the order of their ends.
     pub(crate) ended: Index<EndKey, ()>,
     /// Leases with a part on a node that has not ended.
@@ -417,7 +417,7 @@ impl State {
             }
             match &job.phase {
                 JobPhase::Queued(_) if agreed.is_blocked(job) => {}
-                JobPhase::Queued(_) => queue.push((job.queue_key(), job.spec.time_limit())),
+                JobPhase::Queued(_) => queue.push((job.queue_key(), job.queue_entry())),
                 JobPhase::Loaned(loan) => {
                     peer_loans.insert((loan.peer.clone(), job.id), ());
                     cpu_memory::draw(&mut beside, &loan.peer, &loan.slots, &job.spec().needs);

@@ -88,7 +88,7 @@ pub(super) fn update_wait(state: &mut State, id: JobId) {
         let revision = state.revision;
         state.agreed.secret_waits.insert(id, revision);
     } else if state.agreed.secret_waits.remove(&id) && !state.agreed.is_blocked(job) {
-        state.queue.insert(job.queue_key(), job.spec.time_limit());
+        state.queue.insert(job.queue_key(), job.queue_entry());
     }
 }
 

@@ -168,7 +168,7 @@ fn release_if_satisfied(state: &mut State, fx: &mut Effects, admission: Revision
         if state.agreed.is_blocked(job) {
             continue;
         }
-        state.queue.insert(job.queue_key(), job.spec.time_limit());
+        state.queue.insert(job.queue_key(), job.queue_entry());
         fx.insert(Effect::Plan);
     }
 }

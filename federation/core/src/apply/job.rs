@@ -66,7 +66,7 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     for (array_index, &id) in (0..).zip(&command.jobs) {
         let new = Job::queued(id, spec.clone(), &command.submitter, command.at, state.revision);
         let job = Job { array_index, unix_name: unix_name.clone(), ..new };
-        state.queue.insert(job.queue_key(), job.spec.time_limit());
+        state.queue.insert(job.queue_key(), job.queue_entry());
         state.scripts.insert(&job);
         state.agreed.jobs.insert(id, job);
     }
@@ -290,7 +290,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
         retry::delay_requeue(job, end, at);
     }
     job.phase = JobPhase::Queued(Queued {});
-    state.queue.insert(job.queue_key(), job.spec.time_limit());
+    state.queue.insert(job.queue_key(), job.queue_entry());
     waits::handle_retry(state, end);
     super::credentials::update_wait(state, end.job);
     start_wait::handle_retry(state, end.job);

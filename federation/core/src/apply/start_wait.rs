@@ -81,7 +81,7 @@ fn update(state: &mut State, id: JobId, change: impl FnOnce(StartWait) -> StartW
     if state.agreed.is_blocked(job) {
         state.queue.remove(&job.queue_key());
     } else {
-        state.queue.insert(job.queue_key(), job.spec.time_limit());
+        state.queue.insert(job.queue_key(), job.queue_entry());
     }
     true
 }

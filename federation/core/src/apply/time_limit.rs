@@ -33,12 +33,13 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetTimeLimit) -
         job.spec = new.clone();
         job.is_limit_changed = true;
         let next_key = job.queue_key();
+        let entry = job.queue_entry();
         let phase = job.phase.clone();
         match phase {
             JobPhase::Queued(_) => {
                 // A blocked job is not in the queue.
                 if state.queue.remove(&key) {
-                    state.queue.insert(next_key, command.time_limit);
+                    state.queue.insert(next_key, entry);
                 }
             }
             JobPhase::Leased(leased) => limit_lease(state, fx, leased.lease, command.time_limit),

@@ -57,6 +57,14 @@ pub(crate) fn index_reserved(
     index
 }
 
+/// The fields of a queued job that can change, so that a diff of the queue shows a change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueueEntry {
+    pub time_limit: specs::unit::Millis,
+    pub nodes: u32,
+    pub gpus_per_node: u32,
+}
+
 /// The key of a queued job. It sorts by priority (highest first), account, `should_start` and
 /// admission. [`crate::leader::queue::fair_share`] decides the order within a priority.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

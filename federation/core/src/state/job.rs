@@ -22,7 +22,7 @@ use specs::wire::peer::{GuestPhase, LoanSlot};
 
 use super::charge;
 use super::few::Few;
-use super::index::QueueKey;
+use super::index::{QueueEntry, QueueKey};
 use super::lease::StopReason;
 use super::retry::RetryState;
 use super::yielding::{ServiceRecord, YieldReason};
@@ -250,6 +250,14 @@ impl Job {
             order: self.order,
             array_index: self.array_index,
             job: self.id,
+        }
+    }
+
+    pub(crate) fn queue_entry(&self) -> QueueEntry {
+        QueueEntry {
+            time_limit: self.spec.time_limit(),
+            nodes: self.spec.nodes(),
+            gpus_per_node: self.spec.gpus_per_node(),
         }
     }
 

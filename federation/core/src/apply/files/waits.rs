@@ -225,7 +225,7 @@ fn release(state: &mut State, fx: &mut Effects, id: JobId) {
     fx.insert(Effect::Plan);
     let Some(job) = state.agreed.jobs.get(&id) else { return };
     if job.is_queued() && !state.agreed.is_blocked(job) {
-        state.queue.insert(job.queue_key(), job.spec.time_limit());
+        state.queue.insert(job.queue_key(), job.queue_entry());
     }
     await_inputs(state, id);
 }

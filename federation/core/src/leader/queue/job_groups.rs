@@ -15,9 +15,9 @@ use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 
 use specs::id::{JobId, Revision};
-use specs::unit::{Millis, Timestamp};
+use specs::unit::Timestamp;
 
-use crate::state::index::QueueKey;
+use crate::state::index::{QueueEntry, QueueKey};
 use crate::state::table::Index;
 use crate::state::{Job, State};
 
@@ -33,7 +33,7 @@ pub(crate) struct GroupId(u64);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JobGroups {
     /// The queue as of the last `follow`.
-    seen: Index<QueueKey, Millis>,
+    seen: Index<QueueKey, QueueEntry>,
     /// Newly queued jobs that are in no group yet. They may have left the queue since.
     new: VecDeque<QueueKey>,
     /// A job has left the queue while `new` was not empty.
@@ -141,7 +141,7 @@ impl JobGroups {
             if self.has_departures && !state.queue.contains(&key) {
                 continue;
             }
-            // A changed time limit moves the job to another group.
+            // A changed time limit or shape moves the job to another group.
             self.remove(&key);
             let Some(job) = state.jobs.get(&key.job) else { continue };
             let known = last.filter(|(previous, group)| {
@@ -270,7 +270,7 @@ mod tests {
         let job =
             Job::queued(id, PackedSpec::from(spec), submitter, Timestamp(0), Revision(number));
         let key = job.queue_key();
-        state.queue.insert(key.clone(), Millis::ZERO);
+        state.queue.insert(key.clone(), QueueEntry::default());
         state.agreed.jobs.insert(id, job);
         key
     }

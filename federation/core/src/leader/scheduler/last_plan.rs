@@ -11,7 +11,7 @@ use specs::unit::{GpuCount, Instant, Millis};
 use crate::leader::placement::plan::Plan;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::state::charge::{GpuUse, UseKey};
-use crate::state::index::{DrawKey, QueueKey};
+use crate::state::index::{DrawKey, QueueEntry, QueueKey};
 use crate::state::table::{Index, Table};
 use crate::state::{BorrowedGrant, BorrowedGrantKey, Node, Peer, Peering, State};
 
@@ -29,7 +29,7 @@ pub(crate) struct LastPlan {
     /// The groups with a job that did not fit.
     waiting: BTreeSet<GroupId>,
     site: Option<Arc<SiteSpec>>,
-    queue: Index<QueueKey, Millis>,
+    queue: Index<QueueKey, QueueEntry>,
     nodes: Table<NodeId, Node>,
     peers: Table<SiteId, Peer>,
     peerings: Table<SiteId, Peering>,

@@ -63,7 +63,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
     }
     let mut view = state.clone();
     if !view.jobs.contains(&job.id) {
-        view.queue.insert(job.queue_key(), job.spec.time_limit());
+        view.queue.insert(job.queue_key(), job.queue_entry());
         view.agreed.jobs.insert(job.id, job.clone());
     }
     let mut constraint = None;
@@ -286,7 +286,7 @@ fn with_time_limit(state: &State, id: JobId, limit: Millis) -> State {
         job.spec = job.spec.with_time_limit(limit);
         let key = job.queue_key();
         after.queue.remove(&before);
-        after.queue.insert(key, limit);
+        after.queue.insert(key, job.queue_entry());
     }
     after
 }
