@@ -39,6 +39,7 @@ pub(crate) mod remove_node;
 mod rename_node;
 pub(crate) mod repair;
 pub(crate) mod reservation;
+mod reshape;
 mod restart;
 pub(crate) mod restore;
 mod retry;
@@ -106,6 +107,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::CancelJobs(it) => job::cancel_all(state, fx, it),
         Command::RestartJob(it) => restart::restart(state, fx, it),
         Command::RequeueJob(it) => restart::requeue(state, fx, it),
+        Command::ReshapeJobs(it) => reshape::apply(state, fx, it),
         Command::SetTimeLimit(it) => time_limit::set(state, fx, it),
         Command::ArchiveJobs(it) => archive::archive(state, it),
         Command::SignalJob(it) => user_signal::send(state, fx, it),

@@ -9,6 +9,7 @@ mod image;
 mod isolation;
 mod lending;
 mod repair;
+mod reshape;
 mod restart;
 mod scripts;
 mod secret;
@@ -49,6 +50,7 @@ pub use image::*;
 pub use isolation::*;
 pub use lending::*;
 pub use repair::*;
+pub use reshape::ReshapeJobs;
 pub use restart::*;
 pub use scripts::*;
 pub use secret::*;
@@ -886,6 +888,7 @@ specs::choice! {
         570 => CountAllocations(CountAllocations),
         #[cfg(feature = "next")]
         1_000 => Note(Note),
+        600 => ReshapeJobs(ReshapeJobs),
     }
 }
 

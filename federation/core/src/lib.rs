@@ -81,7 +81,7 @@ pub use command::{
     RecordFolder, RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore,
     WriteOrigin,
 };
-pub use command::{EndAllocation, RefuseJobs, RefusedJob};
+pub use command::{EndAllocation, RefuseJobs, RefusedJob, ReshapeJobs};
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{HoldJobs, SignalJob};
 pub use command::{
@@ -180,14 +180,13 @@ pub use view::quota::{no_quota, quota_views};
 pub use view::recovered::recovered_results;
 pub use view::redaction::Redaction;
 pub use view::reservation::reservation_views;
+pub use view::script_admission::{fit_to_site, script_remark};
 pub use view::scripts::{matches_script, script_group, script_job};
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::{UsageSelection, budget_remark};
 pub use view::user::{principal_view, user_view};
-pub use view::warnings::{
-    account_remark, check_data, cluster_remark, cpu_remark, keep_old_limits, quota_remarks,
-};
+pub use view::warnings::{account_remark, check_data, cpu_remark, keep_old_limits, quota_remarks};
 pub use view::why::failure::last_failure;
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

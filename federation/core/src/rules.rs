@@ -28,6 +28,7 @@ pub(crate) mod residency;
 pub(crate) mod resources;
 pub(crate) mod restart;
 pub(crate) mod sessions;
+pub(crate) mod shapes;
 pub(crate) mod sso;
 pub(crate) mod suggestions;
 pub(crate) mod yielding;

@@ -20,6 +20,7 @@ pub(crate) mod quota;
 pub(crate) mod recovered;
 pub(crate) mod redaction;
 pub(crate) mod reservation;
+pub(crate) mod script_admission;
 pub(crate) mod scripts;
 pub(crate) mod site_overview;
 pub(crate) mod stores;

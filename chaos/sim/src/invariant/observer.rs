@@ -339,6 +339,7 @@ impl World {
             | Command::RemoveSecret(_)
             | Command::RecallGuests(_)
             | Command::RefuseJobs(_)
+            | Command::ReshapeJobs(_)
             | Command::EndAllocation(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)

@@ -29,6 +29,13 @@ pub(crate) async fn check(
     if let Err(refusal) = submit::check_data_sets(shared, request, &state, &spec) {
         return Ok(refused(&state, refusal));
     }
+    let spec = match submit::fitted(shared, request, &state, spec) {
+        Ok(spec) => spec,
+        Err(refusal) if refusal.code == FaultCode::InvalidArgument => {
+            return Ok(refused(&state, refusal));
+        }
+        Err(fault) => return Err(fault),
+    };
     let id = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
     let id = id.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
     let refusal = submit::check(shared, &state, &id, &spec).err();

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
-    State, account_of, account_remark, budget_remark, check_cpu_quota, check_data, cluster_remark,
-    cpu_remark, never, with_priority,
+    State, account_of, account_remark, budget_remark, check_cpu_quota, check_data, cpu_remark,
+    fit_to_site, never, script_remark, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -69,14 +69,21 @@ pub(crate) async fn submit(
     args: JobSubmit,
 ) -> Result<JobSubmitted, Fault> {
     let state = shared.group.state();
+    // Admission reports the error.
+    let fitted = fitted(shared, request, &state, args.spec.clone()).ok();
+    let fitted =
+        fitted.filter(|it| (it.is_cpu_only() || has_slurm_options(it)) && it.check().is_ok());
     // The remark names another account.
     let sees_all = request.principal()?.sees_all_accounts;
     let mut remark = if sees_all { account_remark(&state, &args.spec) } else { String::new() };
-    if remark.is_empty() && args.spec.is_cpu_only() && args.spec.check().is_ok() {
-        remark = shared.with_leader(|leader, _| cpu_remark(&state, leader, &args.spec))?;
+    if remark.is_empty()
+        && let Some(spec) = &fitted
+    {
+        remark = shared.with_leader(|leader, _| cpu_remark(&state, leader, spec))?;
     }
     let of_budget = budget_warning(shared, request.principal()?, &state, &args).unwrap_or_default();
-    let remarks = [remark, cluster_remark(&state, &args.spec), of_budget];
+    let of_script = fitted.map(|spec| script_remark(&state, &spec)).unwrap_or_default();
+    let remarks = [remark, of_script, of_budget];
     let remark = remarks.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ");
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     Ok(JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? })
@@ -252,7 +259,7 @@ async fn prepare(
         check_data_sets(shared, request, state, &spec)?;
     }
     let spec = with_priority(state, &submitter, Some(&id), spec);
-    let spec = with_known_options(state, spec);
+    let spec = fitted(shared, request, state, with_known_options(state, spec))?;
     let spec = if spec.files.is_some() {
         // Boxed, so that other submissions do not pay for its size.
         Box::pin(super::files::resolve_inputs(shared, request, state, &id, spec)).await?
@@ -266,6 +273,24 @@ async fn prepare(
     let jobs = (0..spec.array).map(|_| stamp(shared, at)).collect();
     let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };
     command_of(shared, request, state, &spec, admit).await
+}
+
+/// Resolves what a batch script leaves to the site.
+pub(super) fn fitted(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    spec: Arc<JobSpec>,
+) -> Result<Arc<JobSpec>, Fault> {
+    if !has_slurm_options(&spec) {
+        return Ok(spec);
+    }
+    let principal = request.principal()?;
+    shared.with_leader(|leader, now| fit_to_site(state, leader, now, principal, spec))?
+}
+
+fn has_slurm_options(spec: &JobSpec) -> bool {
+    spec.script.is_some() || spec.cluster.is_some()
 }
 
 /// Gives a repeated request the account of its jobs: the user's default may have changed since.

@@ -80,10 +80,11 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     Reply::Jobs { jobs: command.jobs.clone(), repeated: false }
 }
 
-/// True if the job was admitted by an equal request. A later change of its time limit is ignored.
+/// True if the job was admitted by an equal request. A later change of its time limit or shape is
+/// ignored.
 fn is_same_request(job: &Job, command: &AdmitJobs) -> bool {
-    let admitted = job.spec.with_script_number(0);
-    let requested = command.spec.with_script_number(0);
+    let admitted = super::reshape::like(&job.spec, &job.spec).with_script_number(0);
+    let requested = super::reshape::like(&command.spec, &job.spec).with_script_number(0);
     let is_same = admitted == requested
         || (job.is_limit_changed && admitted == requested.with_time_limit(job.spec.time_limit()));
     is_same && job.submitter == command.submitter

@@ -14,6 +14,8 @@ use super::placement::capacity::Capacity;
 use super::placement::capacity_summary::Summary;
 use super::placement::feasibility::{Inventory, UnmetRule};
 use super::placement::plan::PlanIndexes;
+use super::placement::shapes::ShapeSearch;
+use super::placement::sites::Sites;
 use super::queue::job_groups::JobGroups;
 use super::queue::lease_ends::LeaseEnds;
 use crate::state::State;
@@ -111,6 +113,18 @@ impl Indexes {
     /// The room for jobs without GPUs as of its last update; none if no such job was seen.
     pub(crate) fn cpu_capacity(&self) -> Option<&Capacity> {
         self.cpu_capacity.as_ref()
+    }
+
+    pub(crate) fn shape_search<'a>(
+        &'a mut self,
+        state: &'a State,
+        sites: &'a Sites<'a>,
+    ) -> ShapeSearch<'a> {
+        self.capacity.follow(state);
+        let capacity = &self.capacity;
+        let cpu_capacity = current_cpu_capacity(&mut self.cpu_capacity, state);
+        let own_sizes = [capacity.node_sizes(), cpu_capacity.node_sizes()].concat();
+        ShapeSearch { state, capacity, cpu_capacity, own_sizes, sites }
     }
 
     pub(crate) fn lease_ends(&self) -> &LeaseEnds {

@@ -22,6 +22,7 @@ use super::peers::hosts::TrackedHost;
 use super::placement::capacity::Capacity;
 use super::placement::dry_run::DryRun;
 use super::placement::feasibility::UnmetRule;
+use super::placement::shapes::ShapeOption;
 use super::placement::sites::cost::aged;
 use super::placement::sites::{PeerStatus, Sites};
 use super::queue::backfill::Backfill;
@@ -347,6 +348,17 @@ impl Leader {
     /// The rule that excludes the job from this site's nodes even if all were usable and empty.
     pub(crate) fn lack(&mut self, state: &State, spec: &JobSpec) -> Option<UnmetRule> {
         self.indexes.unmet_rule(state, spec)
+    }
+
+    /// The shapes that a batch script could have, the preferred one first.
+    pub(crate) fn shape_options(
+        &mut self,
+        now: Instant,
+        state: &State,
+        spec: &JobSpec,
+    ) -> Vec<ShapeOption> {
+        let sites = self.peers.sites(self.clock(now), state);
+        self.indexes.shape_search(state, &sites).options(spec)
     }
 
     /// Prepares a run of the planner for this job alone.

@@ -8,6 +8,7 @@ mod last_plan;
 mod recalls;
 mod repairs;
 mod unplaced_jobs;
+mod waiting_shapes;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -71,6 +72,7 @@ pub(crate) struct Scheduler {
     repairs: RepairPlanner,
     home_shares: HomeShares,
     files: Arc<FileLocations>,
+    shapes_reviewed_at: Option<Instant>,
     pub(super) engines: Engines,
 }
 
@@ -161,7 +163,6 @@ impl Scheduler {
         let unblocking = self.unblock(state, &inputs, &plan, nodes, &sites, &mut capacity);
         commands.extend(self.assign(at, &mut plan, peers));
         commands.extend(unblocking);
-        let Plan { waiting, waiting_cpu_jobs, waiting_for_engines, .. } = plan;
 
         let claims = self.preemption.claims();
         let call_backs = self.call_backs.propose(state, &inputs, claims, &mut capacity);
@@ -170,9 +171,12 @@ impl Scheduler {
         let unmet = self.lend(clock, state, &inputs, peers, &mut capacity, commands);
         drop(capacity);
 
+        let sites = peers.sites(clock, state);
+        commands.extend(self.review_shapes(now, state, &plan, &sites, indexes).into_commands());
+        let Plan { waiting, waiting_cpu_jobs, waiting_for_engines, .. } = plan;
+
         if plan.has_engines {
             let waiting = &self.pending_jobs.requests(state, &waiting_for_engines);
-            let sites = peers.sites(clock, state);
             commands.extend(self.engines.refuse(clock, state, waiting, &sites, indexes));
             let claims = self.preemption.claims().iter().chain(self.recalls.claims());
             let claiming = &claims.map(|claim| claim.job).collect::<Vec<_>>();
@@ -194,16 +198,17 @@ impl Scheduler {
         }
     }
 
-    /// Records what the plan has allocated, and moves its assignments into a command.
-    fn assign(&mut self, at: Timestamp, plan: &mut Plan, peers: &mut Peers) -> Option<Command> {
+    /// Records what the plan has allocated, and moves its assignments into commands.
+    fn assign(&mut self, at: Timestamp, plan: &mut Plan, peers: &mut Peers) -> Vec<Command> {
         self.unplaced.record_waits(plan);
         self.call_backs.set_aside = core::mem::take(&mut plan.set_aside);
         peers.record_planned_loans(plan.base, &plan.assignments);
         if plan.assignments.is_empty() {
-            return None;
+            return Vec::new();
         }
         let assignments = core::mem::take(&mut plan.assignments);
-        Some(Command::CommitPlan(CommitPlan { base: plan.base, assignments, at }))
+        let commit = Command::CommitPlan(CommitPlan { base: plan.base, assignments, at });
+        core::mem::take(&mut plan.reshapes).into_commands().chain([commit]).collect()
     }
 
     fn fair_share_inputs(

@@ -57,7 +57,7 @@ pub(crate) enum PodObstacle {
 impl PodObstacle {
     /// `spec` is a whole spec, or that of [`Job::placement_spec`].
     pub(crate) fn of(spec: &JobSpec) -> Option<Self> {
-        if spec.needs.exclusive {
+        if spec.needs.exclusive && !spec.is_exclusive_for_memory() {
             return Some(Self::Exclusive);
         }
         let container = spec.container.as_ref()?;
@@ -98,7 +98,8 @@ impl KnownEngine<'_> {
         if !spec.is_cpu_only() && !has_class {
             return Some(Mismatch::Class);
         }
-        if spec.gpus_per_node > engine.gpus_per_node {
+        let leaves_gpus = spec.takes_all_gpus() && spec.gpus_per_node < engine.gpus_per_node;
+        if spec.gpus_per_node > engine.gpus_per_node || leaves_gpus {
             return Some(Mismatch::Gpus);
         }
         if spec.nodes > engine.nodes_max {

@@ -83,22 +83,6 @@ pub fn account_remark(state: &State, spec: &JobSpec) -> String {
     })
 }
 
-/// A warning about Slurm options at a site where no engine reads them; empty for other jobs.
-#[must_use]
-pub fn cluster_remark(state: &State, spec: &JobSpec) -> String {
-    let mut engines = crate::rules::engines::known(state);
-    let is_read = engines.any(|engine| !engine.description.partition.is_empty());
-    let Some(options) = spec.cluster.as_ref().filter(|_| !is_read) else { return String::new() };
-    let named = [
-        ("--partition", &options.partition),
-        ("--account", &options.account),
-        ("--qos", &options.qos),
-        ("--constraint", &options.constraint),
-    ];
-    let given: Vec<&str> = named.iter().filter(|(_, it)| !it.is_empty()).map(|it| it.0).collect();
-    alloc::format!("ignored, because the site has no Slurm engine: {}", given.join(", "))
-}
-
 /// A warning about a job without GPUs that may wait at an idle site; empty for other jobs.
 #[must_use]
 pub fn cpu_remark(state: &State, leader: &mut Leader, spec: &JobSpec) -> String {

@@ -17,7 +17,7 @@ fn site() -> Site {
     Site::builder("berlin").version(ClusterVersion::FEATURES).build()
 }
 
-fn support_all_features(site: &mut Site, node: &str) {
+pub(super) fn support_all_features(site: &mut Site, node: &str) {
     let features = JobFeature::ALL.iter().map(|it| it.number()).collect();
     let node = node.parse().unwrap();
     let incarnation = Incarnation(1);

@@ -28,6 +28,7 @@ mod reservations;
 mod restarts;
 mod retries;
 mod script_commands;
+mod script_shapes;
 mod shared_gpus;
 mod sized_classes;
 mod spill;

@@ -213,7 +213,9 @@ impl Review<'_> {
     /// False if the job has changed, or if its quota has no room for the request.
     fn take_quota(&mut self, request: &NodeRequest, job: &Job) -> bool {
         let spec = job.spec();
-        if spec.time_limit != request.spec.shape.time_limit || self.state.is_blocked(job) {
+        let shape = request.spec.shape;
+        let is_resized = spec.nodes != shape.nodes || spec.gpus_per_node != shape.gpus_per_node;
+        if is_resized || spec.time_limit != shape.time_limit || self.state.is_blocked(job) {
             return false;
         }
         let Ok(closed) = self.result.quota.closed(self.state, job, &spec) else { return false };
@@ -231,7 +233,13 @@ impl Review<'_> {
         if self.state.peering(&home.site).is_paused() {
             return false;
         }
-        let mut demanded = self.peers.demand_of(&home.site).iter().flat_map(|it| &it.attempts);
+        let shape = request.spec.shape;
+        let mut demanded = self
+            .peers
+            .demand_of(&home.site)
+            .iter()
+            .filter(|it| it.nodes == shape.nodes && it.gpus_per_node == shape.gpus_per_node)
+            .flat_map(|it| &it.attempts);
         let is_demanded = demanded.any(|it| it.job == attempt.job && it.epoch == attempt.epoch);
         if is_demanded && home.suspicion.is_none() {
             tracked.unwanted_since = None;

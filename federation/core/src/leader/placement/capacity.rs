@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 
 use specs::id::{GpuClass, GpuIndex, NodeId};
 use specs::isolation::RunAs;
+use specs::job::script_resources::NodeSize;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::FreeNodes;
 use specs::unit::GpuCount;
@@ -266,7 +267,7 @@ impl Capacity {
             together: interner::together(needs),
             fill: interner::fill(needs),
             lent: false,
-            entire: false,
+            entire: spec.takes_all_gpus() && !spec.is_cpu_only(),
             account: spec.account.as_ref().filter(|_| needs.gpu_milli > 0).cloned(),
             network: NetworkUser::of(spec).filter(|_| self.separates_networks),
         })
@@ -377,6 +378,11 @@ impl Capacity {
         let (cpu_milli, memory_mib) = cpu_jobs::node_for_allowance(asked).numbers();
         self.index.could_hold(&on_unmixed_nodes(&ask))
             || self.index.could_hold(&Ask { cpu_milli, memory_mib, ..ask })
+    }
+
+    /// The sizes that nodes have or had. In the index for jobs without GPUs, no node has a GPU.
+    pub(crate) fn node_sizes(&self) -> Vec<NodeSize> {
+        self.index.node_sizes().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// True if a node may offer more GPUs later than it does now.

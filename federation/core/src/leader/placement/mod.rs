@@ -15,5 +15,6 @@ pub(crate) mod pending_jobs;
 pub(crate) mod plan;
 pub(crate) mod replacements;
 pub mod score;
+pub(crate) mod shapes;
 pub(crate) mod sites;
 pub(crate) mod spill;

@@ -10,6 +10,7 @@ use specs::codec::put_present;
 use specs::id::{Epoch, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
+use specs::job::script_resources::ScriptShape;
 use specs::unit::{Instant, Timestamp};
 
 use super::capacity::plan_view::AskKey;
@@ -69,6 +70,17 @@ impl PendingJob {
             packed: job.spec.clone(),
             excluded: Vec::new(),
             last_plan: 0,
+        }
+    }
+
+    /// The entry that the job would have with another shape.
+    pub(crate) fn with_shape(&self, job: &Job, shape: ScriptShape) -> Self {
+        let spec = Arc::new(self.spec.with_shape(shape));
+        Self {
+            ask: ask_of(job, &spec).into(),
+            charge: Charge::new(job, &spec, None),
+            spec,
+            ..self.clone()
         }
     }
 
@@ -165,6 +177,9 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     put_present(&spec.needs, 5, &mut bytes);
     for need in &spec.data {
         put_present(need, 6, &mut bytes);
+    }
+    if spec.takes_all_gpus() {
+        put_present(&true, 600, &mut bytes);
     }
     if spec.launch.has_host_network {
         put_present(&true, 410, &mut bytes);

@@ -12,16 +12,19 @@
 
 mod claimed_nodes;
 pub(crate) mod home_site;
+mod other_shapes;
 pub(crate) mod peer_sites;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::id::{Epoch, GpuClass, JobId, NodeId, Revision};
+use specs::job::script_resources::{NodeSize, ScriptShape};
 use specs::unit::{Millis, Timestamp};
 
 use super::capacity::plan_view::{AskKey, NodeFilter, PlanView};
 use super::pending_jobs::{PendingJobs, Request};
+use super::shapes::Reshapes;
 use super::sites::Sites;
 use crate::command::{Assignment, AssignmentPlace, LeasePlan};
 use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
@@ -46,6 +49,8 @@ pub(crate) struct Plan {
     /// The revision of the state that the plan was computed from.
     pub base: Revision,
     pub assignments: Vec<Assignment>,
+    /// The assigned jobs that change their shape first.
+    pub reshapes: Reshapes,
     /// Jobs with GPUs that wait for capacity, in queue order.
     pub waiting: Vec<JobId>,
     /// The same for jobs without GPUs. Nothing is preempted, reclaimed or borrowed for them.
@@ -132,9 +137,9 @@ pub(crate) fn plan(
             planner.hold_quota(job);
         }
         match decision {
-            Decision::Start { place, charge } => {
+            Decision::Start { place, charge, shape } => {
                 plan.record_wait(job, &place, &charge, inputs.at);
-                plan.assign(job, pending.spec.nodes, place);
+                plan.assign(request, shape, place);
                 queue.placed(&charge);
             }
             // These jobs do not wait for shared capacity, so no node is held, cleared or withheld
@@ -186,6 +191,8 @@ pub(crate) enum Decision {
     Start {
         place: AssignmentPlace,
         charge: Charge,
+        /// Present if a batch script starts with another shape than it has.
+        shape: Option<ScriptShape>,
     },
     Wait(WaitReason),
 }
@@ -222,6 +229,8 @@ pub(crate) struct Planner<'a, 'view> {
     peers: Option<PeerPlanner<'a>>,
     /// The claims on this site's nodes whose jobs the plan has not placed.
     repairs: Vec<&'a RepairClaim>,
+    /// None until a batch script does not fit.
+    node_sizes: Option<Vec<NodeSize>>,
 }
 
 impl<'a, 'view> Planner<'a, 'view> {
@@ -237,7 +246,16 @@ impl<'a, 'view> Planner<'a, 'view> {
         let quota_taken = PlannedUse::default();
         let repairs = inputs.repairs_at_home().collect();
         capacity.hold_claims(state, inputs.repairs_at_home());
-        Self { state, inputs, capacity, quota_taken, full: BTreeSet::new(), peers: None, repairs }
+        Self {
+            state,
+            inputs,
+            capacity,
+            quota_taken,
+            full: BTreeSet::new(),
+            peers: None,
+            repairs,
+            node_sizes: None,
+        }
     }
 
     /// A planner for jobs without GPUs, which leaves nodes to the jobs with GPUs that hold them.
@@ -267,6 +285,9 @@ impl<'a, 'view> Planner<'a, 'view> {
         let key = match self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec) {
             Ok(closed) => pending.key(closed),
             Err(limit) => {
+                if let Some(start) = self.place_with_other_shape(request) {
+                    return start;
+                }
                 // If nodes are held for the job, only this plan's own assignments exceed its quota.
                 self.hold_nodes(job.id);
                 return Decision::Wait(WaitReason::OverQuota(limit));
@@ -279,6 +300,9 @@ impl<'a, 'view> Planner<'a, 'view> {
         }
         if let Some((class, parts)) = self.place_at_home(request, &key) {
             return self.start(request, class, AssignmentPlace::Here(LeasePlan { parts }));
+        }
+        if let Some(start) = self.place_with_other_shape(request) {
+            return start;
         }
         if pending.spec.reservation.is_some() {
             return Decision::Wait(WaitReason::NoCapacityInReservation { closed: key.closed });
@@ -314,7 +338,7 @@ impl<'a, 'view> Planner<'a, 'view> {
     fn start(&mut self, request: Request<'_>, class: GpuClass, place: AssignmentPlace) -> Decision {
         let charge = request.pending.charge.of(class);
         self.quota_taken.take(&charge);
-        Decision::Start { place, charge }
+        Decision::Start { place, charge, shape: None }
     }
 }
 
@@ -323,7 +347,12 @@ impl Plan {
         self.assignments.len() >= ASSIGNMENTS_MAX || self.parts >= PARTS_MAX
     }
 
-    fn assign(&mut self, job: &Job, nodes: u32, place: AssignmentPlace) {
+    fn assign(&mut self, request: Request<'_>, shape: Option<ScriptShape>, place: AssignmentPlace) {
+        let job = request.job;
+        let nodes = shape.map_or(request.pending.spec.nodes, |shape| shape.nodes);
+        if let Some(shape) = shape {
+            self.reshapes.add(job.id, shape);
+        }
         self.parts += usize::try_from(nodes).unwrap_or(usize::MAX);
         self.assignments.push(Assignment { job: job.id, after: job.epoch, place });
     }

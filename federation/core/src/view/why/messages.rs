@@ -251,7 +251,11 @@ pub(super) fn never_met(rule: &UnmetRule, spec: &JobSpec) -> Reason {
                  site has {count}",
                 nodes(spec.nodes)
             ),
-            "no spec.placement.exclusive",
+            if spec.is_exclusive_for_memory() {
+                "an amount of memory in place of --mem=0, which takes the whole node"
+            } else {
+                "no spec.placement.exclusive"
+            },
         ),
         UnmetRule::Class { nodes: 0 } => has_no_class(spec),
         UnmetRule::Class { nodes } => {

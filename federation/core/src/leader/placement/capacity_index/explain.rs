@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use specs::job::script_resources::NodeSize;
+
 use super::bitset::{at, number};
 use super::choose::{ChosenNode, FoundNodes};
 use super::node_record::NodeRecord;
@@ -49,6 +51,15 @@ impl CapacityIndex {
     #[must_use]
     pub fn could_hold(&self, ask: &Ask) -> bool {
         ask.is_sound() && self.asked(ask).any(|class| self.never(class, ask).is_none())
+    }
+
+    /// The size of each kind of node.
+    pub(crate) fn node_sizes(&self) -> impl Iterator<Item = NodeSize> {
+        self.kinds.iter().map(|kind| NodeSize {
+            gpus: kind.gpus,
+            cpus: kind.cpu / 1_000,
+            memory_mib: kind.memory,
+        })
     }
 
     /// Why the request does not fit; none if it appears to fit without trying to allocate it.

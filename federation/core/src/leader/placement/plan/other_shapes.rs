@@ -1,0 +1,31 @@
+//! Starts a batch script on free nodes of its home that need another shape than it has.
+
+use super::{Decision, Planner};
+use crate::command::{AssignmentPlace, LeasePlan};
+use crate::leader::placement::pending_jobs::Request;
+use crate::rules::shapes;
+
+impl Planner<'_, '_> {
+    pub(super) fn place_with_other_shape(&mut self, request: Request<'_>) -> Option<Decision> {
+        let Request { job, pending } = request;
+        pending.spec.script_resources().filter(|_| shapes::may_change(self.state, job))?;
+        let sizes = self.node_sizes.get_or_insert_with(|| self.capacity.node_sizes());
+        for shape in shapes::on_sizes(&pending.spec, sizes) {
+            // Jobs without GPUs have a planner of their own.
+            let is_same_kind = (shape.gpus_per_node == 0) == pending.spec.is_cpu_only();
+            if !is_same_kind || !shapes::differ(shape, pending.spec.shape()) {
+                continue;
+            }
+            let pending = &pending.with_shape(job, shape);
+            let closed = self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec);
+            let Ok(closed) = closed else { continue };
+            let place = self.place_at_home(Request { job, pending }, &pending.key(closed));
+            let Some((class, parts)) = place else { continue };
+            let charge = pending.charge.of(class);
+            self.quota_taken.take(&charge);
+            let place = AssignmentPlace::Here(LeasePlan { parts });
+            return Some(Decision::Start { place, charge, shape: Some(shape) });
+        }
+        None
+    }
+}

@@ -1,0 +1,144 @@
+//! Fits a submission with Slurm's options to the site, and names what differs from Slurm.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::fault::{Fault, FaultCode};
+use specs::id::{NodeId, ReservationName};
+use specs::job::{JobSpec, host_list};
+use specs::unit::Instant;
+use specs::version::ClusterVersion;
+use specs::wire::engine::{ENGINE_ATTRIBUTE, SLURM_KIND};
+
+use crate::leader::Leader;
+use crate::leader::placement::shapes::ShapeProvider;
+use crate::rules::access::Principal;
+use crate::rules::engines;
+use crate::state::State;
+
+/// The spec with its first shape, and with the place that its reservation or node list selects. An
+/// invalid spec does not change.
+///
+/// # Errors
+/// A node list names one of the site's own nodes.
+pub fn fit_to_site(
+    state: &State,
+    leader: &mut Leader,
+    now: Instant,
+    principal: &Principal,
+    mut spec: Arc<JobSpec>,
+) -> Result<Arc<JobSpec>, Fault> {
+    if state.version < ClusterVersion::SLURM_COMMANDS || spec.check().is_err() {
+        return Ok(spec);
+    }
+    check_node_lists(state, &spec)?;
+    select_place(state, principal, Arc::make_mut(&mut spec));
+    if spec.script_resources().is_none() {
+        return Ok(spec);
+    }
+    let options = leader.shape_options(now, state, &spec);
+    // Nodes that are out of service may return.
+    let possible = options.iter().find(|option| {
+        option.provider != ShapeProvider::Unavailable
+            || super::why::never(state, leader, &spec.with_shape(option.shape)).is_empty()
+    });
+    // Otherwise the refusal describes the shape with the largest nodes.
+    let largest = options.iter().max_by_key(|option| option.shape.gpus_per_node);
+    let shape = possible.or(largest).map_or(spec.shape(), |option| option.shape);
+    Ok(Arc::new(spec.with_shape(shape)))
+}
+
+/// A note about what the site ignores or does differently; empty if there is nothing.
+#[must_use]
+pub fn script_remark(state: &State, spec: &JobSpec) -> String {
+    let mut remarks = Vec::new();
+    remarks.extend(ignored_options(state, spec));
+    remarks.extend(spec.script.as_ref().and_then(|script| script.difference(spec.shape())));
+    let takes_all = spec.takes_all_gpus() || spec.is_exclusive_for_memory();
+    let has_task_gpus = spec.script_resources().is_some_and(|it| it.gpus_per_task > 0);
+    if state.version < ClusterVersion::SLURM_COMMANDS && (takes_all || has_task_gpus) {
+        remarks.push(format!(
+            "below site version {}, --exclusive and --mem=0 add no resources, and tasks share GPUs",
+            ClusterVersion::SLURM_COMMANDS
+        ));
+    }
+    if spec.is_exclusive_for_memory()
+        && engines::known(state).any(|it| it.description.pods.is_some())
+    {
+        remarks.push("in a Kubernetes pod, --mem=0 gives the default memory".into());
+    }
+    remarks.join("; ")
+}
+
+fn has_slurm_engine(state: &State) -> bool {
+    engines::known(state).any(|engine| !engine.description.partition.is_empty())
+}
+
+fn ignored_options(state: &State, spec: &JobSpec) -> Option<String> {
+    let options = spec.cluster.as_ref().filter(|_| !has_slurm_engine(state))?;
+    let named = [
+        ("partition", &options.partition),
+        ("account", &options.account),
+        ("qos", &options.qos),
+        ("constraint", &options.constraint),
+    ];
+    let given = named.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| *name);
+    let names: Vec<&str> = given.chain(options.passed.keys().map(String::as_str)).collect();
+    Some(format!("ignored, because the site has no Slurm engine: --{}", names.join(", --")))
+}
+
+fn check_node_lists(state: &State, spec: &JobSpec) -> Result<(), Fault> {
+    let lists = spec.cluster.iter().flat_map(|options| options.node_lists());
+    let names = lists.flat_map(|list| host_list::expand(&ranges(list)));
+    let mut nodes = names.filter_map(|name| state.nodes.get(&NodeId::new(&name).ok()?));
+    let Some(node) = nodes.find(|node| node.is_permanent()) else { return Ok(()) };
+    let message = format!(
+        "--nodelist and --exclude select only machines of a Slurm engine, and `{}` is a node of \
+         the site itself",
+        node.id
+    );
+    Err(Fault::new(FaultCode::InvalidArgument, message)
+        .with_hint("select nodes by their attributes, or ask the operator to drain a faulty one"))
+}
+
+/// Splits Slurm's `a,n[1,3-4]` into `a`, `n1` and `n[3-4]`.
+fn ranges(list: &str) -> Vec<String> {
+    let mut ranges = Vec::new();
+    let mut is_in_brackets = false;
+    let items = list.split(|c| {
+        is_in_brackets = c == '[' || (is_in_brackets && c != ']');
+        c == ',' && !is_in_brackets
+    });
+    for item in items {
+        let (before, rest) = item.split_once('[').unwrap_or((item, "]"));
+        let (numbers, after) = rest.split_once(']').unwrap_or((rest, ""));
+        ranges.extend(numbers.split(',').map(|it| {
+            if it.contains('-') {
+                format!("{before}[{it}]{after}")
+            } else {
+                format!("{before}{it}{after}")
+            }
+        }));
+    }
+    ranges
+}
+
+/// A reservation of the site has precedence over one of a Slurm cluster.
+fn select_place(state: &State, principal: &Principal, spec: &mut JobSpec) {
+    let Some(options) = &mut spec.cluster else { return };
+    let named = options.passed.get("reservation").and_then(|it| ReservationName::new(it).ok());
+    let own = named.filter(|name| {
+        state.reservations.contains(name) && principal.check_reservation(state, name).is_ok()
+    });
+    spec.reservation = spec.reservation.take().or(own);
+    if spec.reservation.is_some() {
+        options.passed.remove("reservation");
+        spec.placement.spill = false;
+    } else if options.needs_cluster() && has_slurm_engine(state) {
+        spec.needs.0.attributes.insert(ENGINE_ATTRIBUTE.into(), SLURM_KIND.into());
+        spec.placement.spill = false;
+    }
+    spec.cluster.take_if(|options| options.is_empty());
+}
