@@ -20,6 +20,7 @@ mod repairs;
 pub(crate) mod reservations;
 mod restarts;
 pub(crate) mod resumable_jobs;
+mod script_shapes;
 pub(crate) mod time_limits;
 mod usage;
 mod workflows;
@@ -207,6 +208,9 @@ impl World {
                 let quota = cpu_jobs::quota(&mut self.rng_cpu_jobs);
                 self.propose_at_leader(site, quota);
             }
+        }
+        if self.sites[site].log.latest().version >= ClusterVersion::SLURM_COMMANDS {
+            script_shapes::draw(&mut self.rng_drivers, &mut spec);
         }
         self.draw_network(site, &mut spec);
         self.draw_image(site, &mut spec);

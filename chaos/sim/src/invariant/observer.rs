@@ -306,6 +306,7 @@ impl World {
             Command::RestartJob(_) | Command::RequeueJob(_) => (Mark::JobsRestarted, 1),
             Command::SetTimeLimit(_) => (Mark::LimitsChanged, 1),
             Command::SetSite(_) | Command::EndOldTerms(_) => (Mark::TermsChanged, 1),
+            Command::ReshapeJobs(it) => (Mark::JobsReshaped, it.jobs.len() as u64),
             Command::RemoveNode(_) | Command::FenceNode(_) => (Mark::NodesRemoved, 1),
             Command::EndReboot(_) => (Mark::RebootsEnded, 1),
             Command::EnrolNode(_) => (Mark::SharedTokensUsed, 1),
@@ -339,7 +340,6 @@ impl World {
             | Command::RemoveSecret(_)
             | Command::RecallGuests(_)
             | Command::RefuseJobs(_)
-            | Command::ReshapeJobs(_)
             | Command::EndAllocation(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)

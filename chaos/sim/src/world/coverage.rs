@@ -77,6 +77,7 @@ marks! {
     OwnCancels = "own_cancels",
     LimitsReached = "time_limits_reached",
     LimitsChanged = "time_limits_changed",
+    JobsReshaped = "jobs_reshaped",
     TermsChanged = "terms_changed",
     ProcessesStarted = "processes_started",
     GuestsStarted = "guests_started",
