@@ -64,6 +64,7 @@ SUITES = {
     "slurm-shared": isolated(Kind.UNITTEST, "slurm.test_shared", *SLURM, *programs("mariadbd slurmdbd")),
     "slurm-shapes": isolated(Kind.UNITTEST, "slurm.test_shapes", *SLURM, Program("cc")),
     "slurm-directives": isolated(Kind.UNITTEST, "slurm.test_directives", *SLURM),
+    "slurm-allocations": isolated(Kind.UNITTEST, "slurm.test_allocations", *SLURM),
     "slurm-exits": isolated(Kind.UNITTEST, "slurm.test_exits", *SLURM),
     "slurm-numbers": isolated(Kind.UNITTEST, "slurm.test_numbers"),
     "slurm-delivery": isolated(Kind.UNITTEST, "slurm.test_delivery", *SLURM),

@@ -1,0 +1,76 @@
+"""The resources and options of batch scripts that only the Slurm cluster can resolve."""
+
+from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, wait_for_file
+
+WAITS = "echo started >started; until [ -e done ]; do sleep 0.2; done"
+
+
+def submit(user: User, directives: str, body: str, *flags: str) -> str:
+    (user.home / "job.sbatch").write_text(f"#!/bin/bash\n#SBATCH {directives}\n{body}\n")
+    return user.run("job", "run", "-o", "name", *flags, "job.sbatch").strip()
+
+
+class Allocations(EngineTest):
+    def allocation(self, user: User, directives: str) -> list[str]:
+        """Runs a script, and returns the words with which Slurm describes its allocation."""
+        job = submit(user, directives, WAITS)
+        wait_for_file(user, user.home / "started")
+        [number] = self.cluster.jobs()
+        words = self.cluster.run("scontrol", "show", "job", number)
+        (user.home / "started").rename(user.home / "done")
+        self.assertEqual(user.wait(job)["exit_code"], 0)
+        (user.home / "done").unlink()
+        self.cluster.wait_until_idle()
+        return words
+
+    def test_slurm_allocates_what_the_script_asks_for(self) -> None:
+        site = self.found()
+        self.add_engine(site, "--sbatch-option=--exclude=n3")
+        user = User(site, "ada")
+        cases = {
+            "--gpus=8": ["NumNodes=2", "TresPerNode=gres:gpu:4"],
+            "--ntasks=16": ["NumNodes=2", "NumCPUs=16", "MinMemoryNode=0"],
+            "--exclusive": ["NumCPUs=8", "TresPerNode=gres:gpu:4"],
+            "--gpus=1 -c 2 --mem-per-cpu=300": ["NumCPUs=2", "MinMemoryNode=600M"],
+            "--gpus=1 --exclude=n[4-5] --hint=nomultithread": ["NodeList=n6"],
+            "--gpus=1 --nodelist=n5": ["NodeList=n5"],
+            "--nodelist=n4,n6": ["NodeList=n[4,6]"],
+        }
+        for directives, expected in cases.items():
+            with self.subTest(directives):
+                words = self.allocation(user, directives)
+                self.assertLessEqual(set(expected), set(words))
+
+    def test_a_reservation_of_slurm_is_used_and_an_unknown_name_ends_the_job(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        user = User(site, "ada")
+        name = "ReservationName=course"
+        self.cluster.run("scontrol", "create", name, "StartTime=now", "Duration=60", "Users=ada", "Nodes=n5")
+        self.addCleanup(self.cluster.run, "scontrol", "delete", name)
+        job = submit(user, "--gpus=1 --reservation=course", "hostname")
+        self.assertEqual(user.wait(job)["exit_code"], 0)
+        self.assertEqual(user.logs(job).split(), ["n5"])
+        mistakes = {
+            "--reservation=cuorse": "reservation is invalid",
+            "--nodelist=n99": "Invalid node name",
+            "--licenses=matlab": "Invalid license",
+        }
+        for directive, reason in mistakes.items():
+            with self.subTest(directive):
+                ended = user.wait(submit(user, f"--gpus=1 {directive}", "true"))
+                self.assertIn(reason, str(ended))
+        self.wait_until_released(site)
+
+    def test_totals_and_whole_nodes_spill_to_the_engine_of_a_peer(self) -> None:
+        host = self.found("--lend=all=16")
+        self.add_engine(host, "--guest-user=guest")
+        home = self.found()
+        home.join(host)
+        user = User(home, "ada")
+        for directives, nodes in {"--gpus=8": 2, "--exclusive --mem=0": 1}.items():
+            with self.subTest(directives):
+                home.wait_until("the engine's GPUs are known", lambda: "h100" in home.run("capacity"))
+                job = submit(user, directives, "echo $SLURM_NNODES $SLURM_GPUS_ON_NODE", "--upload=.")
+                self.assertEqual(user.wait(job)["exit_code"], 0)
+                self.assertEqual(user.logs(job).split(), [str(nodes), str(GPUS)])
