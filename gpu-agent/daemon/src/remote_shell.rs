@@ -1,6 +1,6 @@
 //! The remote shell of a gang: a program with the interface of `ssh HOST COMMAND`, which `mpirun`
 //! uses to start its daemons. Decision 0048 describes the protocol and its failures.
-//! Under the names `srun` and `scontrol`, it serves batch scripts.
+//! Under the names of Slurm's commands, it serves batch scripts.
 //!
 //! ```text
 //!   mpirun ─▶ spillway-rsh ──Unix socket──▶ own supervisor: hosts, port, gang key
@@ -19,9 +19,9 @@
 mod channel;
 mod client;
 mod save_barrier;
-mod scontrol;
 mod server;
 mod session;
+mod site_commands;
 mod srun;
 mod step_processes;
 mod step_scheduler;
@@ -31,9 +31,9 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use fabric_quic::env::Env;
+use federation_slurm::commands;
 
 pub use client::FAILURE;
-pub(crate) use scontrol::expand_hosts;
 pub(crate) use server::RemoteShellServer;
 pub(crate) use session::CommandContext;
 
@@ -41,17 +41,20 @@ pub(crate) use session::CommandContext;
 pub const PROGRAM: &str = crate::attempt::files::REMOTE_SHELL;
 /// The variable of a task that holds the path of the remote shell.
 pub(crate) const PATH_VARIABLE: &str = "SPILLWAY_RSH";
-/// The names under which it acts as a command of Slurm.
-pub(crate) const SLURM_COMMANDS: [&str; 2] = ["srun", "scontrol"];
-/// A first argument that gives one of those names, from a wrapper that cannot set the name itself.
+/// A first argument that gives a command's name, from a wrapper that cannot set the name itself.
 pub(crate) const NAME_OPTION: &str = "--as=";
 /// The exit code of Slurm's commands for their own errors.
 const SLURM_FAILURE: u8 = 1;
 
+/// The names under which the program acts as a command of Slurm.
+pub(crate) fn slurm_names() -> impl Iterator<Item = &'static str> {
+    commands::NAMES.into_iter().chain(["srun"])
+}
+
 /// The name of the command that the program acts as, if it was started under that path.
 #[must_use]
 pub fn program_name(path: &Path) -> Option<&'static str> {
-    SLURM_COMMANDS.into_iter().chain([PROGRAM]).find(|name| path.ends_with(name))
+    slurm_names().chain([PROGRAM]).find(|name| path.ends_with(name))
 }
 
 fn given_name(argument: &OsStr) -> Option<&'static str> {
@@ -65,7 +68,9 @@ pub fn run(env: &Env, name: &str, arguments: impl Iterator<Item = OsString>) -> 
     let name = given.as_deref().and_then(given_name).unwrap_or(name);
     let (ended, failure) = match name {
         "srun" => (Ok(srun::run(env, arguments)), SLURM_FAILURE),
-        "scontrol" => (scontrol::run(arguments), SLURM_FAILURE),
+        _ if commands::NAMES.contains(&name) => {
+            (site_commands::run(env, name, arguments), SLURM_FAILURE)
+        }
         _ => (client::run(env, arguments), FAILURE),
     };
     ended.unwrap_or_else(|message| {

@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use crate::attempt::files::REMOTE_SHELL;
-use crate::remote_shell::SLURM_COMMANDS;
+use crate::remote_shell::slurm_names;
 
 /// The folder in an attempt's directory that leads the script's `PATH`.
 pub(crate) const FOLDER: &str = "bin";
@@ -32,15 +32,14 @@ fi
 if [ -r "${SPILLWAY_BASH_ENV:-}" ]; then . "$SPILLWAY_BASH_ENV"; fi
 "#;
 /// Slurm's programs print a line that they cannot parse, and exit. They would wait for a missing file.
-const SLURM_CONF_TEXT: &str =
-    "Slurm does not know this Spillway job. Call the command by its name, without a path.\n";
+const SLURM_CONF_TEXT: &str = "Slurm does not know this Spillway job. Call srun, sbatch, squeue, scancel, sacct, sinfo and scontrol without a path. Other commands do not work here.\n";
 
 /// Creates the folder beside the remote shell in `directory`.
 pub(crate) fn write(directory: &Path) -> io::Result<()> {
     let folder = directory.join(FOLDER);
     fs::create_dir(&folder)?;
     fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
-    for name in SLURM_COMMANDS {
+    for name in slurm_names() {
         symlink(Path::new("..").join(REMOTE_SHELL), folder.join(name))?;
     }
     write_readable(&folder.join(BASH_ENV), BASH_ENV_TEXT)?;

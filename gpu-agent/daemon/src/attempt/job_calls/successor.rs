@@ -46,6 +46,7 @@ impl ParentJob {
     /// Returns the variables that the successor does not get because they contain a secret.
     pub(super) fn detach(&self, successor: &mut JobSpec) -> Result<Vec<String>, Fault> {
         self.check_workdir(successor)?;
+        self.restore_script_path(successor);
         let mut new_words =
             successor.command.iter().filter(|word| !self.spec.command.contains(word));
         if new_words.any(|word| word.len() >= DISTINCT_BYTES_MIN && self.has_secret(word)) {
@@ -79,6 +80,19 @@ impl ParentJob {
         // Each job of a chain may add the same folders again.
         let mut seen = BTreeSet::new();
         Some(folders.filter(|folder| seen.insert(*folder)).collect::<Vec<_>>().join(":"))
+    }
+
+    /// `sbatch "$0"` names this attempt's copy of the script. Scripts find their own folder through
+    /// the path that `scontrol show job` prints.
+    fn restore_script_path(&self, successor: &mut JobSpec) {
+        let Some((script, own)) = successor.script.as_mut().zip(self.spec.script.as_ref()) else {
+            return;
+        };
+        let path = Path::new(&script.path);
+        let is_private = path.starts_with(&self.attempts) || path.starts_with(WORK_FOLDER);
+        if is_private && path.file_name() == Path::new(&own.path).file_name() {
+            script.path.clone_from(&own.path);
+        }
     }
 
     fn has_secret(&self, text: &str) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use federation_slurm::hostlist::expand_hosts;
 use gpu_agent_core::allocations::ListedAllocation;
 use specs::fault::FaultCode;
 use specs::id::NodeRequestId;
@@ -11,7 +12,6 @@ use specs::wire::engine::{AllocationPhase, AllocationReport, Obstacle};
 use super::obstacles;
 use super::start_problem::StartProblem;
 use crate::engines::RequestNames;
-use crate::remote_shell::expand_hosts;
 
 const FIELDS: [&str; 9] = [
     "JobID",
