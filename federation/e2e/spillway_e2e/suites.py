@@ -67,6 +67,7 @@ SUITES = {
     "slurm-allocations": isolated(Kind.UNITTEST, "slurm.test_allocations", *SLURM),
     "slurm-exits": isolated(Kind.UNITTEST, "slurm.test_exits", *SLURM),
     "slurm-numbers": isolated(Kind.UNITTEST, "slurm.test_numbers"),
+    "slurm-chains": isolated(Kind.UNITTEST, "slurm.test_chains", *SLURM, *programs("podman runc busybox")),
     "slurm-delivery": isolated(Kind.UNITTEST, "slurm.test_delivery", *SLURM),
     "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),

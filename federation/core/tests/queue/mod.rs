@@ -14,6 +14,7 @@ mod fair_share;
 mod goodput;
 mod head_of_line;
 mod idle_grants;
+mod job_calls;
 mod launch;
 mod loan_cpu_memory;
 mod loan_requirements;

@@ -44,7 +44,7 @@ fn without_retries(nodes: u32) -> Site {
 }
 
 /// Ends the site's oldest lease, with one outcome for each rank.
-fn end_ranks(site: &mut Site, outcomes: &[Outcome]) {
+pub(crate) fn end_ranks(site: &mut Site, outcomes: &[Outcome]) {
     let lease = site.state.leases.values().next().unwrap().clone();
     for (part, outcome) in lease.parts.iter().zip(outcomes) {
         site.apply(Command::RecordParts(RecordParts {
