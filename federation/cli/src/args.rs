@@ -86,6 +86,11 @@ pub(crate) enum Command {
     /// Manage the tokens and keys that jobs get with `--secret`
     #[command(subcommand)]
     Secret(SecretCommand),
+    /// Install `sbatch`, `squeue` and Slurm's other commands as links to this program
+    SlurmCommands {
+        /// The directory for the links; it is created if necessary
+        dir: PathBuf,
+    },
     /// Set up single sign-on with OpenID Connect
     #[command(subcommand)]
     Sso(SsoCommand),

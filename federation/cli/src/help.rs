@@ -11,7 +11,7 @@ struct CommandGroup {
 const GROUPS: &[CommandGroup] = &[
     CommandGroup {
         heading: "Run jobs",
-        commands: &["job", "capacity", "secret", "registry", "web"],
+        commands: &["job", "capacity", "secret", "registry", "web", "slurm-commands"],
     },
     CommandGroup { heading: "Connect to a site", commands: &["login", "context"] },
     CommandGroup { heading: "Try Spillway", commands: &["demo", "simulate", "replay", "bench"] },
@@ -145,7 +145,7 @@ fn template(root: &Command) -> String {
         for name in group.commands {
             let about = root.find_subcommand(name).and_then(Command::get_about);
             let about = about.map(ToString::to_string).unwrap_or_default();
-            text += &format!("  {literal}{name:<12}{literal:#} {about}\n");
+            text += &format!("  {literal}{name:<14}{literal:#} {about}\n");
         }
         text += "\n";
     }

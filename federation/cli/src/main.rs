@@ -34,6 +34,7 @@ mod replay;
 mod reservation;
 mod simulate;
 mod site;
+mod slurm;
 mod store;
 mod usage;
 mod web;
@@ -56,7 +57,7 @@ use args::{Cli, Command};
 use context::renewal;
 use controller::{backup, doctor, init, serve, upgrade};
 use error::{Failure, Outcome};
-use options::{Format, FormatArgs};
+use options::{Format, FormatArgs, Global};
 use output::Terminal;
 use site::{capacity, lending, peering};
 use store::StoreCommand;
@@ -69,6 +70,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const LOG_VARIABLE: &str = "SPILLWAY_LOG";
 
 fn main() -> ExitCode {
+    if let Some(name) = slurm::invoked_name() {
+        return ExitCode::from(run_slurm_command(name));
+    }
     let line = job::input::mark_operands(env::args_os().collect());
     let Cli { global, command } =
         flag_file::parse_from(line).unwrap_or_else(|error| exit_with(&error));
@@ -95,6 +99,26 @@ fn main() -> ExitCode {
             ExitCode::from(failure.exit_code())
         }
     }
+}
+
+/// The arguments are those of Slurm's command, so only variables select the context.
+fn run_slurm_command(name: &str) -> u8 {
+    let global = Global {
+        context: env::var("SPILLWAY_CONTEXT").ok().filter(|name| !name.is_empty()),
+        server: Vec::new(),
+        timeout: Some(slurm::PATIENCE),
+        stale: false,
+        config: env_path("SPILLWAY_CONFIG"),
+    };
+    let terminal = Terminal { is_stdout: false, is_stderr: false, is_coloured: false };
+    let outcome = Env::configured().map_err(Failure::from).and_then(|env| {
+        let app = App::new(env, global, terminal, env_path("XDG_CONFIG_HOME"), env_path("HOME"));
+        slurm::run(&app, name)
+    });
+    outcome.unwrap_or_else(|failure| {
+        output::failure(&failure, terminal);
+        failure.exit_code()
+    })
 }
 
 /// Prints the help or the usage error, without a token that it quotes, and exits.
@@ -187,12 +211,7 @@ fn start(app: &App, command: Command) -> Outcome<()> {
 
 async fn run(app: &App, command: Command) -> Outcome<()> {
     if renewal::needs_credentials(&command) {
-        if let Some(token) = token_from_environment(app) {
-            app.use_token(Box::pin(login::with_reusable_token(app, &token)).await);
-        } else {
-            context::relocate_all_credentials(app);
-            renewal::renew_if_due(app).await;
-        }
+        Box::pin(login::prepare_credentials(app)).await;
     }
     match command {
         Command::Demo(args) => Box::pin(demo::run(app, args)).await,
@@ -229,19 +248,10 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Replay(command) => replay::run(app, command),
         Command::Context(command) => context::run(app, command),
         Command::Completion { shell } => completion(shell),
+        Command::SlurmCommands { dir } => slurm::links::install(&dir),
         Command::Manual { dir } => manual(&dir),
         Command::Version(format) => version(app, format),
     }
-}
-
-/// The value of `SPILLWAY_TOKEN`, unless `--context` on the command line overrides it.
-fn token_from_environment(app: &App) -> Option<String> {
-    let context = &app.global().context;
-    if context.is_some() && *context != env::var("SPILLWAY_CONTEXT").ok() {
-        return None;
-    }
-    let token = env::var_os(context::TOKEN_VARIABLE)?;
-    Some(token.to_string_lossy().into_owned())
 }
 
 fn completion(shell: clap_complete::Shell) -> Outcome<()> {

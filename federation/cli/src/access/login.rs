@@ -163,8 +163,28 @@ fn remove_pending_key(dir: &Path, stem: &str) {
     let _ = fs::remove_dir(dir);
 }
 
+/// Logs in with `SPILLWAY_TOKEN`, or else renews the context's credentials if they are due.
+pub(crate) async fn prepare_credentials(app: &App) {
+    if let Some(token) = token_from_environment(app) {
+        app.use_token(Box::pin(with_reusable_token(app, &token)).await);
+    } else {
+        context::relocate_all_credentials(app);
+        context::renewal::renew_if_due(app).await;
+    }
+}
+
+/// The value of `SPILLWAY_TOKEN`, unless `--context` on the command line overrides it.
+fn token_from_environment(app: &App) -> Option<String> {
+    let context = &app.global().context;
+    if context.is_some() && *context != std::env::var("SPILLWAY_CONTEXT").ok() {
+        return None;
+    }
+    let token = std::env::var_os(TOKEN_VARIABLE)?;
+    Some(token.to_string_lossy().into_owned())
+}
+
 /// Exchanges a reusable token for a certificate that exists only in memory.
-pub(crate) async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
+async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
     // A pipeline whose secret is missing must not act with the rights of a context.
     if text.is_empty() {
         return Err(Fault::new(FaultCode::TokenInvalid, format!("{TOKEN_VARIABLE} is empty"))

@@ -32,6 +32,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Usage(UsageCommand::Verify { .. })
         | Command::Completion { .. }
         | Command::Manual { .. }
+        | Command::SlurmCommands { .. }
         | Command::Version(_) => false,
         Command::Controller(_)
         | Command::Backup(_)

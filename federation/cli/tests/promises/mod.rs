@@ -51,6 +51,7 @@ mod secrets;
 mod sessions;
 mod settings_files;
 mod setup;
+mod slurm_commands;
 mod tenants;
 mod usage;
 mod verified_proofs;

@@ -249,6 +249,16 @@ impl Client {
         decode(R::METHOD, &self.change(R::METHOD, request.encode()).await?)
     }
 
+    /// Like [`Client::call`], for a request that is encoded already. The answer is never stale.
+    pub async fn call_encoded(&mut self, method: Method, body: Vec<u8>) -> ClientResult<Vec<u8>> {
+        let answer = if method.changes_state() {
+            self.change(method, body).await?
+        } else {
+            self.send(method, body, Effect::Reads, Millis::ZERO, TRY_SPAN).await?
+        };
+        Ok(answer.into())
+    }
+
     /// Like [`Client::call`], for a request that changes nothing whatever its method: a dry run.
     pub async fn query<R: Rpc>(&mut self, rpc: R, request: &R::Request) -> ClientResult<R::Answer> {
         if !self.is_stale {
