@@ -43,6 +43,7 @@ def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
 
 TRAINERS = Variable("TRAINERS", "bin/torchrun")
 SLURM = programs("munged sbatch slurmctld slurmd")
+SLURM_TOOLS = Variable("SLURM_TOOLS", "bin/snakemake")
 KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/coredns"), Program("containerd")]
 CONTAINERS: list[Need] = [Root(), *programs("podman runc")]
 SLOW_LINK: list[Need] = [Root(), *programs("ip nft rustc")]
@@ -70,6 +71,10 @@ SUITES = {
     "slurm-chains": isolated(Kind.UNITTEST, "slurm.test_chains", *SLURM, *programs("podman runc busybox")),
     "slurm-delivery": isolated(Kind.UNITTEST, "slurm.test_delivery", *SLURM),
     "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
+    "slurm-tools": isolated(Kind.UNITTEST, "slurm_tools.test_nodes", SLURM_TOOLS),
+    "slurm-tools-engine": isolated(
+        Kind.UNITTEST, "slurm_tools.test_engine", *SLURM, *programs("mariadbd slurmdbd"), SLURM_TOOLS
+    ),
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
     "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
     "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
