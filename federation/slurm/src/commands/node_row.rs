@@ -184,8 +184,8 @@ impl MachineState {
 }
 
 impl NodeRow {
-    /// The named partitions, or else the default one and those of the engines. Each has the machines
-    /// that take its jobs.
+    /// The named partitions, or else the default one and those of the engines. Each has the
+    /// machines that take its jobs.
     pub(super) fn partitions(machines: &[Machine], mut names: Vec<String>) -> Vec<Self> {
         if names.is_empty() {
             let of_engines: BTreeSet<&String> = machines.iter().map(|it| &it.partition).collect();

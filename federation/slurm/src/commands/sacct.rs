@@ -54,7 +54,8 @@ pub(super) const COMMAND: SlurmCommand = SlurmCommand {
 
 const DEFAULT_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF_FORMAT: &str = "JobID,State,ExitCode";
-const LONG_FORMAT: &str = "JobID,JobIDRaw,JobName,Partition,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES";
+const LONG_FORMAT: &str = "JobID,JobIDRaw,JobName,Partition,NTasks,AllocCPUS,Elapsed,\
+    State,ExitCode,ReqMem,ReqTRES,AllocTRES";
 
 /// An abbreviation selects the first field that it matches.
 const FIELDS: &[AccountingField<JobRow>] = &[
