@@ -158,15 +158,12 @@ impl BatchScript {
         let tasks = self.task_count(nodes).map_or(0, |tasks| tasks.div_ceil(nodes));
         let gpus =
             directives.gpus.div_ceil(nodes).max(directives.gpus_per_node).max(self.gpus_for(tasks));
-        let cpus_of_tasks = if directives.overcommits {
-            tasks.min(1)
-        } else {
-            tasks.saturating_mul(self.cpus_per_task.max(1)).max(self.tasks_per_node)
-        };
-        let cpus = cpus_of_tasks
-            .max(self.cpus_per_task)
-            .max(gpus.saturating_mul(directives.cpus_per_gpu))
-            .max(directives.cpus_min);
+        // Slurm allocates a CPU for each of --ntasks-per-node, unless it has dropped nodes.
+        let slots = if nodes < directives.nodes_min { 0 } else { self.tasks_per_node };
+        let of_tasks = tasks.saturating_mul(self.cpus_per_task.max(1)).max(slots);
+        let unshared = of_tasks.max(gpus.saturating_mul(directives.cpus_per_gpu));
+        let needed = if directives.overcommits { unshared.min(1) } else { unshared };
+        let cpus = needed.max(self.cpus_per_task).max(directives.cpus_min);
         ScriptShape {
             nodes,
             gpus_per_node: gpus,
@@ -185,12 +182,18 @@ impl BatchScript {
     fn gpu_difference(&self, shape: ScriptShape) -> Option<String> {
         let ScriptShape { nodes, gpus_per_node, .. } = shape;
         let directives = self.directives();
-        if nodes <= 1 || directives.gpus_per_node > 0 || directives.is_exclusive {
+        if nodes <= 1 || directives.gpus_per_node > 0 {
             return None;
         }
         let of_tasks = self.gpus_for(self.task_count(nodes).unwrap_or(0));
         let requested = directives.gpus.max(of_tasks);
         let total = gpus_per_node.saturating_mul(nodes);
+        if directives.is_exclusive {
+            return (nodes.max(of_tasks) < requested && requested < total).then(|| {
+                "the GPUs per node are even in a step, where Slurm may divide --gpus unevenly"
+                    .into()
+            });
+        }
         if total > requested {
             return Some(format!(
                 "the GPUs per node are {gpus_per_node} on all {nodes} nodes, so the job has {total} \
@@ -215,25 +218,35 @@ impl BatchScript {
     }
 
     fn task_difference(&self, nodes: u32) -> Option<String> {
-        let named_nodes = self.directives().nodes_min.max(1);
+        let directives = self.directives();
         let tasks = self.task_count(nodes)?;
-        let of_slurm = self.task_count(named_nodes)?;
+        let names_gpus = directives.gpus > 0 || directives.gpus_per_node > 0;
+        if self.tasks > 0 && directives.tasks_per_gpu > 0 && names_gpus {
+            return Some(format!(
+                "the number of tasks is {tasks}, where Slurm 22.05 may derive it from --ntasks-per-gpu"
+            ));
+        }
+        let of_slurm = self.task_count(directives.nodes_min.max(1))?;
         (tasks > of_slurm).then(|| {
             format!("the number of tasks is {tasks} for {nodes} nodes, where Slurm 22.05 counts {of_slurm}")
         })
     }
 
-    /// Slurm 22.05 disregards --cpus-per-task for tasks whose number follows from the GPUs.
     fn cpu_difference(&self, shape: ScriptShape) -> Option<String> {
-        let is_derived = self.tasks == 0 && self.tasks_per_node == 0;
-        let has_several = self.task_count(shape.nodes)? > shape.nodes;
-        (is_derived && has_several && self.cpus_per_task > 1).then(|| {
-            format!(
-                "the CPUs per node are {}, where Slurm 22.05 may allocate too few for the tasks \
-                 without --ntasks",
-                shape.cpus
-            )
-        })
+        let directives = self.directives();
+        let tasks = self.task_count(shape.nodes)?;
+        let follow_from_gpus = self.tasks == 0 && self.tasks_per_node == 0 && tasks > shape.nodes;
+        let option = if follow_from_gpus && self.cpus_per_task > 1 {
+            "--cpus-per-task without --ntasks"
+        } else if directives.cpus_min == shape.cpus && shape.gpus_per_node > 0 {
+            "--mincpus in a job with GPUs"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "the CPUs per node are {}, where Slurm 22.05 may disregard {option}",
+            shape.cpus
+        ))
     }
 }
 
