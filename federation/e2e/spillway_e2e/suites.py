@@ -44,6 +44,7 @@ def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
 TRAINERS = Variable("TRAINERS", "bin/torchrun")
 SLURM = programs("munged sbatch slurmctld slurmd")
 SLURM_TOOLS = Variable("SLURM_TOOLS", "bin/snakemake")
+REGISTRY = programs("podman runc skopeo docker-registry busybox")
 KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/coredns"), Program("containerd")]
 CONTAINERS: list[Need] = [Root(), *programs("podman runc")]
 SLOW_LINK: list[Need] = [Root(), *programs("ip nft rustc")]
@@ -54,7 +55,7 @@ SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
-    "networks": isolated(Kind.UNITTEST, "networks", *programs("nft podman runc skopeo docker-registry busybox")),
+    "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),
     "released-ec198d7": Suite(
@@ -74,6 +75,11 @@ SUITES = {
     "slurm-tools": isolated(Kind.UNITTEST, "slurm_tools.test_nodes", SLURM_TOOLS),
     "slurm-tools-engine": isolated(
         Kind.UNITTEST, "slurm_tools.test_engine", *SLURM, *programs("mariadbd slurmdbd"), SLURM_TOOLS
+    ),
+    "slurm-containers": isolated(Kind.UNITTEST, "slurm.test_containers", *SLURM, *REGISTRY),
+    "slurm-mpi": isolated(Kind.UNITTEST, "slurm.test_mpi", *SLURM, *REGISTRY, TRAINERS),
+    "slurm-pyxis": isolated(
+        Kind.UNITTEST, "slurm.test_pyxis", *SLURM, *programs("busybox enroot mksquashfs"), Variable("PYXIS")
     ),
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
     "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
