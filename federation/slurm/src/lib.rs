@@ -5,6 +5,7 @@ pub mod getopt;
 pub mod hostlist;
 pub mod options;
 pub mod script;
+pub mod pyxis;
 pub mod step;
 pub mod values;
 pub mod variables;

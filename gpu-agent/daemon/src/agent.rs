@@ -484,6 +484,7 @@ impl Agent {
             isolation: None,
             container,
             is_probe: false,
+            step_containers: None,
         };
         self.store.handle_start(&assignment);
         self.running.start(assignment, download);

@@ -23,6 +23,7 @@ pub(crate) mod refusal;
 pub(crate) mod secrets;
 pub(crate) mod session_children;
 pub(crate) mod slurm_commands;
+pub(crate) mod slurm_tasks;
 mod socket_file;
 pub(crate) mod supervisor;
 pub(crate) mod task_context;

@@ -9,8 +9,8 @@
 //!
 //! # Invariants
 //! * A command runs only for a client that has the attempt's gang key, and at most once.
-//! * A supervisor gives the key only to its own descendants. The key is in no file and no
-//!   environment.
+//! * A supervisor gives the key only to its own descendants, and to the tasks that Slurm starts for
+//!   them. The key is in no file and no environment.
 //! * A command is a child of the supervisor, so signals and fencing apply to it as to a task.
 //!
 //! Deliberately absent: agents and controllers, which may restart at any time; terminals;
@@ -18,12 +18,14 @@
 
 mod channel;
 mod client;
+mod container_session;
 mod save_barrier;
 mod server;
 mod session;
 mod site_commands;
 mod srun;
 mod step_processes;
+mod step_runtime;
 mod step_scheduler;
 
 use std::ffi::{OsStr, OsString};

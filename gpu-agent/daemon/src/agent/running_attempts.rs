@@ -87,6 +87,7 @@ impl RunningAttempts {
 
     pub(super) fn start(&mut self, mut assignment: Assignment, download: Option<Download>) {
         assignment.isolation = self.isolator.plan(&assignment);
+        self.containers.plan_steps(&mut assignment);
         assignment.orders.network =
             self.isolator.networks().and_then(|it| it.access(assignment.lease));
         if assignment.isolation.is_some() {

@@ -31,6 +31,7 @@ pub(crate) mod network;
 pub(crate) mod sandbox;
 mod seccomp;
 pub(crate) mod spare;
+pub(crate) mod step_containers;
 pub(crate) mod systemd_unit;
 pub(crate) mod user;
 pub(crate) mod user_cache;

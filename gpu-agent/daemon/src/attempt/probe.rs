@@ -120,6 +120,7 @@ impl ProbePlanner<'_> {
             isolation: None,
             container,
             is_probe: true,
+            step_containers: None,
             allocation: None,
         };
         assignment.isolation = self.isolator.plan(&assignment);

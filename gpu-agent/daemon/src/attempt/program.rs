@@ -5,13 +5,19 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
+use std::sync::LazyLock;
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+
+use crate::attempt::session_children::SessionChildren;
 
 /// The search path if the agent has none.
 pub(crate) const PATH_DEFAULT: &str =
@@ -19,12 +25,19 @@ pub(crate) const PATH_DEFAULT: &str =
 /// The longest wait of [`RunningProgram::poll`].
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 200_000_000 };
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
+/// How long the thread that has reaped a program may take to report its exit code.
+const REPORT_SPAN: Duration = Duration::from_secs(10);
+
+/// While tasks run, a supervisor's main thread reaps all children, and reports their exits here.
+pub(crate) static PROGRAMS: LazyLock<SessionChildren> = LazyLock::new(SessionChildren::default);
 
 /// A child whose output is collected in memory, so that a full disk loses no error message.
 /// Dropping it kills its process group.
 pub(crate) struct RunningProgram {
     child: Child,
-    exit: OwnedFd,
+    /// None if the child was reaped before this could be opened.
+    exit: Option<OwnedFd>,
+    reported_code: Receiver<i32>,
     stdout: File,
     stderr: File,
 }
@@ -53,9 +66,13 @@ impl RunningProgram {
         let stdout = memory_file()?;
         let stderr = memory_file()?;
         command.stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).process_group(0);
-        let child = command.spawn()?;
-        let exit = pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?;
-        Ok(Self { child, exit, stdout, stderr })
+        let (sender, reported_code) = mpsc::channel();
+        let child = PROGRAMS.spawn(command, sender)?;
+        let exit = match pidfd_open(Pid::from_child(&child), PidfdFlags::empty()) {
+            Err(Errno::SRCH) => None,
+            opened => Some(opened?),
+        };
+        Ok(Self { child, exit, reported_code, stdout, stderr })
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -69,9 +86,18 @@ impl RunningProgram {
 
     /// Waits briefly. None if the program still runs.
     pub(crate) fn poll(&mut self) -> io::Result<Option<ProgramOutput>> {
-        // A signal only shortens the wait.
-        let _ = poll(&mut [PollFd::new(&self.exit, PollFlags::IN)], Some(&POLL_INTERVAL));
-        let Some(status) = self.child.try_wait()? else { return Ok(None) };
+        if let Some(exit) = &self.exit {
+            // A signal only shortens the wait.
+            let _ = poll(&mut [PollFd::new(exit, PollFlags::IN)], Some(&POLL_INTERVAL));
+        }
+        let status = match self.child.try_wait() {
+            Ok(Some(status)) => status,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                let code = self.reported_code.recv_timeout(REPORT_SPAN).map_err(|_| error)?;
+                ExitStatus::from_raw(code << 8)
+            }
+        };
         Ok(Some(ProgramOutput { status, stdout: read(&self.stdout)?, stderr: read(&self.stderr)? }))
     }
 
@@ -93,6 +119,7 @@ impl Drop for RunningProgram {
             let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
             let _ = self.child.wait();
         }
+        PROGRAMS.forget(Pid::from_child(&self.child));
     }
 }
 

@@ -51,6 +51,17 @@ specs::message! {
         15 => is_probe: bool,
         /// Present on a temporary node, where SIGTERM evicts the attempt.
         16 => allocation: Option<AllocationPlan>,
+        /// Present for a batch script.
+        680 => step_containers: Option<Box<StepContainerPlans>>,
+    }
+
+    /// The node's settings for the containers of a script's steps.
+    #[derive(Default)]
+    pub struct StepContainerPlans {
+        /// Why the plans are absent, with advice.
+        1 => obstacle: String,
+        2 => for_root: Option<ContainerPlan>,
+        3 => for_user: Option<ContainerPlan>,
     }
 
     /// The allocation that a temporary node runs in. The times are absent without a time limit.

@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use std::sync::mpsc::Sender;
 
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 const SPAWN_TRIES: usize = 3;
 
@@ -69,11 +69,20 @@ impl SessionChildren {
     /// Signals the process group of a child that is still running. While the attempt is being
     /// stopped, only the supervisor sends signals.
     pub(crate) fn signal(&self, child: Pid, number: i32) {
+        self.send(child, number, kill_process_group);
+    }
+
+    /// As [`Self::signal`], without the other processes of the group.
+    pub(crate) fn signal_alone(&self, child: Pid, number: i32) {
+        self.send(child, number, kill_process);
+    }
+
+    fn send(&self, child: Pid, number: i32, kill: fn(Pid, Signal) -> rustix::io::Result<()>) {
         let table = self.0.lock();
         let is_running = !table.is_closed && table.waiting.contains_key(&child.as_raw_pid());
         if let Some(signal) = Signal::from_named_raw(number).filter(|_| is_running) {
             // It may have exited a moment ago.
-            let _ = kill_process_group(child, signal);
+            let _ = kill(child, signal);
         }
     }
 
@@ -83,6 +92,11 @@ impl SessionChildren {
         for child in children.into_iter().filter_map(Pid::from_raw) {
             self.signal(child, number);
         }
+    }
+
+    /// Removes a child whose exit code is not needed.
+    pub(crate) fn forget(&self, child: Pid) {
+        self.0.lock().waiting.remove(&child.as_raw_pid());
     }
 
     /// Refuses further spawns.

@@ -17,6 +17,8 @@ use specs::job::batch_script::BatchScript;
 use specs::job::host_list;
 use specs::unit::Millis;
 
+use crate::attempt::isolation::entry::ProcessSettings;
+use crate::attempt::isolation::step_containers::ContainerRequest;
 use crate::attempt::protocol::{Inbox, frame};
 
 /// A node that does not answer for so long counts as lost.
@@ -45,6 +47,20 @@ specs::message! {
         2 => value: Blob,
     }
 
+    /// The program that a relay runs in its step's container.
+    pub struct ContainerTask {
+        /// As in the step's `ContainerRequest`.
+        1 => key: u64,
+        2 => command: Vec<Blob>,
+        /// The image's variables replace these.
+        3 => defaults: Vec<Variable>,
+        4 => variables: Vec<Variable>,
+        5 => uses_entry_point: bool,
+        6 => is_script: bool,
+        7 => settings: ProcessSettings,
+    }
+
+    #[derive(Default)]
     pub struct RemoteCommand {
         1 => line: Blob,
         /// These replace variables of the remote node's task environment.
@@ -113,10 +129,21 @@ specs::choice! {
         662 => QueueFull(Heartbeat),
         /// In place of a command: the server kills the step's processes, and then sends `Exit`.
         663 => EndStep(StepNumber),
+        /// In place of a command. The container lasts until the client disconnects.
+        680 => OpenContainer(ContainerRequest),
+        /// The answer to that, with the id of the image.
+        681 => ContainerReady(Chunk),
+        /// In place of a command.
+        682 => ContainerTask(ContainerTask),
     }
 }
 
 impl GangAccess {
+    pub(super) fn task_variable(&self, name: &str) -> Option<&OsStr> {
+        let found = self.task_variables.iter().find(|it| it.name.0 == name.as_bytes())?;
+        Some(OsStr::from_bytes(&found.value.0))
+    }
+
     pub(super) fn step_job(&self) -> StepJob {
         let variables = self.task_variables.iter().filter_map(|Variable { name, value }| {
             String::from_utf8(name.0.clone()).ok().zip(String::from_utf8(value.0.clone()).ok())
@@ -236,6 +263,10 @@ pub(super) struct PacketReceiver {
 }
 
 impl PacketReceiver {
+    pub(super) fn set_timeout(&self, span: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(span))
+    }
+
     /// # Errors
     /// `InvalidData` for a packet without the right tag. `WouldBlock` after the stream's read
     /// timeout; the call may then be repeated.

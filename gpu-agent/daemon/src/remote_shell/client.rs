@@ -224,6 +224,9 @@ pub(super) fn copy_output(
             | Packet::StartStep(_)
             | Packet::StepGranted(_)
             | Packet::QueueFull(_)
+            | Packet::OpenContainer(_)
+            | Packet::ContainerReady(_)
+            | Packet::ContainerTask(_)
             | Packet::EndStep(_) => {}
         }
     }

@@ -19,6 +19,7 @@ use specs::wire::agent::Launch;
 
 use super::PROGRAM;
 use super::channel::{Channel, GangAccess, Heartbeat, Packet, Side, Variable};
+use super::container_session;
 use super::save_barrier::SaveBarrier;
 use super::session::{self, CommandContext};
 use super::step_processes::StepProcesses;
@@ -132,6 +133,7 @@ impl RemoteShellServer {
     /// The supervisor has reaped a child that is not a task.
     pub(crate) fn handle_exit(&self, pid: i32, code: i32) {
         self.shared.children.handle_exit(pid, code);
+        self.shared.context.containers.programs.handle_exit(pid, code);
     }
 
     /// Signals the commands on this node, which include the tasks of `srun`.
@@ -141,11 +143,12 @@ impl RemoteShellServer {
 
     pub(crate) fn refuse_commands(&self) {
         self.shared.children.close();
+        self.shared.context.containers.programs.close();
     }
 
     /// True while a process may still appear that a kill would miss.
     pub(crate) fn is_spawning(&self) -> bool {
-        self.shared.children.is_spawning()
+        self.shared.children.is_spawning() || self.shared.context.containers.is_busy()
     }
 
     /// Reports to the other nodes whether the trainers of this stopping node have exited.
@@ -172,7 +175,11 @@ impl Drop for RemoteShellServer {
 
 impl ServerState {
     fn send_access(&self, mut stream: UnixStream) -> io::Result<()> {
-        if !process_table::is_own_descendant(getsockopt(&stream, PeerCredentials)?.pid()) {
+        let peer = getsockopt(&stream, PeerCredentials)?;
+        // On an engine, the supervisor's user is the job's own.
+        let is_slurm_task = peer.uid() == rustix::process::geteuid().as_raw()
+            && self.context.slurm_marks.as_ref().is_some_and(|it| it.match_process(peer.pid()));
+        if !is_slurm_task && !process_table::is_own_descendant(peer.pid()) {
             return Ok(());
         }
         stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
@@ -199,6 +206,12 @@ impl ServerState {
         }
         if let Packet::EndStep(step) = request {
             return self.steps.serve_end(channel.sender, step.id);
+        }
+        if let Packet::OpenContainer(container) = request {
+            return container_session::hold(channel, &container, &self.context);
+        }
+        if let Packet::ContainerTask(task) = request {
+            return container_session::run(channel, &task, &self.context);
         }
         let Packet::Command(command) = request else { return Ok(()) };
         session::run(channel, &command, &self.context, &self.children, &self.steps)

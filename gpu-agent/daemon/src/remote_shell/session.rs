@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal};
 
 use super::PATH_VARIABLE;
 use super::channel::{
@@ -21,11 +21,13 @@ use super::channel::{
     Variable,
 };
 use super::step_processes::StepProcesses;
+use crate::attempt::isolation::step_containers::StepContainers;
 use crate::attempt::job_calls::JobCallRelay;
+use crate::attempt::process_table::Marks;
 use crate::attempt::session_children::SessionChildren;
 use crate::attempt::task_context::TaskContext;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most output of each stream that is logged after the client has disconnected.
 const LOGGED_BYTES_MAX: u64 = 1 << 20;
 
@@ -36,6 +38,9 @@ pub(crate) struct CommandContext {
     pub(crate) stderr: File,
     /// Present for a batch script.
     pub(crate) calls: Option<JobCallRelay>,
+    pub(crate) containers: StepContainers,
+    /// Present if a Slurm cluster may start tasks of the attempt.
+    pub(crate) slurm_marks: Option<Marks>,
 }
 
 impl CommandContext {
@@ -72,21 +77,39 @@ fn parent(path: &str) -> &str {
 
 /// Returns when the command has exited and its output is closed, as `ssh` does.
 pub(super) fn run(
-    channel: Channel,
+    mut channel: Channel,
     request: &RemoteCommand,
     context: &CommandContext,
     children: &Arc<SessionChildren>,
     steps: &StepProcesses,
 ) -> io::Result<()> {
-    let Channel { mut sender, receiver } = channel;
     let (exit_sender, exit) = mpsc::channel();
     let child = match steps.spawn(request.step, &mut context.command(request), exit_sender.clone())
     {
         Ok(child) => child,
-        Err(error) => return sender.send(&Packet::Refused(Chunk::new(error.to_string()))),
+        Err(error) => return channel.sender.send(&Packet::Refused(Chunk::new(error.to_string()))),
     };
+    let started = SessionChild { child, kind: SessionKind::Command, exit_sender, exit };
+    follow(channel, started, context, children, || {
+        if let Some(step) = request.step {
+            steps.kill_leftovers(step);
+        }
+    })
+}
+
+/// Forwards the streams and the exit code. Repeats `kill_leftovers` while the output of a child that
+/// has exited stays open.
+pub(super) fn follow(
+    channel: Channel,
+    started: SessionChild,
+    context: &CommandContext,
+    children: &Arc<SessionChildren>,
+    kill_leftovers: impl Fn(),
+) -> io::Result<()> {
+    let Channel { sender, receiver } = channel;
+    let SessionChild { child, kind, exit_sender, exit } = started;
     let session = Arc::new(Session { sender: Mutex::new(sender), is_closed: false.into() });
-    let group = ProcessGroup { leader: Pid::from_child(&child), children: children.clone() };
+    let group = ProcessGroup { leader: Pid::from_child(&child), kind, children: children.clone() };
     let Child { stdin, stdout, stderr, .. } = child;
     if let Some(pipe) = stdout {
         let log = context.stdout.try_clone()?;
@@ -101,16 +124,34 @@ pub(super) fn run(
     thread::Builder::new()
         .name("rsh-input".into())
         .spawn(move || input.forward(receiver, stdin, &group))?;
-    if let Some(code) = session.wait(&exit, steps, request.step) {
+    if let Some(code) = session.wait(&exit, kill_leftovers) {
         session.send(&Packet::Exit(CommandExit { code }));
     }
     session.is_closed.store(true, Ordering::Relaxed);
     Ok(())
 }
 
+pub(super) struct SessionChild {
+    pub child: Child,
+    pub kind: SessionKind,
+    pub exit_sender: Sender<i32>,
+    pub exit: Receiver<i32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SessionKind {
+    /// It continues without its client.
+    Command,
+    /// It is killed with its relay.
+    RelayedTask,
+    /// It is killed with its relay, and its children do not get its signals.
+    RelayedScript,
+}
+
 /// The processes of a command.
 struct ProcessGroup {
     leader: Pid,
+    kind: SessionKind,
     children: Arc<SessionChildren>,
 }
 
@@ -128,15 +169,15 @@ impl Session {
 
     /// Sends heartbeats until all senders of `exit` are dropped: the process has exited and its
     /// output is forwarded.
-    fn wait(&self, exit: &Receiver<i32>, steps: &StepProcesses, step: Option<u32>) -> Option<i32> {
+    fn wait(&self, exit: &Receiver<i32>, kill_leftovers: impl Fn()) -> Option<i32> {
         let mut code = None;
         loop {
             match exit.recv_timeout(HEARTBEAT_INTERVAL) {
                 Ok(received) => code = Some(received),
                 Err(RecvTimeoutError::Timeout) => {
                     self.send(&Packet::Heartbeat(Heartbeat {}));
-                    if let Some(step) = step.filter(|_| code.is_some()) {
-                        steps.kill_leftovers(step);
+                    if code.is_some() {
+                        kill_leftovers();
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => return code,
@@ -180,6 +221,9 @@ impl Session {
                 Ok(Packet::Stdin(Chunk { bytes })) => {
                     stdin.take_if(|pipe| bytes.0.is_empty() || pipe.write_all(&bytes.0).is_err());
                 }
+                Ok(Packet::Signal(signal)) if group.kind == SessionKind::RelayedScript => {
+                    group.children.signal_alone(group.leader, signal.number);
+                }
                 Ok(Packet::Signal(signal)) => group.children.signal(group.leader, signal.number),
                 Err(error)
                     if error.kind() == io::ErrorKind::WouldBlock
@@ -188,5 +232,8 @@ impl Session {
             }
         }
         self.is_closed.store(true, Ordering::Relaxed);
+        if group.kind != SessionKind::Command {
+            group.children.signal(group.leader, Signal::KILL.as_raw());
+        }
     }
 }

@@ -22,6 +22,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::channel::GangAccess;
 use super::client;
 use super::step_processes::STEP_MARK;
+use super::step_runtime::{self, StepRuntime};
 use command::TaskTemplate;
 use console::report;
 use resources::StepResources;
@@ -45,6 +46,9 @@ fn fail(why: &str, variable: &str) -> u8 {
 }
 
 fn run_command_line(env: &Env, arguments: &[OsString]) -> Result<u8, String> {
+    if arguments.first().is_some_and(step_runtime::is_internal) {
+        return step_runtime::run_internal(env, arguments.iter().cloned());
+    }
     let access =
         client::request_access().ok_or("only the processes of a running job can use this")?;
     let job = access.step_job();
@@ -69,6 +73,8 @@ fn run_command_line(env: &Env, arguments: &[OsString]) -> Result<u8, String> {
     for note in step.notes.iter().filter(|_| !request.has("quiet")) {
         report(&format!("note: {note}"));
     }
+    let hosts: Vec<&str> = step.tasks.iter().map(|task| task.host.as_str()).collect();
+    let runtime = StepRuntime::prepare(env, &access, &request.given, &hosts)?;
     let opener = StreamOpener {
         env,
         access: &access,
@@ -79,7 +85,7 @@ fn run_command_line(env: &Env, arguments: &[OsString]) -> Result<u8, String> {
     };
     let streams = opener.open()?;
     let commands = step.tasks.iter().zip(programs.iter().cycle());
-    let commands = commands.map(|(task, words)| template.command(&step, task, words));
+    let commands = commands.map(|(task, words)| template.command(&step, task, words, &runtime));
     let tasks = RunningTasks::start(env, &access, &request, &step, commands, streams)?;
     let highest = tasks.wait(env, &request)?;
     tasks.kill()?;
@@ -102,6 +108,9 @@ fn read_request(job: &StepJob, arguments: &[OsString]) -> Result<StepRequest, St
 fn information(request: &StepRequest) -> Option<String> {
     if request.has("version") {
         return Some("slurm 22.05.0".into());
+    }
+    if request.value("mpi") == Some("list") {
+        return Some("none\npmi2\npmix".into());
     }
     if !request.has("help") && !request.has("usage") {
         return None;

@@ -58,6 +58,7 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         isolation: None,
         container: None,
         is_probe: false,
+        step_containers: None,
     }
 }
 

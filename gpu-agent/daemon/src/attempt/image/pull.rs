@@ -243,7 +243,11 @@ impl Puller {
     fn is_fresh(&self, record: &NameRecord, requested_at: Timestamp) -> bool {
         let now = self.env.clock.wall();
         let Assignment { home, job, epoch, .. } = &self.assignment;
+        // The nodes of a step may have resolved the tag for different earlier steps.
+        let is_for_step =
+            self.assignment.step_containers.as_ref().is_some_and(|it| it.obstacle.is_empty());
         let is_same_submission = epoch.0 == 1
+            && !is_for_step
             && record.home.as_ref() == Some(home)
             && record.submitted_at == submitted_at(*job)
             && now.0.saturating_sub(record.resolved_at.0) < RESOLUTION_SPAN.0;

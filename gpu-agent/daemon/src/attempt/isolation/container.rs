@@ -27,6 +27,7 @@ mod overlay;
 pub(crate) mod remote_shell_files;
 mod root;
 mod runtime;
+pub(super) mod step_view;
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -65,7 +66,7 @@ pub(crate) struct Container {
     pub(crate) env: Vec<String>,
     /// The tasks have the id 0 inside.
     pub(crate) is_root: bool,
-    _image: HeldImage,
+    pub(super) image: HeldImage,
     ids: Option<IdMap>,
 }
 
@@ -94,6 +95,8 @@ pub(super) struct ContainerBuilder<'a> {
     pub(super) spec: &'a ContainerSpec,
     pub(super) user: &'a JobUser,
     pub(super) cgroups: &'a AttemptCgroups,
+    /// The directory for its writable layer and the runtime's state.
+    pub(super) private: &'a Path,
 }
 
 impl ContainerBuilder<'_> {
@@ -124,13 +127,11 @@ impl ContainerBuilder<'_> {
     /// Runs on a thread with a mount namespace of its own.
     fn build(&self, image: HeldImage, command: Vec<String>) -> io::Result<CreatedContainer> {
         check_architecture(&image.image)?;
-        let lease = self.assignment.lease;
         let mut mounts = job_mounts::open(&self.spec.mounts, &self.plan.allowed_mounts, self.user)?;
         let edits = self.cdi_edits()?;
         let has_map = self.plan.maps_ids && !self.spec.keeps_user;
         let owners = self.attempts.directory().with_file_name("id-ranges");
         let ids = has_map.then(|| IdMap::create(self.user, &owners)).transpose()?;
-        let private = self.attempts.private(lease);
 
         let stage = Stage::create()?;
         if has_map {
@@ -143,11 +144,12 @@ impl ContainerBuilder<'_> {
         self.stage_sys(&stage)?;
         let attempt_files = self.stage_attempt_files(&stage, &work)?;
         let volumes = self.assignment.launch.spec.pod.iter().flat_map(|pod| &pod.volumes);
-        job_mounts::add_empty_directories(&mut mounts, volumes, &private)?;
+        job_mounts::add_empty_directories(&mut mounts, volumes, self.private)?;
         mounts.extend(self.stage_secrets(&stage, has_map)?);
         let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
-        let created = runtime::create(&self.plan.runtime, &stage, &private, &edits, ids.as_ref())?;
+        let created =
+            runtime::create(&self.plan.runtime, &stage, self.private, &edits, ids.as_ref())?;
 
         move_into_link_name_space(created.mount_namespace.as_fd(), None)?;
         let root = ContainerRoot { fd: created.root, user: self.user, is_mapped: has_map };
@@ -162,7 +164,7 @@ impl ContainerBuilder<'_> {
                 command,
                 env: image.image.env.iter().chain(&edits.env).cloned().collect(),
                 is_root: has_map || self.user.uid.is_root(),
-                _image: image,
+                image,
                 ids,
             },
             namespaces: Namespaces { mount: created.mount_namespace, ipc, root: root.fd, user },
@@ -191,7 +193,6 @@ impl ContainerBuilder<'_> {
     ) -> io::Result<PathBuf> {
         let lease = self.assignment.lease;
         let work = self.attempts.work(lease);
-        let private = self.attempts.private(lease);
         let workdir = self.overlaid_workdir(&image.image);
         let others = ids.map(|ids| ids.uids.others);
         let record = ContainerRecord {
@@ -199,17 +200,26 @@ impl ContainerBuilder<'_> {
             first_uid: others.map_or(0, |range| range.first),
             uid_count: others.map_or(0, |range| range.count),
         };
-        self.attempts.write_container(lease, &record)?;
+        // The container of an earlier step may have left files of its other users.
+        if self.attempts.container(lease).is_none_or(|earlier| earlier.uid_count == 0) {
+            self.attempts.write_container(lease, &record)?;
+        }
         let is_root = workdir.as_ref().is_some_and(|path| path.parent().is_none());
         let upper = is_root.then_some(work.as_path());
-        stage.mount_image(&image.layers_directory, &image.image.layers, &private, upper, ids)?;
+        stage.mount_image(
+            &image.layers_directory,
+            &image.image.layers,
+            self.private,
+            upper,
+            ids,
+        )?;
         match workdir {
             None => Ok(work),
             Some(_) if is_root => Ok(stage.root()),
             Some(workdir) => {
                 let fd = PathHandle::open(stage.root())?.into_fd();
                 let root = ContainerRoot { fd, user: self.user, is_mapped: ids.is_some() };
-                stage.mount_workdir(&root, &workdir, &work, &private)
+                stage.mount_workdir(&root, &workdir, &work, self.private)
             }
         }
     }

@@ -19,7 +19,7 @@ use rustix::fs::{FileType, Mode, OFlags, fchmod, fchown, fstat, open, openat};
 use rustix::io::{Errno, write};
 use rustix::process::{
     DumpableBehavior, Gid, Resource, Rlimit, Uid, chdir, chroot, fchdir, getrlimit,
-    ioctl_tiocsctty, set_dumpable_behavior, setrlimit, setsid,
+    ioctl_tiocsctty, set_dumpable_behavior, setrlimit, setsid, umask,
 };
 use rustix::termios::isatty;
 use rustix::thread::{
@@ -158,6 +158,46 @@ impl SandboxEntry {
         let inheritable = CapabilitySet::empty();
         set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable })?;
         Ok(set_no_new_privs(true)?)
+    }
+}
+
+specs::message! {
+    /// What a task in a container inherits from its relay. An absent limit is unlimited.
+    #[derive(Copy)]
+    pub struct ProcessSettings {
+        1 => umask: u32,
+        2 => open_files: Option<u64>,
+        3 => stack_bytes: Option<u64>,
+    }
+}
+
+impl ProcessSettings {
+    pub(crate) fn current() -> Self {
+        let mask = umask(Mode::empty());
+        umask(mask);
+        let open_files = getrlimit(Resource::Nofile).current;
+        Self { umask: mask.bits(), open_files, stack_bytes: getrlimit(Resource::Stack).current }
+    }
+
+    /// To be called after [`SandboxEntry::confine`], so that the rights of the job's user apply.
+    pub(crate) fn pass_to(self, command: &mut Command) {
+        // SAFETY: `apply` makes only system calls.
+        unsafe {
+            command.pre_exec(move || {
+                self.apply();
+                Ok(())
+            });
+        }
+    }
+
+    fn apply(self) {
+        umask(Mode::from_bits_truncate(self.umask));
+        for (resource, current) in
+            [(Resource::Nofile, self.open_files), (Resource::Stack, self.stack_bytes)]
+        {
+            // A value above the hard limit changes nothing.
+            let _ = setrlimit(resource, Rlimit { current, ..getrlimit(resource) });
+        }
     }
 }
 

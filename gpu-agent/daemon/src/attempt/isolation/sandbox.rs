@@ -36,7 +36,7 @@ const OOM_SCORE_WITHOUT_GPUS: &str = "900";
 /// Dropping it removes the cgroups. The agent deletes the temporary directories.
 pub(crate) struct Sandbox {
     entry: Arc<SandboxEntry>,
-    cgroups: AttemptCgroups,
+    pub(super) cgroups: Arc<AttemptCgroups>,
     disk: DiskLimit,
     home: PathBuf,
     search_path: OsString,
@@ -137,6 +137,7 @@ impl Sandbox {
             unlimits_locked_memory: container.is_some(),
             seccomp_filter: assignment.container.as_ref().and_then(|it| it.seccomp_filter.clone()),
         };
+        let cgroups = Arc::new(cgroups);
         Ok(Self { entry: Arc::new(entry), cgroups, disk, home, search_path, network, container })
     }
 
@@ -230,8 +231,17 @@ impl SandboxView {
         else {
             return Err(Refusal::new(None, "the agent has planned no container"));
         };
-        let builder =
-            ContainerBuilder { attempts, assignment, isolation, plan, spec, user, cgroups };
+        let private = &attempts.private(assignment.lease);
+        let builder = ContainerBuilder {
+            attempts,
+            assignment,
+            isolation,
+            plan,
+            spec,
+            user,
+            cgroups,
+            private,
+        };
         let CreatedContainer { container, namespaces, home, workdir } = builder.create(image)?;
         Ok(Self { namespaces, home, workdir, container: Some(container) })
     }

@@ -31,6 +31,7 @@ use crate::attempt::program::PATH_DEFAULT;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::secrets;
 use crate::attempt::slurm_commands;
+use crate::attempt::slurm_tasks;
 use crate::remote_shell;
 
 /// Variables that tasks inherit from the agent's environment.
@@ -163,6 +164,9 @@ impl Environment<'_> {
             PlacedScript { env: self.env, assignment: self.assignment, script, workdir, user };
         for (name, value) in placed.variables() {
             variables.set(name, value);
+        }
+        if slurm_tasks::are_possible(self.assignment) {
+            variables.0.extend(slurm_tasks::variables());
         }
         let commands = self.attempts.path(self.assignment.lease).join(slurm_commands::FOLDER);
         if let Some(own) = variables.0.remove(OsStr::new("BASH_ENV")) {

@@ -28,6 +28,7 @@ use super::worker_processes;
 use super::wrapper_processes;
 use crate::attempt::namespace;
 use crate::attempt::process_table::{self, Marks, Process};
+use crate::attempt::program::PROGRAMS;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
 use crate::remote_shell::RemoteShellServer;
@@ -179,6 +180,7 @@ impl Reaper {
     }
 
     fn report_to_session(&self, pid: Pid, status: WaitStatus) {
+        PROGRAMS.handle_exit(pid.as_raw_pid(), outcome(status).exit_code);
         self.sessions.children().handle_exit(pid.as_raw_pid(), outcome(status).exit_code);
         if let Some(server) = &self.remote_shell {
             server.handle_exit(pid.as_raw_pid(), outcome(status).exit_code);

@@ -27,10 +27,11 @@ use specs::wire::client::Empty;
 use specs::wire::session::{Session, StreamFrame, StreamRequest, StreamTarget};
 
 use crate::attempt::files::Attempts;
-use crate::attempt::process_table::{self, Process};
+use crate::attempt::process_table::{self, Marks, Process};
 use crate::attempt::protocol::{Assignment, Inbox, frame};
 use crate::attempt::refusal::Refusal;
 use crate::attempt::session_children::SessionChildren;
+use crate::attempt::slurm_tasks;
 use crate::attempt::task_context::TaskContext;
 use command::{CommandLauncher, RunningCommand};
 use interactive::{CommandEnd, InteractiveJob};
@@ -49,6 +50,8 @@ pub(super) struct SessionServer {
     /// Set once the attempt is ending.
     hang_up_at: Option<Instant>,
     was_used: bool,
+    /// Present if a Slurm cluster may start tasks of the attempt.
+    slurm_marks: Option<Marks>,
 }
 
 struct StreamOpener {
@@ -89,7 +92,8 @@ impl SessionServer {
         });
         let is_interactive = launch.spec.launch.is_interactive && launch.node_rank == 0;
         let interactive = is_interactive.then(|| InteractiveJob::new(launch.session_wait));
-        Ok(Self { listener, opener, interactive, hang_up_at: None, was_used: false })
+        let slurm_marks = slurm_tasks::marks(attempts, assignment);
+        Ok(Self { listener, opener, interactive, hang_up_at: None, was_used: false, slurm_marks })
     }
 
     /// Becomes readable when the agent opens a stream.
@@ -144,6 +148,9 @@ impl SessionServer {
     /// started, or all of an interactive job. Only these get its signals and delay its end.
     pub(super) fn job_processes(&self, all: &[Process]) -> Vec<Process> {
         let mut alive = process_table::own_descendants(all);
+        if let Some(marks) = &self.slurm_marks {
+            slurm_tasks::replace_helpers(&mut alive, marks, all);
+        }
         if !self.was_used || self.interactive.is_some() {
             return alive;
         }

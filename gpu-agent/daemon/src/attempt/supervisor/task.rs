@@ -17,10 +17,12 @@ use specs::wire::agent::{Cause, LogStream, Outcome};
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
+use crate::attempt::isolation::step_containers::StepContainers;
 use crate::attempt::job_calls::JobCallRelay;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
 use crate::attempt::secrets;
+use crate::attempt::slurm_tasks;
 use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
@@ -147,17 +149,27 @@ pub(super) fn prepare(
     let output_drain = OutputDrain::new(attempts.path(assignment.lease), pipes.names());
     let mut remote_shell = None;
     if let Some((listener, first)) = listener.zip(contexts.first()) {
-        let context = CommandContext {
-            task: first.clone(),
-            stdout: open_log(attempts, assignment.lease, 0, LogStream::Stdout)?,
-            stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
-            calls: JobCallRelay::new(attempts, assignment, first),
-        };
+        let context = command_context(&environment, first)?;
         remote_shell = Some(RemoteShellServer::new(env, &assignment.launch, listener, context));
     }
     let sessions = SessionServer::listen(attempts, assignment, contexts)?;
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
     Ok(Plan { tasks, output_drain, output_copy, pipes, remote_shell, sessions, sandbox })
+}
+
+fn command_context(
+    environment: &Environment<'_>,
+    first: &Arc<TaskContext>,
+) -> Result<CommandContext, Refusal> {
+    let Environment { env, assignment, attempts, sandbox, .. } = *environment;
+    Ok(CommandContext {
+        task: first.clone(),
+        stdout: open_log(attempts, assignment.lease, 0, LogStream::Stdout)?,
+        stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
+        calls: JobCallRelay::new(attempts, assignment, first),
+        containers: StepContainers::new(env, attempts, assignment, sandbox),
+        slurm_marks: slurm_tasks::marks(attempts, assignment),
+    })
 }
 
 fn task_contexts(environment: &Environment<'_>, workdir: &Path) -> Vec<Arc<TaskContext>> {

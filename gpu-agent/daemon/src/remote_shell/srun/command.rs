@@ -14,6 +14,7 @@ use specs::codec::Blob;
 
 use super::console::report;
 use crate::remote_shell::channel::{GangAccess, RemoteCommand, Variable};
+use crate::remote_shell::step_runtime::StepRuntime;
 use crate::remote_shell::{PATH_VARIABLE, quoted, quoted_bytes};
 
 const DEVICES: &str = "CUDA_VISIBLE_DEVICES";
@@ -108,6 +109,7 @@ impl TaskTemplate {
         step: &JobStep,
         task: &StepTask,
         words: &[OsString],
+        runtime: &StepRuntime,
     ) -> RemoteCommand {
         let mut line = self.settings.clone().into_bytes();
         if let Some(gpus) = task.gpus.as_ref().filter(|_| self.selects_gpus) {
@@ -116,12 +118,15 @@ impl TaskTemplate {
         line.extend(b"cd ");
         line.extend(quoted_bytes(self.directory.as_os_str().as_bytes()));
         line.extend(format!(" || exit; export SLURM_TASK_PID=$$; {}exec", self.prolog).as_bytes());
-        let program = words.first().map(|word| locate(word, &self.directory));
-        for word in self.prefix.iter().chain(&program).chain(words.iter().skip(1)) {
+        let program = words.first().map(|word| {
+            if runtime.has_container() { word.clone() } else { locate(word, &self.directory) }
+        });
+        let prefix = self.prefix.iter().chain(&runtime.prefix);
+        for word in prefix.chain(&program).chain(words.iter().skip(1)) {
             line.push(b' ');
             line.extend(quoted_bytes(word.as_bytes()));
         }
-        let mut variables = self.changed.clone();
+        let mut variables = [self.changed.as_slice(), &runtime.variables].concat();
         for (name, value) in step.variables(task) {
             variables.push(Variable::new(name.as_ref(), value.as_ref()));
         }

@@ -8,6 +8,7 @@ use super::console::report;
 use super::streams::{SharedOutput, TaskOutputs};
 use crate::remote_shell::channel::{Packet, PacketReceiver};
 use crate::remote_shell::client::{self, FAILURE};
+use crate::remote_shell::step_runtime::mpi;
 
 /// A longer line is printed in pieces.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -27,10 +28,14 @@ pub(super) fn follow(
 ) -> u8 {
     let mut stdout = Lines::new(outputs.stdout, format);
     let mut stderr = Lines::new(outputs.stderr, format);
+    let mut has_mpi_error = false;
     let ended = loop {
         let written = match receiver.receive() {
             Ok(Packet::Stdout(chunk)) => stdout.push(&chunk.bytes.0),
-            Ok(Packet::Stderr(chunk)) => stderr.push(&chunk.bytes.0),
+            Ok(Packet::Stderr(chunk)) => {
+                has_mpi_error |= mpi::reports_failure(&chunk.bytes.0);
+                stderr.push(&chunk.bytes.0)
+            }
             Ok(Packet::Exit(exit)) => break Ok(u8::try_from(exit.code).unwrap_or(FAILURE)),
             Ok(Packet::Refused(why)) => {
                 break Err(String::from_utf8_lossy(&why.bytes.0).into_owned());
@@ -51,6 +56,9 @@ pub(super) fn follow(
         Err(why) => why.clone(),
     };
     report(&format!("error: {}: task {}: {why}", task.host, task.rank));
+    if has_mpi_error {
+        report(mpi::ADVICE);
+    }
     ended.unwrap_or(FAILURE)
 }
 

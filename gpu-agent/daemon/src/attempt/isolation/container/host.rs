@@ -27,10 +27,12 @@ use crate::attempt::isolation::entry::CONTAINER_CAPABILITIES;
 use crate::attempt::isolation::file_version::FileVersion;
 use crate::attempt::isolation::mount_calls::in_private_namespace;
 use crate::attempt::isolation::seccomp::{SeccompError, SeccompFilters};
-use crate::attempt::protocol::ContainerPlan;
+use crate::attempt::protocol::{Assignment, ContainerPlan, StepContainerPlans};
 use crate::attempt::{directory_tree, program};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const WHOLE_JOB_HINT: &str =
+    "remove the --container options, and name the image with `federation job run --image`";
 const NO_USER_NAMESPACES: &str = "the agent has `no_user_namespaces`";
 const RUNTIMES: [&str; 2] = ["runc", "crun"];
 /// Installing the package `runc` would remove Docker's `containerd.io`, which has its own.
@@ -145,6 +147,37 @@ impl ContainerHost {
     /// # Errors
     /// Why the node cannot run this container.
     pub(crate) fn plan(&self, launch: &Launch) -> Result<ContainerPlan, String> {
+        self.plan_with(launch, launch.spec.container.as_ref().is_some_and(|it| !it.keeps_user))
+    }
+
+    /// Completes the assignment of a batch script, which has to have its isolation plan.
+    pub(crate) fn plan_steps(&self, assignment: &mut Assignment) {
+        if assignment.launch.spec.script.is_none() {
+            return;
+        }
+        let plans = self.step_plans(assignment).unwrap_or_else(|obstacle| {
+            assignment.launch.step_logins.clear();
+            StepContainerPlans { obstacle, ..StepContainerPlans::default() }
+        });
+        assignment.step_containers = Some(Box::new(plans));
+    }
+
+    fn step_plans(&self, assignment: &Assignment) -> Result<StepContainerPlans, String> {
+        let launch = &assignment.launch;
+        if assignment.container.is_some() || assignment.allocation.is_some() {
+            return Err(format!("the job itself runs in a container; {WHOLE_JOB_HINT}"));
+        }
+        let for_user = self
+            .plan_with(launch, false)
+            .map_err(|why| format!("{why}; `federation node show` says which nodes run images"))?;
+        if assignment.isolation.is_none() {
+            return Err(format!("its jobs run as the agent's user; {WHOLE_JOB_HINT}"));
+        }
+        let for_root = Some(self.plan_with(launch, true)?);
+        Ok(StepContainerPlans { obstacle: String::new(), for_root, for_user: Some(for_user) })
+    }
+
+    fn plan_with(&self, launch: &Launch, wants_root: bool) -> Result<ContainerPlan, String> {
         let findings = self.latest.lock();
         if !findings.support.obstacle.is_empty() {
             return Err(findings.support.obstacle.clone());
@@ -152,7 +185,7 @@ impl ContainerHost {
         let names = launch.gpus.iter().map(|gpu| findings.cdi_names.get(gpu).cloned());
         let names: Option<Vec<String>> = names.collect();
         let maps_ids = findings.support.root_obstacle.is_empty();
-        let is_root = maps_ids && launch.spec.container.as_ref().is_some_and(|it| !it.keeps_user);
+        let is_root = maps_ids && wants_root;
         let filters = findings.filters.as_ref();
         let filter = filters.map(|it| if is_root { &it.for_root } else { &it.for_user });
         Ok(ContainerPlan {

@@ -92,7 +92,8 @@ impl IdMap {
             .and_then(|()| fs::write(process.join("gid_map"), gids.text()))
             .and_then(|()| File::open(process.join("ns/user")));
         kill(child, Signal::SIGKILL)?;
-        waitpid(Pid::from_raw(child.as_raw()), WaitOptions::empty())?;
+        // The supervisor's main thread may reap it first.
+        let _ = waitpid(Pid::from_raw(child.as_raw()), WaitOptions::empty());
         Ok(Self { namespace: namespace?.into(), uids, gids })
     }
 }

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use specs::job::container::Mount;
+use specs::job::files::WORK_FOLDER;
 use specs::job::pod::PodVolume;
 
 use super::mount_tree::MountTree;
@@ -125,8 +126,28 @@ fn open_one(mount: &Mount, rules: &[AllowedMount], user: &JobUser) -> io::Result
         )));
     }
     trigger_automounts(user, &resolved)?;
-    let fd = handle.into_fd();
-    let is_directory = FileType::from_raw_mode(fstat(&fd)?.st_mode) == FileType::Directory;
+    clone_tree(&handle.into_fd(), mount)
+}
+
+/// Opens a part of the attempt's work folder, which every container has anyway.
+pub(super) fn open_in_work(mount: &Mount, work: &Path, user: &JobUser) -> io::Result<JobMount> {
+    let below = Path::new(&mount.source).strip_prefix(WORK_FOLDER).map_err(io::Error::other)?;
+    let work = PathHandle::open(work)?.into_fd();
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let rights = user.assume_rights()?;
+    let opened = openat2(work, Path::new(".").join(below), flags, Mode::empty(), resolve);
+    drop(rights);
+    let why = match opened {
+        Ok(fd) => return clone_tree(&fd, mount),
+        Err(rustix::io::Errno::XDEV) => "a symbolic link leads out of the work folder".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("cannot mount `{mount}`: {why}")))
+}
+
+fn clone_tree(fd: &OwnedFd, mount: &Mount) -> io::Result<JobMount> {
+    let is_directory = FileType::from_raw_mode(fstat(fd)?.st_mode) == FileType::Directory;
     Ok(JobMount {
         tree: MountTree::of(fd.as_fd())?.restrict(mount.is_read_only)?,
         target: mount.target.clone().into(),

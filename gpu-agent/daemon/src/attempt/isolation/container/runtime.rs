@@ -7,6 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use rustix::fs::{fstat, stat};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 
@@ -59,10 +60,11 @@ pub(super) fn create(
 
     let pid = fs::read_to_string(pid_file)?.trim().parse().ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("the runtime names no process"))?;
-    let created = open_namespaces(pid);
+    let created = open_namespaces(pid, stage);
     // The process is the first of its own PID namespace, so what the hooks have left ends with it.
     kill_process(pid, Signal::KILL)?;
-    waitpid(Some(pid), WaitOptions::empty())?;
+    // The supervisor's main thread may reap it first.
+    let _ = waitpid(Some(pid), WaitOptions::empty());
     created
 }
 
@@ -70,12 +72,15 @@ fn is_crun(runtime: &str) -> bool {
     Path::new(runtime).file_name().is_some_and(|name| name.to_string_lossy().contains("crun"))
 }
 
-fn open_namespaces(pid: Pid) -> io::Result<CreatedRoot> {
+fn open_namespaces(pid: Pid, stage: &Stage) -> io::Result<CreatedRoot> {
     let process = Path::new("/proc").join(pid.as_raw_pid().to_string());
-    Ok(CreatedRoot {
-        mount_namespace: File::open(process.join("ns/mnt"))?.into(),
-        root: PathHandle::open(process.join("root"))?.into_fd(),
-    })
+    let mount_namespace = File::open(process.join("ns/mnt"))?.into();
+    let root = PathHandle::open(process.join("root"))?.into_fd();
+    // A running job can kill the process, and one of its own processes can then get the same id.
+    if fstat(&root)?.st_dev != stat(stage.root())?.st_dev {
+        return Err(io::Error::other("the runtime's process has ended"));
+    }
+    Ok(CreatedRoot { mount_namespace, root })
 }
 
 fn failed(runtime: &str, error: &io::Error) -> io::Error {
