@@ -183,7 +183,6 @@ pub use view::reservation::reservation_views;
 pub use view::script_admission::{fit_to_site, script_remark};
 pub use view::scripts::{matches_script, script_group, script_job};
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
-pub use view::step_containers::step_container_remark;
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::{UsageSelection, budget_remark};
 pub use view::user::{principal_view, user_view};

@@ -23,7 +23,7 @@ pub(crate) mod reservation;
 pub(crate) mod script_admission;
 pub(crate) mod scripts;
 pub(crate) mod site_overview;
-pub(crate) mod step_containers;
+mod step_containers;
 pub(crate) mod stores;
 pub(crate) mod usage;
 pub(crate) mod user;

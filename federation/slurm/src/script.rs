@@ -3,6 +3,7 @@
 
 mod begin;
 mod body;
+mod container;
 mod directives;
 mod expansion;
 mod exported_variables;
@@ -129,6 +130,7 @@ fn to_job(
     overrides: &dyn Overrides,
 ) -> Result<BatchJob, Vec<Problem>> {
     let export = directives.parse("export", str::parse).unwrap_or_default();
+    let prefix = container::command_prefix(&mut directives);
     let mut file = job_file::describe(submission, &mut directives);
     if file.spec.run.workdir.is_empty() && !overrides.keeps_files() {
         job_file::drop_relative_output(&mut directives, &mut file.spec);
@@ -143,7 +145,11 @@ fn to_job(
     };
     exported_variables::export(&export, &mut spec, submission.environment)
         .map_err(|it| vec![it])?;
-    preserve_environment(&mut spec);
+    // An image may have no Bash.
+    if prefix.is_empty() {
+        preserve_environment(&mut spec);
+    }
+    spec.command.splice(..0, prefix);
     body::check(submission, &spec, &mut directives);
     let client = ClientOptions {
         is_parsable: directives.has("parsable"),

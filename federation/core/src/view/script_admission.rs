@@ -55,6 +55,7 @@ pub fn fit_to_site(
 pub fn script_remark(state: &State, spec: &JobSpec) -> String {
     let mut remarks = Vec::new();
     remarks.extend(ignored_options(state, spec));
+    remarks.extend(super::step_containers::remark(state, spec));
     remarks.extend(spec.script.as_ref().and_then(|script| script.difference(spec.shape())));
     let takes_all = spec.takes_all_gpus() || spec.is_exclusive_for_memory();
     let has_task_gpus = spec.script_resources().is_some_and(|it| it.gpus_per_task > 0);

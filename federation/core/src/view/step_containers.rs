@@ -9,13 +9,12 @@ use specs::job::{JobFeature, JobSpec};
 use crate::rules::engines;
 use crate::state::State;
 
-/// Empty unless some of the site's nodes cannot run the script's containers.
-#[must_use]
-pub fn step_container_remark(state: &State, spec: &JobSpec) -> String {
+/// None unless some of the site's nodes cannot run the script's containers.
+pub(super) fn remark(state: &State, spec: &JobSpec) -> Option<String> {
     if spec.script.is_none() || !mentions(spec, "--container-image") {
-        return String::new();
+        return None;
     }
-    let has_pods = engines::known(state).any(|engine| engine.description.partition.is_empty());
+    let has_pods = engines::known(state).any(|engine| engine.description.pods.is_some());
     let permanent = state.nodes.values().filter(|node| node.is_permanent());
     let mut nodes = permanent.filter(|node| spec.is_cpu_only() || !node.gpus.is_empty());
     let feature = if spec.is_cpu_only() { JobFeature::Image } else { JobFeature::ImageGpus };
@@ -30,11 +29,11 @@ pub fn step_container_remark(state: &State, spec: &JobSpec) -> String {
             format!("nodes such as {}, which run no images or do not isolate jobs", node.id)
         }
         None if has_pods => "Kubernetes".into(),
-        None => return String::new(),
+        None => return None,
     };
-    format!(
+    Some(format!(
         "a step with --container-image fails on {place}; a job with `--image` goes only to nodes that can run it"
-    )
+    ))
 }
 
 /// True if the script has the text outside its comment lines.

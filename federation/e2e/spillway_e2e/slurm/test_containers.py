@@ -4,7 +4,7 @@ import signal
 from pathlib import Path
 
 from spillway_e2e.slurm.cluster import UIDS, User, wait_for_file
-from spillway_e2e.slurm.container_lab import GANG, HERE, IMAGE, StepTest, container_site, pids
+from spillway_e2e.slurm.container_lab import HERE, IMAGE, StepTest, container_site, pids
 
 
 class OrdinaryNodes(StepTest):

@@ -9,6 +9,7 @@ const AS_SLURM: Treatment = Honoured("");
 const COMMAND_LINE: Treatment = Honoured("only on the command line");
 const OF_SBATCH: Treatment = Honoured("`job run` has its own output");
 const PASSED: Treatment = Passed("");
+const CONTAINERS: Treatment = Honoured("on nodes that run images, and on engines with Pyxis");
 const PYXIS: Treatment = Passed("refused without Pyxis");
 const BINDING: Treatment = Ignored("tasks are not bound to cores or memory");
 const JOB_MEMORY: Treatment = Ignored("steps share the memory of their job");
@@ -153,7 +154,7 @@ pub const OPTIONS: &[OptionRow] = &[
     each(Flag::valued("mem-per-gpu"), AS_SLURM, JOB_MEMORY),
     each(Flag::valued("mem-update"), Ignored("the job keeps its memory"), OF_JOB),
     each(Flag::valued("mincpus"), AS_SLURM, OF_JOB),
-    srun(Flag::valued("mpi"), AS_SLURM),
+    srun(Flag::valued("mpi"), Honoured("starts the tasks; only a Slurm engine connects MPI ranks")),
     srun(Flag::valued("msg-timeout"), TUNING),
     srun(Flag::switch("multi-prog"), AS_SLURM),
     each(Flag::valued("network"), PASSED, TUNING),
@@ -263,22 +264,22 @@ pub const OPTIONS: &[OptionRow] = &[
     sbatch(Flag::valued("wrap"), COMMAND_LINE),
     srun(Flag::optional("x11"), Refused("use `federation job port-forward`")),
     // Pyxis adds these.
-    both(Flag::switch("container-entrypoint"), AS_SLURM),
+    both(Flag::switch("container-entrypoint"), CONTAINERS),
     both(Flag::switch("container-entrypoint-log"), MESSAGES),
-    both(Flag::valued("container-env"), AS_SLURM),
-    both(Flag::valued("container-image"), AS_SLURM),
-    both(Flag::switch("container-mount-home"), AS_SLURM),
-    both(Flag::valued("container-mounts"), AS_SLURM),
-    both(Flag::valued("container-name"), AS_SLURM),
+    both(Flag::valued("container-env"), CONTAINERS),
+    both(Flag::valued("container-image"), CONTAINERS),
+    both(Flag::switch("container-mount-home"), CONTAINERS),
+    both(Flag::valued("container-mounts"), CONTAINERS),
+    both(Flag::valued("container-name"), CONTAINERS),
     both(Flag::switch("container-readonly"), PYXIS),
-    both(Flag::switch("container-remap-root"), AS_SLURM),
+    both(Flag::switch("container-remap-root"), CONTAINERS),
     both(Flag::valued("container-save"), PYXIS),
     both(Flag::valued("container-unshare"), PYXIS),
-    both(Flag::valued("container-workdir"), AS_SLURM),
-    both(Flag::switch("container-writable"), AS_SLURM),
-    both(Flag::switch("no-container-entrypoint"), AS_SLURM),
-    both(Flag::switch("no-container-mount-home"), AS_SLURM),
-    both(Flag::switch("no-container-remap-root"), AS_SLURM),
+    both(Flag::valued("container-workdir"), CONTAINERS),
+    both(Flag::switch("container-writable"), CONTAINERS),
+    both(Flag::switch("no-container-entrypoint"), CONTAINERS),
+    both(Flag::switch("no-container-mount-home"), CONTAINERS),
+    both(Flag::switch("no-container-remap-root"), CONTAINERS),
     // Shifter, and the container engine and uenv of CSCS, add these.
     both(
         Flag::valued("environment"),

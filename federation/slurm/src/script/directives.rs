@@ -204,7 +204,8 @@ impl Directives {
     fn add(&mut self, given: Given, origin: Origin) {
         let name = given.name;
         let group = ALTERNATIVES.into_iter().find(|group| group.contains(&name));
-        for replaced in group.unwrap_or(&[name]) {
+        let accumulates = ["container-env", "container-mounts"].contains(&name);
+        for replaced in group.unwrap_or(&[name]).iter().filter(|_| !accumulates) {
             self.remove(replaced);
         }
         self.settings.push(Setting { given, origin });

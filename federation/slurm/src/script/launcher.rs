@@ -82,6 +82,7 @@ impl Script {
 
     /// The script of a command that [`Script::command`] made.
     pub fn from_command(command: &[String]) -> Option<Self> {
+        let command = crate::pyxis::without_prefix(command);
         let [_, _, launcher, file_name, text, arguments @ ..] = command else { return None };
         launcher.starts_with(LAUNCHER).then(|| Self {
             file_name: file_name.clone(),
