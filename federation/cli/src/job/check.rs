@@ -4,6 +4,7 @@
 use federation_client::Client;
 use federation_client::documents::job_file::{EnvValues, as_file, yaml};
 use federation_client::jobs::files::upload::PendingUploads;
+use federation_client::jobs::source::binding_note;
 use federation_client::jobs::submit::check;
 use specs::job::JobSpec;
 use specs::wire::listing::JobChecked;
@@ -12,7 +13,6 @@ use specs::wire::method::Method;
 use super::args::{CheckFormat, JobCheckArgs};
 use super::describe::{gang, spec_rows};
 use super::input::{self, Input};
-use super::warnings;
 use crate::access::refusal::name_method;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
@@ -43,7 +43,9 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
             note(&format!("note: {remark}"));
         }
         input.print_warnings();
-        warnings::suggest_binding(spec);
+        if let Some(text) = binding_note(spec) {
+            note(&format!("note: {text}"));
+        }
         if let Err(failure) =
             PendingUploads::scan(std::iter::once(spec), &Console).map_err(Failure::from)
         {
@@ -99,7 +101,7 @@ fn print(format: CheckFormat, input: &Input) -> Outcome<()> {
     match format {
         CheckFormat::Json => {
             let mut document = as_file(spec, EnvValues::Shown);
-            if !warnings.is_empty() {
+            if spec.script.is_some() && !warnings.is_empty() {
                 let name = crate::input_file::name(file);
                 document["warnings"] = warnings.iter().map(|it| it.summary(&name)).collect();
             }

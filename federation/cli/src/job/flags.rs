@@ -5,7 +5,7 @@ use std::env;
 use std::path::{self, PathBuf};
 
 use clap::Args;
-use federation_slurm::script::{Directives, Overrides, ResourceOverrides, export_all};
+use federation_slurm::script::{Directives, Overrides, Problem, ResourceOverrides, export_all};
 use specs::id::JobName;
 use specs::job::JobSpec;
 use specs::jobfile::{
@@ -13,7 +13,6 @@ use specs::jobfile::{
 };
 
 use super::args::parse_label;
-use crate::error::{Failure, Outcome};
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Job options (they override a job file)")]
@@ -201,21 +200,11 @@ impl JobFlags {
     }
 
     /// Adds the variables of `--export ALL`.
-    pub(crate) fn export_to(&self, spec: &mut JobSpec) -> Outcome<()> {
+    pub(crate) fn export_to(&self, spec: &mut JobSpec) -> Result<(), Problem> {
         if !self.export.as_ref().is_some_and(|which| which.eq_ignore_ascii_case("ALL")) {
             return Ok(());
         }
-        export_all(spec, &environment()).map_err(|it| Failure::usage(it.message).with_hint(it.hint))
-    }
-
-    /// Reports an error under the name of the flag that set the field, if one did.
-    pub(crate) fn explain(&self, error: JobFileError) -> Failure {
-        match self.flag_for(error.path()) {
-            Some(flag) => {
-                Failure::usage(format!("{flag}: {}", error.reason())).with_hint(error.hint())
-            }
-            None => error.into(),
-        }
+        export_all(spec, &environment())
     }
 
     fn set_resources(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {

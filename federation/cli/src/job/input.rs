@@ -8,15 +8,14 @@ use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
 use federation_client::jobs::files::upload::resolve_paths;
-use federation_slurm::script::{self, BatchJob, Problem, Script, is_script};
-use serde_json::{Value, json};
+use federation_client::jobs::source::{self, JobReading, JobSource, ReadError};
+use federation_slurm::script::{self, Problem, is_script};
+use serde_json::Value;
 use specs::job::JobSpec;
-use specs::jobfile::{self, API_VERSION, Format, KIND};
+use specs::jobfile;
 use specs::unit::Timestamp;
 
 use super::flags::JobFlags;
-use super::sbatch;
-use super::warnings::remark;
 use crate::args::Cli;
 use crate::error::{Failure, Outcome};
 use crate::input_file;
@@ -39,13 +38,18 @@ pub(crate) struct Input {
     pub(crate) spec: JobSpec,
     /// What the file asks for in vain; usually empty.
     pub(crate) remark: String,
-    /// The lines of a batch script that will fail.
     pub(crate) warnings: Vec<Problem>,
 }
 
 impl Input {
     pub(crate) fn new(file: PathBuf, spec: JobSpec) -> Self {
         Self { file, spec, remark: String::new(), warnings: Vec::new() }
+    }
+
+    fn of(file: PathBuf, reading: Result<JobReading, ReadError>) -> Outcome<Self> {
+        let JobReading { spec, remark, warnings } =
+            reading.map_err(|error| to_failure(error, &input_file::name(&file)))?;
+        Ok(Self { file, spec, remark, warnings })
     }
 
     pub(crate) fn print_warnings(&self) {
@@ -55,7 +59,6 @@ impl Input {
                 note(&format!("  hint: {}", warning.hint));
             }
         }
-        super::warnings::print(&self.file, &self.spec);
     }
 }
 
@@ -110,16 +113,11 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> V
     for (index, operand) in operands.iter().enumerate() {
         let file = PathBuf::from(operand);
         let name = input_file::name(&file).into_owned();
-        let mut ignored = Vec::new();
-        let spec = match input_file::read_text(&file, FILE_BYTES_MAX) {
+        let input = match input_file::read_text(&file, FILE_BYTES_MAX) {
             Ok(text) if index == 0 && is_script(&text, &name) => {
                 return vec![from_script(file, &text, &operands[1..], flags, now)];
             }
-            Ok(text) => {
-                ignored = jobfile::ignored_fields(&text, Format::of(&name));
-                from_job_file(&text, &name, flags)
-                    .inspect(|_| super::warnings::print_of_text(&text, &name))
-            }
+            Ok(text) => from_job_file(file, &text, flags),
             Err(failure) if index > 0 && is_program(&file) => {
                 Err(failure.with_hint("pass either job files or a command, not both"))
             }
@@ -128,8 +126,7 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> V
             ))),
             Err(failure) => Err(failure),
         };
-        let spec = spec.and_then(|mut spec| Ok(resolve_paths(&mut spec, &file).map(|()| spec)?));
-        inputs.push(spec.map(|spec| Input { remark: remark(&ignored), ..Input::new(file, spec) }));
+        inputs.push(input);
     }
     inputs
 }
@@ -138,34 +135,27 @@ pub(crate) fn read(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> V
 pub(crate) fn from_tree(file: Value, flags: &JobFlags) -> Outcome<JobSpec> {
     let file = serde_json::from_value(file)
         .map_err(|error| Failure::internal(format!("cannot describe the job: {error}")))?;
-    let spec = flags.convert(file).map_err(|error| flags.explain(error))?;
-    with_environment(spec, flags)
+    source::to_spec(file, flags).map_err(|error| to_failure(error, "the job"))
 }
 
-fn from_job_file(text: &str, name: &str, flags: &JobFlags) -> Outcome<JobSpec> {
-    let format = Format::of(name);
-    if flags.is_empty() {
-        return Ok(jobfile::read(text, format, name)?);
-    }
-    let spec = jobfile::read_job(text, format, name, |file| flags.convert(file));
-    with_environment(spec.map_err(|error| flags.explain(error))?, flags)
+fn from_job_file(file: PathBuf, text: &str, flags: &JobFlags) -> Outcome<Input> {
+    let reading = source::read_job_file(text, &input_file::name(&file), flags);
+    let mut input = Input::of(file, reading)?;
+    resolve_paths(&mut input.spec, &input.file)?;
+    Ok(input)
 }
 
-fn from_script(
+pub(super) fn from_script(
     file: PathBuf,
     text: &str,
     operands: &[OsString],
     flags: &JobFlags,
     now: Timestamp,
 ) -> Outcome<Input> {
-    let script = Script::new(&file, text, arguments(operands, "script")?)
-        .map_err(|problem| Problem::fault(&[problem], &input_file::name(&file)))?;
-    if script::has_directives(text) {
-        let BatchJob { spec, ignored, warnings, .. } = sbatch::to_job(&file, &script, flags, now)?;
-        return Ok(Input { file, spec, remark: remark(&ignored), warnings });
-    }
-    let spec = from_words(&script::job_name(&script.file_name), &script.command(), flags)?;
-    Ok(Input::new(file, spec))
+    let arguments = arguments(operands, "script")?;
+    let name = input_file::name(&file).into_owned();
+    let reading = source::read(JobSource { name: &name, path: &file, text, arguments }, flags, now);
+    Input::of(file, reading)
 }
 
 fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
@@ -179,15 +169,13 @@ fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
         let failure = Failure::usage("the command begins with a variable, not with a program");
         return Err(failure.with_hint("set variables with `--env NAME=VALUE` before `--`"));
     }
-    let file = PathBuf::from(program);
-    let name = script::job_name(&file.file_name().unwrap_or_default().to_string_lossy());
-    let spec = from_words(&name, &command, flags)?;
+    let input = from_words(program.into(), &command, flags)?;
     if let Some(missing) = local_file_among(&command[1..]).filter(|_| flags.starts_in_empty_dir()) {
         note(&format!(
             "note: {missing} is not sent with the job, which starts in an empty directory; add `--upload .`"
         ));
     }
-    Ok(Input::new(file, spec))
+    Ok(input)
 }
 
 /// The first argument that names a file relative to the current directory.
@@ -213,20 +201,18 @@ fn arguments(operands: &[OsString], receiver: &str) -> Outcome<Vec<String>> {
     Ok(arguments)
 }
 
-pub(super) fn from_words(name: &str, command: &[String], flags: &JobFlags) -> Outcome<JobSpec> {
-    let tree = json!({
-        "apiVersion": API_VERSION,
-        "kind": KIND,
-        "metadata": { "name": name },
-        "spec": { "run": { "command": command } },
-    });
-    from_tree(tree, flags)
+/// The job that runs `command`, named after `file`.
+pub(super) fn from_words(file: PathBuf, command: &[String], flags: &JobFlags) -> Outcome<Input> {
+    let name = script::job_name(&file.file_name().unwrap_or_default().to_string_lossy());
+    Input::of(file, source::read_command(&name, command, flags))
 }
 
-fn with_environment(mut spec: JobSpec, flags: &JobFlags) -> Outcome<JobSpec> {
-    flags.export_to(&mut spec)?;
-    script::preserve_environment(&mut spec);
-    Ok(spec)
+fn to_failure(error: ReadError, name: &str) -> Failure {
+    match error {
+        ReadError::JobFile(error) => error.into(),
+        ReadError::Script(problems) => Problem::fault(&problems, name).into(),
+        ReadError::Settings(problem) => Failure::usage(problem.message).with_hint(problem.hint),
+    }
 }
 
 /// The position of the first operand in a command line of `job run` or `job check`.

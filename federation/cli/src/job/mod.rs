@@ -11,7 +11,6 @@ pub(crate) mod input;
 pub(crate) mod list;
 pub(crate) mod logs;
 mod lookup;
-mod programs;
 mod rerun;
 mod restart;
 mod sbatch;
@@ -22,7 +21,6 @@ mod show;
 mod state;
 mod submit;
 mod wait;
-mod warnings;
 mod why;
 
 use clap::Subcommand;

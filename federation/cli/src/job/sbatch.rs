@@ -1,45 +1,45 @@
-//! Gives the reader of batch scripts what it needs from this process.
+//! Gives the reader of jobs what it needs from this process.
 
 use std::env;
 use std::path::{self, Path};
 
-use federation_slurm::script::{self, BatchJob, Problem, Script, Submission};
+use federation_client::jobs::source::{ClientSettings, Problem, ScriptCaller};
 use jiff::tz::TimeZone;
-use specs::unit::Timestamp;
+use specs::job::JobSpec;
+use specs::jobfile::{JobFileError, RawJobFile};
 
 use super::flags::{JobFlags, environment};
-use crate::error::{Failure, Outcome};
-use crate::input_file;
 
-pub(super) fn to_job(
-    file: &Path,
-    script: &Script,
-    flags: &JobFlags,
-    now: Timestamp,
-) -> Outcome<BatchJob> {
-    let directory = if flags.has_upload() { None } else { Some(current_directory()?) };
-    let path = path::absolute(file).ok().filter(|path| path.is_file()).unwrap_or_default();
-    let machine = rustix::system::uname();
-    let now = jiff::Timestamp::from_millisecond(now.0.cast_signed()).unwrap_or_default();
-    let submission = Submission {
-        script,
-        path: path.to_str().unwrap_or_default(),
-        options: &[],
-        environment: &environment(),
-        directory: directory.as_deref(),
-        host: machine.nodename().to_str().unwrap_or_default(),
-        now: now.to_zoned_datetime(TimeZone::system()),
-        check_command: |_, _| Ok(()),
-    };
-    script::read_with(&submission, flags)
-        .map_err(|problems| Problem::fault(&problems, &input_file::name(file)).into())
+impl ClientSettings for JobFlags {
+    fn convert_file(&self, file: RawJobFile) -> Result<JobSpec, JobFileError> {
+        self.convert(file)
+    }
+
+    fn export(&self, spec: &mut JobSpec) -> Result<(), Problem> {
+        self.export_to(spec)
+    }
+
+    fn caller(&self, script: &Path) -> Result<ScriptCaller, String> {
+        let directory = if self.has_upload() { None } else { Some(current_directory()?) };
+        let path = path::absolute(script).ok().filter(|path| path.is_file()).unwrap_or_default();
+        Ok(ScriptCaller {
+            directory,
+            environment: environment(),
+            path: path.to_str().unwrap_or_default().to_owned(),
+            host: rustix::system::uname().nodename().to_str().unwrap_or_default().to_owned(),
+        })
+    }
+
+    fn time_zone(&self) -> TimeZone {
+        TimeZone::system()
+    }
 }
 
-fn current_directory() -> Outcome<String> {
+fn current_directory() -> Result<String, String> {
     let path = env::current_dir()
-        .map_err(|error| Failure::usage(format!("cannot read the current directory: {error}")))?;
+        .map_err(|error| format!("cannot read the current directory: {error}"))?;
     let text = path.into_os_string().into_string();
-    text.map_err(|_| Failure::usage("the path of the current directory is not valid UTF-8"))
+    text.map_err(|_| "the path of the current directory is not valid UTF-8".to_owned())
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Outcome<()> {
     let now = app.env().clock.wall();
     if args.interactive {
         let input = read_interactive(&args.files, &args.job, now)?;
-        super::secrets::suggest(&input.spec);
+        input.print_warnings();
         return submit(app, begun, &args.submit, vec![input]).await;
     }
     let inputs =
@@ -54,15 +54,13 @@ fn read_interactive(operands: &[OsString], flags: &JobFlags, now: Timestamp) -> 
     }
     let mut input = match inputs.pop() {
         Some(input) => input,
-        None => Input::new(
-            INTERACTIVE_NAME.into(),
-            input::from_words(INTERACTIVE_NAME, &["sh".into()], flags)?,
-        ),
+        None => input::from_words(INTERACTIVE_NAME.into(), &["sh".into()], flags)?,
     };
     let is_script = operands.first().is_some_and(|it| input::is_script_file(it.as_ref()));
     let is_command = flags.operands_are_command || (is_script && input.spec.script.is_none());
     if !is_command {
         input.spec.command = vec![interactive::SHELL.into()];
+        input.warnings = Vec::from_iter(jobs::source::plain_secrets(&input.spec));
         if !operands.is_empty() {
             note(&format!("note: a shell replaces the command of {}", input.file.display()));
         }

@@ -10,5 +10,6 @@ pub mod rerun;
 pub mod restart;
 pub mod session;
 pub mod show;
+pub mod source;
 pub mod submit;
 pub mod wait;

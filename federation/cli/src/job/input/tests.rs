@@ -1,6 +1,7 @@
 use std::fs;
 
 use clap::Parser;
+use federation_slurm::script::Script;
 use specs::unit::{GpuCount, Millis};
 
 use super::*;

@@ -1,10 +1,11 @@
 use clap::Parser;
 use federation_client::documents::job_file::{EnvValues, as_file};
-use specs::job::JobSpec;
 use specs::job::batch_script::BatchScript;
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 
 use super::*;
+use crate::error::Outcome;
+use crate::job::input::{Input, from_script};
 
 #[derive(Parser)]
 struct Line {
@@ -12,12 +13,11 @@ struct Line {
     flags: JobFlags,
 }
 
-fn convert(directives: &[&str], flags: &str) -> Outcome<BatchJob> {
+fn convert(directives: &[&str], flags: &str) -> Outcome<Input> {
     let header: String = directives.iter().map(|it| format!("#SBATCH {it}\n")).collect();
     let text = format!("#!/bin/bash\n{header}\nsrun true\n");
-    let script = Script::new(Path::new("a.sbatch"), &text, Vec::new()).unwrap();
     let line = Line::parse_from(["run"].into_iter().chain(flags.split_whitespace()));
-    to_job(Path::new("a.sbatch"), &script, &line.flags, Timestamp(0))
+    from_script("a.sbatch".into(), &text, &[], &line.flags, Timestamp(0))
 }
 
 fn spec(directives: &[&str]) -> JobSpec {

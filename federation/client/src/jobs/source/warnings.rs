@@ -1,21 +1,10 @@
 //! Warnings about jobs that are valid but probably start their processes wrongly. Each warning
 //! suggests a fix.
 
-use std::borrow::Borrow;
-use std::path::Path;
-
-use federation_slurm::script::Script;
+use federation_slurm::script::{Problem, Script};
 use specs::job::JobSpec;
-use specs::jobfile::{self, Format};
 
 use super::programs::{self, Program};
-use crate::input_file;
-use crate::output::note;
-
-/// The note about what has no effect; empty if there is nothing.
-pub(super) fn remark(ignored: &[impl Borrow<str>]) -> String {
-    if ignored.is_empty() { String::new() } else { format!("ignored: {}", ignored.join(", ")) }
-}
 
 /// Programs and Python modules that use several GPUs from one task without being a
 /// [`LauncherKind`].
@@ -46,35 +35,20 @@ enum LauncherKind {
     Mpi,
 }
 
-/// Prints the warnings about a job file to stderr.
-pub(crate) fn print(file: &Path, spec: &JobSpec) {
-    super::secrets::suggest(spec);
-    for Warning { problem, fix } in find(spec) {
-        note(&format!("warning: {}: {problem}", input_file::name(file)));
-        note(&format!("  hint: {fix}"));
-    }
-}
-
-/// Prints the warnings about how a job file is written. The source line is left out, because it may
-/// hold a secret.
-pub(super) fn print_of_text(text: &str, name: &str) {
-    for warning in jobfile::warnings(text, Format::of(name), name) {
-        let line = warning.place().map_or(1, |place| place.line);
-        note(&format!("warning: {name}:{line}: `{}`: {}", warning.path(), warning.reason()));
-        note(&format!("  hint: {}", warning.hint()));
-    }
+pub(super) fn of_launchers(spec: &JobSpec) -> impl Iterator<Item = Problem> {
+    find(spec).into_iter().map(|it| Problem { line: None, message: it.problem, hint: it.fix })
 }
 
 /// Suggests `bind: task` where it would change what tasks see.
-pub(super) fn suggest_binding(spec: &JobSpec) {
+pub fn binding_note(spec: &JobSpec) -> Option<String> {
     let gpus = spec.gpus_per_node.0;
     let is_divisible = gpus > 1 && gpus.is_multiple_of(spec.tasks_per_node);
-    if spec.launch.shows_all_gpus && is_divisible && find(spec).is_empty() {
-        note(&format!(
-            "note: each task sees all {gpus} GPUs of the job on its node; if the program does not select its GPU by \
+    (spec.launch.shows_all_gpus && is_divisible && find(spec).is_empty()).then(|| {
+        format!(
+            "each task sees all {gpus} GPUs of the job on its node; if the program does not select its GPU by \
              LOCAL_RANK, write `bind: task` in `spec.resources.gpus`"
-        ));
-    }
+        )
+    })
 }
 
 fn find(spec: &JobSpec) -> Vec<Warning> {
