@@ -36,7 +36,7 @@ export function prose(text) {
   return text.split(/`([^`]*)`/).map((part, nth) => (nth % 2 ? create("code", "", part) : part));
 }
 
-/** @typedef {{message: string, hint?: string, line?: number, column?: number}} ApiError */
+/** @typedef {{message: string, hint?: string, line?: number, column?: number, problems?: ApiError[]}} ApiError */
 
 /** @param {ApiError} error */
 export function errorNote({ message, hint }) {

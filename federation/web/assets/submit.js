@@ -1,4 +1,4 @@
-// The editor of job files: its examples, "Check" and "Submit".
+// The editor of job files and scripts: its examples, "Check" and "Submit".
 
 import { create, errorNote, find, newKey, post, prose } from "./dom.js";
 
@@ -39,7 +39,15 @@ async function send(form, editor, isCheck) {
   const archive = find(form, "[type=file]", HTMLInputElement).files?.[0];
   const body = new FormData();
   // A text field would get CR LF as its line ends.
-  body.append("job", new Blob([editor.value]), "job.yaml");
+  body.append("job", new Blob([editor.value]), "job");
+  try {
+    body.append("options", JSON.stringify(readOptions(form)));
+  } catch (error) {
+    if (!(error instanceof SyntaxError)) throw error;
+    result.replaceChildren(errorNote(error));
+    result.scrollIntoView({ block: "nearest" });
+    return;
+  }
   if (archive) body.append("upload", archive);
   const focused = document.activeElement;
   setBusy(form, true);
@@ -50,7 +58,7 @@ async function send(form, editor, isCheck) {
   setBusy(form, false);
   if (focused instanceof HTMLElement) focused.focus();
   if (answer.error) {
-    result.replaceChildren(errorNote(answer.error));
+    result.replaceChildren(...(answer.error.problems?.map(withLine) ?? [answer.error]).map(errorNote));
     if (answer.error.line) selectLine(editor, answer.error.line);
   } else if (isCheck) {
     result.replaceChildren(...checkResult(answer.document.status));
@@ -58,6 +66,44 @@ async function send(form, editor, isCheck) {
     showSubmission(result, answer.document);
   }
   result.scrollIntoView({ block: "nearest" });
+}
+
+/** @param {HTMLElement} form */
+function readOptions(form) {
+  return {
+    args: words(field(form, "args")),
+    env: Object.fromEntries(words(field(form, "env")).map(variable)),
+    workdir: field(form, "workdir") || undefined,
+    outputs: words(field(form, "outputs")),
+    account: field(form, "account") || undefined,
+    utc_offset_seconds: -60 * new Date().getTimezoneOffset(),
+  };
+}
+
+/**
+ * @param {HTMLElement} form
+ * @param {string} id
+ */
+function field(form, id) {
+  return find(form, `#${id}`, HTMLInputElement).value.trim();
+}
+
+/**
+ * Splits a text at the spaces outside of quotes, and removes the quotes. Nothing is expanded.
+ * @param {string} text
+ */
+function words(text) {
+  const quoted = /"[^"]*"|'[^']*'/g;
+  if (/["']/.test(text.replace(quoted, ""))) throw new SyntaxError(`A quote is not closed in \`${text}\`.`);
+  const found = text.match(/(?:"[^"]*"|'[^']*'|\S)+/g) ?? [];
+  return found.map((word) => word.replace(quoted, (part) => part.slice(1, -1)));
+}
+
+/** @param {string} word */
+function variable(word) {
+  const equals = word.indexOf("=");
+  if (equals < 1) throw new SyntaxError(`Write the variable \`${word}\` as \`NAME=VALUE\`.`);
+  return [word.slice(0, equals), word.slice(equals + 1)];
 }
 
 /**
@@ -77,6 +123,11 @@ function selectLine(editor, line) {
   const begin = lines.slice(0, line - 1).reduce((sum, text) => sum + text.length + 1, 0);
   editor.focus();
   editor.setSelectionRange(begin, begin + (lines[line - 1] ?? "").length);
+}
+
+/** @param {import("./dom.js").ApiError} problem */
+function withLine(problem) {
+  return problem.line ? { ...problem, message: `line ${problem.line}: ${problem.message}` } : problem;
 }
 
 /** @param {string[]} texts */

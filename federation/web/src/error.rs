@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use fabric_quic::token::hide_tokens;
 use federation_client::ClientError;
 use federation_client::documents::to_json;
+use federation_client::jobs::source::{Problem, ReadError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use specs::fault::{Fault, FaultCode, FaultDetail};
@@ -32,12 +33,24 @@ pub(crate) struct ErrorDocument {
     /// The invalid field of a job file.
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<String>,
-    /// The line in the job file, from 1.
+    /// The line in the job file or script, from 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     line: Option<usize>,
     /// The column in that line, from 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     column: Option<usize>,
+    /// Each error of a script. The message lists them too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    problems: Vec<ProblemDocument>,
+}
+
+/// One error of a script.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+struct ProblemDocument {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    line: Option<usize>,
+    message: String,
+    hint: String,
 }
 
 impl ApiError {
@@ -56,6 +69,25 @@ impl ApiError {
 
     pub(crate) fn too_large(message: impl Into<String>) -> Self {
         Self::invalid(message).with_status(StatusCode::PAYLOAD_TOO_LARGE)
+    }
+
+    pub(crate) fn of_reading(error: ReadError, file: &str) -> Self {
+        match error {
+            ReadError::JobFile(error) => error.into(),
+            ReadError::Script(problems) => Self::of_script(&problems, file),
+            ReadError::Settings(problem) => Self::invalid(problem.message).with_hint(problem.hint),
+        }
+    }
+
+    fn of_script(problems: &[Problem], file: &str) -> Self {
+        let mut error = Self::from(Problem::fault(problems, file));
+        error.document.line = problems.iter().find_map(|problem| problem.line);
+        error.document.problems.extend(problems.iter().map(|problem| ProblemDocument {
+            line: problem.line,
+            message: hide_tokens(&problem.message),
+            hint: hide_tokens(&problem.hint),
+        }));
+        error
     }
 
     pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
@@ -135,8 +167,8 @@ impl From<ClientError> for ApiError {
         // A job file has fields in place of the command's flags.
         if let Some(FaultDetail::NoDefaultAccount(user)) = detail {
             error.document.hint = format!(
-                "name one in `spec.account`, or let an admin run `federation user set {user} \
-                 --account A`"
+                "name one in `spec.account` or the option `account`, or let an admin run \
+                 `federation user set {user} --account A`"
             );
         }
         error.document.request = Some(request).filter(|request| !request.is_empty());

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use specs::jobfile::{self, API_VERSION};
 
 use crate::api::submit::{CheckDocument, SubmissionDocument};
+use crate::api::submit_options::SubmitOptions;
 use crate::error::ErrorDocument;
 use crate::routes::table::{
     Parameter, ParameterKind, ROUTES, Route, RouteAnswer, RouteBody, schema,
@@ -132,17 +133,24 @@ fn header(name: &str, description: &str) -> Value {
 }
 
 fn job_file_body() -> Value {
+    // The other schemas describe answers, in which a field with a default is required.
+    let mut settings = SchemaSettings::draft2020_12();
+    settings.inline_subschemas = true;
+    let options = schema::<SubmitOptions>(&mut settings.into_generator());
+    let text =
+        json!({ "schema": { "type": "string", "description": "A script or a Kubernetes Job." } });
     let file = json!({ "schema": { "$ref": format!("{SCHEMAS}JobFile") } });
     let form = json!({
         "type": "object",
         "required": ["job"],
         "additionalProperties": false,
         "properties": {
-            "job": { "type": "string", "format": "binary", "description": "The job file." },
+            "job": { "type": "string", "format": "binary", "description": "A job file, a Kubernetes Job or a script." },
+            "options": options,
             "upload": { "type": "string", "format": "binary", "description": "A tar or tar.gz archive." },
         },
     });
-    json!({ "required": true, "content": { "application/json": file, "application/toml": file, "application/yaml": file, "multipart/form-data": { "schema": form } } })
+    json!({ "required": true, "content": { "application/json": file, "application/toml": file, "application/yaml": file, "text/plain": text, "multipart/form-data": { "schema": form } } })
 }
 
 fn successes(generator: &mut SchemaGenerator, answer: &RouteAnswer) -> Value {

@@ -7,3 +7,4 @@ pub(crate) mod rerun;
 pub(crate) mod secrets;
 pub(crate) mod site;
 pub(crate) mod submit;
+pub(crate) mod submit_options;

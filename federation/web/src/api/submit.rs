@@ -1,6 +1,7 @@
-//! Submits or checks a job file, with the archive that holds its inputs.
+//! Submits or checks a job file or a script, with the archive that holds its inputs.
 
 use std::io::{self, Read};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,6 +17,7 @@ use federation_client::documents::job_file::{EnvValues, as_file};
 use federation_client::documents::to_json;
 use federation_client::documents::why::{QueueWhyDocument, SiteWhyDocument};
 use federation_client::jobs::files::upload::PendingUploads;
+use federation_client::jobs::source::{self, JobReading, JobSource};
 use federation_client::jobs::submit;
 use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
@@ -24,12 +26,13 @@ use serde::Serialize;
 use specs::fault::FaultCode;
 use specs::id::RequestId;
 use specs::job::JobSpec;
-use specs::job::files::normalize;
-use specs::jobfile::{self, Format, JobFileError, RawInput, RawJobFile};
+use specs::jobfile;
+use specs::unit::Timestamp;
 use specs::wire::client::{Empty, PrincipalView};
 use specs::wire::method::{Method, rpc};
 use tokio::sync::mpsc;
 
+use super::submit_options::{HOW_TO_SEND, RequestSettings, SubmitOptions};
 use crate::archive;
 use crate::error::{ApiError, ApiResult};
 use crate::request::{ApiRequest, next_chunk, read_all, unless_stalled};
@@ -40,8 +43,11 @@ use crate::upload_dir::UploadDir;
 const JOB_BYTES_MAX: usize = 2 * jobfile::FILE_BYTES_MAX + 4;
 /// The most that a form may have before or after its archive.
 const FORM_BYTES_MAX: usize = JOB_BYTES_MAX + (4 << 20);
+const OPTIONS_BYTES_MAX: usize = 1 << 20;
+/// A script is stored under its name on the node.
+const FILE_NAME_BYTES_MAX: usize = 255;
+/// The name of a file that is sent without one.
 const JOB_NAME: &str = "job";
-const HOW_TO_SEND: &str = "curl -F job=@train.yaml -F upload=@code.tar.gz URL";
 
 /// A submission's result.
 #[derive(Serialize, JsonSchema)]
@@ -64,7 +70,8 @@ pub(crate) struct CheckDocument {
 /// The body of a submission.
 struct Submission {
     job: Vec<u8>,
-    format: Format,
+    name: String,
+    options: SubmitOptions,
     archive: Option<UploadDir>,
 }
 
@@ -103,11 +110,15 @@ async fn answer(
     submission: &Submission,
     key: Option<&RequestId>,
 ) -> ApiResult<Response> {
-    let warnings = Arc::new(Warnings::default());
-    let mut spec = read_job(submission, &warnings)?;
-    let uploads = scan(&spec, submission.archive.as_ref(), warnings.clone()).await?;
-    let warnings = std::mem::take(&mut *warnings.0.lock());
+    let now = request.server.access.env().clock.wall();
+    let JobReading { mut spec, remark, warnings: problems } = read_job(submission, now).await?;
+    let mut warnings = Vec::from_iter(Some(remark).filter(|remark| !remark.is_empty()));
+    warnings.extend(problems.iter().map(|problem| problem.summary(&submission.name)));
+    let of_archive = Arc::new(Warnings::default());
+    let uploads = scan(&spec, submission.archive.as_ref(), of_archive.clone()).await?;
+    warnings.append(&mut of_archive.0.lock());
     let Some(key) = key else {
+        warnings.extend(source::binding_note(&spec));
         let checked = submit::check(&mut request.session.client, &spec).await?;
         if let Some(refusal) = checked.refusal {
             return Err(refusal.into());
@@ -153,47 +164,22 @@ pub(super) async fn submit_spec(
     Ok(response)
 }
 
-fn read_job(submission: &Submission, warnings: &Warnings) -> ApiResult<JobSpec> {
+async fn read_job(submission: &Submission, now: Timestamp) -> ApiResult<JobReading> {
     let text = specs::text::decode(submission.job.clone()).map_err(|fault| {
         ApiError::invalid(format!("cannot read the job file: {fault}")).with_hint(fault.hint())
     })?;
     if text.len() > jobfile::FILE_BYTES_MAX {
         return Err(too_large());
     }
-    let has_archive = submission.archive.is_some();
-    let spec =
-        jobfile::read_job(&text, submission.format, JOB_NAME, |file| convert(file, has_archive))?;
-    let ignored = jobfile::ignored_fields(&text, submission.format);
-    if !ignored.is_empty() {
-        warnings.note(&format!("ignored: {}", ignored.join(", ")));
-    }
-    for warning in jobfile::warnings(&text, submission.format, JOB_NAME) {
-        warnings.note(&format!("`{}`: {}; {}", warning.path(), warning.reason(), warning.hint()));
-    }
-    Ok(spec)
-}
-
-/// Confines the inputs to the archive. It becomes the work folder, unless an input already does.
-fn convert(mut file: RawJobFile, has_archive: bool) -> Result<JobSpec, JobFileError> {
-    let mut has_work_folder = false;
-    for (index, input) in file.spec.inputs.iter().enumerate().filter(|(_, it)| it.job.is_none()) {
-        let field = jobfile::Path::of("spec.inputs").index(index).key("from");
-        let Ok(from) = normalize(&input.from) else {
-            return Err(JobFileError::new(field, "it is not a path inside the archive")
-                .with_hint("paths are relative to the top of the archive, and have no `..`"));
-        };
-        if !has_archive {
-            return Err(JobFileError::new(field, "the request has no archive with this path")
-                .with_hint(format!("send one: {HOW_TO_SEND}")));
-        }
-        let to = input.to.as_deref().map_or(Ok(from), normalize);
-        has_work_folder |= to.is_ok_and(|to| to.is_empty());
-    }
-    if has_archive && !has_work_folder {
-        file.spec.run.workdir.clear();
-        file.spec.inputs.push(RawInput { job: None, from: ".".into(), to: Some(".".into()) });
-    }
-    JobSpec::try_from(file)
+    let settings = RequestSettings::new(submission.options.clone(), submission.archive.is_some())?;
+    let name = submission.name.clone();
+    let arguments = submission.options.args.clone();
+    // The analysis of a long script would delay other requests.
+    let reading = run_blocking(move || {
+        let file = JobSource { name: &name, path: Path::new(&name), text: &text, arguments };
+        Ok(source::read(file, &settings, now))
+    });
+    reading.await?.map_err(|error| ApiError::of_reading(error, &submission.name))
 }
 
 async fn scan(
@@ -219,23 +205,26 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
     let content_type = content_type.unwrap_or_default();
     if !content_type.to_ascii_lowercase().starts_with("multipart/") {
         let job = read_all(&env, &mut request.body, JOB_BYTES_MAX).await?.ok_or_else(too_large)?;
-        let format = if content_type.contains("toml") { Format::Toml } else { Format::Yaml };
-        return Ok(Submission { job, format, archive: None });
+        let extension = if content_type.contains("toml") { ".toml" } else { "" };
+        let name = format!("{JOB_NAME}{extension}");
+        return Ok(Submission { job, name, options: SubmitOptions::default(), archive: None });
     }
     let boundary = multer::parse_boundary(content_type).map_err(|error| malformed(&error))?;
     let allowance = AtomicUsize::new(FORM_BYTES_MAX);
     let mut parts = multer::Multipart::new(paced(&mut request.body, &allowance), boundary);
     let mut job = None;
-    let mut format = Format::Yaml;
+    let mut name = String::new();
+    let mut options = None;
     let mut archive = None;
     while let Some(mut part) =
         unless_stalled(&env, parts.next_field()).await?.map_err(|it| malformed(&it))?
     {
         match part.name().unwrap_or_default() {
             "job" if job.is_none() => {
-                format = Format::of(part.file_name().unwrap_or_default());
+                name = file_name(&part)?;
                 job = Some(read_all(&env, &mut part, JOB_BYTES_MAX).await?.ok_or_else(too_large)?);
             }
+            "options" if options.is_none() => options = Some(read_options(&env, &mut part).await?),
             // Only a caller that may submit gets to write to this machine's disk.
             "upload"
                 if !Method::JobSubmit
@@ -255,7 +244,24 @@ async fn read_body(request: &mut ApiRequest, user: &PrincipalView) -> ApiResult<
         }
     }
     let job = job.ok_or_else(|| malformed(&"the part `job` is missing"))?;
-    Ok(Submission { job, format, archive })
+    Ok(Submission { job, name, options: options.unwrap_or_default(), archive })
+}
+
+fn file_name(part: &multer::Field<'_>) -> ApiResult<String> {
+    let name = part.file_name().unwrap_or_default().rsplit('/').next().unwrap_or_default();
+    if name.len() > FILE_NAME_BYTES_MAX {
+        return Err(malformed(&format_args!(
+            "the file name has more than {FILE_NAME_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(if name.is_empty() { JOB_NAME } else { name }.to_owned())
+}
+
+async fn read_options(env: &Env, part: &mut multer::Field<'_>) -> ApiResult<SubmitOptions> {
+    let json = read_all(env, part, OPTIONS_BYTES_MAX).await?.ok_or_else(|| {
+        ApiError::too_large(format!("the part `options` has more than {OPTIONS_BYTES_MAX} bytes"))
+    })?;
+    SubmitOptions::parse(&json)
 }
 
 /// The parser collects all chunks that are ready, and any text before a part. So it gets one chunk at

@@ -1,4 +1,4 @@
-//! `/submit`: an editor for job files. `assets/submit.js` sends them to the HTTP API.
+//! `/submit`: an editor for job files and scripts. `assets/submit.js` sends them to the HTTP API.
 
 use askama::Template;
 use specs::wire::method::Method;
@@ -22,6 +22,11 @@ const EXAMPLES: &[JobExample] = &[
         title: "With an archive",
         text: include_str!("../../templates/examples/archive.yaml"),
     },
+    JobExample { title: "Slurm", text: include_str!("../../templates/examples/batch.sbatch") },
+    JobExample {
+        title: "Kubernetes",
+        text: include_str!("../../templates/examples/kubernetes.yaml"),
+    },
 ];
 
 #[derive(Template)]
@@ -39,15 +44,20 @@ pub(super) fn show(request: &PageRequest) -> ApiResult<PageAnswer> {
 
 #[cfg(test)]
 mod tests {
-    use specs::jobfile::{Format, read, warnings};
+    use federation_client::jobs::source::{JobSource, read};
+    use specs::unit::Timestamp;
 
     use super::*;
+    use crate::api::submit_options::{RequestSettings, SubmitOptions};
 
     #[test]
     fn each_example_is_valid_and_has_no_warning() {
+        let settings = RequestSettings::new(SubmitOptions::default(), true).unwrap();
         for JobExample { title, text } in EXAMPLES {
-            read(text, Format::Yaml, "job").unwrap_or_else(|error| panic!("{title}: {error}"));
-            assert!(warnings(text, Format::Yaml, "job").is_empty(), "{title}");
+            let file = JobSource { name: title, path: "job".as_ref(), text, arguments: Vec::new() };
+            let reading = read(file, &settings, Timestamp(0)).unwrap();
+            assert_eq!(reading.warnings, [], "{title}");
+            assert_eq!(reading.remark, "", "{title}");
         }
     }
 }
