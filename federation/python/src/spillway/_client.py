@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import nullcontext
+from pathlib import Path
 from typing import Any
 
 from ._archive import packed, upload_entries, upload_root
@@ -46,16 +47,36 @@ class Client:
         self._connection.close()
 
     def submit(
-        self, job: StrPath | Mapping[str, Any], *, upload: StrPath | None = None, request_id: str | None = None
+        self,
+        job: StrPath | Mapping[str, Any],
+        *args: StrPath,
+        upload: StrPath | None = None,
+        request_id: str | None = None,
+        env: Mapping[str, str] | None = None,
+        workdir: StrPath | None = None,
+        outputs: str | Iterable[str] = (),
+        account: str | None = None,
+        inherit: Mapping[str, str] | None = None,
     ) -> Job:
-        """Submits a job file, or its content as a dict. Returns a `JobArray` for an array.
+        """Submits a job file or a Kubernetes Job, also as a dict, or a script with its arguments.
 
         The job starts in a copy of the folder `upload`, to which the paths in `spec.inputs` refer. Submissions with
-        the same `request_id` and content create one job.
+        the same `request_id` and content create one job. `env`, `workdir`, `outputs` and `account` are the flags of
+        `job run`. Returns a `JobArray` for an array.
+
+        A script with `#SBATCH` lines is submitted from the current directory. It inherits the variables in `inherit`,
+        which defaults to `os.environ`.
         """
+        options = {
+            "args": [os.fspath(argument) for argument in args],
+            "env": dict(env or {}),
+            "workdir": None if workdir is None else str(Path(workdir).absolute()),
+            "outputs": [outputs] if isinstance(outputs, str) else list(outputs),
+            "account": account,
+        }
         packing = nullcontext() if upload is None else packed(upload_entries(upload_root(upload)), self.max_upload)
         with packing as archive:
-            ids = submit(self._connection, job, archive, request_id or new_id())
+            ids = submit(self._connection, job, archive, request_id or new_id(), options, inherit)
         return self._one_handle([Job(self._connection, id) for id in ids])
 
     def job(self, job: str | int) -> Job:

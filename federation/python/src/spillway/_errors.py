@@ -6,7 +6,7 @@ class SpillwayError(Exception):
 
 
 class ApiError(SpillwayError):
-    """The server has refused a request. `line` and `column` locate a mistake in a job file."""
+    """The server has refused a request. `line` and `column` locate a mistake in a job file or a script."""
 
     def __init__(
         self,
