@@ -27,6 +27,11 @@ class OrdinaryNodes(StepTest):
     def test_each_task_gets_a_signal_once(self) -> None:
         self.check_signal(f"{IMAGE} {HERE}")
 
+    def test_tasks_can_use_the_commands_of_their_job_except_srun(self) -> None:
+        output = self.output(f"srun {IMAGE} sh -c 'squeue -h -j $SLURM_JOB_ID -o %T; srun true'")
+        self.assert_lines(output, "RUNNING")
+        self.assertIn("cannot start from inside a container", output)
+
     def test_tasks_share_memory_and_only_named_containers_keep_files(self) -> None:
         output = self.output(f"""
             srun {IMAGE} sh -c 'cd /dev/shm; touch $SLURM_LOCALID /left; until [ -e 0 -a -e 1 ]; do sleep 1; done'

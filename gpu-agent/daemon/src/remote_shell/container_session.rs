@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,12 +12,14 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use super::PATH_VARIABLE;
 use super::channel::{
     Channel, Chunk, CommandExit, ContainerTask, Heartbeat, Packet, PacketSender, Variable,
 };
 use super::session::{self, CommandContext, HEARTBEAT_INTERVAL, SessionChild, SessionKind};
 use crate::attempt::isolation::step_containers::{ContainerRequest, StepContainer, StepContainers};
 use crate::attempt::program::PATH_DEFAULT;
+use crate::attempt::slurm_commands;
 use crate::attempt::task_context::{NOT_EXECUTABLE, NOT_FOUND};
 
 /// The interval at which an idle connection checks for the attempt's end.
@@ -81,6 +84,7 @@ pub(super) fn run(
         Err(why) => return channel.sender.send(&Packet::Refused(Chunk::new(why))),
     };
     set_variables(&mut command, &container, task);
+    add_slurm_commands(&mut command, context);
     let (exit_sender, exit) = mpsc::channel();
     let child = match container.spawn(&mut command, exit_sender.clone()) {
         Ok(child) => child,
@@ -126,6 +130,15 @@ fn set_variables(command: &mut Command, container: &StepContainer, task: &Contai
     command.envs(container.container().env.iter().filter_map(|entry| entry.split_once('=')));
     command.env("HOME", container.home()).env("PWD", &container.workdir);
     command.envs(task.variables.iter().map(as_pair));
+}
+
+/// Frameworks call `scontrol requeue` from their tasks.
+fn add_slurm_commands(command: &mut Command, context: &CommandContext) {
+    let Some(shell) = context.task.env.get(OsStr::new(PATH_VARIABLE)) else { return };
+    let folder = Path::new(shell).with_file_name(slurm_commands::FOLDER);
+    let own = command.get_envs().find(|(name, _)| *name == "PATH").and_then(|(_, value)| value);
+    let path = [folder.as_os_str(), own.unwrap_or_default()].join(OsStr::new(":"));
+    command.env("PATH", path);
 }
 
 fn as_pair(variable: &Variable) -> (&OsStr, &OsStr) {
