@@ -32,6 +32,8 @@ SlurmdPidFile={directory}/%n.pid
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
 MpiDefault=none
+# The machines share /tmp, and PMIx needs a folder on each.
+TmpFS=/dev/shm
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core
 SlurmdParameters=config_overrides

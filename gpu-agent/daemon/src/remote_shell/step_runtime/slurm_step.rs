@@ -24,7 +24,7 @@ use crate::remote_shell::client::{self, Target};
 /// The agents occupy the allocation, and each relay selects its task's GPUs. A shell fails only if
 /// it cannot start or is killed.
 const OPTIONS: &str = "--overlap --whole --overcommit --cpu-bind=none --distribution=arbitrary \
-                       --kill-on-bad-exit=1 --wait=0 --export=ALL";
+                       --kill-on-bad-exit=1 --wait=0 --export=ALL --quiet";
 /// Slurm, enroot and its hooks read the variables that begin with one of these.
 const PASSED_PREFIXES: &str = "ENROOT_ HOME HTTP_PROXY HTTPS_PROXY KRB5 LOGNAME MASTER_ MELLANOX_ NO_PROXY \
     NVIDIA_ PATH PMIX_MCA_ SLURM_PMIX_ UCX_ USER XDG_ http_proxy https_proxy no_proxy";
