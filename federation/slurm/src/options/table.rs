@@ -78,7 +78,11 @@ pub const OPTIONS: &[OptionRow] = &[
         OF_JOB,
     ),
     srun(Flag::switch("disable-status X"), TERMINAL),
-    each(Flag::valued("distribution m"), Honoured("the default of the job's steps"), AS_SLURM),
+    each(
+        Flag::valued("distribution m"),
+        Honoured("the default of the job's steps"),
+        Honoured("over nodes, and not over sockets or cores"),
+    ),
     srun(Flag::valued("epilog"), OWN_LINE),
     both(Flag::valued("error e"), AS_SLURM),
     srun(Flag::switch("exact"), AS_SLURM),
@@ -91,7 +95,7 @@ pub const OPTIONS: &[OptionRow] = &[
     each(
         Flag::valued("export"),
         Honoured("`ALL` leaves out the variables of the login session"),
-        AS_SLURM,
+        Honoured("the tasks keep the variables that the node sets, such as `PATH`"),
     ),
     sbatch(
         Flag::valued("export-file"),
@@ -105,7 +109,11 @@ pub const OPTIONS: &[OptionRow] = &[
         Ignored("the job has the submitter's variables; `#!/bin/bash -l` reads the profile"),
     ),
     both(Flag::valued("gid"), IDENTITY),
-    each(Flag::valued("gpu-bind"), Honoured("the default of the job's steps"), AS_SLURM),
+    each(
+        Flag::valued("gpu-bind"),
+        Honoured("the default of the job's steps"),
+        Honoured("`closest` gives each task all GPUs of the step"),
+    ),
     each(Flag::valued("gpu-freq"), PASSED, TUNING),
     each(Flag::valued("gpus G"), Honoured("each node has the same number"), AS_SLURM),
     both(Flag::valued("gpus-per-node"), AS_SLURM),
@@ -133,7 +141,7 @@ pub const OPTIONS: &[OptionRow] = &[
     srun(Flag::optional("immediate I"), AS_SLURM),
     both(Flag::valued("input i"), AS_SLURM),
     both(Flag::valued("job-name J"), AS_SLURM),
-    srun(Flag::valued("jobid"), AS_SLURM),
+    srun(Flag::valued("jobid"), Honoured("only the calling job")),
     srun(Flag::optional("kill-on-bad-exit K"), AS_SLURM),
     sbatch(
         Flag::valued("kill-on-invalid-dep"),
@@ -200,8 +208,12 @@ pub const OPTIONS: &[OptionRow] = &[
     ),
     both(Flag::valued("profile"), RECORDS),
     srun(Flag::valued("prolog"), OWN_LINE),
-    each(Flag::optional("propagate"), LIMITS, AS_SLURM),
-    srun(Flag::optional("pty"), AS_SLURM),
+    each(
+        Flag::optional("propagate"),
+        LIMITS,
+        Honoured("`NOFILE` and `STACK` by default; never `CORE`, `FSIZE` or `NPROC`"),
+    ),
+    srun(Flag::optional("pty"), Ignored("a batch job has no terminal; with one, use `job exec`")),
     each(Flag::valued("qos q"), PASSED, OF_JOB),
     each(Flag::switch("quiet Q"), OF_SBATCH, AS_SLURM),
     srun(Flag::switch("quit-on-interrupt"), TERMINAL),
@@ -246,7 +258,10 @@ pub const OPTIONS: &[OptionRow] = &[
     both(Flag::valued("tres-bind"), Honoured("`gres/gpu:` stands for `--gpu-bind`")),
     both(Flag::valued("tres-per-task"), Honoured("`cpu` and `gres/gpu`")),
     both(Flag::valued("uid"), IDENTITY),
-    srun(Flag::switch("unbuffered u"), AS_SLURM),
+    srun(
+        Flag::switch("unbuffered u"),
+        Honoured("the tasks write to pipes, so their own buffering stays"),
+    ),
     each(Flag::switch("usage"), COMMAND_LINE, AS_SLURM),
     each(
         Flag::switch("use-min-nodes"),

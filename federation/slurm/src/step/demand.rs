@@ -257,7 +257,14 @@ impl DemandBuilder<'_> {
 
     fn fit_gpus(&mut self) -> Result<(), String> {
         let StepRequest { explicit, inherited, .. } = self.request;
-        if self.demand.overlaps && self.request.binding == Some(GpuBinding::None) {
+        let is_unbound = self.request.binding == Some(GpuBinding::None);
+        if is_unbound && self.job.gpus_per_node() > 0 {
+            self.note(
+                "with --gpu-bind=none, CUDA_VISIBLE_DEVICES lists the step's GPUs",
+                "unsets it",
+            );
+        }
+        if is_unbound && self.demand.overlaps {
             self.demand.sees_all_gpus = true;
             self.demand.gpus = 0;
             self.demand.gpus_per_node = 0;

@@ -96,9 +96,7 @@ fn read_request(job: &StepJob, arguments: &[OsString]) -> Result<StepRequest, St
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into()).collect();
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let mut variables: BTreeMap<String, String> = variables.collect();
-    // The supervisor knows the job, even if the script has changed this variable.
-    variables.remove("SLURM_JOB_ID");
+    let variables: BTreeMap<String, String> = variables.collect();
     match job.script.resources {
         Some(_) => StepRequest::read(&words, &variables),
         None => StepRequest::read_without_resources(&words, &variables),
