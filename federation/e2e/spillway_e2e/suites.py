@@ -67,6 +67,7 @@ SUITES = {
     "slurm-shapes": isolated(Kind.UNITTEST, "slurm.test_shapes", *SLURM, Program("cc")),
     "slurm-directives": isolated(Kind.UNITTEST, "slurm.test_directives", *SLURM),
     "slurm-allocations": isolated(Kind.UNITTEST, "slurm.test_allocations", *SLURM),
+    "slurm-steps": isolated(Kind.UNITTEST, "slurm.test_steps", *SLURM, *programs("flock setsid")),
     "slurm-exits": isolated(Kind.UNITTEST, "slurm.test_exits", *SLURM),
     "slurm-numbers": isolated(Kind.UNITTEST, "slurm.test_numbers"),
     "slurm-chains": isolated(Kind.UNITTEST, "slurm.test_chains", *SLURM, *programs("podman runc busybox")),

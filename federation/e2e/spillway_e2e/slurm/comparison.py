@@ -17,7 +17,7 @@ ANY_VALUE |= names("LAUNCH_NODE_IPADDR SRUN_COMM_HOST")
 # Slurm uses these between its own programs, and does not document them.
 INTERNAL = names("WORKING_CLUSTER JOB_CPUS_PER_NODE_PACK_GROUP_0 NTASKS_PER_TRES") | {"SLURMD_TRES_BIND"}
 # Spillway warns at submission if a script uses one of these.
-UNSET = names("TASK_PID UMASK SRUN_COMM_PORT STEP_LAUNCHER_PORT")
+UNSET = names("TASK_PID SRUN_COMM_PORT STEP_LAUNCHER_PORT")
 # Slurm sets these only in later releases, with accounting, or in a prolog.
 ADDED = names("JOB_START_TIME JOB_END_TIME TRES_PER_TASK JOB_ACCOUNT JOB_QOS TMPDIR")
 DEFAULT_MEMORY = names("MEM_PER_CPU MEM_PER_NODE")
@@ -49,7 +49,7 @@ SUBMISSION_NOTES = [
 STEP_NOTES = [
     Note("Slurm 22.05 refuses the step", START),
     Note("Slurm 22.05 (starts more tasks|asks for the job's)", TASKS | START, NODES | LAYOUT | CPUS | GPUS),
-    Note("Slurm 22.05 (keeps the latter|assigns none)", GPUS | START),
+    Note("Slurm 22.05 (keeps the latter|unsets it|assigns none)", GPUS | START),
     Note("Slurm 22.05 gives it one CPU", CPUS, LAYOUT),
 ]
 
