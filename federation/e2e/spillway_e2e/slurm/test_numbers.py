@@ -75,8 +75,9 @@ class Numbers(unittest.TestCase):
         host.run("site", "set", "--lend=all=8")
         site.join(host)
         script = site.directory / "traps.sh"
-        script.write_text(f"#!/bin/sh\n#SBATCH --gpus=1 --ntasks=2 --chdir={site.directory}{TRAPS}")
-        site.run("job", "run", "--site=host", str(script))
+        script.write_text(f"#!/bin/sh\n#SBATCH --gpus=8 --ntasks=2 --overcommit --chdir={site.directory}{TRAPS}")
+        file = site.run("job", "check", "-o", "yaml", str(script), check=False)
+        site.submit(file.replace("spill: false", "spill: true"))
         self.check_signals(site, host, "100000001")
 
     def test_archived_jobs_keep_their_numbers(self) -> None:
