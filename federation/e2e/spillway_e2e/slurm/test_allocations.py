@@ -30,6 +30,7 @@ class Allocations(EngineTest):
         cases = {
             "--gpus=8": ["NumNodes=2", "TresPerNode=gres:gpu:4"],
             "--ntasks=16": ["NumNodes=2", "NumCPUs=16", "MinMemoryNode=0"],
+            "--ntasks=8 --gpus-per-task=1": ["NumNodes=2", "NumCPUs=8"],
             "--exclusive": ["NumCPUs=8", "TresPerNode=gres:gpu:4"],
             "--gpus=1 -c 2 --mem-per-cpu=300": ["NumCPUs=2", "MinMemoryNode=600M"],
             "--gpus=1 --exclude=n[4-5] --hint=nomultithread": ["NodeList=n6"],

@@ -33,8 +33,9 @@ impl BatchRequest<'_> {
         options.extend(self.step_options());
         options.extend(self.options.gres_option(shape.gpus_per_node.0));
         options.extend(self.memory_option().filter(|_| !partition.lacks_memory));
+        // Tasks leave the partition's DefCpuPerGPU in effect. Slurm 22.05 ignores --mincpus with GPUs.
         if shape.deferred.has_default_cpus && shape.cpu_milli > 0 {
-            options.push(format!("--mincpus={}", shape.cpu_milli.div_ceil(1_000)));
+            options.push(format!("--ntasks-per-node={}", shape.cpu_milli.div_ceil(1_000)));
         }
         options.extend(partition.federated_as.as_ref().map(|name| format!("--clusters={name}")));
         options.extend(self.minutes().map(|minutes| format!("--time={minutes}")));
@@ -88,6 +89,7 @@ impl BatchRequest<'_> {
         let order = self.order;
         let mut words = vec!["srun".to_owned()];
         words.extend(self.step_options());
+        words.push(format!("--ntasks={}", order.shape.nodes));
         let step = [
             "--whole",
             "--no-kill",
