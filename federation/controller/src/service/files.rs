@@ -165,6 +165,7 @@ pub(crate) async fn prepare_upload(
     super::submit::check_data_sets(shared, request, &state, &spec)?;
     check_store_started(shared, &state)?;
     check_home(&state, &spec)?;
+    let spec = super::submit::fitted(shared, request, &state, spec)?;
     super::submit::placeable(shared, &state, &spec)?;
     let stores = shared.with_leader(|leader, _| leader.writable_stores(&state))?;
     if stores.is_empty() {
