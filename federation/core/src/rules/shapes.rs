@@ -5,20 +5,13 @@ use alloc::vec::Vec;
 
 use specs::job::JobSpec;
 use specs::job::script_resources::{NodeSize, ScriptShape};
-use specs::wire::agent::Ending;
 
 use crate::state::{Job, State};
 
 /// True if no attempt of the job can have run. Checkpoints, outputs and usage records depend on the
 /// shape.
 pub(crate) fn may_change(state: &State, job: &Job) -> bool {
-    let outcomes = job
-        .attempts
-        .iter()
-        .filter(|it| it.started_at.0 == 0)
-        .filter_map(|attempt| attempt.outcome.as_ref());
-    let refused = outcomes.filter(|outcome| outcome.ending == Ending::Refused).count();
-    job.is_queued() && refused as u64 == u64::from(job.epoch.0) && !state.repairs.contains(&job.id)
+    job.is_queued() && !job.may_have_run() && !state.repairs.contains(&job.id)
 }
 
 /// Shapes that differ only in CPUs or memory count as one.

@@ -14,8 +14,9 @@ use specs::unit::{Millis, Timestamp};
 use specs::usage::Goodput;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
-use specs::wire::agent::{Cause, JobEndpoint, Outcome};
+use specs::wire::agent::{Cause, Ending, JobEndpoint, Outcome};
 use specs::wire::client::JobState;
+use specs::wire::engine::DeferredAmounts;
 use specs::wire::image::ResolvedImage;
 use specs::wire::parts::StartFiles;
 use specs::wire::peer::{GuestPhase, LoanSlot};
@@ -288,7 +289,25 @@ impl Job {
         if spec.container.is_some() && self.spec.has_command() {
             Arc::make_mut(&mut spec).command.push(String::new());
         }
+        // Its shape is final, and the nodes of that size may be gone.
+        if spec.takes_all_gpus() && self.may_have_run() {
+            Arc::make_mut(&mut spec).script.iter_mut().for_each(|script| script.resources = None);
+        }
         spec
+    }
+
+    /// False if each of its attempts was refused before it started.
+    pub(crate) fn may_have_run(&self) -> bool {
+        self.goodput.is_some()
+            || self.attempts.iter().any(|attempt| {
+                attempt.started_at != Timestamp(0)
+                    || attempt.outcome.as_ref().is_none_or(|it| it.ending != Ending::Refused)
+            })
+    }
+
+    /// `spec` is that of [`Self::placement_spec`], which may lack the directives.
+    pub(crate) fn deferred_amounts(&self, spec: &JobSpec) -> DeferredAmounts {
+        spec.script.as_ref().map(|_| DeferredAmounts::of(&self.spec())).unwrap_or_default()
     }
 
     /// The complete spec; up to several megabytes.

@@ -27,7 +27,7 @@ pub(crate) fn for_own_job(state: &State, job: &Job, spec: &JobSpec) -> Vec<Reque
     let requests = engines::suitable(state, spec).into_iter().map(|engine| RequestSpec {
         user: Some(job.unix_user().into()),
         options: spec.cluster.clone(),
-        ..request(state, engine, &owner, spec, DeferredAmounts::of(spec))
+        ..request(state, engine, &owner, spec, job.deferred_amounts(spec))
     });
     requests.collect()
 }

@@ -11,7 +11,7 @@ use specs::id::{GpuClass, JobId, SiteId};
 use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
-use specs::wire::engine::{DeferredAmounts, DemandedAttempt, PodRequest};
+use specs::wire::engine::{DemandedAttempt, PodRequest};
 use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, RepairDemand};
 
 use crate::leader::placement::file_locations::FileLocations;
@@ -306,7 +306,7 @@ fn demanded_attempt(state: &State, job: &Job, spec: &JobSpec) -> DemandedAttempt
         pod: demanded_pod(spec),
         owner: engines::owner(state, job, spec),
         disk_mib: spec.disk_mib,
-        deferred: specs::codec::OrDefault(DeferredAmounts::of(spec)),
+        deferred: specs::codec::OrDefault(job.deferred_amounts(spec)),
     }
 }
 
