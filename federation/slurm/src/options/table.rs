@@ -234,7 +234,11 @@ pub const OPTIONS: &[OptionRow] = &[
     both(Flag::valued("runtime"), USE_IMAGE),
     each(Flag::valued("segment"), PASSED, OF_JOB),
     srun(Flag::optional("send-libs"), OF_BCAST),
-    each(Flag::valued("signal"), AS_SLURM, OF_JOB),
+    each(
+        Flag::valued("signal"),
+        Honoured("`HUP`, `INT`, `QUIT`, `TERM`, `USR1` or `USR2`; needs `--time`"),
+        OF_JOB,
+    ),
     srun(Flag::valued("slurmd-debug"), MESSAGES),
     each(Flag::valued("sockets-per-node"), PASSED, BINDING),
     each(Flag::switch("spread-job"), TUNING, OF_JOB),
@@ -307,6 +311,10 @@ pub const OPTIONS: &[OptionRow] = &[
     both(Flag::valued("uenv"), USE_IMAGE),
     both(Flag::valued("view"), USE_IMAGE),
     both(Flag::valued("volume"), SHIFTER),
+    // Other clusters add these.
+    both(Flag::valued("auto-resume"), NODE_LOSS),
+    both(Flag::valued("gpu_cmode"), Ignored("the GPUs keep the compute mode of their node")),
+    both(Flag::valued("nv-meta"), RECORDS),
 ];
 
 const fn each(flag: Flag, sbatch: Treatment, srun: Treatment) -> OptionRow {
