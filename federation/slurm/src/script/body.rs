@@ -8,6 +8,7 @@ use super::Submission;
 use super::directives::Directives;
 use super::expansion::{self, ProgramCall, SHELLS, is_image_file};
 use super::launcher::interpreter;
+use super::notations::{DependencyList, dependency_condition};
 use super::problem::Problem;
 use super::shell::is_name_char;
 use crate::getopt::Given;
@@ -85,6 +86,9 @@ fn check_options(
                 let problem = Problem::new(format!("--{} is not supported", given.name));
                 problems.push(problem.with_hint(advice));
             }
+            (_, Program::Sbatch) if given.name == "dependency" => {
+                problems.extend(check_dependency(given.text()));
+            }
             (_, Program::Sbatch) => {}
             (Treatment::Ignored(_), Program::Srun) => {
                 directives.ignore(format!("srun --{}", given.name))
@@ -110,6 +114,18 @@ fn check_step_value(given: &Given) -> Option<Problem> {
         return None;
     }
     step::check(given).err().map(Problem::new)
+}
+
+/// Only the running script knows the numbers, so this checks the types.
+fn check_dependency(list: &str) -> Option<Problem> {
+    let entries = list.split(',').filter_map(|entry| entry.split_once(':'));
+    let mut kinds = entries.map(|(kind, _)| kind).filter(|kind| !is_dynamic(kind));
+    let why = if list.contains('?') {
+        list.parse::<DependencyList>().err()
+    } else {
+        kinds.find_map(|kind| dependency_condition(&kind.to_ascii_lowercase()).err())
+    };
+    Some(Problem::new(format!("--dependency: {}", why?)))
 }
 
 fn is_dynamic(text: &str) -> bool {
@@ -151,9 +167,7 @@ fn unset_variable(name: &str) -> Option<Problem> {
     let hint = match OUTPUTS.iter().find(|(known, _)| *known == name) {
         Some((_, OutputVariable::Set(_))) => return None,
         Some((_, OutputVariable::Unset(why))) => why,
-        None => {
-            "Slurm does not set it either; unless a prolog or a sourced file does, pass it with `--export`"
-        }
+        None => "unless a prolog or a sourced file sets it, pass it with `--export`",
     };
     Some(Problem::new(format!("Spillway does not set `${name}`")).with_hint(hint))
 }

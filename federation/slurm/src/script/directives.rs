@@ -7,7 +7,10 @@ use super::Submission;
 use super::problem::Problem;
 use crate::getopt::{self, Flag, Given, Order};
 use crate::options::{self, Program, Treatment};
+use crate::values;
 
+/// The field of the errors that concern several directives.
+pub(super) const SHAPE_FIELD: &str = "spec.slurm.script.resources";
 const MARK: &str = "#SBATCH";
 const REMOVAL_HINT: &str = "correct the directive, or disable it as `##SBATCH`";
 const COMMAND_LINE_OPTIONS: [&str; 4] = ["help", "usage", "version", "wrap"];
@@ -81,6 +84,11 @@ impl Directives {
         for given in submission.options {
             directives.add(given.clone(), Origin::CommandLine);
         }
+        // Its variable must not give `srun` an amount that a later option has replaced.
+        let parts = directives.parse("tres-per-task", task_resources).unwrap_or_default();
+        if parts.iter().any(|part| directives.text(part.name) != part.value) {
+            directives.remove("tres-per-task");
+        }
         directives
     }
 
@@ -141,7 +149,7 @@ impl Directives {
             (None, Some(option)) => problem = self.about(option, problem),
             // The error may only follow from the absence of an invalid option.
             (None, None) if !self.errors.is_empty() => return,
-            (None, None) if path == super::resources::FIELD => {}
+            (None, None) if path == SHAPE_FIELD => {}
             (None, None) => problem.message.insert_str(0, &format!("`{path}`: ")),
         }
         self.errors.push(problem);
@@ -208,6 +216,11 @@ impl Directives {
         for replaced in group.unwrap_or(&[name]).iter().filter(|_| !accumulates) {
             self.remove(replaced);
         }
+        if name == "tres-per-task" {
+            for part in task_resources(given.text()).unwrap_or_default() {
+                self.add(part, origin);
+            }
+        }
         self.settings.push(Setting { given, origin });
         match options::treatment(Program::Sbatch, name) {
             Treatment::Honoured(_) | Treatment::Passed(_) => {}
@@ -217,6 +230,20 @@ impl Directives {
             }
         }
     }
+}
+
+/// The options that `--tres-per-task` stands for.
+fn task_resources(list: &str) -> Result<Vec<Given>, String> {
+    let mut options = Vec::new();
+    for entry in list.split(',') {
+        let (name, value) = match (values::gpu_entry(entry), entry.split_once([':', '='])) {
+            (Some(gpus), _) => ("gpus-per-task", values::gpus(gpus).map(|_| gpus)?),
+            (None, Some(("cpu", cpus))) => ("cpus-per-task", values::count(cpus).map(|_| cpus)?),
+            (None, _) => return Err(format!("`{entry}` is not `cpu=COUNT` or `gres/gpu=COUNT`")),
+        };
+        options.push(Given { name, value: Some(value.replace('=', ":")) });
+    }
+    Ok(options)
 }
 
 fn stray_word(word: &str) -> Problem {

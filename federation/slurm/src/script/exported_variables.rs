@@ -10,6 +10,7 @@ use specs::jobfile::{ENV_RESERVED, is_shell_identifier};
 
 use super::problem::Problem;
 use crate::values::Export;
+use crate::variables::OUTPUTS;
 
 /// Names, separated by spaces. A final `*` stands for any text.
 const SESSION_VARIABLES: &[&str] = &[
@@ -82,7 +83,7 @@ pub(super) fn export(
 }
 
 fn is_exported(spec: &JobSpec, environment: &Environment, name: &str, value: &str) -> bool {
-    let is_of_other_job = spec.script.is_some() && name.starts_with("SLURM");
+    let is_of_other_job = spec.script.is_some() && is_of_slurm(environment, name);
     !name.starts_with("SPILLWAY_")
         && !is_of_other_job
         && !is_default_rendezvous_id(environment, name, value)
@@ -92,6 +93,15 @@ fn is_exported(spec: &JobSpec, environment: &Environment, name: &str, value: &st
         && spec.secrets.all.iter().all(|secret| secret.name.as_str() != name)
         && !is_of_session(environment, name, value)
         && spec.container.as_deref().is_none_or(|container| applies_in(container, name, value))
+}
+
+/// True for the variables of another job or of a cluster. Outside a job, any other is the user's
+/// setting, such as `SLURM_MPI_TYPE`.
+fn is_of_slurm(environment: &Environment, name: &str) -> bool {
+    let is_output = OUTPUTS.iter().any(|(known, _)| *known == name);
+    let is_of_cluster = name.starts_with("SLURM_CONF") || name == "SLURM_JWT";
+    name.starts_with("SLURM")
+        && (is_output || is_of_cluster || environment.contains_key("SLURM_JOB_ID"))
 }
 
 /// A job that submits other jobs must not give all of them its own rendezvous id.

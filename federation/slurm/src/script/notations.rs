@@ -138,7 +138,7 @@ impl FromStr for DependencyList {
     }
 }
 
-fn dependency_condition(kind: &str) -> Result<&'static str, String> {
+pub(super) fn dependency_condition(kind: &str) -> Result<&'static str, String> {
     match kind {
         "afterok" => Ok("ok"),
         "afternotok" => Ok("failed"),

@@ -8,14 +8,11 @@ use specs::job::script_resources::ScriptShape;
 use specs::job::{CPU_MILLI_MAX, GPUS_PER_NODE_MAX, NODES_MAX};
 use specs::jobfile::{JobFileError, OneOrMany, Path, RawBatchScript, RawScriptResources, RawSpec};
 
-use super::directives::Directives;
+use super::directives::{Directives, SHAPE_FIELD};
 use super::problem::Problem;
-use crate::getopt::Given;
 use crate::hostlist::expand_hosts;
 use crate::values::{self, GpuRequest};
 
-/// The field of the errors that concern several directives.
-pub(super) const FIELD: &str = "spec.slurm.script.resources";
 /// Clusters' names for GPUs, each with the class that it stands for.
 const GPU_TYPES: [(&str, &str); 4] =
     [("a100fat", "a100-80gb"), ("a100l", "a100-80gb"), ("v100l", "v100-32gb"), ("volta", "v100")];
@@ -139,7 +136,6 @@ pub(super) fn describe(
     spec: &mut RawSpec,
 ) {
     let mut resources = RawScriptResources::default();
-    split_task_resources(directives);
     read_nodes(directives, &mut resources);
     read_memory(directives, &mut resources);
     let model = read_gpus(directives, &mut resources);
@@ -166,26 +162,6 @@ pub(super) fn other_resources(list: &str) -> Result<String, String> {
         }
         None => Ok(others.join(",")),
     }
-}
-
-/// `--tres-per-task` is another spelling of two options.
-fn split_task_resources(directives: &mut Directives) {
-    for given in directives.parse("tres-per-task", task_resources).unwrap_or_default() {
-        directives.set(given.name, given.text().to_owned());
-    }
-}
-
-fn task_resources(list: &str) -> Result<Vec<Given>, String> {
-    let mut options = Vec::new();
-    for entry in list.split(',') {
-        let (name, value) = match (values::gpu_entry(entry), entry.split_once([':', '='])) {
-            (Some(gpus), _) => ("gpus-per-task", values::gpus(gpus).map(|_| gpus)?),
-            (None, Some(("cpu", cpus))) => ("cpus-per-task", values::count(cpus).map(|_| cpus)?),
-            (None, _) => return Err(format!("`{entry}` is not `cpu=COUNT` or `gres/gpu=COUNT`")),
-        };
-        options.push(Given { name, value: Some(value.replace('=', ":")) });
-    }
-    Ok(options)
 }
 
 fn read_nodes(directives: &mut Directives, resources: &mut RawScriptResources) {
@@ -277,7 +253,7 @@ fn takes_whole_nodes(value: &str) -> Result<bool, String> {
 
 fn provisional_shape(spec: &RawSpec) -> Result<ScriptShape, JobFileError> {
     let script = spec.slurm.batch_script()?.unwrap_or_default();
-    script.shape(None).map_err(|why| JobFileError::new(Path::of(FIELD), why))
+    script.shape(None).map_err(|why| JobFileError::new(Path::of(SHAPE_FIELD), why))
 }
 
 /// Reduces the CPUs of each task until the tasks of a node need no more than `cpus`.

@@ -128,6 +128,21 @@ fn the_command_line_overrides_variables_and_those_override_directives() {
 }
 
 #[test]
+fn an_option_overrides_its_other_spelling() {
+    let spec = submit("#SBATCH --tres-per-task=cpu=2", "-c8").unwrap().spec;
+    assert_eq!(script(&spec).cpus_per_task, 8);
+    assert!(!spec.env.contains_key("SLURM_TRES_PER_TASK"));
+}
+
+#[test]
+fn settings_for_srun_are_inherited_only_outside_a_job() {
+    let outside = submit("", "SLURM_LABELIO=1 SLURM_JWT=a").unwrap().spec;
+    assert_eq!(Vec::from_iter(outside.env.keys()), ["PATH", "SLURM_LABELIO"]);
+    let inside = submit("", "SLURM_LABELIO=1 SLURM_JOB_ID=7").unwrap().spec;
+    assert_eq!(Vec::from_iter(inside.env.keys()), ["PATH"]);
+}
+
+#[test]
 fn options_for_the_cluster_are_passed() {
     let spec = spec(&["--gres=gpu:V100_32:1,nvme:9 --contiguous --exclude= --reservation=r"]);
     assert!(spec.gpu_classes.iter().any(|class| class.as_str() == "v100-32gb"));
@@ -219,6 +234,7 @@ fn lines_that_will_fail_have_a_warning() {
         (": \"${I:=$D/a.sqsh}\"\nsrun --container-image $I a", "Pyxis"),
         ("cat <<-'E'\nit's\n\tE\nip=\"$(srun -n x hostname)\"", "a:5: srun: "),
         ("trap 'scontrol reboot >log' USR1", "a:2: scontrol: reboot"),
+        ("sbatch -d after:$SLURM_JOB_ID $0", "a:2: sbatch: --dependency: `after`"),
         ("if true; then sbcast a b; fi", "a:2: sbcast"),
         ("a ${SLURM_HET_SIZE}\nb $SLURM_HET_SIZE", "a:2: Spillway does not set"),
     ];
