@@ -24,6 +24,7 @@ mod squeue;
 mod syntax;
 mod times;
 
+pub use console::version;
 use console::{CommandError, CommandResult};
 pub use invocation::Invocation;
 pub use site::Site;

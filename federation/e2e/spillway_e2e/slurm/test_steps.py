@@ -116,6 +116,10 @@ class Steps(EngineTest):
             srun -i /dev/shm/new/%t wc -l | sort"""
         self.expect(body, ["0", "1", "500000", "500001", "500002", "500003"])
 
+    def test_a_task_continues_when_its_output_cannot_be_written(self) -> None:
+        body = "srun -n1 -o /dev/full sh -c 'echo lost; sleep 2; touch finished'; echo $?; ls finished"
+        self.expect(body, ["1", "finished"])
+
     def test_a_file_that_cannot_be_opened_starts_no_task(self) -> None:
         body = """
             mkdir out3

@@ -69,5 +69,11 @@ pub(super) fn note(line: &str) {
 }
 
 pub(super) fn print_version() -> CommandResult<()> {
-    print(&format!("slurm {SLURM_VERSION} (Spillway {})\n", env!("CARGO_PKG_VERSION")))
+    print(&format!("{}\n", version()))
+}
+
+/// The answer of each command to `--version`.
+#[must_use]
+pub fn version() -> String {
+    format!("slurm {SLURM_VERSION} (Spillway {})", env!("CARGO_PKG_VERSION"))
 }

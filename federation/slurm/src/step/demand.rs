@@ -287,6 +287,11 @@ impl DemandBuilder<'_> {
             self.demand.gpus = self.demand.gpus.max(nodes_min);
             self.demand.nodes_max = nodes_max.min(self.demand.gpus);
         }
+        // Launchers start the same number of processes on each node.
+        let is_even = nodes_min == nodes_max && self.demand.gpus.is_multiple_of(nodes_max);
+        if is_even && explicit.gpus.is_none() {
+            self.demand.gpus_per_node += std::mem::take(&mut self.demand.gpus) / nodes_max;
+        }
         let per_task = explicit.gpus_per_task.unwrap_or(self.demand.gpus_per_task);
         let of_nodes = self.demand.gpus_per_node.saturating_mul(nodes_min);
         let needed = explicit

@@ -71,6 +71,9 @@ impl JobStep {
         let mut step = Self { id, hosts, shares, tasks, notes, common: Vec::new() };
         step.common = step.size_variables(request);
         if job.script.resources.is_some() {
+            // With these, Open MPI refuses to run as a single process, which older jobs rely on.
+            step.common
+                .extend(["SLURM_STEP_ID", "SLURM_STEPID"].map(|name| (name, id.to_string())));
             step.common.extend(step.option_variables(request));
         }
         step
@@ -102,8 +105,6 @@ impl JobStep {
         let nodes = self.hosts.len().to_string();
         let counts = fold_counts(&self.shares.iter().map(|share| share.tasks).collect::<Vec<_>>());
         let mut variables = vec![
-            ("SLURM_STEP_ID", self.id.to_string()),
-            ("SLURM_STEPID", self.id.to_string()),
             ("SLURM_STEP_NUM_TASKS", tasks.clone()),
             ("SLURM_STEP_NUM_NODES", nodes.clone()),
             ("SLURM_STEP_TASKS_PER_NODE", counts.clone()),

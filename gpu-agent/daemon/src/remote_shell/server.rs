@@ -197,7 +197,14 @@ impl ServerState {
         // A client with another key cannot verify this, and so learns that a retry is useless.
         channel.sender.send(&Packet::Heartbeat(Heartbeat {}))?;
         proof?;
-        let request = channel.receiver.receive()?;
+        // `srun` connects to all of its nodes before it sends the first command.
+        let request = loop {
+            match channel.receiver.receive() {
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock && !self.children.is_closed() => {}
+                received => break received?,
+            }
+        };
         if let Packet::AwaitSave(_) = request {
             return self.barrier.serve(channel.sender);
         }

@@ -105,7 +105,7 @@ fn read_request(job: &StepJob, arguments: &[OsString]) -> Result<StepRequest, St
 
 fn information(request: &StepRequest) -> Option<String> {
     if request.has("version") {
-        return Some("slurm 22.05.0".into());
+        return Some(federation_slurm::commands::version());
     }
     if request.value("mpi") == Some("list") {
         return Some("none\npmi2\npmix".into());

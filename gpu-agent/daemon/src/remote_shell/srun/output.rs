@@ -29,6 +29,7 @@ pub(super) fn follow(
     let mut stdout = Lines::new(outputs.stdout, format);
     let mut stderr = Lines::new(outputs.stderr, format);
     let mut has_mpi_error = false;
+    let mut has_lost_output = false;
     let ended = loop {
         let written = match receiver.receive() {
             Ok(Packet::Stdout(chunk)) => stdout.push(&chunk.bytes.0),
@@ -43,15 +44,17 @@ pub(super) fn follow(
             Ok(_) => Ok(()),
             Err(error) => break Err(client::lost(&task.host, &error)),
         };
-        // As with Slurm, the tasks continue after `head` has closed the pipe.
-        if let Some(error) = written.err().filter(|it| it.kind() != io::ErrorKind::BrokenPipe) {
-            break Err(format!("cannot write its output: {error}"));
+        // As with Slurm, a task continues with a full disk, or after `head` has closed the pipe.
+        if let Some(error) = written.err().filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
+            && !std::mem::replace(&mut has_lost_output, true)
+        {
+            report(&format!("error: cannot write the output of task {}: {error}", task.rank));
         }
     };
     // The exit code reports a failure, whether or not these can be written.
     let _ = stdout.finish().and(stderr.finish());
     let why = match &ended {
-        Ok(0) => return 0,
+        Ok(0) => return has_lost_output.into(),
         Ok(code) => format!("Exited with exit code {code}"),
         Err(why) => why.clone(),
     };

@@ -94,6 +94,7 @@ impl StreamOpener<'_> {
         variables.extend(
             self.step.variables(task).into_iter().map(|(name, value)| (name.into(), value)),
         );
+        variables.insert("SLURM_STEP_ID".into(), self.step.id.to_string());
         let name = file_name(pattern, &variables);
         if target == StreamTarget::SharedFile(pattern) {
             return Some(StreamFile { host: None, path: name.into() });
