@@ -1,6 +1,7 @@
 """Steps of `srun` that run at the same time, are nested, get signals or are killed."""
 
 import os
+import re
 import unittest
 from pathlib import Path
 
@@ -119,6 +120,19 @@ class Steps(EngineTest):
     def test_a_task_continues_when_its_output_cannot_be_written(self) -> None:
         body = "srun -n1 -o /dev/full sh -c 'echo lost; sleep 2; touch finished'; echo $?; ls finished"
         self.expect(body, ["1", "finished"])
+
+    def test_the_steps_of_a_job_file_without_resources_share_all_gpus(self) -> None:
+        body = """
+            for i in 1 2 3; do
+                srun --exact -n2 --gres=gpu:1 bash -c "touch $i; await 1 2 3; printenv CUDA_VISIBLE_DEVICES" &
+            done
+            wait
+            srun printenv SLURM_STEP_ID"""
+        (self.user.home / "job.sbatch").write_text(HEADER + FUNCTIONS + body)
+        described = self.user.run("job", "check", "-o", "yaml", "job.sbatch")
+        (self.user.home / "job.yaml").write_text(re.sub(r"(?m)^ {6}resources:\n( {8}.*\n)+", "", described))
+        self.user.wait(self.user.run("job", "run", "-o", "name", "job.yaml").strip())
+        self.assertEqual((self.user.home / "log").read_text().split(), ["0,1"] * 6)
 
     def test_a_file_that_cannot_be_opened_starts_no_task(self) -> None:
         body = """
