@@ -117,7 +117,7 @@ pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
 pub use rules::health::asks_for_proofs;
 pub use rules::host_network::NetworkUser;
-pub use rules::job_calls::{calling_lease, inherit_from_parent, principal_of_attempt};
+pub use rules::job_calls::{calling_lease, principal_of_attempt};
 pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::quota::{check_cpu_quota, with_priority};
@@ -129,6 +129,7 @@ pub use rules::sessions::{
 pub use rules::sso::{
     ID_TOKEN_AGE_MAX, MappedRights, SignInPlan, plan_sign_in, sso_provider, users_of,
 };
+pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
 pub use state::LogKey;
 pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};

@@ -30,5 +30,6 @@ pub(crate) mod restart;
 pub(crate) mod sessions;
 pub(crate) mod shapes;
 pub(crate) mod sso;
+pub(crate) mod successors;
 pub(crate) mod suggestions;
 pub(crate) mod yielding;

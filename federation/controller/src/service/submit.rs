@@ -260,7 +260,8 @@ async fn prepare(
     }
     let spec = with_priority(state, &submitter, Some(&id), spec);
     let spec = fitted(shared, request, state, with_known_options(state, spec))?;
-    let spec = if spec.files.is_some() {
+    // A successor has its parent's inputs, whose names may mean other jobs by now.
+    let spec = if spec.files.is_some() && request.principal()?.attempt.is_none() {
         // Boxed, so that other submissions do not pay for its size.
         Box::pin(super::files::resolve_inputs(shared, request, state, &id, spec)).await?
     } else {

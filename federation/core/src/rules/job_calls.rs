@@ -1,17 +1,14 @@
 //! The rights of a running job that acts for its submitter (decision 0082).
 
-use alloc::{format, vec};
+use alloc::vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, UserId};
-use specs::job::JobSpec;
 use specs::unit::Timestamp;
 use specs::wire::client::UserRole;
 use specs::wire::job_call::AttemptCall;
 
 use super::access::{CallingAttempt, Principal, principal_by_name};
-use super::files::inputs::inherit_residency;
-use super::residency::narrow_sites;
 use crate::command::AttemptKey;
 use crate::state::{Job, JobPhase, Lease, State};
 
@@ -72,47 +69,6 @@ impl Principal {
     pub fn attempt_key(&self) -> Option<AttemptKey> {
         self.attempt.as_ref().map(|attempt| AttemptKey { job: attempt.job, epoch: attempt.epoch })
     }
-}
-
-/// Gives a successor the restrictions of its parent, and no access that the parent lacks.
-///
-/// # Errors
-/// The successor is no plain batch script, or could not run anywhere.
-pub fn inherit_from_parent(state: &State, parent: &Job, spec: &mut JobSpec) -> Result<(), Fault> {
-    if spec.script.is_none() || spec.files.is_some() {
-        let message = "a job submits only batch scripts without stored files";
-        return Err(Fault::new(FaultCode::Forbidden, message));
-    }
-    let parent = parent.whole_spec();
-    spec.account.clone_from(&parent.account);
-    spec.pod.clone_from(&parent.pod);
-    spec.secrets.clone_from(&parent.secrets);
-    spec.env.retain(|name, _| !parent.secrets.sets_variable(name));
-    spec.launch.0.has_host_network = parent.launch.has_host_network;
-    if spec.container.is_none() {
-        spec.container.clone_from(&parent.container);
-    }
-    spec.placement.spill &= parent.placement.spill;
-    let has_site = narrow_sites(&mut spec.placement.sites, &parent.placement.sites);
-    if !has_site || !inherit_residency(state, &parent, spec) {
-        let message = "the sites and the residency of this job allow its successor no site";
-        return Err(Fault::new(FaultCode::Forbidden, message));
-    }
-    check_workdir(&parent, spec)
-}
-
-/// An image's directory with the parent's files ends with the parent's container.
-fn check_workdir(parent: &JobSpec, spec: &JobSpec) -> Result<(), Fault> {
-    let Some(container) = parent.container.as_ref().filter(|_| parent.files.is_some()) else {
-        return Ok(());
-    };
-    if container.mount_at(&spec.workdir).is_some() {
-        return Ok(());
-    }
-    let message = format!("the files in {} end with this job", spec.workdir);
-    Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(
-        "submit from a mounted directory, or continue this job with `scontrol requeue` and a checkpoint",
-    ))
 }
 
 fn submitter(state: &State, job: &Job, at: Timestamp) -> Option<Principal> {

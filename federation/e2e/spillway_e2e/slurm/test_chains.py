@@ -42,8 +42,12 @@ def submit(user: User, text: str, *flags: str, directives: str = "", shell: str 
 
 def finish(user: User) -> list[str]:
     """Returns the lines of `out` when all jobs of the user have ended."""
-    user.wait_until("all jobs end", lambda: all(job["finished_ms"] for job in jobs(user)), seconds=120)
+    wait_for_all(user)
     return (user.home / "out").read_text().splitlines()
+
+
+def wait_for_all(user: User) -> None:
+    user.wait_until("all jobs end", lambda: all(job["finished_ms"] for job in jobs(user)), seconds=120)
 
 
 def jobs(user: User) -> list[Any]:
@@ -58,6 +62,17 @@ class ChainTest(EngineTest):
         lines = finish(user)
         self.assertEqual(lines, [f"start {count} {lines[0].split()[-1]}" for count in range(3)])
         self.assertEqual(user.job(job)["exit_code"], 7)
+
+    def check_uploaded_chain(self, user: User) -> None:
+        (user.home / "count").write_text("0")
+        text = """
+            count=$(($(cat count) + 1)); echo $count >count
+            if [ $count -lt 3 ]; then sbatch --dependency=afterany:$SLURM_JOB_ID job.sh; fi
+            exit $count
+        """
+        first = submit(user, text, "--upload=.", "--outputs=count", directives="--gpus=1")
+        wait_for_all(user)
+        self.assertEqual(sorted(job["exit_code"] for job in jobs(user)), [1, 2, 3], user.logs(first))
 
     def check_requeue_at_the_limit(self, user: User) -> None:
         text = """
@@ -93,9 +108,12 @@ class OnNodes(ChainTest):
         submit(user, f"test -e /in-image || exit\n{CHAIN}", f"--image=oci-archive:{archive}", "--mount=.", shell="/bin/sh")
         self.assertEqual(finish(user), LINKS)
 
-    def test_an_uploaded_folder_has_no_successor(self) -> None:
-        user = User(isolated_site(), "upload")
-        job = submit(user, "sbatch --wrap=true", "--upload=.")
+    def test_an_uploaded_chain_passes_its_outputs_on(self) -> None:
+        self.check_uploaded_chain(User(isolated_site(), "upload"))
+
+    def test_a_successor_is_refused_if_it_would_lack_the_checkpoint(self) -> None:
+        user = User(isolated_site(), "checkpoint")
+        job = submit(user, "sbatch --wrap=true", "--upload=.", "--checkpoint=state")
         self.assertEqual(user.wait(job)["exit_code"], 1)
         self.assertIn("scontrol requeue", user.logs(job))
 
@@ -147,7 +165,7 @@ class OnNodes(ChainTest):
         home = self.found()
         home.join(isolated_site())
         user = User(home, "guest")
-        submit(user, "true", directives="--hold --gpus=1 --job-name=other")
+        submit(user, "true", "--upload=.", directives="--hold --gpus=1 --job-name=other")
         text = """
             if [ ! "$SLURM_RESTART_COUNT" ]; then
                 trap '' TERM
@@ -188,6 +206,9 @@ class OnEngine(ChainTest):
         site = self.found()
         self.add_engine(site)
         self.ada = User(site, "ada")
+
+    def test_an_uploaded_chain_passes_its_outputs_on(self) -> None:
+        self.check_uploaded_chain(self.ada)
 
     def test_a_chain_runs(self) -> None:
         submit(self.ada, CHAIN, directives="--gpus=1")

@@ -92,16 +92,11 @@ impl JobCallRelay {
 
     fn submit(&self, call: JobCall) -> Result<Vec<u8>, Fault> {
         let mut submit = JobSubmit::decode(&call.body.0).map_err(error::internal)?;
-        let withheld = self.parent.detach(Arc::make_mut(&mut submit.spec))?;
+        let mut remarks = self.parent.detach(Arc::make_mut(&mut submit.spec))?;
         let answer = self.send(JobCall { body: Blob(submit.encode()), ..call })?;
-        if withheld.is_empty() {
-            return Ok(answer);
-        }
         let mut submitted = JobSubmitted::decode(&answer).map_err(error::internal)?;
-        let separator = if submitted.remark.is_empty() { "" } else { "; " };
-        let names = withheld.join(", ");
-        submitted.remark +=
-            &format!("{separator}variables that contain a secret are not exported: {names}");
+        remarks.extend(Some(submitted.remark).filter(|remark| !remark.is_empty()));
+        submitted.remark = remarks.join("; ");
         Ok(submitted.encode())
     }
 

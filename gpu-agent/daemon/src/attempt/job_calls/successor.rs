@@ -17,6 +17,8 @@ use crate::attempt::task_context::TaskContext;
 const DISTINCT_BYTES_MIN: usize = 8;
 /// An isolated attempt has its own folders at these paths.
 const SANDBOX_FOLDERS: [&str; 4] = [WORK_FOLDER, "/tmp", "/var/tmp", "/dev/shm"];
+const WORK_FOLDER_REMARK: &str = "the new job starts in a work folder of its own; of the files \
+    that this job writes it gets only the `--outputs`, and only if it depends on this job";
 
 /// The running job that submits another.
 pub(super) struct ParentJob {
@@ -24,6 +26,8 @@ pub(super) struct ParentJob {
     task: Arc<TaskContext>,
     /// The directory of the agent's attempts.
     attempts: PathBuf,
+    /// The work folder, as a task reads its current directory.
+    work: PathBuf,
     secrets: Vec<String>,
 }
 
@@ -35,7 +39,12 @@ impl ParentJob {
     ) -> Self {
         let values = assignment.launch.secrets.iter().map(|secret| secret.value.as_variable());
         let texts = values.filter_map(|value| str::from_utf8(value).ok());
+        let work = match task.sandbox {
+            Some(_) => WORK_FOLDER.into(),
+            None => real_path(&attempts.work(assignment.lease)),
+        };
         Self {
+            work,
             spec: assignment.launch.spec.clone(),
             task: task.clone(),
             attempts: attempts.directory().to_owned(),
@@ -43,8 +52,13 @@ impl ParentJob {
         }
     }
 
-    /// Returns the variables that the successor does not get because they contain a secret.
+    /// Returns remarks about what the successor does not get.
     pub(super) fn detach(&self, successor: &mut JobSpec) -> Result<Vec<String>, Fault> {
+        let mut remarks = Vec::new();
+        if Path::new(&successor.workdir) == self.work {
+            self.move_to_own_work_folder(successor);
+            remarks.push(WORK_FOLDER_REMARK.to_owned());
+        }
         self.check_workdir(successor)?;
         self.restore_script_path(successor);
         let mut new_words =
@@ -63,7 +77,28 @@ impl ParentJob {
             }
             successor.env.insert(name, value);
         }
-        Ok(withheld)
+        if !withheld.is_empty() {
+            let names = withheld.join(", ");
+            remarks.push(format!("variables that contain a secret are not exported: {names}"));
+        }
+        Ok(remarks)
+    }
+
+    /// The home adds the parent's files. Without any, the output goes only to the job's logs.
+    fn move_to_own_work_folder(&self, successor: &mut JobSpec) {
+        successor.workdir.clear();
+        if let Some(script) = &mut successor.script {
+            script.submit_dir.clear();
+        }
+        let files = &mut successor.output_files.0;
+        for pattern in [&mut files.stdout, &mut files.stderr] {
+            if let Ok(relative) = Path::new(pattern).strip_prefix(&self.work) {
+                *pattern = relative.to_string_lossy().into_owned();
+            }
+            if self.spec.files.is_none() && !pattern.starts_with('/') {
+                pattern.clear();
+            }
+        }
     }
 
     /// The successor's node sets the variables again that this node has set. Slurm's variables
@@ -109,14 +144,17 @@ impl ParentJob {
             && !is_mounted
             && successor.workdir != self.spec.workdir
             && SANDBOX_FOLDERS.iter().any(|folder| workdir.starts_with(folder));
-        let attempts = self.attempts.canonicalize().unwrap_or_else(|_| self.attempts.clone());
+        let attempts = real_path(&self.attempts);
         if !is_in_sandbox && !workdir.starts_with(&self.attempts) && !workdir.starts_with(attempts)
         {
             return Ok(());
         }
         let message = format!("the files in {} end with this job", workdir.display());
-        Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(
-            "submit from a shared directory, or continue this job with `scontrol requeue` and a checkpoint",
-        ))
+        Err(Fault::new(FaultCode::InvalidArgument, message)
+            .with_hint("submit from a shared directory, or from the top of the work folder"))
     }
+}
+
+fn real_path(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
