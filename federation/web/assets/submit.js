@@ -132,7 +132,9 @@ function withLine(problem) {
 
 /** @param {string[]} texts */
 function warningLines(texts) {
-  return texts.map((text) => create("p", "", create("span", "state testing", "warning"), " ", ...prose(text)));
+  // The editor's text has no file name that the user would know.
+  const located = texts.map((text) => text.replace(/^job: /, "").replace(/^job:(?=\d)/, "line "));
+  return located.map((text) => create("p", "", create("span", "state testing", "warning"), " ", ...prose(text)));
 }
 
 /** @param {{sites: Reason[], queue: Reason[], warnings: string[]}} status */
