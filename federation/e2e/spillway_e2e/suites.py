@@ -96,6 +96,7 @@ SUITES = {
     "recovery": isolated(Kind.UNITTEST, "trainers.test_recovery", TRAINERS),
     "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
+    "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),
     "bench-container-start": Suite(
         Kind.SCRIPT, "benchmarks.container_start", [*CONTAINERS, *programs("skopeo docker-registry busybox")]
     ),
