@@ -178,3 +178,27 @@ def test_a_job_with_an_archive_runs_in_a_copy_of_it(admin: Visitor, tmp_path: Pa
     page.get_by_role("button", name="Submit").click()
     expect(page.locator("h1")).to_contain_text("archived finished at lab")
     expect(log_lines(page)).to_have_text(["from the archive"])
+
+
+def test_a_batch_script_runs_with_its_arguments_and_variables(admin: Visitor) -> None:
+    page = open_editor(admin)
+    page.get_by_label("Job file").fill('#!/bin/bash\n#SBATCH -J batch --gpus=1\nsrun echo "$#|$1|$RATE"\n')
+    page.get_by_text("Arguments, variables and directory").click()
+    page.get_by_label("Arguments").fill("--name='a b")
+    page.get_by_role("button", name="Submit").click()
+    expect(page.get_by_role("alert")).to_contain_text("A quote is not closed")
+    page.get_by_label("Arguments").fill("--name='a b' ''")
+    page.get_by_label("Variables").fill("RATE=a=1")
+    page.get_by_role("button", name="Submit").click()
+    expect(page.locator("h1")).to_contain_text("batch finished at lab")
+    expect(log_lines(page)).to_have_text(["2|--name=a b|a=1"])
+
+
+def test_each_error_of_a_batch_script_is_shown(admin: Visitor) -> None:
+    admin.expects_failed_requests = True
+    page = open_editor(admin)
+    editor = page.get_by_label("Job file")
+    editor.fill("#!/bin/bash\n#SBATCH --nodse=2\n#SBATCH --time=soon\ntrue\n")
+    page.get_by_role("button", name="Check").click()
+    expect(page.get_by_role("alert")).to_contain_text(["line 2: ", "line 3: "])
+    assert editor.evaluate("(it) => it.value.slice(it.selectionStart, it.selectionEnd)") == "#SBATCH --nodse=2"
