@@ -9,8 +9,13 @@ pub(crate) fn draw(rng: &mut Rng, spec: &mut JobSpec) {
         return;
     }
     let is_exclusive = rng.chance(200);
-    let resources =
-        ScriptResources { gpus: spec.gpus().0, is_exclusive, ..ScriptResources::default() };
+    let resources = ScriptResources {
+        gpus: spec.gpus().0,
+        cpus_min: spec.shape().cpus,
+        memory_mib: spec.needs.memory_mib,
+        is_exclusive,
+        ..ScriptResources::default()
+    };
     spec.script.get_or_insert_default().resources = Some(resources);
     spec.launch.0.starts_on_first = true;
     spec.launch.0.ends_with_first = false;
