@@ -178,6 +178,10 @@ pub(crate) fn on_forget(world: &World, at: NodeRef, report: &AttemptReport) -> B
     {
         return BrokenProperties::new();
     }
+    let has_failed = report.outcome.as_ref().is_some_and(|it| !it.is_success());
+    if has_failed && is_called_back_gang(world, known) {
+        return BrokenProperties::new();
+    }
     if !finished || home_has_it(world, known) || host_has_it(world, at, report.lease, known) {
         return BrokenProperties::new();
     }
