@@ -179,13 +179,7 @@ fn singleton_predecessor(state: &State, admission: Revision) -> Option<JobId> {
     let blocked = state.blocked.get(&admission)?;
     let job = blocked.jobs.as_slice().iter().find_map(|id| state.jobs.get(id))?;
     let script = job.spec.script().filter(|script| script.start.is_singleton)?;
-    let spec = job.spec();
-    let earlier = state.scripts.active.range(..script.first_number);
-    let earlier: Vec<JobId> = earlier.map(|(_, id)| *id).collect();
-    earlier.into_iter().rfind(|id| {
-        let other = state.jobs.get(id).filter(|other| other.submitter == job.submitter);
-        other.is_some_and(|other| other.script_name().as_deref() == Some(script.name(&spec)))
-    })
+    state.scripts.predecessor(job, script.first_number)
 }
 
 /// Ends the jobs of the admission, and returns them.

@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use core::cmp::Reverse;
 
 use specs::id::JobId;
 use specs::unit::Timestamp;
@@ -17,9 +18,18 @@ pub(crate) struct ScriptIndex {
     pub active: Index<u64, JobId>,
     /// The active scripts that have a [`StartWait`].
     pub waiting: Index<StartKey, ()>,
+    /// The active scripts of each submitter and name, the latest first.
+    named: Index<ScriptNameKey, JobId>,
 }
 
-specs::collections!(ScriptIndex: all, active, waiting);
+specs::collections!(ScriptIndex: all, active, waiting, named);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct ScriptNameKey {
+    submitter: String,
+    name: String,
+    number: Reverse<u64>,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StartKey {
@@ -50,6 +60,7 @@ impl ScriptIndex {
             return;
         }
         self.active.insert(number, job.id);
+        self.named.insert(ScriptNameKey::of(job, number), job.id);
         if let Some(wait) = &job.start_wait {
             self.waiting.insert(StartKey { wait: **wait, job: job.id }, ());
         }
@@ -59,15 +70,29 @@ impl ScriptIndex {
     pub(crate) fn deactivate(&mut self, job: &Job) {
         let Some(number) = job.script_number() else { return };
         self.active.remove(&number);
+        self.named.remove(&ScriptNameKey::of(job, number));
         if let Some(wait) = &job.start_wait {
             self.waiting.remove(&StartKey { wait: **wait, job: job.id });
         }
+    }
+
+    /// The latest active script below that number that has the job's submitter and name.
+    pub(crate) fn predecessor(&self, job: &Job, number: u64) -> Option<JobId> {
+        let earlier = ScriptNameKey::of(job, number.saturating_sub(1))..=ScriptNameKey::of(job, 0);
+        self.named.range(earlier).next().map(|(_, id)| *id)
     }
 
     /// The jobs without a hold whose start time has come.
     pub(crate) fn due(&self, at: Timestamp) -> impl Iterator<Item = JobId> {
         let keys = self.waiting.keys();
         keys.take_while(move |key| !key.wait.is_held && key.wait.until <= at).map(|key| key.job)
+    }
+}
+
+impl ScriptNameKey {
+    fn of(job: &Job, number: u64) -> Self {
+        let name = job.script_name().unwrap_or_default();
+        Self { submitter: job.submitter.clone(), name, number: Reverse(number) }
     }
 }
 
