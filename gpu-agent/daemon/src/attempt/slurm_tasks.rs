@@ -1,4 +1,4 @@
-//! The tasks that the `srun` of a Slurm cluster starts for a batch script (decision 0083). They are
+//! The tasks that the `srun` of a Slurm cluster starts for a batch script (decision 0084). They are
 //! not descendants of the supervisor.
 
 use std::env;

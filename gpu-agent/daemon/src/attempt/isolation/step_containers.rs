@@ -1,4 +1,4 @@
-//! The containers that the steps of a batch script ask for. Decision 0083 has the reasons.
+//! The containers that the steps of a batch script ask for. Decision 0084 has the reasons.
 //!
 //! # Invariants
 //! * A request comes from the job, and passes the checks of a job with an image.
