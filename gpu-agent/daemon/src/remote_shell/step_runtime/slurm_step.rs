@@ -3,15 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
 use federation_slurm::pyxis::PyxisOptions;
+use nix::sys::signal::SigSet;
 use specs::codec::Blob;
 
 use super::slurm_task::{READY, WAITING_SHELL, folder_of};
@@ -28,9 +30,13 @@ const OPTIONS: &str = "--overlap --whole --overcommit --cpu-bind=none --distribu
 /// Slurm, enroot and its hooks read the variables that begin with one of these.
 const PASSED_PREFIXES: &str = "ENROOT_ HOME HTTP_PROXY HTTPS_PROXY KRB5 LOGNAME MASTER_ MELLANOX_ NO_PROXY \
     NVIDIA_ PATH PMIX_MCA_ SLURM_PMIX_ UCX_ USER XDG_ http_proxy https_proxy no_proxy";
+/// A cluster without a task plug-in prints this for `--cpu-bind=none`, even with `--quiet`.
+const BINDING_NOTE: &[u8] = b"lacks support for cpu binding";
 /// Slurm has this many pauses to end a step whose tasks have ended.
 const END_PAUSES: u32 = 1_500;
 const END_PAUSE: Duration = Duration::from_millis(20);
+/// How long the last messages of `srun` may take after its exit.
+const MESSAGES_SPAN: Duration = Duration::from_secs(1);
 
 /// The Slurm cluster in whose allocation the job runs.
 pub(super) struct SlurmCluster<'a> {
@@ -43,6 +49,8 @@ pub(super) struct SlurmCluster<'a> {
 /// Dropping it ends the step.
 pub(super) struct SlurmStep {
     srun: Child,
+    /// It is disconnected when all messages of `srun` are printed.
+    messages: Receiver<()>,
     /// Pyxis saves the container at the step's end, which may take long.
     saves_container: bool,
 }
@@ -176,7 +184,15 @@ impl SlurmStep {
         let saves_container =
             command.get_args().any(|it| it.to_string_lossy().starts_with("--container-save"));
         command.env("SLURM_HOSTFILE", path).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut step = Self { srun: command.spawn()?, saves_container };
+        let (printing, messages) = mpsc::channel();
+        let srun = command.stderr(Stdio::piped()).spawn()?;
+        let mut step = Self { srun, messages, saves_container };
+        if let Some(pipe) = step.srun.stderr.take() {
+            thread::Builder::new().name("messages".into()).spawn(move || {
+                print_messages(pipe);
+                drop(printing);
+            })?;
+        }
         let lines = step.srun.stdout.iter_mut().flat_map(|pipe| BufReader::new(pipe).split(b'\n'));
         let ready = lines.map_while(Result::ok).filter(|line| line.ends_with(READY.as_bytes()));
         if ready.take(nodes.len()).count() < nodes.len() {
@@ -192,11 +208,23 @@ impl Drop for SlurmStep {
         self.srun.stdin = None;
         for _ in 0..if self.saves_container { u32::MAX } else { END_PAUSES } {
             if !matches!(self.srun.try_wait(), Ok(None)) {
-                return;
+                break;
             }
             thread::sleep(END_PAUSE);
         }
         // Slurm cancels the step of a killed `srun`.
         let _ = self.srun.kill();
+        let _ = self.messages.recv_timeout(MESSAGES_SPAN);
+    }
+}
+
+fn print_messages(pipe: impl Read) {
+    // The main thread's mask decides the effect of signals.
+    let _ = SigSet::all().thread_block();
+    let lines = BufReader::new(pipe).split(b'\n').map_while(Result::ok);
+    for mut line in lines.filter(|line| !line.ends_with(BINDING_NOTE)) {
+        line.push(b'\n');
+        // The exit code reports a failure, whether or not this can be written.
+        let _ = io::stderr().write_all(&line);
     }
 }
