@@ -155,9 +155,7 @@ impl PyxisOptions {
     /// False if the option's opposite was given last.
     fn switch(&self, name: &str) -> Option<bool> {
         let mut names = self.given.iter().map(|option| option.name);
-        names
-            .rfind(|it| *it == name || SWITCHES.iter().any(|pair| *pair == [name, *it]))
-            .map(|last| last == name)
+        names.rfind(|it| *it == name || SWITCHES.contains(&[name, *it])).map(|last| last == name)
     }
 }
 

@@ -49,6 +49,7 @@ def container_site() -> Site:
         wrapper = [*lab.add_machine(number), "env", f"CONTAINERS_REGISTRIES_CONF={folder}/registries"]
         flags = [f"--cdi-dirs={lab.directory}/cdi", f"--mounts={lab.directory}", "--mounts=/usr/share:ro"]
         lab.site.add_node(f"n{number}", *flags, gpus=GPUS, wrapper=wrapper)
+    User(lab.site, "ada")
     lab.site.run("registry", "login", REGISTRY, "--account=ada", "--username=ada", stdin=PASSWORD)
     return lab.site
 
@@ -98,7 +99,7 @@ class StepTest(EngineTest):
             echo code $? $(cat task-3.out)
             srun {options} -K sh -c '[ $SLURM_PROCID != 0 ] || exit 1; sleep 86399'
             srun {options} seq 100000 | wc -l
-            srun {options} missing; echo code $?
+            srun {options} /missing; echo code $?
         """)
         self.assert_lines(output, "0: 0 0 0", "1: 1 0 0", "2: 0 1 0", "3: 1 1 0", "code 3 input", "400000", "code 127")
 

@@ -51,7 +51,7 @@ impl Machine {
         let of_jobs = async {
             let mut results = Vec::from(driver::check(&gpus).await);
             let has_cuda = results.iter().all(|it| it.level != CheckLevel::Bad);
-            results.extend(sandbox::check(sandbox, has_cuda).await);
+            results.extend(Box::pin(sandbox::check(sandbox, has_cuda)).await);
             results
         };
         let of_system = beside::run("check", move || {

@@ -123,8 +123,11 @@ impl StepContainers {
         request: &ContainerRequest,
         is_abandoned: &AtomicBool,
     ) -> Result<Arc<StepContainer>, String> {
-        self.open_calls.fetch_add(1, Ordering::SeqCst);
-        let opened = self.open_in_turn(request, is_abandoned);
+        let opened = if self.open_calls.fetch_add(1, Ordering::SeqCst) < CONTAINERS_MAX {
+            self.open_in_turn(request, is_abandoned)
+        } else {
+            Err(too_many_steps())
+        };
         self.open_calls.fetch_sub(1, Ordering::SeqCst);
         opened
     }
@@ -145,7 +148,7 @@ impl StepContainers {
     ) -> Result<Arc<StepContainer>, String> {
         let node = &self.assignment.node;
         let mut named = self.named.lock();
-        if self.programs.is_closed() {
+        if self.programs.is_closed() || is_abandoned.load(Ordering::Relaxed) {
             return Err(STOPPED.into());
         }
         self.check(request)?;
@@ -179,9 +182,7 @@ impl StepContainers {
         let mut steps = self.steps.lock();
         steps.retain(|_, step| step.strong_count() > 0);
         if steps.len() >= CONTAINERS_MAX {
-            return Err(format!(
-                "at most {CONTAINERS_MAX} steps with a container run on a node at a time"
-            ));
+            return Err(too_many_steps());
         }
         if steps.contains_key(&request.key) {
             return Err("the step has a container already".into());
@@ -347,4 +348,8 @@ impl Drop for WritableLayer {
             let _ = directory_tree::remove(&self.directory);
         }
     }
+}
+
+fn too_many_steps() -> String {
+    format!("at most {CONTAINERS_MAX} steps with a container run on a node at a time")
 }

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::{fstat, stat};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::thread::gettid;
 use serde_json::{Value, json};
 
 use super::cdi::{CdiEdits, CdiMount, GENERATE_HINT};
@@ -17,7 +18,6 @@ use super::mount_tree::MountTree;
 use super::overlay::Stage;
 use crate::attempt::isolation::mount_calls::{PathHandle, cover, create_like};
 use crate::attempt::isolation::mount_table;
-use crate::attempt::process_table;
 use crate::attempt::program::{PATH_DEFAULT, RunningProgram};
 
 /// The time limit for the runtime and the hooks.
@@ -139,7 +139,8 @@ fn config(
         // runc 1.2 would take the ids of the process that a path below `/proc` names.
         let path = stage.path().join("user-namespace");
         let fd = ids.namespace.as_raw_fd();
-        symlink(format!("/proc/{}/fd/{fd}", process_table::own_pid()), &path)?;
+        // Under the Landlock rules of a running gang, the runtime cannot inspect the main thread.
+        symlink(format!("/proc/{}/fd/{fd}", gettid().as_raw_pid()), &path)?;
         namespaces.push(json!({ "type": "user", "path": path }));
         linux["uidMappings"] = mappings(ids.uids);
         linux["gidMappings"] = mappings(ids.gids);
