@@ -23,6 +23,8 @@ const VALUED: [&str; 7] = [
     "container-unshare",
     "container-workdir",
 ];
+/// The values of these options accumulate.
+pub(crate) const LISTS: [&str; 2] = [MOUNTS, "container-env"];
 /// Each switch, and its opposite.
 const SWITCHES: [[&str; 2]; 5] = [
     ["container-entrypoint", "no-container-entrypoint"],
@@ -76,14 +78,25 @@ impl PyxisOptions {
         Ok((read.value(IMAGE).is_some() || read.value(NAME).is_some()).then_some(read))
     }
 
-    /// The options as arguments of `srun`.
+    /// The options as arguments of `srun`. Slurm passes only the last of equal options to its nodes,
+    /// so each list becomes one option.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
-        let words = self.given.iter().map(|Given { name, value }| match value {
+        let single = self.given.iter().filter(|option| !LISTS.contains(&option.name));
+        let single = single.map(|Given { name, value }| match value {
             Some(value) => format!("--{name}={value}"),
             None => format!("--{name}"),
         });
-        words.collect()
+        let lists = LISTS.into_iter().filter(|name| self.list(name).next().is_some());
+        let lists =
+            lists.map(|name| format!("--{name}={}", self.list(name).collect::<Vec<_>>().join(",")));
+        single.chain(lists).collect()
+    }
+
+    #[must_use]
+    pub fn with_mount(mut self, mount: &str) -> Self {
+        self.given.push(Given { name: MOUNTS, value: Some(mount.into()) });
+        self
     }
 
     /// What precedes the command of a script that has these options as directives. An agent of an
@@ -191,6 +204,11 @@ fn read_image(text: &str) -> Result<String, String> {
         .split_once('@')
         .filter(|(user, rest)| !user.contains(['/', '#', ':']) && !rest.starts_with("sha256:"));
     let bare = with_user.map_or(bare, |(_, rest)| rest);
+    if !bare.contains(['/', '#']) && bare.split(':').next().is_some_and(|name| name.contains('.')) {
+        return Err(format!(
+            "--{IMAGE} `{text}` is only a registry; in a directive, write `\\#` for `#`"
+        ));
+    }
     let image = bare.replacen('#', "/", 1).replacen("dockerd://", "docker-daemon:", 1);
     let source: ImageSource = image.parse().map_err(|why| format!("--{IMAGE} `{text}`: {why}"))?;
     // Docker's syntax would take such a host as an account at Docker Hub.
@@ -273,6 +291,7 @@ mod tests {
     fn options_that_cannot_work_are_refused_with_advice() {
         for [line, advice] in [
             ["--container-image=a.sqsh", "imported from"],
+            ["--container-image=nvcr.io", "in a directive"],
             ["--container-image=", "variable"],
             ["--container-image=hub#a/b", "domain"],
             ["--container-save=a.sqsh", "remove"],

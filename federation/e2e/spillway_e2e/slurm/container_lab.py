@@ -136,7 +136,7 @@ class StepTest(EngineTest):
         self.user.wait_until("the lease ends", lambda: not pids("-f", "^sleep 86399"), seconds=32)
 
     def check_whole_script(self, image: str) -> None:
-        directives = f"#SBATCH --gpus=2 {image} --container-workdir=/etc"
+        directives = f"#SBATCH --gpus=2 '{image}' --container-workdir=/etc"
         job = self.submit("echo $A $PWD $CUDA_VISIBLE_DEVICES; exit 7", directives=directives)
         ended = self.user.wait(job)
         self.assert_lines((self.user.home / f"slurm-{ended['slurm_job_id']}.out").read_text(), "image /etc 0,1")

@@ -81,7 +81,7 @@ impl<'a> SlurmCluster<'a> {
         command.args(OPTIONS.split(' ')).arg(format!("--mpi={}", mpi.unwrap_or("none")));
         command.arg("--jobid").arg(self.job).arg(format!("--ntasks={}", hosts.len()));
         if let Some(pyxis) = pyxis {
-            command.args(pyxis.words()).arg(format!("--container-mounts={folder}"));
+            command.args(pyxis.clone().with_mount(&folder).words());
             let kept = pyxis.kept_variables().into_iter().filter(|name| !name.starts_with("SLURM"));
             command
                 .envs(kept.filter_map(|name| std::env::var_os(&name).map(|value| (name, value))));
