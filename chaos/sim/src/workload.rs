@@ -408,8 +408,7 @@ impl World {
                     ca: Blob(other.name.to_string().into_bytes()),
                     addresses: vec![self.address_of(peer)],
                 };
-                let done = state.peers.contains(&peer.site);
-                (!done).then_some(Command::AddPeer(AddPeer { peer }))
+                (!state.peers.contains(&peer.site)).then_some(Command::AddPeer(AddPeer { peer }))
             }
             Operation::Drain { node, drain } => {
                 let drain = drain && !self.healing;

@@ -291,6 +291,7 @@ fn reset_jobs(
     rules: RestoreRules,
 ) -> Vec<JobId> {
     let mut ended = Vec::new();
+    let version = state.version;
     let open: Vec<JobId> =
         state.jobs.values().filter(|job| !job.has_ended()).map(|job| job.id).collect();
     for id in open {
@@ -301,8 +302,9 @@ fn reset_jobs(
         }
         let spec = job.spec();
         if rules.epochs_jump {
-            // Each attempt but the last costs a retry, so there were no more than these.
-            let most = u64::from(job.epoch.0) + u64::from(spec.retries) + 1;
+            // Each attempt but the last costs a retry or is requeued, so there were no more than these.
+            let requeues = super::retry::possible_requeues(version, job, at);
+            let most = u64::from(job.epoch.0) + u64::from(spec.retries) + requeues + 1;
             job.epoch = Epoch(u32::try_from(round_up(most)).unwrap_or(u32::MAX));
         }
         let (state, outcome) = if let Some(kept) = job.kept.take() {

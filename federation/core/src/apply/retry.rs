@@ -308,10 +308,21 @@ pub(crate) fn record_attempt(
 /// Slows down a script that requeues itself as soon as it starts.
 pub(crate) fn delay_requeue(job: &mut Job, end: &AttemptEnd, at: Timestamp) {
     let ran = Millis(end.ended_at.0.saturating_sub(end.started_at.0));
+    let ran = if end.started_at == Timestamp::ZERO { Millis::ZERO } else { ran };
     if ran < REQUEUE_INTERVAL {
         let until = Timestamp(at.0.saturating_add(REQUEUE_INTERVAL.minus(ran).0));
         job.tries.get_or_insert_default().not_before = until;
     }
+}
+
+/// The most requeues that a job can have had between its last recorded start and `at`.
+pub(super) fn possible_requeues(version: ClusterVersion, job: &Job, at: Timestamp) -> u64 {
+    if version < ClusterVersion::SLURM_COMMANDS || !job.spec.has_script() {
+        return 0;
+    }
+    let since =
+        job.attempts.iter().map(|attempt| attempt.started_at).fold(job.submitted_at, Ord::max);
+    at.0.saturating_sub(since.0).div_ceil(REQUEUE_INTERVAL.0)
 }
 
 impl RetryState {

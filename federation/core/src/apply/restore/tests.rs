@@ -361,3 +361,22 @@ fn a_recovering_host_contacts_no_home() {
     new.apply(Command::EndRecovery(EndRecovery { restored: done.revision }));
     assert!(new.leader.ask_peer(new.now, &new.state, &home).is_some());
 }
+
+#[test]
+fn epochs_skip_the_requeues_that_a_script_may_have_had() {
+    let spec = JobSpec { script: Some(alloc::boxed::Box::default()), ..JobSpec::sample() };
+    let mut state = State::default();
+    state.agreed.version = ClusterVersion::SLURM_COMMANDS;
+    let job = crate::state::Job::queued(RESTARTS, (&spec).into(), "ada", AT, state.revision);
+    state.agreed.jobs.insert(RESTARTS, job);
+    let next_day = Timestamp(AT.0 + 86_400_000);
+    let mut done = RestoreSummary {
+        controller: ControllerId(1),
+        revision: state.revision,
+        again: 0,
+        lost: 0,
+        guests: 0,
+    };
+    reset_jobs(&mut state, &mut done, next_day, RestoreRules::ALL);
+    assert_eq!(World::of(state).epoch(RESTARTS), Epoch(18_000));
+}
