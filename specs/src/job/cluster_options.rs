@@ -20,7 +20,9 @@ pub const PASSED_OPTIONS: &[&str] = &[
     "gres",
     "gres-flags",
     "hint",
+    "image",
     "licenses",
+    "module",
     "network",
     "nodelist",
     "prefer",
@@ -30,10 +32,11 @@ pub const PASSED_OPTIONS: &[&str] = &[
     "switches",
     "threads-per-core",
     "tmp",
+    "volume",
     "wckey",
 ];
 /// The options that name objects of a Slurm cluster, without which the job should not start.
-const BINDING_OPTIONS: [&str; 3] = ["licenses", "nodelist", "reservation"];
+const BINDING_OPTIONS: [&str; 4] = ["image", "licenses", "nodelist", "reservation"];
 
 crate::message! {
     /// Options that only a Slurm engine of the job's home reads. An empty value is unspecified.
@@ -62,7 +65,7 @@ impl ClusterOptions {
         self.partition.is_empty() || self.partition.split(',').any(|name| name == partition)
     }
 
-    /// True if the job is meant for certain machines or licences of a Slurm cluster.
+    /// True if the job is meant for certain machines, images or licences of a Slurm cluster.
     #[must_use]
     pub fn needs_cluster(&self) -> bool {
         BINDING_OPTIONS.iter().any(|name| self.passed.contains_key(*name))

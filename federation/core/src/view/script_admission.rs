@@ -86,7 +86,11 @@ fn ignored_options(state: &State, spec: &JobSpec) -> Option<String> {
         ("constraint", &options.constraint),
     ];
     let given = named.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| *name);
-    let names: Vec<&str> = given.chain(options.passed.keys().map(String::as_str)).collect();
+    let passed = options
+        .passed
+        .keys()
+        .map(|it| if it == "gres" { "gres other than GPUs" } else { it.as_str() });
+    let names: Vec<&str> = given.chain(passed).collect();
     Some(format!("ignored, because the site has no Slurm engine: --{}", names.join(", --")))
 }
 

@@ -306,11 +306,23 @@ pub const OPTIONS: &[OptionRow] = &[
             "give the file's image and mounts to `srun --container-image` and `--container-mounts`",
         ),
     ),
-    both(Flag::valued("image"), SHIFTER),
-    both(Flag::valued("module"), SHIFTER),
+    each(
+        Flag::valued("image"),
+        Passed("needs a cluster with Shifter; not tested with Shifter"),
+        SHIFTER,
+    ),
+    each(
+        Flag::valued("module"),
+        Passed("needs a cluster with Shifter; not tested with Shifter"),
+        SHIFTER,
+    ),
     both(Flag::valued("uenv"), USE_IMAGE),
     both(Flag::valued("view"), USE_IMAGE),
-    both(Flag::valued("volume"), SHIFTER),
+    each(
+        Flag::valued("volume"),
+        Passed("needs a cluster with Shifter; not tested with Shifter"),
+        SHIFTER,
+    ),
     // Other clusters add these.
     both(Flag::valued("auto-resume"), NODE_LOSS),
     both(Flag::valued("gpu_cmode"), Ignored("the GPUs keep the compute mode of their node")),

@@ -209,6 +209,10 @@ fn set_cluster_options(directives: &mut Directives, spec: &mut RawSpec) {
             passed.insert((*name).to_owned(), value);
         }
     }
+    if passed.contains_key("image") {
+        let problem = Problem::new("this image runs only on a Slurm engine with Shifter");
+        directives.warn("image", problem.with_hint("elsewhere, use `srun --container-image`"));
+    }
     spec.slurm.options = Some(passed);
 }
 
