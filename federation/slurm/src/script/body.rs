@@ -1,6 +1,7 @@
 //! Warns of the lines of a shell script that will fail when it runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use specs::job::JobSpec;
 
@@ -13,12 +14,23 @@ use super::problem::Problem;
 use super::shell::is_name_char;
 use crate::getopt::Given;
 use crate::options::{self, Program, Treatment};
+use crate::pyxis::{self, PyxisOptions};
 use crate::step;
 use crate::variables::{OUTPUTS, OutputVariable};
 
 /// The commands that [`Submission::check_command`] knows, besides `sbatch`.
 const CLIENT_COMMANDS: [&str; 7] =
     ["sacct", "sacctmgr", "scancel", "scontrol", "sinfo", "squeue", "sshare"];
+/// The beginnings of options that a task's own program is unlikely to have.
+const STEP_OPTIONS: [&str; 7] = [
+    "--container-",
+    "--cpu-bind",
+    "--cpus-per-",
+    "--kill-on-",
+    "--mpi=",
+    "--no-container-",
+    "--ntasks",
+];
 /// Slurm's other commands, each with what to do.
 const MISSING_COMMANDS: &[(&str, &str)] = &[
     ("salloc", "use `srun` for a step, or `sbatch` for another job"),
@@ -78,6 +90,14 @@ fn check_options(
     directives: &mut Directives,
 ) -> Vec<Problem> {
     let mut parsed = options::parse(program, arguments);
+    // An unknown word before an option of `srun` alone holds options too, and is not the program.
+    if let [unknown, rest @ ..] = parsed.operands.as_slice()
+        && is_dynamic(unknown)
+        && rest.first().is_some_and(|word| STEP_OPTIONS.iter().any(|it| word.starts_with(it)))
+    {
+        let before = &arguments[..arguments.len() - parsed.operands.len()];
+        parsed = options::parse(program, &[before, rest].concat());
+    }
     parsed.errors.retain(|error| !is_dynamic(error));
     let mut problems: Vec<Problem> = parsed.errors.into_iter().map(Problem::new).collect();
     for given in &parsed.options {
@@ -113,7 +133,17 @@ fn check_step_value(given: &Given) -> Option<Problem> {
     if is_dynamic(given.text()) {
         return None;
     }
+    if pyxis::is_option(given.name) {
+        return check_container_option(given).err().map(Problem::new);
+    }
     step::check(given).err().map(Problem::new)
+}
+
+/// The option is checked alone, because the step's image is usually in a variable.
+fn check_container_option(given: &Given) -> Result<(), String> {
+    let name = Given { name: "container-name", value: Some("step".into()) };
+    let options = PyxisOptions::read(&[name, given.clone()], &BTreeMap::new())?;
+    options.map_or(Ok(()), |options| options.spec(Path::new("/work"), "/home").map(drop))
 }
 
 /// Only the running script knows the numbers, so this checks the types.
@@ -152,7 +182,10 @@ fn unset_variables(text: &str, spec: &JobSpec) -> Vec<Problem> {
             let is_used = before.ends_with('$') || (before.ends_with("${") && !has_default);
             // A line that prints an undocumented variable prints nothing under Slurm either.
             let is_documented = OUTPUTS.iter().any(|(known, _)| *known == name);
-            if !only_prints && (has_test || !is_used) {
+            let operator = before.trim_end_matches(['$', '{', '"', ' ']);
+            let is_tested =
+                has_test && ["-d", "-n", "-z", "["].iter().any(|it| operator.ends_with(it));
+            if !only_prints && (is_tested || !is_used) {
                 settled.insert(name);
             } else if is_used && (is_documented || !only_prints) {
                 uses.push((number, name));

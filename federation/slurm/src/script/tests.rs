@@ -235,6 +235,7 @@ fn lines_that_will_fail_have_a_warning() {
         ("cat <<-'E'\nit's\n\tE\nip=\"$(srun -n x hostname)\"", "a:5: srun: "),
         ("trap 'scontrol reboot >log' USR1", "a:2: scontrol: reboot"),
         ("sbatch -d after:$SLURM_JOB_ID $0", "a:2: sbatch: --dependency: `after`"),
+        ("srun $MORE --container-image=$I --container-save=b a", "--container-save needs"),
         ("if true; then sbcast a b; fi", "a:2: sbcast"),
         ("a ${SLURM_HET_SIZE}\nb $SLURM_HET_SIZE", "a:2: Spillway does not set"),
     ];
