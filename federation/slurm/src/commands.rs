@@ -4,7 +4,7 @@
 //! # Invariants
 //! * Stdout has only what Slurm's command would print there, because tools parse it.
 //! * One run of `sbatch` has one request id, so it submits at most once.
-//! * An option that is not supported is an error. A filter is never dropped.
+//! * An option that is not supported is an error. So is an empty filter.
 
 mod associations;
 mod columns;

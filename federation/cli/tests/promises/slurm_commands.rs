@@ -34,6 +34,6 @@ fn links_submit_list_and_cancel_batch_scripts() {
         assert_eq!(run(&world, line).code, 1, "{line}");
     }
     run(&world, "scancel --state=suspended").success();
-    assert_eq!(run(&world, "squeue -h -o %i|%t").success(), format!("{array}_[1,3-4]|PD\n"));
+    assert_eq!(run(&world, "squeue -h -o %.8i|%t").success(), format!("{array}_[1,3-4]|PD\n"));
     assert_eq!(run(&world, "sinfo -h -o %P").success(), "default*\n");
 }

@@ -6,6 +6,9 @@ use std::cmp::Reverse;
 const WIDTH_MAX: usize = 4_096;
 /// The width of a column of `--Format` that names none.
 const LONG_WIDTH: usize = 20;
+const ID_TITLES: [&str; 4] = ["ARRAY_JOB_ID", "JOBID", "JobID", "JobIDRaw"];
+/// Only a list of indexes in brackets is longer than this.
+const ID_WIDTH_MAX: usize = 40;
 /// The letter of a field that only has a name.
 pub(super) const NO_LETTER: char = '\0';
 
@@ -136,6 +139,17 @@ impl<T> Table<T> {
             });
         }
         Ok(Self { prefix: String::new(), columns })
+    }
+
+    /// Widens the columns of job ids. Formats are written for Slurm's shorter numbers, and a
+    /// truncated id could name another job.
+    pub(super) fn fit_ids(&mut self, rows: &[T]) {
+        for column in &mut self.columns {
+            if column.width > 0 && ID_TITLES.contains(&column.title) {
+                let widths = rows.iter().map(|row| (column.value)(row).len().min(ID_WIDTH_MAX));
+                column.width = widths.fold(column.width, usize::max);
+            }
+        }
     }
 
     /// The table of `squeue` and `sinfo`.

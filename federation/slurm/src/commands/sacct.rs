@@ -129,7 +129,7 @@ fn run(parsed: &Parsed, invocation: &Invocation, site: &mut dyn Site) -> Command
             &columns.iter().map(|it| format!("{}\n", it.title)).collect::<String>(),
         );
     }
-    let table = table(parsed)?;
+    let mut table = table(parsed)?;
     let named = NamedJobs::read(parsed, invocation)?;
     let mut jobs = select(named.all.clone(), parsed, invocation)?.list(invocation, site)?.rows;
     if !parsed.has("array") {
@@ -140,6 +140,7 @@ fn run(parsed: &Parsed, invocation: &Invocation, site: &mut dyn Site) -> Command
         [job].into_iter().chain(step)
     });
     let rows: Vec<JobRow> = rows.filter(|row| named.includes(row)).collect();
+    table.fit_ids(&rows);
     console::print(&table.accounting_text(
         &rows,
         !parsed.has("noheader"),

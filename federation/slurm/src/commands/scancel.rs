@@ -1,5 +1,6 @@
 //! `scancel`.
 
+use specs::job::script_number::NUMBER_BLOCK;
 use specs::job::user_signal::{SIGNAL_NUMBER_MAX, UserSignal};
 use specs::wire::client::Empty;
 use specs::wire::script_jobs::{ScriptAction, ScriptState};
@@ -7,7 +8,7 @@ use specs::wire::script_jobs::{ScriptAction, ScriptState};
 use super::console::{self, CommandError, CommandResult};
 use super::invocation::Invocation;
 use super::selection::{self, RefusedJob, Selection};
-use super::site::Site;
+use super::site::{self, Site};
 use super::syntax::SlurmCommand;
 use crate::getopt::Parsed;
 
@@ -45,6 +46,12 @@ fn run(parsed: &Parsed, invocation: &Invocation, site: &mut dyn Site) -> Command
     if numbers.is_empty() && !has_filter {
         return Err(CommandError::Message("No job identification provided".into()));
     }
+    if numbers.is_empty() {
+        check_cluster(parsed, site)?;
+    }
+    if let Some(job) = numbers.iter().find(|it| it.number <= NUMBER_BLOCK && !parsed.has("quiet")) {
+        console::note(&format!("scancel: warning: {job} is no Spillway job; use Slurm's scancel"));
+    }
     let mut selection = Selection::of_options(numbers, parsed, invocation)?;
     // A user may cancel all jobs of an account, but expects `scancel --name` to spare colleagues.
     selection.default_to_own();
@@ -73,6 +80,18 @@ fn run(parsed: &Parsed, invocation: &Invocation, site: &mut dyn Site) -> Command
         error(&missing).report(COMMAND.name);
     }
     if refused.is_empty() { Ok(()) } else { Err(error(&refused)) }
+}
+
+/// Filters that are meant for another cluster must not cancel this site's jobs.
+fn check_cluster(parsed: &Parsed, site: &mut dyn Site) -> CommandResult<()> {
+    let Some(cluster) = parsed.value("clusters").filter(|name| *name != "all") else {
+        return Ok(());
+    };
+    let own = site::identify(site)?.site;
+    if cluster == own.as_str() {
+        return Ok(());
+    }
+    Err(format!("No cluster '{cluster}' is known; the only cluster is the site {own}").into())
 }
 
 fn action(parsed: &Parsed) -> Result<ScriptAction, String> {

@@ -91,7 +91,7 @@ const FIELDS: &[Field<JobRow>] = &[
 ];
 
 fn run(parsed: &Parsed, invocation: &Invocation, site: &mut dyn Site) -> CommandResult<()> {
-    let table = table(parsed)?;
+    let mut table = table(parsed)?;
     let numbers = selection::numbers(&syntax::values(parsed, "jobs"), invocation)?;
     let mut selection = Selection::of_options(numbers.clone(), parsed, invocation)?;
     if parsed.has("start") && !parsed.has("state") {
@@ -111,6 +111,7 @@ fn run(parsed: &Parsed, invocation: &Invocation, site: &mut dyn Site) -> Command
         fold_pending(&mut rows);
     }
     columns::sort(&mut rows, parsed.value("sort").unwrap_or(DEFAULT_ORDER), FIELDS)?;
+    table.fit_ids(&rows);
     let has_header = !parsed.has("noheader");
     if has_header && parsed.has("long") {
         console::print(&invocation.calendar().heading())?;

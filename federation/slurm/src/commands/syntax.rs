@@ -3,10 +3,11 @@
 use super::columns::{Field, Separation, Table};
 use super::console::{self, CommandError, CommandResult};
 use super::invocation::Invocation;
-use super::site::{self, Site};
+use super::site::Site;
 use crate::getopt::{self, Flag, Given, Order, Parsed};
 
 const COMMON_SWITCHES: [&str; 3] = ["help usage", "verbose v", "version V"];
+/// The context selects the site, so `sbatch` ignores this option. The listings must find its jobs.
 const CLUSTERS: &str = "clusters cluster M";
 
 pub(super) struct SlurmCommand {
@@ -36,7 +37,6 @@ impl SlurmCommand {
             return console::print_version();
         }
         self.add_variables(&mut parsed, invocation);
-        check_cluster(&parsed, site)?;
         (self.run)(&parsed, invocation, site)
     }
 
@@ -136,18 +136,6 @@ pub(super) fn separation(parsed: &Parsed) -> Separation {
         return Separation::Between(delimiter);
     }
     if parsed.has("parsable") { Separation::After(delimiter) } else { Separation::Aligned }
-}
-
-/// A command that is meant for another cluster must not act on this site.
-fn check_cluster(parsed: &Parsed, site: &mut dyn Site) -> CommandResult<()> {
-    let Some(cluster) = parsed.value("clusters").filter(|name| *name != "all") else {
-        return Ok(());
-    };
-    let own = site::identify(site)?.site;
-    if cluster == own.as_str() {
-        return Ok(());
-    }
-    Err(format!("No cluster '{cluster}' is known; the only cluster is the site {own}").into())
 }
 
 fn help_line(names: &'static str, value: &str) -> String {
