@@ -43,7 +43,7 @@ def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
 
 TRAINERS = Variable("TRAINERS", "bin/torchrun")
 SLURM = programs("munged sbatch slurmctld slurmd")
-SLURM_TOOLS = Variable("SLURM_TOOLS", "bin/snakemake")
+SLURM_TOOLS: list[Need] = [Variable("SLURM_TOOLS", "bin/snakemake"), Program("setfacl")]
 REGISTRY = programs("podman runc skopeo docker-registry busybox")
 KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/coredns"), Program("containerd")]
 CONTAINERS: list[Need] = [Root(), *programs("podman runc")]
@@ -73,9 +73,9 @@ SUITES = {
     "slurm-chains": isolated(Kind.UNITTEST, "slurm.test_chains", *SLURM, *programs("podman runc busybox")),
     "slurm-delivery": isolated(Kind.UNITTEST, "slurm.test_delivery", *SLURM),
     "slurm-frameworks": isolated(Kind.UNITTEST, "slurm.test_frameworks", *SLURM, TRAINERS),
-    "slurm-tools": isolated(Kind.UNITTEST, "slurm_tools.test_nodes", SLURM_TOOLS),
+    "slurm-tools": isolated(Kind.UNITTEST, "slurm_tools.test_nodes", *SLURM_TOOLS),
     "slurm-tools-engine": isolated(
-        Kind.UNITTEST, "slurm_tools.test_engine", *SLURM, *programs("mariadbd slurmdbd"), SLURM_TOOLS
+        Kind.UNITTEST, "slurm_tools.test_engine", *SLURM, *programs("mariadbd slurmdbd"), *SLURM_TOOLS
     ),
     "slurm-containers": isolated(Kind.UNITTEST, "slurm.test_containers", *SLURM, *REGISTRY),
     "slurm-mpi": isolated(Kind.UNITTEST, "slurm.test_mpi", *SLURM, *REGISTRY, TRAINERS),

@@ -3,7 +3,7 @@
 import subprocess
 
 from spillway_e2e.slurm.accounting import enable_accounting
-from spillway_e2e.slurm.cluster import EngineTest, User, as_user
+from spillway_e2e.slurm.cluster import UIDS, EngineTest, User, as_user
 from spillway_e2e.slurm_tools import submitit_cases
 from spillway_e2e.slurm_tools.workstation import TIMEOUT_SECONDS, Workstation
 
@@ -15,7 +15,7 @@ class WorkstationTest(EngineTest):
         site = self.found()
         self.add_engine(site)
         user = User(site, "ada")
-        self.shell = Workstation(user, user.home)
+        self.shell = Workstation(user, user.home, UIDS["ada"])
 
 
 class Submitit(WorkstationTest, submitit_cases.SubmititCases):

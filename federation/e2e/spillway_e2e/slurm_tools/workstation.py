@@ -12,9 +12,12 @@ TIMEOUT_SECONDS = 600
 
 
 class Workstation:
-    def __init__(self, client: Client, directory: Path) -> None:
+    def __init__(self, client: Client, directory: Path, job_uid: int) -> None:
         self.client = client
         self.directory = directory
+        # The jobs have another Unix user, and write to folders that the tools create.
+        directory.chmod(0o755)
+        subprocess.run(["setfacl", "-m", f"u:{job_uid}:rwX,d:u:{job_uid}:rwX", directory], check=True)
         for program in PROGRAMS.iterdir():
             shutil.copy(program, directory)
         client.run("slurm-commands", str(directory / "bin"))
@@ -25,12 +28,10 @@ class Workstation:
         }
 
     def start(self, line: str) -> subprocess.Popen[str]:
-        # The jobs have another Unix user, and write to folders that the tools create.
         return subprocess.Popen(
             ["sh", "-c", f"exec {line}"],
             cwd=self.directory,
             env=self.environment,
-            umask=0,
             text=True,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

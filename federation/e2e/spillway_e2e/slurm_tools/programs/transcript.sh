@@ -5,10 +5,11 @@ submit() { sbatch --parsable --partition=gpu --account=vision --mem=100M "$@" 2>
 
 await() { until sacct -XnP -j "$1" -o State | grep -q "$2"; do sleep 1; done; }
 
+# Spillway's numbers are longer, and widen their column.
 show() {
     { echo "\$ $*"; "$@" 2>&1; echo "exit $?"; } |
         sed -E "s/\b$running\b/R/g; s/\b${array}(\b|_)/A\1/g; s/\b$failed\b/F/g; s/\b$waiting\b/W/g; s#$PWD#.#g" |
-        sed -E '/^ *[RAFW][_. ]/s/ +/ /g'
+        sed -E '/^ *([RAFW][_. ]|JOBID|JobID)/ { s/^ *//; s/ +/ /g }; s/^-{12,}/-/'
 }
 
 printf '#!/bin/sh\nsleep 600\n' >a-long-name.sh
@@ -52,8 +53,9 @@ show sinfo -p none
 show sinfo -p none -N
 show sinfo -p none -s
 show scancel
-show scancel 999 "$failed"
-show scancel --signal=USR1 999
+show scancel "$failed"
+show scancel --quiet 999
+show scancel --signal=USR1 "$failed"
 show scancel "${array}_[3-4]"
 show squeue -h -j "$array" -o '%i %t'
 show sbatch /dev/null
