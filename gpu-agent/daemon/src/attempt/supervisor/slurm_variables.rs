@@ -15,10 +15,9 @@ use crate::attempt::isolation::user::JobUser;
 use crate::attempt::protocol::Assignment;
 
 /// On a Slurm engine, these have the values of the agent's allocation.
-const OF_ALLOCATION: [&str; 9] = [
+const OF_ALLOCATION: [&str; 8] = [
     "SLURM_CLUSTER_NAME",
     "SLURM_JOB_ACCOUNT",
-    "SLURM_JOB_GPUS",
     "SLURM_JOB_LICENSES",
     "SLURM_JOB_PARTITION",
     "SLURM_JOB_QOS",
@@ -124,7 +123,9 @@ impl PlacedScript<'_> {
         let mut gpus = launch.gpus.clone();
         gpus.sort_unstable();
         let gpus: Vec<String> = gpus.iter().map(ToString::to_string).collect();
-        variables.extend((!gpus.is_empty()).then(|| ("SLURM_JOB_GPUS", gpus.join(","))));
+        // The agent's own `SLURM_JOB_GPUS` describes the first node of the allocation.
+        let indexes = self.allocated("SLURM_STEP_GPUS").unwrap_or_else(|| gpus.join(","));
+        variables.extend((!gpus.is_empty()).then_some(("SLURM_JOB_GPUS", indexes)));
         variables
     }
 
