@@ -4,7 +4,7 @@ import signal
 from pathlib import Path
 
 from spillway_e2e.slurm.cluster import UIDS, User, wait_for_file
-from spillway_e2e.slurm.container_lab import HERE, IMAGE, StepTest, container_site, pids
+from spillway_e2e.slurm.container_lab import HERE, IMAGE, TRAINER, StepTest, container_site, pids
 
 
 class OrdinaryNodes(StepTest):
@@ -137,6 +137,16 @@ class Engine(StepTest):
     def test_each_task_gets_a_signal_once(self) -> None:
         self.use_engine()
         self.check_signal("--mpi=pmi2")
+
+    def test_tasks_have_time_to_save_when_slurm_preempts_the_job(self) -> None:
+        site = self.found()
+        self.add_engine(site, partition="spare")
+        self.user = User(site, "ada")
+        (self.user.home / "trainer").write_text(TRAINER.replace("sleep 2", "sleep 5"))
+        self.submit("srun --mpi=pmi2 sh trainer")
+        wait_for_file(self.user, self.user.home / "started", "\n", 4)
+        self.cluster.fill()
+        self.assertEqual((self.user.home / "signals").read_text(), "saved\n" * 4)
 
     def test_tasks_end_with_their_lease(self) -> None:
         self.check_fencing("--mpi=pmi2")

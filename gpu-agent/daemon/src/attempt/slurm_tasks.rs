@@ -15,6 +15,10 @@ pub(crate) const SRUN_VARIABLE: &str = "SPILLWAY_SLURM_SRUN";
 pub(crate) const JOB_VARIABLE: &str = "SPILLWAY_SLURM_JOB";
 /// The variable with the cluster's name of the node.
 pub(crate) const NODE_VARIABLE: &str = "SPILLWAY_SLURM_NODE";
+/// The variable with the process id of a shell in the allocation's batch step, which runs its input.
+pub(crate) const SHELL_VARIABLE: &str = "SPILLWAY_SLURM_SHELL";
+/// The last arguments of that shell are this word and the allocation's number.
+pub(crate) const SHELL_NAME: &str = "spillway-steps";
 /// The variable that marks relays and the cluster's `srun`.
 pub(crate) const HELPER_MARK: &str = "SPILLWAY_STEP_HELPER";
 
@@ -29,11 +33,21 @@ pub(crate) fn marks(attempts: &Attempts, assignment: &Assignment) -> Option<Mark
     Some(Marks::of_directory(agent).and_lease(assignment.lease))
 }
 
+/// The lines with which an allocation's script starts that shell. It exits after the script.
+pub(crate) fn start_shell_lines() -> String {
+    format!(
+        "while kill -0 $$ && sleep 5; do :; done 2>/dev/null | \
+         env -i /bin/sh -s {SHELL_NAME} \"$SLURM_JOB_ID\" &\n\
+         export {SHELL_VARIABLE}=$!"
+    )
+}
+
 /// What a script needs to start such tasks.
 pub(crate) fn variables() -> impl Iterator<Item = (OsString, OsString)> {
     let values = [
         (SRUN_VARIABLE, Some(program::find("srun").unwrap_or("/usr/bin/srun".into()).into())),
         (JOB_VARIABLE, env::var_os("SLURM_JOB_ID")),
+        (SHELL_VARIABLE, env::var_os(SHELL_VARIABLE)),
         (NODE_VARIABLE, env::var_os("SLURMD_NODENAME")),
     ];
     values.into_iter().filter_map(|(name, value)| Some((name.into(), value?)))

@@ -73,8 +73,6 @@ fn run_command_line(env: &Env, arguments: &[OsString]) -> Result<u8, String> {
     for note in step.notes.iter().filter(|_| !request.has("quiet")) {
         report(&format!("note: {note}"));
     }
-    let hosts: Vec<&str> = step.tasks.iter().map(|task| task.host.as_str()).collect();
-    let runtime = StepRuntime::prepare(env, &access, &request.given, &hosts)?;
     let opener = StreamOpener {
         env,
         access: &access,
@@ -84,6 +82,8 @@ fn run_command_line(env: &Env, arguments: &[OsString]) -> Result<u8, String> {
         directory: &template.directory,
     };
     let streams = opener.open()?;
+    let hosts: Vec<&str> = step.tasks.iter().map(|task| task.host.as_str()).collect();
+    let runtime = StepRuntime::prepare(env, &access, &request.given, &hosts)?;
     let commands = step.tasks.iter().zip(programs.iter().cycle());
     let commands = commands.map(|(task, words)| template.command(&step, task, words, &runtime));
     let tasks = RunningTasks::start(env, &access, &request, &step, commands, streams)?;

@@ -12,6 +12,7 @@
 mod container;
 pub(super) mod mpi;
 mod relay;
+mod slurm_process;
 mod slurm_step;
 mod slurm_task;
 
@@ -29,7 +30,8 @@ use super::channel::{Channel, GangAccess, Variable};
 use super::{NAME_OPTION, PATH_VARIABLE, client};
 use crate::attempt::slurm_tasks::HELPER_MARK;
 use relay::{INSIDE_VARIABLE, RelayPlan};
-use slurm_step::{SlurmCluster, SlurmStep};
+use slurm_process::SlurmStep;
+use slurm_step::SlurmCluster;
 
 /// The first argument of a relay. [`HELPER_MARK`] holds its plan.
 const RELAY: &str = "--relay";

@@ -8,6 +8,7 @@ use specs::wire::engine::{RequestOrder, node_name_prefix};
 
 use super::SlurmOptions;
 use super::partition::Partition;
+use crate::attempt::slurm_tasks;
 use crate::engines::{RequestNames, gpu_arguments};
 use crate::remote_shell::quoted;
 
@@ -114,8 +115,10 @@ impl BatchRequest<'_> {
         let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
         let token = quoted(order.token.as_deref().unwrap_or_default());
         let limit = self.minutes().map_or("UNLIMITED".into(), |minutes| format!("{minutes}:00"));
+        let shell = slurm_tasks::start_shell_lines();
         format!(
             "#!/bin/sh\n\
+             {shell}\n\
              left=$(squeue --noheader --jobs=\"$SLURM_JOB_ID\" --format=%L) || left={limit}\n\
              export SPILLWAY_ENROL_TOKEN={token}\n\
              exec {} --time-left=\"$left\"\n",

@@ -100,7 +100,7 @@ fn forward(sender: PacketSender) -> io::Result<()> {
     let for_signals = sender.clone();
     forward_signals(move |signal| {
         // The program may have ended.
-        let _ = for_signals.lock().send(&Packet::Signal(SignalNumber { number: signal as i32 }));
+        let _ = for_signals.lock().send(&Packet::Signal(SignalNumber { number: signal }));
     })?;
     thread::Builder::new().name("input".into()).spawn(move || {
         while let Some(chunk) = Chunk::read(&mut io::stdin()) {

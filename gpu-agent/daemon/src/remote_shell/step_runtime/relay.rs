@@ -2,10 +2,12 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::unix::process::parent_id;
 use std::thread;
 
 use federation_slurm::pyxis::PyxisOptions;
 use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::SignalFd;
 
 use crate::attempt::slurm_tasks::HELPER_MARK;
 
@@ -87,12 +89,16 @@ pub(super) fn block_signals() -> io::Result<SigSet> {
     Ok(signals)
 }
 
-/// Passes each signal of this process to `send`.
-pub(super) fn forward_signals(mut send: impl FnMut(Signal) + Send + 'static) -> io::Result<()> {
-    let signals = block_signals()?;
+/// Passes the number of each signal of this process to `send`.
+pub(super) fn forward_signals(mut send: impl FnMut(i32) + Send + 'static) -> io::Result<()> {
+    let signals = SignalFd::new(&block_signals()?)?;
     thread::Builder::new().name("signals".into()).spawn(move || {
-        while let Ok(signal) = signals.wait() {
-            send(signal);
+        while let Ok(Some(signal)) = signals.read_signal() {
+            // Slurm signals all steps of a job, so the program gets its signals directly.
+            let is_from_slurm = signal.ssi_uid == 0 && signal.ssi_pid != parent_id();
+            if !is_from_slurm {
+                send(signal.ssi_signo.cast_signed());
+            }
         }
     })?;
     Ok(())

@@ -3,21 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, Receiver};
-use std::thread;
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
 use fabric_quic::env::Env;
 use federation_slurm::pyxis::PyxisOptions;
-use nix::sys::signal::SigSet;
 use specs::codec::Blob;
 
-use super::slurm_task::{READY, WAITING_SHELL, folder_of};
-use crate::attempt::program::memory_file;
+use super::slurm_process::SlurmStep;
+use super::slurm_task::{WAITING_SHELL, folder_of};
 use crate::attempt::slurm_commands::CLUSTER_SLURM_CONF;
 use crate::attempt::slurm_tasks::{HELPER_MARK, JOB_VARIABLE, NODE_VARIABLE, SRUN_VARIABLE};
 use crate::remote_shell::channel::{GangAccess, Packet, RemoteCommand};
@@ -30,13 +23,6 @@ const OPTIONS: &str = "--overlap --whole --overcommit --cpu-bind=none --distribu
 /// Slurm, enroot and its hooks read the variables that begin with one of these.
 const PASSED_PREFIXES: &str = "ENROOT_ HOME HTTP_PROXY HTTPS_PROXY KRB5 LOGNAME MASTER_ MELLANOX_ NO_PROXY \
     NVIDIA_ PATH PMIX_MCA_ SLURM_PMIX_ UCX_ USER XDG_ http_proxy https_proxy no_proxy";
-/// A cluster without a task plug-in prints this for `--cpu-bind=none`, even with `--quiet`.
-const BINDING_NOTE: &[u8] = b"lacks support for cpu binding";
-/// Slurm has this many pauses to end a step whose tasks have ended.
-const END_PAUSES: u32 = 1_500;
-const END_PAUSE: Duration = Duration::from_millis(20);
-/// How long the last messages of `srun` may take after its exit.
-const MESSAGES_SPAN: Duration = Duration::from_secs(1);
 
 /// The Slurm cluster in whose allocation the job runs.
 pub(super) struct SlurmCluster<'a> {
@@ -44,15 +30,6 @@ pub(super) struct SlurmCluster<'a> {
     access: &'a GangAccess,
     srun: &'a OsStr,
     job: &'a OsStr,
-}
-
-/// Dropping it ends the step.
-pub(super) struct SlurmStep {
-    srun: Child,
-    /// It is disconnected when all messages of `srun` are printed.
-    messages: Receiver<()>,
-    /// Pyxis saves the container at the step's end, which may take long.
-    saves_container: bool,
 }
 
 impl<'a> SlurmCluster<'a> {
@@ -93,7 +70,7 @@ impl<'a> SlurmCluster<'a> {
         }
         command.args(["/bin/sh", "-c", WAITING_SHELL, &folder]);
         let started = self.create_folders(&folder, hosts).and_then(|nodes| {
-            SlurmStep::start(command, &nodes)
+            SlurmStep::start(self.access, command, &nodes)
                 .map_err(|error| format!("Slurm has not started the step: {error}"))
         });
         if started.is_err() {
@@ -162,7 +139,7 @@ impl<'a> SlurmCluster<'a> {
             PASSED_PREFIXES.split(' ').any(|prefix| name.to_string_lossy().starts_with(prefix))
         });
         let mut command = Command::new(self.srun);
-        command.env_clear().envs(passed).env(HELPER_MARK, "srun").process_group(0);
+        command.env_clear().envs(passed).env(HELPER_MARK, "srun");
         command.envs(self.access.task_variable(CLUSTER_SLURM_CONF).map(|it| ("SLURM_CONF", it)));
         command
     }
@@ -174,57 +151,4 @@ fn ranks_by_host<'a>(hosts: &[&'a str]) -> BTreeMap<&'a str, Vec<String>> {
         ranks.entry(host).or_default().push(rank.to_string());
     }
     ranks
-}
-
-impl SlurmStep {
-    fn start(mut command: Command, nodes: &[String]) -> io::Result<Self> {
-        let mut hostfile = memory_file()?;
-        writeln!(hostfile, "{}", nodes.join("\n"))?;
-        let path = format!("/proc/{}/fd/{}", std::process::id(), hostfile.as_raw_fd());
-        let saves_container =
-            command.get_args().any(|it| it.to_string_lossy().starts_with("--container-save"));
-        command.env("SLURM_HOSTFILE", path).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let (printing, messages) = mpsc::channel();
-        let srun = command.stderr(Stdio::piped()).spawn()?;
-        let mut step = Self { srun, messages, saves_container };
-        if let Some(pipe) = step.srun.stderr.take() {
-            thread::Builder::new().name("messages".into()).spawn(move || {
-                print_messages(pipe);
-                drop(printing);
-            })?;
-        }
-        let lines = step.srun.stdout.iter_mut().flat_map(|pipe| BufReader::new(pipe).split(b'\n'));
-        let ready = lines.map_while(Result::ok).filter(|line| line.ends_with(READY.as_bytes()));
-        if ready.take(nodes.len()).count() < nodes.len() {
-            return Err(io::Error::other("see its messages above"));
-        }
-        Ok(step)
-    }
-}
-
-impl Drop for SlurmStep {
-    fn drop(&mut self) {
-        // The shells wait for the end of their input.
-        self.srun.stdin = None;
-        for _ in 0..if self.saves_container { u32::MAX } else { END_PAUSES } {
-            if !matches!(self.srun.try_wait(), Ok(None)) {
-                break;
-            }
-            thread::sleep(END_PAUSE);
-        }
-        // Slurm cancels the step of a killed `srun`.
-        let _ = self.srun.kill();
-        let _ = self.messages.recv_timeout(MESSAGES_SPAN);
-    }
-}
-
-fn print_messages(pipe: impl Read) {
-    // The main thread's mask decides the effect of signals.
-    let _ = SigSet::all().thread_block();
-    let lines = BufReader::new(pipe).split(b'\n').map_while(Result::ok);
-    for mut line in lines.filter(|line| !line.ends_with(BINDING_NOTE)) {
-        line.push(b'\n');
-        // The exit code reports a failure, whether or not this can be written.
-        let _ = io::stderr().write_all(&line);
-    }
 }

@@ -15,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{ioctl_fionread, retry_on_intr};
 
 use super::relay::{RelayPlan, RelayedVariable, forward_signals};
+use crate::attempt::isolation::entry::ProcessSettings;
 use crate::attempt::slurm_tasks::HELPER_MARK;
 use crate::remote_shell::channel::Chunk;
 use crate::remote_shell::quoted_bytes;
@@ -63,9 +64,7 @@ pub(super) fn relay(plan: &RelayPlan, command: &[OsString]) -> io::Result<u8> {
     let _ = fs::remove_dir(folder);
     let TaskPipes { status, mut stdin, stdout, stderr, mut signals } = pipes?;
     let mut for_thread = signals.try_clone()?;
-    forward_signals(move |signal| {
-        drop(for_thread.write_all(format!("{}\n", signal as i32).as_bytes()))
-    })?;
+    forward_signals(move |signal| drop(for_thread.write_all(format!("{signal}\n").as_bytes())))?;
     thread::Builder::new().name("input".into()).spawn(move || {
         while Chunk::read(&mut io::stdin()).is_some_and(|it| stdin.write_all(&it.bytes.0).is_ok()) {
         }
@@ -115,6 +114,12 @@ fn start_script(plan: &RelayPlan, stem: &str, command: &[OsString]) -> io::Resul
          unset {HELPER_MARK} SLURM_HOSTFILE SLURM_DISTRIBUTION SLURM_OVERCOMMIT\n"
     )
     .into_bytes();
+    let ProcessSettings { umask, open_files, stack_bytes } = ProcessSettings::current();
+    writeln!(script, "umask {umask:o}")?;
+    for (flag, limit) in [('n', open_files), ('s', stack_bytes.map(|bytes| bytes / 1_024))] {
+        let value = limit.map_or("unlimited".into(), |limit| limit.to_string());
+        writeln!(script, "ulimit -S{flag} {value} 2>/dev/null")?;
+    }
     let mut functions: Vec<OsString> = Vec::new();
     for RelayedVariable { name, value, is_default } in plan.variables() {
         let Some(text) = name.to_str().filter(|text| is_shell_name(text)) else {
@@ -143,7 +148,7 @@ fn start_script(plan: &RelayPlan, stem: &str, command: &[OsString]) -> io::Resul
     Ok(script)
 }
 
-fn is_shell_name(name: &str) -> bool {
+pub(super) fn is_shell_name(name: &str) -> bool {
     name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
