@@ -209,7 +209,7 @@ impl ServerState {
             return self.barrier.serve(channel.sender);
         }
         if let Packet::StartStep(demand) = request {
-            return self.scheduler.serve(channel, demand);
+            return self.scheduler.serve(channel, demand, &self.steps);
         }
         if let Packet::EndStep(step) = request {
             return self.steps.serve_end(channel.sender, step.id);

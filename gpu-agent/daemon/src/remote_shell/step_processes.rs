@@ -60,13 +60,23 @@ impl StepProcesses {
     }
 
     pub(super) fn serve_end(&self, mut sender: PacketSender, step: u32) -> io::Result<()> {
+        if !self.end(step, || sender.send(&Packet::Heartbeat(Heartbeat {})).is_ok()) {
+            return Ok(());
+        }
+        sender.send(&Packet::Exit(CommandExit { code: 0 }))
+    }
+
+    /// Kills the step's processes. Returns false if `keeps_waiting` does so before they have exited.
+    pub(super) fn end(&self, step: u32, mut keeps_waiting: impl FnMut() -> bool) -> bool {
         self.ended.write().insert(step);
         while self.kill(step) {
-            sender.send(&Packet::Heartbeat(Heartbeat {}))?;
+            if !keeps_waiting() {
+                return false;
+            }
             thread::sleep(POLL_INTERVAL);
         }
         self.known.lock().remove(&step);
-        sender.send(&Packet::Exit(CommandExit { code: 0 }))
+        true
     }
 
     /// Returns false if no process is left. The processes of a stopping job keep their grace period.

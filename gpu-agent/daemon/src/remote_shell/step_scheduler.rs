@@ -16,6 +16,7 @@ use super::channel::{
     Channel, Chunk, CommandExit, GangAccess, Heartbeat, Packet, PacketSender, StepNumber,
 };
 use super::client::Target;
+use super::step_processes::StepProcesses;
 use crate::attempt::session_children::SessionChildren;
 
 /// The most steps that wait with a connection and a thread. Further ones poll.
@@ -46,7 +47,12 @@ impl StepScheduler {
         }
     }
 
-    pub(super) fn serve(&self, mut channel: Channel, demand: StepDemand) -> io::Result<()> {
+    pub(super) fn serve(
+        &self,
+        mut channel: Channel,
+        demand: StepDemand,
+        own: &StepProcesses,
+    ) -> io::Result<()> {
         let mut queue = self.queue.lock();
         let has_room = queue.waiting() < WAITING_MAX || queue.can_start(&demand);
         let added = has_room.then(|| queue.add(demand));
@@ -58,7 +64,7 @@ impl StepScheduler {
         };
         if let Some(grant) = self.wait_for_grant(id, &mut channel.sender) {
             wait_for_client(&mut channel, &grant);
-            self.end_processes(&grant);
+            self.end_processes(&grant, own);
         }
         self.queue.lock().remove(id);
         self.released.notify_all();
@@ -80,14 +86,14 @@ impl StepScheduler {
     }
 
     /// A node that stays unreachable ends the attempt, and with it these retries.
-    fn end_processes(&self, grant: &StepGrant) {
+    fn end_processes(&self, grant: &StepGrant, own: &StepProcesses) {
         if self.job.script.resources.is_none() {
             return;
         }
         let mut shares = grant.shares.clone();
         loop {
             shares.retain(|share| {
-                !self.children.is_closed() && self.end_on(share.node, grant.id).is_none()
+                !self.children.is_closed() && self.end_on(share.node, grant.id, own).is_none()
             });
             if shares.is_empty() {
                 return;
@@ -96,7 +102,11 @@ impl StepScheduler {
         }
     }
 
-    fn end_on(&self, node: u32, id: u32) -> Option<()> {
+    fn end_on(&self, node: u32, id: u32, own: &StepProcesses) -> Option<()> {
+        // A job on one node listens in its private network, which this thread is not in.
+        if node == self.access.own_rank {
+            return own.end(id, || !self.children.is_closed()).then_some(());
+        }
         let target = Target::find(self.access.clone(), &self.job.hosts[node as usize]).ok()?;
         let mut channel = target.connect(&self.env).ok()?;
         channel.sender.send(&Packet::EndStep(StepNumber { id })).ok()?;
