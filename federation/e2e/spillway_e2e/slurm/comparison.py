@@ -13,7 +13,7 @@ def names(words: str) -> set[str]:
 
 # Ids, addresses and paths must be set on both sides, and their values differ.
 ANY_VALUE = names("JOB_ID JOBID CONF SUBMIT_DIR JOB_PARTITION NODELIST JOB_NODELIST STEP_NODELIST TOPOLOGY_ADDR")
-ANY_VALUE |= names("LAUNCH_NODE_IPADDR SRUN_COMM_HOST")
+ANY_VALUE |= names("CLUSTER_NAME LAUNCH_NODE_IPADDR SRUN_COMM_HOST")
 # Slurm uses these between its own programs, and does not document them.
 INTERNAL = names("WORKING_CLUSTER JOB_CPUS_PER_NODE_PACK_GROUP_0 NTASKS_PER_TRES") | {"SLURMD_TRES_BIND"}
 # Spillway warns at submission if a script uses one of these.
@@ -79,11 +79,23 @@ def differences(directives: str, slurm: Run, spillway: Run) -> dict[str, dict[st
 def unexplained(found: dict[str, dict[str, str]], spillway: Run) -> list[str]:
     # Only a step shows what the job has on its other nodes.
     of_job = explained(SUBMISSION_NOTES, spillway.submission, found["script"].keys() | found["plain"].keys())
-    lines = []
+    lines = failures(spillway)
     for label, values in found.items():
         of_step = set() if label == "script" else explained(STEP_NOTES, spillway.output, set(values))
         lines += [f"{label}: {name}: {values[name]}" for name in sorted(values.keys() - of_job - of_step)]
     return lines
+
+
+def failures(spillway: Run) -> list[str]:
+    """No note excuses these."""
+    if not spillway.probes["script"]:
+        return ["the script has not run"]
+    [script] = spillway.probes["script"]
+    if len(spillway.probes["plain"]) < int(script.get("SLURM_NTASKS", script["SLURM_NNODES"])):
+        return ["the step without options has not started all tasks"]
+    if not spillway.probes["step"] and not re.search("error: (the step (needs|can never)|--gpus)", spillway.output):
+        return ["the step with options has neither run nor been refused for its resources"]
+    return []
 
 
 def explained(notes: list[Note], text: str, different: set[str]) -> set[str]:

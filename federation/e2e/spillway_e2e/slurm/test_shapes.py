@@ -5,13 +5,13 @@ import random
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from itertools import islice
 from pathlib import Path
 
-from spillway_e2e.harness import Site
-from spillway_e2e.slurm.cluster import GPUS, SLURM_CONF, Cluster, EngineTest, User, as_user, cluster
+from spillway_e2e.harness import free_port
+from spillway_e2e.slurm.cluster import GPUS, LOGIN_ADDRESS, MACHINES, SLURM_CONF, Cluster, EngineTest, User, as_user, cluster
 from spillway_e2e.slurm.combinations import Combination, read_probes
 from spillway_e2e.slurm.comparison import UNSET, Run, differences, unexplained
 
@@ -19,6 +19,7 @@ SEED = int(os.environ.get("SEED", "1"))
 COMBINATIONS = int(os.environ.get("COMBINATIONS", "200"))
 CPUS = 16
 MEMORY_MIB = 64_000
+SPARE_NUMBERS = iter(range(10, 20))
 # A preloaded library shows an agent as many CPUs as Slurm's nodes declare.
 AFFINITY = f"""
 #include <string.h>
@@ -31,15 +32,28 @@ int sched_getaffinity(int pid, size_t size, void *mask) {{
 
 
 @cache
-def site_on_slurms_machines() -> Site:
+def ordinary_user(gpus: int) -> User:
+    """A user of a site whose nodes have that many GPUs, and are otherwise like Slurm's."""
     lab = cluster().lab
-    (lab.directory / "affinity.c").write_text(AFFINITY)
-    (lab.directory / "meminfo").write_text(f"MemTotal: {MEMORY_MIB * 1024} kB\n")
-    lab.shell("cc -shared -fPIC -o affinity.so affinity.c")
-    for name, enter in cluster().machines.items():
-        subprocess.run([*enter, "mount", "--bind", lab.directory / "meminfo", "/proc/meminfo"], check=True)
-        lab.site.add_node(name, gpus=GPUS, wrapper=[*enter, "env", f"LD_PRELOAD={lab.directory}/affinity.so"])
-    return lab.site
+    site = lab.found(f"gpus{gpus}", "--run-as=submitter", f"--listen={LOGIN_ADDRESS}:{free_port()}")
+    files = lab.new_workdir()
+    (files / "affinity.c").write_text(AFFINITY)
+    (files / "meminfo").write_text(f"MemTotal: {MEMORY_MIB * 1024} kB\n")
+    lab.shell(f"cc -shared -fPIC -o {files}/affinity.so {files}/affinity.c")
+    numbers = list(islice(SPARE_NUMBERS, len(MACHINES)))
+    with (lab.directory / "hosts").open("a") as hosts:
+        hosts.writelines(f"10.39.{number}.2 n{number}\n" for number in numbers)
+    for number in numbers:
+        enter = lab.add_machine(number)
+        subprocess.run([*enter, "mount", "--bind", f"{files}/meminfo", "/proc/meminfo"], check=True)
+        site.add_node(f"n{number}", gpus=gpus, wrapper=[*enter, "env", f"LD_PRELOAD={files}/affinity.so"])
+    return User(site, "ada")
+
+
+def user_for(combination: Combination) -> User:
+    """A job without GPUs gets only an eighth of a node with idle GPUs, so it runs on nodes without any."""
+    has_gpus = any(option in combination.directives for option in ["--gpus", "--gres", "--exclusive"])
+    return ordinary_user(GPUS if has_gpus else 0)
 
 
 def prepare(combination: Combination) -> Path:
@@ -86,24 +100,26 @@ class Shapes(EngineTest):
         Cluster.slurm_conf = settings.replace("CR_Core", "CR_Core_Memory\nDefMemPerCPU=1000")
 
     def test_ordinary_nodes_give_what_slurm_gives_or_a_note(self) -> None:
-        self.compare(User(site_on_slurms_machines(), "ada"), COMBINATIONS)
+        self.compare(user_for, COMBINATIONS)
 
     def test_an_engine_gives_what_slurm_gives_or_a_note(self) -> None:
         site = self.found()
         self.add_engine(site)
-        self.compare(User(site, "ada"), COMBINATIONS // 10)
+        user = User(site, "ada")
+        self.compare(lambda _: user, COMBINATIONS // 10)
 
     def test_a_script_that_uses_an_unset_variable_gets_a_warning(self) -> None:
-        user = User(site_on_slurms_machines(), "ada")
+        user = ordinary_user(GPUS)
+        user.work_in(user.home)
         (user.home / "job.sbatch").write_text("#!/bin/sh\n#SBATCH -n1\n" + "".join(f"echo ${it}\n" for it in UNSET))
         warnings = user.call("job", "check", "job.sbatch").stderr
         self.assertEqual([name for name in UNSET if name not in warnings], [])
 
-    def compare(self, user: User, count: int) -> None:
+    def compare(self, submitter: Callable[[Combination], User], count: int) -> None:
         verdicts: Counter[str] = Counter()
         for combination in islice(runnable_combinations(), count):
             slurm = run_on_slurm(combination)
-            spillway = run_on_spillway(combination, user)
+            spillway = run_on_spillway(combination, submitter(combination))
             self.cluster.wait_until_idle()
             found = differences(combination.directives, slurm, spillway)
             problems = unexplained(found, spillway)
