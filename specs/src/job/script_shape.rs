@@ -182,17 +182,19 @@ impl BatchScript {
     fn gpu_difference(&self, shape: ScriptShape) -> Option<String> {
         let ScriptShape { nodes, gpus_per_node, .. } = shape;
         let directives = self.directives();
-        if nodes <= 1 || directives.gpus_per_node > 0 {
+        if directives.gpus_per_node > 0 {
             return None;
         }
         let of_tasks = self.gpus_for(self.task_count(nodes).unwrap_or(0));
         let requested = directives.gpus.max(of_tasks);
         let total = gpus_per_node.saturating_mul(nodes);
         if directives.is_exclusive {
-            return (nodes.max(of_tasks) < requested && requested < total).then(|| {
-                "the GPUs per node are even in a step, where Slurm may divide --gpus unevenly"
-                    .into()
-            });
+            return (nodes > 1 && nodes.max(of_tasks) < requested && requested < total).then(
+                || {
+                    "the GPUs per node are even in a step, where Slurm may divide --gpus unevenly"
+                        .into()
+                },
+            );
         }
         if total > requested {
             return Some(format!(
@@ -200,7 +202,13 @@ impl BatchScript {
                  GPUs where Slurm allocates {requested}"
             ));
         }
-        (requested > nodes.max(of_tasks)).then(|| {
+        if self.gpus_for(self.tasks_per_node.max(directives.cpus_min)) > gpus_per_node {
+            return Some(format!(
+                "the GPUs per node are {gpus_per_node}, where Slurm 22.05 may allocate GPUs for more \
+                 tasks than the job has"
+            ));
+        }
+        (nodes > 1 && requested > nodes.max(of_tasks)).then(|| {
             format!("the GPUs per node are {gpus_per_node}, where Slurm may divide --gpus unevenly")
         })
     }
