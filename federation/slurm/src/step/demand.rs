@@ -51,6 +51,7 @@ impl StepJob {
         }
         builder.fit_gpus()?;
         builder.fit_cpus()?;
+        builder.note_refusals();
         Ok(builder.demand)
     }
 
@@ -119,6 +120,14 @@ impl DemandBuilder<'_> {
                 "the step has only the nodes that its options select",
                 "needs --nodes for that",
             );
+        }
+        // Slurm first drops the nodes that would have no task.
+        if *range.start() > usable
+            && let Some(tasks) =
+                explicit.tasks.or(inherited.tasks).filter(|it| (1..=usable).contains(it))
+            && self.job.script.resources.is_some()
+        {
+            range = tasks..=tasks;
         }
         if *range.start() > usable {
             return Err(format!(
@@ -245,10 +254,7 @@ impl DemandBuilder<'_> {
         if let Some(tasks) = inherited.tasks.filter(|_| explicit.tasks_per_gpu.is_none()) {
             return tasks.max(self.tasks_of_gpus(1).unwrap_or(0));
         }
-        let of_total = explicit
-            .gpus
-            .or(inherited.gpus)
-            .and_then(|total| total.checked_div(self.demand.gpus_per_task));
+        let of_total = explicit.gpus.and_then(|total| total.checked_div(self.demand.gpus_per_task));
         let of_cpus = explicit
             .cpus_per_task
             .map(|each| self.idle.iter().take(nodes as usize).map(|node| node.cpus / each).sum());
@@ -311,6 +317,22 @@ impl DemandBuilder<'_> {
         Ok(())
     }
 
+    /// Notes the harmless combinations for which Slurm starts no step.
+    fn note_refusals(&mut self) {
+        let StepRequest { explicit, inherited, .. } = self.request;
+        let gpu_options =
+            [inherited.cpus_per_gpu, explicit.gpus, explicit.gpus_per_node, explicit.gpus_per_task];
+        if self.job.gpus_per_node() == 0 && gpu_options.into_iter().flatten().any(|it| it > 0) {
+            self.note("options for GPUs have no effect in a job without GPUs", "refuses the step");
+        }
+        if self.request.has("overcommit") && self.request.has("exclusive") {
+            self.note(
+                "--overcommit applies despite --exclusive",
+                "refuses the step if it lacks CPUs",
+            );
+        }
+    }
+
     fn fit_cpus(&mut self) -> Result<(), String> {
         let request = self.request;
         let StepRequest { explicit, inherited, .. } = request;
@@ -323,6 +345,14 @@ impl DemandBuilder<'_> {
         if self.demand.is_exact && !names_cpus && self.demand.cpus_per_task > 1 && self.fits() {
             self.note("each task takes the job's --cpus-per-task", "gives it one CPU");
             return Ok(());
+        }
+        let of_gpus =
+            inherited.cpus_per_gpu.zip(explicit.gpus_per_task.or(inherited.gpus_per_task));
+        if let Some((cpus, gpus)) = of_gpus.filter(|_| self.demand.is_exact && !names_cpus) {
+            self.demand.cpus_per_task = cpus.saturating_mul(gpus).max(1);
+            if self.fits() {
+                return Ok(());
+            }
         }
         self.demand.cpus_per_task = explicit.cpus_per_task.unwrap_or(1);
         if self.fits() {

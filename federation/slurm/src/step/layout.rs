@@ -141,7 +141,7 @@ impl JobStep {
         let tasks_per_node = request
             .explicit
             .tasks_per_node
-            .filter(|each| each.saturating_mul(length(&self.hosts)) == length(&self.tasks));
+            .filter(|each| length(&self.tasks).checked_div(length(&self.hosts)) == Some(*each));
         let counts = [
             ("SLURM_CPUS_PER_TASK", request.explicit.cpus_per_task),
             ("SLURM_DIST_PLANESIZE", plane_size),

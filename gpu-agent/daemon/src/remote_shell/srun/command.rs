@@ -113,7 +113,7 @@ impl TaskTemplate {
     ) -> RemoteCommand {
         let mut line = self.settings.clone().into_bytes();
         if let Some(gpus) = task.gpus.as_ref().filter(|_| self.selects_gpus) {
-            line.extend(gpu_commands(gpus, &step.shares[task.node].gpus).as_bytes());
+            line.extend(gpu_commands(gpus).as_bytes());
         }
         line.extend(b"cd ");
         line.extend(quoted_bytes(self.directory.as_os_str().as_bytes()));
@@ -200,12 +200,12 @@ fn restore_devices(
     true
 }
 
-fn gpu_commands(of_task: &[u32], of_step: &[u32]) -> String {
-    if of_step.is_empty() {
+fn gpu_commands(of_task: &[u32]) -> String {
+    if of_task.is_empty() {
         return format!("export {DEVICES}=; unset SLURM_STEP_GPUS SLURM_GPUS_ON_NODE; ");
     }
     let visible = pick_command(DEVICES, DEVICES, of_task);
-    let held = pick_command("SLURM_STEP_GPUS", "{SLURM_JOB_GPUS:-$SPILLWAY_GPUS}", of_step);
+    let held = pick_command("SLURM_STEP_GPUS", "{SLURM_JOB_GPUS:-$SPILLWAY_GPUS}", of_task);
     format!("{PICK}{visible}{held}")
 }
 
