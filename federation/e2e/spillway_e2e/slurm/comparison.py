@@ -25,7 +25,7 @@ DEFAULT_MEMORY = names("MEM_PER_CPU MEM_PER_NODE")
 GPUS = names("GPUS_ON_NODE JOB_GPUS STEP_GPUS") | {"CUDA_VISIBLE_DEVICES"}
 CPUS = names("CPUS_ON_NODE JOB_CPUS_PER_NODE")
 LAYOUT = names("TASKS_PER_NODE STEP_TASKS_PER_NODE NODEID LOCALID GTIDS") | {"SLURMD_NODENAME"}
-TASKS = names("NTASKS NPROCS STEP_NUM_TASKS DISTRIBUTION") | {"tasks"}
+TASKS = names("NTASKS NPROCS NTASKS_PER_NODE STEP_NUM_TASKS DISTRIBUTION") | {"tasks"}
 NODES = names("NNODES JOB_NUM_NODES STEP_NUM_NODES")
 START = {"start"}
 
@@ -44,12 +44,14 @@ SUBMISSION_NOTES = [
     Note("the number of tasks is", TASKS, NODES | LAYOUT | CPUS | GPUS | START),
     Note("the tasks per node are", LAYOUT | CPUS, GPUS | START),
     Note("the GPUs per node are", GPUS, LAYOUT | CPUS | START),
+    Note("GPUs where Slurm allocates", CPUS, LAYOUT),
+    Note("derive it from --ntasks-per-gpu", LAYOUT, CPUS | GPUS | START),
     Note("the CPUs per node are", CPUS, LAYOUT | GPUS | START),
 ]
 STEP_NOTES = [
     Note("Slurm 22.05 refuses the step", START),
     Note("Slurm 22.05 (starts more tasks|asks for the job's)", TASKS | START, NODES | LAYOUT | CPUS | GPUS),
-    Note("Slurm 22.05 (keeps the latter|unsets it|assigns none)", GPUS | START),
+    Note("Slurm 22.05 (keeps the latter|unsets it|assigns none|unsets it)", GPUS | START),
     Note("Slurm 22.05 gives it one CPU", CPUS, LAYOUT),
 ]
 
@@ -74,6 +76,14 @@ def differences(directives: str, slurm: Run, spillway: Run) -> dict[str, dict[st
         different = [name for name in sorted(compared) if expected.get(name) != actual.get(name)]
         found[label] = {name: f"Slurm {expected.get(name)}, Spillway {actual.get(name)}" for name in different}
     return found
+
+
+def is_refused_contradiction(directives: str, spillway: Run) -> bool:
+    """Slurm accepts some task counts that contradict the GPUs, and then disregards a directive."""
+    errors = ["the number of tasks allows at most"]
+    if "--ntasks=" in directives and "--ntasks-per-gpu" in directives:
+        errors += [r"the tasks need \d+ GPUs", "--ntasks with the tasks per node needs", r"the job asks \d+ nodes"]
+    return not spillway.probes["script"] and any(re.search(error, spillway.submission) for error in errors)
 
 
 def unexplained(found: dict[str, dict[str, str]], spillway: Run) -> list[str]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from spillway_e2e.harness import free_port
 from spillway_e2e.slurm.cluster import GPUS, LOGIN_ADDRESS, MACHINES, SLURM_CONF, Cluster, EngineTest, User, as_user, cluster
 from spillway_e2e.slurm.combinations import Combination, read_probes
-from spillway_e2e.slurm.comparison import UNSET, Run, differences, unexplained
+from spillway_e2e.slurm.comparison import UNSET, Run, differences, is_refused_contradiction, unexplained
 
 SEED = int(os.environ.get("SEED", "1"))
 COMBINATIONS = int(os.environ.get("COMBINATIONS", "200"))
@@ -121,6 +121,9 @@ class Shapes(EngineTest):
             slurm = run_on_slurm(combination)
             spillway = run_on_spillway(combination, submitter(combination))
             self.cluster.wait_until_idle()
+            if is_refused_contradiction(combination.directives, spillway):
+                verdicts["refused"] += 1
+                continue
             found = differences(combination.directives, slurm, spillway)
             problems = unexplained(found, spillway)
             verdicts["unexplained" if problems else "noted" if any(found.values()) else "equal"] += 1
