@@ -14,7 +14,7 @@ from pathlib import Path
 PROBLEM = re.compile(r"^(?:(?:error\[\S+\]:| ) script(?::\d+)?|warning: script:\d+): ([^;\n]*)", re.MULTILINE)
 # This warning reports the name of an output file. The script runs.
 RENAMED_OUTPUT = "so the file is"
-NEEDS_PYXIS = "Slurm engine with Pyxis"
+NEEDS_PLUGIN = "only on a Slurm engine with"
 
 
 @dataclass(frozen=True)
@@ -52,8 +52,8 @@ def count_sources(results: list[Result]) -> int:
 def print_shares(results: list[Result]) -> None:
     counts = {
         "supported at any site": sum(not it.causes for it in results),
-        f"supported on a {NEEDS_PYXIS}": sum(
-            not it.is_refused and all(NEEDS_PYXIS in cause for cause in it.causes) for it in results
+        "supported on a Slurm engine with the script's container plug-in": sum(
+            not it.is_refused and all(NEEDS_PLUGIN in cause for cause in it.causes) for it in results
         ),
         "accepted with a warning": sum(bool(it.causes) and not it.is_refused for it in results),
         "refused": sum(it.is_refused for it in results),
