@@ -48,6 +48,7 @@ pub(crate) fn node_orders(
     // A node counts as heard when it acknowledges the last answer. This interval allows two
     // reports, and one that a controller fails to answer, before the node is suspected.
     let report_after = Millis(state.terms().suspect_node_after.0 * 2 / 5);
+    let is_shortened = report_after < DEFAULT_REPORT_INTERVAL;
     let mut orders = NodeOrders {
         node: report.node.clone(),
         incarnation: report.incarnation,
@@ -68,11 +69,7 @@ pub(crate) fn node_orders(
         network: None,
         postpones_dials: false,
         controllers: own_addresses(state),
-        report_after: if report_after < DEFAULT_REPORT_INTERVAL {
-            report_after
-        } else {
-            Millis::ZERO
-        },
+        report_after: if is_shortened { report_after } else { Millis::ZERO },
         reboot: maintenance::reboot_order(state, &report.node),
         files: None,
         spread: Millis::ZERO,
