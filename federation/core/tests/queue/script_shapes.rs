@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use federation_core::{Command, Principal, Reply, ReshapeJobs, fit_to_site, script_remark};
+use federation_core::{
+    Command, DrainNode, Principal, Reply, ReshapeJobs, fit_to_site, script_remark,
+};
 use specs::fault::Fault;
 use specs::id::JobId;
 use specs::job::JobSpec;
@@ -14,6 +16,7 @@ use specs::wire::agent::NodeFacts;
 
 use super::launch::support_all_features;
 use super::loan_requirements::{exchange, nodes_of};
+use super::restarts::{end_ranks, restart, stopped};
 use crate::common::{Site, gang};
 
 /// Has the nodes `n1`, `n2` and so on, with these numbers of GPUs.
@@ -87,6 +90,21 @@ fn an_exclusive_script_gets_all_gpus_of_its_node_within_its_quota() {
     site.poll();
     assert_eq!(site.holding([1, 2]), [1, 2]);
     assert_eq!([size(&site, 1), size(&site, 2)], [[1, 2], [1, 8]]);
+}
+
+#[test]
+fn an_exclusive_script_restarts_on_a_larger_node() {
+    let mut site = site_of("berlin", &[2, 8]);
+    submit(&mut site, 1, exclusive());
+    site.start(1);
+    let drain = DrainNode { node: "n1".parse().unwrap(), drain: true, note: None };
+    site.apply(Command::DrainNode(drain));
+    restart(&mut site, 1, 1);
+    end_ranks(&mut site, &[stopped()]);
+    assert_eq!(site.holding([1]), []);
+    site.poll();
+    assert_eq!(site.holding([1]), [1]);
+    assert_eq!(size(&site, 1), [1, 2]);
 }
 
 #[test]
