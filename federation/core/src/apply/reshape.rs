@@ -28,6 +28,10 @@ pub(super) fn apply(state: &mut State, fx: &mut Effects, command: &ReshapeJobs) 
         if state.queue.remove(&key) {
             state.queue.insert(key, job.queue_entry());
         }
+        // Results and sharded checkpoints are complete with one part from each node.
+        if let Some(files) = state.agreed.job_files.get_mut(id) {
+            files.nodes = spec.outline().nodes;
+        }
         fx.insert(Effect::Plan);
         reply = Reply::Done;
     }
