@@ -72,7 +72,7 @@ class Dask(NodeTest):
 class Snakemake(NodeTest):
     def test_a_workflow_runs(self) -> None:
         self.shell.run(f"{POLLING} total")
-        self.assertEqual(self.shell.run("cat total"), "1 1\n2 1\n")
+        self.assertEqual(self.shell.run("cat total"), "1 2\n2 2\n")
         self.assertEqual(self.shell.states(), ["COMPLETED"] * 3)
 
     def test_a_failure_is_reported_by_both_status_commands(self) -> None:
