@@ -78,3 +78,12 @@ class Directives(EngineTest):
         site.wait_until("the job runs", lambda: user.job(job)["state"] == "running")
         shown = " ".join(self.cluster.run("scontrol", "show", "job", *self.cluster.jobs()))
         self.assertRegex(shown, "TresPerNode=gres.gpu:2,gres.nvme:5")
+
+    def test_a_cluster_without_shifter_ends_the_job_with_its_reason(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        user = User(site, "ada")
+        (user.home / "job.sbatch").write_text("#!/bin/sh\n#SBATCH --image=pytorch\nsrun shifter true\n")
+        submitted = user.call("job", "run", "-o", "name", "job.sbatch")
+        self.assertIn("job.sbatch:2: --image: this image runs only on a Slurm engine", submitted.stderr)
+        self.assertIn("unrecognized option '--image=pytorch'", user.wait(submitted.stdout.strip())["reason"])
