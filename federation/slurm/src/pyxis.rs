@@ -210,6 +210,8 @@ fn read_image(text: &str) -> Result<String, String> {
         ));
     }
     let image = bare.replacen('#', "/", 1).replacen("dockerd://", "docker-daemon:", 1);
+    // Enroot takes a digest in place of the tag.
+    let image = image.replacen(":sha256:", "@sha256:", 1);
     let source: ImageSource = image.parse().map_err(|why| format!("--{IMAGE} `{text}`: {why}"))?;
     // Docker's syntax would take such a host as an account at Docker Hub.
     if let Some((host, _)) = bare.split_once('#')

@@ -250,6 +250,7 @@ fn what_only_the_running_script_knows_has_no_warning() {
     let bodies = [
         "srun -n $((2 << N)) -N`nodes` --ntasks-per-node=\"$(count \")\")\" --$MORE $PYTHON --x11",
         "N=0\n((N++))\nsrun -n $N a --bcast",
+        &format!("srun --container-image=ghcr.io#a/b:sha256:{} $A", "0".repeat(64)),
         "N=-1\n((N += 2))\nsrun -n $N a",
         "echo srun --x11 # srun --x11\ncat <<E\nsrun --x11\nE",
         "case $1 in\nsalloc) a;;\nesac\ncommand -v seff && seff 1",
