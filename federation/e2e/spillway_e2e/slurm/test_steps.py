@@ -134,6 +134,13 @@ class Steps(EngineTest):
         self.user.wait(self.user.run("job", "run", "-o", "name", "job.yaml").strip())
         self.assertEqual((self.user.home / "log").read_text().split(), ["0,1"] * 6)
 
+    def test_steps_take_turns_in_the_private_network_of_a_job_on_one_node(self) -> None:
+        body = f"""
+            srun sh -c 'touch ready; sleep 600' & await ready; kill -KILL $!
+            for i in 1 2 3 4 5 6; do srun --immediate=60 --exact -n1 --gres=gpu:1 {USES_GPU} & done
+            wait"""
+        self.expect(body, ["done"] * 6, "--nodes=1")
+
     def test_a_file_that_cannot_be_opened_starts_no_task(self) -> None:
         body = """
             mkdir out3
