@@ -264,6 +264,7 @@ async fn the_number_of_a_script_is_stable_and_hidden_from_other_accounts() {
     let Tenants { site, ada, bob, .. } = Box::pin(Tenants::start()).await;
     let mut spec = JobSpec { script: Some(Box::default()), ..JobSpec::clone(&job("batch", "")) };
     spec.launch.0.starts_on_first = true;
+    spec.require_features();
     let question = submission("batch", spec.into());
     let owner = site.connect_as(&bob, site.leader).await;
     let first = call(&owner, rpc::JobSubmit, &question).await.unwrap();
