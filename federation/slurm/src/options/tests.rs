@@ -99,7 +99,7 @@ fn each_name_has_one_row() {
 }
 
 #[test]
-fn the_passed_options_are_those_that_engines_accept() {
+fn engines_accept_exactly_the_passed_options() {
     let with_own_field = ["account", "constraint", "partition", "qos"];
     for name in flags(Program::Sbatch).into_iter().map(Flag::name) {
         if name == "gres" || name.starts_with("container-") {

@@ -118,7 +118,7 @@ fn a_signal_that_is_due_at_once_leaves_time_for_the_trap() {
 }
 
 #[test]
-fn the_command_line_overrides_variables_and_those_override_directives() {
+fn options_override_variables_and_variables_override_directives() {
     let line = "SBATCH_QOS=b SBATCH_ACCOUNT=b SBATCH_WAIT=1 SLURM_NTASKS=9 -Ac --parsable";
     let job = submit("#SBATCH -p a -q a -A a", line).unwrap();
     let cluster = job.spec.cluster.unwrap();
@@ -246,7 +246,7 @@ fn lines_that_will_fail_have_a_warning() {
 }
 
 #[test]
-fn what_only_the_running_script_knows_has_no_warning() {
+fn computed_values_have_no_warning() {
     let bodies = [
         "srun -n $((2 << N)) -N`nodes` --ntasks-per-node=\"$(count \")\")\" --$MORE $PYTHON --x11",
         "N=0\n((N++))\nsrun -n $N a --bcast",
