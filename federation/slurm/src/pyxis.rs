@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn image_names_of_enroot_become_those_of_docker() {
+    fn enroot_image_names_become_docker_names() {
         let pinned = format!("ubuntu@sha256:{}", "a".repeat(64));
         for [given, expected] in [
             ["nvcr.io#nvidia/pytorch:25.10-py3", "nvcr.io/nvidia/pytorch:25.10-py3"],
