@@ -116,9 +116,9 @@ const FIELDS: &[AccountingField<JobRow>] = &[
 #[derive(Default)]
 struct NamedJobs {
     all: Vec<ScriptNumber>,
-    /// Those without a step.
+    /// The ids without a step.
     whole: BTreeSet<ScriptNumber>,
-    /// Those that end in `.batch`.
+    /// The ids that end in `.batch`.
     scripts: BTreeSet<ScriptNumber>,
 }
 
