@@ -1,5 +1,6 @@
 //! Converts a raw job file into a spec: checks every limit and parses every name.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -22,6 +23,7 @@ use super::script;
 use super::value::{named, not_one_of, number, shown, span};
 use crate::codec::OrDefault;
 use crate::id::{AccountId, ReservationName};
+use crate::job::batch_script::BatchScript;
 use crate::job::container::ARRAY_INDEX_VARIABLE;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::OutputFiles;
@@ -96,7 +98,7 @@ fn spec(
         container,
         files,
         cluster: raw.slurm.cluster_options(),
-        script: raw.slurm.batch_script()?,
+        script: batch_script(raw)?,
         pod: raw.kubernetes.as_ref().map(super::pod::RawPod::options).transpose()?,
         grace: span("spec.time.grace", raw.time.grace.as_deref(), GRACE_DEFAULT)?,
         time_limit: time_limit(raw.time.limit.as_deref())?,
@@ -151,6 +153,17 @@ fn launch_options(raw: &RawSpec) -> Result<LaunchOptions, JobFileError> {
         is_interactive: false,
         has_host_network: has_host_network(raw)?,
     })
+}
+
+/// A script with a private network stays on one node, because a gang uses its nodes' networks.
+fn batch_script(raw: &RawSpec) -> Result<Option<Box<BatchScript>>, JobFileError> {
+    let mut script = raw.slurm.batch_script()?;
+    if raw.network.as_deref() == Some("private")
+        && let Some(resources) = script.as_mut().and_then(|script| script.resources.as_mut())
+    {
+        resources.nodes_max = 1;
+    }
+    Ok(script)
 }
 
 fn has_host_network(raw: &RawSpec) -> Result<bool, JobFileError> {

@@ -29,7 +29,9 @@ pub(crate) fn preference(shape: ScriptShape) -> impl Ord + use<> {
 pub(crate) fn on_size(spec: &JobSpec, size: NodeSize) -> Option<ScriptShape> {
     spec.script_resources()?;
     let shape = spec.script.as_ref()?.shape(Some(size)).ok()?;
-    (shape.gpus_per_node > 0 || spec.gpu_classes.is_empty()).then_some(shape)
+    let group = spec.needs.together.as_ref().map_or(1, |together| together.group_nodes.max(1));
+    let has_class = shape.gpus_per_node > 0 || spec.gpu_classes.is_empty();
+    (has_class && shape.nodes.is_multiple_of(group)).then_some(shape)
 }
 
 /// The job's shapes on nodes of these sizes, the preferred one first.

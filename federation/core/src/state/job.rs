@@ -283,7 +283,9 @@ impl Job {
     /// a GPU or a network. A job with an image and a command has one empty word as its command.
     pub(crate) fn placement_spec(&self) -> Arc<JobSpec> {
         let mut spec = self.spec();
-        if spec.needs.gpu_milli > 0 || spec.uses_host_network() || spec.container.is_some() {
+        // Another shape may make a script a gang.
+        let may_use_network = spec.uses_host_network() || spec.script_resources().is_some();
+        if spec.needs.gpu_milli > 0 || may_use_network || spec.container.is_some() {
             Arc::make_mut(&mut spec).account = Some(self.account());
         }
         if spec.container.is_some() && self.spec.has_command() {
