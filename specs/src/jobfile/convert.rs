@@ -20,6 +20,7 @@ use super::raw::{
     RawTime,
 };
 use super::script;
+use super::slurm::RawSlurm;
 use super::value::{named, not_one_of, number, shown, span};
 use crate::codec::OrDefault;
 use crate::id::{AccountId, ReservationName};
@@ -98,7 +99,7 @@ fn spec(
         container,
         files,
         cluster: raw.slurm.cluster_options(),
-        script: batch_script(raw)?,
+        script: batch_script(&raw.slurm, raw.network.as_deref())?,
         pod: raw.kubernetes.as_ref().map(super::pod::RawPod::options).transpose()?,
         grace: span("spec.time.grace", raw.time.grace.as_deref(), GRACE_DEFAULT)?,
         time_limit: time_limit(raw.time.limit.as_deref())?,
@@ -156,9 +157,12 @@ fn launch_options(raw: &RawSpec) -> Result<LaunchOptions, JobFileError> {
 }
 
 /// A script with a private network stays on one node, because a gang uses its nodes' networks.
-fn batch_script(raw: &RawSpec) -> Result<Option<Box<BatchScript>>, JobFileError> {
-    let mut script = raw.slurm.batch_script()?;
-    if raw.network.as_deref() == Some("private")
+fn batch_script(
+    slurm: &RawSlurm,
+    network: Option<&str>,
+) -> Result<Option<Box<BatchScript>>, JobFileError> {
+    let mut script = slurm.batch_script()?;
+    if network == Some("private")
         && let Some(resources) = script.as_mut().and_then(|script| script.resources.as_mut())
     {
         resources.nodes_max = 1;
