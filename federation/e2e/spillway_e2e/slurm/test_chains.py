@@ -105,7 +105,9 @@ class OnNodes(ChainTest):
         archive = user.home / "image.tar"
         build = REPOSITORY / "gpu-agent/daemon/tests/images/build.sh"
         subprocess.run([build, archive, "{}", "add_busybox; touch in-image"], check=True)
-        submit(user, f"test -e /in-image || exit\n{CHAIN}", f"--image=oci-archive:{archive}", "--mount=.", shell="/bin/sh")
+        submit(
+            user, f"test -e /in-image || exit\n{CHAIN}", f"--image=oci-archive:{archive}", "--mount=.", shell="/bin/sh"
+        )
         self.assertEqual(finish(user), LINKS)
 
     def test_an_uploaded_chain_passes_its_outputs_on(self) -> None:
