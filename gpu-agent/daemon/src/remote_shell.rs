@@ -35,6 +35,7 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use federation_slurm::commands;
 
+use crate::attempt::slurm_commands::{NAME_OPTION, slurm_names};
 pub use client::FAILURE;
 pub(crate) use server::RemoteShellServer;
 pub(crate) use session::CommandContext;
@@ -43,15 +44,8 @@ pub(crate) use session::CommandContext;
 pub const PROGRAM: &str = crate::attempt::files::REMOTE_SHELL;
 /// The variable of a task that holds the path of the remote shell.
 pub(crate) const PATH_VARIABLE: &str = "SPILLWAY_RSH";
-/// A first argument that gives a command's name, from a wrapper that cannot set the name itself.
-pub(crate) const NAME_OPTION: &str = "--as=";
 /// The exit code of Slurm's commands for their own errors.
 const SLURM_FAILURE: u8 = 1;
-
-/// The names under which the program acts as a command of Slurm.
-pub(crate) fn slurm_names() -> impl Iterator<Item = &'static str> {
-    commands::NAMES.into_iter().chain(["srun"])
-}
 
 /// The name of the command that the program acts as, if it was started under that path.
 #[must_use]

@@ -5,9 +5,12 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use crate::attempt::files::REMOTE_SHELL;
-use crate::remote_shell::slurm_names;
+use federation_slurm::commands;
 
+use crate::attempt::files::REMOTE_SHELL;
+
+/// A first argument that gives a command's name, from a wrapper that cannot set the name itself.
+pub(crate) const NAME_OPTION: &str = "--as=";
 /// The folder in an attempt's directory that leads the script's `PATH`.
 pub(crate) const FOLDER: &str = "bin";
 /// The file in that folder that `BASH_ENV` names.
@@ -33,6 +36,11 @@ if [ -r "${SPILLWAY_BASH_ENV:-}" ]; then . "$SPILLWAY_BASH_ENV"; fi
 "#;
 /// Slurm's programs print a line that they cannot parse, and exit. They would wait for a missing file.
 const SLURM_CONF_TEXT: &str = "Slurm does not know this Spillway job. Call srun, sbatch, squeue, scancel, sacct, sinfo and scontrol without a path. Other commands do not work here.\n";
+
+/// The names under which the program acts as a command of Slurm.
+pub(crate) fn slurm_names() -> impl Iterator<Item = &'static str> {
+    commands::NAMES.into_iter().chain(["srun"])
+}
 
 /// Creates the folder beside the remote shell in `directory`.
 pub(crate) fn write(directory: &Path) -> io::Result<()> {

@@ -12,7 +12,7 @@ use crate::attempt::files::REMOTE_SHELL;
 use crate::attempt::isolation::mount_calls::bind;
 use crate::attempt::isolation::mounts::{open_program, show_program};
 use crate::attempt::program::RunningProgram;
-use crate::remote_shell::NAME_OPTION;
+use crate::attempt::slurm_commands::NAME_OPTION;
 
 const LIBRARIES: &str = "lib";
 pub(crate) const LOADER: &str = "ld.so";
