@@ -26,7 +26,7 @@ use super::step_runtime::{self, StepRuntime};
 use command::TaskTemplate;
 use console::report;
 use resources::StepResources;
-use streams::StreamOpener;
+use streams::StepStreamOpener;
 use tasks::RunningTasks;
 
 /// The most repetitions of a host name that are read. A step has fewer tasks.
@@ -73,7 +73,7 @@ fn run_command_line(env: &Env, arguments: &[OsString]) -> Result<u8, String> {
     for note in step.notes.iter().filter(|_| !request.has("quiet")) {
         report(&format!("note: {note}"));
     }
-    let opener = StreamOpener {
+    let opener = StepStreamOpener {
         env,
         access: &access,
         job: &job,

@@ -45,7 +45,7 @@ pub(super) struct StepStreams {
     pub inputs: Vec<InputFeed>,
 }
 
-pub(super) struct StreamOpener<'a> {
+pub(super) struct StepStreamOpener<'a> {
     pub env: &'a Env,
     pub access: &'a GangAccess,
     pub job: &'a StepJob,
@@ -68,7 +68,7 @@ struct RemoteWriter {
     copier: Option<JoinHandle<()>>,
 }
 
-impl StreamOpener<'_> {
+impl StepStreamOpener<'_> {
     pub(super) fn open(&self) -> Result<StepStreams, String> {
         let count = self.step.tasks.len();
         let output = self.request.value("output");
