@@ -85,12 +85,16 @@ fn better_shape(
     if options.iter().all(|option| !shapes::differ(option.shape, current)) {
         return None;
     }
+    options.retain(|option| option.provider != ShapeProvider::Unavailable);
+    let first = options.first()?.shape;
     options.retain(|option| {
         let shaped = pending.with_shape(job, option.shape);
-        option.provider != ShapeProvider::Unavailable
-            && PlannedUse::default().closed_to(search.state, &shaped.charge, &shaped.spec).is_ok()
+        PlannedUse::default().closed_to(search.state, &shaped.charge, &shaped.spec).is_ok()
     });
-    let preferred = *options.first()?;
+    // The job then waits for its quota, and `job why` says so.
+    let Some(&preferred) = options.first() else {
+        return shapes::differ(first, current).then_some(first);
+    };
     // A script that can do without GPUs takes none for the sake of an earlier start.
     options.retain(|it| it.shape.gpus_per_node == 0 || preferred.shape.gpus_per_node > 0);
     let elsewhere = options.iter().find(|it| !stays_home && may_start_soon(search, request, it));
