@@ -11,7 +11,17 @@ from itertools import islice
 from pathlib import Path
 
 from spillway_e2e.harness import free_port
-from spillway_e2e.slurm.cluster import GPUS, LOGIN_ADDRESS, MACHINES, SLURM_CONF, Cluster, EngineTest, User, as_user, cluster
+from spillway_e2e.slurm.cluster import (
+    GPUS,
+    LOGIN_ADDRESS,
+    MACHINES,
+    SLURM_CONF,
+    Cluster,
+    EngineTest,
+    User,
+    as_user,
+    cluster,
+)
 from spillway_e2e.slurm.combinations import Combination, read_probes
 from spillway_e2e.slurm.comparison import UNSET, Run, differences, is_refused_contradiction, unexplained
 
@@ -28,6 +38,13 @@ int sched_getaffinity(int pid, size_t size, void *mask) {{
     memset(mask, 0xff, {CPUS // 8});
     return 0;
 }}
+"""
+WHOLE_NODE = """#!/bin/sh -e
+#SBATCH --exclusive --mem=0 --time=10
+touch "${SLURM_TMPDIR:?}/file"
+echo $SLURM_GPUS_ON_NODE $SLURM_CPUS_ON_NODE $SLURM_JOB_PARTITION $SLURM_JOB_ACCOUNT
+echo $((SLURM_JOB_END_TIME - SLURM_JOB_START_TIME))
+echo $SPILLWAY_CPUS $SPILLWAY_MEMORY_MIB
 """
 
 
@@ -114,6 +131,25 @@ class Shapes(EngineTest):
         (user.home / "job.sbatch").write_text("#!/bin/sh\n#SBATCH -n1\n" + "".join(f"echo ${it}\n" for it in UNSET))
         warnings = user.call("job", "check", "job.sbatch").stderr
         self.assertEqual([name for name in UNSET if name not in warnings], [])
+
+    def test_a_job_file_keeps_all_of_the_node_and_the_defaults(self) -> None:
+        user = ordinary_user(GPUS)
+        user.work_in(user.home)
+        (user.home / "job.sbatch").write_text(WHOLE_NODE)
+        [job] = user.submit(user.run("job", "check", "-o", "yaml", "job.sbatch"))
+        user.wait(job)
+        # A sixteenth of the memory remains for the system.
+        self.assertEqual(user.logs(job), f"{GPUS} {CPUS} default ada\n600\n{CPUS} {MEMORY_MIB * 15 // 16}\n")
+
+    def test_an_engine_shows_the_values_of_its_allocation(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        user = User(site, "ada")
+        (user.home / "job.sbatch").write_text(WHOLE_NODE)
+        user.wait(user.run("job", "run", "-o", "name", "job.sbatch").strip())
+        values, seconds, _ = read(user.home, "*.out").splitlines()
+        self.assertEqual(values, f"{GPUS} {CPUS} gpu ada")
+        self.assertIn(int(seconds), range(1, 601))
 
     def compare(self, submitter: Callable[[Combination], User], count: int) -> None:
         verdicts: Counter[str] = Counter()
