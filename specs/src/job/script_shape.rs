@@ -158,9 +158,9 @@ impl BatchScript {
         let tasks = self.task_count(nodes).map_or(0, |tasks| tasks.div_ceil(nodes));
         let gpus =
             directives.gpus.div_ceil(nodes).max(directives.gpus_per_node).max(self.gpus_for(tasks));
-        // Slurm allocates a CPU for each of --ntasks-per-node, unless it has dropped nodes.
-        let slots = if nodes < directives.nodes_min { 0 } else { self.tasks_per_node };
-        let of_tasks = tasks.saturating_mul(self.cpus_per_task.max(1)).max(slots);
+        // Slurm allocates CPUs for all of --ntasks-per-node, unless the job has a single task.
+        let slots = if self.tasks == 1 { 1 } else { tasks.max(self.tasks_per_node) };
+        let of_tasks = slots.saturating_mul(self.cpus_per_task.max(1));
         let unshared = of_tasks.max(gpus.saturating_mul(directives.cpus_per_gpu));
         let needed = if directives.overcommits { unshared.min(1) } else { unshared };
         let cpus = needed.max(self.cpus_per_task).max(directives.cpus_min);
@@ -189,12 +189,11 @@ impl BatchScript {
         let requested = directives.gpus.max(of_tasks);
         let total = gpus_per_node.saturating_mul(nodes);
         if directives.is_exclusive {
-            return (nodes > 1 && nodes.max(of_tasks) < requested && requested < total).then(
-                || {
-                    "the GPUs per node are even in a step, where Slurm may divide --gpus unevenly"
-                        .into()
-                },
-            );
+            let fixed = if directives.gpus_per_task > 0 { of_tasks } else { nodes };
+            return (nodes > 1 && fixed < requested && requested < total).then(|| {
+                "the GPUs per node are even in a step, where Slurm may divide --gpus unevenly"
+                    .into()
+            });
         }
         if total > requested {
             return Some(format!(
@@ -351,6 +350,8 @@ mod tests {
             ("n=4 c=8 gpus-per-node=1 mem-per-cpu=500", [2, 1, 16, 8_000]),
             ("n=8 mem-per-cpu=8192", [2, 0, 4, 32_768]),
             ("n=20 overcommit", [1, 0, 1, 0]),
+            ("N=4 n=4 ntasks-per-node=4 c=3", [4, 0, 12, 0]),
+            ("n=1 ntasks-per-node=4 c=3", [1, 0, 3, 0]),
             ("N=4 n=1", [1, 0, 1, 0]),
             ("N=2 gpus-per-task=2 cpus-per-gpu=2", [2, 2, 4, 0]),
             ("gpus=1 cpus-per-gpu=2 exclusive", [1, 4, 2, 0]),
@@ -370,6 +371,7 @@ mod tests {
             ("gpus=6 gpus-per-node=4", "not a multiple"),
             ("n=8 gpus=4 gpus-per-task=1", "the tasks need 8 GPUs"),
             ("gpus=5", "has 6 GPUs where Slurm allocates 5"),
+            ("N=2 gpus=4 ntasks-per-gpu=2 exclusive", "GPUs per node are even in a step"),
             ("N=2 n=8", "tasks per node are 4(x2)"),
             ("N=2 max-nodes=4", "up to 4"),
             ("N=2 n=8 ntasks-per-node=4 gpus-per-task=1", "no note"),

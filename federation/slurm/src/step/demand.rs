@@ -244,6 +244,10 @@ impl DemandBuilder<'_> {
         {
             let tasks = each.saturating_mul(nodes);
             if let Some(of_job) = inherited.tasks.filter(|of_job| *of_job != tasks) {
+                // The option is only a maximum if the GPUs do not suffice for it.
+                if each.saturating_mul(self.demand.gpus_per_task) > self.job.gpus_per_node() {
+                    return of_job;
+                }
                 self.note(
                     &format!("--ntasks-per-node gives the step {tasks} tasks"),
                     &format!("asks for the job's {of_job}"),
