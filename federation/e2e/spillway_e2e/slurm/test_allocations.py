@@ -1,6 +1,6 @@
 """The resources and options of batch scripts that only the Slurm cluster can resolve."""
 
-from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, wait_for_file
+from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, ordinary_site, wait_for_file
 
 WAITS = "echo started >started; until [ -e done ]; do sleep 0.2; done"
 
@@ -75,3 +75,12 @@ class Allocations(EngineTest):
                 job = submit(user, directives, "echo $SLURM_NNODES $SLURM_GPUS_ON_NODE", "--upload=.")
                 self.assertEqual(user.wait(job)["exit_code"], 0)
                 self.assertEqual(user.logs(job).split(), [str(nodes), str(GPUS)])
+
+    def test_the_folders_of_an_output_file_are_created_for_the_submitter(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        for user in [User(site, "ada"), User(ordinary_site(), "ada")]:
+            job = submit(user, "--gpus=1 --output=logs/%x_%j/out", "echo ran")
+            self.assertEqual(user.wait(job)["exit_code"], 0)
+            [log] = user.home.glob("logs/*/out")
+            self.assertEqual([log.read_text(), log.parent.owner()], ["ran\n", "ada"])

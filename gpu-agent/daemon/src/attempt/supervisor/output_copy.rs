@@ -202,6 +202,9 @@ fn open_destinations(
             }
             let opened = match path.strip_prefix(workdir).ok().filter(|_| spec.files.is_some()) {
                 Some(relative) => open_in_work_folder(workdir, relative, user),
+                None if spec.script_resources().is_some() => {
+                    create_parents(&path, workdir, sandbox).and_then(|()| open_file(&path, sandbox))
+                }
                 None => open_file(&path, sandbox),
             };
             let file = opened.map_err(|error| unwritable(&path, assignment, user, &error))?;
@@ -285,21 +288,51 @@ fn open_file(path: &Path, sandbox: Option<&Sandbox>) -> io::Result<File> {
     // Opening a named pipe would block without `NONBLOCK`.
     let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE | OFlags::CLOEXEC;
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY;
-    let mode = Mode::from_raw_mode(0o666);
+    let file = open_as_job(path, flags, Mode::from_raw_mode(0o666), sandbox)?;
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(file)
+}
+
+/// Creates the folders above a script's file, as Slurm does since 23.02. A missing working directory
+/// remains an error, because it may be a file system that the node has not mounted.
+fn create_parents(path: &Path, workdir: &Path, sandbox: Option<&Sandbox>) -> io::Result<()> {
+    let _rights = sandbox.map(|it| it.user().assume_rights()).transpose()?;
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let missing = path.ancestors().skip(1).take_while(|folder| {
+        let opened = open_as_job(folder, flags, Mode::empty(), sandbox);
+        !workdir.starts_with(folder) && opened.is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+    });
+    let mut missing: Vec<&Path> = missing.collect();
+    while let Some(folder) = missing.pop() {
+        let Some((parent, name)) = folder.parent().zip(folder.file_name()) else { continue };
+        let parent = open_as_job(parent, flags, Mode::empty(), sandbox)?;
+        match mkdirat(&parent, name, Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Resolves the path as the job would. The caller has assumed the rights of the job's user.
+fn open_as_job(
+    path: &Path,
+    flags: OFlags,
+    mode: Mode,
+    sandbox: Option<&Sandbox>,
+) -> io::Result<File> {
     // Links in `/proc/self/fd` would lead to the supervisor's own files.
     let resolve = ResolveFlags::NO_MAGICLINKS;
-    let file = File::from(match sandbox.and_then(Sandbox::container_root) {
+    Ok(File::from(match sandbox.and_then(Sandbox::container_root) {
         Some(root) => openat2(root, path, flags, mode, resolve | ResolveFlags::IN_ROOT)?,
         None => match openat2(CWD, path, flags, mode, resolve) {
             // The call exists since Linux 5.6, and containers may filter it.
             Err(Errno::NOSYS | Errno::PERM) => open(path, flags, mode)?,
             other => other?,
         },
-    });
-    if !file.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    Ok(file)
+    }))
 }
 
 /// After a failed write, each pass tries again from the same place. The result is that of the last
