@@ -148,7 +148,9 @@ fn demand(access: &GangAccess, job: &StepJob, request: &StepRequest) -> Result<S
     for host in named_hosts(request, if request.has("nodelist") { "nodelist" } else { "nodefile" })?
     {
         let rank = client::rank_in(access, &job.hosts, &host);
-        hosts.listed.push(rank.ok_or_else(|| format!("`{host}` is not a node of this job"))?);
+        hosts.listed.push(rank.ok_or_else(|| {
+            format!("`{host}` is not a node of this job; use a name from $SLURM_JOB_NODELIST")
+        })?);
     }
     for host in named_hosts(request, "exclude")? {
         hosts.excluded.extend(client::rank_in(access, &job.hosts, &host));

@@ -7,8 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
@@ -112,11 +111,8 @@ fn as_script(command: &Command) -> io::Result<Vec<u8>> {
 }
 
 fn run_line(access: &GangAccess, line: &str) -> io::Result<()> {
-    if let Some(mut shell) = batch_shell(access) {
-        return shell.write_all(line.as_bytes());
-    }
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", line]).env_clear().stdin(Stdio::null()).process_group(0).status().map(drop)
+    let advice = "call `srun` on the job's first node, and on an up-to-date engine";
+    batch_shell(access).ok_or_else(|| io::Error::other(advice))?.write_all(line.as_bytes())
 }
 
 /// The input of the batch step's shell; none on another node, or in another PID namespace.
