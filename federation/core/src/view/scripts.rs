@@ -60,13 +60,16 @@ pub fn script_job(state: &State, job: &Job, spec: &JobSpec, indexes: &[u32]) -> 
     let status = job_status(state, job);
     let attempt = job.attempts.last().filter(|_| !job.is_queued());
     let attempt_end = attempt.map(|it| it.ended_at).filter(|at| *at != Timestamp::ZERO);
+    let script_state = script_state(state, job);
+    // Tools read `0:0` as a success.
+    let lacks_code = script_state == ScriptState::Failed && status.signal == 0;
     ScriptJob {
         id: job.id,
         number: script.map_or(0, |it| it.number(job.array_index)),
         index: indexes.get(position as usize).copied(),
-        state: script_state(state, job),
+        state: script_state,
         reason: reason(state, job, spec).into(),
-        exit_code: status.exit_code.filter(|_| status.signal == 0).unwrap_or_default(),
+        exit_code: status.exit_code.filter(|_| status.signal == 0).unwrap_or(lacks_code.into()),
         signal: status.signal,
         epoch: job.epoch,
         started_at: attempt.map(|it| it.started_at).unwrap_or_default(),

@@ -49,7 +49,13 @@ pub(super) fn forbids_peer(state: &State, spec: &JobSpec, peer: &Peer) -> Option
         return Some(Reason::new("the job names a reservation of its home", ""));
     }
     if !spec.placement.spill {
-        return Some(Reason::new("the job may not spill", "spec.placement.spill: true"));
+        let needs_upload = spec.script.is_some() && spec.files.is_none();
+        let change = if needs_upload {
+            "`federation job run --upload .`"
+        } else {
+            "spec.placement.spill: true"
+        };
+        return Some(Reason::new("the job may not spill", change));
     }
     if !fits::may_leave(state, spec) {
         return Some(unsupported_by_loans(state, spec));
