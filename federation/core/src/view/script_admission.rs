@@ -1,12 +1,13 @@
 //! Fits a submission with Slurm's options to the site, and names what differs from Slurm.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{NodeId, ReservationName};
+use specs::id::ReservationName;
 use specs::job::{JobSpec, host_list};
 use specs::unit::Instant;
 use specs::version::ClusterVersion;
@@ -70,7 +71,22 @@ pub fn script_remark(state: &State, spec: &JobSpec) -> String {
     {
         remarks.push("in a Kubernetes pod, --mem=0 gives the default memory".into());
     }
+    if spec.takes_all_gpus() && spec.nodes > 1 && needs_mixed_sizes(state, spec) {
+        remarks.push(format!(
+            "too few nodes have the same size, so the job gets {} GPUs of each",
+            spec.gpus_per_node
+        ));
+    }
     remarks.join("; ")
+}
+
+/// True if the site has enough nodes for the job only together with larger ones.
+fn needs_mixed_sizes(state: &State, spec: &JobSpec) -> bool {
+    let gpus = spec.gpus_per_node.0 as usize;
+    let own = state.nodes.values().filter(|node| node.is_permanent());
+    let sizes: Vec<usize> = own.map(|node| node.gpus.len()).filter(|it| *it >= gpus).collect();
+    let exact = sizes.iter().filter(|size| **size == gpus).count();
+    exact > 0 && (exact + 1..=sizes.len()).contains(&(spec.nodes as usize))
 }
 
 fn has_slurm_engine(state: &State) -> bool {
@@ -96,9 +112,15 @@ fn ignored_options(state: &State, spec: &JobSpec) -> Option<String> {
 
 fn check_node_lists(state: &State, spec: &JobSpec) -> Result<(), Fault> {
     let lists = spec.cluster.iter().flat_map(|options| options.node_lists());
-    let names = lists.flat_map(|list| host_list::expand(&ranges(list)));
-    let mut nodes = names.filter_map(|name| state.nodes.get(&NodeId::new(&name).ok()?));
-    let Some(node) = nodes.find(|node| node.is_permanent()) else { return Ok(()) };
+    let ranges: Vec<String> = lists.flat_map(|list| ranges(list)).collect();
+    let names: BTreeSet<String> = host_list::expand(&ranges).into_iter().collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut nodes = state.nodes.values().filter(|node| node.is_permanent());
+    let named =
+        nodes.find(|node| names.contains(node.id.as_str()) || names.contains(&node.address));
+    let Some(node) = named else { return Ok(()) };
     let message = format!(
         "--nodelist and --exclude select only machines of a Slurm engine, and `{}` is a node of \
          the site itself",

@@ -108,6 +108,20 @@ fn an_exclusive_script_restarts_on_a_larger_node() {
 }
 
 #[test]
+fn an_exclusive_gang_mixes_node_sizes_only_if_it_must() {
+    for (nodes, gpus) in [(2, 4), (3, 2)] {
+        let mut site = site_of("berlin", &[2, 4, 4]);
+        let resources =
+            ScriptResources { nodes_min: nodes, is_exclusive: true, ..ScriptResources::default() };
+        let spec = fitted(&mut site, script(resources)).unwrap();
+        assert_eq!(script_remark(&site.state, &spec).contains("too few nodes"), nodes == 3);
+        submit(&mut site, 1, spec);
+        assert_eq!(site.holding([1]), [1]);
+        assert_eq!(size(&site, 1), [nodes, gpus]);
+    }
+}
+
+#[test]
 fn a_script_with_all_memory_is_alone_on_its_node() {
     let mut site = site_of("berlin", &[4]);
     let resources =

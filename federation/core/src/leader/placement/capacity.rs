@@ -255,7 +255,7 @@ impl Capacity {
             Ok(milli) if milli > 0 => GpuAsk::Milli(milli),
             _ => GpuAsk::Whole(spec.gpus_per_node.0),
         };
-        Some(Ask {
+        let mut ask = Ask {
             nodes: spec.nodes,
             gpus,
             cpu_milli: needs.cpu_milli,
@@ -270,7 +270,21 @@ impl Capacity {
             entire: spec.takes_all_gpus() && !spec.is_cpu_only(),
             account: spec.account.as_ref().filter(|_| needs.gpu_milli > 0).cloned(),
             network: NetworkUser::of(spec).filter(|_| self.separates_networks),
-        })
+        };
+        ask.entire = ask.entire && !self.needs_mixed_sizes(&ask);
+        Some(ask)
+    }
+
+    /// True if the site has nodes of the requested size, but too few of it and of each larger size.
+    fn needs_mixed_sizes(&self, ask: &Ask) -> bool {
+        if self.index.could_hold(ask) {
+            return false;
+        }
+        let mut larger = self.index.node_sizes().filter(|size| size.gpus > ask.whole_gpus());
+        self.index.could_hold(&Ask { nodes: 1, together: None, ..ask.clone() })
+            && !larger.any(|size| {
+                self.index.could_hold(&Ask { gpus: GpuAsk::Whole(size.gpus), ..ask.clone() })
+            })
     }
 
     /// Like [`Self::ask`], without the classes in `closed`.

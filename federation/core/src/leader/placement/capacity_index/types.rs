@@ -234,7 +234,7 @@ impl Ask {
     }
 
     /// Whole free GPUs that a node needs for its part, if it shares none.
-    pub(super) fn whole_gpus(&self) -> u32 {
+    pub(crate) fn whole_gpus(&self) -> u32 {
         match self.gpus {
             GpuAsk::Whole(gpus) => gpus,
             GpuAsk::Milli(_) => 0,
