@@ -112,8 +112,10 @@ impl PendingJobs {
     pub(crate) fn visit(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {
         let pending =
             self.jobs.entry(job.id).or_insert_with(|| PendingJob::new(inputs, job).into());
-        // The job's limits may have changed.
-        if !pending.packed.is_same(&job.spec) {
+        // The job's limits may have changed, or an attempt since the last plan has fixed its shape.
+        if !pending.packed.is_same(&job.spec)
+            || (pending.spec.takes_all_gpus() && job.may_have_run())
+        {
             **pending = PendingJob { since: pending.since, ..PendingJob::new(inputs, job) };
         }
         pending.last_plan = self.plan;
