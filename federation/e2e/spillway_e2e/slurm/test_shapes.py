@@ -27,6 +27,8 @@ from spillway_e2e.slurm.comparison import UNSET, Run, differences, is_refused_co
 
 SEED = int(os.environ.get("SEED", "1"))
 COMBINATIONS = int(os.environ.get("COMBINATIONS", "200"))
+# Only the real `sbatch` would export this setting of another suite.
+os.environ.pop("SLURM_TOOLS", None)
 CPUS = 16
 MEMORY_MIB = 64_000
 SPARE_NUMBERS = iter(range(10, 20))
