@@ -263,7 +263,7 @@ mod tests {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let variables = [("PYXIS_CONTAINER_IMAGE".to_owned(), "ubuntu".to_owned())].into();
         let options = PyxisOptions::read(&parse(Program::Srun, &words).options, &variables)?;
-        options.unwrap().spec(Path::new("/work/run"), "/home/ada")
+        options.unwrap().spec(Path::new("/project/run"), "/home/ada")
     }
 
     #[test]
@@ -284,7 +284,7 @@ mod tests {
         let line = "--container-mounts=/a:/b,../x:/b:ro+rprivate,/dev/infiniband --container-mounts=. \
                     --container-remap-root --no-container-remap-root --container-mount-home";
         let spec = spec(line).unwrap();
-        assert_eq!(spec.mounts, ["/home/ada", "/work/x:/b:ro", "/work/run"]);
+        assert_eq!(spec.mounts, ["/home/ada", "/project/x:/b:ro", "/project/run"]);
         assert_eq!(spec.image, "ubuntu");
         assert!(spec.keeps_user);
     }
