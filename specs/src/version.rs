@@ -82,6 +82,8 @@ impl ClusterVersion {
     pub const SHARED_ENGINES: Self = Self(27);
     /// Slurm's commands, and its meaning of resources: `specs/decisions/0081-script-resources.md`.
     pub const SLURM_COMMANDS: Self = Self(28);
+    /// Kubernetes workloads and passed pod fields: `specs/decisions/0086-pod-fields.md`.
+    pub const WORKLOADS: Self = Self(29);
 
     #[must_use]
     pub fn next(self) -> Self {
