@@ -54,10 +54,17 @@ const CRATES: &[Rule] = &[
         may_use: &["specs", "fabric/quic", "fabric/daemon"],
         kind: Kind::Shell,
     },
+    Rule { path: "federation/kubernetes", may_use: &["specs"], kind: Kind::Shell },
     Rule { path: "federation/slurm", may_use: &["specs"], kind: Kind::Shell },
     Rule {
         path: "federation/client",
-        may_use: &["specs", "federation/slurm", "fabric/quic", "fabric/files"],
+        may_use: &[
+            "specs",
+            "federation/kubernetes",
+            "federation/slurm",
+            "fabric/quic",
+            "fabric/files",
+        ],
         kind: Kind::Shell,
     },
     Rule { path: "federation/oidc", may_use: &["specs", "fabric/daemon"], kind: Kind::Shell },
@@ -138,8 +145,8 @@ const CRATES: &[Rule] = &[
     },
 ];
 
-const PURE_MAY_USE: &[&str] = &["base64", "blake3", "hex", "serde", "thiserror"];
-const PURE_TESTS_MAY_USE: &[&str] = &["proptest", "prost", "rpds", "schemars", "serde_json"];
+const PURE_MAY_USE: &[&str] = &["base64", "blake3", "hex", "serde", "serde_json", "thiserror"];
+const PURE_TESTS_MAY_USE: &[&str] = &["proptest", "prost", "rpds", "schemars"];
 const SIMULATOR_MAY_USE: &[&str] =
     &["anyhow", "clap", "parking_lot", "serde", "serde_json", "thiserror"];
 

@@ -479,7 +479,10 @@ impl Runner {
             Some(containers) => containers.allows(**feature),
             None => !matches!(
                 feature,
-                JobFeature::Image | JobFeature::ImageGpus | JobFeature::NamespaceObjects
+                JobFeature::Image
+                    | JobFeature::ImageGpus
+                    | JobFeature::NamespaceObjects
+                    | JobFeature::PassedFields
             ),
         });
         supported.map(|feature| feature.as_str().to_owned()).collect()

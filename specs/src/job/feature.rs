@@ -26,6 +26,8 @@ crate::enumeration! {
         13 => Progress = "progress",
         14 => OwnRestore = "own-restore",
         420 => Secrets = "secrets",
+        800 => PodGangs = "pod-gangs",
+        801 => PassedFields = "passed-fields",
     }
 }
 

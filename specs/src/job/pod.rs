@@ -1,6 +1,9 @@
 //! What a Kubernetes Job needs besides its image and its command: variables that are expanded on
 //! the node, volumes, and the objects of a namespace.
 
+pub mod gang;
+pub mod resources;
+
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,6 +44,11 @@ crate::message! {
         /// In the order of their definition. Those of [`JobSpec::env`] override them.
         3 => variables: Vec<PodVariable>,
         4 => volumes: Vec<PodVolume>,
+        /// The fields that an engine adds to the pod, as a partial `PodSpec` in JSON; empty for
+        /// none. The first of its `containers` is that of the job.
+        800 => passed: String,
+        801 => gang: Option<gang::PodGang>,
+        802 => resources: Option<resources::PodResources>,
     }
 
     pub struct PodVariable {

@@ -317,6 +317,27 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
             }
         },
     },
+    VersionedField {
+        name: "distributed Kubernetes workloads (`spec.kubernetes.gang`)",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Feature(JobFeature::PodGangs),
+        is_set: |spec| spec.pod.as_ref().is_some_and(|pod| pod.gang.is_some()),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.gang = None),
+    },
+    VersionedField {
+        name: "passed pod fields (`spec.kubernetes.passed`)",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Feature(JobFeature::PassedFields),
+        is_set: |spec| spec.pod.as_ref().is_some_and(|pod| !pod.passed.is_empty()),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.passed.clear()),
+    },
+    VersionedField {
+        name: "`spec.kubernetes.resources`",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.pod.as_ref().is_some_and(|pod| pod.resources.is_some()),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.resources = None),
+    },
 ];
 
 impl JobSpec {

@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use serde::Deserialize;
@@ -26,6 +26,8 @@ pub struct RawPod {
     /// Empty directories, and objects of the namespace of a Kubernetes engine.
     #[serde(default)]
     pub volumes: Vec<RawPodVolume>,
+    /// Fields of a pod's `spec` that a Kubernetes engine of the job's home adds to the pod.
+    pub passed: Option<serde_json::Value>,
 }
 
 /// A variable with one of `value`, `secret` and `configMap`.
@@ -93,6 +95,9 @@ impl RawPod {
             keeps_entry_point: self.keep_entry_point.unwrap_or_default(),
             variables: env.collect::<Result<_, _>>()?,
             volumes: volumes.collect::<Result<_, _>>()?,
+            passed: self.passed.as_ref().map(ToString::to_string).unwrap_or_default(),
+            gang: None,
+            resources: None,
         }))
     }
 }

@@ -101,8 +101,9 @@ impl ContainerSupport {
         match feature {
             JobFeature::Image => self.obstacle.is_empty(),
             JobFeature::ImageGpus => self.obstacle.is_empty() && self.gpu_obstacle.is_empty(),
-            JobFeature::NamespaceObjects => self.is_pod,
+            JobFeature::NamespaceObjects | JobFeature::PassedFields => self.is_pod,
             JobFeature::PodOptions
+            | JobFeature::PodGangs
             | JobFeature::StartsOnFirst
             | JobFeature::EndsWithFirst
             | JobFeature::OutputFiles

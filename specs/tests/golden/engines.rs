@@ -276,5 +276,8 @@ pub(crate) fn pod() -> PodOptions {
         keeps_entry_point: true,
         variables: vec![variable],
         volumes: vec![volume],
+        passed: r#"{"nodeSelector":{"zone":"a"}}"#.into(),
+        gang: None,
+        resources: None,
     }
 }

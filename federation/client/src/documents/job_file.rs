@@ -367,6 +367,7 @@ fn kubernetes(pod: &PodOptions) -> Value {
         "keepEntryPoint": pod.keeps_entry_point.then_some(true),
         "env": variables.collect::<Vec<_>>(),
         "volumes": volumes.collect::<Vec<_>>(),
+        "passed": serde_json::from_str::<Value>(&pod.passed).ok(),
     })
 }
 

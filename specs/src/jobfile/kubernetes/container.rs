@@ -33,6 +33,7 @@ pub(super) fn to_spec(pod: &Pod, is_indexed: bool) -> Result<RawSpec, JobFileErr
         keep_entry_point: Some(program.is_empty() && !words.is_empty()),
         env: Vec::new(),
         volumes: volumes(pod, container)?,
+        ..RawPod::default()
     };
     let run = RawRun {
         image: Some(container.image.clone()),

@@ -178,9 +178,10 @@ fn remedy(feature: JobFeature) -> &'static str {
         JobFeature::ImageGpus => {
             "`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` on the nodes"
         }
-        JobFeature::NamespaceObjects => "a Kubernetes engine",
+        JobFeature::NamespaceObjects | JobFeature::PassedFields => "a Kubernetes engine",
         JobFeature::Files
         | JobFeature::PodOptions
+        | JobFeature::PodGangs
         | JobFeature::Secrets
         | JobFeature::BatchScript
         | JobFeature::Interactive

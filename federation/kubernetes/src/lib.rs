@@ -1,0 +1,1 @@
+//! Reads Kubernetes workloads as jobs.
