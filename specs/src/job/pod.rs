@@ -2,6 +2,7 @@
 //! the node, volumes, and the objects of a namespace.
 
 pub mod gang;
+pub mod mpi;
 pub mod resources;
 
 use alloc::format;
@@ -49,6 +50,7 @@ crate::message! {
         800 => passed: String,
         801 => gang: Option<gang::PodGang>,
         802 => resources: Option<resources::PodResources>,
+        850 => mpi: Option<mpi::MpiOptions>,
     }
 
     pub struct PodVariable {
@@ -139,6 +141,7 @@ impl PodOptions {
             let reason = format!("must be false, because {field} exists only at the job's home");
             return Err(JobSpecError { path: "spec.placement.spill", reason });
         }
+        mpi::check(spec)?;
         self.check()
     }
 }

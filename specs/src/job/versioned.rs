@@ -325,6 +325,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.gang = None),
     },
     VersionedField {
+        name: "MPIJobs (`spec.kubernetes.mpi`)",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.pod.as_ref().is_some_and(|pod| pod.mpi.is_some()),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.mpi = None),
+    },
+    VersionedField {
         name: "passed pod fields (`spec.kubernetes.passed`)",
         since: ClusterVersion::WORKLOADS,
         kind: FieldKind::Feature(JobFeature::PassedFields),

@@ -55,6 +55,7 @@ pub use kubernetes::{ignored_fields, in_units as kubernetes_quantity};
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]
 pub use pitfalls::warnings;
+pub use pod::mpi::RawMpi;
 pub use pod::{RawPod, RawPodVariable, RawPodVolume};
 pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{

@@ -1,5 +1,7 @@
 //! `spec.kubernetes`: the settings that come from a Kubernetes Job.
 
+pub(super) mod mpi;
+
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -20,6 +22,8 @@ pub struct RawPod {
     pub indexed: Option<bool>,
     /// True if the command is appended to the image's entry point, as `args` without `command` are.
     pub keep_entry_point: Option<bool>,
+    /// The settings of an MPIJob.
+    pub mpi: Option<mpi::RawMpi>,
     /// Variables that are determined on the node, in this order. `spec.run.env` overrides them.
     #[serde(default)]
     pub env: Vec<RawPodVariable>,
@@ -93,6 +97,7 @@ impl RawPod {
         Ok(Box::new(PodOptions {
             is_indexed: self.indexed.unwrap_or_default(),
             keeps_entry_point: self.keep_entry_point.unwrap_or_default(),
+            mpi: self.mpi.as_ref().map(mpi::RawMpi::convert).transpose()?,
             variables: env.collect::<Result<_, _>>()?,
             volumes: volumes.collect::<Result<_, _>>()?,
             passed: self.passed.as_ref().map(ToString::to_string).unwrap_or_default(),

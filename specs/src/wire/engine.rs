@@ -334,6 +334,7 @@ impl PodRequest {
     pub fn of(spec: &JobSpec) -> Self {
         let mut options = spec.pod.as_deref().cloned().unwrap_or_default();
         options.variables.retain(|variable| variable.source.is_object());
+        options.mpi.iter_mut().for_each(|mpi| mpi.worker_setup.clear());
         let image = spec.container.as_ref().map(|container| container.image.clone());
         Self { image: image.unwrap_or_default(), grace: spec.grace, options }
     }

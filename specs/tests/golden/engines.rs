@@ -4,6 +4,7 @@ use specs::gpu::BurnInTier;
 use specs::id::{Epoch, NodeRequestId};
 use specs::job::batch_script::BatchScript;
 use specs::job::cluster_options::ClusterOptions;
+use specs::job::pod::mpi::{MpiImplementation, MpiOptions};
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::job::script_resources::ScriptResources;
 use specs::unit::{GpuCount, Millis, Timestamp};
@@ -274,6 +275,11 @@ pub(crate) fn pod() -> PodOptions {
     PodOptions {
         is_indexed: true,
         keeps_entry_point: true,
+        mpi: Some(MpiOptions {
+            implementation: MpiImplementation::Intel,
+            slots: 8,
+            worker_setup: vec!["ldconfig".into()],
+        }),
         variables: vec![variable],
         volumes: vec![volume],
         passed: r#"{"nodeSelector":{"zone":"a"}}"#.into(),

@@ -365,6 +365,11 @@ fn kubernetes(pod: &PodOptions) -> Value {
         // Never absent, so that the object is not empty.
         "indexed": pod.is_indexed,
         "keepEntryPoint": pod.keeps_entry_point.then_some(true),
+        "mpi": pod.mpi.as_ref().map(|mpi| json!({
+            "implementation": mpi.implementation.as_str(),
+            "slots": mpi.slots,
+            "workerSetup": mpi.worker_setup,
+        })),
         "env": variables.collect::<Vec<_>>(),
         "volumes": volumes.collect::<Vec<_>>(),
         "passed": serde_json::from_str::<Value>(&pod.passed).ok(),
