@@ -53,11 +53,16 @@ const SIGNAL_BEFORE: Millis = Millis(60_000);
 impl TryFrom<RawJobFile> for JobSpec {
     type Error = JobFileError;
 
-    fn try_from(raw: RawJobFile) -> Result<Self, JobFileError> {
+    fn try_from(mut raw: RawJobFile) -> Result<Self, JobFileError> {
         fixed("apiVersion", &raw.api_version, API_VERSION)?;
         fixed("kind", &raw.kind, KIND)?;
         let RawMetadata { name, labels } = raw.metadata;
-        let spec = spec(raw.spec, &name, labels)?;
+        let resources = raw.spec.complete_resources()?;
+        let mut spec = spec(raw.spec, &name, labels)?;
+        let resources = resources.matching(&spec);
+        if let Some(pod) = &mut spec.pod {
+            pod.resources = resources;
+        }
         spec.check().map_err(|broken| JobFileError::new(Path::of(broken.path), broken.reason))?;
         super::container::check(&spec)?;
         Ok(spec)

@@ -56,6 +56,7 @@ pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, 
 #[cfg(feature = "files")]
 pub use pitfalls::warnings;
 pub use pod::mpi::RawMpi;
+pub use pod::resources::{RawPodAmounts, RawPodResources};
 pub use pod::{RawPod, RawPodVariable, RawPodVolume};
 pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{

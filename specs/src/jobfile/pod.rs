@@ -1,6 +1,7 @@
 //! `spec.kubernetes`: the settings that come from a Kubernetes Job.
 
 pub(super) mod mpi;
+pub(super) mod resources;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -24,6 +25,8 @@ pub struct RawPod {
     pub keep_entry_point: Option<bool>,
     /// The settings of an MPIJob.
     pub mpi: Option<mpi::RawMpi>,
+    /// Requests that differ from their limits. A different amount in `spec.resources` replaces both.
+    pub resources: Option<resources::RawPodResources>,
     /// Variables that are determined on the node, in this order. `spec.run.env` overrides them.
     #[serde(default)]
     pub env: Vec<RawPodVariable>,

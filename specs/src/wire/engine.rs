@@ -333,6 +333,7 @@ impl PodRequest {
     #[must_use]
     pub fn of(spec: &JobSpec) -> Self {
         let mut options = spec.pod.as_deref().cloned().unwrap_or_default();
+        options.resources = spec.pod_resources();
         options.variables.retain(|variable| variable.source.is_object());
         options.mpi.iter_mut().for_each(|mpi| mpi.worker_setup.clear());
         let image = spec.container.as_ref().map(|container| container.image.clone());

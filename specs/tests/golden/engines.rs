@@ -5,6 +5,7 @@ use specs::id::{Epoch, NodeRequestId};
 use specs::job::batch_script::BatchScript;
 use specs::job::cluster_options::ClusterOptions;
 use specs::job::pod::mpi::{MpiImplementation, MpiOptions};
+use specs::job::pod::resources::{PodAmounts, PodResources};
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 use specs::job::script_resources::ScriptResources;
 use specs::unit::{GpuCount, Millis, Timestamp};
@@ -284,6 +285,9 @@ pub(crate) fn pod() -> PodOptions {
         volumes: vec![volume],
         passed: r#"{"nodeSelector":{"zone":"a"}}"#.into(),
         gang: None,
-        resources: None,
+        resources: Some(PodResources {
+            requests: PodAmounts { cpu_milli: 500, memory_mib: 512, disk_mib: 1_024 },
+            limits: PodAmounts { cpu_milli: 1_500, memory_mib: 2_048, disk_mib: 4_096 },
+        }),
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
+use specs::job::pod::resources::PodAmounts;
 use specs::job::pod::{PodOptions, PodSource};
 use specs::job::progress::ProgressPolicy;
 use specs::job::script_resources::ScriptResources;
@@ -336,6 +337,14 @@ fn script_resources(resources: ScriptResources) -> Value {
     })
 }
 
+fn pod_amounts(amounts: PodAmounts) -> Value {
+    json!({
+        "cpuMilli": non_zero(amounts.cpu_milli),
+        "memory": non_zero(amounts.memory_mib).map(|mib| mebibytes(mib.into())),
+        "disk": non_zero(amounts.disk_mib).map(|mib| mebibytes(mib.into())),
+    })
+}
+
 fn kubernetes(pod: &PodOptions) -> Value {
     let variables = pod.variables.iter().map(|it| {
         let field = if it.source.is_object() { it.source.as_str() } else { "value" };
@@ -370,6 +379,10 @@ fn kubernetes(pod: &PodOptions) -> Value {
             "slots": mpi.slots,
             "workerSetup": mpi.worker_setup,
         })),
+        "resources": {
+            "requests": pod.resources.map(|it| pod_amounts(it.requests)),
+            "limits": pod.resources.map(|it| pod_amounts(it.limits)),
+        },
         "env": variables.collect::<Vec<_>>(),
         "volumes": volumes.collect::<Vec<_>>(),
         "passed": serde_json::from_str::<Value>(&pod.passed).ok(),
