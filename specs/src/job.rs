@@ -297,6 +297,8 @@ crate::message! {
         86 => pod: Option<Box<pod::PodOptions>>,
         210 => progress: Option<progress::ProgressPolicy>,
         420 => secrets: OrDefault<secrets::JobSecrets>,
+        /// The contents of the ConfigMaps that travel with the job.
+        860 => config_maps: Vec<pod::objects::ConfigMap>,
     }
 }
 
@@ -484,6 +486,7 @@ impl JobSpec {
             signal: None,
             restart_after: None,
             progress: None,
+            config_maps: Vec::new(),
             launch: OrDefault::default(),
             full_name: None,
             after: OrDefault::default(),
@@ -655,6 +658,7 @@ impl JobSpec {
         self.check_output_files()?;
         self.check_reservation()?;
         self.check_resume()?;
+        self.check_config_maps()?;
         self.secrets.check(self)?;
         self.check_env()
     }

@@ -31,6 +31,7 @@ mod nodes;
 mod output;
 mod page;
 mod peers;
+mod pod_objects;
 mod reservations;
 mod script_jobs;
 mod secrets;

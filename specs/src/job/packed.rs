@@ -41,13 +41,15 @@ const FILES_TAG: u32 = 83;
 const SCRIPT_TAG: u32 = 85;
 /// The number of [`JobSpec::secrets`] on the wire.
 const SECRETS_TAG: u32 = 420;
+/// The number of [`JobSpec::config_maps`] on the wire.
+const CONFIG_MAPS_TAG: u32 = 860;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
 /// The tags of the fields that do not affect placement: the task fields, name, priority, tasks per
 /// node, array size, retries, partition policy, labels, account, preemptibility, limit signal,
-/// launch options, dependencies, output files, disk limit and script.
-const FOR_NO_PLACE: [u32; 18] = [
+/// launch options, dependencies, output files, disk limit, script and ConfigMaps.
+const FOR_NO_PLACE: [u32; 19] = [
     1,
     3,
     5,
@@ -66,6 +68,7 @@ const FOR_NO_PLACE: [u32; 18] = [
     63,
     81,
     SCRIPT_TAG,
+    CONFIG_MAPS_TAG,
 ];
 /// A spec without an environment rarely has more.
 const USUAL_SPEC_BYTES: usize = 512;
@@ -171,14 +174,13 @@ impl PackedSpec {
         JobSpec::decode(&self.0)
     }
 
-    /// The spec without command, environment, working directory and dependencies, which are empty.
+    /// The spec without command, environment, working directory, dependencies and ConfigMaps.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub fn read_outline(&self) -> Result<JobSpec, DecodeError> {
-        let mut kept = Vec::with_capacity(self.0.len() - self.0.layout.for_tasks.len());
-        // Dependencies may be large.
-        self.append_except(&[AFTER_TAG], &mut kept)?;
+        let mut kept = Vec::with_capacity(self.0.len().min(USUAL_SPEC_BYTES));
+        self.append_except(&[AFTER_TAG, CONFIG_MAPS_TAG], &mut kept)?;
         JobSpec::decode(&kept)
     }
 
@@ -234,7 +236,7 @@ impl PackedSpec {
         Arc::new(self.read().expect("what was admitted was packed from a spec"))
     }
 
-    /// The spec without command, environment, working directory and dependencies, which are empty.
+    /// The spec without command, environment, working directory, dependencies and ConfigMaps.
     ///
     /// # Panics
     /// As [`Self::whole`].

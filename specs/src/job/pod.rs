@@ -3,6 +3,7 @@
 
 pub mod gang;
 pub mod mpi;
+pub mod objects;
 pub mod resources;
 
 use alloc::format;
@@ -51,6 +52,7 @@ crate::message! {
         801 => gang: Option<gang::PodGang>,
         802 => resources: Option<resources::PodResources>,
         850 => mpi: Option<mpi::MpiOptions>,
+        860 => objects: crate::codec::OrDefault<objects::PodObjects>,
     }
 
     pub struct PodVariable {
@@ -79,12 +81,17 @@ crate::message! {
         8 => mode: Option<u32>,
         /// The keys to show; empty for all.
         9 => items: Vec<PodItem>,
+        /// Mounts of the same name share one empty directory; empty if it has only this mount.
+        860 => name: String,
+        /// The pod's agent writes its files. Only a request to an engine has this.
+        861 => is_written: bool,
     }
 
     /// A key of a Secret or a ConfigMap as a file of a volume.
     pub struct PodItem {
         1 => key: String,
         2 => path: String,
+        860 => mode: Option<u32>,
     }
 }
 
@@ -103,12 +110,15 @@ impl PodOptions {
     /// Names the first field that refers to an object of a namespace, as a Job file has it.
     #[must_use]
     pub fn first_object(&self) -> Option<String> {
-        if let Some(volume) = self.volumes.iter().find(|volume| volume.source.is_object()) {
+        let objects = &self.objects;
+        let volume = self.volumes.iter().find(|it| objects.needs_namespace(it.source, &it.object));
+        if let Some(volume) = volume {
             let is_claim = volume.source == PodSource::Claim;
             let field = if is_claim { "persistentVolumeClaim" } else { volume.source.as_str() };
             return Some(format!("`volumes[].{field}` ({})", volume.object));
         }
-        let variable = self.variables.iter().find(|variable| variable.source.is_object())?;
+        let variable =
+            self.variables.iter().find(|it| objects.needs_namespace(it.source, &it.value))?;
         let PodVariable { source, value, .. } = variable;
         if variable.key.is_empty() {
             return Some(format!("`envFrom[].{source}Ref` ({value})"));
@@ -142,7 +152,8 @@ impl PodOptions {
             return Err(JobSpecError { path: "spec.placement.spill", reason });
         }
         mpi::check(spec)?;
-        self.check()
+        self.check()?;
+        self.check_volume_paths()
     }
 }
 

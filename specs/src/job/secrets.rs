@@ -19,10 +19,10 @@ crate::message! {
         1 => all: Vec<SecretUse>,
     }
 
-    /// How the tasks of a job get one secret.
+    /// How the tasks of a job get one secret. A key of a Kubernetes Secret has only its name.
     pub struct SecretUse {
         1 => name: SecretName,
-        /// The variable with the value, or with the path of `file`. Only a file may have none.
+        /// The variable with the value, or with the path of `file`.
         2 => variable: Option<String>,
         /// The name of a file in the attempt's folder of secrets.
         3 => file: Option<String>,
@@ -53,7 +53,8 @@ impl JobSecrets {
 impl SecretUse {
     fn check(&self, spec: &JobSpec, others: &[Self]) -> Result<(), String> {
         let name = &self.name;
-        if self.variable.is_none() && self.file.is_none() {
+        let is_key = spec.pod.as_ref().is_some_and(|pod| pod.objects.secret_names().contains(name));
+        if self.variable.is_none() && self.file.is_none() && !is_key {
             return Err(format!("{name} needs `env` or `file`"));
         }
         if self.variable.iter().chain(&self.file).any(|it| it.len() > TARGET_BYTES_MAX) {

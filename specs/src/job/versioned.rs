@@ -339,6 +339,29 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.passed.clear()),
     },
     VersionedField {
+        name: "ConfigMaps of a file, Secrets of an account, repeated mounts or modes of `items`",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Feature(JobFeature::PodObjects),
+        is_set: |spec| spec.pod.as_ref().is_some_and(|pod| pod.has_own_objects()),
+        reset: JobSpec::remove_own_objects,
+    },
+    VersionedField {
+        name: "`spec.kubernetes.volumes[].name`",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.pod.iter().flat_map(|pod| &pod.volumes).any(|it| !it.name.is_empty()),
+        reset: |spec| {
+            spec.pod.iter_mut().flat_map(|pod| &mut pod.volumes).for_each(|it| it.name.clear());
+        },
+    },
+    VersionedField {
+        name: "`spec.placement.spill` with Secrets",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Optional,
+        is_set: JobSpec::spills_with_secrets,
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.objects.0.spills_with_secrets = false),
+    },
+    VersionedField {
         name: "`spec.kubernetes.resources`",
         since: ClusterVersion::WORKLOADS,
         kind: FieldKind::Optional,

@@ -106,6 +106,10 @@ fn spec(
         cluster: raw.slurm.cluster_options(),
         script: batch_script(&raw.slurm, raw.network.as_deref())?,
         pod: raw.kubernetes.as_ref().map(super::pod::RawPod::options).transpose()?,
+        config_maps: raw
+            .kubernetes
+            .as_ref()
+            .map_or(Ok(Vec::new()), super::pod::RawPod::contents)?,
         grace: span("spec.time.grace", raw.time.grace.as_deref(), GRACE_DEFAULT)?,
         time_limit: time_limit(raw.time.limit.as_deref())?,
         retries: number("spec.retry.max", raw.retry.max, RETRIES_DEFAULT)?,
@@ -132,6 +136,7 @@ fn spec(
         ..JobSpec::named(&name)
     };
     super::files::imply_dependencies(&mut spec);
+    spec.defer_spilling();
     spec.require_features();
     Ok(spec)
 }

@@ -12,6 +12,7 @@
 
 #[cfg(feature = "files")]
 mod blank;
+mod config_maps;
 mod container;
 mod convert;
 mod data;
@@ -45,6 +46,7 @@ mod value;
 pub use crate::job::variables::{ENV_RESERVED, is_shell_identifier};
 #[cfg(feature = "files")]
 pub use blank::{Blank, Restriction, refuse_blank};
+pub use config_maps::RawConfigMap;
 pub use convert::{API_VERSION, KIND};
 pub use error::{JobFileError, Path, Place, Step};
 #[cfg(feature = "files")]

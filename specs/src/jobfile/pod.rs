@@ -10,8 +10,11 @@ use alloc::vec::Vec;
 
 use serde::Deserialize;
 
+use super::config_maps::{self, RawConfigMap};
 use super::error::{JobFileError, Path};
 use super::quantity::parse_mib;
+use crate::codec::OrDefault;
+use crate::job::pod::objects::{ConfigMap, PodObjects};
 use crate::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
 
 /// Settings that come from a Kubernetes Job. With them, `$(NAME)` in the command is expanded.
@@ -30,9 +33,12 @@ pub struct RawPod {
     /// Variables that are determined on the node, in this order. `spec.run.env` overrides them.
     #[serde(default)]
     pub env: Vec<RawPodVariable>,
-    /// Empty directories, and objects of the namespace of a Kubernetes engine.
+    /// The mounts of empty directories, ConfigMaps, Secrets and claims.
     #[serde(default)]
     pub volumes: Vec<RawPodVolume>,
+    /// ConfigMaps by name, which volumes use instead of those of a namespace.
+    #[serde(default)]
+    pub config_maps: BTreeMap<String, RawConfigMap>,
     /// Fields of a pod's `spec` that a Kubernetes engine of the job's home adds to the pod.
     pub passed: Option<serde_json::Value>,
 }
@@ -80,6 +86,11 @@ pub struct RawPodVolume {
     /// The only keys to show, by the paths of their files.
     #[serde(default)]
     pub items: BTreeMap<String, String>,
+    /// The modes of single files of `items`, by their paths.
+    #[serde(default)]
+    pub item_modes: BTreeMap<String, u32>,
+    /// Mounts of the same name share one empty directory.
+    pub name: Option<String>,
     /// True if a pod keeps the empty directory in memory.
     pub memory: Option<bool>,
     /// The limit of the empty directory in a pod, such as `8Gi`.
@@ -87,6 +98,10 @@ pub struct RawPodVolume {
 }
 
 impl RawPod {
+    pub(super) fn contents(&self) -> Result<Vec<ConfigMap>, JobFileError> {
+        self.config_maps.iter().map(|(name, raw)| config_maps::convert(name, raw)).collect()
+    }
+
     pub(super) fn options(&self) -> Result<Box<PodOptions>, JobFileError> {
         let env = self.env.iter().enumerate().map(|(nth, it)| {
             it.convert()
@@ -103,6 +118,10 @@ impl RawPod {
             mpi: self.mpi.as_ref().map(mpi::RawMpi::convert).transpose()?,
             variables: env.collect::<Result<_, _>>()?,
             volumes: volumes.collect::<Result<_, _>>()?,
+            objects: OrDefault(PodObjects {
+                config_maps: self.config_maps.keys().cloned().collect(),
+                ..PodObjects::default()
+            }),
             passed: self.passed.as_ref().map(ToString::to_string).unwrap_or_default(),
             gang: None,
             resources: None,
@@ -140,8 +159,11 @@ impl RawPodVolume {
             _ => return Err("has more than one of `claim`, `secret`, `configMap` and `memory`"),
         };
         let size = self.size.as_deref().map_or(Some(0), parse_mib);
-        let items =
-            self.items.iter().map(|(path, key)| PodItem { key: key.clone(), path: path.clone() });
+        let items = self.items.iter().map(|(path, key)| PodItem {
+            key: key.clone(),
+            path: path.clone(),
+            mode: self.item_modes.get(path).copied(),
+        });
         Ok(PodVolume {
             path: self.path.clone(),
             source,
@@ -154,6 +176,8 @@ impl RawPodVolume {
                 .ok_or("its size is not one such as `8Gi`")?,
             mode: self.mode,
             items: items.collect(),
+            name: self.name.clone().unwrap_or_default(),
+            is_written: false,
         })
     }
 }

@@ -91,6 +91,8 @@ crate::message! {
         2 => grace: Millis,
         /// Its volumes, and the variables that come from objects.
         3 => options: PodOptions,
+        /// The job's ConfigMaps, if passed containers mount one. Only orders have them.
+        860 => config_maps: Vec<crate::job::pod::objects::ConfigMap>,
     }
 
     /// The resources that a request asks for.
@@ -334,10 +336,16 @@ impl PodRequest {
     pub fn of(spec: &JobSpec) -> Self {
         let mut options = spec.pod.as_deref().cloned().unwrap_or_default();
         options.resources = spec.pod_resources();
+        options.leave_objects_to_agent();
         options.variables.retain(|variable| variable.source.is_object());
         options.mpi.iter_mut().for_each(|mpi| mpi.worker_setup.clear());
         let image = spec.container.as_ref().map(|container| container.image.clone());
-        Self { image: image.unwrap_or_default(), grace: spec.grace, options }
+        Self {
+            image: image.unwrap_or_default(),
+            grace: spec.grace,
+            config_maps: Vec::new(),
+            options,
+        }
     }
 }
 

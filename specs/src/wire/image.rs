@@ -109,6 +109,7 @@ impl ContainerSupport {
             | JobFeature::OutputFiles
             | JobFeature::Files
             | JobFeature::Secrets
+            | JobFeature::PodObjects
             | JobFeature::CheckpointLogs
             | JobFeature::OwnRestore
             | JobFeature::Progress

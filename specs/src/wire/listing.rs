@@ -133,6 +133,8 @@ crate::message! {
         /// For each site whether it could start there now, and if not, what it would wait for.
         3 => sites: Vec<SiteWhy>,
         4 => queue: Vec<QueueWhy>,
+        /// Where the job's Kubernetes Secrets come from; empty if it has none.
+        860 => remark: String,
     }
 }
 

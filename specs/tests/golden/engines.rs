@@ -251,7 +251,12 @@ fn pod_support() -> PodSupport {
 }
 
 fn pod_request() -> PodRequest {
-    PodRequest { image: "busybox".into(), grace: Millis(30_000), options: pod() }
+    PodRequest {
+        image: "busybox".into(),
+        grace: Millis(30_000),
+        config_maps: vec![super::pod_objects::config_map()],
+        options: pod(),
+    }
 }
 
 pub(crate) fn pod() -> PodOptions {
@@ -271,7 +276,13 @@ pub(crate) fn pod() -> PodOptions {
         is_optional: true,
         size_mib: 64,
         mode: Some(0o400),
-        items: vec![PodItem { key: "model".into(), path: "large/model.yaml".into() }],
+        items: vec![PodItem {
+            key: "model".into(),
+            path: "large/model.yaml".into(),
+            mode: Some(0o500),
+        }],
+        name: "settings".into(),
+        is_written: true,
     };
     PodOptions {
         is_indexed: true,
@@ -283,6 +294,7 @@ pub(crate) fn pod() -> PodOptions {
         }),
         variables: vec![variable],
         volumes: vec![volume],
+        objects: specs::codec::OrDefault(super::pod_objects::objects()),
         passed: r#"{"nodeSelector":{"zone":"a"}}"#.into(),
         gang: None,
         resources: Some(PodResources {

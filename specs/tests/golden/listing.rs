@@ -63,6 +63,7 @@ pub(crate) fn all() -> Vec<Sample> {
             refusal: Some(Fault::new(FaultCode::Unplaceable, "no site has it")),
             sites: vec![values::site_why()],
             queue: vec![values::queue_why()],
+            remark: "the Secret hub comes from the account".into(),
         }),
     ]
 }

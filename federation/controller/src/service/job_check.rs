@@ -56,10 +56,16 @@ pub(crate) async fn check(
     let refusal = refusal.or(unknown_account).or(unknown_dependency).or(wrong_reservation);
     let refusal = refusal.or(check_cpu_quota(&state, &spec, &job.submitter).err());
     let refusal = refusal.or(check_secrets(&state, &job.spec, &job.submitter).err());
-    Ok(JobChecked { revision: state.revision, refusal, sites, queue })
+    Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark: String::new() })
 }
 
 fn refused(state: &State, refusal: Fault) -> JobChecked {
     let revision = state.revision;
-    JobChecked { revision, refusal: Some(refusal), sites: Vec::new(), queue: Vec::new() }
+    JobChecked {
+        revision,
+        refusal: Some(refusal),
+        sites: Vec::new(),
+        queue: Vec::new(),
+        remark: String::new(),
+    }
 }

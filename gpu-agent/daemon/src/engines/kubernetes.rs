@@ -164,7 +164,12 @@ impl JobSettings {
     /// The smallest gang, which needs every kind of object.
     fn trial_order(&self, scope: &AccountScope) -> RequestOrder {
         let image = self.options.agent_image.clone();
-        let pod = PodRequest { image, grace: Millis::ZERO, options: PodOptions::default() };
+        let pod = PodRequest {
+            image,
+            grace: Millis::ZERO,
+            config_maps: Vec::new(),
+            options: PodOptions::default(),
+        };
         let shape = AllocationShape {
             nodes: 2,
             gpus_per_node: GpuCount(self.options.declared.is_some().into()),

@@ -190,5 +190,6 @@ fn mounted(volume: &Volume, mount: &VolumeMount, path: Path) -> Result<RawPodVol
         items: items.map(|item| (item.path.clone(), item.key.clone())).collect(),
         memory: Some(volume.empty_dir.medium.as_deref() == Some("Memory")),
         size: size.transpose()?.filter(|mib| *mib > 0).map(mebibytes),
+        ..RawPodVolume::default()
     })
 }

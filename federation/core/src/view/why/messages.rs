@@ -183,6 +183,7 @@ fn remedy(feature: JobFeature) -> &'static str {
         | JobFeature::PodOptions
         | JobFeature::PodGangs
         | JobFeature::Secrets
+        | JobFeature::PodObjects
         | JobFeature::BatchScript
         | JobFeature::Interactive
         | JobFeature::CheckpointLogs
