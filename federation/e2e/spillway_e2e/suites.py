@@ -46,6 +46,7 @@ SLURM = programs("munged sbatch slurmctld slurmd")
 SLURM_TOOLS: list[Need] = [Variable("SLURM_TOOLS", "bin/snakemake"), Program("setfacl")]
 REGISTRY = programs("podman runc skopeo docker-registry busybox")
 KUBERNETES: list[Need] = [Variable("KUBERNETES", "bin/coredns"), Program("containerd")]
+WORKLOADS: list[Need] = [*KUBERNETES, *REGISTRY, TRAINERS]
 CONTAINERS: list[Need] = [Root(), *programs("podman runc")]
 SLOW_LINK: list[Need] = [Root(), *programs("ip nft rustc")]
 CHROMIUM = os.environ.get("CHROMIUM") or "chromium"

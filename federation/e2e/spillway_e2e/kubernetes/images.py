@@ -9,6 +9,8 @@ import subprocess
 import tarfile
 from pathlib import Path
 
+C_LIBRARY_PARTS = ["libdl.so.2", "libm.so.6", "libpthread.so.0", "libresolv.so.2", "librt.so.1", "libutil.so.1"]
+
 
 def busybox_tree(root: Path) -> None:
     """A root file system without a C library."""
@@ -28,9 +30,14 @@ def agent_tree(root: Path) -> None:
     program = str(shutil.which("gpu-agent"))
     (root / "bin").mkdir(parents=True)
     subprocess.run(["strip", "-o", root / "bin/gpu-agent", program], check=True)
+    add_libraries(root, program)
+
+
+def add_libraries(root: Path, program: str) -> None:
+    """Copies the program's libraries, and the parts of the C library that other programs load."""
     libraries = [Path(it) for it in re.findall(r"/\S+", subprocess.check_output(["ldd", program], text=True))]
     libc = next(path for path in libraries if path.name.startswith("libc.so"))
-    for path in [*libraries, *(libc.with_name(name) for name in ["libdl.so.2", "libpthread.so.0", "librt.so.1"])]:
+    for path in [*libraries, *(libc.with_name(name) for name in C_LIBRARY_PARTS)]:
         target = root / path.relative_to("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(path, target)

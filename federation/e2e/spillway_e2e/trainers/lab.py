@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from spillway_e2e.harness import Client, Site, job_file, write_cdi_file
+from spillway_e2e.machines import add_machine
 
 CLIENT = Client(flags=["--timeout=300s"])
 federation = CLIENT.run
@@ -88,34 +89,7 @@ class Lab:
         site.add_node(f"n{number}", f"--cdi-dirs={self.directory}/cdi", gpus=gpus, wrapper=wrapper)
 
     def add_machine(self, number: int) -> list[str]:
-        """Creates the namespaces of a machine. Returns the command that runs a program there."""
-        name = f"n{number}"
-        holder = ["unshare", "--net", "--uts", "--ipc", "--mount", "sleep", "infinity"]
-        pid = os.posix_spawnp("unshare", holder, os.environ)
-        wait_until("namespaces", lambda: Path(f"/proc/{pid}/comm").read_text() == "sleep\n")
-        enter = f"nsenter --target {pid} --net --uts --ipc --mount"
-        self.shell(f"""
-            ip link add {name} type veth peer name eth0 netns {pid}
-            ip address add 10.39.{number}.1/24 dev {name}
-            ip link set {name} up
-            mkdir {name}
-            cp hosts {name}.hosts
-            {enter} sh -ec '
-                hostname {name}
-                mount --bind {self.directory / name}.hosts /etc/hosts
-                mount -t tmpfs tmpfs /dev/shm
-                mount -t tmpfs -o mode=700 tmpfs {self.directory / name}
-                mkdir {self.directory / name}/cgroup
-                mount --rbind /sys/fs/cgroup {self.directory / name}/cgroup
-                mount -t sysfs sysfs /sys
-                mount --move {self.directory / name}/cgroup /sys/fs/cgroup
-                ip link set lo up
-                ip link set eth0 addrgenmode none
-                ip link set eth0 up
-                ip address add 10.39.{number}.2/24 dev eth0
-                ip route add default via 10.39.{number}.1'
-        """)
-        return enter.split()
+        return add_machine(self.directory, number)
 
 
 class Job:
