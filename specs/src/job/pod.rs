@@ -1,9 +1,11 @@
 //! What a Kubernetes Job needs besides its image and its command: variables that are expanded on
 //! the node, volumes, and the objects of a namespace.
 
+pub mod fields;
 pub mod gang;
 pub mod mpi;
 pub mod objects;
+pub mod passed;
 pub mod resources;
 
 use alloc::format;
@@ -51,6 +53,8 @@ crate::message! {
         800 => passed: String,
         801 => gang: Option<gang::PodGang>,
         802 => resources: Option<resources::PodResources>,
+        /// An engine gives the pod the runtime class `nvidia` if its cluster has that class.
+        810 => uses_nvidia_runtime: bool,
         850 => mpi: Option<mpi::MpiOptions>,
         860 => objects: crate::codec::OrDefault<objects::PodObjects>,
     }

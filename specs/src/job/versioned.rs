@@ -339,6 +339,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.passed.clear()),
     },
     VersionedField {
+        name: "`spec.kubernetes.nvidiaRuntime`",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.pod.as_ref().is_some_and(|pod| pod.uses_nvidia_runtime),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.uses_nvidia_runtime = false),
+    },
+    VersionedField {
         name: "ConfigMaps of a file, Secrets of an account, repeated mounts or modes of `items`",
         since: ClusterVersion::WORKLOADS,
         kind: FieldKind::Feature(JobFeature::PodObjects),

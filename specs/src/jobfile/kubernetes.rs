@@ -2,7 +2,6 @@
 
 mod container;
 mod manifest;
-mod quantity;
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,13 +11,13 @@ use super::convert::{API_VERSION, KIND};
 use super::document::Tree;
 use super::error::{JobFileError, Path};
 use super::foreign_formats::text_of;
+use super::kubernetes_quantity as quantity;
 use super::parse::{FILE_BYTES_MAX, Format, parse, read_settings, read_settings_as};
 use super::raw::{OneOrMany, RawJobFile, RawMetadata, RawSpec};
 use crate::gpu::{GpuClass, usual_class};
 use crate::job::{GPU_CLASSES_MAX, RETRIES_MAX};
 use crate::text::plain;
 use manifest::{Job, JobSettings, Pod};
-pub use quantity::in_units;
 
 const POD: &str = "spec.template.spec";
 const GPU_LABEL: &str = "nvidia.com/gpu.product";

@@ -27,6 +27,7 @@ mod gpu_model;
 mod hints;
 #[cfg(feature = "files")]
 mod kubernetes;
+mod kubernetes_quantity;
 mod node_requirements;
 #[cfg(feature = "files")]
 mod parse;
@@ -52,7 +53,8 @@ pub use error::{JobFileError, Path, Place, Step};
 #[cfg(feature = "files")]
 pub use foreign_formats::batch_directive;
 #[cfg(feature = "files")]
-pub use kubernetes::{ignored_fields, in_units as kubernetes_quantity};
+pub use kubernetes::ignored_fields;
+pub use kubernetes_quantity::in_units as kubernetes_quantity;
 #[cfg(feature = "files")]
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]

@@ -41,6 +41,8 @@ pub struct RawPod {
     pub config_maps: BTreeMap<String, RawConfigMap>,
     /// Fields of a pod's `spec` that a Kubernetes engine of the job's home adds to the pod.
     pub passed: Option<serde_json::Value>,
+    /// True if a pod gets the runtime class `nvidia` in a cluster that has it.
+    pub nvidia_runtime: Option<bool>,
 }
 
 /// A variable with one of `value`, `secret` and `configMap`.
@@ -122,6 +124,7 @@ impl RawPod {
                 config_maps: self.config_maps.keys().cloned().collect(),
                 ..PodObjects::default()
             }),
+            uses_nvidia_runtime: self.nvidia_runtime.unwrap_or_default(),
             passed: self.passed.as_ref().map(ToString::to_string).unwrap_or_default(),
             gang: None,
             resources: None,

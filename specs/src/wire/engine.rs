@@ -75,6 +75,8 @@ crate::message! {
         /// The size of its usual machine; zero if unknown. The log has both from site version 28.
         600 => node_cpus: u32,
         601 => node_memory_mib: u32,
+        /// The permissions for passed pod fields. The log has them from site version 29.
+        810 => allowed_pod_fields: Vec<String>,
     }
 
     /// Whether an engine has an image for jobs that name none.

@@ -110,6 +110,7 @@ fn description() -> EngineDescription {
         separates_guests: true,
         node_cpus: 128,
         node_memory_mib: 512_000,
+        allowed_pod_fields: vec!["hostPath".into()],
         pods: Some(pod_support()),
     }
 }
@@ -296,6 +297,7 @@ pub(crate) fn pod() -> PodOptions {
         volumes: vec![volume],
         objects: specs::codec::OrDefault(super::pod_objects::objects()),
         passed: r#"{"nodeSelector":{"zone":"a"}}"#.into(),
+        uses_nvidia_runtime: true,
         gang: None,
         resources: Some(PodResources {
             requests: PodAmounts { cpu_milli: 500, memory_mib: 512, disk_mib: 1_024 },

@@ -51,6 +51,7 @@ impl World {
             separates_guests: false,
             node_cpus: 0,
             node_memory_mib: 0,
+            allowed_pod_fields: Vec::new(),
             pods: None,
         };
         let cluster = Cluster {

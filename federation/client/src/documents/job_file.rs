@@ -385,6 +385,7 @@ fn kubernetes(pod: &PodOptions) -> Value {
         },
         "env": variables.collect::<Vec<_>>(),
         "volumes": volumes.collect::<Vec<_>>(),
+        "nvidiaRuntime": pod.uses_nvidia_runtime.then_some(true),
         "passed": serde_json::from_str::<Value>(&pod.passed).ok(),
     })
 }

@@ -69,6 +69,7 @@ impl Site {
             separates_guests: false,
             node_cpus: 0,
             node_memory_mib: 0,
+            allowed_pod_fields: Vec::new(),
             pods: None,
         };
         let engine = EngineReport { description, allocations, advice: Vec::new() };

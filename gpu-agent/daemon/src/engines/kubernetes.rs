@@ -209,6 +209,7 @@ impl Cluster for Kubernetes {
             separates_guests: false,
             node_cpus: 0,
             node_memory_mib: 0,
+            allowed_pod_fields: Vec::new(),
             pods: Some(tenants.pod_support()),
         }
     }

@@ -336,6 +336,7 @@ impl Cluster for Slurm {
             separates_guests,
             node_cpus: self.partition.usual_size.cpus,
             node_memory_mib: self.partition.usual_size.memory_mib,
+            allowed_pod_fields: Vec::new(),
             pods: None,
         }
     }
