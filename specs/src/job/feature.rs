@@ -28,6 +28,7 @@ crate::enumeration! {
         420 => Secrets = "secrets",
         800 => PodGangs = "pod-gangs",
         801 => PassedFields = "passed-fields",
+        830 => PodIdentity = "pod-identity",
         860 => PodObjects = "pod-objects",
     }
 }

@@ -12,7 +12,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::variables::ENV_RESERVED;
 use super::{JobSpec, JobSpecError};
 
 /// The variable with the index of an element of an Indexed Job.
@@ -55,6 +54,7 @@ crate::message! {
         802 => resources: Option<resources::PodResources>,
         /// An engine gives the pod the runtime class `nvidia` if its cluster has that class.
         810 => uses_nvidia_runtime: bool,
+        830 => host: Option<gang::PodHost>,
         850 => mpi: Option<mpi::MpiOptions>,
         860 => objects: crate::codec::OrDefault<objects::PodObjects>,
     }
@@ -135,7 +135,8 @@ impl PodOptions {
     /// # Errors
     /// The first field that breaks one.
     pub fn check(&self) -> Result<(), JobSpecError> {
-        if crate::codec::Message::encode(self).len() > OPTIONS_BYTES_MAX {
+        self.check_gang_and_host()?;
+        if crate::codec::Message::encode(self).len() - self.first_node_bytes() > OPTIONS_BYTES_MAX {
             let reason = format!("its variables and volumes exceed {OPTIONS_BYTES_MAX} bytes");
             return Err(JobSpecError { path: "spec.kubernetes", reason });
         }
@@ -176,7 +177,7 @@ impl PodVariable {
         if (name.is_empty() && !is_prefix) || name.contains(['=', '\0']) || value.contains('\0') {
             return Err(format!("`{name}` is not the name of a variable, or its value has a NUL"));
         }
-        if name.starts_with("SPILLWAY_") || ENV_RESERVED.contains(&name.as_str()) {
+        if name.starts_with("SPILLWAY_") {
             return Err(format!("`{name}` is set by Spillway and cannot be chosen"));
         }
         match source {

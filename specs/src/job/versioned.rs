@@ -325,6 +325,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.gang = None),
     },
     VersionedField {
+        name: "a pod's own host name, fields or ranks",
+        since: ClusterVersion::WORKLOADS,
+        kind: FieldKind::Feature(JobFeature::PodIdentity),
+        is_set: |spec| spec.pod.iter().any(|it| it.host.is_some() || it.sets_reserved_variable()),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.host = None),
+    },
+    VersionedField {
         name: "MPIJobs (`spec.kubernetes.mpi`)",
         since: ClusterVersion::WORKLOADS,
         kind: FieldKind::Required,

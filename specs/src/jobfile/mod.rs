@@ -34,6 +34,7 @@ mod parse;
 #[cfg(feature = "files")]
 mod pitfalls;
 mod pod;
+mod pod_gang;
 mod quantity;
 mod raw;
 mod script;
@@ -62,6 +63,7 @@ pub use pitfalls::warnings;
 pub use pod::mpi::RawMpi;
 pub use pod::resources::{RawPodAmounts, RawPodResources};
 pub use pod::{RawPod, RawPodVariable, RawPodVolume};
+pub use pod_gang::{RawPodGang, RawPodHost, RawPodRole};
 pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{
     OneOrMany, RawArray, RawCheckpoint, RawData, RawGpus, RawHealth, RawInput, RawJobFile,

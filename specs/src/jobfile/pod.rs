@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::config_maps::{self, RawConfigMap};
 use super::error::{JobFileError, Path};
+use super::pod_gang::{RawPodGang, RawPodHost};
 use super::quantity::parse_mib;
 use crate::codec::OrDefault;
 use crate::job::pod::objects::{ConfigMap, PodObjects};
@@ -43,6 +44,10 @@ pub struct RawPod {
     pub passed: Option<serde_json::Value>,
     /// True if a pod gets the runtime class `nvidia` in a cluster that has it.
     pub nvidia_runtime: Option<bool>,
+    /// Present if the job's nodes are the pods of a distributed workload.
+    pub gang: Option<RawPodGang>,
+    /// The pod's host name.
+    pub host: Option<RawPodHost>,
 }
 
 /// A variable with one of `value`, `secret` and `configMap`.
@@ -126,14 +131,15 @@ impl RawPod {
             }),
             uses_nvidia_runtime: self.nvidia_runtime.unwrap_or_default(),
             passed: self.passed.as_ref().map(ToString::to_string).unwrap_or_default(),
-            gang: None,
+            gang: self.gang.as_ref().map(RawPodGang::convert).transpose()?,
+            host: self.host.as_ref().map(RawPodHost::convert),
             resources: None,
         }))
     }
 }
 
 impl RawPodVariable {
-    fn convert(&self) -> Result<PodVariable, &'static str> {
+    pub(super) fn convert(&self) -> Result<PodVariable, &'static str> {
         let (source, value) = match (&self.value, &self.secret, &self.config_map) {
             (Some(text), None, None) => (PodSource::Inline, text),
             (None, Some(name), None) => (PodSource::Secret, name),

@@ -340,6 +340,7 @@ impl PodRequest {
         options.resources = spec.pod_resources();
         options.leave_objects_to_agent();
         options.variables.retain(|variable| variable.source.is_object());
+        options.gang.iter_mut().for_each(|gang| gang.first = None);
         options.mpi.iter_mut().for_each(|mpi| mpi.worker_setup.clear());
         let image = spec.container.as_ref().map(|container| container.image.clone());
         Self {

@@ -104,6 +104,7 @@ impl ContainerSupport {
             JobFeature::NamespaceObjects | JobFeature::PassedFields => self.is_pod,
             JobFeature::PodOptions
             | JobFeature::PodGangs
+            | JobFeature::PodIdentity
             | JobFeature::StartsOnFirst
             | JobFeature::EndsWithFirst
             | JobFeature::OutputFiles

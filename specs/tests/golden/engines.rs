@@ -4,6 +4,7 @@ use specs::gpu::BurnInTier;
 use specs::id::{Epoch, NodeRequestId};
 use specs::job::batch_script::BatchScript;
 use specs::job::cluster_options::ClusterOptions;
+use specs::job::pod::gang::{GangKind, PodGang, PodHost, PodRole};
 use specs::job::pod::mpi::{MpiImplementation, MpiOptions};
 use specs::job::pod::resources::{PodAmounts, PodResources};
 use specs::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
@@ -251,6 +252,34 @@ fn pod_support() -> PodSupport {
     PodSupport { has_image: true, has_guest_image: true }
 }
 
+fn pod_gang() -> PodGang {
+    let variable = PodVariable {
+        name: "ROLE".into(),
+        source: PodSource::Inline,
+        value: "master".into(),
+        key: String::new(),
+        is_optional: false,
+    };
+    let first = PodRole {
+        command: vec!["lead".into()],
+        keeps_entry_point: true,
+        variables: vec![variable],
+        workdir: "/app".into(),
+    };
+    PodGang {
+        kind: GangKind::PyTorch,
+        first_host: "train-master-0".into(),
+        host_prefix: "train-worker-".into(),
+        subdomain: "train".into(),
+        namespace: "ml".into(),
+        first: Some(first),
+        first_services: vec!["leader".into()],
+        processes_per_node: 8,
+        has_fixed_ports: true,
+        pods_per_job: 2,
+    }
+}
+
 fn pod_request() -> PodRequest {
     PodRequest {
         image: "busybox".into(),
@@ -298,10 +327,16 @@ pub(crate) fn pod() -> PodOptions {
         objects: specs::codec::OrDefault(super::pod_objects::objects()),
         passed: r#"{"nodeSelector":{"zone":"a"}}"#.into(),
         uses_nvidia_runtime: true,
-        gang: None,
         resources: Some(PodResources {
             requests: PodAmounts { cpu_milli: 500, memory_mib: 512, disk_mib: 1_024 },
             limits: PodAmounts { cpu_milli: 1_500, memory_mib: 2_048, disk_mib: 4_096 },
+        }),
+        gang: Some(pod_gang()),
+        host: Some(PodHost {
+            name: "train".into(),
+            subdomain: "pods".into(),
+            namespace: "ml".into(),
+            is_qualified: true,
         }),
     }
 }

@@ -6,6 +6,7 @@ use specs::gpu::{BoundUnit, BurnInEnd, BurnInTier, GpuState, InventorySource};
 use specs::isolation::{CgroupLayout, ResourceLimit};
 use specs::job::dependency::Condition;
 use specs::job::pod::PodSource;
+use specs::job::pod::gang::GangKind;
 use specs::job::pod::mpi::MpiImplementation;
 use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
 use specs::site::PeeringStage;
@@ -85,5 +86,6 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         Obstacle,
         MpiImplementation,
         PodSource,
+        GangKind,
     ]
 }

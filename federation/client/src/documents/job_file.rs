@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
+use specs::job::pod::gang::{PodGang, PodHost};
 use specs::job::pod::resources::PodAmounts;
 use specs::job::pod::{PodOptions, PodSource};
 use specs::job::progress::ProgressPolicy;
@@ -386,7 +387,42 @@ fn kubernetes(pod: &PodOptions) -> Value {
         "env": variables.collect::<Vec<_>>(),
         "volumes": volumes.collect::<Vec<_>>(),
         "nvidiaRuntime": pod.uses_nvidia_runtime.then_some(true),
+        "gang": pod.gang.as_ref().map(pod_gang),
+        "host": pod.host.as_ref().map(pod_host),
         "passed": serde_json::from_str::<Value>(&pod.passed).ok(),
+    })
+}
+
+fn pod_gang(gang: &PodGang) -> Value {
+    let first = gang.first.as_ref().map(|first| {
+        let env = first.variables.iter().map(|it| json!({ "name": it.name, "value": it.value }));
+        json!({
+            "command": first.command,
+            "keepEntryPoint": first.keeps_entry_point,
+            "env": env.collect::<Vec<_>>(),
+            "workdir": non_empty(&first.workdir),
+        })
+    });
+    json!({
+        "kind": gang.kind.as_str(),
+        "firstHost": non_empty(&gang.first_host),
+        "hostPrefix": gang.host_prefix,
+        "subdomain": non_empty(&gang.subdomain),
+        "namespace": non_empty(&gang.namespace),
+        "podsPerJob": non_zero(gang.pods_per_job),
+        "firstServices": gang.first_services,
+        "processesPerNode": non_zero(gang.processes_per_node),
+        "fixedPorts": gang.has_fixed_ports.then_some(true),
+        "first": first,
+    })
+}
+
+fn pod_host(host: &PodHost) -> Value {
+    json!({
+        "name": non_empty(&host.name),
+        "subdomain": non_empty(&host.subdomain),
+        "namespace": non_empty(&host.namespace),
+        "qualified": host.is_qualified,
     })
 }
 

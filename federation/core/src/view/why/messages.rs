@@ -182,6 +182,7 @@ fn remedy(feature: JobFeature) -> &'static str {
         JobFeature::Files
         | JobFeature::PodOptions
         | JobFeature::PodGangs
+        | JobFeature::PodIdentity
         | JobFeature::Secrets
         | JobFeature::PodObjects
         | JobFeature::BatchScript
