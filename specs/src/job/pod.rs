@@ -189,7 +189,7 @@ impl PodVariable {
 }
 
 impl PodVolume {
-    fn check(&self, earlier: &[Self]) -> Result<(), String> {
+    pub(crate) fn check(&self, earlier: &[Self]) -> Result<(), String> {
         let path = self.path.trim_end_matches('/');
         let is_plain = !path.contains(char::is_control) && !path.split('/').any(|it| it == "..");
         let is_reserved = path.starts_with(AGENT_FOLDER)

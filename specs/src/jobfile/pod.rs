@@ -157,6 +157,15 @@ impl RawPodVariable {
 }
 
 impl RawPodVolume {
+    /// Checks one mount, so that a reader can report each of them.
+    ///
+    /// # Errors
+    /// Why it is invalid, or conflicts with an earlier one.
+    pub fn check(&self, earlier: &[Self]) -> Result<(), String> {
+        let earlier: Vec<PodVolume> = earlier.iter().filter_map(|it| it.convert().ok()).collect();
+        self.convert()?.check(&earlier)
+    }
+
     fn convert(&self) -> Result<PodVolume, &'static str> {
         let is_memory = self.memory.unwrap_or_default();
         let (source, object) = match (&self.claim, &self.secret, &self.config_map, is_memory) {
