@@ -7,11 +7,21 @@ const BINARY: [&str; 5] = ["Ki", "Mi", "Gi", "Ti", "Pi"];
 /// The quantity in whole `unit`s, rounded up. None for another text.
 #[must_use]
 pub fn in_units(text: &str, unit: u64) -> Option<u64> {
+    scaled(text, 0, unit)
+}
+
+/// The quantity in thousandths, rounded up. None for another text.
+#[must_use]
+pub fn in_thousandths(text: &str) -> Option<u64> {
+    scaled(text, 3, 1)
+}
+
+fn scaled(text: &str, power_of_ten: i32, unit: u64) -> Option<u64> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, suffix) = text.split_at(end);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let mut numerator: u128 = [whole, fraction].concat().parse().ok()?;
-    let mut exponent = -i32::try_from(fraction.len()).ok()?;
+    let mut exponent = power_of_ten - i32::try_from(fraction.len()).ok()?;
     if let Some(position) = BINARY.iter().position(|it| *it == suffix) {
         numerator = numerator.checked_mul(1 << (10 * (position + 1)))?;
     } else {

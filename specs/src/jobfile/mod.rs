@@ -55,7 +55,9 @@ pub use error::{JobFileError, Path, Place, Step};
 pub use foreign_formats::batch_directive;
 #[cfg(feature = "files")]
 pub use kubernetes::ignored_fields;
-pub use kubernetes_quantity::in_units as kubernetes_quantity;
+pub use kubernetes_quantity::{
+    in_thousandths as kubernetes_thousandths, in_units as kubernetes_quantity,
+};
 #[cfg(feature = "files")]
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]
