@@ -131,6 +131,16 @@ specs::message! {
         3 => processes: u64,
         /// Its share of the node, in millionths.
         4 => share_ppm: u64,
+        890 => burst: Option<BurstLimits>,
+    }
+
+    /// How far an attempt may exceed the amounts that its job requests without a limit.
+    #[derive(Default, Copy)]
+    pub struct BurstLimits {
+        1 => cpu_milli: u64,
+        2 => memory_mib: u64,
+        /// The attempt may exceed its memory only while the node has this much available.
+        3 => available_mib_min: u64,
     }
 
     /// The cgroup of one hierarchy below which attempts get their own.
@@ -226,6 +236,16 @@ specs::choice! {
         2 => Ended(ExitRecord),
         3 => Attends(Attendance),
         4 => Image(ImageStatus),
+    }
+}
+
+impl AttemptLimits {
+    pub(crate) fn cpu_milli_max(&self) -> u64 {
+        self.cpu_milli + self.burst.unwrap_or_default().cpu_milli
+    }
+
+    pub(crate) fn memory_mib_max(&self) -> u64 {
+        self.memory_mib + self.burst.unwrap_or_default().memory_mib
     }
 }
 

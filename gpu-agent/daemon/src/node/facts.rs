@@ -95,7 +95,10 @@ pub(crate) fn of_machine(
     let pairs = attributes.iter().map(|it| (it.name.clone(), it.value.clone()));
     let facts = NodeFacts {
         cpu_milli: u32::try_from(cores).unwrap_or(u32::MAX).saturating_mul(1_000),
-        memory_mib: fs::read_to_string(MEMORY).ok().and_then(|text| memory_of(&text)).unwrap_or(0),
+        memory_mib: fs::read_to_string(MEMORY)
+            .ok()
+            .and_then(|text| memory_of(&text, "MemTotal:"))
+            .unwrap_or(0),
         hall: topology.hall.clone(),
         rack: topology.rack.clone(),
         domain: topology.domain.clone(),
@@ -104,10 +107,15 @@ pub(crate) fn of_machine(
     facts.check().map(|()| facts)
 }
 
+/// The memory that programs can still get without swapping.
+pub(crate) fn available_memory_mib() -> Option<u32> {
+    memory_of(&fs::read_to_string(MEMORY).ok()?, "MemAvailable:")
+}
+
 /// In MiB.
-fn memory_of(text: &str) -> Option<u32> {
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
+fn memory_of(text: &str, label: &str) -> Option<u32> {
+    let amount = text.lines().find_map(|line| line.strip_prefix(label))?;
+    let kib: u64 = amount.trim().strip_suffix("kB")?.trim().parse().ok()?;
     u32::try_from(kib >> 10).ok()
 }
 
@@ -139,7 +147,7 @@ mod tests {
         let facts = of_machine(&"rack=r1".parse().unwrap(), &attributes).unwrap();
         assert!(facts.cpu_milli >= 1_000 && facts.memory_mib > 0, "{facts:?}");
         assert_eq!((facts.rack.as_str(), facts.attributes["fabric"].as_str()), ("r1", "ndr"));
-        assert_eq!(memory_of("MemFree: 1 kB\nMemTotal:  2097152 kB\n"), Some(2_048));
-        assert_eq!(memory_of("MemTotal: many"), None);
+        assert_eq!(memory_of("MemFree: 1 kB\nMemTotal:  2097152 kB\n", "MemTotal:"), Some(2_048));
+        assert_eq!(memory_of("MemTotal: many", "MemTotal:"), None);
     }
 }

@@ -15,6 +15,7 @@ use super::mount_calls::bind_read_only;
 use crate::attempt::exceeded_limit::exceeded;
 use crate::attempt::files::CGROUPS;
 use crate::attempt::protocol::{AttemptLimits, CgroupParent, IsolationPlan};
+use crate::node::facts::available_memory_mib;
 
 const CPU_PERIOD_MICROS: u64 = 100_000;
 /// The smallest quota that the kernel accepts.
@@ -118,6 +119,19 @@ impl AttemptCgroups {
         self.process_violation().or_else(|| self.memory_violation())
     }
 
+    /// The outcome of an attempt that exceeds its request while the node is short of memory.
+    pub(super) fn burst_violation(&self) -> Option<Outcome> {
+        let burst = self.limits.burst.filter(|burst| burst.memory_mib > 0)?;
+        available_memory_mib().filter(|mib| u64::from(*mib) < burst.available_mib_min)?;
+        let request = self.limits.memory_mib;
+        let used = self.with(MEMORY)?.unreclaimable_mib();
+        let detail = format!(
+            "its node ran short of memory while it used {used} MiB, but it requests only \
+             {request} MiB; raise its request"
+        );
+        (used > request).then(|| exceeded(Cause::MemoryLimit, detail))
+    }
+
     /// Linux reports it on version 2 since 5.19.
     pub(super) fn memory_peak_mib(&self) -> Option<u64> {
         let cgroup = self.with(MEMORY)?;
@@ -139,7 +153,7 @@ impl AttemptCgroups {
         let is_v2 = cgroup.parent.is_v2;
         let events = if is_v2 { "memory.events" } else { "memory.oom_control" };
         cgroup.counter(events, "oom_kill").filter(|kills| *kills > 0)?;
-        let limit = self.limits.memory_mib;
+        let limit = self.limits.memory_mib_max();
         let used = self.memory_peak_mib().unwrap_or(limit);
         let detail = if used < limit - limit / 100 {
             format!("its node ran out of memory; it used {used} MiB of its limit of {limit} MiB")
@@ -191,7 +205,7 @@ impl Cgroup {
             self.limit_cpu(plan)?;
         }
         if self.has(MEMORY) {
-            self.limit_memory(plan.limits.memory_mib << 20)?;
+            self.limit_memory(plan.limits.memory_mib_max() << 20)?;
         }
         if self.has(PIDS) {
             self.write("pids.max", plan.limits.processes)?;
@@ -201,7 +215,8 @@ impl Cgroup {
 
     fn limit_cpu(&self, plan: &IsolationPlan) -> io::Result<()> {
         let milli = plan.limits.cpu_milli;
-        let quota = (milli * CPU_PERIOD_MICROS / 1_000).max(CPU_QUOTA_MICROS_MIN);
+        let quota =
+            (plan.limits.cpu_milli_max() * CPU_PERIOD_MICROS / 1_000).max(CPU_QUOTA_MICROS_MIN);
         // For each CPU, a job has the weight of an ordinary process.
         let percent = if plan.has_gpus { 100 } else { WEIGHT_PERCENT_WITHOUT_GPUS };
         let weight = milli.max(1_000) * percent / 1_000;
@@ -225,6 +240,15 @@ impl Cgroup {
         }
         self.write("memory.limit_in_bytes", bytes)?;
         ignore_missing(self.write("memory.memsw.limit_in_bytes", bytes))
+    }
+
+    /// The memory in use without the cache of files.
+    fn unreclaimable_mib(&self) -> u64 {
+        let name = if self.parent.is_v2 { "memory.current" } else { "memory.usage_in_bytes" };
+        let used: u64 = self.read(name).trim().parse().unwrap_or(0);
+        let caches = ["active_file", "inactive_file", "slab_reclaimable"];
+        let cached = caches.iter().filter_map(|key| self.counter("memory.stat", key));
+        used.saturating_sub(cached.sum()) >> 20
     }
 
     fn has(&self, controller: &str) -> bool {
@@ -260,8 +284,13 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const LIMITS: AttemptLimits =
-        AttemptLimits { cpu_milli: 1_500, memory_mib: 64, processes: 1_024, share_ppm: 0 };
+    const LIMITS: AttemptLimits = AttemptLimits {
+        cpu_milli: 1_500,
+        memory_mib: 64,
+        processes: 1_024,
+        share_ppm: 0,
+        burst: None,
+    };
 
     /// Plain files stand in for version 2 controllers, which a hybrid machine cannot provide.
     #[test]

@@ -69,7 +69,7 @@ impl PrivateDev {
         mount_new("devpts", &pts, MsFlags::MS_NOEXEC, "newinstance,ptmxmode=666,mode=600")?;
         let shm = path.join("shm");
         fs::create_dir(&shm)?;
-        let options = format!("mode=1777,size={}m", plan.limits.memory_mib);
+        let options = format!("mode=1777,size={}m", plan.limits.memory_mib_max());
         mount_new("tmpfs", &shm, MsFlags::MS_NODEV, &options)?;
         Ok(dev)
     }

@@ -1,12 +1,16 @@
 //! Computes the limits of an attempt: what its job requests, or else its share of the node.
+//!
+//! A request without a limit may be exceeded by the job's share. A job that requests nothing may use
+//! as much without a reservation.
 
 use std::fs;
 
+use specs::job::pod::resources::PodResources;
 use specs::job::script_resources::ScriptResources;
 use specs::job::{GPU_MILLI, JobSpec};
 use specs::wire::agent::NodeFacts;
 
-use crate::attempt::protocol::AttemptLimits;
+use crate::attempt::protocol::{AttemptLimits, BurstLimits};
 
 /// The lower limits of a share. A thousandth of a GPU could otherwise not start a shell.
 const SHARE_CPU_MILLI_MIN: u64 = 100;
@@ -53,8 +57,7 @@ impl NodeResources {
             0 => part(self.cpu_milli, share_ppm).max(SHARE_CPU_MILLI_MIN),
             requested => requested.into(),
         };
-        let system_mib = (self.memory_mib / SYSTEM_MEMORY_DIVISOR).min(SYSTEM_MEMORY_MIB_MAX);
-        let share_mib = part(self.memory_mib, share_ppm).min(self.memory_mib - system_mib);
+        let share_mib = part(self.memory_mib, share_ppm).min(self.memory_mib - self.system_mib());
         let memory_mib = match spec.needs.memory_mib {
             0 => share_mib.max(SHARE_MEMORY_MIB_MIN),
             requested => u64::from(requested).max(MEMORY_MIB_MIN),
@@ -62,7 +65,28 @@ impl NodeResources {
         let memory_mib = memory_mib.max(self.memory_of_script(script, spec).min(share_mib));
         let processes_max = PROCESSES_PER_GPU_MAX * u64::from(spec.gpus_per_node.0.max(1));
         let processes = part(self.processes, share_ppm).clamp(PROCESSES_MIN, processes_max);
-        AttemptLimits { cpu_milli, memory_mib, processes, share_ppm }
+        let limits = AttemptLimits { cpu_milli, memory_mib, processes, share_ppm, burst: None };
+        spec.pod_resources().map_or(limits, |pod| self.for_pod(limits, pod))
+    }
+
+    fn for_pod(&self, mut limits: AttemptLimits, pod: PodResources) -> AttemptLimits {
+        let mut burst =
+            BurstLimits { available_mib_min: self.system_mib(), ..BurstLimits::default() };
+        if pod.limits.cpu_milli > 0 {
+            limits.cpu_milli = pod.limits.cpu_milli.into();
+        } else if pod.requests.cpu_milli > 0 {
+            let rest = self.cpu_milli.saturating_sub(limits.cpu_milli);
+            burst.cpu_milli = part(self.cpu_milli, limits.share_ppm).min(rest);
+        }
+        if pod.requests.memory_mib > 0 && pod.limits.memory_mib == 0 {
+            let rest = self.memory_mib.saturating_sub(limits.memory_mib + self.system_mib());
+            burst.memory_mib = part(self.memory_mib, limits.share_ppm).min(rest);
+        }
+        AttemptLimits { burst: Some(burst), ..limits }
+    }
+
+    fn system_mib(&self) -> u64 {
+        (self.memory_mib / SYSTEM_MEMORY_DIVISOR).min(SYSTEM_MEMORY_MIB_MAX)
     }
 
     /// The MiB that `--mem=0` or `--exclusive` give a script; zero without them.
@@ -111,6 +135,7 @@ fn kernel_setting(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use specs::job::batch_script::BatchScript;
+    use specs::job::pod::resources::PodAmounts;
     use specs::unit::GpuCount;
 
     use super::*;
@@ -129,6 +154,7 @@ mod tests {
             memory_mib: 512 << 10,
             processes: 65_536,
             share_ppm: 250_000,
+            burst: None,
         };
         assert_eq!(NODE.limits_of(&job(2)), expected);
     }
@@ -174,6 +200,23 @@ mod tests {
         spec.needs.0.memory_mib = 100;
         let limits = NODE.limits_of(&spec);
         assert_eq!((limits.cpu_milli, limits.memory_mib, limits.processes), (2_240, 100, 30_000));
+    }
+
+    #[test]
+    fn a_request_without_a_limit_may_be_exceeded_by_the_share() {
+        let requests = PodAmounts { cpu_milli: 500, memory_mib: 100, disk_mib: 0 };
+        for (gpus, limits, expected) in [
+            (1, PodAmounts::default(), [29_000, (256 << 10) + 100]),
+            (8, PodAmounts::default(), [224_000, (2 << 20) - 8_192]),
+            (1, requests, [500, 100]),
+        ] {
+            let mut spec = job(gpus);
+            spec.needs.0.cpu_milli = 1_000;
+            spec.needs.0.memory_mib = 100;
+            spec.pod.get_or_insert_default().resources = Some(PodResources { requests, limits });
+            let limits = NODE.limits_of(&spec);
+            assert_eq!([limits.cpu_milli_max(), limits.memory_mib_max()], expected);
+        }
     }
 
     #[test]

@@ -32,6 +32,8 @@ use crate::attempt::refusal::Refusal;
 /// If the node runs out of memory, the kernel kills jobs without GPUs first and services last.
 const OOM_SCORE_WITH_GPUS: &str = "500";
 const OOM_SCORE_WITHOUT_GPUS: &str = "900";
+/// A job that may exceed its requested memory comes before both.
+const OOM_SCORE_WITH_BURST: &str = "1000";
 
 /// Dropping it removes the cgroups. The agent deletes the temporary directories.
 pub(crate) struct Sandbox {
@@ -129,11 +131,7 @@ impl Sandbox {
             user,
             workdir: CString::new(workdir.as_os_str().as_bytes())
                 .map_err(|error| cannot_isolate(error.into()))?,
-            oom_score_adjustment: if plan.has_gpus {
-                OOM_SCORE_WITH_GPUS
-            } else {
-                OOM_SCORE_WITHOUT_GPUS
-            },
+            oom_score_adjustment: oom_score_adjustment(plan),
             unlimits_locked_memory: container.is_some(),
             seccomp_filter: assignment.container.as_ref().and_then(|it| it.seccomp_filter.clone()),
         };
@@ -178,7 +176,8 @@ impl Sandbox {
 
     /// The outcome of an attempt that has exceeded a limit. Never blocks.
     pub(crate) fn violation(&self) -> Option<Outcome> {
-        self.cgroups.violation().or_else(|| self.disk.violation())
+        let of_cgroups = self.cgroups.violation().or_else(|| self.cgroups.burst_violation());
+        of_cgroups.or_else(|| self.disk.violation())
     }
 
     /// The same when all processes have ended. May block on the disk.
@@ -337,4 +336,11 @@ fn no_private_directories(error: io::Error) -> Refusal {
 
 fn cannot_isolate(error: io::Error) -> Refusal {
     Refusal::new(Cause::Start, format!("cannot isolate the job: {error}"))
+}
+
+fn oom_score_adjustment(plan: &IsolationPlan) -> &'static str {
+    if plan.limits.memory_mib_max() > plan.limits.memory_mib {
+        return OOM_SCORE_WITH_BURST;
+    }
+    if plan.has_gpus { OOM_SCORE_WITH_GPUS } else { OOM_SCORE_WITHOUT_GPUS }
 }
