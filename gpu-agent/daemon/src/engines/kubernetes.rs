@@ -12,6 +12,7 @@ mod obstacles;
 mod options;
 mod pod;
 mod recent_obstacles;
+mod resources;
 mod secret;
 mod shared_claim;
 mod status;
@@ -158,6 +159,7 @@ impl JobSettings {
             owner_labels: tenants::labels(&self.env, &names.name(order.request), order),
             secret: Some(format!("{SECRET_PREFIX}{digest}")),
             is_restricted: false,
+            fixed_resources: resources::FixedResources::default(),
         })
     }
 

@@ -87,8 +87,15 @@ fn request(
         owner: is_current.then(|| Box::new(owner.clone())),
         avoided: Vec::new(),
         needs_proof: job.needs.proof.is_some(),
-        pod: engine.description.pods.map(|_| Box::new(PodRequest::of(job))),
+        pod: engine.description.pods.map(|_| pod_request(state, job)),
     }
+}
+
+fn pod_request(state: &State, job: &JobSpec) -> Box<PodRequest> {
+    let mut pod = PodRequest::of(job);
+    // The home of a guest may have a later version than this site.
+    pod.options.resources.take_if(|_| state.version < ClusterVersion::WORKLOADS);
+    Box::new(pod)
 }
 
 /// A job with the requirements of a demand. None if they are invalid, or name an object of this

@@ -11,6 +11,7 @@ use super::defaults::{self, NOBODY};
 use super::install::PROGRAM;
 use super::options::KubernetesOptions;
 use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE};
+use super::resources::{self, FixedResources};
 use super::shared_claim::{self, DELIVERY_LABEL};
 use super::template::Template;
 use crate::engines::RequestNames;
@@ -22,9 +23,6 @@ pub(super) const REQUEST_LABEL: &str = "spillway/request";
 /// The key of the enrolment token in its Secret.
 pub(super) const TOKEN_KEY: &str = "token";
 const TOKEN_VARIABLE: &str = "SPILLWAY_ENROL_TOKEN";
-const DISK_RESOURCE: &str = "ephemeral-storage";
-/// The kubelet counts the agent and the job's output towards a pod's disk limit.
-const AGENT_DISK_MIB: u64 = 1_024;
 /// Kubernetes deletes a Job this long after its end, if the engine is gone.
 const ENDED_JOB_SECONDS: u32 = 3_600;
 /// The name of the agent's volume, and of the container that fills it.
@@ -45,6 +43,7 @@ pub(super) struct Manifest<'a> {
     pub secret: Option<String>,
     /// The namespace enforces the Pod Security Standard `restricted`.
     pub is_restricted: bool,
+    pub fixed_resources: FixedResources,
 }
 
 impl Manifest<'_> {
@@ -151,7 +150,7 @@ impl Manifest<'_> {
         let (single, whole): (Vec<_>, Vec<_>) =
             request.options.variables.iter().partition(|it| !it.key.is_empty());
         let variables = single.into_iter().map(variable).chain(self.own_variables());
-        let amounts = self.amounts();
+        let amounts = resources::of_gpus(self.options, self.order.shape);
         let settings = json!({
             "env": variables.collect::<Vec<_>>(),
             "envFrom": whole.into_iter().map(all_keys).collect::<Vec<_>>(),
@@ -160,12 +159,13 @@ impl Manifest<'_> {
             "terminationMessagePolicy": "FallbackToLogsOnError",
         });
         merge(container, settings);
-        let disk_mib = u64::from(self.order.shape.disk_mib);
-        if disk_mib > 0 {
-            let resources = &mut container["resources"];
-            resources["requests"][DISK_RESOURCE] = json!(format!("{disk_mib}Mi"));
-            resources["limits"][DISK_RESOURCE] = json!(format!("{}Mi", disk_mib + AGENT_DISK_MIB));
-        }
+        let own = request.options.resources;
+        resources::add_own(
+            &mut container["resources"],
+            self.order.shape,
+            own,
+            &self.fixed_resources,
+        );
     }
 
     fn command(&self) -> Vec<String> {
@@ -196,24 +196,6 @@ impl Manifest<'_> {
             variables.push(json!({ "name": "NVIDIA_VISIBLE_DEVICES", "value": "void" }));
         }
         variables
-    }
-
-    /// Where the request names no CPUs or memory, those per GPU apply, or else the template's.
-    fn amounts(&self) -> Value {
-        let shape = self.order.shape;
-        let gpus = shape.gpus_per_node.0;
-        let mut amounts = json!({});
-        for amount in self.options.per_gpu.iter().filter(|_| gpus > 0) {
-            amounts[&amount.resource] = json!(amount.times(shape.gpus_per_node));
-        }
-        amounts[&self.options.gpu_resource] = json!((gpus > 0).then(|| gpus.to_string()));
-        if shape.cpu_milli > 0 {
-            amounts["cpu"] = json!(format!("{}m", shape.cpu_milli));
-        }
-        if shape.memory_mib > 0 {
-            amounts["memory"] = json!(format!("{}Mi", shape.memory_mib));
-        }
-        amounts
     }
 
     /// It has the CPUs, the memory and the security context of the job's container, so that every
@@ -367,6 +349,7 @@ mod tests {
             owner_labels: BTreeMap::new(),
             secret: None,
             is_restricted: false,
+            fixed_resources: FixedResources::default(),
         };
         serde_json::to_value(manifest.job().unwrap().spec.unwrap().template.spec).unwrap()
     }

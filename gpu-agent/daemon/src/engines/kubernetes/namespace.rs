@@ -149,6 +149,11 @@ impl JobNamespace {
         loop {
             let job = manifest.job()?;
             let admission = self.api.dry_run(&*dependents::trial_pod(&job)).await;
+            if let Err(ApiError::Refused(status)) = &admission
+                && manifest.fixed_resources.add_refused(status)
+            {
+                continue;
+            }
             let needs_restriction = matches!(&admission, Err(ApiError::Refused(status))
                 if status.message.contains("violates PodSecurity \"restricted"));
             if manifest.is_restricted || !needs_restriction {
