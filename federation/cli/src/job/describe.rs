@@ -9,6 +9,7 @@ use federation_client::documents::job_file::{
 use federation_client::documents::job_files;
 use federation_slurm::script::{Script, quoted};
 use specs::job::JobSpec;
+use specs::job::pod::resources::PodResources;
 use specs::unit::{Millis, Timestamp};
 
 /// Limits on the part of a command that is shown.
@@ -82,6 +83,7 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
         ("CPUs", (needs.cpu_milli > 0).then(|| format!("{cpus} of each node"))),
         ("Memory", (needs.memory_mib > 0).then(|| format!("{memory} of each node"))),
         ("Disk", (spec.disk_mib > 0).then(|| format!("up to {disk} on each node"))),
+        ("Requests", spec.pod_resources().map(requests)),
         ("Placement", Some(placement(spec))),
         ("Secrets", Some(super::secrets::describe(spec))),
         ("Data", Some(joined(&data))),
@@ -100,6 +102,20 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
 /// Each entry as `name=value`.
 fn assignments(entries: &BTreeMap<String, String>) -> Vec<String> {
     entries.iter().map(|(name, value)| format!("{name}={value}")).collect()
+}
+
+/// Lists the requests of a pod, each with its limit.
+fn requests(PodResources { requests, limits }: PodResources) -> String {
+    let all = [
+        ("CPU", "m", requests.cpu_milli, limits.cpu_milli),
+        ("memory", "Mi", requests.memory_mib, limits.memory_mib),
+        ("disk", "Mi", requests.disk_mib, limits.disk_mib),
+    ];
+    let texts = all.into_iter().filter_map(|(name, unit, request, limit)| {
+        let limit = if limit > 0 { format!("limit {limit}{unit}") } else { "no limit".into() };
+        (request > 0).then(|| format!("{name} {request}{unit} ({limit})"))
+    });
+    texts.collect::<Vec<_>>().join(", ")
 }
 
 fn placement(spec: &JobSpec) -> String {

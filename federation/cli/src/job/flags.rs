@@ -215,6 +215,14 @@ impl JobFlags {
             overrides.apply(spec)?;
         }
         set(&mut spec.resources.disk, self.disk.clone());
+        if let Some(own) = spec.kubernetes.as_mut().and_then(|pod| pod.resources.as_mut()) {
+            // A flag is both a request and a limit, even if it repeats the file's amount.
+            for amounts in [&mut own.requests, &mut own.limits] {
+                amounts.cpu_milli.take_if(|_| self.cpus.is_some());
+                amounts.memory.take_if(|_| self.memory.is_some());
+                amounts.disk.take_if(|_| self.disk.is_some());
+            }
+        }
         if !self.model.is_empty() {
             spec.resources.gpus.model = Some(OneOrMany::Many(self.model.clone()));
         }
