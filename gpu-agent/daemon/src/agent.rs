@@ -427,7 +427,8 @@ impl Agent {
             self.end(lease, outcome, self.env.clock.wall());
             return;
         }
-        pod_options::expand_references(&mut launch);
+        pod_options::apply_role(&mut launch);
+        let pod = launch.spec.pod.clone();
         if self.is_pod() {
             pod_options::remove_container(&mut launch);
         }
@@ -485,6 +486,7 @@ impl Agent {
             container,
             is_probe: false,
             step_containers: None,
+            pod,
         };
         self.store.handle_start(&assignment);
         self.running.start(assignment, download);

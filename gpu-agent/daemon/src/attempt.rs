@@ -14,6 +14,7 @@ pub(crate) mod job_calls;
 pub(crate) mod job_files;
 pub(crate) mod mount_wait;
 pub(crate) mod namespace;
+pub(crate) mod pod_hosts;
 pub(crate) mod pod_options;
 pub(crate) mod probe;
 pub(crate) mod process_table;

@@ -1,62 +1,26 @@
 //! Prepares the launch of a Kubernetes Job, and any launch in a pod.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::{env, fs};
 
 use specs::job::container::ARRAY_INDEX_VARIABLE;
-use specs::job::pod::{INDEX_VARIABLE, PodOptions, PodSource, expand};
+use specs::job::pod::INDEX_VARIABLE;
 use specs::job::{JobFeature, JobSpec};
 use specs::wire::agent::Launch;
 
-/// Most bytes that references may add. A few variables could otherwise double each other without
-/// end. The limits of a job are lower, so a job that reaches this one is refused.
-const EXPANDED_BYTES_MAX: usize = 1 << 20;
-
-/// Expands the references in the job's variables and in its command.
-pub(crate) fn expand_references(launch: &mut Launch) {
-    let Some(pod) = launch.spec.pod.clone() else { return };
-    let index = launch.spec.repeated_element().unwrap_or(launch.array_index);
+/// Gives the first node of a gang its own command and directory.
+pub(crate) fn apply_role(launch: &mut Launch) {
+    if launch.spec.pod.is_none() {
+        return;
+    }
     let spec = Arc::make_mut(&mut launch.spec);
-    let fixed = spec.env.clone();
-    if pod.is_indexed {
-        spec.env.entry(INDEX_VARIABLE.into()).or_insert_with(|| index.to_string());
-    }
-    let added = Cell::new(0);
-    let inline = pod.variables.iter().filter(|variable| variable.source == PodSource::Inline);
-    for variable in inline.filter(|variable| !fixed.contains_key(&variable.name)) {
-        let value = expanded(&variable.value, &spec.env, &pod, &added);
-        spec.env.insert(variable.name.clone(), value);
-    }
-    spec.command =
-        spec.command.iter().map(|word| expanded(word, &spec.env, &pod, &added)).collect();
-}
-
-/// `added` counts the bytes of all replacements for one attempt.
-fn expanded(
-    text: &str,
-    known: &BTreeMap<String, String>,
-    pod: &PodOptions,
-    added: &Cell<usize>,
-) -> String {
-    expand(text, |name| {
-        if added.get() >= EXPANDED_BYTES_MAX {
-            return None;
-        }
-        let value = known.get(name).cloned().or_else(|| from_object(pod, name))?;
-        added.set(added.get() + value.len());
-        Some(value)
-    })
-}
-
-/// Only pods get a job with such variables, and Kubernetes has set them for the agent.
-fn from_object(pod: &PodOptions, name: &str) -> Option<String> {
-    let mut objects = pod.variables.iter().filter(|variable| variable.source.is_object());
-    let is_declared = objects
-        .any(|it| if it.key.is_empty() { name.starts_with(&it.name) } else { name == it.name });
-    env::var(name).ok().filter(|_| is_declared && is_for_tasks(name))
+    let Some(pod) = &mut spec.pod else { return };
+    let first = pod.gang.as_ref().and_then(|gang| gang.first.as_ref());
+    let Some(first) = first.filter(|_| launch.node_rank == 0) else { return };
+    spec.command.clone_from(&first.command);
+    spec.workdir.clone_from(&first.workdir);
+    pod.keeps_entry_point = first.keeps_entry_point;
 }
 
 /// False for the variables of a pod that are meant for its agent.

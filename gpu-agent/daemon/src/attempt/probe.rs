@@ -121,6 +121,7 @@ impl ProbePlanner<'_> {
             container,
             is_probe: true,
             step_containers: None,
+            pod: None,
             allocation: None,
         };
         assignment.isolation = self.isolator.plan(&assignment);

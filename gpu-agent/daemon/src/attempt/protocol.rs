@@ -53,6 +53,8 @@ specs::message! {
         16 => allocation: Option<AllocationPlan>,
         /// Present for a batch script.
         680 => step_containers: Option<Box<StepContainerPlans>>,
+        /// The options of a Kubernetes workload. In a pod, the launch lacks them.
+        830 => pod: Option<Box<specs::job::pod::PodOptions>>,
     }
 
     /// The node's settings for the containers of a script's steps.

@@ -52,6 +52,7 @@ mod output_copy;
 mod output_drain;
 mod output_limit;
 mod output_pipes;
+mod pod_variables;
 mod prolog_variables;
 mod reaper;
 mod sessions;

@@ -59,6 +59,7 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         container: None,
         is_probe: false,
         step_containers: None,
+        pod: None,
     }
 }
 

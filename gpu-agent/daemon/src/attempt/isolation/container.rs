@@ -36,6 +36,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use nix::sched::{CloneFlags, unshare};
 use rustix::thread::move_into_link_name_space;
 use specs::job::container::ContainerSpec;
 use specs::job::files::WORK_FOLDER;
@@ -49,6 +50,7 @@ use super::mounts::show_attempt_files;
 use super::user::JobUser;
 use crate::attempt::files::{self, Attempts, ContainerRecord};
 use crate::attempt::image::store::{HeldImage, StoredImage};
+use crate::attempt::pod_hosts::PodHosts;
 use crate::attempt::protocol::{Assignment, ContainerPlan, IsolationPlan};
 use crate::attempt::refusal::Refusal;
 use crate::attempt::secrets;
@@ -57,7 +59,7 @@ use id_map::IdMap;
 use job_mounts::JobMount;
 use mount_tree::MountTree;
 use overlay::Stage;
-use root::{ContainerRoot, FileKind};
+use root::{ContainerRoot, FileKind, NodeFiles};
 
 /// What the tasks need to know of their container. Its image is kept while this exists.
 pub(crate) struct Container {
@@ -133,7 +135,8 @@ impl ContainerBuilder<'_> {
         let owners = self.attempts.directory().with_file_name("id-ranges");
         let ids = has_map.then(|| IdMap::create(self.user, &owners)).transpose()?;
 
-        let stage = Stage::create()?;
+        let mut stage = Stage::create()?;
+        let uts = self.set_host_names(&mut stage.node_files)?;
         if has_map {
             self.open_to_all_users()?;
         }
@@ -167,7 +170,13 @@ impl ContainerBuilder<'_> {
                 image,
                 ids,
             },
-            namespaces: Namespaces { mount: created.mount_namespace, ipc, root: root.fd, user },
+            namespaces: Namespaces {
+                mount: created.mount_namespace,
+                ipc,
+                root: root.fd,
+                user,
+                uts,
+            },
             home: home.unwrap_or(WORK_FOLDER.into()),
             workdir,
         })
@@ -222,6 +231,16 @@ impl ContainerBuilder<'_> {
                 stage.mount_workdir(&root, &workdir, &work, self.private)
             }
         }
+    }
+
+    /// Returns the namespace with the host name of a Kubernetes pod.
+    fn set_host_names(&self, node_files: &mut NodeFiles) -> io::Result<Option<OwnedFd>> {
+        let Some(hosts) = PodHosts::of(self.assignment) else { return Ok(None) };
+        let name = hosts.host_name();
+        node_files.set_host_names(&name, &hosts.entries()?);
+        unshare(CloneFlags::CLONE_NEWUTS)?;
+        rustix::system::sethostname(name.as_bytes())?;
+        Ok(Some(File::open("/proc/thread-self/ns/uts")?.into()))
     }
 
     fn cdi_edits(&self) -> io::Result<CdiEdits> {

@@ -67,6 +67,8 @@ pub(super) struct Namespaces {
     pub(super) root: OwnedFd,
     /// Present for a container in which the job is root.
     pub(super) user: Option<OwnedFd>,
+    /// Present for a container with its own host name.
+    pub(super) uts: Option<OwnedFd>,
 }
 
 impl SandboxEntry {
@@ -103,6 +105,9 @@ impl SandboxEntry {
         self.hand_over_streams()?;
         if let Some(network) = &self.network {
             network.enter()?;
+        }
+        if let Some(uts) = &self.namespaces.uts {
+            move_into_link_name_space(uts.as_fd(), None)?;
         }
         move_into_link_name_space(self.namespaces.ipc.as_fd(), None)?;
         move_into_link_name_space(self.namespaces.mount.as_fd(), None)?;

@@ -145,7 +145,7 @@ impl MountPlan<'_> {
         });
         assigned.map_err(MountError::Node)??;
         let MountNamespace { handle, root } = mounts.namespace;
-        Ok(Namespaces { mount: handle, ipc: mounts.ipc, root, user: None })
+        Ok(Namespaces { mount: handle, ipc: mounts.ipc, root, user: None, uts: None })
     }
 
     fn add_attempt(&self, mounts: &UnassignedMounts, hosts: Option<Vec<u8>>) -> io::Result<()> {

@@ -28,6 +28,7 @@ use crate::attempt::supervisor::launcher_files::LauncherFiles;
 use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
 use crate::attempt::supervisor::output_pipes::OutputPipes;
+use crate::attempt::supervisor::pod_variables;
 use crate::attempt::supervisor::sessions::SessionServer;
 use crate::attempt::task_context::{NOT_EXECUTABLE, NOT_FOUND, TaskContext};
 use crate::data_dir::atomic_file;
@@ -121,11 +122,12 @@ pub(super) fn prepare(
         sandbox: sandbox.as_ref(),
         interface,
     };
-    let container = sandbox.as_ref().and_then(Sandbox::container);
     let mut pipes = OutputPipes::default();
     let mut tasks = Vec::new();
-    let contexts = task_contexts(&environment, &workdir);
-    for (rank, context) in (0..).zip(&contexts) {
+    let mut contexts = Vec::new();
+    for rank in 0..spec.tasks_per_node {
+        let TaskSetup { command, context } = TaskSetup::new(&environment, &workdir, rank)?;
+        contexts.push(context.clone());
         let mut stdout = open_log(attempts, assignment.lease, rank, LogStream::Stdout)?;
         let mut stderr = open_log(attempts, assignment.lease, rank, LogStream::Stderr)?;
         if !assignment.launch.has_tasks() {
@@ -138,13 +140,7 @@ pub(super) fn prepare(
         if spec.merges_streams() {
             stderr = stdout.try_clone().map_err(no_pipes)?;
         }
-        tasks.push(Task {
-            rank,
-            command: container.map_or(&spec.command, |it| &it.command).clone(),
-            context: context.clone(),
-            stdout,
-            stderr,
-        });
+        tasks.push(Task { rank, command, context, stdout, stderr });
     }
     let output_drain = OutputDrain::new(attempts.path(assignment.lease), pipes.names());
     let mut remote_shell = None;
@@ -172,13 +168,23 @@ fn command_context(
     })
 }
 
-fn task_contexts(environment: &Environment<'_>, workdir: &Path) -> Vec<Arc<TaskContext>> {
-    let contexts = (0..environment.assignment.launch.spec.tasks_per_node).map(|rank| TaskContext {
-        env: environment.of_task(rank),
-        workdir: workdir.to_owned(),
-        sandbox: environment.sandbox.map(Sandbox::entry),
-    });
-    contexts.map(Arc::new).collect()
+/// What one task runs, and in which surroundings.
+struct TaskSetup {
+    command: Vec<String>,
+    context: Arc<TaskContext>,
+}
+
+impl TaskSetup {
+    fn new(environment: &Environment<'_>, workdir: &Path, rank: u32) -> Result<Self, Refusal> {
+        let own = &environment.assignment.launch.spec.command;
+        let container = environment.sandbox.and_then(Sandbox::container);
+        let mut command = container.map_or(own, |it| &it.command).clone();
+        let mut env = environment.of_task(rank);
+        pod_variables::complete(environment, &mut env, &mut command)?;
+        let sandbox = environment.sandbox.map(Sandbox::entry);
+        let context = Arc::new(TaskContext { env, workdir: workdir.to_owned(), sandbox });
+        Ok(Self { command, context })
+    }
 }
 
 pub(super) fn create_directory(

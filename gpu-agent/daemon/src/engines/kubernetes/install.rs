@@ -35,6 +35,7 @@ pub fn install_agent() -> Result<(), Fault> {
 }
 
 fn install(folder: &Path) -> io::Result<()> {
+    crate::attempt::pod_hosts::install(folder)?;
     let libraries = folder.join(LIBRARIES);
     fs::create_dir_all(&libraries)?;
     fs::set_permissions(&libraries, Permissions::from_mode(0o755))?;

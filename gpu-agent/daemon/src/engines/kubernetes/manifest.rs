@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
+use specs::job::pod::gang::POD_MACHINE_ADDRESS;
 use specs::job::pod::{AGENT_FOLDER, PodSource, PodVariable, PodVolume};
 use specs::wire::engine::{PodRequest, RequestOrder, node_name_prefix};
 
@@ -14,6 +15,7 @@ use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE};
 use super::resources::{self, FixedResources};
 use super::shared_claim::{self, DELIVERY_LABEL};
 use super::template::Template;
+use crate::attempt::pod_hosts::{HOSTS_FILE, HOSTS_PATH};
 use crate::engines::RequestNames;
 
 /// Selects the objects of one engine.
@@ -96,6 +98,9 @@ impl Manifest<'_> {
             let address = field_variable("PET_LOCAL_ADDR", "status.podIP");
             defaults::add_variable(&mut pod["containers"][0], address);
         }
+        if self.order.pod.as_ref().is_some_and(|request| request.options.has_host_names()) {
+            add_host_names(&mut pod["containers"][0]);
+        }
         if self.is_restricted {
             defaults::restrict(pod);
         }
@@ -149,7 +154,9 @@ impl Manifest<'_> {
             volumes.iter().enumerate().map(|(nth, it)| mount(nth, it)).chain([agent_mount()]);
         let (single, whole): (Vec<_>, Vec<_>) =
             request.options.variables.iter().partition(|it| !it.key.is_empty());
-        let variables = single.into_iter().map(variable).chain(self.own_variables());
+        // The runtime would give the container the GPUs that this variable names.
+        let single = single.into_iter().filter(|it| it.name != "NVIDIA_VISIBLE_DEVICES");
+        let variables = single.map(variable).chain(self.own_variables());
         let amounts = resources::of_gpus(self.options, self.order.shape);
         let settings = json!({
             "env": variables.collect::<Vec<_>>(),
@@ -238,6 +245,15 @@ fn merge(target: &mut Value, addition: Value) {
             *target = addition;
         }
     }
+}
+
+/// The kubelet's own `/etc/hosts` is writable only for root, and not with a read-only root.
+fn add_host_names(container: &mut Value) {
+    if let Some(mounts) = container["volumeMounts"].as_array_mut() {
+        mounts.retain(|mount| mount["mountPath"] != HOSTS_PATH);
+        mounts.push(json!({ "name": AGENT, "mountPath": HOSTS_PATH, "subPath": HOSTS_FILE }));
+    }
+    defaults::add_variable(container, field_variable(POD_MACHINE_ADDRESS, "status.hostIP"));
 }
 
 fn agent_mount() -> Value {

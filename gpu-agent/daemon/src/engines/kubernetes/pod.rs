@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use fabric_quic::env::Env;
 use specs::fault::{Fault, FaultCode};
-use specs::job::pod::{AGENT_FOLDER, INDEX_VARIABLE};
+use specs::job::pod::{AGENT_FOLDER, INDEX_VARIABLE, gang};
 
 use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions, variable};
 
-pub(super) const ADDRESS_VARIABLE: &str = "SPILLWAY_POD_ADDRESS";
-pub(super) const MACHINE_VARIABLE: &str = "SPILLWAY_POD_MACHINE";
+pub(super) const ADDRESS_VARIABLE: &str = gang::POD_ADDRESS;
+pub(super) const MACHINE_VARIABLE: &str = gang::POD_MACHINE;
 pub(super) const NAME_VARIABLE: &str = "SPILLWAY_POD_NAME";
 
 /// # Errors

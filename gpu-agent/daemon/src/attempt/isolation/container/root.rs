@@ -43,6 +43,13 @@ impl NodeFiles {
     pub(super) fn read() -> Self {
         Self(NODE_FILES.map(|name| fs::read(Path::new("/etc").join(name)).ok()))
     }
+
+    /// The `entries` precede those of the node.
+    pub(super) fn set_host_names(&mut self, own: &str, entries: &str) {
+        let [hosts, hostname, _] = &mut self.0;
+        *hosts = Some([entries.as_bytes(), hosts.as_deref().unwrap_or_default()].concat());
+        *hostname = Some(format!("{own}\n").into());
+    }
 }
 
 impl ContainerRoot<'_> {

@@ -114,7 +114,7 @@ fn system_mounts(runtime: &str, stage: &Stage) -> io::Result<Vec<Value>> {
     Ok(mounts)
 }
 
-/// The container has the node's host name. Its tasks join the attempt's network themselves.
+/// The tasks join the namespaces of the attempt's network and host name themselves.
 fn config(
     stage: &Stage,
     mut mounts: Vec<Value>,

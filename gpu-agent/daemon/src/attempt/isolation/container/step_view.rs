@@ -56,6 +56,7 @@ impl ViewBuilder<'_> {
             mount: openat(thread, "ns/mnt", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?,
             ipc: self.container.ipc.try_clone()?,
             root: root.fd,
+            uts: None,
             user: self.container.user.as_ref().map(OwnedFd::try_clone).transpose()?,
         })
     }
