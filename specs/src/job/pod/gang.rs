@@ -14,6 +14,8 @@ pub const POD_INDEX: &str = "SPILLWAY_POD_INDEX";
 pub const POD_JOB_INDEX: &str = "SPILLWAY_POD_JOB_INDEX";
 /// The pod's host name without its domain.
 pub const POD_HOST: &str = "SPILLWAY_POD_HOST";
+/// The number of earlier attempts.
+pub const POD_RESTARTS: &str = "SPILLWAY_POD_RESTARTS";
 /// A UUID that differs for each node of each attempt.
 pub const POD_UID: &str = "SPILLWAY_POD_UID";
 /// The five characters that end a generated pod name.

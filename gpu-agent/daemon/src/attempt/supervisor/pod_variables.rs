@@ -150,6 +150,7 @@ impl PodVariables<'_> {
         self.set(gang::POD_HOST, hosts.short_name(rank));
         self.set(gang::POD_INDEX, pod_index(assignment));
         self.set(gang::POD_JOB_INDEX, self.pod.gang.as_ref().map_or(0, |it| it.job_index(rank)));
+        self.set(gang::POD_RESTARTS, assignment.epoch.0.saturating_sub(1));
         self.set(gang::POD_UID, hosts.uid(rank));
         self.set(gang::POD_SUFFIX, hosts.suffix(rank));
         self.set(gang::POD_ADDRESS, address);
