@@ -1,0 +1,67 @@
+//! What all kinds do with a pod template, and the host names of their pods.
+
+use specs::job::pod::gang::GangKind;
+use specs::jobfile::RawPodGang;
+
+use super::limits::read_deadline;
+use crate::field::Field;
+use crate::findings::Findings;
+use crate::pod;
+use crate::template::{PodContext, Template};
+
+/// Longest label of a domain name.
+const HOST_BYTES_MAX: usize = 63;
+
+/// Reads a Pod or a pod template, with its own deadline.
+pub(super) fn read<'a>(
+    field: &Field<'a>,
+    context: &PodContext<'a>,
+    findings: &mut Findings,
+) -> Template {
+    let mut template = pod::read(field, context, findings);
+    read_deadline(&field.at("spec.activeDeadlineSeconds"), &mut template, findings);
+    template
+}
+
+/// A gang whose workers have the workload's name, then `infix`, and then their index.
+pub(super) fn gang(context: &PodContext<'_>, infix: &str) -> RawPodGang {
+    gang_of(&context.workload, context.gang.unwrap_or(GangKind::Indexed), infix)
+}
+
+pub(super) fn gang_of(workload: &Field<'_>, kind: GangKind, infix: &str) -> RawPodGang {
+    let namespace = as_host_name(workload.at("metadata.namespace").as_str());
+    RawPodGang {
+        kind: kind.to_string(),
+        host_prefix: format!("{}{infix}", host_stem(workload)),
+        namespace: Some(namespace).filter(|it| !it.is_empty()),
+        fixed_ports: (kind == GangKind::Indexed).then_some(true),
+        ..RawPodGang::default()
+    }
+}
+
+/// The workload's name as the first part of a host name.
+pub(super) fn host_stem(workload: &Field<'_>) -> String {
+    match workload.object_name() {
+        "" => as_host_name(workload.at("metadata.generateName").as_str()),
+        name => as_host_name(name),
+    }
+}
+
+pub(super) fn check_host_names(workload: &Field<'_>, template: &Template, findings: &mut Findings) {
+    let Some(gang) = &template.options.gang else { return };
+    let last = template.spec.replicas.nodes.unwrap_or(1).saturating_sub(1);
+    let indexes = match gang.pods_per_job.map(u64::from).filter(|pods| *pods > 0) {
+        Some(pods) => format!("{}-{}", last / pods, last % pods),
+        None => last.to_string(),
+    };
+    if gang.host_prefix.len() + indexes.len() > HOST_BYTES_MAX {
+        let reason = format!("gives the pods host names of more than {HOST_BYTES_MAX} characters");
+        findings.error(&workload.at("metadata.name"), reason, "shorten it");
+    }
+}
+
+/// A job's name may have characters that Kubernetes would refuse.
+fn as_host_name(name: &str) -> String {
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
+    name.trim_matches(['-', '.']).to_ascii_lowercase()
+}
