@@ -171,6 +171,9 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     });
     prune(&mut file);
     file["spec"]["run"] = run(spec, values);
+    if values == EnvValues::Hidden && file.pointer("/spec/kubernetes/gang").is_some() {
+        hide_gang_values(&mut file["spec"]["kubernetes"]);
+    }
     if let Some(files) = &spec.files {
         job_files::export(files, &mut file["spec"]);
     }
@@ -415,6 +418,13 @@ fn pod_gang(gang: &PodGang) -> Value {
         "fixedPorts": gang.has_fixed_ports.then_some(true),
         "first": first,
     })
+}
+
+fn hide_gang_values(pod: &mut Value) {
+    for path in ["/env", "/gang/first/env"] {
+        let variables = pod.pointer_mut(path).and_then(Value::as_array_mut).into_iter().flatten();
+        variables.filter_map(|it| it.get_mut("value")).for_each(|value| *value = Value::Null);
+    }
 }
 
 fn pod_host(host: &PodHost) -> Value {

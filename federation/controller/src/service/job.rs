@@ -264,7 +264,9 @@ fn visible_spec(redaction: Redaction<'_>, job: &Job, with_values: bool) -> Arc<J
     let mut spec = job.whole_spec();
     redaction.spec(job, &mut spec);
     if !with_values {
-        Arc::make_mut(&mut spec).env.values_mut().for_each(String::clear);
+        let spec = Arc::make_mut(&mut spec);
+        spec.env.values_mut().for_each(String::clear);
+        spec.pod.iter_mut().for_each(|pod| pod.clear_values());
     }
     spec
 }

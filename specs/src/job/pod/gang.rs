@@ -168,6 +168,15 @@ impl PodOptions {
         self.variables.iter().any(|variable| ENV_RESERVED.contains(&variable.name.as_str()))
     }
 
+    /// Empties the values of a gang's inline variables. They include the plain variables that
+    /// only one role has, which may be secrets.
+    pub fn clear_values(&mut self) {
+        let Some(gang) = &mut self.gang else { return };
+        let roles = gang.first.iter_mut();
+        let all = roles.flat_map(|role| &mut role.variables).chain(&mut self.variables);
+        all.filter(|it| it.source == PodSource::Inline).for_each(|it| it.value.clear());
+    }
+
     /// The size of the first node's settings. They have their own limits, and are in no request.
     pub(super) fn first_node_bytes(&self) -> usize {
         let first = self.gang.as_ref().and_then(|gang| gang.first.as_ref());
