@@ -99,6 +99,7 @@ crate::message! {
         /// `ClusterVersion::TENANT_SEPARATION`, as is the next field.
         410 => separates_networks: bool,
         /// The node's network is closed to all accounts of the home, because another one uses it.
+        /// Without `separates_networks`, it is closed only to gangs with fixed ports.
         411 => is_network_taken: bool,
     }
 
@@ -322,6 +323,8 @@ crate::message! {
         410 => knows_networks: bool,
         /// The account of the jobs, if they use their nodes' networks.
         411 => network_account: Option<AccountId>,
+        /// The jobs are gangs with fixed ports, so no two of them share a node.
+        830 => has_fixed_ports: bool,
     }
 
     /// The nodes of a gang that is being repaired.

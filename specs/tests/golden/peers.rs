@@ -75,6 +75,7 @@ fn needy_demand() -> peer::Demand {
         attempts: vec![super::engines::demanded_attempt()],
         repair: Some(Box::new(repair_demand())),
         knows_networks: true,
+        has_fixed_ports: true,
         network_account: "acme".parse().ok(),
         ..demand()
     }
@@ -145,6 +146,7 @@ fn demand() -> peer::Demand {
         attempts: Vec::new(),
         repair: None,
         knows_networks: false,
+        has_fixed_ports: false,
         network_account: None,
     }
 }

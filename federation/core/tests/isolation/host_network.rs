@@ -2,6 +2,7 @@
 
 mod at_home;
 mod at_peer;
+mod fixed_ports;
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,11 @@ struct Lab {
 impl Lab {
     /// The nodes `n0`, `n1` and so on have eight GPUs.
     fn new(nodes: usize) -> Self {
-        let mut lab = Self { host: with_accounts("giga", VERSION), homes: Vec::new() };
+        Self::at_version(nodes, VERSION)
+    }
+
+    fn at_version(nodes: usize, version: ClusterVersion) -> Self {
+        let mut lab = Self { host: with_accounts("giga", version), homes: Vec::new() };
         lab.host.leader = Leader::new(lab.host.instant(), 1).patient(PATIENCE);
         set_policy(&mut lab.host, RunAs::Pool, GuestPolicy::Any);
         lab.separate(true);

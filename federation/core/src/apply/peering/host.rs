@@ -419,6 +419,7 @@ fn network_conflict(
         return None;
     }
     let user = NetworkUser::Guest { home: home.clone(), account: account_of_loan(body) };
+    let user = if spec.has_fixed_ports() { NetworkUser::FixedPorts } else { user };
     let mut taken = BTreeSet::new();
     let mut is_being_vacated = true;
     for node in body.slots.iter().filter_map(|slot| state.nodes.get(&slot.node)) {

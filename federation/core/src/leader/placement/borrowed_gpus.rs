@@ -19,7 +19,7 @@ use specs::wire::peer::{LoanSlot, Slot};
 use super::capacity_index::number;
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::host_network::NetworkUser;
+use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::{fits, peer_proofs, resources};
 use crate::state::cpu_memory::{CpuMemory, loan_nodes};
 use crate::state::index::{DrawKey, NamedKey};
@@ -40,7 +40,7 @@ pub(crate) struct BorrowedGpus<'a> {
     nodes: BTreeMap<&'a NodeId, SlotNode<'a>>,
     /// The CPU and memory that come with each node's granted GPUs, in use or not.
     carried: BTreeMap<&'a NodeId, CpuMemory>,
-    /// The users of the networks of the nodes that separate them. Those of other sites are unknown.
+    /// The users of the nodes' networks. Those of other sites are unknown.
     networks: BTreeMap<&'a NodeId, Vec<NetworkUser>>,
     /// The peer, until its loans are in `networks`. Only a job that uses a network needs them.
     uncounted_loans: Option<SiteId>,
@@ -88,6 +88,10 @@ impl<'a> BorrowedGpus<'a> {
                 if slot.separates_networks {
                     let others = slot.is_network_taken.then_some(NetworkUser::Unknown);
                     borrowed.networks.insert(&slot.node, others.into_iter().collect());
+                } else if slot.is_network_taken {
+                    borrowed
+                        .networks
+                        .insert(&slot.node, alloc::vec![NetworkUser::FixedPortsOnSharedNode]);
                 }
                 let key = (slot.class.clone(), slot.node.clone());
                 let total = borrowed.totals.entry(key.clone()).or_default();
@@ -111,7 +115,8 @@ impl<'a> BorrowedGpus<'a> {
     ) -> Option<(GpuClass, Vec<LoanSlot>)> {
         let classes = core::slice::from_ref(class);
         let needs = &*spec.needs;
-        let user = NetworkUser::of(spec).filter(|_| !self.networks.is_empty());
+        let user =
+            NetworkUser::of(spec).filter(|it| !self.networks.is_empty() || it.has_fixed_ports());
         let network = user.as_ref();
         if network.is_some() {
             self.count_loans();
@@ -141,8 +146,8 @@ impl<'a> BorrowedGpus<'a> {
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.free = node.free.minus(CpuMemory::asked(needs));
             }
-            if let Some(users) = self.networks.get_mut(&id) {
-                users.extend(user.clone());
+            if let Some(user) = network {
+                self.join_network(&id, user);
             }
             self.draw((class.clone(), id), spec, &mut drawn);
         }
@@ -158,17 +163,28 @@ impl<'a> BorrowedGpus<'a> {
             if !is_gang && !job.spec.has_host_network() {
                 continue;
             }
-            let user = NetworkUser::Own(job.account());
+            let has_fixed_ports = job.spec().has_fixed_ports();
+            let user = if has_fixed_ports {
+                NetworkUser::FixedPorts
+            } else {
+                NetworkUser::Own(job.account())
+            };
             for (node, _) in loan_nodes(&loan.slots) {
-                if let Some(users) = self.networks.get_mut(node) {
-                    users.push(user.clone());
-                }
+                self.join_network(node, &user);
             }
         }
     }
 
+    fn join_network(&mut self, node: &NodeId, user: &NetworkUser) {
+        if let Some((node, _)) = self.nodes.get_key_value(node)
+            && let Some(entry) = user.entry_among(self.networks.get(node))
+        {
+            self.networks.entry(*node).or_default().push(entry);
+        }
+    }
+
     pub(crate) fn separates_networks(&self, node: &NodeId) -> bool {
-        self.networks.contains_key(node)
+        host_network::is_separating(self.networks.get(node))
     }
 
     /// Withholds as many nodes as the job needs from all later jobs. Returns false if too few

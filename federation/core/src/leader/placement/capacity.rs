@@ -269,7 +269,8 @@ impl Capacity {
             lent: false,
             entire: spec.takes_all_gpus() && !spec.is_cpu_only(),
             account: spec.account.as_ref().filter(|_| needs.gpu_milli > 0).cloned(),
-            network: NetworkUser::of(spec).filter(|_| self.separates_networks),
+            network: NetworkUser::of(spec)
+                .filter(|it| self.separates_networks || it.has_fixed_ports()),
         };
         ask.entire = ask.entire && !self.needs_mixed_sizes(&ask);
         Some(ask)

@@ -183,6 +183,9 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     if spec.takes_all_gpus() {
         put_present(&true, 600, &mut bytes);
     }
+    if spec.has_fixed_ports() {
+        put_present(&true, 830, &mut bytes);
+    }
     if spec.launch.has_host_network {
         put_present(&true, 410, &mut bytes);
     }

@@ -88,6 +88,10 @@ impl<'a> HoldList<'a> {
         let Some(job) = state.jobs.get(&id).filter(|job| !job.cancel) else { return };
         let spec = job.placement_spec();
         let Some(user) = NetworkUser::of(&spec) else { return };
+        // A job without GPUs is planned against its own hold, which would exclude it.
+        if user.has_fixed_ports() && spec.is_cpu_only() {
+            return;
+        }
         let nodes = nodes.into_iter().filter(|id| {
             state.nodes.get(*id).is_some_and(|node| network::separates(state, node))
                 && self.taken.insert(*id)

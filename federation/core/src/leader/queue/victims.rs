@@ -19,7 +19,7 @@ use specs::unit::Timestamp;
 use super::displacement::Displaceable;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::rules::fits::{self, NodeRequests};
-use crate::rules::host_network::NetworkUser;
+use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::recall;
 use crate::rules::{self, cpu_jobs, network};
 use crate::state::cpu_memory::CpuMemory;
@@ -119,7 +119,7 @@ pub(crate) struct VictimSearch<'a> {
     victims: Vec<Victim<'a>>,
     victim_of: BTreeMap<LeaseId, usize>,
     by_class: BTreeMap<&'a GpuClass, Vec<usize>>,
-    /// For each node that separates networks, the jobs on its network that are not stopping.
+    /// For each node with a restricted network, the jobs on it that are not stopping.
     networks: BTreeMap<&'a NodeId, Vec<NetworkOccupant>>,
 }
 
@@ -159,7 +159,7 @@ impl<'a> VictimSearch<'a> {
         let usable = state.nodes.values().filter(|node| node.is_usable());
         // GPUs that are freed on reserved nodes would benefit other accounts.
         for record in usable.filter(|node| !rules::reservation::is_reserved(state, &node.id)) {
-            if network::separates(state, record) {
+            if host_network::users(state, record).is_some() {
                 search.networks.insert(&record.id, network_occupants(state, record));
             }
             let first = search.nodes.len();
@@ -378,8 +378,10 @@ impl<'a> VictimSearch<'a> {
 
 fn network_occupants(state: &State, node: &Node) -> Vec<NetworkOccupant> {
     let staying = state.leases_of(&node.id).filter(|lease| lease.stop.is_none());
+    let users = network::separates(state, node).then(Vec::new);
     let occupants = staying.filter_map(|lease| {
-        Some(NetworkOccupant { user: NetworkUser::of_lease(state, lease)?, lease: Some(lease.id) })
+        let user = NetworkUser::of_lease(state, lease)?.entry_among(users.as_ref())?;
+        Some(NetworkOccupant { user, lease: Some(lease.id) })
     });
     occupants.collect()
 }

@@ -134,6 +134,7 @@ impl UnplacedJobs {
                     && it.needs == needs
                     && it.repair.is_none()
                     && it.network_account == network_account
+                    && it.has_fixed_ports == pending.spec.has_fixed_ports()
             });
             let position = same.unwrap_or(demand.len());
             if same.is_none() {
@@ -149,6 +150,7 @@ impl UnplacedJobs {
                     repair: None,
                     knows_networks: state.version >= host_network::SINCE,
                     network_account,
+                    has_fixed_ports: pending.spec.has_fixed_ports(),
                 });
             }
             let same = &mut demand[position];
@@ -228,6 +230,7 @@ fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
         attempts: Vec::new(),
         repair: Some(Box::new(repair)),
         knows_networks: state.version >= host_network::SINCE,
+        has_fixed_ports: claim.spec.has_fixed_ports(),
         network_account: account
             .and_then(|it| host_network::recorded_account(state, &claim.spec, it)),
     }

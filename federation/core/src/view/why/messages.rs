@@ -15,6 +15,8 @@ use crate::leader::placement::feasibility::UnmetRule;
 
 pub(super) const NETWORK_RULE: &str =
     "gangs and jobs with `spec.network: host` share a node only within one account";
+pub(super) const PORTS_RULE: &str =
+    "a Kubernetes gang with fixed ports needs nodes without other gangs";
 
 /// The maximum number of names that [`list`] prints.
 const NAMED_MAX: usize = 8;
@@ -348,7 +350,8 @@ pub(super) fn not_met_now(rule: &UnmetRule, spec: &JobSpec) -> String {
             too_few_now(*nodes, &format!("{each} free and no other job"), spec)
         }
         UnmetRule::Network { nodes } => {
-            format!("{}; {NETWORK_RULE}", too_few_now(*nodes, "room and a free network", spec))
+            let rule = if spec.has_fixed_ports() { PORTS_RULE } else { NETWORK_RULE };
+            format!("{}; {rule}", too_few_now(*nodes, "room and a free network", spec))
         }
         UnmetRule::CpuMilli { nodes, most } => {
             too_little("CPU", *nodes, &cores(*most), &cores(needs.cpu_milli), spec)

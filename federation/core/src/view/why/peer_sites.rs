@@ -14,7 +14,7 @@ use specs::site::PeeringStage;
 use specs::unit::{Instant, Millis};
 use specs::wire::client::{SiteCost, SiteWhy};
 
-use super::messages::{NETWORK_RULE, Reason, bytes, money, span};
+use super::messages::{NETWORK_RULE, PORTS_RULE, Reason, bytes, money, span};
 use super::{images, peer_capacity, peer_proofs, policy, quota};
 use crate::leader::Leader;
 use crate::leader::placement::plan::home_site::could_run_at_home;
@@ -73,6 +73,9 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
 
 /// Names the rule for networks if it may apply. A home knows only the nodes of its grants.
 fn network_note(state: &State, spec: &JobSpec, peer: &Peer) -> Option<String> {
+    if spec.has_fixed_ports() {
+        return Some(format!("; {PORTS_RULE}"));
+    }
     let mut slots = state.held_at(&peer.site).flat_map(|(_, grant)| &grant.slots).peekable();
     let may_separate = slots.peek().is_none() || slots.any(|slot| slot.separates_networks);
     (state.version >= host_network::SINCE && spec.uses_host_network() && may_separate)

@@ -256,7 +256,7 @@ impl PlanView<'_> {
             attributes: self.attributes(needs),
             together: interner::together(needs),
             fill: interner::fill(needs),
-            network: network.filter(|_| self.separates_networks).cloned(),
+            network: network.filter(|it| self.separates_networks || it.has_fixed_ports()).cloned(),
             ..Ask::whole(nodes, gpus.0)
         })
     }

@@ -27,7 +27,9 @@ impl NetworkTag {
             NetworkUser::Own(account) => ["", account.as_str()],
             NetworkUser::Guest { home, account } => [home.as_str(), account.as_str()],
             NetworkUser::UncheckedGrant => ["", ""],
-            NetworkUser::Unknown => return Self::OPEN,
+            NetworkUser::Unknown
+            | NetworkUser::FixedPorts
+            | NetworkUser::FixedPortsOnSharedNode => return Self::OPEN,
         };
         let bytes = names.into_iter().flat_map(str::bytes);
         let hash =
@@ -86,16 +88,23 @@ impl CapacityIndex {
 
     /// Adds a user. If the network has another one, it admits neither from then on.
     pub(crate) fn join_network(&mut self, node: NodeIndex, user: &NetworkUser) {
-        let Some(Some(users)) = self.networks.users.get_mut(at(node.0)) else { return };
-        users.push(user.clone());
+        let Some(entry) = user.entry_among(self.network_users(node)) else { return };
+        let Some(Some(users)) = self.networks.users.get_mut(at(node.0)) else {
+            return self.set_network_users(node, Some(alloc::vec![entry]));
+        };
+        users.push(entry);
         self.update_tag(node);
     }
 
     /// Undoes one [`Self::join_network`].
     pub(crate) fn leave_network(&mut self, node: NodeIndex, user: &NetworkUser) {
         let Some(Some(users)) = self.networks.users.get_mut(at(node.0)) else { return };
-        let Some(position) = users.iter().rposition(|other| other == user) else { return };
+        let Some(entry) = user.entry_among(Some(users)) else { return };
+        let Some(position) = users.iter().rposition(|other| *other == entry) else { return };
         users.remove(position);
+        if users.is_empty() && entry == NetworkUser::FixedPortsOnSharedNode {
+            self.networks.users[at(node.0)] = None;
+        }
         self.update_tag(node);
     }
 
@@ -106,7 +115,7 @@ impl CapacityIndex {
         for node in placement.parts.iter().map(|part| part.node) {
             let gpus = self.kinds[at(self.records[at(node.0)].kind)].gpus;
             let is_filled = gpus > 0 && gpus == ask.whole_gpus();
-            if !is_filled && self.network_users(node).is_some() {
+            if !is_filled && (user.has_fixed_ports() || self.network_users(node).is_some()) {
                 self.join_network(node, user);
                 joined.push(node);
             }

@@ -191,9 +191,12 @@ impl<'a> GrantedNodes<'a> {
         let needs_network =
             claim.spec.uses_host_network() && self.borrowed.separates_networks(node);
         let other_accounts = staying.extract_if(.., |it| {
-            needs_network
-                && it.spec.uses_host_network()
-                && claim.spec.account != Some(it.job.account())
+            let is_fixed = claim.spec.has_fixed_ports();
+            if !needs_network {
+                return is_fixed && it.spec.has_fixed_ports();
+            }
+            let is_other = claim.spec.account != Some(it.job.account());
+            it.spec.uses_host_network() && (is_other || is_fixed || it.spec.has_fixed_ports())
         });
         let mut leaving: Vec<_> = other_accounts.collect();
         if leaving.iter().any(|it| cost(it).is_none()) {

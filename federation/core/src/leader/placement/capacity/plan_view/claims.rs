@@ -61,7 +61,7 @@ impl PlanView<'_> {
 
     /// Keeps the networks of the nodes from all other users until the plan ends.
     pub(crate) fn hold_networks(&mut self, ids: &[NodeId], user: &NetworkUser) {
-        if !self.separates_networks {
+        if !self.separates_networks && !user.has_fixed_ports() {
             return;
         }
         let nodes: Vec<NodeIndex> = self.node_numbers(ids).collect();
