@@ -6,6 +6,8 @@ use specs::jobfile::RawPodGang;
 use super::limits::read_deadline;
 use crate::field::Field;
 use crate::findings::Findings;
+use crate::gang::namespace;
+use crate::gang::ports::has_fixed_port;
 use crate::pod;
 use crate::template::{PodContext, Template};
 
@@ -25,15 +27,16 @@ pub(super) fn read<'a>(
 
 /// A gang whose workers have the workload's name, then `infix`, and then their index.
 pub(super) fn gang(context: &PodContext<'_>, infix: &str) -> RawPodGang {
-    gang_of(&context.workload, context.gang.unwrap_or(GangKind::Indexed), infix)
+    let mut gang = gang_of(&context.workload, context.gang.unwrap_or(GangKind::Indexed), infix);
+    gang.fixed_ports.get_or_insert_with(|| has_fixed_port(context.documents));
+    gang
 }
 
 pub(super) fn gang_of(workload: &Field<'_>, kind: GangKind, infix: &str) -> RawPodGang {
-    let namespace = as_host_name(workload.at("metadata.namespace").as_str());
     RawPodGang {
         kind: kind.to_string(),
         host_prefix: format!("{}{infix}", host_stem(workload)),
-        namespace: Some(namespace).filter(|it| !it.is_empty()),
+        namespace: Some(namespace(workload)),
         fixed_ports: (kind == GangKind::Indexed).then_some(true),
         ..RawPodGang::default()
     }
