@@ -279,8 +279,11 @@ fn sync_temporary_nodes(state: &State, fx: &mut Effects, lease: LeaseId) {
 
 /// Why the other nodes of a gang must stop after a part has ended with this outcome.
 fn reason_to_stop(lease: &Lease, node: &NodeId, outcome: &Outcome) -> Option<StopReason> {
-    if lease.spec.ends_with_first() && outcome.ending == Ending::Exited {
-        return lease.is_first(node).then_some(StopReason::FirstEnded);
+    if gang_driver::is_worker_exit(lease, node, outcome) {
+        return None;
+    }
+    if lease.spec.ends_with_first() && outcome.ending == Ending::Exited && lease.is_first(node) {
+        return Some(StopReason::FirstEnded);
     }
     (!outcome.is_success()).then_some(StopReason::Gang)
 }

@@ -1,11 +1,12 @@
 //! Jobs that start on, or end with, their first node; the features that they need; their ports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use federation_core::{Command, JobPhase, Lease, RecordFeatures, RecordParts, job_view};
 use specs::codec::OrDefault;
 use specs::id::{Incarnation, JobId, NodeId};
 use specs::job::{JobFeature, JobSpec, LaunchOptions};
+use specs::jobfile::{API_VERSION, KIND, RawJobFile, RawMetadata, RawPodGang, RawSpec};
 use specs::unit::{Instant, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptPhase, AttemptReport, DesiredState, Ending, Outcome};
@@ -33,13 +34,35 @@ fn driver_job(nodes: u32) -> JobSpec {
 
 /// A site where job 1 runs on all nodes.
 fn running_driver_job(nodes: u32) -> Site {
-    let mut site = site();
-    for nth in 1..=nodes {
+    running(site(), driver_job(nodes))
+}
+
+/// A site where a PyTorchJob with a master and two workers runs.
+fn running_pytorch_job(ends_with: &str) -> Site {
+    let mut file = RawJobFile {
+        api_version: API_VERSION.into(),
+        kind: KIND.into(),
+        metadata: RawMetadata { name: "train".into(), labels: BTreeMap::new() },
+        spec: RawSpec::default(),
+        warnings: None,
+    };
+    let first_host = Some("master".into());
+    let gang = RawPodGang { kind: "pytorch".into(), first_host, ..RawPodGang::default() };
+    file.spec.kubernetes.get_or_insert_default().gang = Some(gang);
+    file.spec.replicas.nodes = Some(3);
+    file.spec.run.image = Some("trainer".into());
+    file.spec.run.ends_with = Some(ends_with.into());
+    let site = Site::builder("berlin").version(ClusterVersion::WORKLOADS).build();
+    running(site, file.try_into().unwrap())
+}
+
+fn running(mut site: Site, spec: JobSpec) -> Site {
+    for nth in 1..=spec.nodes {
         let node = format!("n{nth}");
         site.add_node(&node, "b200", 1);
         support_all_features(&mut site, &node);
     }
-    site.submit(1, driver_job(nodes));
+    site.submit(1, spec);
     site.poll();
     site.start(1);
     site
@@ -98,6 +121,30 @@ fn exit_codes_of_workers_do_not_count() {
     end_part(&mut site, 1, 0, Outcome::exited(0, 0));
     end_part(&mut site, 1, 1, Outcome::exited(143, 15));
     assert_eq!(exit_code(&site, 1), Some(0));
+}
+
+#[test]
+fn a_worker_pod_that_fails_before_its_master_fails_the_job() {
+    for ends_with in ["all", "first"] {
+        let mut site = running_pytorch_job(ends_with);
+        end_part(&mut site, 1, 2, Outcome::exited(3, 0));
+        assert!(lease_of(&site, 1).stop.is_some());
+        end_part(&mut site, 1, 0, Outcome::exited(0, 0));
+        end_part(&mut site, 1, 1, Outcome::of(Ending::Stopped, ""));
+        assert_eq!(exit_code(&site, 1), Some(3));
+    }
+}
+
+#[test]
+fn a_worker_pod_that_fails_after_its_master_has_succeeded_changes_nothing() {
+    for ends_with in ["all", "first"] {
+        let mut site = running_pytorch_job(ends_with);
+        end_part(&mut site, 1, 0, Outcome::exited(0, 0));
+        end_part(&mut site, 1, 2, Outcome::exited(3, 0));
+        assert_eq!(lease_of(&site, 1).stop.is_some(), ends_with == "first");
+        end_part(&mut site, 1, 1, Outcome::exited(0, 0));
+        assert_eq!(exit_code(&site, 1), Some(0));
+    }
 }
 
 #[test]
