@@ -1,6 +1,6 @@
 //! Gives each node the larger of two roles' GPUs, CPUs, memory and disk space.
 
-use specs::jobfile::{RawPodAmounts, RawPodResources, parse_mib};
+use specs::jobfile::{RawPodAmounts, RawPodResources, RawResources, parse_mib};
 
 use crate::findings::Findings;
 use crate::template::Template;
@@ -25,6 +25,8 @@ pub(super) fn unite(first: &Template, workers: &mut Template, findings: &mut Fin
     }
     findings.note(NOTE);
     gpus.count = gpus.count.max(first_gpus.count);
+    // The job's own amounts are derived again from the requests and the limits.
+    workers.spec.resources = RawResources { gpus: gpus.clone(), ..RawResources::default() };
     let cpu = larger([&own, &other], |it| it.cpu_milli);
     let memory = larger([&own, &other], |it| it.memory.as_deref().and_then(parse_mib));
     let disk = larger([&own, &other], |it| it.disk.as_deref().and_then(parse_mib));
