@@ -9,6 +9,7 @@ mod instance_types;
 mod neighbours;
 mod node_labels;
 mod node_selection;
+mod resource_names;
 
 use specs::jobfile::OneOrMany;
 

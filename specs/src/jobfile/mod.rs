@@ -35,6 +35,7 @@ mod parse;
 mod pitfalls;
 mod pod;
 mod pod_gang;
+mod pod_resources;
 mod quantity;
 mod raw;
 mod script;

@@ -23,7 +23,6 @@ pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findin
     for group in ["limits", "requests"] {
         findings.only(&of_pod.get(group), &[CPU_RESOURCE, MEMORY_RESOURCE]);
     }
-    findings.mark_handled(&of_pod);
 
     let cpu = combined(pod, CPU_RESOURCE, findings);
     let memory = combined(pod, MEMORY_RESOURCE, findings);

@@ -1,8 +1,7 @@
 //! Reads the GPUs of a container, under any of their names.
 
-use specs::job::pod::resources::ResourceKind;
-
 use super::gpu_models::{AllowedModels, GpuModel};
+use super::resource_names::ResourceKind;
 use crate::field::Field;
 use crate::findings::Findings;
 
@@ -41,7 +40,7 @@ pub(super) fn read(resources: &Field<'_>, findings: &mut Findings) -> GpuRequest
                 "is an accelerator of another vendor, and Spillway schedules only NVIDIA GPUs",
                 "request `nvidia.com/gpu` and use an image for CUDA",
             ),
-            ResourceKind::Basic | ResourceKind::Other => {}
+            ResourceKind::Other => {}
         }
     }
     gpus.count = gpus.count.max(for_parts);
@@ -60,7 +59,7 @@ fn accelerators<'a>(resources: &Field<'a>, findings: &mut Findings) -> Vec<Field
     let mut found = Vec::new();
     for group in ["limits", "requests"] {
         for field in findings.mapping(&resources.get(group)) {
-            if matches!(ResourceKind::of(field.key()), ResourceKind::Basic | ResourceKind::Other) {
+            if ResourceKind::of(field.key()) == ResourceKind::Other {
                 continue;
             }
             findings.mark_handled(&field);

@@ -4,8 +4,8 @@
 //! a tenant find the machines of other tenants, or keep those tenants off a machine.
 
 use serde_json::Value;
+use specs::job::pod::fields::REQUIRED;
 
-use super::node_selection::{REQUIRED, ignore_preferences};
 use crate::field::Field;
 use crate::findings::Findings;
 use crate::template::Pod;
@@ -31,9 +31,6 @@ pub(super) fn read(pod: &Pod<'_>, findings: &mut Findings) {
     let own = OwnLabels::of(pod);
     let affinity = pod.spec.at("affinity.podAffinity");
     let anti_affinity = pod.spec.at("affinity.podAntiAffinity");
-    ignore_preferences(&affinity, findings);
-    ignore_preferences(&anti_affinity, findings);
-
     let mut rules = anti_affinity.get(REQUIRED).items();
     for term in affinity.get(REQUIRED).items() {
         if own.are_selected_by(&term) {

@@ -3,15 +3,13 @@
 //! A node must match the whole selector, and all requirements of one term of the affinity.
 
 use serde_json::Value;
+use specs::job::pod::fields::REQUIRED;
 
 use super::gpu_models::AllowedModels;
 use super::gpus::note_share;
 use super::node_labels::LabelMeaning;
 use crate::field::Field;
 use crate::findings::Findings;
-
-pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// One alternative of a required affinity.
 #[derive(Default)]
@@ -24,7 +22,6 @@ struct SelectorTerm<'a> {
 
 pub(super) fn read(spec: &Field<'_>, models: &mut AllowedModels, findings: &mut Findings) {
     let affinity = spec.at("affinity.nodeAffinity");
-    ignore_preferences(&affinity, findings);
     read_required(&affinity.get(REQUIRED).get("nodeSelectorTerms"), models, findings);
     for label in spec.get("nodeSelector").entries() {
         let Some(value) = label.value.as_str() else { continue };
@@ -32,14 +29,6 @@ pub(super) fn read(spec: &Field<'_>, models: &mut AllowedModels, findings: &mut 
             models.require(&allowed, &label, findings);
             findings.mark_handled(&label);
         }
-    }
-}
-
-pub(super) fn ignore_preferences(affinity: &Field<'_>, findings: &mut Findings) {
-    let preferred = affinity.get(PREFERRED);
-    if !preferred.is_empty() {
-        findings.ignore_as(&format!("preferred {}", affinity.key()));
-        findings.mark_handled(&preferred);
     }
 }
 

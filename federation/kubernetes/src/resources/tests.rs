@@ -1,8 +1,8 @@
 use serde_json::{Value, json};
 use specs::job::JobSpec;
+use specs::job::pod::fields::REQUIRED;
 use specs::job::pod::resources::PodAmounts;
 
-use super::node_selection::REQUIRED;
 use crate::testing::job;
 
 const ONE_GPU: &str = "resources: {limits: {nvidia.com/gpu: 1}}";

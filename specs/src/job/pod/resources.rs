@@ -1,4 +1,4 @@
-//! The requests and the limits of a pod's container, and the names of resources in Kubernetes.
+//! The requests and the limits of a pod's container.
 //!
 //! A site counts only [`JobSpec::needs`]. A request and a limit refine that amount, and are dropped
 //! if they do not match it.
@@ -8,77 +8,6 @@ use crate::job::{DISK_MIB_MAX, JobSpec};
 pub const CPU_RESOURCE: &str = "cpu";
 pub const MEMORY_RESOURCE: &str = "memory";
 pub const DISK_RESOURCE: &str = "ephemeral-storage";
-
-/// The names of NVIDIA's network devices contain one of these.
-const NETWORK_PARTS: &[&str] = &[
-    "rdma",
-    "sriov",
-    "mlnx",
-    "mlx",
-    "roce",
-    "infiniband",
-    "hostdev",
-    "switch",
-    "net",
-    "bluefield",
-];
-/// They may also have one of these words, with digits after it.
-const NETWORK_WORDS: &[&str] =
-    &["ib", "ipoib", "vf", "sf", "pf", "nic", "nics", "eth", "cx", "bf", "dev", "rail", "imex"];
-const WHOLE_GPUS: &[&str] = &[
-    "alpha.kubernetes.io/nvidia-gpu",
-    "aliyun.com/gpu",
-    "aliyun.com/gpu-count",
-    "volcano.sh/gpu-number",
-    "volcano.sh/vgpu-number",
-    "koordinator.sh/gpu.shared",
-];
-const GPU_PERCENTAGES: &[&str] = &[
-    "tencent.com/vcuda-core",
-    "tke.cloud.tencent.com/qgpu-core",
-    "koordinator.sh/gpu",
-    "koordinator.sh/gpu-core",
-    "koordinator.sh/gpu-memory-ratio",
-    "elasticgpu.io/gpu-core",
-];
-/// The names of other parts of a GPU begin with one of these.
-const GPU_PARTS: &[&str] = &[
-    "nvidia.com/gpumem",
-    "nvidia.com/gpucores",
-    "nvidia.com/priority",
-    "volcano.sh/gpu-",
-    "volcano.sh/vgpu-",
-    "aliyun.com/gpu-",
-    "tencent.com/vcuda-",
-    "tke.cloud.tencent.com/qgpu-",
-    "koordinator.sh/gpu-",
-    "elasticgpu.io/gpu-",
-    "vke.volcengine.com/mgpu-",
-    "k8s.amazonaws.com/vgpu",
-];
-/// The names of other vendors' accelerators begin with one of these.
-const OTHER_ACCELERATORS: &[&str] = &[
-    "amd.com/",
-    "gpu.intel.com/",
-    "npu.intel.com/",
-    "fpga.intel.com/",
-    "intel.com/gpu",
-    "habana.ai/",
-    "google.com/tpu",
-    "cloud-tpus.google.com/",
-    "aws.amazon.com/neuron",
-    "huawei.com/ascend",
-    "huawei.com/npu",
-    "cambricon.com/",
-    "hygon.com/",
-    "iluvatar.",
-    "mthreads.com/",
-    "metax-tech.com/",
-    "enflame.com/",
-    "kunlunxin.com/",
-    "xilinx.com/",
-    "tenstorrent.com/",
-];
 
 crate::message! {
     /// For a resource without a request, the job's own amount is both its request and its limit.
@@ -94,40 +23,6 @@ crate::message! {
         1 => cpu_milli: u32,
         2 => memory_mib: u32,
         3 => disk_mib: u32,
-    }
-}
-
-/// What a name in a container's `requests` or `limits` stands for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResourceKind {
-    /// CPUs, memory or disk space.
-    Basic,
-    /// A number of NVIDIA GPUs, of time slices or of MIG instances.
-    Gpus,
-    /// Hundredths of an NVIDIA GPU.
-    GpuPercentage,
-    /// Another part of each GPU, such as its memory.
-    GpuPart,
-    OtherAccelerator,
-    /// Huge pages, network devices and unknown resources.
-    Other,
-}
-
-impl ResourceKind {
-    #[must_use]
-    pub fn of(name: &str) -> Self {
-        if [CPU_RESOURCE, MEMORY_RESOURCE, DISK_RESOURCE].contains(&name) {
-            return Self::Basic;
-        }
-        let name = name.to_ascii_lowercase();
-        match name.as_str() {
-            it if WHOLE_GPUS.contains(&it) => Self::Gpus,
-            it if GPU_PERCENTAGES.contains(&it) => Self::GpuPercentage,
-            it if begins_with_any(it, GPU_PARTS) => Self::GpuPart,
-            it if begins_with_any(it, OTHER_ACCELERATORS) => Self::OtherAccelerator,
-            it if it.strip_prefix("nvidia.com/").is_some_and(|it| !is_network(it)) => Self::Gpus,
-            _ => Self::Other,
-        }
     }
 }
 
@@ -180,16 +75,6 @@ impl JobSpec {
     pub fn pod_resources(&self) -> Option<PodResources> {
         self.pod.as_ref()?.resources?.matching(self)
     }
-}
-
-fn begins_with_any(name: &str, prefixes: &[&str]) -> bool {
-    prefixes.iter().any(|prefix| name.starts_with(prefix))
-}
-
-fn is_network(device: &str) -> bool {
-    let mut words = device.split(|c: char| !c.is_ascii_alphabetic());
-    NETWORK_PARTS.iter().any(|part| device.contains(part))
-        || words.any(|word| NETWORK_WORDS.contains(&word) || word.starts_with("resib"))
 }
 
 #[cfg(test)]

@@ -37,7 +37,8 @@ const SAFE_SYSCTLS: &str = "kernel.shm_rmid_forced net.ipv4.ip_local_port_range 
     net.ipv4.tcp_fin_timeout net.ipv4.tcp_keepalive_* net.ipv4.tcp_syncookies";
 /// Each cluster chooses its own names for RDMA devices.
 const NETWORK_DEVICES: &str = "*rdma* */roce* *_roce* *-roce* *infiniband* *mlnx* *sriov* \
-    */efa */ib */hostdev mellanox.com/*";
+    */efa */ib */hostdev* mellanox.com/* nvidia.com/mlx* nvidia.com/ib* nvidia.com/resib* \
+    nvidia.com/host_dev* nvidia.com/host-dev* nvidia.com/ipoib* nvidia.com/cx* nvidia.com/rail*";
 /// NVIDIA's runtime gives a container the devices that these variables name.
 const GPU_VARIABLES: &str = "NVIDIA_VISIBLE_DEVICES* NVIDIA_MIG_* NVIDIA_IMEX_CHANNELS*";
 const NO_CLAIMS: &str = "request GPUs as `nvidia.com/gpu` instead of through a DRA claim";
@@ -55,7 +56,9 @@ pub static POD: FieldGroup = FieldGroup::new(
         passed("volumes", Fields(&VOLUME)).list().note("unless they are translated"),
         passed("nodeSelector", Labels).note("labels of GPU models are translated"),
         passed("affinity", Fields(&AFFINITY)).note("labels of GPU models are translated"),
-        passed("topologySpreadConstraints", Fields(&SPREAD)).list(),
+        passed("topologySpreadConstraints", Fields(&SPREAD))
+            .list()
+            .note("ignored unless it is required among the pods of a gang"),
         companion("securityContext", Fields(&POD_SECURITY)),
         implied("dnsPolicy").when("ClusterFirst"),
         companion("dnsPolicy", Text).when("ClusterFirstWithHostNet"),
@@ -84,7 +87,7 @@ pub static POD: FieldGroup = FieldGroup::new(
         needs("priorityClassName", "priorityClassName", Text),
         needs("nodeName", "nodeName", Text),
         refused("resourceClaims", NO_CLAIMS),
-        refused("resources", "set the resources of each container instead"),
+        translated("resources").note("for the amounts that the job's container does not name"),
         refused("hostnameOverride", "use `hostname`"),
         refused("ephemeralContainers", "use `federation job exec`"),
     ],
@@ -143,7 +146,8 @@ pub(super) static JOB_AMOUNTS: FieldGroup = FieldGroup::new(
     &[
         implied(NETWORK_DEVICES).when("0"),
         passed(NETWORK_DEVICES, Quantity),
-        translated("cpu memory ephemeral-storage nvidia.com/*"),
+        translated("cpu memory ephemeral-storage nvidia.com/*")
+            .note("and other names of NVIDIA GPUs"),
     ],
 )
 .over(&AMOUNTS);
@@ -412,19 +416,12 @@ static AFFINITY: FieldGroup = FieldGroup::new(
     ],
 );
 
-static NODE_AFFINITY: FieldGroup = FieldGroup::new(
-    "Node affinity",
-    &[passed(REQUIRED, Fields(&NODE_TERMS)), passed(PREFERRED, Fields(&NODE_PREFERENCE)).list()],
-);
+static NODE_AFFINITY: FieldGroup =
+    FieldGroup::new("Node affinity", &[passed(REQUIRED, Fields(&NODE_TERMS)), ignored(PREFERRED)]);
 
 static NODE_TERMS: FieldGroup = FieldGroup::new(
     "Required node terms",
     &[passed("nodeSelectorTerms", Fields(&NODE_TERM)).list()],
-);
-
-static NODE_PREFERENCE: FieldGroup = FieldGroup::new(
-    "Preferred node term",
-    &[passed("weight", Integer), passed("preference", Fields(&NODE_TERM))],
 );
 
 static NODE_TERM: FieldGroup = FieldGroup::new(
@@ -440,14 +437,9 @@ static NODE_EXPRESSION: FieldGroup = FieldGroup::new(
 static POD_AFFINITY: FieldGroup = FieldGroup::new(
     "Pod affinity",
     &[
-        passed(REQUIRED, Fields(&POD_TERM)).list(),
-        passed(PREFERRED, Fields(&POD_PREFERENCE)).list(),
+        passed(REQUIRED, Fields(&POD_TERM)).list().note("only among the pods of a gang"),
+        ignored(PREFERRED),
     ],
-);
-
-static POD_PREFERENCE: FieldGroup = FieldGroup::new(
-    "Preferred pod term",
-    &[passed("weight", Integer), passed("podAffinityTerm", Fields(&POD_TERM))],
 );
 
 static SPREAD: FieldGroup = FieldGroup::new(
