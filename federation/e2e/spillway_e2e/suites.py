@@ -86,6 +86,7 @@ SUITES = {
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
     "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
     "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
+    "kubernetes-kinds": isolated(Kind.UNITTEST, "kubernetes.test_kinds", *WORKLOADS),
     "kubernetes-exits": isolated(Kind.UNITTEST, "kubernetes.test_exits", *KUBERNETES),
     "kubernetes-delivery": isolated(Kind.UNITTEST, "kubernetes.test_delivery", *KUBERNETES),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),

@@ -107,7 +107,7 @@ class WorkloadTest(ClusterTest):
         site.add_node(f"n{number}", f"--cdi-dirs={settings}/cdi", gpus=GPUS, wrapper=wrapper)
 
     def output_of(self, home: Site, manifest: str, *flags: str) -> str:
-        """Runs a file that makes one job, which must succeed. Returns the output of all its nodes."""
+        """Runs a file that makes one job, which must succeed. Returns the output of its first node."""
         [job] = home.submit(manifest, *flags)
         ended = self.wait(home, job)
         output = home.run("job", "logs", job, check=False)
