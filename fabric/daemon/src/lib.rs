@@ -11,6 +11,7 @@
 pub mod beside;
 pub mod collection_gauge;
 pub mod flag_file;
+pub mod http_client;
 pub mod log;
 pub mod metrics_port;
 pub mod private;

@@ -1,16 +1,13 @@
 //! Small HTTP requests with JSON answers. They use the system's certificate authorities, and the
 //! proxy that `HTTPS_PROXY` names.
 
-use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_daemon::beside;
+pub use fabric_daemon::http_client::is_loopback;
+use fabric_daemon::{beside, http_client};
 use serde::de::DeserializeOwned;
 use specs::fault::{Fault, FaultCode};
 use ureq::http::{Request, Uri, header};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, Proxy};
 
 const REQUEST_SPAN: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
@@ -54,13 +51,6 @@ pub fn parse_url(url: &str) -> Result<Uri, Fault> {
     })
 }
 
-/// True for the host of a URL that names this machine.
-#[must_use]
-pub fn is_loopback(host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|it| it.is_loopback())
-}
-
 /// # Errors
 /// The URL is refused, or the server does not answer.
 pub async fn get(url: &str) -> Result<HttpAnswer, Fault> {
@@ -98,7 +88,7 @@ async fn send(
     let owned_url = url.to_owned();
     let sending = beside::run("http", move || {
         let request = request.header(header::ACCEPT, "application/json").body(body)?;
-        let agent = agent(request.uri());
+        let agent = http_client::agent(request.uri(), REQUEST_SPAN);
         let mut response = if request.body().is_empty() {
             agent.run(request.map(drop))?
         } else {
@@ -113,27 +103,6 @@ async fn send(
             "check the address; SSL_CERT_FILE names a private certificate authority, and HTTPS_PROXY a proxy",
         )
     })
-}
-
-/// A redirect is not followed, because it could lead to a URL without TLS.
-fn agent(uri: &Uri) -> Agent {
-    let mut roots = Vec::new();
-    if uri.scheme_str() == Some("https") {
-        let system = rustls_native_certs::load_native_certs().certs;
-        roots.extend(system.iter().map(|der| Certificate::from_der(der).to_owned()));
-    }
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::Specific(Arc::new(roots)))
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-        .build();
-    Agent::config_builder()
-        .tls_config(tls)
-        .proxy(Proxy::try_from_env().filter(|_| !uri.host().is_some_and(is_loopback)))
-        .timeout_global(Some(REQUEST_SPAN))
-        .max_redirects(0)
-        .http_status_as_error(false)
-        .build()
-        .new_agent()
 }
 
 #[cfg(test)]
