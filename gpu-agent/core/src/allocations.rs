@@ -53,6 +53,8 @@ pub enum Submission {
     /// With a description for people.
     Accepted(String),
     Refused(Obstacle, String),
+    /// The engine still prepares the request. It is submitted again after the next listing.
+    Deferred(Option<Obstacle>, String),
     /// No answer came. The cluster may have accepted it.
     Unknown,
 }
@@ -65,6 +67,8 @@ pub struct Allocations {
     revision: Revision,
     /// The last known state of each request that the cluster has accepted or refused.
     known: BTreeMap<NodeRequestId, AllocationReport>,
+    /// The state of each request whose last submission was deferred.
+    deferred: BTreeMap<NodeRequestId, AllocationReport>,
     /// The requests that were submitted or listed since the last listing began.
     present: BTreeSet<NodeRequestId>,
     may_submit: bool,
@@ -81,6 +85,7 @@ impl Allocations {
         self.revision = revision;
         let wanted: BTreeSet<NodeRequestId> = orders.requests.iter().map(|it| it.request).collect();
         self.known.retain(|request, _| wanted.contains(request));
+        self.deferred.retain(|request, _| wanted.contains(request));
         let before = self.orders.iter().flat_map(|orders| &orders.requests);
         let after = orders.requests.iter().map(|order| (order.request, order.delivery));
         let has_changed = !before.map(|order| (order.request, order.delivery)).eq(after);
@@ -165,6 +170,7 @@ impl Allocations {
 
     pub fn handle_submission(&mut self, request: NodeRequestId, submission: Submission) {
         self.present.insert(request);
+        self.deferred.remove(&request);
         let report = match submission {
             Submission::Accepted(detail) => {
                 AllocationReport::new(request, AllocationPhase::Pending, detail)
@@ -173,6 +179,11 @@ impl Allocations {
                 obstacle: Some(obstacle),
                 ..AllocationReport::new(request, AllocationPhase::Ended, detail)
             },
+            Submission::Deferred(obstacle, detail) => {
+                let pending = AllocationReport::new(request, AllocationPhase::Pending, detail);
+                self.deferred.insert(request, AllocationReport { obstacle, ..pending });
+                return;
+            }
             Submission::Unknown => return self.handle_listing_failure(),
         };
         self.known.insert(request, report);
@@ -180,9 +191,11 @@ impl Allocations {
 
     #[must_use]
     pub fn reports(&self) -> Vec<AllocationReport> {
-        let bytes_max = (DETAILS_BYTES_MAX / self.known.len().max(1)).min(DETAIL_BYTES_MAX);
+        let deferred = self.deferred.values().filter(|it| !self.known.contains_key(&it.request));
+        let count = self.known.len() + self.deferred.len();
+        let bytes_max = (DETAILS_BYTES_MAX / count.max(1)).min(DETAIL_BYTES_MAX);
         let mut room = 0..ENDS_MAX;
-        let shortened = self.known.values().map(|report| {
+        let shortened = self.known.values().chain(deferred).map(|report| {
             let detail = &report.detail[..report.detail.floor_char_boundary(bytes_max)];
             let ends = report.ends.iter().zip(&mut room).map(|(end, _)| end.clone()).collect();
             AllocationReport { detail: detail.into(), ends, ..report.clone() }
@@ -284,6 +297,22 @@ mod tests {
         assert!(allocations.next_submission().is_none() && phase(&allocations).is_none());
         allocations.handle_listing(&[]);
         assert!(allocations.next_submission().is_some());
+    }
+
+    #[test]
+    fn a_deferred_request_is_pending_and_is_submitted_after_each_listing() {
+        let mut allocations = started(true);
+        allocations.handle_listing(&[]);
+        allocations.handle_submission(REQUEST, Submission::Deferred(None, "reading".into()));
+        assert!(allocations.next_submission().is_none());
+        allocations.handle_listing(&[]);
+        assert!(allocations.next_submission().is_some());
+        assert_eq!(phase(&allocations), Some(Pending));
+
+        allocations.handle_orders(Revision(2), orders(false));
+        allocations.handle_listing(&[]);
+        assert_eq!(allocations.reports().len(), 1);
+        assert_eq!(phase(&allocations), Some(Ended));
     }
 
     #[test]

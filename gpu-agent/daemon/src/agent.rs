@@ -413,6 +413,13 @@ impl Agent {
         }
     }
 
+    fn adapt_to_pod(&self, launch: &mut Launch) -> Result<(), String> {
+        let Some(pod) = self.temporary.as_ref().filter(|_| self.is_pod()) else { return Ok(()) };
+        pod.allocation.entry_points.complete_command(Arc::make_mut(&mut launch.spec))?;
+        pod_options::remove_container(launch);
+        Ok(())
+    }
+
     fn start(
         &mut self,
         lease: LeaseId,
@@ -429,10 +436,7 @@ impl Agent {
         }
         pod_options::apply_role(&mut launch);
         let pod = launch.spec.pod.clone();
-        if self.is_pod() {
-            pod_options::remove_container(&mut launch);
-        }
-        if let Err(why) = self.check(&launch) {
+        if let Err(why) = self.adapt_to_pod(&mut launch).and_then(|()| self.check(&launch)) {
             self.end(lease, Outcome::of(Ending::Refused, why), self.env.clock.wall());
             self.reporter.report_soon();
             return;

@@ -206,6 +206,7 @@ impl PackedSpec {
     /// spec.
     pub fn append_placement_fields(&self, out: &mut Vec<u8>) {
         out.push(self.has_host_network().into());
+        out.push(self.has_command().into());
         if let Some(script) = self.field::<super::batch_script::BatchScript>(SCRIPT_TAG)
             && let Some(resources) = script.resources
         {

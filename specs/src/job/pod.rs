@@ -1,6 +1,7 @@
 //! What a Kubernetes Job needs besides its image and its command: variables that are expanded on
 //! the node, volumes, and the objects of a namespace.
 
+mod entry_point;
 pub mod fields;
 pub mod gang;
 pub mod mpi;

@@ -79,11 +79,13 @@ crate::message! {
         810 => allowed_pod_fields: Vec<String>,
     }
 
-    /// Whether an engine has an image for jobs that name none.
+    /// What an engine supplies for jobs that name no image or no command.
     #[derive(Copy)]
     pub struct PodSupport {
         1 => has_image: bool,
         2 => has_guest_image: bool,
+        /// The log has it from site version 29.
+        880 => reads_entry_points: bool,
     }
 
     /// What a pod needs to know of its job.
@@ -93,6 +95,8 @@ crate::message! {
         2 => grace: Millis,
         /// Its volumes, and the variables that come from objects.
         3 => options: PodOptions,
+        /// The engine must tell the pod's agent the entry point of the image.
+        880 => runs_entry_point: bool,
         /// The job's ConfigMaps, if passed containers mount one. Only orders have them.
         860 => config_maps: Vec<crate::job::pod::objects::ConfigMap>,
     }
@@ -242,6 +246,8 @@ crate::message! {
         5 => owner: Option<Box<RequestOwner>>,
         6 => disk_mib: u32,
         600 => deferred: OrDefault<DeferredAmounts>,
+        /// It replaces `pod` for a job that runs an entry point. An older host then creates no pod.
+        880 => entry_point_pod: Option<Box<PodRequest>>,
     }
 
     /// Why the engines of a host do not start the job of a home.
@@ -333,6 +339,14 @@ impl DeferredAmounts {
     }
 }
 
+impl DemandedAttempt {
+    /// None if the job cannot run in a pod.
+    #[must_use]
+    pub fn pod_request(&self) -> Option<&PodRequest> {
+        self.pod.as_deref().or(self.entry_point_pod.as_deref())
+    }
+}
+
 impl PodRequest {
     #[must_use]
     pub fn of(spec: &JobSpec) -> Self {
@@ -346,6 +360,7 @@ impl PodRequest {
         Self {
             image: image.unwrap_or_default(),
             grace: spec.grace,
+            runs_entry_point: spec.runs_entry_point(),
             config_maps: Vec::new(),
             options,
         }

@@ -222,6 +222,7 @@ pub(crate) fn view() -> EngineView {
 
 pub(crate) fn demanded_attempt() -> DemandedAttempt {
     DemandedAttempt {
+        entry_point_pod: Some(Box::new(pod_request())),
         deferred: specs::codec::OrDefault(deferred()),
         job: job(),
         epoch: Epoch(2),
@@ -249,7 +250,7 @@ pub(crate) fn engine_capacity() -> EngineCapacity {
 }
 
 fn pod_support() -> PodSupport {
-    PodSupport { has_image: true, has_guest_image: true }
+    PodSupport { has_image: true, has_guest_image: true, reads_entry_points: true }
 }
 
 fn pod_gang() -> PodGang {
@@ -284,6 +285,7 @@ fn pod_request() -> PodRequest {
     PodRequest {
         image: "busybox".into(),
         grace: Millis(30_000),
+        runs_entry_point: true,
         config_maps: vec![super::pod_objects::config_map()],
         options: pod(),
     }

@@ -123,6 +123,9 @@ impl Engines {
         let recorded = state.engines.get(&report.node)?.description.as_ref();
         let mut description = engine.description.clone();
         description.separates_guests &= state.version >= ClusterVersion::SHARED_ENGINES;
+        if let Some(pods) = &mut description.pods {
+            pods.reads_entry_points &= state.version >= ClusterVersion::WORKLOADS;
+        }
         if state.version < ClusterVersion::SLURM_COMMANDS {
             description.node_cpus = 0;
             description.node_memory_mib = 0;

@@ -42,13 +42,15 @@ pub(crate) enum Mismatch {
     Attributes,
     /// The job has no image, and the engine has none for it.
     NoImage,
+    /// The job has no command, and the engine or the site version is too old for that.
+    EntryPoint,
     Pod(PodObstacle),
 }
 
 /// Why a job cannot run in a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PodObstacle {
-    EntryPoint,
+    FilesInImage,
     Mounts,
     LocalImage,
     Exclusive,
@@ -61,8 +63,8 @@ impl PodObstacle {
             return Some(Self::Exclusive);
         }
         let container = spec.container.as_ref()?;
-        if spec.command.is_empty() || spec.pod.as_ref().is_some_and(|it| it.keeps_entry_point) {
-            return Some(Self::EntryPoint);
+        if spec.sends_files_from_image() {
+            return Some(Self::FilesInImage);
         }
         if !container.mounts.is_empty() {
             return Some(Self::Mounts);
@@ -118,6 +120,9 @@ impl KnownEngine<'_> {
             return Some(Mismatch::Attributes);
         }
         let pods = engine.pods?;
+        if spec.runs_entry_point() && !pods.reads_entry_points {
+            return Some(Mismatch::EntryPoint);
+        }
         let lacks_image = spec.container.is_none() && !pods.has_image;
         PodObstacle::of(spec).map(Mismatch::Pod).or(lacks_image.then_some(Mismatch::NoImage))
     }

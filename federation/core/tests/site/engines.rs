@@ -1,6 +1,7 @@
 //! Engines, their requests and their temporary nodes. The simulator covers the faults of clusters.
 
 mod deliveries;
+mod entry_points;
 mod exits;
 mod obstacles;
 
@@ -49,6 +50,22 @@ fn with_engine(mut site: Site) -> Site {
     site
 }
 
+fn description() -> EngineDescription {
+    EngineDescription {
+        kind: "slurm".into(),
+        partition: "gpu".into(),
+        class: "b200".parse().ok(),
+        gpus_per_node: GpuCount(8),
+        nodes_max: NODES_MAX,
+        takes_guests: true,
+        separates_guests: false,
+        node_cpus: 0,
+        node_memory_mib: 0,
+        allowed_pod_fields: Vec::new(),
+        pods: None,
+    }
+}
+
 impl Site {
     /// Returns the requests that the engine is to have.
     fn engine_reports(&mut self, phases: &[(u64, AllocationPhase)]) -> Vec<RequestOrder> {
@@ -59,20 +76,7 @@ impl Site {
     }
 
     fn engine_lists(&mut self, allocations: Vec<AllocationReport>) -> Vec<RequestOrder> {
-        let description = EngineDescription {
-            kind: "slurm".into(),
-            partition: "gpu".into(),
-            class: "b200".parse().ok(),
-            gpus_per_node: GpuCount(8),
-            nodes_max: NODES_MAX,
-            takes_guests: true,
-            separates_guests: false,
-            node_cpus: 0,
-            node_memory_mib: 0,
-            allowed_pod_fields: Vec::new(),
-            pods: None,
-        };
-        let engine = EngineReport { description, allocations, advice: Vec::new() };
+        let engine = EngineReport { description: description(), allocations, advice: Vec::new() };
         let report =
             NodeReport { engine: Some(Box::new(engine)), ..self.next_report("hpc", 1, 0, vec![]) };
         self.deliver(&report).engine.unwrap().requests

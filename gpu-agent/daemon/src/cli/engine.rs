@@ -11,12 +11,13 @@ use gpu_agent_daemon::engines::kubernetes::{
     self, AccountSetting, AmountPerGpu, Kubernetes, KubernetesOptions,
 };
 use gpu_agent_daemon::engines::slurm::{self, AccountUser, Slurm, SlurmOptions};
-use gpu_agent_daemon::engines::{self, EngineOptions, NodeOptions};
+use gpu_agent_daemon::engines::{self, EngineOptions, EntryPoints, NodeOptions};
 use gpu_agent_daemon::{Attribute, Declared};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::BurnInTier;
 use specs::id::GpuClass;
 use specs::job::NODES_MAX;
+use specs::job::image::registry_host;
 use specs::unit::Millis;
 use specs::wire::engine::DeliveryOrder;
 
@@ -143,6 +144,16 @@ pub(crate) struct KubernetesArgs {
     /// The template for an account, instead of --template or --guest-template; may be repeated.
     #[arg(long = "account-template", value_name = "ACCOUNT=FILE")]
     account_templates: Vec<AccountSetting<PathBuf>>,
+    /// A Docker `config.json` with the logins of the template's pull secrets. The engine reads the
+    /// entry points of private images with them.
+    #[arg(long, value_name = "FILE")]
+    registry_auth: Option<PathBuf>,
+    /// The same for guests, or for an account with its own namespace or pull secrets; may be repeated.
+    #[arg(long = "account-registry-auth", value_name = "ACCOUNT=FILE")]
+    account_registry_auths: Vec<AccountSetting<PathBuf>>,
+    /// A registry from which the engine reads entry points without TLS; may be repeated.
+    #[arg(long = "http-registry", value_name = "HOST:PORT", value_parser = registry_host)]
+    http_registries: Vec<String>,
     /// The cluster's name for the declared GPUs, such as `nvidia.com/mig-1g.10gb`.
     #[arg(long, value_name = "NAME", default_value = "nvidia.com/gpu")]
     gpu_resource: String,
@@ -172,6 +183,8 @@ pub(crate) struct NodeArgs {
     class: Option<GpuClass>,
     #[arg(long)]
     burn_in: Option<BurnInTier>,
+    #[arg(long)]
+    entry_points: Option<EntryPoints>,
 }
 
 #[derive(Args)]
@@ -265,6 +278,7 @@ impl NodeArgs {
             gpus: self.gpus,
             class: self.class,
             burn_in: self.burn_in,
+            entry_points: self.entry_points.unwrap_or_default(),
         })
     }
 }
@@ -308,6 +322,9 @@ async fn run_kubernetes(
         guest_namespace: args.guest_namespace,
         account_namespaces: args.account_namespaces,
         account_templates: args.account_templates,
+        registry_auth: args.registry_auth,
+        account_registry_auths: args.account_registry_auths,
+        http_registries: args.http_registries,
         gpu_resource: args.gpu_resource,
         per_gpu: args.per_gpu,
         cluster_domain: args.cluster_domain,

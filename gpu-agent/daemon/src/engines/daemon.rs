@@ -269,14 +269,29 @@ async fn drive(
     }
 }
 
-/// Returns false if there is nothing to submit.
+/// Returns false if there is nothing to submit. Deferred requests do not count, so that they cannot
+/// starve later ones.
 async fn submit_next(shared: &Shared, cluster: &mut impl Cluster, names: &RequestNames) -> bool {
-    let Some(order) = shared.allocations.lock().next_submission().cloned() else { return false };
-    let excluded = shared.allocations.lock().orders().map(|orders| orders.excluded.clone());
-    let excluded = [excluded.unwrap_or_default(), order.avoided.clone()].concat();
-    let submission = cluster.submit(names, &order, &excluded).await;
-    let request = order.request;
-    match &submission {
+    loop {
+        let Some(order) = shared.allocations.lock().next_submission().cloned() else {
+            return false;
+        };
+        let excluded = shared.allocations.lock().orders().map(|orders| orders.excluded.clone());
+        let excluded = [excluded.unwrap_or_default(), order.avoided.clone()].concat();
+        let submission = cluster.submit(names, &order, &excluded).await;
+        log_submission(order.request, &submission);
+        let is_deferred = matches!(submission, Submission::Deferred(..));
+        shared.allocations.lock().handle_submission(order.request, submission);
+        shared.has_news.notify_one();
+        if !is_deferred {
+            return true;
+        }
+    }
+}
+
+fn log_submission(request: NodeRequestId, submission: &Submission) {
+    match submission {
+        Submission::Deferred(_, detail) => tracing::trace!(%request, detail, "deferred"),
         Submission::Accepted(detail) => tracing::info!(%request, detail, "submitted"),
         Submission::Refused(obstacle, detail) => tracing::warn!(
             %request, %obstacle, detail,
@@ -288,9 +303,6 @@ async fn submit_next(shared: &Shared, cluster: &mut impl Cluster, names: &Reques
              accepted"
         ),
     }
-    shared.allocations.lock().handle_submission(request, submission);
-    shared.has_news.notify_one();
-    true
 }
 
 impl Shared {

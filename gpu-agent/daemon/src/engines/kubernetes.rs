@@ -5,6 +5,7 @@ mod api;
 mod defaults;
 mod dependents;
 mod ends;
+mod image_lookups;
 mod install;
 mod manifest;
 mod namespace;
@@ -12,6 +13,7 @@ mod obstacles;
 mod options;
 mod pod;
 mod recent_obstacles;
+mod registry;
 mod resources;
 mod secret;
 mod shared_claim;
@@ -37,6 +39,7 @@ use crate::error;
 use advice::NamespaceNeed;
 use api::{ApiError, NamespaceApi};
 use dependents::SECRET_PREFIX;
+use image_lookups::ImageLookups;
 pub use install::install_agent;
 use manifest::Manifest;
 use namespace::JobNamespace;
@@ -48,6 +51,7 @@ use tenants::Tenants;
 
 pub struct Kubernetes {
     settings: JobSettings,
+    images: ImageLookups,
     // Invariant: it has every namespace that `settings.tenants` names.
     namespaces: BTreeMap<String, JobNamespace>,
 }
@@ -65,6 +69,7 @@ impl Kubernetes {
     /// start. A server that does not answer is no error.
     pub async fn new(env: &Env, options: KubernetesOptions) -> Result<Self, Fault> {
         let tenants = Tenants::new(&options)?;
+        let images = ImageLookups::new(env, &options);
         let client = api::client().await?;
         let mut namespaces = BTreeMap::new();
         for scope in tenants.scopes() {
@@ -72,8 +77,11 @@ impl Kubernetes {
             let api = NamespaceApi { env: env.clone(), client: client.clone(), name: name.into() };
             namespaces.insert(name.into(), JobNamespace::new(api, options.clone()));
         }
-        let mut cluster =
-            Self { settings: JobSettings { env: env.clone(), options, tenants }, namespaces };
+        let mut cluster = Self {
+            settings: JobSettings { env: env.clone(), options, tenants },
+            images,
+            namespaces,
+        };
         Box::pin(cluster.check()).await?;
         Ok(cluster)
     }
@@ -154,6 +162,7 @@ impl JobSettings {
             names,
             order,
             excluded: &[],
+            image: None,
             namespace: self.tenants.namespace(scope),
             template: self.tenants.template(scope)?,
             owner_labels: tenants::labels(&self.env, &names.name(order.request), order),
@@ -169,6 +178,7 @@ impl JobSettings {
         let pod = PodRequest {
             image,
             grace: Millis::ZERO,
+            runs_entry_point: false,
             config_maps: Vec::new(),
             options: PodOptions::default(),
         };
@@ -274,9 +284,14 @@ impl Cluster for Kubernetes {
                 "the engine has no --guest-template".into(),
             );
         };
+        let auth_file = self.settings.tenants.auth_file(&scope);
+        let image = match self.images.poll(order, &scope, auth_file) {
+            Ok(image) => image,
+            Err(answer) => return answer,
+        };
         let namespace =
             self.namespaces.get_mut(manifest.namespace).expect("every namespace has an entry");
-        Box::pin(namespace.submit(Manifest { excluded, ..manifest })).await
+        Box::pin(namespace.submit(Manifest { excluded, image: image.as_ref(), ..manifest })).await
     }
 
     async fn deliver(

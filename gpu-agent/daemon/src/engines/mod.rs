@@ -11,6 +11,7 @@
 
 mod daemon;
 pub mod delivery;
+mod entry_points;
 pub mod kubernetes;
 mod node_folders;
 pub mod slurm;
@@ -23,6 +24,7 @@ use specs::id::{NodeId, NodeRequestId, SiteId};
 use specs::wire::engine::{EngineAdvice, EngineDescription, EngineOrders, RequestOrder};
 
 pub use daemon::{EngineOptions, run};
+pub use entry_points::EntryPoints;
 pub use temporary::NodeOptions;
 
 use crate::data_dir::config::Declared;

@@ -16,6 +16,7 @@ use specs::job::JobSpec;
 use specs::unit::{Instant, Millis};
 use specs::wire::engine::{ALLOCATION_ATTRIBUTE, MACHINE_ATTRIBUTE};
 
+use super::entry_points::EntryPoints;
 use super::node_folders::{self, SCRATCH_STEM};
 use crate::attempt::protocol::AllocationPlan;
 use crate::data_dir::config::Declared;
@@ -61,6 +62,7 @@ pub struct Allocation {
     pub kill_wait: Option<Millis>,
     /// The agent runs in the container of its job.
     pub is_pod: bool,
+    pub entry_points: EntryPoints,
     /// What the path of the agent's directory begins with, if it is on shared storage.
     pub shared_stem: Option<PathBuf>,
 }
@@ -76,6 +78,7 @@ pub struct NodeOptions {
     /// See `Allocation::shared_stem`.
     pub shared_stem: Option<PathBuf>,
     pub gpus: usize,
+    pub entry_points: EntryPoints,
     pub class: Option<GpuClass>,
     pub burn_in: Option<BurnInTier>,
 }
@@ -296,6 +299,7 @@ mod tests {
             burn_in: None,
             expires_at: Some(Instant(61_000)),
             is_pod: false,
+            entry_points: EntryPoints::default(),
             kill_wait: Some(Millis(30_000)),
             shared_stem: None,
         }

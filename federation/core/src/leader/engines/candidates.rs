@@ -50,7 +50,7 @@ pub(super) fn for_guest(
     };
     engines::known(state)
         .filter(|engine| engine.description.takes_guests)
-        .filter(|engine| engine.suits_guest(state, job, demanded.pod.is_some()))
+        .filter(|engine| engine.suits_guest(state, job, demanded.pod_request().is_some()))
         .map(|engine| request(state, engine, &owner, job, demanded.deferred.0))
         .collect()
 }
@@ -107,7 +107,10 @@ pub(super) fn demanded_job(demand: &Demand, attempt: &DemandedAttempt) -> Option
     job.gpu_classes.extend(demand.class.clone());
     job.time_limit = attempt.time_limit;
     job.disk_mib = attempt.disk_mib;
-    if let Some(pod) = &attempt.pod {
+    if let Some(pod) = attempt.pod_request() {
+        if pod.runs_entry_point {
+            job.command.clear();
+        }
         job.grace = pod.grace;
         job.container = (!pod.image.is_empty()).then(|| Box::new(ContainerSpec::of(&pod.image)));
         job.pod = job.container.as_ref().map(|_| Box::new(pod.options.clone()));

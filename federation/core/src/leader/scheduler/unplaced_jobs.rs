@@ -302,11 +302,14 @@ fn has_room_for(demand: &Demand, job: &Job) -> bool {
 }
 
 fn demanded_attempt(state: &State, job: &Job, spec: &JobSpec) -> DemandedAttempt {
+    let mut pod = demanded_pod(spec);
+    let entry_point_pod = pod.take_if(|pod| pod.runs_entry_point);
     DemandedAttempt {
         job: job.id,
         epoch: engines::next_epoch(job),
         time_limit: spec.time_limit,
-        pod: demanded_pod(spec),
+        pod,
+        entry_point_pod,
         owner: engines::owner(state, job, spec),
         disk_mib: spec.disk_mib,
         deferred: specs::codec::OrDefault(job.deferred_amounts(spec)),

@@ -55,7 +55,10 @@ fn describe(engine: KnownEngine<'_>, spec: &JobSpec, mismatch: Mismatch) -> Stri
         Mismatch::Proof => "cannot provide the proofs that the job demands".into(),
         Mismatch::Attributes => missing_attribute(engine, spec),
         Mismatch::NoImage => "has no image for jobs without `spec.run.image`".into(),
-        Mismatch::Pod(PodObstacle::EntryPoint) => {
+        Mismatch::Pod(PodObstacle::FilesInImage) => {
+            "cannot collect files from an image's directory, so the job needs a `command`".into()
+        }
+        Mismatch::EntryPoint => {
             "cannot run the entry point of an image, so the job needs a `command`".into()
         }
         Mismatch::Pod(PodObstacle::Mounts) => "does not support `spec.run.mounts`".into(),
@@ -124,11 +127,14 @@ fn why_no_request(state: &State, job: &Job, spec: &JobSpec, engine: KnownEngine<
         LimitUnit::Gpus => "GPUs",
         LimitUnit::Nodes => "nodes",
     };
-    let text = format!(
+    let mut text = format!(
         "it waits for its turn at the engine {name}, which has requested {} of at most {} {unit}",
         limit.used(state),
         limit.total(state)
     );
+    if spec.runs_entry_point() {
+        text.push_str("; the engine will read the image's entry point from its registry");
+    }
     Reason::new(text, "the end of earlier jobs, or a higher `--max-nodes`")
 }
 

@@ -186,10 +186,8 @@ impl ContainerBuilder<'_> {
     /// work folder is then the writable layer of that directory, so both paths show the same files.
     fn overlaid_workdir(&self, image: &StoredImage) -> Option<PathBuf> {
         let spec = &self.assignment.launch.spec;
-        let files = spec.files.as_ref()?;
-        let has_inputs = !files.uploads.is_empty() || !files.job_inputs.is_empty();
         let path = Path::new("/").join(&image.workdir);
-        let is_own = spec.command.is_empty() && !image.workdir.is_empty() && !has_inputs;
+        let is_own = spec.sends_files_from_image() && !image.workdir.is_empty();
         (is_own && !path.starts_with(WORK_FOLDER)).then_some(path)
     }
 

@@ -115,7 +115,15 @@ impl NamespaceApi {
 
 /// A client with the credentials of `KUBECONFIG`, `~/.kube/config` or the pod's service account.
 pub(super) async fn client() -> Result<Client, Fault> {
-    Box::pin(Client::try_default()).await.map_err(|why| {
+    let config = Box::pin(kube::Config::infer()).await.map_err(kube::Error::InferConfig);
+    // `HTTPS_PROXY` is meant for registries. This client supports no proxy, and would refuse it.
+    let client = config.and_then(|mut config| {
+        if ["HTTPS_PROXY", "https_proxy"].iter().any(|name| std::env::var_os(name).is_some()) {
+            config.proxy_url = None;
+        }
+        Client::try_from(config)
+    });
+    client.map_err(|why| {
         error::invalid_argument(format!("cannot find the credentials for Kubernetes: {why}"))
             .with_hint("set KUBECONFIG, or run in a pod with a service account")
     })

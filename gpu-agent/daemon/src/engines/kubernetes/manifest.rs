@@ -12,6 +12,7 @@ use super::defaults::{self, NOBODY};
 use super::install::PROGRAM;
 use super::options::KubernetesOptions;
 use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE};
+use super::registry::ResolvedImage;
 use super::resources::{self, FixedResources};
 use super::shared_claim::{self, DELIVERY_LABEL};
 use super::template::Template;
@@ -38,6 +39,8 @@ pub(super) struct Manifest<'a> {
     pub order: &'a RequestOrder,
     /// The machines to avoid.
     pub excluded: &'a [String],
+    /// It is present if the job runs the entry point of its image.
+    pub image: Option<&'a ResolvedImage>,
     pub namespace: &'a str,
     pub template: &'a Template,
     pub owner_labels: BTreeMap<&'static str, String>,
@@ -137,7 +140,7 @@ impl Manifest<'_> {
 
     fn complete_container(&self, container: &mut Value, request: &PodRequest) {
         if !request.image.is_empty() {
-            container["image"] = json!(request.image);
+            container["image"] = json!(self.image.map_or(&request.image, |it| &it.pinned_name));
         }
         if container["name"].as_str().is_none_or(str::is_empty) {
             container["name"] = json!("job");
@@ -181,6 +184,7 @@ impl Manifest<'_> {
         words
             .push(format!("--name-prefix={}", node_name_prefix(&self.names.engine, order.request)));
         words.extend(crate::engines::gpu_arguments(order, self.options.declared.as_ref()));
+        words.extend(self.image.map(|image| image.entry_points.to_flag()));
         words
     }
 
@@ -360,6 +364,7 @@ mod tests {
             names: &names,
             order: &order,
             excluded: &["n1".into()],
+            image: None,
             namespace: "ml",
             template: &template,
             owner_labels: BTreeMap::new(),

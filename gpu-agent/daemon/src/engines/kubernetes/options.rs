@@ -29,6 +29,11 @@ pub struct KubernetesOptions {
     pub guest_namespace: Option<String>,
     pub account_namespaces: Vec<AccountSetting<String>>,
     pub account_templates: Vec<AccountSetting<PathBuf>>,
+    /// A Docker configuration with the logins that the pods of `template` have.
+    pub registry_auth: Option<PathBuf>,
+    pub account_registry_auths: Vec<AccountSetting<PathBuf>>,
+    /// The registries without TLS.
+    pub http_registries: Vec<String>,
     pub gpu_resource: String,
     pub per_gpu: Vec<AmountPerGpu>,
     pub cluster_domain: String,

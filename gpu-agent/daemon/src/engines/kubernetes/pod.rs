@@ -35,6 +35,7 @@ pub async fn run_pod(
             kill_wait: options.kill_wait,
             expires_at: None,
             is_pod: true,
+            entry_points: options.entry_points,
         },
     };
     let is_terminated = AtomicBool::new(false);

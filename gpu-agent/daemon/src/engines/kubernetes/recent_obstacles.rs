@@ -12,7 +12,7 @@ use super::status::JobState;
 
 const MEMORY_SPAN: Millis = Millis(30_000);
 /// A job's id is a version 7 UUID, which has the time of its submission above these bits.
-const ID_TIME_SHIFT: u32 = 80;
+pub(super) const ID_TIME_SHIFT: u32 = 80;
 
 #[derive(Default)]
 pub(super) struct RecentObstacles(BTreeMap<NodeRequestId, RecentObstacle>);

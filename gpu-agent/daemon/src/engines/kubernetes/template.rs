@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::Value;
 use specs::fault::Fault;
 
@@ -39,9 +40,27 @@ impl Template {
         }
     }
 
+    /// True if its pods have all pull secrets that the pods of `other` have in the same namespace.
+    pub(super) fn has_pull_secrets_of(&self, other: &Self) -> bool {
+        let own = self.pod().cloned().unwrap_or_default();
+        let other = other.pod().cloned().unwrap_or_default();
+        let secrets = own.image_pull_secrets.unwrap_or_default();
+        let needed = other.image_pull_secrets.unwrap_or_default();
+        if !needed.is_empty() {
+            return needed.iter().all(|secret| secrets.contains(secret));
+        }
+        // Only a pod without pull secrets gets those of its service account.
+        secrets.is_empty()
+            && own.service_account_name.or(own.service_account)
+                == other.service_account_name.or(other.service_account)
+    }
+
+    fn pod(&self) -> Option<&PodSpec> {
+        self.0.spec.as_ref()?.template.spec.as_ref()
+    }
+
     pub(super) fn has_image(&self) -> bool {
-        let pod = self.0.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
-        pod.and_then(|pod| pod.containers.first()).is_some_and(|it| it.image.is_some())
+        self.pod().and_then(|pod| pod.containers.first()).is_some_and(|it| it.image.is_some())
     }
 }
 

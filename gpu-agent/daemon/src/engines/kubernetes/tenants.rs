@@ -1,12 +1,14 @@
 //! Chooses the namespace, the template and the labels of a request from its owner.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use fabric_quic::env::Env;
 use specs::fault::Fault;
 use specs::wire::engine::{PodSupport, RequestOrder};
 
 use super::options::{AccountScope, AccountSetting, KubernetesOptions};
+use super::registry::logins::DockerConfig;
 use super::shared_claim;
 use super::template::Template;
 use crate::error;
@@ -23,6 +25,7 @@ pub(super) struct Tenants {
     guest_template: Option<Template>,
     namespaces: BTreeMap<AccountScope, String>,
     templates: BTreeMap<AccountScope, Template>,
+    auth_files: BTreeMap<AccountScope, PathBuf>,
 }
 
 impl Tenants {
@@ -41,6 +44,7 @@ impl Tenants {
             guest_template: options.guest_template.as_deref().map(Template::read).transpose()?,
             namespaces: by_scope("--account-namespace", &options.account_namespaces)?,
             templates,
+            auth_files: auth_files(options)?,
         };
         for scope in tenants.scopes() {
             check_namespace(tenants.namespace(&scope))?;
@@ -68,6 +72,7 @@ impl Tenants {
         let mut scopes = self.scopes();
         scopes.retain(|scope| self.template(scope).is_some_and(Template::has_image));
         PodSupport {
+            reads_entry_points: true,
             has_image: scopes.iter().any(|scope| scope.peer.is_none()),
             has_guest_image: scopes.iter().any(|scope| scope.peer.is_some()),
         }
@@ -98,6 +103,17 @@ impl Tenants {
     pub(super) fn namespace(&self, scope: &AccountScope) -> &str {
         let default = if scope.peer.is_some() { &self.guest_namespace } else { &self.namespace };
         narrowest(&self.namespaces, scope).unwrap_or(default)
+    }
+
+    /// The file with the scope's registry logins. A scope inherits one only with the pull secrets.
+    pub(super) fn auth_file(&self, scope: &AccountScope) -> Option<&Path> {
+        let template = self.template(scope)?;
+        let (_, file) = self.auth_files.iter().rfind(|(outer, _)| {
+            outer.contains(scope)
+                && self.namespace(outer) == self.namespace(scope)
+                && self.template(outer).is_some_and(|it| template.has_pull_secrets_of(it))
+        })?;
+        Some(file)
     }
 
     /// Returns none for a guest of an engine that lends nothing.
@@ -159,6 +175,18 @@ fn by_scope<T: Clone>(
     Ok(all)
 }
 
+fn auth_files(options: &KubernetesOptions) -> Result<BTreeMap<AccountScope, PathBuf>, Fault> {
+    let mut files = by_scope("--account-registry-auth", &options.account_registry_auths)?;
+    files.extend(options.registry_auth.clone().map(|file| (AccountScope::default(), file)));
+    for file in files.values() {
+        DockerConfig::read(file).map_err(|why| {
+            error::invalid_argument(format!("{}: {why}", file.display()))
+                .with_hint("give the `.dockerconfigjson` of a pull secret")
+        })?;
+    }
+    Ok(files)
+}
+
 fn check_namespace(name: &str) -> Result<(), Fault> {
     let is_plain = name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'));
     if is_plain && (1..=LABEL_LEN_MAX).contains(&name.len()) {
@@ -171,6 +199,37 @@ fn check_namespace(name: &str) -> Result<(), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn logins_are_inherited_only_with_the_namespace_and_the_pull_secrets() {
+        let mut tenants = Tenants::new(&KubernetesOptions {
+            namespace: "ml".into(),
+            account_namespaces: vec!["apart=other".parse().unwrap()],
+            ..KubernetesOptions::default()
+        })
+        .unwrap();
+        let pulling = "spec: {template: {spec: {imagePullSecrets: [{name: hub}]}}}";
+        tenants.template = Template::parse(pulling).unwrap();
+        tenants.guest_template = Some(tenants.template.clone());
+        tenants.templates.insert(scope("same"), tenants.template.clone());
+        tenants.templates.insert(scope("bare"), Template::default());
+        tenants.auth_files.insert(AccountScope::default(), "site".into());
+        tenants.auth_files.insert(scope("@giga"), "giga".into());
+        for (key, expected) in [
+            ("lab", Some("site")),
+            ("same", Some("site")),
+            ("bare/ada", None),
+            ("apart", None),
+            ("lab@giga", Some("giga")),
+            ("lab@paris", None),
+        ] {
+            assert_eq!(tenants.auth_file(&scope(key)), expected.map(Path::new), "{key}");
+        }
+    }
+
+    fn scope(key: &str) -> AccountScope {
+        format!("{key}=x").parse::<AccountSetting<String>>().unwrap().scope
+    }
 
     #[test]
     fn the_narrowest_account_of_the_same_site_decides() {

@@ -39,6 +39,7 @@ pub async fn run_node(
             kill_wait: options.kill_wait,
             expires_at: parse_time(time_left).map(|left| env.clock.now().after(left)),
             is_pod: false,
+            entry_points: options.entry_points,
         },
     };
     let Err(fault) = temporary::run(env.clone(), options, terminated).await else { return Ok(()) };
