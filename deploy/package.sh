@@ -117,6 +117,16 @@ archive() {
     ls "$out/$name.tar.xz" "$out/$name-symbols.tar.xz"
 }
 
+# Only the certificates are copied, because their package depends on OpenSSL and debconf.
+add_authorities() {
+    local source="$out/authorities"
+    rm -rf "$source"
+    mmdebstrap --quiet --variant=extract bookworm "$source" --include=ca-certificates
+    mkdir -p "$1/etc/ssl/certs"
+    awk 1 "$source"/usr/share/ca-certificates/mozilla/*.crt >"$1/etc/ssl/certs/ca-certificates.crt"
+    rm -rf "$source"
+}
+
 # Debian's C library, a shell and its tools, and the programs: no package manager.
 image() {
     local rootfs="$out/rootfs"
@@ -124,6 +134,7 @@ image() {
     mmdebstrap --quiet --variant=extract bookworm "$rootfs" \
         --include=base-files,base-passwd,libc6,libc-bin,libgcc-s1,dash,coreutils,findutils,grep,mawk,sed,tar
     ln -s mawk "$rootfs/usr/bin/awk"
+    add_authorities "$rootfs"
     cp -a "$tree/." "$rootfs/"
     (cd "$rootfs" && rm -rf usr/share/{doc,man,locale,info} var/lib/{dpkg,apt} var/cache/*)
     tar -C "$rootfs" --numeric-owner --owner=0 --group=0 -czf "$out/$name-image.tar.gz" .

@@ -63,7 +63,9 @@ engine:
   guestTemplate: null
   # An existing namespace for the jobs of peers. The default is `namespace`.
   guestNamespace: ""
-  # A `namespace`, a `template` or both, by ACCOUNT; for guests, by ACCOUNT@SITE or @SITE.
+  # A copy of the jobs' pull secret in the release's namespace. The engine reads the entry points of private images with it.
+  registrySecret: ""
+  # A `namespace`, a `template` or a `registrySecret`, by ACCOUNT; for guests, by ACCOUNT@SITE or @SITE.
   accounts: {}
   # A ReadWriteMany claim with this name in each namespace of jobs. It keeps the files that a pod could not deliver.
   sharedClaim: ""

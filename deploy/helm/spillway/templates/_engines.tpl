@@ -1,4 +1,4 @@
-{{/* A JSON list of the engines. Each has `name`, `secret`, `settings`, `namespaces`, `args` and its template `files`. */}}
+{{/* A JSON list of the engines. Each has `name`, `secret`, `settings`, `namespaces`, `args`, `registrySecrets` and its template `files`. */}}
 {{- define "spillway.engines" -}}
 {{- $claims := dict }}
 {{- $first := dict "root" . "claims" $claims "name" "engine" "path" "engine" "secret" "bootstrap" "settings" .Values.engine -}}
@@ -40,6 +40,12 @@
   {{- $args = append $args (printf "--per-gpu=%s=%s" $resource (toJson $amount | trimAll "\"")) }}
 {{- end }}
 
+{{- $logins := list }}
+{{- with $engine.registrySecret }}
+  {{- $logins = append $logins . }}
+  {{- $args = append $args (printf "--registry-auth=/etc/spillway/registries/%s" .) }}
+{{- end }}
+
 {{- $own := $engine.template }}
 {{- if .root.Values.imagePullSecrets }}
   {{- $own = $own | default dict }}
@@ -48,6 +54,10 @@
   (dict "field" "template" "file" "template" "flag" "template" "manifest" $own)
   (dict "field" "guestTemplate" "file" "guestTemplate" "flag" "guest-template" "manifest" $engine.guestTemplate "isGuest" true) }}
 {{- range $key, $account := $engine.accounts }}
+  {{- with $account.registrySecret }}
+    {{- $logins = append $logins . }}
+    {{- $args = append $args (printf "--account-registry-auth=%s=/etc/spillway/registries/%s" $key .) }}
+  {{- end }}
   {{- with $account.namespace }}
     {{- $namespaces = append $namespaces . }}
     {{- $args = append $args (printf "--account-namespace=%s=%s" $key .) }}
@@ -81,7 +91,7 @@
   {{- $_ := set $.claims . $claim }}
 {{- end }}
 {{- $args = concat $args ($engine.flags | default list) }}
-{{- dict "name" .name "secret" .secret "settings" $engine "namespaces" $namespaces "args" $args "files" $files | toJson }}
+{{- dict "name" .name "secret" .secret "settings" $engine "namespaces" $namespaces "args" $args "files" $files "registrySecrets" (uniq $logins) | toJson }}
 {{- end }}
 
 {{/* A Job `manifest` with the pull `secrets` for the agent's image. A guest template with its own list gets no others. */}}

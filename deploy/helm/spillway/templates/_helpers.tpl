@@ -90,7 +90,7 @@ spec:
 
 {{/*
 A component's StatefulSet. It also takes `replicas`, `args`, `env`, `ports`, `probe`, a claim for `backups`, and `account` if it calls the API.
-An engine has its `script`, `settings`, template `files`, and the `secret` with its token.
+An engine has its `script`, `settings`, template `files`, `registrySecrets`, and the `secret` with its token.
 */}}
 {{- define "spillway.statefulSet" -}}
 {{- $values := .root.Values -}}
@@ -171,6 +171,9 @@ spec:
             {{- if ne .name "controller" }}
             - {name: token, mountPath: /etc/spillway/bootstrap}
             {{- end }}
+            {{- if .registrySecrets }}
+            - {name: registry-logins, mountPath: /etc/spillway/registries}
+            {{- end }}
             {{- range $pod.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -188,6 +191,14 @@ spec:
               - secret: {name: {{ $release }}-{{ .secret | default "bootstrap" }}, items: [{key: {{ $script }}, path: token}]}
               {{- if eq .name "store" }}
               - secret: {name: {{ $release }}-store-1, optional: true, items: [{key: store, path: second-token}]}
+              {{- end }}
+        {{- end }}
+        {{- with .registrySecrets }}
+        - name: registry-logins
+          projected:
+            sources:
+              {{- range . }}
+              - secret: {name: {{ quote . }}, items: [{key: .dockerconfigjson, path: {{ quote . }}}]}
               {{- end }}
         {{- end }}
         {{- range $pod.extraVolumes }}

@@ -44,6 +44,17 @@ class Values(unittest.TestCase):
                 self.assertEqual(rendered.returncode, 1)
                 self.assertIn(name, rendered.stderr)
 
+    def test_the_engine_mounts_the_registry_secrets_that_its_flags_name(self) -> None:
+        accounts = {"@giga": {"registrySecret": "hub"}}
+        sets = self.objects("StatefulSet", {"engine.registrySecret": "hub", "engine.accounts": accounts})
+        pod = sets["berlin-engine"]["spec"]["template"]["spec"]
+        [engine] = pod["containers"]
+        [folder] = [it["mountPath"] for it in engine["volumeMounts"] if it["name"] == "registry-logins"]
+        [[source]] = [it["projected"]["sources"] for it in pod["volumes"] if it["name"] == "registry-logins"]
+        self.assertEqual(source["secret"], {"name": "hub", "items": [{"key": ".dockerconfigjson", "path": "hub"}]})
+        self.assertIn(f"--registry-auth={folder}/hub", engine["args"])
+        self.assertIn(f"--account-registry-auth=@giga={folder}/hub", engine["args"])
+
     def test_a_component_overrides_the_common_pod_settings(self) -> None:
         own = {"podAnnotations": {"own": "1"}, "tolerations": [], "securityContext": {"readOnlyRootFilesystem": False}}
         common = {"fixedUser": False, "podAnnotations": {"common": "1"}, "tolerations": [{"operator": "Exists"}]}
