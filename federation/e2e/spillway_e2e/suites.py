@@ -87,6 +87,9 @@ SUITES = {
     "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
     "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
     "kubernetes-kinds": isolated(Kind.UNITTEST, "kubernetes.test_kinds", *WORKLOADS),
+    "kubernetes-entry-points": isolated(
+        Kind.UNITTEST, "kubernetes.test_entry_points", *KUBERNETES, *programs("skopeo docker-registry")
+    ),
     "kubernetes-exits": isolated(Kind.UNITTEST, "kubernetes.test_exits", *KUBERNETES),
     "kubernetes-delivery": isolated(Kind.UNITTEST, "kubernetes.test_delivery", *KUBERNETES),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
