@@ -14,6 +14,7 @@ mod manual;
 #[cfg(feature = "files")]
 mod meaning;
 mod names;
+mod pod_fields;
 mod released;
 mod sources;
 mod statements;

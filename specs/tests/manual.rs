@@ -216,7 +216,7 @@ fn right(method: Method, role: UserRole, sees_all_accounts: bool) -> &'static st
     if is_scoped && !sees_all_accounts { "own" } else { "yes" }
 }
 
-fn check_generated(page: &str, made: &str) {
+pub(crate) fn check_generated(page: &str, made: &str) {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("manual/reference").join(page);
     if env::var_os("UPDATE").is_some() {
         fs::write(&page, made).unwrap();

@@ -58,6 +58,8 @@ engine:
   gpuResource: ""
   # What a pod requests for each of its GPUs: {cpu: 12, memory: 120Gi, rdma/ib: 1}.
   perGpu: {}
+  # The pod fields with further rights that this site's jobs may use: [ipcLock, hostPath].
+  allowPodFields: []
   # A Job manifest with the settings of every pod, and the same for the jobs of peers.
   template: null
   guestTemplate: null

@@ -174,6 +174,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::CreateRequests(it) => engine::create(state, fx, it),
         Command::EnrolTemporaryNode(it) => engine::enrol(state, fx, it),
         Command::RefuseJobs(it) => engine::refuse(state, fx, it),
+        Command::RecordStartup(it) => engine::record_startup(state, fx, it),
         Command::EndAllocation(it) => engine::end_allocation(state, fx, it),
         Command::CloseRequest(it) => engine::close(state, fx, it),
         Command::DeleteRequest(it) => engine::delete(state, fx, it),

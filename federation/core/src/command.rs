@@ -865,6 +865,7 @@ specs::choice! {
         204 => DeleteRequest(DeleteRequest),
         205 => RefuseJobs(RefuseJobs),
         206 => EndAllocation(EndAllocation),
+        810 => RecordStartup(RecordStartup),
         210 => ReviewMeters(ReviewMeters),
         211 => RecordTariff(RecordTariff),
         212 => AnswerBatch(AnswerBatch),

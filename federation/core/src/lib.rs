@@ -81,7 +81,7 @@ pub use command::{
     RecordFolder, RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore,
     WriteOrigin,
 };
-pub use command::{EndAllocation, RefuseJobs, RefusedJob, ReshapeJobs};
+pub use command::{EndAllocation, RecordStartup, RefuseJobs, RefusedJob, ReshapeJobs};
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{HoldJobs, SignalJob};
 pub use command::{
@@ -120,6 +120,7 @@ pub use rules::host_network::NetworkUser;
 pub use rules::job_calls::{calling_lease, principal_of_attempt};
 pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
+pub use rules::pod_fields::check_pod_fields;
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;
@@ -150,7 +151,7 @@ pub use state::{
     TokenKind, VerifiedProof,
 };
 pub use state::{
-    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt,
+    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,
 };
 pub use state::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,

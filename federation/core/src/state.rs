@@ -70,7 +70,7 @@ use usage::RecentUsage;
 
 pub use credentials::{CredentialKey, RegistryLogin, SealedSecret, Secret};
 pub use engine::{
-    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt,
+    AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,
 };
 pub use files::{
     FileWait, FileWaitKind, JobFiles, ProvisionalResults, Store, StoredCheckpoint, StoredFolder,

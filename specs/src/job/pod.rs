@@ -138,7 +138,9 @@ impl PodOptions {
     pub fn check(&self) -> Result<(), JobSpecError> {
         self.check_gang_and_host()?;
         if crate::codec::Message::encode(self).len() - self.first_node_bytes() > OPTIONS_BYTES_MAX {
-            let reason = format!("its variables and volumes exceed {OPTIONS_BYTES_MAX} bytes");
+            let reason = format!(
+                "its variables, volumes and passed fields exceed {OPTIONS_BYTES_MAX} bytes"
+            );
             return Err(JobSpecError { path: "spec.kubernetes", reason });
         }
         let variables = self.variables.iter().try_for_each(PodVariable::check);
@@ -164,6 +166,12 @@ impl PodOptions {
 }
 
 impl JobSpec {
+    /// See [`PodOptions::passed`].
+    #[must_use]
+    pub fn passed_fields(&self) -> &str {
+        self.pod.as_ref().map_or("", |pod| &pod.passed)
+    }
+
     /// See [`PodOptions::first_object`].
     #[must_use]
     pub fn first_object(&self) -> Option<String> {

@@ -190,6 +190,17 @@ crate::message! {
         /// The files of its nodes are on shared storage, and no delivery has finished.
         550 => keeps_files: bool,
         570 => ends: Vec<AllocationEnd>,
+        810 => startup: Option<Box<StartupReport>>,
+    }
+
+    /// The containers that a job has passed to its pods. They run before its agents have enrolled.
+    pub struct StartupReport {
+        /// The time since the first one started.
+        1 => held: Millis,
+        /// An agent waits for one of them.
+        2 => is_running: bool,
+        /// The detail of the allocation describes it.
+        3 => failure: Option<Outcome>,
     }
 
     /// Why the cluster ends, or has ended, a Slurm job or a pod.
@@ -314,6 +325,7 @@ impl AllocationReport {
             machines: Vec::new(),
             keeps_files: false,
             ends: Vec::new(),
+            startup: None,
         }
     }
 }

@@ -15,7 +15,7 @@ use specs::wire::engine::{
     AllocationEnd, AllocationPhase, AllocationReport, AllocationShape, DeferredAmounts,
     DeliveryOrder, DemandedAttempt, EngineAdvice, EngineDescription, EngineOrders, EngineReport,
     EngineView, ExcludedMachine, GuestObstacle, GuestRequest, Obstacle, PodRequest, PodSupport,
-    RequestOrder, RequestOwner,
+    RequestOrder, RequestOwner, StartupReport,
 };
 
 use super::values::{capacity, class, job};
@@ -36,6 +36,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&orders()),
         sample(&allocation()),
         sample(&allocation_end()),
+        sample(&startup()),
         sample(&report()),
         sample(&excluded()),
         sample(&view()),
@@ -179,7 +180,12 @@ fn allocation() -> AllocationReport {
         obstacle: Some(Obstacle::Limit),
         machines: vec!["node3".into()],
         ends: vec![allocation_end()],
+        startup: Some(Box::new(startup())),
     }
+}
+
+fn startup() -> StartupReport {
+    StartupReport { held: Millis(9_000), is_running: true, failure: Some(allocation_end().outcome) }
 }
 
 pub(crate) fn report() -> EngineReport {

@@ -341,6 +341,7 @@ impl World {
             | Command::RecallGuests(_)
             | Command::RefuseJobs(_)
             | Command::EndAllocation(_)
+            | Command::RecordStartup(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)
             | Command::SetRepairPolicy(_)

@@ -36,6 +36,9 @@
 {{- with .root.Values.clusterDomain }}
   {{- $args = append $args (printf "--cluster-domain=%s" .) }}
 {{- end }}
+{{- with $engine.allowPodFields }}
+  {{- $args = append $args (printf "--allow-pod-fields=%s" (join "," .)) }}
+{{- end }}
 {{- range $resource, $amount := $engine.perGpu }}
   {{- $args = append $args (printf "--per-gpu=%s=%s" $resource (toJson $amount | trimAll "\"")) }}
 {{- end }}

@@ -445,6 +445,7 @@ pub(crate) fn check(
         let message = "the job is not valid: spec.time.finishBy: has passed";
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
+    federation_core::check_pod_fields(state, spec)?;
     placeable(shared, state, spec)
 }
 

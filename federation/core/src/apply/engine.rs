@@ -13,20 +13,23 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
+use specs::codec::OrDefault;
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Incarnation, NodeId, NodeRequestId};
+use specs::id::{Incarnation, LeaseId, NodeId, NodeRequestId};
+use specs::unit::Timestamp;
 use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::client::JobState;
 use specs::wire::engine::node_name_prefix;
 
+use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects, sync_homes};
 use super::{job, metering, remove_node, site};
 use crate::command::{
     CloseRequest, CreateRequests, DeleteRequest, EndAllocation, EnrolTemporaryNode, RecordEngine,
-    RefuseJobs, Reply,
+    RecordStartup, RefuseJobs, Reply,
 };
 use crate::rules::engine_limits::{self, EngineLimit};
-use crate::rules::engines;
+use crate::rules::{engines, goodput};
 use crate::state::{EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, State};
 
 /// Most machines that an engine excludes. A further one replaces the oldest.
@@ -70,6 +73,7 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateReques
             is_closed: false,
             meter: None,
             has_ended: false,
+            startup: OrDefault::default(),
         };
         state.agreed.node_requests.insert(id, request);
         fx.insert(Effect::SyncNode(spec.engine.clone()));
@@ -142,6 +146,7 @@ pub(crate) fn close(state: &mut State, fx: &mut Effects, command: &CloseRequest)
     };
     request.is_closed = true;
     let request = request.clone();
+    metering::startup::bill(state, fx, request.id);
     if let Some(engine) = state.agreed.engines.get_mut(&request.spec.engine) {
         for machine in &command.excluded {
             engine.excluded.retain(|known| known.machine != machine.machine);
@@ -159,6 +164,37 @@ pub(crate) fn close(state: &mut State, fx: &mut Effects, command: &CloseRequest)
     }
     fx.insert(Effect::SyncNode(request.spec.engine));
     fx.insert(Effect::Plan);
+    Reply::Done
+}
+
+pub(crate) fn record_startup(
+    state: &mut State,
+    fx: &mut Effects,
+    command: &RecordStartup,
+) -> Reply {
+    let Some(request) = state.node_requests.get(&command.request).filter(|it| !it.is_closed) else {
+        return Reply::NoOp("there is no such open request");
+    };
+    let attempt = request.spec.attempt.clone();
+    metering::startup::count(state, fx, command);
+    let Some(outcome) = command.failure.clone() else { return Reply::Done };
+    close(state, fx, &CloseRequest { request: command.request, excluded: Vec::new() });
+    let Some(mut job) = engines::waiting_job(state, &attempt).cloned() else { return Reply::Done };
+    // An attempt without a lease id would count as a loan.
+    state.agreed.last_lease = LeaseId(state.last_lease.0 + 1);
+    state.queue.remove(&job.queue_key());
+    job.goodput = goodput::record_at_placement(state, &job);
+    job::begin_attempt(&mut job, attempt.home, Vec::new(), state.last_lease);
+    state.agreed.jobs.insert(job.id, job);
+    let end = AttemptEnd {
+        job: attempt.job,
+        epoch: attempt.epoch,
+        outcome,
+        place: None,
+        started_at: Timestamp::ZERO,
+        ended_at: command.at,
+    };
+    job::end_attempt(state, fx, &end, command.at);
     Reply::Done
 }
 

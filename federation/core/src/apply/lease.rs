@@ -126,6 +126,7 @@ pub(crate) fn start_here(
     state.agreed.jobs.insert(job.id, job);
     open(state, fx, lease, &plan.parts);
     metering::leases::open(state, id, None, at);
+    metering::startup::handle_lease(state, fx, id);
     true
 }
 

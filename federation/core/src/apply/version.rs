@@ -136,6 +136,7 @@ impl Command {
             }
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
             Self::RefuseJobs(_) | Self::EndAllocation(_) => ClusterVersion::SHARED_ENGINES,
+            Self::RecordStartup(_) => ClusterVersion::WORKLOADS,
             Self::ReshapeJobs(_) => ClusterVersion::SLURM_COMMANDS,
             Self::RecordImage(_) | Self::SetRegistryLogin(_) => ClusterVersion::IMAGES,
             Self::RecallGuests(_)

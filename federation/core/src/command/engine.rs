@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use specs::codec::Blob;
 use specs::id::{Incarnation, NodeId, NodeRequestId};
 use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Outcome;
 use specs::wire::engine::{EngineDescription, ExcludedMachine};
 
 use crate::state::{RequestSpec, RequestedAttempt};
@@ -47,6 +48,16 @@ specs::message! {
         1 => request: NodeRequestId,
         /// The machines whose GPUs failed.
         2 => excluded: Vec<ExcludedMachine>,
+    }
+
+    /// Records the time of the containers that a job runs before its agents. A failure closes the
+    /// request, and counts as an attempt. It needs site version 29.
+    pub struct RecordStartup {
+        1 => request: NodeRequestId,
+        /// The total since the first container started.
+        2 => held: Millis,
+        3 => failure: Option<Outcome>,
+        4 => at: Timestamp,
     }
 
     /// Bills the time of allocations. It needs site version 27.

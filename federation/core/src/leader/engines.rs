@@ -16,6 +16,7 @@ pub(crate) mod orders;
 mod refusals;
 mod review;
 mod room;
+mod startup;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -129,6 +130,9 @@ impl Engines {
         if state.version < ClusterVersion::SLURM_COMMANDS {
             description.node_cpus = 0;
             description.node_memory_mib = 0;
+        }
+        if state.version < ClusterVersion::WORKLOADS {
+            description.allowed_pod_fields.clear();
         }
         (recorded != Some(&description)).then(|| {
             Command::RecordEngine(RecordEngine {

@@ -13,7 +13,7 @@ use specs::wire::engine::{
     ATTEMPT_ATTRIBUTE, EngineDescription, ExcludedMachine, RequestOwner, attempt_attribute,
 };
 
-use super::{fits, health};
+use super::{fits, health, pod_fields};
 use crate::state::{Engine, Job, Node, NodeRequest, RequestedAttempt, State};
 
 /// How long a job waits for an engine before it may spill.
@@ -45,6 +45,7 @@ pub(crate) enum Mismatch {
     /// The job has no command, and the engine or the site version is too old for that.
     EntryPoint,
     Pod(PodObstacle),
+    PodFields,
 }
 
 /// Why a job cannot run in a pod.
@@ -122,6 +123,9 @@ impl KnownEngine<'_> {
         let pods = engine.pods?;
         if spec.runs_entry_point() && !pods.reads_entry_points {
             return Some(Mismatch::EntryPoint);
+        }
+        if !pod_fields::obstacles(engine, spec).is_empty() {
+            return Some(Mismatch::PodFields);
         }
         let lacks_image = spec.container.is_none() && !pods.has_image;
         PodObstacle::of(spec).map(Mismatch::Pod).or(lacks_image.then_some(Mismatch::NoImage))

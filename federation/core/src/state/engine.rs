@@ -4,10 +4,10 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::codec::Blob;
+use specs::codec::{Blob, OrDefault};
 use specs::id::{AccountId, Epoch, GpuClass, JobId, LeaseId, NodeId, NodeRequestId, SiteId};
 use specs::job::cluster_options::ClusterOptions;
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 use specs::wire::engine::{
     AllocationShape, EngineDescription, ExcludedMachine, PodRequest, RequestOwner,
 };
@@ -82,6 +82,17 @@ specs::message! {
         5 => has_ended: bool,
         /// Present from its lease until its allocation is billed. Absent below site version 27.
         570 => meter: Option<AllocationMeter>,
+        /// Absent below site version 29.
+        810 => startup: OrDefault<StartupMeter>,
+    }
+
+    /// The time for which a job's own containers have held a request's machines before its lease.
+    #[derive(Copy, Default)]
+    pub struct StartupMeter {
+        1 => held: Millis,
+        /// The part of `held` that has usage records.
+        2 => billed: Millis,
+        3 => started_at: Timestamp,
     }
 }
 

@@ -4,6 +4,7 @@ mod deliveries;
 mod entry_points;
 mod exits;
 mod obstacles;
+mod pod_fields;
 
 use federation_core::{
     AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, Leader, Reply, State, TokenKind,

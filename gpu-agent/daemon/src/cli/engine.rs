@@ -18,6 +18,7 @@ use specs::gpu::BurnInTier;
 use specs::id::GpuClass;
 use specs::job::NODES_MAX;
 use specs::job::image::registry_host;
+use specs::job::pod::fields::PERMISSIONS;
 use specs::unit::Millis;
 use specs::wire::engine::DeliveryOrder;
 
@@ -167,6 +168,9 @@ pub(crate) struct KubernetesArgs {
     /// Gives each Job a NetworkPolicy that admits only connections from pods of the same account.
     #[arg(long)]
     network_policies: bool,
+    /// Lets this site's jobs use pod fields that give further rights or priority.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PERMISSIONS)]
+    allow_pod_fields: Vec<String>,
 }
 
 #[derive(Args)]
@@ -329,6 +333,7 @@ async fn run_kubernetes(
         per_gpu: args.per_gpu,
         cluster_domain: args.cluster_domain,
         has_network_policies: args.network_policies,
+        allowed_pod_fields: args.allow_pod_fields,
     };
     let cluster = Kubernetes::new(&env, cluster).await?;
     engines::run(env, options, cluster, terminated).await

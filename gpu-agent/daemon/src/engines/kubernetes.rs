@@ -11,12 +11,14 @@ mod manifest;
 mod namespace;
 mod obstacles;
 mod options;
+mod passed;
 mod pod;
 mod recent_obstacles;
 mod registry;
 mod resources;
 mod secret;
 mod shared_claim;
+mod startup;
 mod status;
 mod template;
 mod tenants;
@@ -221,7 +223,7 @@ impl Cluster for Kubernetes {
             separates_guests: false,
             node_cpus: 0,
             node_memory_mib: 0,
-            allowed_pod_fields: Vec::new(),
+            allowed_pod_fields: options.allowed_pod_fields.clone(),
             pods: Some(tenants.pod_support()),
         }
     }

@@ -236,7 +236,7 @@ impl JobSpec {
             entries.push(SecretUse { name: name.clone(), variable: None, file: None });
         }
         if pod.objects.spills_with_secrets {
-            self.placement.spill = pod.first_object().is_none();
+            self.placement.spill = pod.first_object().is_none() && pod.passed.is_empty();
         }
         for feature in [JobFeature::NamespaceObjects, JobFeature::PodObjects, JobFeature::Secrets] {
             self.needs.0.attributes.remove(&feature.attribute());

@@ -41,13 +41,6 @@ pub fn added_containers(fragment: &Value) -> impl Iterator<Item = &Value> {
     items(&fragment["initContainers"]).iter().chain(items(&fragment["containers"]).iter().skip(1))
 }
 
-/// The images of a fragment's containers and volumes.
-pub fn images(fragment: &Value) -> impl Iterator<Item = &str> {
-    let volumes = items(&fragment["volumes"]).iter().map(|volume| &volume["image"]["reference"]);
-    let containers = added_containers(fragment).map(|container| &container["image"]);
-    containers.chain(volumes).filter_map(Value::as_str)
-}
-
 /// All references of a pod to the objects of its namespace.
 #[must_use]
 pub fn references(pod: &Value) -> Vec<ObjectReference> {

@@ -19,4 +19,5 @@ pub(super) mod leases;
 pub(super) mod lifecycle;
 pub(super) mod loans;
 pub(super) mod restored;
+pub(super) mod startup;
 pub(super) mod tariffs;

@@ -288,6 +288,9 @@ pub(crate) fn judge(
     if let Some((name, _)) = residency::forbidden(state, &spec, &site.site, site.country) {
         return refuse(alloc::format!("its data set {name} may not be used at this site"));
     }
+    if state.version >= ClusterVersion::WORKLOADS && !spec.passed_fields().is_empty() {
+        return refuse("a guest cannot pass pod fields".into());
+    }
     if let Some(why) = body_defect(home, body, &spec) {
         return refuse(why);
     }

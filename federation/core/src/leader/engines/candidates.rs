@@ -95,6 +95,7 @@ fn pod_request(state: &State, job: &JobSpec) -> Box<PodRequest> {
     let mut pod = PodRequest::of(job);
     // The home of a guest may have a later version than this site.
     pod.options.resources.take_if(|_| state.version < ClusterVersion::WORKLOADS);
+    pod.options.uses_nvidia_runtime &= state.version >= ClusterVersion::WORKLOADS;
     Box::new(pod)
 }
 
@@ -121,5 +122,5 @@ pub(super) fn demanded_job(demand: &Demand, attempt: &DemandedAttempt) -> Option
     job.require_features();
     let is_valid = job.check().is_ok() && !job.is_cpu_only() && job.first_object().is_none();
     job.needs.0 = needs;
-    is_valid.then_some(job)
+    (is_valid && job.passed_fields().is_empty()).then_some(job)
 }

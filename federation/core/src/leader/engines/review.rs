@@ -13,7 +13,7 @@ use specs::wire::engine::{AllocationPhase, DETAIL_BYTES_MAX, ExcludedMachine, MA
 
 use super::failures::{FailureKind, RequestFailure, RequestGroup};
 use super::obstacles::Obstacles;
-use super::{Engines, TrackedRequest};
+use super::{Engines, TrackedRequest, startup};
 use crate::command::{
     Assignment, AssignmentPlace, CloseRequest, Command, CommitPlan, CreateGrant, EndAllocation,
     LeasePlan, PartPlan,
@@ -91,6 +91,14 @@ impl Engines {
             if request.is_closed {
                 commands.extend(end_allocation(state, request, tracked));
                 continue;
+            }
+            let allocation = tracked.allocation.as_ref();
+            if let Some(record) = allocation.and_then(|it| startup::poll(request, it, clock.at)) {
+                let has_failed = record.failure.is_some();
+                commands.push(Command::RecordStartup(record));
+                if has_failed {
+                    continue;
+                }
             }
             let blocked_for = tracked.blocked_for(clock.now);
             obstacles.add(request, tracked.allocation.as_ref(), blocked_for);
@@ -292,6 +300,11 @@ impl Review<'_> {
         }
         if state.nodes_of(request).count() < request.enrolled.len() {
             return Some("one of its nodes was removed".into());
+        }
+        // The job's time limit bounds its init containers.
+        if allocation.and_then(|it| it.startup.as_ref()).is_some_and(|it| it.is_running) {
+            tracked.running_since = None;
+            return None;
         }
         let is_running = allocation.is_some_and(|it| it.phase == AllocationPhase::Running);
         if !is_running && request.enrolled.is_empty() {

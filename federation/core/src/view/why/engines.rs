@@ -12,6 +12,7 @@ use crate::leader::Leader;
 use crate::leader::engines::candidates;
 use crate::rules::engine_limits::{EngineLimit, LimitUnit};
 use crate::rules::engines::{self, KnownEngine, Mismatch, PodObstacle};
+use crate::rules::pod_fields;
 use crate::rules::quota::PlannedUse;
 use crate::state::charge::Charge;
 use crate::state::{Job, Node, Peer, State};
@@ -54,6 +55,10 @@ fn describe(engine: KnownEngine<'_>, spec: &JobSpec, mismatch: Mismatch) -> Stri
         Mismatch::Topology => "does not know the topology of its nodes".into(),
         Mismatch::Proof => "cannot provide the proofs that the job demands".into(),
         Mismatch::Attributes => missing_attribute(engine, spec),
+        Mismatch::PodFields => {
+            let obstacles = pod_fields::obstacles(description, spec);
+            format!("refuses its pod fields: {}", obstacles.join(", "))
+        }
         Mismatch::NoImage => "has no image for jobs without `spec.run.image`".into(),
         Mismatch::Pod(PodObstacle::FilesInImage) => {
             "cannot collect files from an image's directory, so the job needs a `command`".into()

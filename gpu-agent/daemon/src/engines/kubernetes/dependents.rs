@@ -20,7 +20,9 @@ pub(super) const SECRET_PREFIX: &str = "spillway-enrolment-";
 pub(super) fn names_token(options: &PodOptions) -> bool {
     let volumes = options.volumes.iter().filter(|it| it.source == PodSource::Secret);
     let variables = options.variables.iter().filter(|it| it.source == PodSource::Secret);
-    let mut names = volumes.map(|it| &it.object).chain(variables.map(|it| &it.value));
+    let passed = super::passed::object_names(options, PodSource::Secret);
+    let mut names =
+        volumes.map(|it| &it.object).chain(variables.map(|it| &it.value)).chain(&passed);
     names.any(|name| name.starts_with(SECRET_PREFIX))
 }
 

@@ -25,6 +25,8 @@ use crate::attempt::exceeded_limit::exceeded;
 const WATCH_SPAN: Millis = Millis(300_000);
 /// The exit code after SIGKILL.
 const KILLED: i32 = 137;
+/// The exit code after SIGTERM.
+const TERMINATED: i32 = 143;
 /// How long the end of a deleted pod is kept.
 const RETENTION: Millis = Millis(300_000);
 /// The kubelet's messages for a pod that has exceeded its own limit of storage begin with these.
@@ -178,6 +180,9 @@ fn outcome_of(
     if is_deleted {
         return Some(Outcome::of(Ending::Lost, "its pod was deleted").by(Cause::Evicted));
     }
+    if let Some(outcome) = failed_check(pod) {
+        return Some(outcome);
+    }
     // The kubelet names the reason of an eviction only with the pod's final phase. Another container
     // can delay that phase for ever.
     let is_final = status.phase.as_deref() != Some("Running");
@@ -187,6 +192,31 @@ fn outcome_of(
         Ending::Lost,
         format!("its pod's container exited with code {}", exit.exit_code),
     ))
+}
+
+/// True if the cluster ends the whole pod.
+pub(super) fn is_disrupted(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    let mut conditions = status.conditions.iter().flatten();
+    conditions.any(|it| it.type_ == "DisruptionTarget" && it.status == "True")
+        || status.reason.is_some()
+        || pod.metadata.deletion_timestamp.is_some()
+}
+
+/// The end of a job's container that the kubelet has stopped for a probe or a hook. Its agent takes
+/// that for an eviction, after which the job would restart without a bound.
+pub(super) fn failed_check(pod: &Pod) -> Option<Outcome> {
+    let main = pod.spec.as_ref()?.containers.first()?;
+    let has_check = main.liveness_probe.is_some()
+        || main.startup_probe.is_some()
+        || main.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
+    let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
+    let exit = statuses.find(|it| it.name == main.name)?.state.as_ref()?.terminated.as_ref()?;
+    let is_stopped = exit.exit_code == TERMINATED
+        || exit.message.as_ref().is_some_and(|log| log.contains(super::pod::TERMINATION_TEXT));
+    let detail = "Kubernetes stopped its container, because a probe or a hook failed".into();
+    (has_check && is_stopped && !is_disrupted(pod))
+        .then(|| Outcome { detail, ..Outcome::exited(TERMINATED, 0) }.by(Cause::Exit))
 }
 
 fn ended_by_kubelet(reason: &str, message: &str) -> Outcome {

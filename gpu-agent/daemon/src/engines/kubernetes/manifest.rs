@@ -11,6 +11,7 @@ use specs::wire::engine::{PodRequest, RequestOrder, node_name_prefix};
 use super::defaults::{self, NOBODY};
 use super::install::PROGRAM;
 use super::options::KubernetesOptions;
+use super::passed::PassedFields;
 use super::pod::{ADDRESS_VARIABLE, MACHINE_VARIABLE, NAME_VARIABLE};
 use super::registry::ResolvedImage;
 use super::resources::{self, FixedResources};
@@ -78,7 +79,11 @@ impl Manifest<'_> {
             },
         });
         merge(&mut job, settings);
+        let template = &job["spec"]["template"]["spec"].clone();
         self.complete_pod(&mut job["spec"]["template"]["spec"], request);
+        let own_pods = json!({ "matchLabels": { REQUEST_LABEL: name } });
+        PassedFields { options: self.options, order: self.order, request, template, own_pods }
+            .add_to(&mut job["spec"]["template"]["spec"])?;
         self.add_defaults(&mut job["spec"], &name);
         if let Some(claim) = &self.options.shared_claim {
             shared_claim::mount(&mut job["spec"]["template"]["spec"], claim, &name);

@@ -100,14 +100,19 @@ impl JobNamespace {
         {
             return refusal(&error);
         }
-        let PreparedJob { job, admission } = match self.prepare(manifest).await {
+        let request = order.pod.as_deref();
+        let is_passing = request.is_some_and(|it| !it.options.passed.is_empty());
+        let PreparedJob { mut job, admission } = match self.prepare(manifest).await {
             Ok(prepared) => prepared,
+            Err(why) if is_passing => return Submission::Refused(Obstacle::Permanent, why),
             Err(why) => return Submission::Refused(Obstacle::Stalled, why),
         };
         match &admission {
             Err(ApiError::NoAnswer(_)) => return Submission::Unknown,
             Err(ApiError::Refused(status))
-                if obstacles::is_violation(status, order.shape.nodes) =>
+                if obstacles::is_violation(status, order.shape.nodes)
+                    || request
+                        .is_some_and(|it| obstacles::lacks_passed_object(&status.message, it)) =>
             {
                 let why = obstacles::without_subject(&status.message);
                 let detail = format!("the namespace {} refuses its pods: {why}", self.api.name);
@@ -122,6 +127,12 @@ impl JobNamespace {
         }
         if let Some(refusal) = self.recent.refusal(order, admission.is_ok()) {
             return refusal;
+        }
+        if order.shape.gpus_per_node.0 > 0
+            && request.is_some_and(|it| it.options.uses_nvidia_runtime)
+            && let Err(error) = self.add_nvidia_runtime(&mut job).await
+        {
+            return refusal(&error);
         }
         match Box::pin(self.create(&job, order.token.as_deref().unwrap_or_default())).await {
             Ok(()) => Submission::Accepted(format!("the Job {} is created", self.id(&job))),
@@ -161,6 +172,25 @@ impl JobNamespace {
             }
             manifest.is_restricted = true;
         }
+    }
+
+    /// Sets the runtime class `nvidia`, if the template names no class and the cluster admits it.
+    async fn add_nvidia_runtime(&self, job: &mut Job) -> Result<(), ApiError> {
+        let mut trial = dependents::trial_pod(job);
+        let Some(pod) = trial.spec.as_mut().filter(|pod| pod.runtime_class_name.is_none()) else {
+            return Ok(());
+        };
+        pod.runtime_class_name = Some("nvidia".into());
+        match self.api.dry_run(&*trial).await {
+            Err(ApiError::Refused(status))
+                if obstacles::of_refusal(&status, 1) != Obstacle::Limit => {}
+            // Quotas are the last step of admission.
+            Ok(()) | Err(ApiError::Refused(_)) => {
+                job.spec.get_or_insert_default().template.spec = trial.spec
+            }
+            Err(error @ (ApiError::Failed(_) | ApiError::NoAnswer(_))) => return Err(error),
+        }
+        Ok(())
     }
 
     async fn create(&mut self, job: &Job, token: &str) -> Result<(), ApiError> {

@@ -5,6 +5,7 @@
 
 use kube::core::Status;
 use specs::job::pod::PodSource;
+use specs::job::pod::passed::references;
 use specs::jobfile::kubernetes_quantity;
 use specs::wire::engine::{Obstacle, PodRequest};
 
@@ -22,6 +23,14 @@ const UNKNOWN_IMAGE: [&str; 7] = [
     "access to the resource is denied",
     "no match for platform",
     "no image found in",
+];
+
+/// The API server refuses a pod with these words if the object that a field names is missing.
+const MISSING_OBJECTS: [(&str, &str); 4] = [
+    ("serviceAccountName", "serviceaccount \"NAME\" not found"),
+    ("serviceAccount", "serviceaccount \"NAME\" not found"),
+    ("runtimeClassName", "RuntimeClass \"NAME\" not found"),
+    ("priorityClassName", "no PriorityClass with name NAME "),
 ];
 
 /// Classifies the refusal of an object of which the request needs `copies`.
@@ -78,7 +87,7 @@ pub(super) fn of_container(reason: &str, message: &str, request: &PodRequest) ->
     let is_image_at_fault = match reason {
         "InvalidImageName" => true,
         "ErrImagePull" | "ImagePullBackOff" => has_any(message, &UNKNOWN_IMAGE),
-        _ => message.contains("runAsNonRoot and image"),
+        _ => has_any(message, &["runAsNonRoot and image", "breaks non-root policy"]),
     };
     if (is_image_at_fault && !request.image.is_empty()) || lacks_object(message, request) {
         return Obstacle::Permanent;
@@ -98,7 +107,23 @@ pub(super) fn lacks_object(message: &str, request: &PodRequest) -> bool {
             && message.ends_with(&format!("/{}", variable.value));
         lacks_key || is_not_found(message, variable.source, &variable.value)
     });
-    in_volume || in_variable
+    in_volume || in_variable || lacks_passed_object(message, request)
+}
+
+/// The same for the objects that passed fields name, which admission may miss too.
+pub(super) fn lacks_passed_object(message: &str, request: &PodRequest) -> bool {
+    let passed = request.options.passed_value();
+    let lacks_item = message.contains("references non-existent")
+        && message.contains("volume \"spillway-passed-");
+    let lacks_reference = references(&passed).iter().any(|it| {
+        let lacks_key =
+            message.contains("couldn't find key ") && message.ends_with(&format!("/{}", it.name));
+        lacks_key || is_not_found(message, it.source, &it.name)
+    });
+    let lacks_class = MISSING_OBJECTS.iter().any(|(field, text)| {
+        passed[field].as_str().is_some_and(|name| message.contains(&text.replace("NAME", name)))
+    });
+    lacks_item || lacks_reference || lacks_class
 }
 
 fn is_not_found(message: &str, source: PodSource, name: &str) -> bool {

@@ -38,6 +38,7 @@ pub struct KubernetesOptions {
     pub per_gpu: Vec<AmountPerGpu>,
     pub cluster_domain: String,
     pub has_network_policies: bool,
+    pub allowed_pod_fields: Vec<String>,
 }
 
 /// An account with its sub-accounts: `ACCOUNT` of this site, `ACCOUNT@SITE` or `@SITE`.

@@ -12,6 +12,8 @@ use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions,
 pub(super) const ADDRESS_VARIABLE: &str = gang::POD_ADDRESS;
 pub(super) const MACHINE_VARIABLE: &str = gang::POD_MACHINE;
 pub(super) const NAME_VARIABLE: &str = "SPILLWAY_POD_NAME";
+/// The last line of an agent that has received SIGTERM.
+pub(super) const TERMINATION_TEXT: &str = "Kubernetes has ended this pod";
 
 /// # Errors
 /// This is not the pod of an engine, the agent cannot start, or Kubernetes has ended the pod.
@@ -46,7 +48,7 @@ pub async fn run_pod(
     temporary::run(env, options, terminated).await?;
     // The kubelet drops the reason of an eviction if the container exits with 0.
     if is_terminated.load(Ordering::Relaxed) {
-        return Err(Fault::new(FaultCode::Conflict, "Kubernetes has ended this pod"));
+        return Err(Fault::new(FaultCode::Conflict, TERMINATION_TEXT));
     }
     Ok(())
 }

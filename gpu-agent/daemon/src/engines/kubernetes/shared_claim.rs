@@ -13,6 +13,7 @@ use specs::wire::engine::{AllocationShape, DeliveryOrder, RequestOrder};
 
 use super::defaults::push;
 use super::options::KubernetesOptions;
+use super::passed;
 use crate::engines::delivery::DeliveryOptions;
 
 /// Selects the deliveries of one engine.
@@ -32,7 +33,10 @@ const RESTARTS_MAX: u32 = 6;
 /// True if a job asks for the claim, which has the files of all others.
 pub(super) fn is_named(claim: &str, order: &RequestOrder) -> bool {
     let mut volumes = order.pod.iter().flat_map(|pod| &pod.options.volumes);
-    volumes.any(|volume| volume.source == PodSource::Claim && volume.object == claim)
+    let mut passed =
+        order.pod.iter().flat_map(|pod| passed::object_names(&pod.options, PodSource::Claim));
+    passed.any(|name| name == claim)
+        || volumes.any(|volume| volume.source == PodSource::Claim && volume.object == claim)
 }
 
 /// True if a container of a template mounts the whole claim.
@@ -77,7 +81,8 @@ pub(super) fn order_of_delivery(order: &RequestOrder) -> RequestOrder {
     let shape = AllocationShape { nodes: 1, gpus_per_node: GpuCount::ZERO, ..order.shape };
     let mut order = RequestOrder { shape, ..order.clone() };
     if let Some(pod) = &mut order.pod {
-        pod.options = PodOptions::default();
+        let passed = passed::only_user(&pod.options.passed_value());
+        pod.options = PodOptions { passed, ..PodOptions::default() };
     }
     order
 }

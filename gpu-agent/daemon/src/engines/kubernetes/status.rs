@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
+use specs::job::pod::passed::added_containers;
 use specs::wire::engine::{AllocationPhase, Obstacle, PodRequest};
 
 use super::dependents::SECRET_PREFIX;
@@ -140,7 +141,7 @@ impl JobObjects<'_> {
         let events = if is_in_setup(pod) { self.events } else { &[] };
         let events = events.iter().filter(|event| event.involved_object.uid == pod.metadata.uid);
         let all = of_containers.chain(events.filter_map(|event| self.of_event(event)));
-        Some(all.max_by_key(JobCondition::severity)?.on(pod))
+        Some(all.chain(kept_by_sidecar(pod)).max_by_key(JobCondition::severity)?.on(pod))
     }
 
     fn of_scheduler(&self, pod: &Pod) -> Option<JobCondition> {
@@ -159,7 +160,12 @@ impl JobObjects<'_> {
         let reason = waiting.reason.as_deref().filter(|it| !PASSING_REASONS.contains(it))?;
         let message = waiting.message.as_deref().unwrap_or_default();
         let main = self.job.spec.as_ref()?.template.spec.as_ref()?.containers.first()?;
-        let obstacle = if container.name == main.name {
+        let passed = self.request.options.passed_value();
+        let is_passed = added_containers(&passed).any(|it| it["name"] == container.name);
+        if is_passed && reason == "CrashLoopBackOff" {
+            return None;
+        }
+        let obstacle = if container.name == main.name || is_passed {
             obstacles::of_container(reason, message, self.request)
         } else {
             Obstacle::Stalled
@@ -205,6 +211,17 @@ pub(super) fn is_in_setup(pod: &Pod) -> bool {
     machine(pod).is_some() && is_pending(pod) && !is_set_up
 }
 
+/// A Job does not end while a further container of its pod runs.
+fn kept_by_sidecar(pod: &Pod) -> Option<JobCondition> {
+    let [main, _, ..] = pod.spec.as_ref()?.containers.as_slice() else { return None };
+    let status = containers(pod).find(|it| it.name == main.name)?;
+    status.state.as_ref()?.terminated.as_ref().filter(|end| end.exit_code != 0)?;
+    Some(JobCondition::new(
+        Some(Obstacle::Stalled),
+        format!("has lost an agent: {}", failure(pod)?),
+    ))
+}
+
 fn is_suspended(job: &Job) -> bool {
     job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true))
 }
@@ -213,7 +230,7 @@ fn wanted_pods(job: &Job) -> usize {
     job.spec.as_ref().and_then(|spec| usize::try_from(spec.completions?).ok()).unwrap_or(1)
 }
 
-fn is_pending(pod: &Pod) -> bool {
+pub(super) fn is_pending(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
 }
 
@@ -221,7 +238,7 @@ fn machine(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let lists =
         pod.status.iter().flat_map(|it| [&it.init_container_statuses, &it.container_statuses]);
     lists.flatten().flatten()

@@ -65,7 +65,7 @@ impl Template {
 }
 
 /// People write `cpu: 2`, and the types of the API need a text.
-fn quote_quantities(value: &mut Value) {
+pub(super) fn quote_quantities(value: &mut Value) {
     if let Value::Array(items) = value {
         return items.iter_mut().for_each(quote_quantities);
     }
@@ -80,7 +80,7 @@ fn quote_quantities(value: &mut Value) {
 }
 
 /// The types of the API drop a misspelled field, which might be a security setting.
-fn unknown_field(written: &Value, understood: &Value) -> Option<String> {
+pub(super) fn unknown_field(written: &Value, understood: &Value) -> Option<String> {
     if let Value::Array(items) = written {
         let mut items = items.iter().enumerate();
         return items.find_map(|(nth, it)| {

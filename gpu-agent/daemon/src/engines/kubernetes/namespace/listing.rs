@@ -18,7 +18,7 @@ use crate::engines::kubernetes::advice::NamespaceNeed;
 use crate::engines::kubernetes::api::{ApiError, DELETION_SECONDS};
 use crate::engines::kubernetes::manifest::{ENGINE_LABEL, REQUEST_LABEL};
 use crate::engines::kubernetes::status::{self, JobCondition, JobObjects};
-use crate::engines::kubernetes::{dependents, obstacles};
+use crate::engines::kubernetes::{dependents, obstacles, startup};
 
 /// One listing makes at most this many dry runs.
 const TRIALS_MAX: usize = 16;
@@ -138,7 +138,9 @@ impl JobNamespace {
         let detail = format!("the Job {} {text}", self.id(job));
         let report = AllocationReport::new(order.request, state.phase, detail);
         let ends = self.ends.of(&self.api, &job.name_any(), pods);
-        Ok(AllocationReport { obstacle, machines, ends, ..report })
+        let mut report = AllocationReport { obstacle, machines, ends, ..report };
+        startup::complete(&mut report, request, pods, self.api.env.clock.wall());
+        Ok(report)
     }
 
     /// Without events, only time shows that an object of a volume is missing. A claim may take long.
