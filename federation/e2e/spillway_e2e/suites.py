@@ -90,6 +90,7 @@ SUITES = {
     "kubernetes-entry-points": isolated(
         Kind.UNITTEST, "kubernetes.test_entry_points", *KUBERNETES, *programs("skopeo docker-registry")
     ),
+    "kubernetes-names": isolated(Kind.UNITTEST, "kubernetes.test_names", *WORKLOADS),
     "kubernetes-exits": isolated(Kind.UNITTEST, "kubernetes.test_exits", *KUBERNETES),
     "kubernetes-delivery": isolated(Kind.UNITTEST, "kubernetes.test_delivery", *KUBERNETES),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
