@@ -278,6 +278,9 @@ pub(crate) fn judge(
         let reason = "spec.resources.gpus.count: 0 is not between 1 and 72";
         return refuse(alloc::format!("the job is not valid: {reason}"));
     }
+    if state.version >= ClusterVersion::WORKLOADS && !spec.passed_fields().is_empty() {
+        return refuse("a guest cannot pass pod fields".into());
+    }
     if let Err(error) = spec.check() {
         return refuse(alloc::format!("the job is not valid: {error}"));
     }
@@ -287,9 +290,6 @@ pub(crate) fn judge(
     }
     if let Some((name, _)) = residency::forbidden(state, &spec, &site.site, site.country) {
         return refuse(alloc::format!("its data set {name} may not be used at this site"));
-    }
-    if state.version >= ClusterVersion::WORKLOADS && !spec.passed_fields().is_empty() {
-        return refuse("a guest cannot pass pod fields".into());
     }
     if let Some(why) = body_defect(home, body, &spec) {
         return refuse(why);

@@ -92,7 +92,7 @@ pub(super) fn inherited(main: &Value) -> Value {
 }
 
 /// The passed fields of a delivery, which needs only the user that has written the job's files.
-pub(in crate::engines::kubernetes) fn only_user(fragment: &Value) -> String {
+pub(crate) fn only_user(fragment: &Value) -> String {
     let [user, group] = ["runAsUser", "runAsGroup"].map(|name| setting(fragment, name));
     if user.is_null() && group.is_null() {
         return String::new();
