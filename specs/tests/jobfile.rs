@@ -571,7 +571,7 @@ fn a_file_of_another_program_is_recognised_by_its_name() {
         (slurm, "a Slurm batch script", "federation job run"),
         ("#SBATCH --nodes=2\necho step: 1\n", "a Slurm batch script", "#!/bin/bash"),
         ("#!/bin/bash\npython train.py\n", "a script", "spec.run.command"),
-        (kubernetes, "a Kubernetes CronJob", "`batch/v1` Job"),
+        (kubernetes, "a Kubernetes CronJob", "federation job run"),
         (sky, "a SkyPilot task", "num_nodes"),
         (&later, "`spillway/v2` is not known", "write `spillway/v1`"),
         ("apiVersion: spillway/v1\nkind: Simulation\nspec: {sites: []}\n", "scenario", "simulate"),

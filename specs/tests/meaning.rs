@@ -271,7 +271,7 @@ fn files_of_other_programs_are_named() {
         (
             "k8s.yaml",
             "apiVersion: v1\nkind: ConfigMap\n---\napiVersion: batch/v1\nkind: Job\n",
-            "a Kubernetes file, not a file of Spillway; of Kubernetes objects",
+            "a Kubernetes file, not a file of Spillway; submit a Kubernetes workload",
         ),
         ("sky.yaml", "name: p\n---\nresources: {cpus: 2}\nrun: a\n", "a SkyPilot pipeline"),
         ("sky.yaml", "name: p\n---\nrun: a\n---\nrun: b\n", "a SkyPilot pipeline"),

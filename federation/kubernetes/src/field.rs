@@ -3,8 +3,13 @@
 use serde_json::Value;
 use specs::jobfile::{Path, Step};
 
+/// The beginnings and the ends of the placeholders of common tools and of tutorials.
+const PLACEHOLDERS: [[&str; 2]; 3] = [["${", "}"], ["{{", "}}"], ["<", ">"]];
+/// Longest text that counts as a placeholder.
+const PLACEHOLDER_BYTES_MAX: usize = 200;
+
 /// Where a field is, or would be, in a file.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Location {
     /// Counts the documents of the file, and the items of a `List`, from zero.
     pub(crate) document: usize,
@@ -33,6 +38,16 @@ impl<'a> Field<'a> {
     /// The field under several keys, as in `metadata.name`.
     pub(crate) fn at(&self, dotted: &str) -> Self {
         dotted.split('.').fold(self.clone(), |field, key| field.get(key))
+    }
+
+    /// The field at a path from this one.
+    pub(crate) fn follow(&self, steps: &[Step]) -> Self {
+        steps.iter().fold(self.clone(), |field, step| match step {
+            Step::Key(key) => field.get(key),
+            Step::Index(nth) => {
+                field.child(&field.value[nth], field.location.path.clone().index(*nth))
+            }
+        })
     }
 
     /// The items of a list; empty for any other value.
@@ -96,4 +111,18 @@ impl Location {
         let steps = self.path.steps().strip_prefix(outer.path.steps())?;
         (self.document == outer.document).then_some(steps)
     }
+}
+
+/// The part of a text that its user was meant to replace, such as `${IMAGE}` or `<project>`.
+pub(crate) fn placeholder(text: &str) -> Option<&str> {
+    let enclosed = PLACEHOLDERS.iter().find_map(|[open, close]| {
+        let rest = &text[text.find(open)?..];
+        Some(&rest[..rest.find(close)? + close.len()])
+    });
+    let found = enclosed.or_else(|| {
+        let rest = &text[text.find('$')?..];
+        let name = rest[1..].split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next()?;
+        name.starts_with(char::is_alphabetic).then(|| &rest[..=name.len()])
+    });
+    found.filter(|found| found.len() <= PLACEHOLDER_BYTES_MAX)
 }

@@ -14,10 +14,10 @@ pub(crate) struct Findings {
     pub(crate) notes: Vec<String>,
     pub(crate) home_fields: Vec<HomeLocation>,
     pub(crate) used_documents: BTreeSet<usize>,
-    handled: Vec<Location>,
+    pub(crate) handled: Vec<Location>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Problem {
     pub(crate) location: Location,
     pub(crate) reason: String,
@@ -25,7 +25,7 @@ pub(crate) struct Problem {
 }
 
 /// A field that keeps the job on a Kubernetes engine of its home.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HomeLocation {
     pub(crate) location: Location,
     pub(crate) permission: Option<String>,
@@ -98,9 +98,5 @@ impl Findings {
     /// Exempts a field of a pod, with everything in it, from the walk by the table.
     pub(crate) fn mark_handled(&mut self, field: &Field<'_>) {
         self.handled.push(field.location.clone());
-    }
-
-    pub(crate) fn is_handled(&self, field: &Field<'_>) -> bool {
-        self.handled.contains(&field.location)
     }
 }

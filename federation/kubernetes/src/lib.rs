@@ -1,38 +1,29 @@
 //! Reads Kubernetes workloads as jobs.
+//!
+//! ```text
+//!   text ─file─▶ documents ─workload─▶ pod templates ─pod─▶ Template ─conversion─▶ JobSpec
+//! ```
+//!
+//! No step stops at its first problem. Each reports to one collector, by the path of the field. The
+//! table in [`specs::job::pod::fields`] decides about the fields of a pod that are not translated.
+//!
+//! Deliberately absent: knowledge of a site. A field that needs an engine, or a permission of its
+//! operator, is listed as a [`HomeField`] and is not an error.
 
+mod conversion;
 mod field;
+mod file;
 mod findings;
+mod gang;
+mod metadata;
+mod objects;
 mod pod;
+mod reading;
+mod resources;
 mod template;
+#[cfg(test)]
+mod testing;
+mod workload;
 
-use specs::job::JobSpec;
-use specs::jobfile::JobFileError;
-
-/// The job in a file, and everything that there is to say about the file.
-#[derive(Debug, Clone, Default)]
-pub struct ManifestReading {
-    /// None if there is an error of either kind.
-    pub spec: Option<JobSpec>,
-    /// In the order of their lines.
-    pub errors: Vec<JobFileError>,
-    /// An error of the caller's conversion that the file's own values do not cause.
-    pub flag_error: Option<JobFileError>,
-    pub warnings: Vec<JobFileError>,
-    /// The fields that have no effect.
-    pub ignored: Vec<String>,
-    /// Sentences in lower case, such as the one that names the documents that are not needed.
-    pub notes: Vec<String>,
-    /// Filled even if there are errors.
-    pub home_fields: Vec<HomeField>,
-}
-
-/// A field that keeps the job on a Kubernetes engine of its home.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HomeField {
-    pub path: String,
-    pub line: usize,
-    /// What the operator must allow; none if the field is passed by default.
-    pub permission: Option<String>,
-    /// True for a reference to a Secret, for which a secret of the account can stand in.
-    pub is_secret: bool,
-}
+pub use file::is_manifest;
+pub use reading::{HomeField, ManifestReading, read};

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
 use specs::job::pod::gang::GangKind;
 use specs::jobfile::{RawPod, RawSpec};
 
@@ -43,30 +42,11 @@ pub(crate) struct Template {
     pub(crate) labels: BTreeMap<String, String>,
     /// The field from which a field of the job file comes, by the path of the latter.
     pub(crate) origins: BTreeMap<String, Location>,
-    /// The parts of which `options.passed` is made once the pod is read.
-    pub(crate) passed: Vec<PassedField>,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct PassedField {
-    pub(crate) location: Location,
-    pub(crate) value: Value,
 }
 
 impl Template {
     /// Has errors at or under `job_path`, such as `spec.array.count`, reported at `field`.
     pub(crate) fn set_origin(&mut self, job_path: &str, field: &Field<'_>) {
         self.origins.insert(job_path.into(), field.location.clone());
-    }
-
-    /// Passes a field of the pod's `spec`, at any depth, or an item of one of its lists. The walk by
-    /// the table then checks it and lists it among the fields that keep the job at home.
-    pub(crate) fn pass(&mut self, field: &Field<'_>) {
-        self.pass_as(field, field.value.clone());
-    }
-
-    /// As [`Self::pass`], with another value in the field's place.
-    pub(crate) fn pass_as(&mut self, field: &Field<'_>, value: Value) {
-        self.passed.push(PassedField { location: field.location.clone(), value });
     }
 }

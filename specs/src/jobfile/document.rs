@@ -67,7 +67,7 @@ impl Tree {
     }
 
     /// The whole number that a number with a point stands for.
-    fn whole(&self) -> Option<u64> {
+    pub(super) fn whole(&self) -> Option<u64> {
         let Kind::Float(value) = self.kind else { return None };
         let text = format!("{value}");
         text.parse().ok().filter(|_| (0.0..=WHOLE_MAX).contains(&value))
@@ -150,18 +150,11 @@ pub(super) struct Details {
     pub(super) at: Option<Position>,
     pub(super) reason: String,
     pub(super) hint: String,
-    pub(super) known_fields: Option<&'static [&'static str]>,
 }
 
 impl TreeError {
     fn new(reason: String, hint: String) -> Self {
-        Self(Box::new(Details {
-            path: Path::default(),
-            at: None,
-            reason,
-            hint,
-            known_fields: None,
-        }))
+        Self(Box::new(Details { path: Path::default(), at: None, reason, hint }))
     }
 
     pub(super) fn into_details(self) -> Details {
@@ -227,9 +220,7 @@ impl de::Error for TreeError {
                 }
                 _ => format!("known here: {}", known.join(", ")),
             };
-        let mut error = Self::new("is not a known field".to_owned(), hint);
-        error.0.known_fields = Some(known);
-        error
+        Self::new("is not a known field".to_owned(), hint)
     }
 }
 

@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 use core::fmt;
 
 /// Where in a job file: `spec.run.command[1]`.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Path(Vec<Step>);
 
 /// One step of a [`Path`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     /// Into a mapping, by name.
     Key(String),
@@ -90,25 +90,18 @@ pub struct JobFileError {
     reason: String,
     hint: String,
     place: Option<Box<Place>>,
-    /// For an unknown field, the fields that are known in its place.
-    pub(super) known_fields: Option<&'static [&'static str]>,
 }
 
 impl JobFileError {
     #[must_use]
     pub fn new(path: Path, reason: impl Into<String>) -> Self {
-        Self { path, reason: reason.into(), hint: String::new(), place: None, known_fields: None }
+        Self { path, reason: reason.into(), hint: String::new(), place: None }
     }
 
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
-    }
-
-    #[cfg(feature = "files")]
-    pub(super) fn with_reason(self, reason: &str) -> Self {
-        Self { reason: reason.into(), ..self }
     }
 
     /// Which field; the root if the text could not be read at all.
@@ -134,8 +127,8 @@ impl JobFileError {
         self.place.as_deref()
     }
 
-    #[cfg(feature = "files")]
-    pub(super) fn with_place(mut self, place: Place) -> Self {
+    #[must_use]
+    pub fn with_place(mut self, place: Place) -> Self {
         self.place = Some(Box::new(place));
         self
     }

@@ -33,7 +33,7 @@ const BATCH: &[(&str, &str, &str)] = &[
 const SCRIPT_HINT: &str = "write the script below `spec.run.command: |`";
 const BATCH_HINT: &str = "write the script below `spec.run.command: |`, with `spec.run.startsOn: first` if it is to run \
                           on the first of several nodes only";
-const KUBERNETES_HINT: &str = "of Kubernetes objects, only a `batch/v1` Job in a file of its own is accepted; create the others with `kubectl`";
+const KUBERNETES_HINT: &str = "submit a Kubernetes workload with `federation job run`";
 const SKYPILOT_HINT: &str = "write `num_nodes` as `spec.replicas.nodes`, `accelerators: H100:8` as \
                              `spec.resources.gpus: {model: h100, count: 8}`, and `setup` and `run` below \
                              `spec.run.command: |`, after a line `#!/bin/bash`";

@@ -25,9 +25,9 @@ mod foreign_formats;
 mod gpu_model;
 #[cfg(feature = "files")]
 mod hints;
-#[cfg(feature = "files")]
-mod kubernetes;
 mod kubernetes_quantity;
+#[cfg(feature = "files")]
+mod manifest;
 mod node_requirements;
 #[cfg(feature = "files")]
 mod parse;
@@ -54,11 +54,11 @@ pub use convert::{API_VERSION, KIND};
 pub use error::{JobFileError, Path, Place, Step};
 #[cfg(feature = "files")]
 pub use foreign_formats::batch_directive;
-#[cfg(feature = "files")]
-pub use kubernetes::ignored_fields;
 pub use kubernetes_quantity::{
     in_thousandths as kubernetes_thousandths, in_units as kubernetes_quantity,
 };
+#[cfg(feature = "files")]
+pub use manifest::ManifestDocument;
 #[cfg(feature = "files")]
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]

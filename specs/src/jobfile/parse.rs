@@ -17,7 +17,7 @@ use super::document::{CURLY, Key, Kind, Position, Tree};
 use super::error::{JobFileError, Path, Place};
 use super::raw::RawJobFile;
 use super::syntax_errors::{self, Complaint};
-use super::{blank, foreign_formats, kubernetes, pitfalls};
+use super::{blank, foreign_formats, pitfalls};
 use crate::job::JobSpec;
 use crate::text::{is_markdown_fence, plain};
 
@@ -57,7 +57,7 @@ pub fn read(text: &str, format: Format, file_name: &str) -> Result<JobSpec, JobF
     read_job(text, format, file_name, JobSpec::try_from)
 }
 
-/// Reads a job file or a Kubernetes Job, and converts it with `meant`.
+/// Reads a job file, and converts it with `meant`.
 ///
 /// # Errors
 /// As [`read_as`].
@@ -67,9 +67,6 @@ pub fn read_job(
     file_name: &str,
     meant: impl FnOnce(RawJobFile) -> Result<JobSpec, JobFileError>,
 ) -> Result<JobSpec, JobFileError> {
-    if kubernetes::is_job(text, format) {
-        return kubernetes::read(text, format, file_name, meant);
-    }
     read_as(text, format, file_name, KIND, meant)
 }
 
@@ -136,47 +133,57 @@ fn read_tree<R: DeserializeOwned, T>(
     check: impl FnOnce(&Tree) -> Result<(), JobFileError>,
     meant: impl FnOnce(R) -> Result<T, JobFileError>,
 ) -> Result<T, JobFileError> {
-    let placed = |error: JobFileError, at: Position| {
-        let place = place(text, file_name, at);
-        match lookalike(&place.source_line) {
-            Some(hint) => error.with_hint(hint).with_place(place),
-            None => error.with_place(place),
-        }
-    };
-    if text.len() > FILE_BYTES_MAX {
-        let reason =
-            format!("such a file is at most {FILE_BYTES_MAX} bytes, this is {}", text.len());
-        return Err(JobFileError::new(Path::default(), reason));
-    }
-    let tree = parse(text, format).map_err(|((reason, hint), at)| {
-        if let Some((error, at)) = pasting_mistake(text, at) {
-            return placed(error, at);
-        }
-        if let Some(error) = foreign_formats::script(text) {
-            return placed(error, Position::START);
-        }
-        let error = JobFileError::new(Path::default(), reason).with_hint(hint);
-        placed(error, at.unwrap_or(Position::START))
-    })?;
+    check_length(text)?;
+    let tree = parse(text, format).map_err(|error| syntax_error(text, file_name, error))?;
     if let Some(at) = tree.curly_command() {
         let error =
             JobFileError::new(Path::default(), "the quotes around this command are part of it");
-        return Err(placed(error, at));
+        return Err(placed(error, text, file_name, at));
     }
     check(&tree).map_err(|error| {
         let at = tree.find(error.path());
-        placed(error, at)
+        placed(error, text, file_name, at)
     })?;
     let raw = R::deserialize(tree.clone()).map_err(|error| {
         let details = error.into_details();
-        let mut error = JobFileError::new(details.path, details.reason).with_hint(details.hint);
-        error.known_fields = details.known_fields;
-        placed(error, details.at.unwrap_or(Position::START))
+        let error = JobFileError::new(details.path, details.reason).with_hint(details.hint);
+        placed(error, text, file_name, details.at.unwrap_or(Position::START))
     })?;
     meant(raw).map_err(|error| {
         let at = tree.find(error.path());
-        placed(error, at)
+        placed(error, text, file_name, at)
     })
+}
+
+fn placed(error: JobFileError, text: &str, file_name: &str, at: Position) -> JobFileError {
+    let place = place(text, file_name, at);
+    match lookalike(&place.source_line) {
+        Some(hint) => error.with_hint(hint).with_place(place),
+        None => error.with_place(place),
+    }
+}
+
+pub(super) fn check_length(text: &str) -> Result<(), JobFileError> {
+    if text.len() <= FILE_BYTES_MAX {
+        return Ok(());
+    }
+    let reason = format!("such a file is at most {FILE_BYTES_MAX} bytes, this is {}", text.len());
+    Err(JobFileError::new(Path::default(), reason))
+}
+
+pub(super) fn syntax_error(
+    text: &str,
+    file_name: &str,
+    ((reason, hint), at): Unreadable,
+) -> JobFileError {
+    if let Some((error, at)) = pasting_mistake(text, at) {
+        return placed(error, text, file_name, at);
+    }
+    if let Some(error) = foreign_formats::script(text) {
+        return placed(error, text, file_name, Position::START);
+    }
+    let error = JobFileError::new(Path::default(), reason).with_hint(hint);
+    placed(error, text, file_name, at.unwrap_or(Position::START))
 }
 
 /// The cause of a syntax error in a text that was copied from a web page or a chat. Parsers report it
@@ -225,12 +232,8 @@ fn lookalike(line: &str) -> Option<String> {
 pub(super) fn parse(text: &str, format: Format) -> Result<Tree, Unreadable> {
     let tree = match format {
         Format::Toml => return toml(text),
-        Format::Yaml => yaml(text, false),
+        Format::Yaml => yaml(text),
     };
-    // Kubernetes reads a number with a leading zero, such as a file mode, as octal.
-    if tree.as_ref().is_ok_and(kubernetes::has_header) {
-        return yaml(text, true);
-    }
     if tree.as_ref().is_ok_and(|tree| tree.has("apiVersion")) {
         return tree;
     }
@@ -250,17 +253,26 @@ pub(super) fn place(text: &str, file_name: &str, at: Position) -> Place {
 
 type Unreadable = (Complaint, Option<Position>);
 
-fn yaml(text: &str, has_octal: bool) -> Result<Tree, Unreadable> {
-    let options = serde_saphyr::options! {
+pub(super) fn yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! {
         strict_booleans: true,
-        legacy_octal_numbers: has_octal,
         with_snippet: false,
         budget: serde_saphyr::budget! { max_depth: DEPTH_MAX, max_nodes: VALUES_MAX },
-    };
-    // Empty documents are skipped, because many files end with `---`.
+    }
+}
+
+/// Empty documents are skipped, because many files end with `---`.
+pub(super) fn yaml_documents(
+    text: &str,
+    options: serde_saphyr::Options,
+) -> Result<Vec<Tree>, Unreadable> {
     let documents: Vec<Spanned<YamlNode>> = serde_saphyr::from_multiple_with_options(text, options)
         .map_err(|error| (syntax_errors::yaml(&error), error.location().map(position)))?;
-    let documents: Vec<Tree> = documents.into_iter().map(Tree::from).collect();
+    Ok(documents.into_iter().map(Tree::from).collect())
+}
+
+fn yaml(text: &str) -> Result<Tree, Unreadable> {
+    let documents = yaml_documents(text, yaml_options())?;
     if let Some(complaint) = foreign_formats::several_documents(&documents) {
         return Err((complaint, Some(Position::START)));
     }
@@ -358,7 +370,7 @@ impl<'de> Visitor<'de> for YamlVisitor {
     }
 }
 
-fn toml(text: &str) -> Result<Tree, Unreadable> {
+pub(super) fn toml(text: &str) -> Result<Tree, Unreadable> {
     let lines = Lines::new(text);
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map(|span| lines.position(span.start));

@@ -91,7 +91,7 @@ pub fn read(
     now: Timestamp,
 ) -> Result<JobReading, ReadError> {
     let JobSource { name, path, text, arguments } = source;
-    if !script::is_script(text, name) {
+    if !script::is_script(text, name) || federation_kubernetes::is_manifest(text) {
         if !arguments.is_empty() {
             let message = format!("{name} is not a script, so it takes no arguments");
             return Err(invalid_setting(message, "a script begins with `#!`"));
@@ -125,6 +125,12 @@ pub fn read_job_file(
     name: &str,
     settings: &impl ClientSettings,
 ) -> Result<JobReading, ReadError> {
+    if federation_kubernetes::is_manifest(text) {
+        let read = federation_kubernetes::read(text, name, |file| settings.convert_file(file));
+        let error = read.errors.into_iter().next().or(read.flag_error);
+        let converted = read.spec.ok_or_else(|| error.expect("a file without a job has an error"));
+        return Ok(reading(complete(converted, settings)?, remark(&read.ignored), Vec::new()));
+    }
     let format = Format::of(name);
     let converted = jobfile::read_job(text, format, name, |file| settings.convert_file(file));
     let spec = complete(converted, settings)?;
@@ -134,7 +140,7 @@ pub fn read_job_file(
         message: format!("`{}`: {}", warning.path(), warning.reason()),
         hint: warning.hint().to_owned(),
     });
-    Ok(reading(spec, remark(&jobfile::ignored_fields(text, format)), warnings.collect()))
+    Ok(reading(spec, String::new(), warnings.collect()))
 }
 
 /// The job that runs `command`.

@@ -1,0 +1,99 @@
+//! Applies the table of pod fields to what the other steps have not translated.
+
+use serde_json::Value;
+use specs::job::pod::fields::{FieldFate, FieldGroup, JOB_CONTAINER, POD, PodField, split};
+use specs::jobfile::Step;
+
+use crate::field::{Field, Location, placeholder};
+use crate::findings::Findings;
+use crate::template::{Pod, Template};
+
+/// The fields in which a text such as `${NAME}` may be meant for a program.
+const FREE_TEXTS: [&str; 5] = ["args", "command", "value", "httpGet", "volumeAttributes"];
+/// The fields of a workload that are often written into its pod template.
+const WORKLOAD_FIELDS: [&str; 5] =
+    ["backoffLimit", "completions", "parallelism", "replicas", "ttlSecondsAfterFinished"];
+
+pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
+    let mut rest = pod.spec.value.clone();
+    for location in &findings.handled {
+        remove(&mut rest, pod, location);
+    }
+    let containers = pod.spec.get("containers").items();
+    let main = containers.iter().position(|it| it.location == pod.container.location);
+    let split = split(&rest, main.unwrap_or(0));
+    template.options.passed = split.passed;
+    template.options.nvidia_runtime = split.uses_nvidia_runtime.then_some(true);
+    for PodField { path, fate } in split.fields {
+        let field = pod.spec.follow(path.steps());
+        match fate {
+            FieldFate::Passed => pass(&field, None, findings),
+            FieldFate::NeedsPermission(name) => pass(&field, Some(name), findings),
+            FieldFate::Ignored => findings.ignore_as(last_key(path.steps())),
+            FieldFate::Refused(reason) => match right_place(path.steps()) {
+                Some(hint) => findings.error(&field, "is in the wrong place", hint),
+                None => findings.error(&field, reason, ""),
+            },
+        }
+    }
+}
+
+/// Sets a field to null in a copy of the pod's `spec`, so that lists keep their indexes.
+fn remove(copy: &mut Value, pod: &Pod<'_>, location: &Location) {
+    let Some(steps) = location.steps_from(&pod.spec.location) else { return };
+    let found = steps.iter().try_fold(copy, |parent, step| match step {
+        Step::Key(key) => parent.get_mut(key),
+        Step::Index(nth) => parent.get_mut(nth),
+    });
+    if let Some(found) = found {
+        *found = Value::Null;
+    }
+}
+
+fn pass(field: &Field<'_>, permission: Option<&str>, findings: &mut Findings) {
+    findings.keep_home(field, permission);
+    refuse_placeholders(field, findings);
+}
+
+/// Kubernetes would refuse such a value only when the job is about to start.
+fn refuse_placeholders(field: &Field<'_>, findings: &mut Findings) {
+    if FREE_TEXTS.contains(&field.key()) {
+        return;
+    }
+    if placeholder(field.as_str()).is_some() {
+        findings.error(field, "has a placeholder", "");
+    }
+    for part in [field.items(), field.entries()].concat() {
+        refuse_placeholders(&part, findings);
+    }
+}
+
+fn last_key(steps: &[Step]) -> &str {
+    let key = steps.iter().rev().find_map(|step| match step {
+        Step::Key(key) => Some(key.as_str()),
+        Step::Index(_) => None,
+    });
+    key.unwrap_or_default()
+}
+
+/// The hint for a field that is indented too far, or not far enough.
+fn right_place(steps: &[Step]) -> Option<&'static str> {
+    match steps {
+        [Step::Key(key)] if WORKLOAD_FIELDS.contains(&key.as_str()) => {
+            Some("it is a field of the workload, beside `template`")
+        }
+        [Step::Key(key)] if has_row(&JOB_CONTAINER, key) && !has_row(&POD, key) => {
+            Some("it is a field of a container, beside `image`")
+        }
+        [Step::Key(list), Step::Index(_), Step::Key(key)]
+            if list == "containers" && has_row(&POD, key) && !has_row(&JOB_CONTAINER, key) =>
+        {
+            Some("it is a field of the pod, beside `containers`")
+        }
+        _ => None,
+    }
+}
+
+fn has_row(group: &FieldGroup, key: &str) -> bool {
+    group.rows_of(key).next().is_some()
+}
