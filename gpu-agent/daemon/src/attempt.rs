@@ -13,6 +13,7 @@ pub(crate) mod isolation;
 pub(crate) mod job_calls;
 pub(crate) mod job_files;
 pub(crate) mod mount_wait;
+pub(crate) mod mpi_job;
 pub(crate) mod namespace;
 pub(crate) mod pod_hosts;
 pub(crate) mod pod_options;

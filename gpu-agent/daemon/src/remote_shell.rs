@@ -1,6 +1,6 @@
 //! The remote shell of a gang: a program with the interface of `ssh HOST COMMAND`, which `mpirun`
 //! uses to start its daemons. Decision 0048 describes the protocol and its failures.
-//! Under the names of Slurm's commands, it serves batch scripts.
+//! Under the names of Slurm's commands, it serves batch scripts. As `ssh`, it serves MPIJobs.
 //!
 //! ```text
 //!   mpirun ─▶ spillway-rsh ──Unix socket──▶ own supervisor: hosts, port, gang key
@@ -35,6 +35,7 @@ use std::path::Path;
 use fabric_quic::env::Env;
 use federation_slurm::commands;
 
+use crate::attempt::mpi_job::SSH;
 use crate::attempt::slurm_commands::{NAME_OPTION, slurm_names};
 pub use client::FAILURE;
 pub(crate) use server::RemoteShellServer;
@@ -50,7 +51,7 @@ const SLURM_FAILURE: u8 = 1;
 /// The name of the command that the program acts as, if it was started under that path.
 #[must_use]
 pub fn program_name(path: &Path) -> Option<&'static str> {
-    slurm_names().chain([PROGRAM]).find(|name| path.ends_with(name))
+    slurm_names().chain([PROGRAM, SSH]).find(|name| path.ends_with(name))
 }
 
 fn given_name(argument: &OsStr) -> Option<&'static str> {
@@ -64,6 +65,7 @@ pub fn run(env: &Env, name: &str, arguments: impl Iterator<Item = OsString>) -> 
     let name = given.as_deref().and_then(given_name).unwrap_or(name);
     let (ended, failure) = match name {
         "srun" => (Ok(srun::run(env, arguments)), SLURM_FAILURE),
+        SSH => (client::run_as_ssh(env, arguments.collect()), FAILURE),
         _ if commands::NAMES.contains(&name) => {
             (site_commands::run(env, name, arguments), SLURM_FAILURE)
         }

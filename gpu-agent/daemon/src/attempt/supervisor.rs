@@ -48,6 +48,7 @@ mod disk_full;
 mod environment;
 mod image_wait;
 mod launcher_files;
+mod mpi_launcher;
 mod output_copy;
 mod output_drain;
 mod output_limit;

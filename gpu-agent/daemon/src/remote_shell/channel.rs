@@ -15,6 +15,7 @@ use federation_slurm::step::{StepDemand, StepGrant, StepJob};
 use specs::codec::{Blob, Message};
 use specs::job::batch_script::BatchScript;
 use specs::job::host_list;
+use specs::job::pod::gang::PodGang;
 use specs::unit::Millis;
 
 use crate::attempt::isolation::entry::ProcessSettings;
@@ -40,6 +41,8 @@ specs::message! {
         660 => script: Option<BatchScript>,
         /// The names of the task's variables that the submitter has set.
         661 => submitted_names: Vec<String>,
+        /// It has the host names of a distributed Kubernetes workload.
+        850 => pod_gang: Option<PodGang>,
     }
 
     pub struct Variable {

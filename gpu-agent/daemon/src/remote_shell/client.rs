@@ -5,7 +5,9 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use specs::codec::Blob;
 use specs::job::host_list;
+use specs::job::pod::gang::PodGang;
 
 use super::PATH_VARIABLE;
 use super::channel::{
@@ -20,6 +23,7 @@ use super::channel::{
     Variable,
 };
 use crate::attempt::files::Attempts;
+use crate::attempt::mpi_job::{COMMAND_FOLDER, SSH};
 use crate::attempt::process_table::{DIRECTORY_MARK, LEASE_MARK};
 use crate::attempt::protocol::Inbox;
 
@@ -48,6 +52,24 @@ pub(super) fn run(env: &Env, arguments: impl Iterator<Item = OsString>) -> Resul
     let input = thread::Builder::new().name("input".into());
     input.spawn(move || send_input(sender, reads_stdin)).map_err(|error| error.to_string())?;
     copy_output(receiver, &host, io::stdout())
+}
+
+/// The `ssh` of an MPIJob. It leaves hosts outside the job to the image's own program.
+pub(super) fn run_as_ssh(env: &Env, arguments: Vec<OsString>) -> Result<u8, String> {
+    let mut completed = arguments.clone();
+    // Without a command, `ssh` starts a shell that reads its input.
+    if Invocation::parse(arguments.iter().cloned()).is_none() {
+        completed.push("sh".into());
+    }
+    let known = Invocation::parse(completed.iter().cloned()).zip(request_access());
+    let is_own = known.is_some_and(|(it, access)| Target::find(access, &it.host).is_ok());
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::env::split_paths(&path).filter(|it| it != Path::new(COMMAND_FOLDER));
+    let program = folders.map(|folder| folder.join(SSH)).find(|it| it.is_file());
+    match program.filter(|_| !is_own) {
+        Some(program) => Err(Command::new(program).args(arguments).exec().to_string()),
+        None => run(env, completed.into_iter()),
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -171,7 +193,18 @@ impl Target {
 /// The rank of the job's node that has this name. `hosts` are the addresses of all.
 pub(super) fn rank_in(access: &GangAccess, hosts: &[String], host: &str) -> Option<u32> {
     let own = hosts.get(access.own_rank as usize).filter(|_| is_this_machine(host));
-    rank_of(hosts, host).or_else(|| rank_of(hosts, own?))
+    rank_of(hosts, host)
+        .or_else(|| rank_of_pod(access.pod_gang.as_ref()?, hosts, host))
+        .or_else(|| rank_of(hosts, own?))
+}
+
+/// Accepts any domain, because the name of the Service differs between the operator's releases.
+fn rank_of_pod(gang: &PodGang, hosts: &[String], host: &str) -> Option<u32> {
+    let dotted = format!("{host}.");
+    if gang.first_services.iter().any(|name| dotted.starts_with(&format!("{name}."))) {
+        return Some(0);
+    }
+    (0..).take(hosts.len()).find(|rank| dotted.starts_with(&format!("{}.", gang.host_name(*rank))))
 }
 
 fn is_this_machine(host: &str) -> bool {

@@ -70,6 +70,7 @@ impl RemoteShellServer {
             hosts: launch.hosts.clone(),
             port: launch.master_port.saturating_add(launch.ports),
             key: launch.gang_key.clone(),
+            pod_gang: context.pod_gang.clone(),
             own_rank: launch.node_rank,
             task_variables: context
                 .task

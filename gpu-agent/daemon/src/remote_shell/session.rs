@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
+use specs::job::pod::gang::{GangKind, PodGang};
 
 use super::PATH_VARIABLE;
 use super::channel::{
@@ -23,6 +24,7 @@ use super::channel::{
 use super::step_processes::StepProcesses;
 use crate::attempt::isolation::step_containers::StepContainers;
 use crate::attempt::job_calls::JobCallRelay;
+use crate::attempt::mpi_job::ROLE_VARIABLE;
 use crate::attempt::process_table::Marks;
 use crate::attempt::session_children::SessionChildren;
 use crate::attempt::task_context::TaskContext;
@@ -41,6 +43,8 @@ pub(crate) struct CommandContext {
     pub(crate) containers: StepContainers,
     /// Present if a Slurm cluster may start tasks of the attempt.
     pub(crate) slurm_marks: Option<Marks>,
+    /// Present for a distributed Kubernetes workload.
+    pub(crate) pod_gang: Option<PodGang>,
 }
 
 impl CommandContext {
@@ -49,6 +53,9 @@ impl CommandContext {
         command.arg("-c").arg(self.localize(&request.line.0, request)).process_group(0);
         for Variable { name, value } in &request.variables {
             command.env(OsStr::from_bytes(&name.0), self.localize(&value.0, request));
+        }
+        if self.pod_gang.as_ref().is_some_and(|gang| gang.kind == GangKind::Mpi) {
+            command.env(ROLE_VARIABLE, "worker");
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command

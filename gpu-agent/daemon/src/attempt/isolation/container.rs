@@ -40,6 +40,7 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::thread::move_into_link_name_space;
 use specs::job::container::ContainerSpec;
 use specs::job::files::WORK_FOLDER;
+use specs::job::pod::mpi::MPI_FOLDER;
 use specs::wire::agent::Cause;
 
 use super::cgroup::AttemptCgroups;
@@ -50,6 +51,7 @@ use super::mounts::show_attempt_files;
 use super::user::JobUser;
 use crate::attempt::files::{self, Attempts, ContainerRecord};
 use crate::attempt::image::store::{HeldImage, StoredImage};
+use crate::attempt::mpi_job::MpiJob;
 use crate::attempt::pod_hosts::PodHosts;
 use crate::attempt::protocol::{Assignment, ContainerPlan, IsolationPlan};
 use crate::attempt::refusal::Refusal;
@@ -149,6 +151,7 @@ impl ContainerBuilder<'_> {
         let volumes = self.assignment.launch.spec.pod.iter().flat_map(|pod| &pod.volumes);
         job_mounts::add_empty_directories(&mut mounts, volumes, self.private)?;
         mounts.extend(self.stage_secrets(&stage, has_map)?);
+        mounts.extend(self.stage_mpi_files(&stage)?);
         let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
         let created =
@@ -291,6 +294,14 @@ impl ContainerBuilder<'_> {
             target: secrets::SANDBOX_FOLDER.into(),
             kind: FileKind::Directory,
         }))
+    }
+
+    fn stage_mpi_files(&self, stage: &Stage) -> io::Result<Option<JobMount>> {
+        let Some(job) = MpiJob::of(self.assignment) else { return Ok(None) };
+        let folder = stage.directory("mpi")?;
+        job.write_files(&folder, &self.attempts.path(self.assignment.lease))?;
+        let tree = MountTree::of_path(&folder)?.restrict(true)?;
+        Ok(Some(JobMount { tree, target: MPI_FOLDER.into(), kind: FileKind::Directory }))
     }
 
     /// The attempt's files come last, so that no mount of the job covers them.

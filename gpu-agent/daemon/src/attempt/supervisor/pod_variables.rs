@@ -55,6 +55,7 @@ pub(super) fn complete(
     environment: &Environment<'_>,
     task: &mut BTreeMap<OsString, OsString>,
     command: &mut [String],
+    worker_setup: &mut [String],
 ) -> Result<(), Refusal> {
     let assignment = environment.assignment;
     let Some(pod) = assignment.pod.as_deref() else { return Ok(()) };
@@ -65,7 +66,7 @@ pub(super) fn complete(
     let hosts = PodHosts::of(assignment);
     variables.set_all(hosts.as_ref());
     // The image's entry point precedes these words.
-    for word in command.iter_mut().rev().take(spec.command.len()) {
+    for word in command.iter_mut().rev().take(spec.command.len()).chain(worker_setup) {
         *word = variables.expanded(word);
     }
     if variables.added_bytes.get() > EXPANDED_BYTES_MAX {

@@ -19,12 +19,14 @@ use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
 use crate::attempt::isolation::step_containers::StepContainers;
 use crate::attempt::job_calls::JobCallRelay;
+use crate::attempt::mpi_job::MpiJob;
 use crate::attempt::protocol::Assignment;
 use crate::attempt::refusal::Refusal;
 use crate::attempt::secrets;
 use crate::attempt::slurm_tasks;
 use crate::attempt::supervisor::environment::Environment;
 use crate::attempt::supervisor::launcher_files::LauncherFiles;
+use crate::attempt::supervisor::mpi_launcher;
 use crate::attempt::supervisor::output_copy::OutputCopy;
 use crate::attempt::supervisor::output_drain::OutputDrain;
 use crate::attempt::supervisor::output_pipes::OutputPipes;
@@ -164,6 +166,7 @@ fn command_context(
         stderr: open_log(attempts, assignment.lease, 0, LogStream::Stderr)?,
         calls: JobCallRelay::new(attempts, assignment, first),
         containers: StepContainers::new(env, attempts, assignment, sandbox),
+        pod_gang: assignment.pod.as_ref().and_then(|pod| pod.gang.clone()),
         slurm_marks: slurm_tasks::marks(attempts, assignment),
     })
 }
@@ -180,7 +183,10 @@ impl TaskSetup {
         let container = environment.sandbox.and_then(Sandbox::container);
         let mut command = container.map_or(own, |it| &it.command).clone();
         let mut env = environment.of_task(rank);
-        pod_variables::complete(environment, &mut env, &mut command)?;
+        let mpi = MpiJob::of(environment.assignment);
+        let mut worker_setup = mpi.map(|it| it.options.worker_setup.clone()).unwrap_or_default();
+        pod_variables::complete(environment, &mut env, &mut command, &mut worker_setup)?;
+        mpi_launcher::complete(environment, &mut env, &mut command, &worker_setup)?;
         let sandbox = environment.sandbox.map(Sandbox::entry);
         let context = Arc::new(TaskContext { env, workdir: workdir.to_owned(), sandbox });
         Ok(Self { command, context })

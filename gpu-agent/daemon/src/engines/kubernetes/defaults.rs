@@ -1,6 +1,7 @@
 //! The settings that a pod gets unless its template or its job has others.
 
 use serde_json::{Value, json};
+use specs::job::pod::mpi::MPI_FOLDER;
 
 /// The user `nobody`.
 pub(super) const NOBODY: u32 = 65_534;
@@ -44,6 +45,16 @@ pub(super) fn add_shared_memory(pod: &mut Value) {
     push(&mut pod["containers"][0]["volumeMounts"], mount);
     let volume = json!({ "name": SHARED_MEMORY_VOLUME, "emptyDir": { "medium": "Memory" } });
     push(&mut pod["volumes"], volume);
+}
+
+/// The agent writes the host file of an MPIJob, also without root or with a read-only root.
+pub(super) fn add_mpi_folder(pod: &mut Value) {
+    let name = "spillway-mpi";
+    push(
+        &mut pod["containers"][0]["volumeMounts"],
+        json!({ "name": name, "mountPath": MPI_FOLDER }),
+    );
+    push(&mut pod["volumes"], json!({ "name": name, "emptyDir": {} }));
 }
 
 /// Lets the pods of a gang resolve each other's host names below `domain`, which is that of

@@ -99,6 +99,9 @@ impl Manifest<'_> {
         defaults::annotate(&mut spec["template"]["metadata"]);
         let pod = &mut spec["template"]["spec"];
         defaults::add_shared_memory(pod);
+        if self.order.pod.as_ref().is_some_and(|request| request.options.mpi.is_some()) {
+            defaults::add_mpi_folder(pod);
+        }
         if self.order.shape.nodes > 1 {
             let domain = format!("{name}.{}.svc.{}", self.namespace, self.options.cluster_domain);
             defaults::add_subdomain(pod, name, &domain);
