@@ -60,7 +60,7 @@ spec:
 }
 
 #[test]
-fn what_only_serves_sshd_or_the_launchers_pod_does_not_keep_the_job_at_home() {
+fn fields_for_sshd_or_the_launchers_pod_do_not_keep_the_job_at_home() {
     let job = Additions {
         spec: "slotsPerWorker: 2\n  mpiImplementation: Intel",
         launcher_pod: "nodeSelector: {pool: cpu}\n          initContainers: [{name: w, image: b, command: [sleep, '5']}]",
