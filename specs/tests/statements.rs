@@ -11,7 +11,7 @@ use crate::sources::{crates, root, sources};
 
 /// The named closures that each crate may have. Any other crate may have none.
 const NAMED_CLOSURES_MAX: &[(&str, usize)] =
-    &[("federation/raft", 1), ("federation/core", 1), ("federation/replay", 1), ("specs", 1)];
+    &[("federation/raft", 1), ("federation/core", 1), ("federation/replay", 1)];
 /// Most files at the top of a crate's `src`. Further files belong in folders.
 const TOP_FILES_MAX: usize = 15;
 /// A test name with one of these words does not name its subject.

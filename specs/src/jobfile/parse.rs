@@ -171,11 +171,8 @@ pub(super) fn check_length(text: &str) -> Result<(), JobFileError> {
     Err(JobFileError::new(Path::default(), reason))
 }
 
-pub(super) fn syntax_error(
-    text: &str,
-    file_name: &str,
-    ((reason, hint), at): Unreadable,
-) -> JobFileError {
+pub(super) fn syntax_error(text: &str, file_name: &str, error: Unreadable) -> JobFileError {
+    let ((reason, hint), at) = error;
     if let Some((error, at)) = pasting_mistake(text, at) {
         return placed(error, text, file_name, at);
     }
