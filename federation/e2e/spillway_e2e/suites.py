@@ -84,6 +84,7 @@ SUITES = {
         Kind.UNITTEST, "slurm.test_pyxis", *SLURM, *programs("busybox enroot mksquashfs"), Variable("PYXIS")
     ),
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
+    "kubernetes-files": isolated(Kind.UNITTEST, "kubernetes.test_job_files", *KUBERNETES),
     "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
     "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
     "kubernetes-mpi": isolated(Kind.UNITTEST, "kubernetes.test_mpi", *WORKLOADS, Program("pgrep")),

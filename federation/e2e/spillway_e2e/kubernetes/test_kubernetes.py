@@ -1,18 +1,12 @@
-"""The engine and Job files on real Kubernetes."""
+"""The engine on real Kubernetes."""
 
 import base64
 import json
-import shutil
 import time
-from dataclasses import dataclass
-from pathlib import Path
 
-from spillway_e2e.harness import Site, write_cdi_file
 from spillway_e2e.kubernetes.cluster import BUSYBOX, GPUS, ClusterTest
 from spillway_e2e.long_log import DELIVERY_SECONDS, PRINTS_LONG_LOG, has_long_log
 
-JOBS = sorted((Path(__file__).parent / "jobs").glob("*.yaml"))
-WITH_OBJECTS = ["claim", "secret"]
 # The settings that the Pod Security Standard `restricted` demands.
 RESTRICTED = {
     "securityContext": {"runAsNonRoot": True, "runAsUser": 4321, "seccompProfile": {"type": "RuntimeDefault"}},
@@ -41,81 +35,6 @@ trap 'sleep 2; echo "saved $SPILLWAY_EPOCH" | tee -a state; touch "$SPILLWAY_CHE
 echo started
 while :; do sleep 0.1; done 2>/dev/null
 """
-
-
-@dataclass
-class Run:
-    """One pod, or one attempt."""
-
-    output: str
-    exit_code: int
-
-
-def in_order(runs: list[Run]) -> list[Run]:
-    return sorted(runs, key=lambda run: run.output)
-
-
-class JobFiles(ClusterTest):
-    def runs_of_kubectl(self, name: str) -> list[Run]:
-        def has_ended() -> bool:
-            types = self.kubectl("get", "job", name, "--output=jsonpath={.status.conditions[*].type}").split()
-            return "Complete" in types or "Failed" in types
-
-        self.cluster.daemons.wait_until(f"{name} ends", has_ended)
-        runs = []
-        for pod in json.loads(self.kubectl("get", "pods", f"--selector=job-name={name}", "--output=json"))["items"]:
-            [container] = pod["status"]["containerStatuses"]
-            runs.append(
-                Run(self.kubectl("logs", pod["metadata"]["name"]), container["state"]["terminated"]["exitCode"])
-            )
-        return in_order(runs)
-
-    def runs_of_spillway(self, site: Site, jobs: list[str]) -> list[Run]:
-        runs = []
-        for job in jobs:
-            ended = self.wait(site, job)
-            self.assertIsNotNone(ended["exit_code"], site.run("job", "show", job))
-            for epoch in range(1, ended["epoch"] + 1):
-                runs.append(Run(site.run("job", "logs", job, f"--epoch={epoch}"), ended["exit_code"]))
-        return in_order(runs)
-
-    def create_objects(self) -> None:
-        self.kubectl("create", "secret", "generic", "hub", "--from-literal=token=a$(B)c")
-        self.kubectl("create", "configmap", "settings", "--from-literal=RATE=0.1")
-        sets = self.cluster.add_volume() / "sets"
-        sets.mkdir()
-        (sets / "corpus").write_text("words\n")
-        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-        self.cluster.create(self.namespace, "v1", "PersistentVolumeClaim", "data", spec=spec)
-
-    def test_job_files_give_the_same_results_by_kubectl_on_an_engine_and_on_an_ordinary_node(self) -> None:
-        self.create_objects()
-        self.kubectl("create", *(f"--filename={file}" for file in JOBS))
-        site = self.found()
-        self.add_engine(site)
-        on_engine = {file.stem: site.run("job", "run", "-o", "name", str(file)).split() for file in JOBS}
-        expected = {file.stem: self.runs_of_kubectl(file.stem) for file in JOBS}
-        for name, jobs in on_engine.items():
-            with self.subTest(name, way="engine"):
-                self.assertEqual(self.runs_of_spillway(site, jobs), expected[name])
-        if not shutil.which("podman"):
-            self.skipTest("an ordinary node needs Podman")
-        ordinary = self.found()
-        write_cdi_file(ordinary.directory, gpus=1)
-        ordinary.add_node("n1", f"--cdi-dirs={ordinary.directory}", gpus=1)
-        ordinary.add_node("n2", f"--cdi-dirs={ordinary.directory}", gpus=0)
-        image = f"--image=docker-archive:{self.cluster.directory}/busybox.tar"
-        for file in JOBS:
-            with self.subTest(file.stem, way="ordinary node"):
-                submitted = ordinary.call("job", "run", "-o", "name", image, str(file))
-                if file.stem in WITH_OBJECTS:
-                    self.assertEqual(submitted.returncode, 6)
-                    self.assertRegex(submitted.stderr, r"`volumes\[\]\.(secret|persistentVolumeClaim)`")
-                else:
-                    self.assertEqual(self.runs_of_spillway(ordinary, submitted.stdout.split()), expected[file.stem])
-        arguments = (JOBS[0].parent / "references.yaml").read_text().replace("command: [echo]", "")
-        self.assertEqual(self.runs_of_spillway(ordinary, ordinary.submit(arguments, image)), expected["references"])
-        self.assertIn("needs a `command`", site.call("job", "run", "-", stdin=arguments).stderr)
 
 
 class Engines(ClusterTest):
