@@ -121,6 +121,7 @@ pub use rules::job_calls::{calling_lease, principal_of_attempt};
 pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::pod_fields::check_pod_fields;
+pub use rules::pod_secrets::{secrets_remark, with_account_secrets};
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;

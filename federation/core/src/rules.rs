@@ -20,6 +20,7 @@ pub(crate) mod metering;
 pub(crate) mod network;
 pub(crate) mod peer_proofs;
 pub(crate) mod pod_fields;
+pub(crate) mod pod_secrets;
 pub(crate) mod proofs;
 pub(crate) mod quota;
 pub(crate) mod recall;

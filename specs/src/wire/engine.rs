@@ -95,10 +95,10 @@ crate::message! {
         2 => grace: Millis,
         /// Its volumes, and the variables that come from objects.
         3 => options: PodOptions,
+        /// The job's ConfigMaps, if passed containers use one. Only orders have them.
+        860 => config_maps: Vec<crate::job::pod::objects::ConfigMap>,
         /// The engine must tell the pod's agent the entry point of the image.
         880 => runs_entry_point: bool,
-        /// The job's ConfigMaps, if passed containers mount one. Only orders have them.
-        860 => config_maps: Vec<crate::job::pod::objects::ConfigMap>,
     }
 
     /// The resources that a request asks for.

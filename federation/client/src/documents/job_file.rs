@@ -14,7 +14,7 @@ use specs::job::{
     JobFeature, JobSpec, LimitSignal, NodeRequirements, RETRY_CAUSES, ResumePolicy, SIGNALS,
     TopologyLevel, bit_of,
 };
-use specs::jobfile::{API_VERSION, KIND};
+use specs::jobfile::{API_VERSION, KIND, RawConfigMap};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Cause;
 
@@ -164,7 +164,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
                 "maxAge": Some(it.age_max).filter(|age| *age > Millis::ZERO).map(span),
             })),
             "data": data.collect::<Vec<_>>(),
-            "secrets": spec.secrets.all.iter().map(secret).collect::<Vec<_>>(),
+            "secrets": secrets(spec),
             "slurm": slurm(spec),
             "kubernetes": spec.pod.as_deref().map(kubernetes),
         },
@@ -174,6 +174,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     if values == EnvValues::Hidden && file.pointer("/spec/kubernetes/gang").is_some() {
         hide_gang_values(&mut file["spec"]["kubernetes"]);
     }
+    add_config_maps(&mut file["spec"], spec, values);
     if let Some(files) = &spec.files {
         job_files::export(files, &mut file["spec"]);
     }
@@ -275,7 +276,7 @@ fn placement(spec: &JobSpec) -> Value {
     json!({
         "sites": display::texts(&placement.sites),
         "dataResidency": display::texts(&placement.residency),
-        "spill": (!placement.spill).then_some(false),
+        "spill": (!placement.spill && !spec.spills_with_secrets()).then_some(false),
         "attributes": own_attributes(spec),
         "exclusive": needs.exclusive.then_some(true),
         "fill": needs.spread.then_some("spread"),
@@ -360,6 +361,7 @@ fn kubernetes(pod: &PodOptions) -> Value {
         }))
     });
     let volumes = pod.volumes.iter().map(|it| {
+        let modes = it.items.iter().filter_map(|item| Some((&item.path, item.mode?)));
         let items: BTreeMap<_, _> = it.items.iter().map(|item| (&item.path, &item.key)).collect();
         let field = if it.source.is_object() { it.source.as_str() } else { "claim" };
         pruned(json!({
@@ -372,6 +374,8 @@ fn kubernetes(pod: &PodOptions) -> Value {
             "optional": it.is_optional.then_some(true),
             "mode": it.mode,
             "items": items,
+            "itemModes": modes.collect::<BTreeMap<_, _>>(),
+            "name": non_empty(&it.name),
         }))
     });
     json!({
@@ -434,6 +438,23 @@ fn pod_host(host: &PodHost) -> Value {
         "namespace": non_empty(&host.namespace),
         "qualified": host.is_qualified,
     })
+}
+
+/// Leaves out the keys of Kubernetes Secrets, which the site adds at each submission.
+fn secrets(spec: &JobSpec) -> Vec<Value> {
+    let named = spec.secrets.all.iter().filter(|it| it.variable.is_some() || it.file.is_some());
+    named.map(secret).collect()
+}
+
+/// A hidden ConfigMap is a text, so that the file cannot run with empty files.
+fn add_config_maps(file: &mut Value, spec: &JobSpec, values: EnvValues) {
+    for map in &spec.config_maps {
+        let RawConfigMap { data, binary_data } = map.into();
+        file["kubernetes"]["configMaps"][&map.name] = match values {
+            EnvValues::Shown => json!({ "data": data, "binaryData": binary_data }),
+            EnvValues::Hidden => json!("hidden; `job show --env` includes it"),
+        };
+    }
 }
 
 fn topology_rule(needs: &NodeRequirements, level: TopologyLevel) -> Option<&'static str> {

@@ -166,6 +166,7 @@ pub(crate) async fn prepare_upload(
     check_store_started(shared, &state)?;
     check_home(&state, &spec)?;
     let spec = super::submit::fitted(shared, request, &state, spec)?;
+    let spec = federation_core::with_account_secrets(&state, &request.user(), spec)?;
     super::submit::placeable(shared, &state, &spec)?;
     let stores = shared.with_leader(|leader, _| leader.writable_stores(&state))?;
     if stores.is_empty() {

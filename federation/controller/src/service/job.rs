@@ -209,7 +209,8 @@ pub(crate) async fn show_any(
             let hint = "its jobs cannot be run again, and their variables are not shown";
             return Err(Fault::new(FaultCode::Forbidden, message).with_hint(hint));
         }
-        if !first.job.whole_spec().env.is_empty() {
+        let spec = first.job.whole_spec();
+        if !spec.env.is_empty() || !spec.config_maps.is_empty() {
             audited::record(shared, request, vec![format!("job/{}/env", first.job.id)]).await?;
         }
     }
@@ -258,8 +259,8 @@ fn found_view(
     }
 }
 
-/// The job's whole spec. The values of its environment may be secrets, so they are included only on
-/// request.
+/// The job's whole spec. The values of its environment and its ConfigMaps may be secrets, so they
+/// are included only on request.
 fn visible_spec(redaction: Redaction<'_>, job: &Job, with_values: bool) -> Arc<JobSpec> {
     let mut spec = job.whole_spec();
     redaction.spec(job, &mut spec);
@@ -267,6 +268,8 @@ fn visible_spec(redaction: Redaction<'_>, job: &Job, with_values: bool) -> Arc<J
         let spec = Arc::make_mut(&mut spec);
         spec.env.values_mut().for_each(String::clear);
         spec.pod.iter_mut().for_each(|pod| pod.clear_values());
+        let maps = spec.config_maps.iter_mut();
+        maps.flat_map(|map| map.data.values_mut()).for_each(|value| value.0.clear());
     }
     spec
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use federation_core::{
     Redaction, State, check_cpu_quota, check_named_reservation, check_secrets, if_submitted,
-    queue_why, why, with_priority,
+    queue_why, secrets_remark, why, with_account_secrets, with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -36,6 +36,10 @@ pub(crate) async fn check(
         }
         Err(fault) => return Err(fault),
     };
+    let spec = match with_account_secrets(&state, &request.user(), spec) {
+        Ok(spec) => spec,
+        Err(refusal) => return Ok(refused(&state, refusal)),
+    };
     let id = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
     let id = id.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
     let refusal = submit::check(shared, &state, &id, &spec).err();
@@ -56,7 +60,8 @@ pub(crate) async fn check(
     let refusal = refusal.or(unknown_account).or(unknown_dependency).or(wrong_reservation);
     let refusal = refusal.or(check_cpu_quota(&state, &spec, &job.submitter).err());
     let refusal = refusal.or(check_secrets(&state, &job.spec, &job.submitter).err());
-    Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark: String::new() })
+    let remark = secrets_remark(&state, &job.submitter, &spec);
+    Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark })
 }
 
 fn refused(state: &State, refusal: Fault) -> JobChecked {

@@ -8,7 +8,7 @@ use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
     State, account_of, account_remark, budget_remark, check_cpu_quota, check_data, cpu_remark,
-    fit_to_site, never, script_remark, with_priority,
+    fit_to_site, never, script_remark, with_account_secrets, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -196,8 +196,8 @@ async fn admit(
     mut state: State,
     submits: Vec<JobSubmit>,
 ) -> Vec<SubmitOutcome> {
-    // A new leader may not have applied the jobs that its predecessor acknowledged.
-    if submits.iter().any(|it| !it.spec.after.all.is_empty() || it.spec.files.is_some()) {
+    // A new leader may not have applied the commands that its predecessor acknowledged.
+    if submits.iter().any(|it| reads_earlier_commands(&it.spec)) {
         state = match shared.confirm().await {
             Ok(state) => state,
             Err(fault) => return vec![Err(fault); submits.len()],
@@ -234,6 +234,11 @@ async fn admit(
     outcomes
 }
 
+fn reads_earlier_commands(spec: &JobSpec) -> bool {
+    let has_secrets = spec.pod.as_ref().is_some_and(|pod| !pod.secret_references().is_empty());
+    !spec.after.all.is_empty() || spec.files.is_some() || has_secrets
+}
+
 /// The number that the admission has assigned. The jobs of a repeated request may be archived by now.
 async fn script_number(shared: &Shared, jobs: &[JobId]) -> Option<u64> {
     let state = shared.group.state();
@@ -260,6 +265,9 @@ async fn prepare(
     }
     let spec = with_priority(state, &submitter, Some(&id), spec);
     let spec = fitted(shared, request, state, with_known_options(state, spec))?;
+    // A repeated request keeps the Secrets of its jobs, and a successor those of its parent.
+    let is_settled = state.requests.contains(&id) || request.principal()?.attempt.is_some();
+    let spec = if is_settled { spec } else { with_account_secrets(state, &submitter, spec)? };
     // A successor has its parent's inputs, whose names may mean other jobs by now.
     let spec = if spec.files.is_some() && request.principal()?.attempt.is_none() {
         // Boxed, so that other submissions do not pay for its size.

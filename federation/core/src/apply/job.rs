@@ -85,6 +85,8 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
 fn is_same_request(job: &Job, command: &AdmitJobs) -> bool {
     let admitted = super::reshape::like(&job.spec, &job.spec).with_script_number(0);
     let requested = super::reshape::like(&command.spec, &job.spec).with_script_number(0);
+    let admitted = rules::pod_secrets::as_submitted(&admitted);
+    let requested = rules::pod_secrets::as_submitted(&requested);
     let is_same = admitted == requested
         || (job.is_limit_changed && admitted == requested.with_time_limit(job.spec.time_limit()));
     is_same && job.submitter == command.submitter

@@ -129,7 +129,7 @@ pub(crate) fn no_secret(account: &AccountId, name: &str) -> Fault {
 }
 
 /// The account's credential of that name, or that of its nearest ancestor.
-fn nearest<'a, T: Clone>(
+pub(super) fn nearest<'a, T: Clone>(
     table: &'a Table<CredentialKey, T>,
     account: &AccountId,
     name: &str,
@@ -153,7 +153,7 @@ fn resolve<'a>(
         let name = entry.name.as_str();
         let secret =
             nearest(&state.secrets, account, name).ok_or_else(|| no_secret(account, name))?;
-        if secret.record.value.is_binary && entry.file.is_none() {
+        if secret.record.value.is_binary && entry.variable.is_some() && entry.file.is_none() {
             let message = format!("the secret {name} has a NUL byte, so no variable can hold it");
             return Err(Fault::new(FaultCode::InvalidArgument, message)
                 .with_hint(format!("set it to UTF-8 text, or use `--secret {name},file=FILE`")));

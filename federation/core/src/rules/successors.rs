@@ -27,6 +27,7 @@ pub fn inherit_from_parent(state: &State, job: &Job, spec: &mut JobSpec) -> Resu
     spec.account.clone_from(&parent.account);
     spec.labels.extend(parent.labels.clone());
     spec.pod.clone_from(&parent.pod);
+    spec.config_maps.clone_from(&parent.config_maps);
     spec.container.clone_from(&parent.container);
     spec.secrets.clone_from(&parent.secrets);
     spec.env.retain(|name, _| !parent.secrets.sets_variable(name));

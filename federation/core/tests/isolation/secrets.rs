@@ -1,8 +1,15 @@
 //! Jobs with secrets: which value they get, when they wait, and which sites receive a value.
 
-use federation_core::{CredentialKey, RemoveSecret, RestorePlan, SealedSecret, SetSecret, restore};
+use std::sync::Arc;
+
+use federation_core::{
+    CredentialKey, RemoveSecret, RestorePlan, SealedSecret, SetSecret, restore,
+    with_account_secrets,
+};
 use specs::codec::Blob;
 use specs::job::JobSpec;
+use specs::job::container::ContainerSpec;
+use specs::job::pod::{PodOptions, PodSource, PodVariable};
 use specs::job::secrets::SecretUse;
 use specs::unit::Millis;
 use specs::wire::agent::{Ending, Outcome};
@@ -211,4 +218,54 @@ fn job_that_a_restore_queues_waits_for_its_removed_secret() {
     let (state, _) = restore(&site.state, &plan);
     assert!(state.is_blocked(state.jobs.get(&JobId(1)).unwrap()));
     assert_eq!(federation_core::check(&state), []);
+}
+
+/// A job that uses these keys of the Kubernetes Secret `db`. An empty key stands for all.
+fn with_keys(account: &str, keys: &[&str]) -> Arc<JobSpec> {
+    let variables = keys.iter().map(|key| PodVariable {
+        name: key.to_uppercase(),
+        source: PodSource::Secret,
+        value: "db".into(),
+        key: (*key).into(),
+        is_optional: false,
+    });
+    let mut pod = PodOptions { variables: variables.collect(), ..PodOptions::default() };
+    pod.objects.0.spills_with_secrets = true;
+    let mut spec = job(account, 1, 8);
+    spec.container = Some(Box::new(ContainerSpec::of("busybox")));
+    spec.pod = Some(Box::new(pod));
+    spec.placement.spill = false;
+    spec.require_features();
+    Arc::new(spec)
+}
+
+#[test]
+fn kubernetes_secret_has_only_keys_of_the_account_and_those_above() {
+    let mut site = site_at("berlin", ClusterVersion::WORKLOADS);
+    for path in ["acme/db", "acme/db.host", "acme/speech/db.user", "acme/vision/db.other"] {
+        store(&mut site, path, "value");
+    }
+    for (keys, expected) in
+        [(&[""][..], "db.host db.user"), (&["user"], "db.user"), (&["token"], "db")]
+    {
+        let spec =
+            with_account_secrets(&site.state, "ada", with_keys("acme/speech", keys)).unwrap();
+        let names: Vec<&str> = spec.secrets.all.iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(names.join(" "), expected);
+        assert!(spec.placement.spill && spec.check().is_ok());
+    }
+    let spec = with_keys("acme/speech", &["user", "other"]);
+    let fault = with_account_secrets(&site.state, "ada", spec).unwrap_err();
+    assert_eq!(fault.hint, "federation secret set db.other --account acme/speech");
+}
+
+#[test]
+fn repeated_submission_finds_its_job_after_the_keys_of_a_secret_change() {
+    let mut site = site_at("berlin", ClusterVersion::WORKLOADS);
+    for (path, is_repeated) in [("acme/db.user", false), ("acme/db.host", true)] {
+        store(&mut site, path, "value");
+        let spec = with_account_secrets(&site.state, "ada", with_keys("acme", &[""])).unwrap();
+        let reply = site.submit(1, Arc::unwrap_or_clone(spec));
+        assert!(matches!(reply, Reply::Jobs { repeated, .. } if repeated == is_repeated));
+    }
 }

@@ -27,7 +27,7 @@ const MOUNT_FIELDS: [&str; 7] = [
 /// Adds the mounts, and the ConfigMaps of the file that volumes or passed containers use.
 pub(crate) fn read_volumes(pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
     documents::note_uncreated(pod, findings);
-    let mounts = pod.container.get("volumeMounts").items();
+    let mounts = findings.list(&pod.container.get("volumeMounts"));
     let mut names = Vec::new();
     for volume in pod.spec.get("volumes").items() {
         let name = volume.get("name").as_str();
@@ -45,6 +45,11 @@ pub(crate) fn read_volumes(pod: &Pod<'_>, template: &mut Template, findings: &mu
         }
         if is_translated && !own.is_empty() {
             add_mounts(&volume, &own, template, findings);
+        }
+    }
+    for name in mounts.iter().map(|mount| mount.get("name")) {
+        if !names.contains(&name.as_str()) {
+            findings.error(&name, "names none of the pod's `volumes`", "");
         }
     }
     for container in &pod.other_containers {

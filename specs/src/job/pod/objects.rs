@@ -99,10 +99,12 @@ impl PodVolume {
         path_parts(&self.sub_path).next().is_some() && (self.items.is_empty() || is_item)
     }
 
-    /// True if both mount the same empty directory, or parts of it.
+    /// True if both mount the same empty directory or claim, or parts of it.
     #[must_use]
     pub fn is_same_volume(&self, other: &Self) -> bool {
-        !self.name.is_empty() && self.name == other.name
+        let are_claims = self.source == PodSource::Claim && other.source == PodSource::Claim;
+        (are_claims && self.object == other.object)
+            || (!self.name.is_empty() && self.name == other.name)
     }
 
     /// An engine needs to know only whether the mount is one file.
@@ -164,6 +166,8 @@ impl PodOptions {
     /// Replaces the provided objects by volumes that the pod's agent fills, so that no engine takes
     /// their names for those of its namespace.
     pub(crate) fn leave_objects_to_agent(&mut self) {
+        let mut passed = super::passed::references(&self.passed_value());
+        passed.retain(|it| it.source == PodSource::ConfigMap);
         let objects = &mut self.objects.0;
         self.variables.retain(|it| !objects.provides(it.source, &it.value));
         for volume in self.volumes.iter_mut().filter(|it| objects.provides(it.source, &it.object)) {
@@ -171,9 +175,7 @@ impl PodOptions {
         }
         objects.spills_with_secrets = false;
         objects.account_secrets.iter_mut().for_each(|secret| secret.keys.clear());
-        if self.passed.is_empty() {
-            objects.config_maps.clear();
-        }
+        objects.config_maps.retain(|name| passed.iter().any(|it| it.name == *name));
     }
 
     /// True if the job needs [`JobFeature::PodObjects`].
@@ -298,4 +300,32 @@ pub fn is_inner_path(path: &str) -> bool {
 /// The parts of a path, without the empty ones and `.`.
 pub fn path_parts(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|part| !matches!(*part, "" | "."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sub_path_stays_inside_a_shared_directory() {
+        for (sub_path, is_valid) in [("a/b", true), ("a/../..", false), ("/etc", false)] {
+            let volume = PodVolume {
+                path: "/data".into(),
+                source: PodSource::Inline,
+                object: String::new(),
+                sub_path: sub_path.into(),
+                is_read_only: false,
+                is_optional: false,
+                size_mib: 0,
+                mode: None,
+                items: Vec::new(),
+                name: "data".into(),
+                is_written: false,
+            };
+            let pod = PodOptions { volumes: alloc::vec![volume], ..PodOptions::default() };
+            let mut spec = JobSpec::sample();
+            spec.container = Some(crate::job::container::ContainerSpec::of("busybox").into());
+            assert_eq!(pod.check_with(&spec).is_ok(), is_valid, "{sub_path}");
+        }
+    }
 }

@@ -92,11 +92,13 @@ fn request(
 }
 
 fn pod_request(state: &State, job: &JobSpec) -> Box<PodRequest> {
-    let mut pod = PodRequest::of(job);
+    if state.version >= ClusterVersion::WORKLOADS {
+        return Box::new(PodRequest::of(job));
+    }
     // The home of a guest may have a later version than this site.
-    pod.options.resources.take_if(|_| state.version < ClusterVersion::WORKLOADS);
-    pod.options.uses_nvidia_runtime &= state.version >= ClusterVersion::WORKLOADS;
-    Box::new(pod)
+    let mut job = job.clone();
+    job.cut_to(state.version);
+    Box::new(PodRequest::of(&job))
 }
 
 /// A job with the requirements of a demand. None if they are invalid, or name an object of this
@@ -116,6 +118,8 @@ pub(super) fn demanded_job(demand: &Demand, attempt: &DemandedAttempt) -> Option
         job.container = (!pod.image.is_empty()).then(|| Box::new(ContainerSpec::of(&pod.image)));
         job.pod = job.container.as_ref().map(|_| Box::new(pod.options.clone()));
     }
+    // A pod would get this site's Secrets of the same names as those of its account.
+    job.pod.iter_mut().for_each(|pod| pod.objects = OrDefault::default());
     let needs = demand.needs.as_deref().cloned().unwrap_or_default();
     // The features of the real job would fail the check of this one.
     job.needs.0 = NodeRequirements { attributes: BTreeMap::new(), ..needs.clone() };
@@ -123,4 +127,56 @@ pub(super) fn demanded_job(demand: &Demand, attempt: &DemandedAttempt) -> Option
     let is_valid = job.check().is_ok() && !job.is_cpu_only() && job.first_object().is_none();
     job.needs.0 = needs;
     (is_valid && job.passed_fields().is_empty()).then_some(job)
+}
+
+#[cfg(test)]
+mod tests {
+    use specs::id::{Epoch, JobId};
+    use specs::job::pod::objects::AccountSecret;
+    use specs::job::pod::{PodSource, PodVariable};
+    use specs::unit::{GpuCount, Millis};
+
+    use super::*;
+
+    fn guest_pod(pod: &PodRequest) -> Option<PodRequest> {
+        let demand = Demand {
+            class: None,
+            nodes: 1,
+            gpus_per_node: GpuCount(1),
+            count: 1,
+            needs: None,
+            attempts: Vec::new(),
+            repair: None,
+            knows_networks: true,
+            network_account: None,
+        };
+        let attempt = DemandedAttempt {
+            job: JobId(1),
+            epoch: Epoch(1),
+            time_limit: Millis::ZERO,
+            pod: Some(Box::new(pod.clone())),
+            owner: None,
+            disk_mib: 0,
+            deferred: OrDefault::default(),
+            entry_point_pod: None,
+        };
+        demanded_job(&demand, &attempt).map(|job| PodRequest::of(&job))
+    }
+
+    #[test]
+    fn the_pod_of_a_guest_names_no_secret() {
+        let plain = PodRequest { image: "busybox".into(), ..PodRequest::of(&JobSpec::sample()) };
+        let mut pod = plain.clone();
+        let secret = AccountSecret { name: "db".into(), keys: Vec::new() };
+        pod.options.objects.0.account_secrets.push(secret);
+        assert_eq!(guest_pod(&pod), Some(plain));
+        pod.options.variables.push(PodVariable {
+            name: "WORD".into(),
+            source: PodSource::Secret,
+            value: "db".into(),
+            key: "word".into(),
+            is_optional: true,
+        });
+        assert_eq!(guest_pod(&pod), None);
+    }
 }
