@@ -29,9 +29,9 @@ use tokio::sync::Notify;
 use crate::attempt::engine::AttemptProgress;
 use crate::attempt::exceeded_limit::name_memory_kill;
 use crate::attempt::job_files::FileOrdersOfNode;
-use crate::attempt::pod_options;
 use crate::attempt::probe::ProbeUse;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
+use crate::attempt::{pod_objects, pod_options};
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::engines::temporary::{Backlog, TemporaryNode};
 use crate::gpu::health::{GpuHealthTask, HealthUpdate};
@@ -414,6 +414,7 @@ impl Agent {
     }
 
     fn adapt_to_pod(&self, launch: &mut Launch) -> Result<(), String> {
+        pod_objects::prepare(launch, self.is_pod())?;
         let Some(pod) = self.temporary.as_ref().filter(|_| self.is_pod()) else { return Ok(()) };
         pod.allocation.entry_points.complete_command(Arc::make_mut(&mut launch.spec))?;
         pod_options::remove_container(launch);

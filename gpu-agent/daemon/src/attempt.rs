@@ -16,6 +16,7 @@ pub(crate) mod mount_wait;
 pub(crate) mod mpi_job;
 pub(crate) mod namespace;
 pub(crate) mod pod_hosts;
+pub(crate) mod pod_objects;
 pub(crate) mod pod_options;
 pub(crate) mod probe;
 pub(crate) mod process_table;

@@ -40,6 +40,8 @@ pub(crate) fn remove_container(launch: &mut Launch) {
     }
     spec.env.remove(ARRAY_INDEX_VARIABLE);
     spec.container = None;
+    spec.set_account_secrets(Vec::new());
+    spec.config_maps.clear();
     spec.pod = None;
     spec.needs.0.attributes.retain(|name, _| JobFeature::of_attribute(name).is_none());
     spec.require_features();

@@ -100,5 +100,5 @@ pub(crate) fn remove_unisolated(attempt: &Path) -> io::Result<()> {
 
 fn value_of<'a>(launch: &'a Launch, entry: &SecretUse) -> Option<&'a SecretValue> {
     let value = &launch.secrets.iter().find(|secret| secret.name == entry.name)?.value;
-    (entry.file.is_some() || !value.0.contains(&0)).then_some(value)
+    (entry.file.is_some() || entry.variable.is_none() || !value.0.contains(&0)).then_some(value)
 }

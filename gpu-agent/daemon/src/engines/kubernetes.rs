@@ -2,6 +2,7 @@
 
 mod advice;
 mod api;
+mod config_maps;
 mod defaults;
 mod dependents;
 mod ends;
@@ -22,6 +23,7 @@ mod startup;
 mod status;
 mod template;
 mod tenants;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -286,6 +288,10 @@ impl Cluster for Kubernetes {
                 "the engine has no --guest-template".into(),
             );
         };
+        if config_maps::are_missing(order) {
+            let why = "its ConfigMaps follow when earlier pods have started";
+            return Submission::Deferred(Some(Obstacle::Limit), why.into());
+        }
         let auth_file = self.settings.tenants.auth_file(&scope);
         let image = match self.images.poll(order, &scope, auth_file) {
             Ok(image) => image,

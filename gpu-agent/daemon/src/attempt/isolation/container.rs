@@ -24,6 +24,7 @@ mod id_map;
 pub(crate) mod job_mounts;
 mod mount_tree;
 mod overlay;
+mod pod_volumes;
 pub(crate) mod remote_shell_files;
 mod root;
 mod runtime;
@@ -148,8 +149,8 @@ impl ContainerBuilder<'_> {
         edits.create_devices(&dev, has_map.then_some(self.user))?;
         self.stage_sys(&stage)?;
         let attempt_files = self.stage_attempt_files(&stage, &work)?;
-        let volumes = self.assignment.launch.spec.pod.iter().flat_map(|pod| &pod.volumes);
-        job_mounts::add_empty_directories(&mut mounts, volumes, self.private)?;
+        let launch = &self.assignment.launch;
+        pod_volumes::add(&mut mounts, launch, &stage, self.private, self.user.uid.as_raw())?;
         mounts.extend(self.stage_secrets(&stage, has_map)?);
         mounts.extend(self.stage_mpi_files(&stage)?);
         let work = MountTree::of_path(&work)?;

@@ -16,6 +16,7 @@ use specs::wire::agent::Cause;
 
 use super::environment::Environment;
 use crate::attempt::pod_hosts::{PodHosts, pod_index};
+use crate::attempt::pod_objects::AttemptObjects;
 use crate::attempt::pod_options::is_for_tasks;
 use crate::attempt::refusal::Refusal;
 
@@ -113,13 +114,27 @@ impl PodVariables<'_> {
     fn set_own(&mut self) {
         let pod = self.pod;
         for variable in pod.variables.iter().filter(|it| it.source.is_object()) {
-            self.set_from_object(variable);
+            if pod.objects.provides(variable.source, &variable.value) {
+                self.set_from_account(variable);
+            } else {
+                self.set_from_object(variable);
+            }
         }
         let is_first = self.environment.assignment.launch.node_rank == 0;
         let role = pod.gang.as_ref().and_then(|gang| gang.first.as_ref()).filter(|_| is_first);
         let own = role.map_or(&pod.variables, |role| &role.variables);
         for variable in own.iter().filter(|it| it.source == PodSource::Inline) {
             self.set_unless_fixed(&variable.name, self.expanded(&variable.value));
+        }
+    }
+
+    /// The agent has refused the attempt if a value is missing.
+    fn set_from_account(&mut self, variable: &PodVariable) {
+        let launch = &self.environment.assignment.launch;
+        let objects = AttemptObjects { launch, pod: self.pod, is_in_pod: self.is_in_pod() };
+        let values = objects.variables(variable).unwrap_or_default();
+        for (name, value) in values.iter().filter(|(name, _)| is_for_tasks(name)) {
+            self.set_unless_fixed(name, value);
         }
     }
 

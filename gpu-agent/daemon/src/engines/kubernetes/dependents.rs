@@ -21,9 +21,9 @@ pub(super) fn names_token(options: &PodOptions) -> bool {
     let volumes = options.volumes.iter().filter(|it| it.source == PodSource::Secret);
     let variables = options.variables.iter().filter(|it| it.source == PodSource::Secret);
     let passed = super::passed::object_names(options, PodSource::Secret);
-    let mut names =
-        volumes.map(|it| &it.object).chain(variables.map(|it| &it.value)).chain(&passed);
-    names.any(|name| name.starts_with(SECRET_PREFIX))
+    let of_account = options.objects.account_secrets.iter().map(|secret| &secret.name);
+    let names = volumes.map(|it| &it.object).chain(variables.map(|it| &it.value)).chain(&passed);
+    names.chain(of_account).any(|name| name.starts_with(SECRET_PREFIX))
 }
 
 /// Returns none if the Job itself has the token.
@@ -80,7 +80,7 @@ fn pod_spec(job: &Job) -> Option<&PodSpec> {
     job.spec.as_ref()?.template.spec.as_ref()
 }
 
-fn metadata(job: &Job) -> ObjectMeta {
+pub(super) fn metadata(job: &Job) -> ObjectMeta {
     ObjectMeta {
         name: job.metadata.name.clone(),
         labels: job.metadata.labels.clone(),

@@ -31,6 +31,7 @@ const HEADER_BYTES: usize = 4_096;
 pub fn install_agent() -> Result<(), Fault> {
     super::shared_claim::remove_empty_folders();
     let folder = Path::new(AGENT_FOLDER);
+    super::volumes::create_entries().map_err(error::disk("create volumes in", folder))?;
     install(folder).map_err(error::disk("copy the agent to", folder))
 }
 

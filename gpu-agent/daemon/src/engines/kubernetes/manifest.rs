@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 use specs::job::pod::gang::POD_MACHINE_ADDRESS;
-use specs::job::pod::{AGENT_FOLDER, PodSource, PodVariable, PodVolume};
+use specs::job::pod::{AGENT_FOLDER, PodVariable};
 use specs::wire::engine::{PodRequest, RequestOrder, node_name_prefix};
 
 use super::defaults::{self, NOBODY};
@@ -17,6 +17,7 @@ use super::registry::ResolvedImage;
 use super::resources::{self, FixedResources};
 use super::shared_claim::{self, DELIVERY_LABEL};
 use super::template::Template;
+use super::volumes;
 use crate::attempt::pod_hosts::{HOSTS_FILE, HOSTS_PATH};
 use crate::engines::RequestNames;
 
@@ -85,6 +86,7 @@ impl Manifest<'_> {
         PassedFields { options: self.options, order: self.order, request, template, own_pods }
             .add_to(&mut job["spec"]["template"]["spec"])?;
         self.add_defaults(&mut job["spec"], &name);
+        volumes::add_files(&mut job["spec"]["template"]["spec"], &request.options, AGENT);
         if let Some(claim) = &self.options.shared_claim {
             shared_claim::mount(&mut job["spec"]["template"]["spec"], claim, &name);
         }
@@ -123,9 +125,8 @@ impl Manifest<'_> {
         }
         self.complete_container(&mut pod["containers"][0], request);
         let installer = self.installer(pod);
-        let volumes = request.options.volumes.iter().enumerate().map(|(nth, it)| volume(nth, it));
-        let volumes: Vec<Value> =
-            volumes.chain([json!({ "name": AGENT, "emptyDir": {} })]).collect();
+        let mut volumes = volumes::sources(&request.options);
+        volumes.push(json!({ "name": AGENT, "emptyDir": {} }));
         let wants_token = pod["automountServiceAccountToken"] == true;
         let settings = json!({
             "restartPolicy": "Never",
@@ -161,8 +162,7 @@ impl Manifest<'_> {
             mounts
                 .retain(|mount| !paths.contains(&mount["mountPath"].as_str().unwrap_or_default()));
         }
-        let mounts =
-            volumes.iter().enumerate().map(|(nth, it)| mount(nth, it)).chain([agent_mount()]);
+        let mounts = volumes::mounts(&request.options).into_iter().chain([agent_mount()]);
         let (single, whole): (Vec<_>, Vec<_>) =
             request.options.variables.iter().partition(|it| !it.key.is_empty());
         // The runtime would give the container the GPUs that this variable names.
@@ -270,41 +270,6 @@ fn add_host_names(container: &mut Value) {
 
 fn agent_mount() -> Value {
     json!({ "name": AGENT, "mountPath": AGENT_FOLDER })
-}
-
-fn volume_name(nth: usize) -> String {
-    format!("spillway-{nth}")
-}
-
-fn mount(nth: usize, volume: &PodVolume) -> Value {
-    json!({
-        "name": volume_name(nth),
-        "mountPath": volume.path,
-        "subPath": volume.sub_path,
-        "readOnly": volume.is_read_only,
-    })
-}
-
-fn volume(nth: usize, volume: &PodVolume) -> Value {
-    let size = (volume.size_mib > 0).then(|| format!("{}Mi", volume.size_mib));
-    let (field, source) = match volume.source {
-        PodSource::Inline => ("emptyDir", json!({ "sizeLimit": size })),
-        PodSource::Memory => ("emptyDir", json!({ "sizeLimit": size, "medium": "Memory" })),
-        PodSource::Claim => ("persistentVolumeClaim", json!({ "claimName": volume.object })),
-        PodSource::Secret => ("secret", files(volume, "secretName")),
-        PodSource::ConfigMap => ("configMap", files(volume, "name")),
-    };
-    json!({ "name": volume_name(nth), field: source })
-}
-
-fn files(volume: &PodVolume, name_field: &str) -> Value {
-    let items = volume.items.iter().map(|item| json!({ "key": item.key, "path": item.path }));
-    json!({
-        name_field: volume.object,
-        "optional": volume.is_optional,
-        "defaultMode": volume.mode,
-        "items": items.collect::<Vec<_>>(),
-    })
 }
 
 fn cpu_and_memory(amounts: &Value) -> Value {

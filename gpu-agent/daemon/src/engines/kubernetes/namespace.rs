@@ -10,7 +10,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::ResourceExt;
 use specs::unit::Instant;
-use specs::wire::engine::Obstacle;
+use specs::wire::engine::{Obstacle, RequestOrder};
 
 use super::advice::{NamespaceAdvice, NamespaceNeed};
 use super::api::{ApiError, NamespaceApi};
@@ -18,7 +18,7 @@ use super::ends::PodEnds;
 use super::manifest::Manifest;
 use super::options::KubernetesOptions;
 use super::recent_obstacles::RecentObstacles;
-use super::{dependents, obstacles};
+use super::{config_maps, dependents, obstacles};
 use listing::PodTrial;
 
 pub(super) struct JobNamespace {
@@ -134,7 +134,7 @@ impl JobNamespace {
         {
             return refusal(&error);
         }
-        match Box::pin(self.create(&job, order.token.as_deref().unwrap_or_default())).await {
+        match Box::pin(self.create(&job, order)).await {
             Ok(()) => Submission::Accepted(format!("the Job {} is created", self.id(&job))),
             Err(error) => refusal(&error),
         }
@@ -193,7 +193,7 @@ impl JobNamespace {
         Ok(())
     }
 
-    async fn create(&mut self, job: &Job, token: &str) -> Result<(), ApiError> {
+    async fn create(&mut self, job: &Job, order: &RequestOrder) -> Result<(), ApiError> {
         // A pod without a Secret would start before its policy is known to be refused.
         let policy = dependents::network_policy(job);
         if let Some(policy) = policy.filter(|_| self.options.has_network_policies) {
@@ -208,14 +208,15 @@ impl JobNamespace {
         }
         if let Some(job) = created? {
             // The next listing repeats this, and reports a failure.
-            let _ = self.create_dependents(&job, token).await;
+            let _ = self.create_dependents(&job, order).await;
         }
         Ok(())
     }
 
-    /// The Secret comes last, because the pods wait for it.
-    async fn create_dependents(&mut self, job: &Job, token: &str) -> Result<(), ApiError> {
-        if self.complete.contains(&job.name_any()) {
+    /// The Secrets come last, because the pods wait for them.
+    async fn create_dependents(&mut self, job: &Job, order: &RequestOrder) -> Result<(), ApiError> {
+        let Some(token) = &order.token else { return Ok(()) };
+        if self.complete.contains(&job.name_any()) || config_maps::are_missing(order) {
             return Ok(());
         }
         let policy = dependents::network_policy(job);
@@ -228,6 +229,9 @@ impl JobNamespace {
             if !matches!(created, Err(ApiError::Refused(_))) {
                 created?;
             }
+        }
+        for secret in config_maps::secrets(job, order) {
+            self.api.create(&secret).await?;
         }
         if let Some(secret) = dependents::secret(job, token) {
             self.api.create(&secret).await?;

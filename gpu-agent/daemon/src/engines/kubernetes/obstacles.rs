@@ -126,6 +126,17 @@ pub(super) fn lacks_passed_object(message: &str, request: &PodRequest) -> bool {
     lacks_item || lacks_reference || lacks_class
 }
 
+/// Adds the remedy to a message that misses a Secret which the job's account could provide.
+pub(super) fn with_secret_hint(message: &str, request: &PodRequest) -> String {
+    let mut references = request.options.secret_references();
+    references.retain(|it| !it.is_optional && is_not_found(message, PodSource::Secret, it.name));
+    let Some(missing) = references.iter().min_by_key(|it| it.key.is_empty()) else {
+        return message.into();
+    };
+    let key = if missing.key.is_empty() { "KEY" } else { missing.key };
+    format!("{message}; create it, or run `federation secret set {}.{key}`", missing.name)
+}
+
 fn is_not_found(message: &str, source: PodSource, name: &str) -> bool {
     let kind = match source {
         PodSource::Inline | PodSource::Memory => return false,

@@ -43,6 +43,7 @@ impl PassedFields<'_> {
         security::confine(&mut fragment, self.template, self.options.shared_claim.is_some())?;
         security::set_token(&mut fragment, self.template, pod)?;
         scheduling::confine(&mut fragment, &self.own_pods, pod);
+        super::config_maps::redirect(&mut fragment, self.order);
         volumes::fit(&mut fragment, &self.request.options, pod)?;
         let main = pod["containers"][0].clone();
         volumes::name_job_container(&mut fragment, &main["name"]);

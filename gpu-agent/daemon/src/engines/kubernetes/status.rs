@@ -80,7 +80,10 @@ impl JobObjects<'_> {
             return JobState { phase, condition: JobCondition::new(None, self.progress()) };
         };
         // The engine creates a Job's Secret only once, so the request has to be repeated.
-        if condition.text.contains(&format!("secret \"{SECRET_PREFIX}")) {
+        // A volume may miss its Secret for a moment, which is no obstacle.
+        if condition.obstacle.is_some()
+            && condition.text.contains(&format!("secret \"{SECRET_PREFIX}"))
+        {
             return JobState { phase: AllocationPhase::Ended, condition };
         }
         let wanted = wanted_pods(self.job);
@@ -176,6 +179,7 @@ impl JobObjects<'_> {
                 message.rsplit(&format!("{}\": ", container.image)).next().unwrap_or(message);
             format!("cannot pull the image {} ({reason}): {answer}", container.image)
         } else {
+            let message = obstacles::with_secret_hint(message, self.request);
             format!("cannot start its container ({reason}): {message}")
         };
         Some(JobCondition::new(Some(obstacle), text))
@@ -189,6 +193,7 @@ impl JobObjects<'_> {
         } else {
             (event.count >= Some(SETUP_FAILURES_MAX)).then_some(Obstacle::Stalled)
         };
+        let message = obstacles::with_secret_hint(message, self.request);
         Some(JobCondition::new(obstacle, format!("cannot set up its pod ({reason}): {message}")))
     }
 }

@@ -1,17 +1,14 @@
 //! Checks the mounts of a job against the folders that the node allows, and opens their sources.
 
 use std::fmt;
-use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use specs::job::container::Mount;
 use specs::job::files::WORK_FOLDER;
-use specs::job::pod::PodVolume;
 
 use super::mount_tree::MountTree;
 use super::root::FileKind;
@@ -75,29 +72,6 @@ pub(super) fn open(
     }
     opened.sort_by(|one, other| one.target.cmp(&other.target));
     Ok(opened)
-}
-
-/// Adds the volumes of a Kubernetes Job, with their files in `private`. `/dev/shm` exists anyway.
-pub(super) fn add_empty_directories<'a>(
-    mounts: &mut Vec<JobMount>,
-    volumes: impl Iterator<Item = &'a PodVolume>,
-    private: &Path,
-) -> io::Result<()> {
-    for (nth, volume) in
-        volumes.filter(|it| Path::new(&it.path) != Path::new("/dev/shm")).enumerate()
-    {
-        let source = private.join(format!("volume-{nth}"));
-        fs::create_dir(&source)?;
-        fs::set_permissions(&source, Permissions::from_mode(0o777))?;
-        let tree = MountTree::of_path(&source)?.restrict(volume.is_read_only)?;
-        mounts.push(JobMount {
-            tree,
-            target: volume.path.clone().into(),
-            kind: FileKind::Directory,
-        });
-    }
-    mounts.sort_by(|one, other| one.target.cmp(&other.target));
-    Ok(())
 }
 
 fn open_one(mount: &Mount, rules: &[AllowedMount], user: &JobUser) -> io::Result<JobMount> {

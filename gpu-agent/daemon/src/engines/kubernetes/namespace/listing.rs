@@ -119,9 +119,7 @@ impl JobNamespace {
             return Ok(AllocationReport::new(order.request, AllocationPhase::Ended, detail));
         };
         let mut refusal = self.trials.get(&job.name_any()).and_then(|trial| trial.refusal.clone());
-        if let Some(token) = &order.token
-            && let Err(error) = self.create_dependents(job, token).await
-        {
+        if let Err(error) = self.create_dependents(job, order).await {
             if matches!(error, ApiError::NoAnswer(_)) {
                 return Err(error);
             }
