@@ -86,6 +86,7 @@ SUITES = {
     "kubernetes": isolated(Kind.UNITTEST, "kubernetes.test_kubernetes", *KUBERNETES),
     "kubernetes-files": isolated(Kind.UNITTEST, "kubernetes.test_job_files", *KUBERNETES),
     "kubernetes-obstacles": isolated(Kind.UNITTEST, "kubernetes.test_obstacles", *KUBERNETES),
+    "kubernetes-objects": isolated(Kind.UNITTEST, "kubernetes.test_objects", *WORKLOADS),
     "kubernetes-pods": isolated(Kind.UNITTEST, "kubernetes.test_pods", *KUBERNETES, TRAINERS),
     "kubernetes-mpi": isolated(Kind.UNITTEST, "kubernetes.test_mpi", *WORKLOADS, Program("pgrep")),
     "kubernetes-kinds": isolated(Kind.UNITTEST, "kubernetes.test_kinds", *WORKLOADS),
