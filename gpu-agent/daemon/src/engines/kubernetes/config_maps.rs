@@ -4,7 +4,6 @@
 //! may name one with this prefix.
 
 use k8s_openapi::ByteString;
-use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
@@ -13,7 +12,7 @@ use specs::job::pod::objects::ConfigMap;
 use specs::job::pod::passed::{items, references};
 use specs::wire::engine::RequestOrder;
 
-use super::dependents::{self, SECRET_PREFIX};
+use super::pod::SECRET_PREFIX;
 
 /// True if the orders had no room for the contents.
 pub(super) fn are_missing(order: &RequestOrder) -> bool {
@@ -21,13 +20,13 @@ pub(super) fn are_missing(order: &RequestOrder) -> bool {
     pods.any(|pod| !pod.options.objects.config_maps.is_empty() && pod.config_maps.is_empty())
 }
 
-pub(super) fn secrets(job: &Job, order: &RequestOrder) -> Vec<Secret> {
+pub(super) fn secrets(metadata: &ObjectMeta, order: &RequestOrder) -> Vec<Secret> {
     let maps = order.pod.iter().flat_map(|pod| &pod.config_maps);
     let secrets = maps.filter_map(|map| {
         let name = secret_name(order, &map.name)?;
         let data = map.data.iter().map(|(key, value)| (key.clone(), ByteString(value.0.clone())));
         Some(Secret {
-            metadata: ObjectMeta { name: Some(name), ..dependents::metadata(job) },
+            metadata: ObjectMeta { name: Some(name), ..metadata.clone() },
             immutable: Some(true),
             data: Some(data.collect()),
             ..Secret::default()

@@ -11,10 +11,8 @@ use kube::{Resource, ResourceExt};
 use specs::job::pod::{PodOptions, PodSource};
 
 use super::manifest::{REQUEST_LABEL, TOKEN_KEY};
+use super::pod::SECRET_PREFIX;
 use super::tenants::TENANT_LABEL;
-
-/// The names of the Secrets with enrolment tokens begin with this.
-pub(super) const SECRET_PREFIX: &str = "spillway-enrolment-";
 
 /// Returns true if a job refers to a Secret that may have an enrolment token.
 pub(super) fn names_token(options: &PodOptions) -> bool {

@@ -230,7 +230,7 @@ impl JobNamespace {
                 created?;
             }
         }
-        for secret in config_maps::secrets(job, order) {
+        for secret in config_maps::secrets(&dependents::metadata(job), order) {
             self.api.create(&secret).await?;
         }
         if let Some(secret) = dependents::secret(job, token) {

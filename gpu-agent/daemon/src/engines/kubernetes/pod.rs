@@ -12,6 +12,8 @@ use crate::engines::temporary::{self, Allocation, NodeOptions, TemporaryOptions,
 pub(super) const ADDRESS_VARIABLE: &str = gang::POD_ADDRESS;
 pub(super) const MACHINE_VARIABLE: &str = gang::POD_MACHINE;
 pub(super) const NAME_VARIABLE: &str = "SPILLWAY_POD_NAME";
+/// The names of the Secrets that the engine creates for its pods begin with this.
+pub(super) const SECRET_PREFIX: &str = "spillway-enrolment-";
 /// The last line of an agent that has received SIGTERM.
 pub(super) const TERMINATION_TEXT: &str = "Kubernetes has ended this pod";
 

@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use specs::job::pod::passed::added_containers;
 use specs::wire::engine::{AllocationPhase, Obstacle, PodRequest};
 
-use super::dependents::SECRET_PREFIX;
 use super::obstacles;
+use super::pod::SECRET_PREFIX;
 
 /// A container is in one of these states on its way to running.
 const PASSING_REASONS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
