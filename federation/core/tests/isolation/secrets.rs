@@ -240,7 +240,7 @@ fn with_keys(account: &str, keys: &[&str]) -> Arc<JobSpec> {
 }
 
 #[test]
-fn kubernetes_secret_has_only_keys_of_the_account_and_those_above() {
+fn kubernetes_secret_has_only_keys_of_the_account_and_its_ancestors() {
     let mut site = site_at("berlin", ClusterVersion::WORKLOADS);
     for path in ["acme/db", "acme/db.host", "acme/speech/db.user", "acme/vision/db.other"] {
         store(&mut site, path, "value");

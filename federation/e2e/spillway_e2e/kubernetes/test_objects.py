@@ -182,7 +182,8 @@ class ObjectsTest(WorkloadTest):
     def test_an_ordinary_node_of_a_peer_gets_the_objects(self) -> None:
         home = self.home_with_peer(nodes=1)
         self.assertEqual(self.output_of(home, FILES_JOB), FILES_OUTPUT)
-        self.assertEqual(self.output_of(home, home.run("job", "check", "-o", "yaml", "-", stdin=FILES_JOB)), FILES_OUTPUT)
+        converted = home.run("job", "check", "-o", "yaml", "-", stdin=FILES_JOB)
+        self.assertEqual(self.output_of(home, converted), FILES_OUTPUT)
         self.assertIn("federation secret set db.word", home.call("job", "run", "-", stdin=secret_file()).stderr)
         home.run("secret", "set", "db.word", stdin="unshared")
         [job] = home.submit(secret_file(), "--request-id=once")
