@@ -113,6 +113,7 @@ SUITES = {
     "bench-executor": Suite(Kind.CLIENT_SCRIPT, "benches/executor.py", [Venv()]),
     "bench-file-transfer": Suite(Kind.SCRIPT, "benchmarks.file_transfer", SLOW_LINK),
     "bench-job-state": Suite(Kind.SCRIPT, "benchmarks.job_state"),
+    "bench-kubernetes-files": isolated(Kind.SCRIPT, "benchmarks.kubernetes_files", *KUBERNETES),
     "bench-page": Suite(Kind.BROWSER_SCRIPT, "benchmarks.page", BROWSER),
     "bench-sessions": Suite(Kind.SCRIPT, "benchmarks.sessions", [*SLOW_LINK, Program("curl")]),
     "bench-shutdown": isolated(Kind.SCRIPT, "benchmarks.shutdown", TRAINERS),
