@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use fabric_quic::token::hide_tokens;
 use federation_client::ClientError;
 use federation_client::documents::to_json;
-use federation_client::jobs::source::{Problem, ReadError};
+use federation_client::jobs::source::{ManifestErrors, Problem, ReadError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use specs::fault::{Fault, FaultCode, FaultDetail};
@@ -39,12 +39,13 @@ pub(crate) struct ErrorDocument {
     /// The column in that line, from 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     column: Option<usize>,
-    /// Each error of a script. The message lists them too.
+    /// Each error of a script, or of a Kubernetes file with several obstacles. The message lists
+    /// them too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     problems: Vec<ProblemDocument>,
 }
 
-/// One error of a script.
+/// One error of a script or a Kubernetes file.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 struct ProblemDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,13 +75,25 @@ impl ApiError {
     pub(crate) fn of_reading(error: ReadError, file: &str) -> Self {
         match error {
             ReadError::JobFile(error) => error.into(),
-            ReadError::Script(problems) => Self::of_script(&problems, file),
+            ReadError::Script(problems) => {
+                Self::of_problems(Problem::fault(&problems, file), &problems)
+            }
+            ReadError::Manifest(found) => Self::of_manifest(&found, file),
             ReadError::Settings(problem) => Self::invalid(problem.message).with_hint(problem.hint),
         }
     }
 
-    fn of_script(problems: &[Problem], file: &str) -> Self {
-        let mut error = Self::from(Problem::fault(problems, file));
+    fn of_manifest(found: &ManifestErrors, file: &str) -> Self {
+        let mut error = Self::of_problems(found.fault(file), &found.problems());
+        if let Some(first) = found.errors.first().cloned().map(Self::from) {
+            error.document.field = first.document.field;
+            error.document.column = first.document.column;
+        }
+        error
+    }
+
+    fn of_problems(fault: Fault, problems: &[Problem]) -> Self {
+        let mut error = Self::from(fault);
         error.document.line = problems.iter().find_map(|problem| problem.line);
         error.document.problems.extend(problems.iter().map(|problem| ProblemDocument {
             line: problem.line,

@@ -145,6 +145,9 @@ fn print_response(app: &App, format: CheckFormat, checked: &JobChecked) -> Outco
         let change = if why.change.is_empty() { "" } else { &format!("; {}", why.change) };
         note(&format!("queue: {}{change}", why.constraint));
     }
+    if !checked.remark.is_empty() {
+        note(&format!("note: {}", checked.remark));
+    }
     let Some(fault) = &checked.refusal else { return Ok(None) };
     let failure = Failure::from(fault.clone());
     note(&format!("it would be refused: {}", fault.message));

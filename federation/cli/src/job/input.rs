@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
 use federation_client::jobs::files::upload::resolve_paths;
-use federation_client::jobs::source::{self, JobReading, JobSource, ReadError};
-use federation_slurm::script::{self, Problem, is_script};
+use federation_client::jobs::source::{self, JobReading, JobSource, ReadError, is_script};
+use federation_slurm::script::{self, Problem};
 use serde_json::Value;
 use specs::job::JobSpec;
 use specs::jobfile;
@@ -39,20 +39,24 @@ pub(crate) struct Input {
     /// What the file asks for in vain; usually empty.
     pub(crate) remark: String,
     pub(crate) warnings: Vec<Problem>,
+    notes: Vec<Problem>,
 }
 
 impl Input {
     pub(crate) fn new(file: PathBuf, spec: JobSpec) -> Self {
-        Self { file, spec, remark: String::new(), warnings: Vec::new() }
+        Self { file, spec, remark: String::new(), warnings: Vec::new(), notes: Vec::new() }
     }
 
     fn of(file: PathBuf, reading: Result<JobReading, ReadError>) -> Outcome<Self> {
-        let JobReading { spec, remark, warnings } =
+        let JobReading { spec, remark, warnings, notes } =
             reading.map_err(|error| to_failure(error, &input_file::name(&file)))?;
-        Ok(Self { file, spec, remark, warnings })
+        Ok(Self { file, spec, remark, warnings, notes })
     }
 
     pub(crate) fn print_warnings(&self) {
+        for remark in &self.notes {
+            note(&format!("note: {}", remark.summary(&input_file::name(&self.file))));
+        }
         for warning in &self.warnings {
             note(&format!("warning: {}", warning.located(&input_file::name(&self.file))));
             if !warning.hint.is_empty() {
@@ -210,6 +214,7 @@ pub(super) fn from_words(file: PathBuf, command: &[String], flags: &JobFlags) ->
 fn to_failure(error: ReadError, name: &str) -> Failure {
     match error {
         ReadError::JobFile(error) => error.into(),
+        ReadError::Manifest(found) => found.fault(name).into(),
         ReadError::Script(problems) => Problem::fault(&problems, name).into(),
         ReadError::Settings(problem) => Failure::usage(problem.message).with_hint(problem.hint),
     }

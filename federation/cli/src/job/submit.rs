@@ -179,7 +179,10 @@ async fn submit_many(
 ) -> Outcome<Vec<JobId>> {
     let mut files = Vec::new();
     let mut requests = Vec::new();
-    for Input { file, spec, .. } in inputs {
+    for Input { file, spec, remark, .. } in inputs {
+        if !remark.is_empty() {
+            note(&format!("note: {}: {remark}", file.display()));
+        }
         files.push(file);
         requests.push(JobSubmit { request: new_request_id(client)?, spec: Arc::new(spec) });
     }

@@ -1,8 +1,9 @@
-//! Reads a job from a job file, a Kubernetes Job, a script or a batch script.
+//! Reads a job from a job file, a Kubernetes file, a script or a batch script.
 //!
 //! A server reads the files of other users here. This module therefore takes nothing from its own
 //! process: no variable, directory, file or time zone.
 
+mod manifests;
 mod plain_secrets;
 mod programs;
 mod warnings;
@@ -21,6 +22,7 @@ use specs::job::JobSpec;
 use specs::jobfile::{self, API_VERSION, Format, JobFileError, KIND, RawJobFile};
 use specs::unit::Timestamp;
 
+pub use manifests::{ManifestErrors, with_notes};
 pub use plain_secrets::plain_secrets;
 pub use warnings::binding_note;
 
@@ -73,11 +75,14 @@ pub struct JobReading {
     /// Names what has no effect; usually empty.
     pub remark: String,
     pub warnings: Vec<Problem>,
+    /// For a Kubernetes file: how it was read, and what keeps its job from spilling.
+    pub notes: Vec<Problem>,
 }
 
 #[derive(Debug)]
 pub enum ReadError {
     JobFile(JobFileError),
+    Manifest(ManifestErrors),
     /// All errors of a script; at least one.
     Script(Vec<Problem>),
     /// The mistake is in the client's settings, which the message names.
@@ -91,7 +96,7 @@ pub fn read(
     now: Timestamp,
 ) -> Result<JobReading, ReadError> {
     let JobSource { name, path, text, arguments } = source;
-    if !script::is_script(text, name) || federation_kubernetes::is_manifest(text) {
+    if !is_script(text, name) {
         if !arguments.is_empty() {
             let message = format!("{name} is not a script, so it takes no arguments");
             return Err(invalid_setting(message, "a script begins with `#!`"));
@@ -119,28 +124,46 @@ pub fn read(
     Ok(reading(spec, remark(&ignored), warnings))
 }
 
-/// Reads a job file or a Kubernetes Job.
+/// True if `text` is a script. A Kubernetes file may begin with `#!` too.
+pub fn is_script(text: &str, name: &str) -> bool {
+    script::is_script(text, name) && !federation_kubernetes::is_manifest(text)
+}
+
+/// Reads a job file or a Kubernetes file.
 pub fn read_job_file(
     text: &str,
     name: &str,
     settings: &impl ClientSettings,
 ) -> Result<JobReading, ReadError> {
     if federation_kubernetes::is_manifest(text) {
-        let read = federation_kubernetes::read(text, name, |file| settings.convert_file(file));
-        let error = read.errors.into_iter().next().or(read.flag_error);
-        let converted = read.spec.ok_or_else(|| error.expect("a file without a job has an error"));
-        return Ok(reading(complete(converted, settings)?, remark(&read.ignored), Vec::new()));
+        return read_manifest(text, name, settings);
     }
     let format = Format::of(name);
     let converted = jobfile::read_job(text, format, name, |file| settings.convert_file(file));
     let spec = complete(converted, settings)?;
-    // The source line is left out, because it may hold a secret.
-    let warnings = jobfile::warnings(text, format, name).into_iter().map(|warning| Problem {
-        line: Some(warning.place().map_or(1, |place| place.line)),
-        message: format!("`{}`: {}", warning.path(), warning.reason()),
-        hint: warning.hint().to_owned(),
-    });
-    Ok(reading(spec, String::new(), warnings.collect()))
+    let warnings = jobfile::warnings(text, format, name);
+    Ok(reading(spec, String::new(), warnings.iter().map(manifests::to_problem).collect()))
+}
+
+fn read_manifest(
+    text: &str,
+    name: &str,
+    settings: &impl ClientSettings,
+) -> Result<JobReading, ReadError> {
+    let mut found = federation_kubernetes::read(text, name, |file| settings.convert_file(file));
+    let mut notes: Vec<Problem> = found.home_fields.iter().map(manifests::to_note).collect();
+    if found.errors.len() == 1 && notes.is_empty() {
+        return Err(ReadError::JobFile(found.errors.remove(0)));
+    }
+    let converted = found.flag_error.map(Err).or(found.spec.map(Ok));
+    let Some(converted) = converted.filter(|_| found.errors.is_empty()) else {
+        return Err(ReadError::Manifest(ManifestErrors { errors: found.errors, notes }));
+    };
+    let spec = complete(converted, settings)?;
+    let general = found.notes.into_iter();
+    notes.extend(general.map(|message| Problem { line: None, message, hint: String::new() }));
+    let warnings = found.warnings.iter().map(manifests::to_problem).collect();
+    Ok(JobReading { notes, ..reading(spec, remark(&found.ignored), warnings) })
 }
 
 /// The job that runs `command`.
@@ -182,7 +205,7 @@ fn complete(
 fn reading(spec: JobSpec, remark: String, mut warnings: Vec<Problem>) -> JobReading {
     warnings.extend(plain_secrets(&spec));
     warnings.extend(warnings::of_launchers(&spec));
-    JobReading { spec, remark, warnings }
+    JobReading { spec, remark, warnings, notes: Vec::new() }
 }
 
 fn remark(ignored: &[impl Borrow<str>]) -> String {

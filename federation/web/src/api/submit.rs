@@ -17,7 +17,7 @@ use federation_client::documents::job_file::{EnvValues, as_file};
 use federation_client::documents::to_json;
 use federation_client::documents::why::{QueueWhyDocument, SiteWhyDocument};
 use federation_client::jobs::files::upload::PendingUploads;
-use federation_client::jobs::source::{self, JobReading, JobSource};
+use federation_client::jobs::source::{self, JobReading, JobSource, with_notes};
 use federation_client::jobs::submit;
 use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
@@ -111,9 +111,10 @@ async fn answer(
     key: Option<&RequestId>,
 ) -> ApiResult<Response> {
     let now = request.server.access.env().clock.wall();
-    let JobReading { mut spec, remark, warnings: problems } = read_job(submission, now).await?;
+    let JobReading { mut spec, remark, warnings: problems, notes } =
+        read_job(submission, now).await?;
     let mut warnings = Vec::from_iter(Some(remark).filter(|remark| !remark.is_empty()));
-    warnings.extend(problems.iter().map(|problem| problem.summary(&submission.name)));
+    warnings.extend(notes.iter().chain(&problems).map(|it| it.summary(&submission.name)));
     let of_archive = Arc::new(Warnings::default());
     let uploads = scan(&spec, submission.archive.as_ref(), of_archive.clone()).await?;
     warnings.append(&mut of_archive.0.lock());
@@ -121,8 +122,9 @@ async fn answer(
         warnings.extend(source::binding_note(&spec));
         let checked = submit::check(&mut request.session.client, &spec).await?;
         if let Some(refusal) = checked.refusal {
-            return Err(refusal.into());
+            return Err(with_notes(refusal, &notes, &submission.name).into());
         }
+        warnings.extend(Some(checked.remark).filter(|remark| !remark.is_empty()));
         let sites = checked.sites.iter().map(Into::into).collect();
         let queue = checked.queue.iter().map(Into::into).collect();
         let mut file = as_file(&spec, EnvValues::Shown);

@@ -52,6 +52,10 @@ pub fn binding_note(spec: &JobSpec) -> Option<String> {
 }
 
 fn find(spec: &JobSpec) -> Vec<Warning> {
+    // Such a gang has the variables of its Kubernetes operator, for which the fixes are wrong.
+    if spec.pod.as_ref().is_some_and(|pod| pod.gang.is_some()) {
+        return Vec::new();
+    }
     let programs = match Script::from_command(&spec.command) {
         Some(script) => programs::find(&script.inline_command()),
         None => programs::find(&spec.command),
