@@ -96,6 +96,7 @@ SUITES = {
     "kubernetes-names": isolated(Kind.UNITTEST, "kubernetes.test_names", *WORKLOADS),
     "kubernetes-exits": isolated(Kind.UNITTEST, "kubernetes.test_exits", *KUBERNETES),
     "kubernetes-fields": isolated(Kind.UNITTEST, "kubernetes.test_fields", *KUBERNETES),
+    "kubernetes-resources": isolated(Kind.UNITTEST, "kubernetes.test_resources", *WORKLOADS),
     "kubernetes-delivery": isolated(Kind.UNITTEST, "kubernetes.test_delivery", *KUBERNETES),
     "kubernetes-failures": isolated(Kind.UNITTEST, "kubernetes.test_failures", *KUBERNETES),
     "kubernetes-chart": isolated(Kind.UNITTEST, "kubernetes.test_chart", *KUBERNETES, Variable("IMAGE")),
