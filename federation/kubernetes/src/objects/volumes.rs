@@ -93,7 +93,10 @@ fn read_mount(
     if !mount.get("subPathExpr").is_empty() {
         findings.error(&mount.get("subPathExpr"), "is not supported", "use `subPath`");
     }
-    findings.one_of(&mount.get("mountPropagation"), &["None"]);
+    let propagation = mount.get("mountPropagation");
+    if findings.one_of(&propagation, &["None", "HostToContainer"]).is_some_and(|it| it != "None") {
+        findings.ignore(&propagation);
+    }
     findings.one_of(&mount.get("recursiveReadOnly"), &["Disabled", "IfPossible"]);
     let sub_path = inner_path(&mount.get("subPath"), findings);
     let read_only = findings.boolean(&mount.get("readOnly")).max(source.read_only);
