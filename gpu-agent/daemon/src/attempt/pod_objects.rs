@@ -200,6 +200,8 @@ fn read_secret(name: &str) -> io::Result<BTreeMap<String, SecretValue>> {
 }
 
 fn write_file(path: &Path, content: &[u8], mode: u32, owner: u32) -> io::Result<()> {
+    // An earlier attempt in the same pod may have left the file read-only.
+    let _ = fs::set_permissions(path, Permissions::from_mode(0o777));
     let mut file = open(path)?;
     file.write_all(content)?;
     // A pod's installer may have created the file as another user. It then stays open to all.
