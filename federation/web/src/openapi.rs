@@ -145,7 +145,7 @@ fn job_file_body() -> Value {
         "required": ["job"],
         "additionalProperties": false,
         "properties": {
-            "job": { "type": "string", "format": "binary", "description": "A job file, a Kubernetes Job or a script." },
+            "job": { "type": "string", "format": "binary", "description": "A job file, a Kubernetes file or a script." },
             "options": options,
             "upload": { "type": "string", "format": "binary", "description": "A tar or tar.gz archive." },
         },

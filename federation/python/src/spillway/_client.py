@@ -58,7 +58,7 @@ class Client:
         account: str | None = None,
         inherit: Mapping[str, str] | None = None,
     ) -> Job:
-        """Submits a job file or a Kubernetes Job, also as a dict, or a script with its arguments.
+        """Submits a job file or a Kubernetes file, also as a dict, or a script with its arguments.
 
         The job starts in a copy of the folder `upload`, to which the paths in `spec.inputs` refer. Submissions with
         the same `request_id` and content create one job. `env`, `workdir`, `outputs` and `account` are the flags of

@@ -133,7 +133,7 @@ pub(crate) static ROUTES: &[Route] = &[
         id: "submitJob",
         method: Method::POST,
         path: "/jobs",
-        summary: "Submit a job file, a Kubernetes Job or a script, as `job run`",
+        summary: "Submit a job file, a Kubernetes file or a script, as `job run`",
         query: &[parameter("dry_run", ParameterKind::Flag, "Only check the job, as `job check`.")],
         body: RouteBody::JobFile,
         answer: RouteAnswer::Submission,
