@@ -109,6 +109,26 @@ def test_a_kubernetes_job_gets_the_answer_of_the_command_line(client: spillway.C
     assert refusal.value.message in home.call("job", "run", "-", stdin=json.dumps(job)).stderr
 
 
+def test_all_obstacles_of_a_pod_have_their_lines(client: spillway.Client, home: Site, tmp_path: Path) -> None:
+    lines = [
+        "apiVersion: v1",
+        "kind: Pod",
+        "metadata: {name: a}",
+        "spec:",
+        "  containers: [{name: a, image: localhost/a, resources: {limits: {memory: 1GB}}}]",
+        "  resourceClaims: [{name: gpu}]",
+        "  hostNetwork: true",
+        "  nodeSelector: {zone: a}",
+    ]
+    path = tmp_path / "pod.yaml"
+    path.write_text("\n".join(lines))
+    with pytest.raises(spillway.ApiError) as refusal:
+        client.submit(path)
+    for output in [refusal.value.message, home.call("job", "check", str(path)).stderr]:
+        for number, text in {5: "1GB", 6: "DRA", 7: "allows `hostNetwork`", 8: "from spilling"}.items():
+            assert any(f":{number}: " in line and text in line for line in output.splitlines()), output
+
+
 @pytest.mark.parametrize(
     ("text", "options", "message"),
     [
