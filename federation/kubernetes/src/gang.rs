@@ -2,6 +2,8 @@
 
 mod identity;
 pub(crate) mod ports;
+#[cfg(test)]
+mod tests;
 
 use specs::job::pod::INDEX_VARIABLE;
 use specs::job::pod::gang::{POD_ADDRESS, POD_MACHINE, POD_MACHINE_ADDRESS, POD_UID};
@@ -69,7 +71,7 @@ pub(crate) fn field_reference(
 fn field_value(path: &str, pod: &Pod<'_>) -> Option<String> {
     match path {
         "metadata.name" => Some(identity::pod_name(pod)),
-        "metadata.namespace" => Some(namespace(&pod.context.workload)),
+        "metadata.namespace" => Some(namespace(&pod.context.workload, pod.context.documents)),
         "metadata.uid" => Some(reference(POD_UID)),
         "spec.nodeName" => Some(reference(POD_MACHINE)),
         "spec.serviceAccountName" => {

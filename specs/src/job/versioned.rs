@@ -329,7 +329,7 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         since: ClusterVersion::WORKLOADS,
         kind: FieldKind::Feature(JobFeature::PodIdentity),
         is_set: |spec| spec.pod.iter().any(|it| it.host.is_some() || it.sets_reserved_variable()),
-        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.host = None),
+        reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.remove_identity()),
     },
     VersionedField {
         name: "MPIJobs (`spec.kubernetes.mpi`)",

@@ -50,7 +50,7 @@ pub struct RawPodRole {
     pub command: Vec<String>,
     /// True if the command is appended to the image's entry point.
     pub keep_entry_point: Option<bool>,
-    /// These replace the variables of `spec.kubernetes.env` that have a `value`.
+    /// These replace `spec.kubernetes.env`, which has to repeat those from objects.
     #[serde(default)]
     pub env: Vec<RawPodVariable>,
     /// The working directory; the image's if absent.
@@ -102,9 +102,13 @@ impl RawPodRole {
             value: Some(value.replace('$', "$$")),
             ..RawPodVariable::default()
         });
-        let inline = variables(spec).filter(|it| it.value.is_some()).filter(|variable| {
-            variable.name.as_ref().is_none_or(|name| !spec.run.env.contains_key(name))
+        let mut env: Vec<RawPodVariable> = variables(spec).cloned().collect();
+        env.retain(|it| {
+            takes_all_keys(it) || it.name.iter().all(|name| !spec.run.env.contains_key(name))
         });
+        // Plain variables override `envFrom`, and the other variables may refer to them.
+        let position = env.iter().rposition(takes_all_keys).map_or(0, |last| last + 1);
+        env.splice(position..position, plain);
         let command = match &spec.run.command {
             Some(OneOrMany::Many(words)) => words.clone(),
             Some(OneOrMany::One(script)) => ["sh", "-c", script].map(String::from).into(),
@@ -113,7 +117,7 @@ impl RawPodRole {
         Self {
             command,
             keep_entry_point: spec.kubernetes.as_ref().and_then(|pod| pod.keep_entry_point),
-            env: plain.chain(inline.cloned()).collect(),
+            env,
             workdir: Some(spec.run.workdir.clone()),
         }
     }
@@ -150,22 +154,20 @@ impl RawSpec {
     /// # Errors
     /// The two take one variable from different objects.
     pub fn set_first_node(&mut self, first: &Self) -> Result<(), String> {
-        let mut from_objects: Vec<RawPodVariable> =
-            variables(self).filter(|it| it.value.is_none()).cloned().collect();
-        for variable in variables(first).filter(|it| it.value.is_none()) {
-            if from_objects.iter().any(|it| it.convert() == variable.convert()) {
-                continue;
-            }
-            if variable.key.is_some() && from_objects.iter().any(|it| it.name == variable.name) {
-                let name = variable.name.as_deref().unwrap_or_default();
-                return Err(format!("`{name}` must come from the same object and key in all pods"));
-            }
-            from_objects.push(variable.clone());
-        }
         let mut common = self.run.env.clone();
         common.retain(|name, value| first.run.env.get(name) == Some(value));
         let first = RawPodRole::of(first, &common);
         let worker = RawPodRole::of(self, &common);
+        let mut from_objects = first.env.clone();
+        from_objects.retain(|own| {
+            own.value.is_none() && worker.env.iter().all(|it| it.convert() != own.convert())
+        });
+        for variable in from_objects.iter().filter(|it| it.key.is_some()) {
+            if worker.env.iter().any(|it| it.key.is_some() && it.name == variable.name) {
+                let name = variable.name.as_deref().unwrap_or_default();
+                return Err(format!("`{name}` must come from the same object and key in all pods"));
+            }
+        }
         let is_different = first.convert().ok() != worker.convert().ok();
         self.run.env = common;
         let pod = self.kubernetes.get_or_insert_default();
@@ -177,4 +179,8 @@ impl RawSpec {
 
 fn variables(spec: &RawSpec) -> impl Iterator<Item = &RawPodVariable> {
     spec.kubernetes.iter().flat_map(|pod| &pod.env)
+}
+
+fn takes_all_keys(variable: &RawPodVariable) -> bool {
+    variable.value.is_none() && variable.key.is_none()
 }

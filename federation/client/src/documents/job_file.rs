@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use specs::gpu::BurnInTier;
 use specs::job::pod::gang::{PodGang, PodHost};
 use specs::job::pod::resources::PodAmounts;
-use specs::job::pod::{PodOptions, PodSource};
+use specs::job::pod::{PodOptions, PodSource, PodVariable};
 use specs::job::progress::ProgressPolicy;
 use specs::job::script_resources::ScriptResources;
 use specs::job::secrets::SecretUse;
@@ -351,15 +351,7 @@ fn pod_amounts(amounts: PodAmounts) -> Value {
 }
 
 fn kubernetes(pod: &PodOptions) -> Value {
-    let variables = pod.variables.iter().map(|it| {
-        let field = if it.source.is_object() { it.source.as_str() } else { "value" };
-        pruned(json!({
-            "name": non_empty(&it.name),
-            field: it.value,
-            "key": non_empty(&it.key),
-            "optional": it.is_optional.then_some(true),
-        }))
-    });
+    let variables = pod.variables.iter().map(pod_variable);
     let volumes = pod.volumes.iter().map(|it| {
         let modes = it.items.iter().filter_map(|item| Some((&item.path, item.mode?)));
         let items: BTreeMap<_, _> = it.items.iter().map(|item| (&item.path, &item.key)).collect();
@@ -400,9 +392,19 @@ fn kubernetes(pod: &PodOptions) -> Value {
     })
 }
 
+fn pod_variable(variable: &PodVariable) -> Value {
+    let field = if variable.source.is_object() { variable.source.as_str() } else { "value" };
+    pruned(json!({
+        "name": non_empty(&variable.name),
+        field: variable.value,
+        "key": non_empty(&variable.key),
+        "optional": variable.is_optional.then_some(true),
+    }))
+}
+
 fn pod_gang(gang: &PodGang) -> Value {
     let first = gang.first.as_ref().map(|first| {
-        let env = first.variables.iter().map(|it| json!({ "name": it.name, "value": it.value }));
+        let env = first.variables.iter().map(pod_variable);
         json!({
             "command": first.command,
             "keepEntryPoint": first.keeps_entry_point,

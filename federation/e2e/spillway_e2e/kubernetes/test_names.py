@@ -159,6 +159,15 @@ class Names(WorkloadTest):
                 self.assertEqual([ended["exit_code"], ended["epoch"]], [0, 1], output)
                 self.assertEqual(re.findall(r"sum (\d+)", output), [str(2 * number)] * 2)
 
+    def test_host_aliases_and_the_keys_of_a_secret_reach_a_gang(self) -> None:
+        self.kubectl("create", "secret", "generic", "s", "--from-literal=MASTER_PORT=7000", "--from-literal=A=secret")
+        template = pod(["python", "-c", REPORT], NAMES="store")
+        template["hostAliases"] = [{"ip": "192.0.2.1", "hostnames": ["store"]}]
+        template["containers"][0]["envFrom"] = [{"configMapRef": {"name": "m"}}, {"secretRef": {"name": "s"}}]
+        defaults = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: m}\ndata: {A: map, B: map}\n---\n"
+        report, _ = self.reports_of(self.home_with_engine(), defaults + indexed_job(template))
+        self.assertEqual(values_of(report, "A B MASTER_PORT found"), ["secret", "map", "7000", {"store": "192.0.2.1"}])
+
     def test_the_names_follow_a_replaced_pod(self) -> None:
         home = self.home_with_engine()
         [job] = home.submit(indexed_job(pod(["python", "-c", WAITS_ONCE], NAMES="a-0 a-1")))

@@ -9,12 +9,12 @@ use crate::field::Field;
 use crate::template::Pod;
 
 /// A file for `kubectl -n` has its namespace only in the domain names of its pods.
-pub(crate) fn namespace(workload: &Field<'_>) -> String {
+pub(crate) fn namespace(workload: &Field<'_>, documents: &[Field<'_>]) -> String {
     let own = workload.at("metadata.namespace").as_str();
     if !own.is_empty() && own.chars().all(is_name_character) {
         return own.into();
     }
-    let text = workload.value.to_string();
+    let text: String = documents.iter().map(|it| it.value.to_string()).collect();
     let stem = format!("{}-", workload_name(workload));
     let names = text.split(|c| !is_name_character(c)).filter(|word| word.starts_with(&stem));
     let mut domains = names.filter_map(|name| name.rsplit_once(".svc")?.0.rsplit_once('.'));
@@ -38,7 +38,7 @@ pub(super) fn host(pod: &Pod<'_>) -> RawPodHost {
     RawPodHost {
         name: Some(name),
         subdomain: Some(pod.spec.get("subdomain").as_str().into()),
-        namespace: Some(namespace(&pod.context.workload)),
+        namespace: Some(namespace(&pod.context.workload, pod.context.documents)),
         qualified,
     }
 }

@@ -28,6 +28,7 @@ pub(super) fn read<'a>(
 /// A gang whose workers have the workload's name, then `infix`, and then their index.
 pub(super) fn gang(context: &PodContext<'_>, infix: &str) -> RawPodGang {
     let mut gang = gang_of(&context.workload, context.gang.unwrap_or(GangKind::Indexed), infix);
+    gang.namespace = Some(namespace(&context.workload, context.documents));
     gang.fixed_ports.get_or_insert_with(|| has_fixed_port(context.documents));
     gang
 }
@@ -36,7 +37,7 @@ pub(super) fn gang_of(workload: &Field<'_>, kind: GangKind, infix: &str) -> RawP
     RawPodGang {
         kind: kind.to_string(),
         host_prefix: format!("{}{infix}", host_stem(workload)),
-        namespace: Some(namespace(workload)),
+        namespace: Some(namespace(workload, &[])),
         fixed_ports: (kind == GangKind::Indexed).then_some(true),
         ..RawPodGang::default()
     }

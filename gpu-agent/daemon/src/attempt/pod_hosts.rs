@@ -104,7 +104,7 @@ impl<'a> PodHosts<'a> {
 
     /// A pod cannot change its name in the kernel. This writes a `hostname` that precedes the
     /// image's `program` in `PATH`, and returns its folder.
-    pub(crate) fn write_command(&self, attempt: &Path, program: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn write_command(&self, program: &Path) -> io::Result<PathBuf> {
         let rank = self.assignment.launch.node_rank;
         let name = self.host_name();
         let full = self.full_name(rank);
@@ -115,7 +115,7 @@ impl<'a> PodHosts<'a> {
              -f | --fqdn | --long) echo {full} ;;\n-d | --domain) echo {domain} ;;\n\
              *) exec '{program}' \"$@\" ;;\nesac\n"
         );
-        let folder = attempt.join("host-name");
+        let folder = Path::new(AGENT_FOLDER).join("host-name");
         fs::create_dir_all(&folder)?;
         let path = folder.join("hostname");
         fs::write(&path, script)?;

@@ -9,6 +9,10 @@ use specs::job::pod::INDEX_VARIABLE;
 use specs::job::{JobFeature, JobSpec};
 use specs::wire::agent::Launch;
 
+/// A pod has each variable of `envFrom` a second time with this prefix. Its agent can thus tell them
+/// from the variables of the image.
+pub(crate) const KEY_PREFIX: &str = "SPILLWAY_KEY_";
+
 /// Gives the first node of a gang its own command and directory.
 pub(crate) fn apply_role(launch: &mut Launch) {
     if launch.spec.pod.is_none() {

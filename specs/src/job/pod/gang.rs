@@ -64,7 +64,7 @@ crate::message! {
     pub struct PodRole {
         1 => command: Vec<String>,
         2 => keeps_entry_point: bool,
-        /// These replace the inline variables of the job. Those from objects apply to all nodes.
+        /// Those from objects are also among the job's variables, for which an engine creates pods.
         3 => variables: Vec<PodVariable>,
         4 => workdir: String,
     }
@@ -113,18 +113,18 @@ impl PodGang {
         node_rank.checked_sub(u32::from(!self.first_host.is_empty()))
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self, pod: &PodOptions) -> Result<(), String> {
         if self.first_services.len() > SERVICES_MAX {
             return Err(format!("more than {SERVICES_MAX} Services select its first node"));
         }
         let names = [&self.first_host, &self.host_prefix, &self.subdomain, &self.namespace];
         names.into_iter().chain(&self.first_services).try_for_each(|name| check_name(name))?;
-        self.first.as_ref().map_or(Ok(()), PodRole::check)
+        self.first.as_ref().map_or(Ok(()), |first| first.check(pod))
     }
 }
 
 impl PodRole {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self, pod: &PodOptions) -> Result<(), String> {
         let command_bytes: usize = self.command.iter().map(|word| word.len() + 1).sum();
         if command_bytes > COMMAND_BYTES_MAX || self.command.iter().any(|it| it.contains('\0')) {
             return Err(format!(
@@ -139,8 +139,12 @@ impl PodRole {
         if !is_absolute || self.workdir.len() > WORKDIR_BYTES_MAX || self.workdir.contains('\0') {
             return Err("the first node's directory is not an absolute path".into());
         }
-        if let Some(variable) = self.variables.iter().find(|it| it.source != PodSource::Inline) {
-            return Err(format!("`{}` of the first node needs a `value`", variable.name));
+        let mut from_objects = self.variables.iter().filter(|it| it.source.is_object());
+        if let Some(variable) = from_objects.find(|it| !pod.variables.contains(it)) {
+            let object = &variable.value;
+            return Err(format!(
+                "`spec.kubernetes.env` must repeat the first node's use of `{object}`"
+            ));
         }
         self.variables.iter().try_for_each(PodVariable::check)
     }
@@ -168,6 +172,11 @@ impl PodOptions {
         self.variables.iter().any(|variable| ENV_RESERVED.contains(&variable.name.as_str()))
     }
 
+    pub(crate) fn remove_identity(&mut self) {
+        self.host = None;
+        self.variables.retain(|variable| !ENV_RESERVED.contains(&variable.name.as_str()));
+    }
+
     /// Empties the values of a gang's inline variables. They include the plain variables that
     /// only one role has, which may be secrets.
     pub fn clear_values(&mut self) {
@@ -184,7 +193,7 @@ impl PodOptions {
     }
 
     pub(super) fn check_gang_and_host(&self) -> Result<(), JobSpecError> {
-        let gang = self.gang.as_ref().map_or(Ok(()), PodGang::check);
+        let gang = self.gang.as_ref().map_or(Ok(()), |gang| gang.check(self));
         gang.map_err(|reason| JobSpecError { path: "spec.kubernetes.gang", reason })?;
         let host = self.host.as_ref().map_or(Ok(()), PodHost::check);
         host.map_err(|reason| JobSpecError { path: "spec.kubernetes.host", reason })

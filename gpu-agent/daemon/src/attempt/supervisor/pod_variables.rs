@@ -17,7 +17,7 @@ use specs::wire::agent::Cause;
 use super::environment::Environment;
 use crate::attempt::pod_hosts::{PodHosts, pod_index};
 use crate::attempt::pod_objects::AttemptObjects;
-use crate::attempt::pod_options::is_for_tasks;
+use crate::attempt::pod_options::{KEY_PREFIX, is_for_tasks};
 use crate::attempt::refusal::Refusal;
 
 /// Most bytes that references may add. A few variables could otherwise double each other without
@@ -27,8 +27,9 @@ const DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 const DEVICE_ORDER: &str = "CUDA_DEVICE_ORDER";
 /// No operator sets these. A launcher would conclude that its processes were already started.
 const PROCESS_VARIABLES: [&str; 3] = ["LOCAL_RANK", "LOCAL_WORLD_SIZE", "JAX_COORDINATOR_ADDRESS"];
-/// Only the operator of PyTorchJobs sets these.
-const PYTORCH_VARIABLES: [&str; 7] = [
+/// Only a PyTorchJob defines what these count.
+const PYTORCH_VARIABLES: [&str; 8] = [
+    "NODE_RANK",
     "RANK",
     "WORLD_SIZE",
     "PET_NNODES",
@@ -110,21 +111,19 @@ impl PodVariables<'_> {
         self.set(DEVICE_ORDER, device_order);
     }
 
-    /// Sets the variables of the file. Inline ones override those from objects.
+    /// Sets the variables of the file, in their order.
     fn set_own(&mut self) {
         let pod = self.pod;
-        for variable in pod.variables.iter().filter(|it| it.source.is_object()) {
-            if pod.objects.provides(variable.source, &variable.value) {
+        let is_first = self.environment.assignment.launch.node_rank == 0;
+        let role = pod.gang.as_ref().and_then(|gang| gang.first.as_ref()).filter(|_| is_first);
+        for variable in role.map_or(&pod.variables, |role| &role.variables) {
+            if variable.source == PodSource::Inline {
+                self.set_unless_fixed(&variable.name, self.expanded(&variable.value));
+            } else if pod.objects.provides(variable.source, &variable.value) {
                 self.set_from_account(variable);
             } else {
                 self.set_from_object(variable);
             }
-        }
-        let is_first = self.environment.assignment.launch.node_rank == 0;
-        let role = pod.gang.as_ref().and_then(|gang| gang.first.as_ref()).filter(|_| is_first);
-        let own = role.map_or(&pod.variables, |role| &role.variables);
-        for variable in own.iter().filter(|it| it.source == PodSource::Inline) {
-            self.set_unless_fixed(&variable.name, self.expanded(&variable.value));
         }
     }
 
@@ -145,11 +144,12 @@ impl PodVariables<'_> {
         }
         for (name, value) in texts(env::vars_os()).filter(|(name, _)| is_for_tasks(name)) {
             let has_prefix = variable.key.is_empty() && name.starts_with(&variable.name);
-            // An image's variables have the empty prefix too, so most of them replace nothing.
-            let is_for_gang = has_prefix && self.pod.gang.is_some() && is_spillways(&name);
-            if name == variable.name || is_for_gang {
+            if name == variable.name && !variable.key.is_empty() {
                 self.set_unless_fixed(&name, value);
+            } else if has_prefix && let Ok(of_object) = env::var(format!("{KEY_PREFIX}{name}")) {
+                self.set_unless_fixed(&name, of_object);
             } else if has_prefix {
+                // An engine of an earlier release does not repeat the keys.
                 self.known.entry(name).or_insert(value);
             }
         }
@@ -177,6 +177,13 @@ impl PodVariables<'_> {
     /// References still find these variables. A job with several tasks per node needs its ranks.
     fn remove_defaults(&mut self, gang: &PodGang) {
         let spec = &self.environment.assignment.launch.spec;
+        // The pods of a Job without a Service can only meet through Spillway's variables.
+        if gang.kind == GangKind::Indexed
+            && gang.subdomain.is_empty()
+            && gang.first_services.is_empty()
+        {
+            return;
+        }
         let of_pytorch = PYTORCH_VARIABLES.iter().filter(|_| gang.kind != GangKind::PyTorch);
         for name in PROCESS_VARIABLES.iter().chain(of_pytorch) {
             if spec.tasks_per_node == 1 && !spec.env.contains_key(*name) {
@@ -221,8 +228,7 @@ impl PodVariables<'_> {
         let Some(program) = program.filter(|_| Path::new("/bin/sh").exists()) else {
             return Ok(());
         };
-        let attempt = self.environment.attempts.path(self.environment.assignment.lease);
-        let folder = hosts.write_command(&attempt, &program)?;
+        let folder = hosts.write_command(&program)?;
         *path = [folder.into(), path.clone()].join(OsStr::new(":"));
         Ok(())
     }

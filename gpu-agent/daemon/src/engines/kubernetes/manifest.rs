@@ -19,6 +19,7 @@ use super::shared_claim::{self, DELIVERY_LABEL};
 use super::template::Template;
 use super::volumes;
 use crate::attempt::pod_hosts::{HOSTS_FILE, HOSTS_PATH};
+use crate::attempt::pod_options::KEY_PREFIX;
 use crate::engines::RequestNames;
 
 /// Selects the objects of one engine.
@@ -171,7 +172,7 @@ impl Manifest<'_> {
         let amounts = resources::of_gpus(self.options, self.order.shape);
         let settings = json!({
             "env": variables.collect::<Vec<_>>(),
-            "envFrom": whole.into_iter().map(all_keys).collect::<Vec<_>>(),
+            "envFrom": whole.into_iter().flat_map(all_keys).collect::<Vec<_>>(),
             "volumeMounts": mounts.collect::<Vec<_>>(),
             "resources": { "limits": amounts, "requests": amounts },
             "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -287,9 +288,10 @@ fn variable(variable: &PodVariable) -> Value {
     json!({ "name": variable.name, "valueFrom": { format!("{}KeyRef", variable.source): object } })
 }
 
-fn all_keys(variable: &PodVariable) -> Value {
+fn all_keys(variable: &PodVariable) -> [Value; 2] {
     let object = json!({ "name": variable.value, "optional": variable.is_optional });
-    json!({ "prefix": variable.name, format!("{}Ref", variable.source): object })
+    let prefixes = [variable.name.clone(), format!("{KEY_PREFIX}{}", variable.name)];
+    prefixes.map(|prefix| json!({ "prefix": prefix, format!("{}Ref", variable.source): object }))
 }
 
 #[cfg(test)]
