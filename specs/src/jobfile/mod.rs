@@ -34,8 +34,8 @@ mod parse;
 #[cfg(feature = "files")]
 mod pitfalls;
 mod pod;
-mod pod_gang;
 mod pod_resources;
+mod pod_roles;
 mod quantity;
 mod raw;
 mod script;
@@ -63,10 +63,10 @@ pub use manifest::ManifestDocument;
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]
 pub use pitfalls::warnings;
+pub use pod::gang::{RawPodGang, RawPodHost, RawPodRole};
 pub use pod::mpi::RawMpi;
 pub use pod::resources::{RawPodAmounts, RawPodResources};
 pub use pod::{RawPod, RawPodVariable, RawPodVolume};
-pub use pod_gang::{RawPodGang, RawPodHost, RawPodRole};
 pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{
     OneOrMany, RawArray, RawCheckpoint, RawData, RawGpus, RawHealth, RawInput, RawJobFile,

@@ -1,5 +1,6 @@
 //! `spec.kubernetes`: the settings that come from a Kubernetes Job.
 
+pub(super) mod gang;
 pub(super) mod mpi;
 pub(super) mod resources;
 
@@ -12,11 +13,11 @@ use serde::Deserialize;
 
 use super::config_maps::{self, RawConfigMap};
 use super::error::{JobFileError, Path};
-use super::pod_gang::{RawPodGang, RawPodHost};
 use super::quantity::parse_mib;
 use crate::codec::OrDefault;
 use crate::job::pod::objects::{ConfigMap, PodObjects};
 use crate::job::pod::{PodItem, PodOptions, PodSource, PodVariable, PodVolume};
+use gang::{RawPodGang, RawPodHost};
 
 /// Settings that come from a Kubernetes Job. With them, `$(NAME)` in the command is expanded.
 #[derive(Debug, Clone, Default, Deserialize)]

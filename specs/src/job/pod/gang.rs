@@ -64,7 +64,7 @@ crate::message! {
     pub struct PodRole {
         1 => command: Vec<String>,
         2 => keeps_entry_point: bool,
-        /// Those from objects are also among the job's variables, for which an engine creates pods.
+        /// Variables from objects are also among the job's, for which an engine creates pods.
         3 => variables: Vec<PodVariable>,
         4 => workdir: String,
     }
