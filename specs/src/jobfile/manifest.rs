@@ -3,8 +3,8 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, MergeKeyPolicy, NonFiniteFloatPolicy};
@@ -14,6 +14,10 @@ use super::error::{JobFileError, Path, Place};
 use super::parse;
 
 const MERGE_KEY: &str = "<<";
+/// Most bytes of the keys that lead to one value. Each field that is read has a copy of them.
+const PATH_BYTES_MAX: usize = 1_024;
+/// Most bytes of all keys and values, aliases written out.
+const EXPANDED_BYTES_MAX: usize = 4 * parse::FILE_BYTES_MAX;
 
 /// One document that is not empty, with its aliases and merge keys resolved.
 #[derive(Debug, Clone)]
@@ -32,18 +36,12 @@ impl ManifestDocument {
     /// The text is too long, or has a syntax error.
     pub fn parse_all(text: &str, file_name: &str) -> Result<Vec<Self>, JobFileError> {
         parse::check_length(text)?;
-        if let Some(tree) = parse::toml(text).ok().filter(|tree| tree.has("apiVersion")) {
-            return Ok(vec![Self::new(tree)]);
+        let trees = trees(text).map_err(|error| parse::syntax_error(text, file_name, error))?;
+        if let Some(at) = trees.iter().find_map(|tree| long_key(tree, PATH_BYTES_MAX)) {
+            let reason = format!("this key and those around it exceed {PATH_BYTES_MAX} bytes");
+            return Err(JobFileError::new(Path::default(), reason)
+                .with_place(parse::place(text, file_name, at)));
         }
-        let mut options = parse::yaml_options();
-        // Kubernetes reads a number with a leading zero, such as a file mode, as octal.
-        options.legacy_octal_numbers = true;
-        options.duplicate_keys = DuplicateKeyPolicy::PassThrough;
-        options.merge_keys = MergeKeyPolicy::AsOrdinary;
-        // The parser's own error would repeat the value, which may be a secret.
-        options.non_finite_float_policy = NonFiniteFloatPolicy::PassThrough;
-        let trees = parse::yaml_documents(text, options)
-            .map_err(|error| parse::syntax_error(text, file_name, error))?;
         Ok(trees.into_iter().flat_map(objects).map(Self::new).collect())
     }
 
@@ -69,6 +67,32 @@ impl ManifestDocument {
         resolve(&mut tree, &Path::default(), &mut replaced);
         Self { value: to_json(&tree), replaced, tree }
     }
+}
+
+fn trees(text: &str) -> Result<Vec<Tree>, parse::Unreadable> {
+    if let Some(tree) = parse::toml(text).ok().filter(|tree| tree.has("apiVersion")) {
+        return Ok(vec![tree]);
+    }
+    let mut options = parse::yaml_options();
+    options.budget.get_or_insert_default().max_total_scalar_bytes = EXPANDED_BYTES_MAX;
+    // Kubernetes reads a number with a leading zero, such as a file mode, as octal.
+    options.legacy_octal_numbers = true;
+    options.duplicate_keys = DuplicateKeyPolicy::PassThrough;
+    options.merge_keys = MergeKeyPolicy::AsOrdinary;
+    // The parser's own error would repeat the value, which may be a secret.
+    options.non_finite_float_policy = NonFiniteFloatPolicy::PassThrough;
+    parse::yaml_documents(text, options)
+}
+
+fn long_key(tree: &Tree, room: usize) -> Option<Position> {
+    if let Kind::List(items) = &tree.kind {
+        return items.iter().find_map(|item| long_key(item, room));
+    }
+    let Kind::Map(entries) = &tree.kind else { return None };
+    entries.iter().find_map(|(key, value)| match room.checked_sub(key.name.len()) {
+        Some(room) => long_key(value, room),
+        None => Some(key.at),
+    })
 }
 
 /// The items of a `List`, or else the document itself.

@@ -248,7 +248,7 @@ pub(super) fn place(text: &str, file_name: &str, at: Position) -> Place {
     Place { file_name: file_name.to_owned(), line: at.line, column: at.column, source_line }
 }
 
-type Unreadable = (Complaint, Option<Position>);
+pub(super) type Unreadable = (Complaint, Option<Position>);
 
 pub(super) fn yaml_options() -> serde_saphyr::Options {
     serde_saphyr::options! {

@@ -72,6 +72,7 @@ pub static POD: FieldGroup = FieldGroup::new(
         implied("preemptionPolicy").when("PreemptLowerPriority"),
         ignored("tolerations restartPolicy imagePullSecrets schedulerName schedulingGates"),
         ignored("priority preemptionPolicy overhead readinessGates enableServiceLinks"),
+        ignored("schedulingGroup workloadRef").note("Spillway starts a gang together"),
         companion("os", Fields(&SYSTEM)),
         ignored("runtimeClassName").when("nvidia").note("an engine uses it if its cluster has it"),
         needs("runtimeClassName", "runtimeClassName", Text),
