@@ -70,7 +70,9 @@ pub(crate) fn to_job(
     // A value that could not be read would be reported a second time.
     let problems: Vec<Problem> =
         problems.filter(|problem| !has_error_in(&problem.location, findings)).collect();
-    findings.errors.extend(problems);
+    findings
+        .errors
+        .extend(problems.into_iter().flat_map(|problem| in_all_roles(problem, workload)));
     Conversion { spec: None, flag_error }
 }
 
@@ -117,6 +119,13 @@ fn remove_value(file: &mut RawJobFile, steps: &[Step]) {
         ["spec", "kubernetes", "env"] => options.env.clear(),
         ["spec", "kubernetes", "volumes"] => options.volumes.clear(),
         ["spec", "kubernetes", "host"] => options.host = None,
+        ["spec", "kubernetes", "resources", ..] => options.resources = None,
+        ["spec", "kubernetes", "configMaps", ..] => options.config_maps.clear(),
+        ["spec", "kubernetes", "gang" | "mpi", ..] => {
+            options.gang = None;
+            options.mpi = None;
+            options.host = None;
+        }
         ["spec", "kubernetes", "passed"] => options.passed = None,
         _ => {}
     }
@@ -137,6 +146,17 @@ fn traced(
     };
     let location = origin.map_or_else(|| workload.get("spec").location, |(_, it)| it.clone());
     Problem { location, reason, hint: error.hint().into() }
+}
+
+/// Repeats the error of an image wherever the workload names the same image.
+fn in_all_roles(problem: Problem, workload: &Field<'_>) -> Vec<Problem> {
+    let field = workload.follow(problem.location.path.steps());
+    if field.key() != "image" || !field.value.is_string() {
+        return vec![problem];
+    }
+    let all = workload.get("spec").leaves().into_iter();
+    let same = all.filter(|other| other.key() == "image" && other.value == field.value);
+    same.map(|other| Problem { location: other.location, ..problem.clone() }).collect()
 }
 
 fn has_error_in(location: &Location, findings: &Findings) -> bool {

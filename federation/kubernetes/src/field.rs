@@ -61,6 +61,16 @@ impl<'a> Field<'a> {
         self.value.as_object().into_iter().flatten().map(|(key, _)| self.get(key)).collect()
     }
 
+    /// The fields at any depth that have no parts.
+    pub(crate) fn leaves(&self) -> Vec<Self> {
+        let parts = if self.value.is_array() { self.items() } else { self.entries() };
+        if parts.is_empty() {
+            vec![self.clone()]
+        } else {
+            parts.iter().flat_map(Self::leaves).collect()
+        }
+    }
+
     /// The key of this field in its mapping; empty for an item of a list.
     pub(crate) fn key(&self) -> &str {
         match self.location.path.steps().last() {
@@ -111,6 +121,13 @@ impl Location {
         let steps = self.path.steps().strip_prefix(outer.path.steps())?;
         (self.document == outer.document).then_some(steps)
     }
+}
+
+pub(crate) fn value_at<'a>(root: &'a mut Value, steps: &[Step]) -> Option<&'a mut Value> {
+    steps.iter().try_fold(root, |parent, step| match step {
+        Step::Key(key) => parent.get_mut(key),
+        Step::Index(nth) => parent.get_mut(nth),
+    })
 }
 
 /// The part of a text that its user was meant to replace, such as `${IMAGE}` or `<project>`.

@@ -1,6 +1,7 @@
 //! The documents of a file, and the lines of their fields.
 
 mod normalize;
+mod unquoted;
 
 use specs::jobfile::{JobFileError, ManifestDocument, Path, Place};
 use specs::text::plain;
@@ -16,6 +17,8 @@ pub(crate) struct ManifestFile<'a> {
     text: &'a str,
     name: &'a str,
     documents: Vec<ManifestDocument>,
+    /// The numbers and booleans that are read as texts, for each document.
+    unquoted: Vec<Vec<Path>>,
     /// No line of such a file is shown. JSON and anchors can put a Secret's values on any line.
     has_secret: bool,
 }
@@ -47,12 +50,15 @@ impl<'a> ManifestFile<'a> {
     ) -> Result<Self, JobFileError> {
         let mut documents =
             ManifestDocument::parse_all(text, name).map_err(|error| syntax_error(error, text))?;
+        let mut unquoted = Vec::new();
+        let mut room = unquoted::UNQUOTED_MAX;
         for document in &mut documents {
+            unquoted.push(unquoted::quote(document, text, &mut room));
             normalize::document(&mut document.value, findings);
         }
         let has_secret =
             mentions_secret(text) || documents.iter().any(|it| it.value["kind"] == "Secret");
-        Ok(Self { text, name, documents, has_secret })
+        Ok(Self { text, name, documents, unquoted, has_secret })
     }
 
     /// The documents that are Kubernetes objects. Any other is an error, because a misplaced `---`
@@ -66,10 +72,18 @@ impl<'a> ManifestFile<'a> {
         documents
     }
 
-    /// Warns of the keys that have lost a value in the documents that the job uses.
-    pub(crate) fn warn_of_repeated_keys(&self, findings: &mut Findings) {
+    /// Warns of repeated keys and missing quotes in the documents that the job uses.
+    pub(crate) fn warn_of_syntax(&self, findings: &mut Findings) {
         for nth in findings.used_documents.clone() {
             let document = &self.documents[nth];
+            for path in &self.unquoted[nth] {
+                let field = Field::root(nth, &document.value).follow(path.steps());
+                findings.warn(
+                    &field,
+                    "is read as the text that is written",
+                    "Kubernetes needs quotes here",
+                );
+            }
             for path in &document.replaced {
                 let field = Field::root(nth, &document.value).follow(path.steps());
                 let reason = "is set twice; as with `kubectl`, only the later value counts";
@@ -95,12 +109,21 @@ impl<'a> ManifestFile<'a> {
         error.with_place(if self.has_secret { hidden(place) } else { place })
     }
 
-    /// The hint for an invalid field whose value is a placeholder.
-    pub(crate) fn placeholder_hint(&self, location: &Location) -> Option<String> {
-        let root = Field::root(location.document, &self.documents.get(location.document)?.value);
-        let found = placeholder(root.follow(location.path.steps()).as_str())?;
-        let tool = if found.starts_with('$') { ", for example with `envsubst`" } else { "" };
-        Some(format!("replace the placeholder `{}`{tool}", found.escape_debug()))
+    /// Rewords the error of a field whose value has a placeholder.
+    pub(crate) fn blame_placeholder(&self, error: &mut Problem) {
+        let Location { document, path } = &error.location;
+        let root = Field::root(*document, &self.documents[*document].value);
+        let field = root.follow(path.steps());
+        let text = field.as_str();
+        // In a command or a script, such a word is meant for a shell.
+        let Some(found) = placeholder(text).filter(|it| !text.replace(it, "").contains(' ')) else {
+            return;
+        };
+        if field.key() != "value" {
+            error.reason = format!("has the placeholder `{}`", found.escape_debug());
+            let tool = if found.starts_with('$') { ", for example with `envsubst`" } else { "" };
+            error.hint = format!("replace it{tool}");
+        }
     }
 }
 

@@ -59,11 +59,12 @@ pub fn read(
     let documents = file.objects(&mut findings);
     let Conversion { spec, flag_error } =
         read_workload(&documents, &convert, &mut findings).unwrap_or_default();
-    file.warn_of_repeated_keys(&mut findings);
+    file.warn_of_syntax(&mut findings);
+    // Several steps may check the same field. Only its first error is listed.
+    findings.errors.sort_by(|left, right| left.location.cmp(&right.location));
+    findings.errors.dedup_by(|later, first| later.location == first.location);
     for error in &mut findings.errors {
-        if let Some(hint) = file.placeholder_hint(&error.location) {
-            error.hint = hint;
-        }
+        file.blame_placeholder(error);
     }
     let Findings { errors, warnings, ignored, mut notes, home_fields, .. } = findings;
     ManifestReading {
@@ -91,14 +92,13 @@ fn read_workload(
     Some(conversion::to_job(&workload, template, convert, findings))
 }
 
-/// Keeps the first problem of each field, because several steps may check the same one.
 fn listed(
     mut problems: Vec<Problem>,
     file: &ManifestFile<'_>,
     notes: &mut Vec<String>,
 ) -> Vec<JobFileError> {
-    problems.sort_by(|left, right| left.location.cmp(&right.location));
-    problems.dedup_by(|later, first| later.location == first.location);
+    problems.sort();
+    problems.dedup();
     if problems.len() > PROBLEMS_MAX {
         let more = problems.split_off(PROBLEMS_MAX).len();
         notes.push(format!("{more} more problems are not listed"));

@@ -7,6 +7,14 @@ use specs::jobfile::{closest, kubernetes_quantity};
 use super::Findings;
 use crate::field::Field;
 
+/// These fields are often misplaced, and would be ignored in their right place too.
+const HARMLESS_FIELDS: [&str; 5] = [
+    "imagePullPolicy",
+    "imagePullSecrets",
+    "restartPolicy",
+    "tolerations",
+    "ttlSecondsAfterFinished",
+];
 /// Longest part of a value that an error repeats, in characters.
 const SHOWN_MAX: usize = 40;
 
@@ -81,9 +89,21 @@ impl Findings {
 
     /// Reports a field that is none of those that are `known` in its place.
     pub(crate) fn unknown(&mut self, field: &Field<'_>, known: &[&str]) {
+        if HARMLESS_FIELDS.contains(&field.key()) {
+            return self.misplaced(field, "check its indentation");
+        }
         let hint = suggestion(field.key(), known);
         let hint = hint.unwrap_or_else(|| "check its indentation, or remove it".into());
         self.error(field, "is not a field that Spillway knows here", hint);
+    }
+
+    /// Reports a field that belongs somewhere else.
+    pub(crate) fn misplaced(&mut self, field: &Field<'_>, hint: &str) {
+        if HARMLESS_FIELDS.contains(&field.key()) {
+            self.warn(field, "is in the wrong place, and is ignored", hint);
+        } else {
+            self.error(field, "is in the wrong place", hint);
+        }
     }
 
     fn expect_type<T>(&mut self, field: &Field<'_>, read: Option<T>, expected: &str) -> Option<T> {
@@ -98,9 +118,12 @@ impl Findings {
             Value::Array(_) => "a list",
             Value::Object(_) => "a mapping",
         };
-        let needs_quotes =
-            expected == "a text" && (field.value.is_boolean() || field.value.is_number());
-        let hint = if needs_quotes { "put it in quotes, as Kubernetes requires too" } else { "" };
+        let hint = match [expected, found] {
+            ["a text", "a number" | "a boolean"] => "put it in quotes",
+            ["a list", "a text"] => "write each item by itself, as in `[python, train.py]`",
+            _ if field.as_str().parse::<u64>().is_ok() => "remove the quotes",
+            _ => "",
+        };
         self.error(field, format!("expected {expected}, found {found}"), hint);
         None
     }

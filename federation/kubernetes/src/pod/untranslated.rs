@@ -4,7 +4,7 @@ use serde_json::Value;
 use specs::job::pod::fields::{FieldFate, FieldGroup, JOB_CONTAINER, POD, PodField, split};
 use specs::jobfile::Step;
 
-use crate::field::{Field, Location, placeholder};
+use crate::field::{Field, Location, placeholder, value_at};
 use crate::findings::Findings;
 use crate::template::{Pod, Template};
 
@@ -31,7 +31,7 @@ pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findin
             FieldFate::NeedsPermission(name) => pass(&field, Some(name), findings),
             FieldFate::Ignored => findings.ignore_as(last_key(path.steps())),
             FieldFate::Refused(reason) => match right_place(path.steps()) {
-                Some(hint) => findings.error(&field, "is in the wrong place", hint),
+                Some(hint) => findings.misplaced(&field, hint),
                 None => findings.error(&field, reason, ""),
             },
         }
@@ -41,11 +41,7 @@ pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findin
 /// Sets a field to null in a copy of the pod's `spec`, so that lists keep their indexes.
 fn remove(copy: &mut Value, pod: &Pod<'_>, location: &Location) {
     let Some(steps) = location.steps_from(&pod.spec.location) else { return };
-    let found = steps.iter().try_fold(copy, |parent, step| match step {
-        Step::Key(key) => parent.get_mut(key),
-        Step::Index(nth) => parent.get_mut(nth),
-    });
-    if let Some(found) = found {
+    if let Some(found) = value_at(copy, steps) {
         *found = Value::Null;
     }
 }

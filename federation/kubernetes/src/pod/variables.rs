@@ -13,10 +13,32 @@ use crate::{gang, objects};
 
 const SOURCES: [&str; 4] = ["configMapKeyRef", "secretKeyRef", "fieldRef", "resourceFieldRef"];
 
+/// Most bytes of all variables while they are read. Many references to one ConfigMap could
+/// otherwise fill the memory before the job's own limit is checked.
+const READ_BYTES_MAX: usize = 1 << 19;
+
 pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
+    match read_all(pod, template, findings) {
+        Some(all) => distribute(all, template),
+        None => findings.error(
+            &pod.container.get("env"),
+            "the variables are too large",
+            "mount long values as files",
+        ),
+    }
+}
+
+/// Returns none if the variables exceed [`READ_BYTES_MAX`].
+fn read_all(
+    pod: &Pod<'_>,
+    template: &mut Template,
+    findings: &mut Findings,
+) -> Option<Vec<RawPodVariable>> {
     let mut all = Vec::new();
+    let mut room = READ_BYTES_MAX;
     for item in findings.list(&pod.container.get("envFrom")) {
         for variable in objects::env_from(&item, pod, findings) {
+            room = room.checked_sub(size(&variable))?;
             template.set_origin(&format!("spec.run.env.{}", name_of(&variable)), &item);
             all.push(variable);
         }
@@ -29,10 +51,17 @@ pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findin
         later.remove(name_of(variable));
     }
     for item in &items {
-        all.extend(read_item(item, &later, pod, template, findings));
+        if let Some(variable) = read_item(item, &later, pod, template, findings) {
+            room = room.checked_sub(size(&variable))?;
+            all.push(variable);
+        }
         later.remove(item.get("name").as_str());
     }
-    distribute(all, template);
+    Some(all)
+}
+
+fn size(variable: &RawPodVariable) -> usize {
+    name_of(variable).len() + variable.value.as_ref().map_or(0, String::len)
 }
 
 fn read_item(
@@ -60,6 +89,14 @@ fn read_item(
                 &value,
                 "has `${…}`, which neither Kubernetes nor Spillway expands",
                 hint,
+            );
+        }
+        if let Some(unset) = references(text).iter().find(|it| later.contains(it.as_str())) {
+            let reason = format!("`$({})` stays as it is, as in Kubernetes", unset.escape_debug());
+            findings.warn(
+                &value,
+                reason,
+                "define that variable earlier in `env`, or use it in the command",
             );
         }
         return Some(with_value(name, escape_references(text, |it| later.contains(it))));

@@ -76,11 +76,11 @@ fn an_error_names_the_field_and_its_line() {
         ("completions: ${COUNT}", "", "", "placeholder `${COUNT}`", 5),
         ("completions: {{ .Values.count }}", "", "", "helm template", 5),
         ("", "terminationGracePeriodSeconds: 601", "", "terminationGracePeriodSeconds`", 8),
-        ("", "imagePullPolicy: Always", "", "a field of a container", 8),
+        ("", "workingDir: /a", "", "a field of a container", 8),
         ("", "resourceClaims: [{name: gpu}]", "", "DRA", 8),
         ("", "initContainers: [{name: a, image: <image>}]", "", "placeholder `<image>`", 8),
         ("", "", "comand: [a]", "did you mean `command`?", 11),
-        ("", "", "args: [--rate, 1e-4]", "in quotes", 11),
+        ("", "", "workingDir: 1", "in quotes", 11),
         ("", "", "resources: {limits: {memory: 1GB}}", "limits.memory", 11),
         ("", "", "env: [{name: SPILLWAY_NODE, value: a}]", "containers[0].env[0]", 11),
         ("", "", "volumeMounts: [{name: a, mountPath: /a}]", "volumeMounts[0].name", 11),
@@ -179,5 +179,28 @@ fn no_message_has_a_value_of_a_secret() {
             read(&format!("{{apiVersion: v1, kind: List, items: [{secret}, {workload}]}}"));
         assert!(!reading.errors.is_empty());
         assert!(!format!("{reading:?}").contains("45678"), "{reading:?}");
+    }
+}
+
+#[test]
+fn a_mistake_with_only_one_meaning_is_a_warning() {
+    let container = "command: &a [é, 1e-4, 3.10, 007, True]\n        args: *a";
+    let reading = job("restartPolicy: Never", "imagePullPolicy: Always", container);
+    assert_eq!(accepted(&reading).command, ["é", "1e-4", "3.10", "007", "True"].repeat(2));
+    assert_eq!(reading.warnings.len(), 10);
+}
+
+#[test]
+fn a_small_file_cannot_expand_without_bounds() {
+    let long = "x".repeat(20_000);
+    let map = format!(
+        "\n---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{A: {long}}}}}"
+    );
+    for (container, part) in [
+        (format!("? {long}\n        : [a]"), "exceed 1024 bytes"),
+        (format!("args: [&a {long}{}]", ", *a".repeat(200)), "there are more than"),
+        (format!("envFrom: [{}]{map}", "{configMapRef: {name: a}},".repeat(30)), "too large"),
+    ] {
+        assert!(job("", "", &container).errors[0].reason().contains(part), "{part}");
     }
 }
