@@ -56,12 +56,7 @@ impl WorkloadKind {
                 "kubeflow.org/v1beta1",
                 "kubeflow.org/v1alpha2",
             ],
-            Self::MpiJob => &[
-                "kubeflow.org/v2beta1",
-                "kubeflow.org/v1",
-                "kubeflow.org/v1alpha2",
-                "kubeflow.org/v1alpha1",
-            ],
+            Self::MpiJob => &["kubeflow.org/v2beta1", "kubeflow.org/v1", "kubeflow.org/v1alpha2"],
             Self::JobSet => &["jobset.x-k8s.io/v1alpha2"],
         }
     }
@@ -95,7 +90,8 @@ fn starts_pods(document: &Field<'_>) -> bool {
 fn has_owner(document: &Field<'_>, documents: &[Field<'_>]) -> bool {
     document.at("metadata.ownerReferences").items().iter().any(|owner| {
         let name = owner.get("name").as_str();
-        documents.iter().any(|it| it.kind() == owner.kind() && it.object_name() == name)
+        owner.kind() != document.kind()
+            && documents.iter().any(|it| it.kind() == owner.kind() && it.object_name() == name)
     })
 }
 

@@ -13,6 +13,11 @@ use crate::findings::Findings;
 use crate::template::{Pod, Template};
 use difference::FieldPair;
 
+/// The reason of the errors that `--image` resolves.
+pub(super) const IMAGES_DIFFER: &str = "differs between the roles, and a gang has one image";
+/// The default of Kubernetes for the files of a Secret or a ConfigMap.
+const MODE_DEFAULT: u32 = 0o644;
+
 /// The pod template of a role, before and after it is read.
 #[derive(Debug)]
 pub(super) struct RolePod<'a> {
@@ -32,11 +37,15 @@ pub(super) fn unite(
     let mut first = first.template.clone();
     let images = [&first.spec.run.image, &template.spec.run.image];
     if matches!(images, [Some(one), Some(other)] if one != other) {
-        containers.get("image").refuse(findings);
+        for container in [&containers.first, &containers.workers] {
+            findings.error(&container.get("image"), IMAGES_DIFFER, "choose one with `--image`");
+        }
     }
     placement::unite(&mut first, &mut template, &pods, findings);
     amounts::unite(&first, &mut template, findings);
     passed::unite(&first, &mut template, &pods, &containers, findings);
+    note_own_mounts(&containers.first, &containers.workers, findings);
+    note_own_mounts(&containers.workers, &containers.first, findings);
     for volume in first.options.volumes {
         add_volume(volume, &mut template.options.volumes, &containers, findings);
     }
@@ -51,6 +60,16 @@ pub(super) fn unite(
         time.limit.take().into_iter().chain(first.spec.time.limit).min_by_key(|it| parse_span(it));
     template.labels.retain(|key, value| first.labels.get(key).is_none_or(|other| other == value));
     template
+}
+
+/// In the other role, such a mount hides what the image has at its path.
+fn note_own_mounts(container: &Field<'_>, other: &Field<'_>, findings: &mut Findings) {
+    for mount in container.get("volumeMounts").items() {
+        let path = mount.get("mountPath").as_str();
+        if !path.starts_with("/dev/") && !mount_at(other, path).value.is_object() {
+            findings.note(format!("both roles get the mount at `{}`", path.escape_debug()));
+        }
+    }
 }
 
 fn add_volume(
@@ -85,7 +104,10 @@ fn add_volume(
     }
     shared.optional = shared.optional.min(volume.optional);
     shared.memory = shared.memory.max(volume.memory);
-    shared.mode = shared.mode.into_iter().chain(volume.mode).reduce(|one, other| one | other);
+    if shared.mode != volume.mode {
+        shared.mode =
+            Some(shared.mode.unwrap_or(MODE_DEFAULT) | volume.mode.unwrap_or(MODE_DEFAULT));
+    }
     shared.item_modes.extend(volume.item_modes);
     let sizes = [shared.size.take(), volume.size].into_iter();
     shared.size =

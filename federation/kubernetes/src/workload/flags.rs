@@ -4,6 +4,7 @@ use specs::job::JobSpec;
 use specs::job::pod::gang::{GangKind, PodGang};
 use specs::jobfile::{JobFileError, Path, RawJobFile};
 
+use super::combine::IMAGES_DIFFER;
 use super::pods;
 use crate::field::Field;
 use crate::findings::Findings;
@@ -19,6 +20,9 @@ pub(crate) fn apply_flags(
     if let Some(gang) = spec.pod.as_ref().and_then(|pod| pod.gang.as_ref()) {
         check_gang(file, &spec, gang, findings)?;
         share_workdir(file, &mut spec);
+        if !findings.errors.is_empty() && replaces_image(file, convert) {
+            findings.errors.retain(|error| error.reason != IMAGES_DIFFER);
+        }
         return Ok(spec);
     }
     if spec.nodes > 1
@@ -113,6 +117,16 @@ fn note_copies(file: &RawJobFile, spec: &JobSpec, findings: &mut Findings) {
     if array > 1 && changes_gpus(file, spec) {
         findings.note(format!("the flag's GPUs are for each of the {array} jobs"));
     }
+}
+
+/// A file with `spec.kubernetes` is valid only with an image.
+fn replaces_image(
+    file: &RawJobFile,
+    convert: &impl Fn(RawJobFile) -> Result<JobSpec, JobFileError>,
+) -> bool {
+    let mut file = file.clone();
+    file.spec.run.image = None;
+    convert(file).is_ok()
 }
 
 fn changes_gpus(file: &RawJobFile, spec: &JobSpec) -> bool {

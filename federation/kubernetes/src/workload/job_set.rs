@@ -57,7 +57,9 @@ pub(super) fn read(context: &PodContext<'_>, findings: &mut Findings) -> Option<
         );
     }
     let mut group = JobGroup::read(&spec.get("replicatedJobs"), findings)?;
-    group.check_coordinator(&spec.get("coordinator"), findings);
+    if spec.get("replicatedJobs").items().len() == 1 {
+        group.check_coordinator(&spec.get("coordinator"), findings);
+    }
     group.check_success_policy(&spec.get("successPolicy"), findings);
     group.add_restarts(&spec.get("failurePolicy"), findings);
     let gang = group.gang(context, findings);

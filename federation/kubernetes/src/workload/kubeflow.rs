@@ -51,7 +51,10 @@ pub(super) fn run_policy(
     for key in ["ttlSecondsAfterFinished", "schedulingPolicy", "managedBy"] {
         findings.ignore(&policy_field(spec, key));
     }
-    findings.text(&policy_field(spec, "cleanPodPolicy"));
+    let cleaning = policy_field(spec, "cleanPodPolicy");
+    if findings.text(&cleaning).is_some_and(|it| !["", "All", "None", "Running"].contains(&it)) {
+        findings.warn(&cleaning, "is not `All`, `None` or `Running`, and has no effect", "");
+    }
     let limit = findings.number(&policy_field(spec, "backoffLimit"));
     Retries::up_to(limit.unwrap_or(default_retries)).apply(template);
     read_deadline(&policy_field(spec, "activeDeadlineSeconds"), template, findings);

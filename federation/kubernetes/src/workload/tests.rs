@@ -211,3 +211,9 @@ fn flags_cannot_split_a_pod_or_a_job_of_a_job_set() {
         read_with(&documents, |spec| spec.replicas.tasks_per_node = Some(2)).flag_error.is_some()
     );
 }
+
+#[test]
+fn a_flag_replaces_the_images_of_both_roles() {
+    let documents = [pytorch(&template(&Value::Null, &json!({ "image": "other" })), &plain())];
+    assert!(read_with(&documents, |spec| spec.run.image = Some("torch".into())).spec.is_some());
+}

@@ -36,14 +36,15 @@ pub(super) fn unite(first: &Template, workers: &mut Template, findings: &mut Fin
     });
 }
 
-/// The result has no limit if one role has none.
+/// The workers come first in `roles`. A small master's limit must not limit workers that have none.
 fn larger(roles: [&RawPodResources; 2], amount: fn(&RawPodAmounts) -> Option<u64>) -> AmountRange {
     let requests = roles.map(|role| amount(&role.requests).or(amount(&role.limits)));
     let limits = roles.map(|role| amount(&role.limits));
-    AmountRange {
-        request: requests[0].max(requests[1]),
-        limit: limits[0].and(limits[1]).and(limits[0].max(limits[1])),
+    let largest = requests.into_iter().chain(limits).flatten().max();
+    if limits[0].is_none() {
+        return AmountRange { request: largest, limit: None };
     }
+    AmountRange { request: requests[0].max(requests[1]), limit: largest }
 }
 
 fn amounts(

@@ -23,7 +23,12 @@ impl FieldPair<'_> {
     }
 
     pub(super) fn refuse(&self, findings: &mut Findings) {
-        let hint = "all nodes of a gang share this setting; make it the same in both roles";
+        let hint = if self.first.key() == "initContainers" {
+            "remove those that wait for other pods, because a gang starts together; give the rest \
+             to both roles"
+        } else {
+            "all nodes of a gang share this setting; make it the same in both roles"
+        };
         findings.error(&self.first, "differs from the workers' setting", hint);
         findings.error(&self.workers, "differs from the first pod's setting", "");
     }
