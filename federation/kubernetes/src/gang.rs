@@ -12,8 +12,8 @@ use specs::jobfile::kubernetes_quantity;
 use crate::field::Field;
 use crate::findings::Findings;
 use crate::template::{Pod, Template};
-pub(crate) use identity::namespace;
 use identity::reference;
+pub(crate) use identity::{host_stem, namespace};
 
 const INDEX_KEY: &str = "batch.kubernetes.io/job-completion-index";
 const RESOURCES: [&str; 6] = [

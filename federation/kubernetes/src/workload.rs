@@ -13,6 +13,7 @@ mod mpi;
 mod pods;
 mod pytorch;
 mod services;
+mod waits;
 
 use specs::job::pod::gang::GangKind;
 

@@ -15,7 +15,7 @@ pub(crate) fn namespace(workload: &Field<'_>, documents: &[Field<'_>]) -> String
         return own.into();
     }
     let text: String = documents.iter().map(|it| it.value.to_string()).collect();
-    let stem = format!("{}-", workload_name(workload));
+    let stem = format!("{}-", host_stem(workload));
     let names = text.split(|c| !is_name_character(c)).filter(|word| word.starts_with(&stem));
     let mut domains = names.filter_map(|name| name.rsplit_once(".svc")?.0.rsplit_once('.'));
     domains.next().map_or("default", |(_, namespace)| namespace).into()
@@ -75,7 +75,7 @@ fn job_set_label(name: &str, pod: &Pod<'_>) -> Option<String> {
     let workload = &pod.context.workload;
     let group = replicated_job(pod)?;
     match name {
-        "jobset-name" => Some(workload_name(workload)),
+        "jobset-name" => Some(host_stem(workload)),
         "jobset-uid" => Some(reference("SPILLWAY_JOB_ID")),
         "replicatedjob-name" => Some(group.get("name").as_str().into()),
         "replicatedjob-replicas" | "global-replicas" | "group-replicas" => {
@@ -90,7 +90,7 @@ fn job_set_label(name: &str, pod: &Pod<'_>) -> Option<String> {
 
 fn coordinator(workload: &Field<'_>) -> Option<String> {
     let coordinator = workload.at("spec.coordinator").value;
-    let name = workload_name(workload);
+    let name = host_stem(workload);
     let group = coordinator["replicatedJob"].as_str()?;
     let job = coordinator["jobIndex"].as_u64().unwrap_or(0);
     let pod = coordinator["podIndex"].as_u64().unwrap_or(0);
@@ -105,7 +105,7 @@ fn kubeflow_label(name: &str, pod: &Pod<'_>) -> Option<String> {
     };
     let is_mpi = workload.kind() == "MPIJob";
     match name {
-        "job-name" => Some(workload_name(workload)),
+        "job-name" => Some(host_stem(workload)),
         "replica-index" => Some(reference(POD_INDEX)),
         "replica-type" => Some(role.to_lowercase()),
         "job-role" => Some(role.to_lowercase()).filter(|role| is_mpi || role == "master"),
@@ -118,7 +118,7 @@ fn kubeflow_label(name: &str, pod: &Pod<'_>) -> Option<String> {
 
 /// The name of the Job that would own the pod.
 fn job_name(pod: &Pod<'_>) -> String {
-    let name = workload_name(&pod.context.workload);
+    let name = host_stem(&pod.context.workload);
     let Some(group) = replicated_job(pod) else { return name };
     let index = if pod.context.gang.is_some() { reference(POD_JOB_INDEX) } else { "0".into() };
     format!("{name}-{}-{index}", group.get("name").as_str())
@@ -129,7 +129,8 @@ fn replicated_job<'a>(pod: &Pod<'a>) -> Option<Field<'a>> {
     groups.find(|group| pod.spec.location.steps_from(&group.location).is_some())
 }
 
-fn workload_name(workload: &Field<'_>) -> String {
+/// The workload's name as the first part of a host name.
+pub(crate) fn host_stem(workload: &Field<'_>) -> String {
     crate::metadata::name(workload).to_lowercase().replace(|c| !is_name_character(c), "-")
 }
 

@@ -6,8 +6,8 @@ use specs::job::pod::gang::GangKind;
 use specs::wire::agent::Cause;
 
 use super::limits::{Retries, read_deadline};
-use super::pods;
 use super::services::{GangServices, PodLabels};
+use super::{pods, waits};
 use crate::field::Field;
 use crate::findings::Findings;
 use crate::template::{PodContext, Template};
@@ -118,6 +118,7 @@ impl<'a> JobSettings<'a> {
 
     /// The caller adds the host names.
     pub(super) fn to_gang(&self, context: &PodContext<'a>, findings: &mut Findings) -> Template {
+        waits::skip(&self.field.get("template"), &context.workload, findings);
         let mut template = self.read_template(context, Some(GangKind::Indexed), findings);
         template.spec.replicas.nodes = Some(self.completions);
         template.set_origin("spec.replicas.nodes", &self.size_field());

@@ -1,7 +1,7 @@
 //! An MPIJob. Its workers become a gang, and its launcher's command runs on the first of them.
 
-mod commands;
-mod containers;
+pub(super) mod commands;
+pub(super) mod containers;
 mod launcher;
 mod shell;
 #[cfg(test)]

@@ -6,6 +6,7 @@ use specs::jobfile::RawPodGang;
 use super::limits::read_deadline;
 use crate::field::Field;
 use crate::findings::Findings;
+pub(super) use crate::gang::host_stem;
 use crate::gang::namespace;
 use crate::gang::ports::has_fixed_port;
 use crate::pod;
@@ -43,14 +44,6 @@ pub(super) fn gang_of(workload: &Field<'_>, kind: GangKind, infix: &str) -> RawP
     }
 }
 
-/// The workload's name as the first part of a host name.
-pub(super) fn host_stem(workload: &Field<'_>) -> String {
-    match workload.object_name() {
-        "" => as_host_name(workload.at("metadata.generateName").as_str()),
-        name => as_host_name(name),
-    }
-}
-
 pub(super) fn check_host_names(workload: &Field<'_>, template: &Template, findings: &mut Findings) {
     let Some(gang) = &template.options.gang else { return };
     let last = template.spec.replicas.nodes.unwrap_or(1).saturating_sub(1);
@@ -62,10 +55,4 @@ pub(super) fn check_host_names(workload: &Field<'_>, template: &Template, findin
         let reason = format!("gives the pods host names of more than {HOST_BYTES_MAX} characters");
         findings.error(&workload.at("metadata.name"), reason, "shorten it");
     }
-}
-
-/// A job's name may have characters that Kubernetes would refuse.
-fn as_host_name(name: &str) -> String {
-    let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
-    name.trim_matches(['-', '.']).to_ascii_lowercase()
 }

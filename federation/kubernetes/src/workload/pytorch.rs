@@ -7,8 +7,8 @@ use specs::jobfile::{RawPodGang, RawSpec};
 use super::combine::{self, RolePod};
 use super::kubeflow::{self, POLICY_KEYS, Role};
 use super::limits::{RETRIES_DEFAULT, Retries};
-use super::pods;
 use super::services::{GangServices, PodLabels};
+use super::{pods, waits};
 use crate::field::Field;
 use crate::findings::Findings;
 use crate::pod;
@@ -26,6 +26,7 @@ pub(super) fn read(context: &PodContext<'_>, findings: &mut Findings) -> Option<
     let mut gang = gang(context, first, last, findings);
     let settings = torchrun::read(&spec, &mut gang, findings);
     let mut role_pods = roles.iter().map(|role| {
+        waits::skip(&role.template, &context.workload, findings);
         let mut template = pods::read(&role.template, context, findings);
         settings.add_to(&mut template);
         template.options.gang = Some(gang.clone());

@@ -217,3 +217,11 @@ fn a_flag_replaces_the_images_of_both_roles() {
     let documents = [pytorch(&template(&Value::Null, &json!({ "image": "other" })), &plain())];
     assert!(read_with(&documents, |spec| spec.run.image = Some("torch".into())).spec.is_some());
 }
+
+#[test]
+fn an_init_container_that_waits_for_the_master_does_not_run() {
+    let script = "until nslookup train-master-0; do echo waiting; sleep 2; done";
+    let wait = json!({ "name": "wait", "image": "busybox", "command": ["sh", "-c", script] });
+    let worker = template(&json!({ "initContainers": [wait] }), &Value::Null);
+    assert!(spec(&[pytorch(&plain(), &worker)]).placement.spill);
+}

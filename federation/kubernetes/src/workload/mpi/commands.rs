@@ -86,10 +86,15 @@ pub(super) fn without_sshd(words: &[String]) -> Vec<String> {
 /// True for a command that only sleeps, or polls the workers.
 pub(super) fn only_waits(words: &[String]) -> bool {
     let names_workers = words.iter().any(|it| it.contains("/etc/mpi") || it.contains("-worker"));
+    only_pauses(words, names_workers)
+}
+
+/// True for a command that only sleeps or, if `may_poll`, polls other hosts.
+pub(crate) fn only_pauses(words: &[String], may_poll: bool) -> bool {
     shell::commands(words).iter().all(|command| {
         let is_pause = ["echo", "sleep"].contains(&command.program);
         let is_known = is_pause || BUILTINS.contains(&command.program);
-        !writes_file(command) && (is_known || (names_workers && polls(command)))
+        !writes_file(command) && (is_known || (may_poll && polls(command)))
     })
 }
 

@@ -13,7 +13,7 @@ const OPERATOR_VOLUMES: [&str; 3] = ["mpi-job-config", "mpi-job-kubectl", "ssh-a
 const PRIVATE_VOLUMES: [&str; 5] = ["configMap", "downwardAPI", "emptyDir", "projected", "secret"];
 
 /// The `command` and the `args` of a container.
-pub(super) fn words(container: &Field<'_>) -> Vec<String> {
+pub(crate) fn words(container: &Field<'_>) -> Vec<String> {
     let items = [container.get("command").items(), container.get("args").items()].concat();
     items.iter().map(|item| item.as_str().into()).collect()
 }
