@@ -36,7 +36,8 @@ pub(crate) fn apply_flags(
             let advice = workload.at("spec.completionMode").location;
             findings.warnings.retain(|warning| warning.location != advice);
             findings.note(
-                "with `--nodes`, the Job's pods are one gang, and their indexes number its nodes",
+                "with `--nodes`, the Job's pods are one gang, and their indexes number its nodes; \
+                 `--array` makes a gang of each pod instead",
             );
             note_size(spec.array.into(), &joined, findings);
             return Ok(joined);
