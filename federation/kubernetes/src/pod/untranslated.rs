@@ -1,6 +1,7 @@
 //! Applies the table of pod fields to what the other steps have not translated.
 
 use serde_json::Value;
+use specs::job::pod::INDEX_VARIABLE;
 use specs::job::pod::fields::{FieldFate, FieldGroup, JOB_CONTAINER, POD, PodField, split};
 use specs::jobfile::Step;
 
@@ -15,6 +16,7 @@ const WORKLOAD_FIELDS: [&str; 5] =
     ["backoffLimit", "completions", "parallelism", "replicas", "ttlSecondsAfterFinished"];
 
 pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
+    check_identity(pod, findings);
     let mut rest = pod.spec.value.clone();
     for location in &findings.handled {
         remove(&mut rest, pod, location);
@@ -34,6 +36,26 @@ pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findin
                 Some(hint) => findings.misplaced(&field, hint),
                 None => findings.error(&field, reason, ""),
             },
+        }
+    }
+}
+
+/// A passed container sees the index, the name and the labels of the engine's own pod.
+fn check_identity(pod: &Pod<'_>, findings: &mut Findings) {
+    let passed = pod.other_containers.iter().filter(|it| !findings.handled.contains(&it.location));
+    let fields: Vec<Field<'_>> = passed.flat_map(Field::leaves).collect();
+    for field in fields {
+        let text = field.as_str();
+        let names_index = text.contains(INDEX_VARIABLE) || text.contains("job-completion-index");
+        if pod.context.is_indexed && names_index {
+            let reason = "uses the completion index, which only the job's container gets";
+            findings.error(&field, reason, "move this step to the command of that container");
+        } else if field.key() == "fieldPath" && (text == "metadata.name" || text.contains('[')) {
+            findings.warn(
+                &field,
+                "refers to the engine's pod, which has another name and other labels",
+                "",
+            );
         }
     }
 }

@@ -79,6 +79,13 @@ fn an_error_names_the_field_and_its_line() {
         ("", "workingDir: /a", "", "a field of a container", 8),
         ("", "resourceClaims: [{name: gpu}]", "", "DRA", 8),
         ("", "initContainers: [{name: a, image: <image>}]", "", "placeholder `<image>`", 8),
+        (
+            "completionMode: Indexed",
+            "initContainers: [{name: a, image: a, args: [$(JOB_COMPLETION_INDEX)]}]",
+            "",
+            "uses the completion index",
+            8,
+        ),
         ("", "", "comand: [a]", "did you mean `command`?", 11),
         ("", "", "workingDir: 1", "in quotes", 11),
         ("", "", "resources: {limits: {memory: 1GB}}", "limits.memory", 11),

@@ -116,16 +116,14 @@ fn title(document: &Field<'_>) -> String {
 
 fn refuse_kind(document: &Field<'_>, findings: &mut Findings) {
     let name = document.kind();
+    let version = document.get("apiVersion");
+    if version.as_str().contains("volcano") {
+        let hint = "write its tasks as a PyTorchJob or an MPIJob";
+        return findings.error(&version, "Volcano's Job is not supported", hint);
+    }
     if let Some(kind) = WorkloadKind::named(name) {
-        let version = document.get("apiVersion");
         let reason = format!("the kind {name} is supported only as `{}`", kind.versions()[0]);
-        let is_volcano = version.as_str().contains("volcano");
-        let hint = if is_volcano {
-            "write the tasks of Volcano's Job as a PyTorchJob or an MPIJob"
-        } else {
-            ""
-        };
-        findings.error(&version, reason, hint);
+        findings.error(&version, reason, "");
         return;
     }
     let hint = match name {
