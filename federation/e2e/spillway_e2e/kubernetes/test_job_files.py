@@ -121,6 +121,7 @@ class JobFiles(ClusterTest):
         references = next(case for case in cases if case.name == "references")
         cases.append(Case("references", "entry point", references.text.replace("command: [echo]", ""), references.runs))
         self.compare("ordinary node", ordinary, [case for case in cases if case.name not in ONLY_ON_ENGINE], image)
+        ordinary.run("secret", "set", "hub.token", stdin="only-for-this-test")
         for name, word in ONLY_ON_ENGINE.items():
             with self.subTest(name, place="ordinary node"):
                 refused = ordinary.call("job", "run", "-", image, stdin=FILES[name])
