@@ -35,9 +35,10 @@ fn names_port(text: &str) -> bool {
     let mut after_word = text.split("port").skip(1);
     let mut addresses = text.split_whitespace().filter(|word| !word.contains("http"));
     // Without a port, these take the default of `torchrun` or of the launcher.
-    let has_default = ["rdzv_endpoint", "rdzv-endpoint", "accelerate launch", "ray start"]
-        .iter()
-        .any(|words| text.contains(words));
+    let has_default =
+        ["rdzv_endpoint", "rdzv-endpoint", "accelerate launch", "ray start", "deepspeed "]
+            .iter()
+            .any(|words| text.contains(words));
     after_word.any(|rest| starts_with_port(rest.trim_start_matches(|c: char| !c.is_alphanumeric())))
         || addresses.any(|word| word.split(':').skip(1).any(starts_with_port))
         || (has_default && !text.contains("master_port"))

@@ -52,18 +52,9 @@ pub(super) fn read(context: &PodContext<'_>, findings: &mut Findings) -> Option<
     let mut template =
         launcher::read(&launcher.template, context, runs_ranks, worker_pod, findings);
 
-    let words = containers::words(&container);
-    if commands::probes_sshd(&words) {
-        let hint = "remove the wait: the launcher starts when all workers run";
-        findings.warn(&container, "may wait for a port of sshd, which does not run", hint);
-    }
-    let mut gang = gang(context, runs_ranks);
-    // DeepSpeed's launcher ignores `MASTER_PORT`.
-    gang.fixed_ports = words.iter().any(|word| word.contains("deepspeed")).then_some(true);
-    template.options.gang = Some(gang);
+    template.options.gang = Some(gang(context, runs_ranks));
     template.options.mpi = Some(mpi);
-    template.spec.run.command =
-        (!words.is_empty()).then(|| OneOrMany::Many(commands::without_sshd(&words)));
+    template.spec.run.command = launcher_command(&container, findings).map(OneOrMany::Many);
     template.spec.run.starts_on = Some("first".into());
     let replicas = workers.map_or(0, |role| role.replicas);
     template.spec.replicas.nodes = Some(replicas.saturating_add(runs_ranks.into()));
@@ -105,6 +96,23 @@ fn read_launcher_role<'a>(field: &Field<'a>, findings: &mut Findings) -> Option<
         findings.error(&field.get("replicas"), "must be 1", "");
     }
     Some(role)
+}
+
+fn launcher_command(container: &Field<'_>, findings: &mut Findings) -> Option<Vec<String>> {
+    let words = containers::words(container);
+    if commands::probes_sshd(&words) || commands::queries_dns(&words) {
+        let hint = "remove the wait: the launcher starts when all workers run";
+        findings.warn(
+            container,
+            "may wait forever: the workers have no sshd and no DNS records",
+            hint,
+        );
+    }
+    let command = commands::without_sshd(&words);
+    if command != words {
+        findings.note("the launcher's script runs without the commands that set up sshd");
+    }
+    (!command.is_empty()).then_some(command)
 }
 
 fn read_workers<'a>(

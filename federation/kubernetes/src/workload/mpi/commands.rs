@@ -45,6 +45,8 @@ const LAUNCHERS: &[&str] = &["deepspeed", "horovodrun", "mpiexec", "mpiexec.hydr
 enum Purpose {
     /// It keeps the pod alive.
     Idle,
+    /// It is the `wait` of `sleep infinity & wait`.
+    IdleWait,
     /// It configures sshd, or starts it in the background.
     Sshd,
     Builtin,
@@ -55,21 +57,17 @@ enum Purpose {
 /// else. None if it has no such point.
 pub(super) fn worker_setup(words: &[String]) -> Option<Vec<String>> {
     let commands = shell::commands(words);
-    let mut purposes: Vec<Purpose> = commands.iter().map(purpose).collect();
-    let last = purposes.iter().rposition(|purpose| *purpose != Purpose::Builtin)?;
-    // A final `sleep` may be short, as in `while true; do sleep 5; done`.
-    if commands[last].program == "sleep" && !purposes.contains(&Purpose::Idle) {
-        purposes[last] = Purpose::Idle;
-    }
+    let purposes = worker_purposes(&commands);
     if !purposes.contains(&Purpose::Work) {
         return Some(Vec::new());
     }
-    if !purposes.contains(&Purpose::Idle) {
+    if !purposes.contains(&Purpose::Idle) && !purposes.contains(&Purpose::IdleWait) {
         return None;
     }
     let replacements = purposes.iter().map(|purpose| match purpose {
         // `exit` would run the script's trap, which may undo the setup.
         Purpose::Idle => Some("exec true"),
+        Purpose::IdleWait => Some("{ wait $! || exit; exec true; }"),
         Purpose::Sshd => Some(":"),
         Purpose::Builtin | Purpose::Work => None,
     });
@@ -79,7 +77,10 @@ pub(super) fn worker_setup(words: &[String]) -> Option<Vec<String>> {
 /// The launcher's command without its own sshd, which would lack keys.
 pub(super) fn without_sshd(words: &[String]) -> Vec<String> {
     let commands = shell::commands(words);
-    let replacements = commands.iter().map(|it| (purpose(it) == Purpose::Sshd).then_some(":"));
+    let replacements = commands.iter().map(|command| {
+        let is_server = command.program == "sshd" && command.is_in_background();
+        (is_server || purpose(command) == Purpose::Sshd).then_some(":")
+    });
     replace(words, &commands, replacements)
 }
 
@@ -105,6 +106,11 @@ pub(super) fn probes_sshd(words: &[String]) -> bool {
     })
 }
 
+/// True for a command with a lookup that bypasses `/etc/hosts`.
+pub(super) fn queries_dns(words: &[String]) -> bool {
+    shell::commands(words).iter().any(|it| ["dig", "host", "nslookup"].contains(&it.program))
+}
+
 pub(super) fn calls_launcher(words: &[String]) -> bool {
     shell::commands(words).iter().any(|command| LAUNCHERS.contains(&command.program))
 }
@@ -115,6 +121,29 @@ pub(super) fn exports(words: &[String], name: &str) -> bool {
         let mut exported = command.arguments.windows(2).filter(|pair| pair[0] == "-x");
         command.program == "horovodrun" || exported.any(|it| it[1].split('=').next() == Some(name))
     })
+}
+
+fn worker_purposes(commands: &[ShellCommand<'_>]) -> Vec<Purpose> {
+    let mut purposes: Vec<Purpose> = commands.iter().map(purpose).collect();
+    // A short `sleep` keeps a pod alive if it is all that a final loop or the whole command does.
+    if let Some(last) = purposes.iter().rposition(|purpose| *purpose != Purpose::Builtin)
+        && commands[last].program == "sleep"
+    {
+        let is_loop = commands[last].ends_loop() && purposes[..last].ends_with(&[Purpose::Builtin]);
+        if is_loop || !purposes[..last].contains(&Purpose::Work) {
+            purposes[last] = Purpose::Idle;
+        }
+    }
+    for (nth, command) in commands.iter().enumerate() {
+        if purposes[nth] != Purpose::Idle || !command.is_in_background() {
+            continue;
+        }
+        purposes[nth] = Purpose::Sshd;
+        if commands.get(nth + 1).is_some_and(|next| next.program == "wait") {
+            purposes[nth + 1] = Purpose::IdleWait;
+        }
+    }
+    purposes
 }
 
 fn purpose(command: &ShellCommand<'_>) -> Purpose {
@@ -214,12 +243,18 @@ mod tests {
         for (script, setup) in [
             ("pip install é && \\\n exec sshd -De 2>&1", "pip install é && \\\n exec true"),
             ("sshd; sleep 2; echo 'a; sshd'; sleep 9d", ":; sleep 2; echo 'a; sshd'; exec true"),
+            ("serve & sshd -D & wait", "serve & : & { wait $! || exit; exec true; }"),
+            ("make; while :; do sleep 5; done", "make; while :; do exec true; done"),
             ("mkdir /run/sshd /data; sshd -D", "mkdir /run/sshd /data; exec true"),
             ("cat <<'E' >a\nsshd '\nE\nsshd -D", "cat <<'E' >a\nsshd '\nE\nexec true"),
         ] {
             assert_eq!(worker_setup(&bash(script)), Some(bash(setup)), "{script}");
         }
-        assert_eq!(worker_setup(&bash("sshd; python serve.py")), None);
+        for script in
+            ["sshd; serve", "sshd -D & serve", "train; sleep 9", "while :; do sync; sleep 9; done"]
+        {
+            assert_eq!(worker_setup(&bash(script)), None, "{script}");
+        }
         assert_eq!(worker_setup(&["/start.sh".into()]), None);
     }
 

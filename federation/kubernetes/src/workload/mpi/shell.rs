@@ -17,6 +17,8 @@ pub(super) struct ShellCommand<'a> {
     pub(super) arguments: Vec<&'a str>,
     /// Its place in the script.
     pub(super) span: Range<usize>,
+    /// The script after it.
+    rest: &'a str,
 }
 
 impl<'a> ShellCommand<'a> {
@@ -25,11 +27,19 @@ impl<'a> ShellCommand<'a> {
         let mut words =
             words.skip_while(|it| it.contains('=') || PREFIXES.contains(&base_name(it)));
         let program = base_name(words.next().unwrap_or_default());
-        Self { program, arguments: words.collect(), span }
+        Self { program, arguments: words.collect(), span, rest: "" }
     }
 
     fn of_words(words: &'a [String]) -> Self {
         Self::new(words.iter().map(String::as_str), 0..0)
+    }
+
+    pub(super) fn is_in_background(&self) -> bool {
+        self.rest.starts_with('&') && !self.rest.starts_with("&&")
+    }
+
+    pub(super) fn ends_loop(&self) -> bool {
+        self.rest.trim_start_matches(';').trim_start().starts_with("done")
     }
 
     pub(super) fn has_argument(&self, any: &[&str]) -> bool {
@@ -92,7 +102,11 @@ fn parse(script: &str) -> Vec<ShellCommand<'_>> {
 
 fn take_command<'a>(script: &'a str, words: &mut Vec<Range<usize>>) -> Option<ShellCommand<'a>> {
     let span = words.first()?.start..words.last()?.end;
-    Some(ShellCommand::new(words.drain(..).map(|word| &script[word]), span))
+    let rest = script[span.end..].trim_start();
+    Some(ShellCommand {
+        rest,
+        ..ShellCommand::new(words.drain(..).map(|word| &script[word]), span)
+    })
 }
 
 /// Quotes and substitutions belong to their word.
