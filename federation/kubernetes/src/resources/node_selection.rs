@@ -94,7 +94,12 @@ fn translate(
             note_share(key, findings);
             Some(AllowedModels::Any)
         }
-        LabelMeaning::Models(models) => Some(AllowedModels::Only(models)),
+        LabelMeaning::Models(models) => {
+            if values.iter().all(|value| value.contains("-MIG-") || value.ends_with("-SHARED")) {
+                note_share(key, findings);
+            }
+            Some(AllowedModels::Only(models))
+        }
         LabelMeaning::Local => None,
     }
 }
