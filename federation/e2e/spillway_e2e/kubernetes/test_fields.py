@@ -53,7 +53,7 @@ class PassedFields(ClusterTest):
         return "--shared-claim=work"
 
     def test_containers_share_a_volume_and_sidecars_do_not_keep_the_pod(self) -> None:
-        site = self.site_with()
+        site = self.site_with(self.add_shared_claim())
         side = "test -e /.spillway || echo $NVIDIA_VISIBLE_DEVICES >/data/b; exec sleep 1000"
         script = "until test -s /data/b; do sleep 1; done; cat /data/a /data/b; id -u; grep -c db.test /etc/hosts"
         file = manifest(
@@ -73,6 +73,14 @@ class PassedFields(ClusterTest):
         self.assertEqual(self.kubectl("get", "pods", "--output=jsonpath={..spec.nodeName}"), NODES[-1])
         self.assertEqual(self.output(site, job), ["1234", "void", "1234", "1"])
         self.wait_until_released(site, seconds=60)
+
+    def test_an_init_container_gets_the_index_of_its_element(self) -> None:
+        site = self.site_with()
+        choose = container("choose", "echo $JOB_COMPLETION_INDEX >/data/a", volumeMounts=MOUNTS)
+        reading = main("cat /data/a", volumeMounts=MOUNTS)
+        file = json.loads(manifest(reading, initContainers=[choose], volumes=[{"name": "data"}]))
+        file["spec"].update(completionMode="Indexed", completions=2, parallelism=2)
+        self.assertEqual([self.output(site, job) for job in site.submit(json.dumps(file))], [["0"], ["1"]])
 
     def test_failures_of_init_containers_and_probes_use_retries(self) -> None:
         site = self.site_with()
@@ -148,7 +156,7 @@ class PassedFields(ClusterTest):
         self.wait_for_reason(site, job, "init container `wait`")
         self.assertEqual(len(set(self.kubectl("get", "pods", "--output=jsonpath={..spec.nodeName}").split())), 2)
         self.assertIn("spillway/request", self.kubectl("get", "pods", "--output=jsonpath={..podAntiAffinity}"))
-        self.assertEqual(self.output(site, job), [])
+        self.assertEqual(self.wait(site, job)["exit_code"], 0)
 
     def test_the_runtime_class_nvidia_is_used_where_it_exists(self) -> None:
         site = self.site_with()

@@ -40,17 +40,26 @@ pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findin
     }
 }
 
-/// A passed container sees the index, the name and the labels of the engine's own pod.
+/// Passed containers and volumes see the name and the labels of the engine's own pod.
 fn check_identity(pod: &Pod<'_>, findings: &mut Findings) {
+    for field in pod.spec.get("volumes").leaves() {
+        if field.key() == "fieldPath" && field.as_str().contains("job-completion-index") {
+            let hint = "read the variable `JOB_COMPLETION_INDEX` instead";
+            findings.error(&field, "cannot provide the completion index in a volume", hint);
+        }
+    }
     let passed = pod.other_containers.iter().filter(|it| !findings.handled.contains(&it.location));
     let fields: Vec<Field<'_>> = passed.flat_map(Field::leaves).collect();
     for field in fields {
         let text = field.as_str();
         let names_index = text.contains(INDEX_VARIABLE) || text.contains("job-completion-index");
-        if pod.context.is_indexed && names_index {
-            let reason = "uses the completion index, which only the job's container gets";
+        if pod.context.workload.get("kind").as_str() == "JobSet" && names_index {
+            let reason = "uses the completion index, which only a JobSet's main container gets";
             findings.error(&field, reason, "move this step to the command of that container");
-        } else if field.key() == "fieldPath" && (text == "metadata.name" || text.contains('[')) {
+        } else if !names_index
+            && field.key() == "fieldPath"
+            && (text == "metadata.name" || text.contains('['))
+        {
             findings.warn(
                 &field,
                 "refers to the engine's pod, which has another name and other labels",

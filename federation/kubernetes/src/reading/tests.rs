@@ -81,9 +81,9 @@ fn an_error_names_the_field_and_its_line() {
         ("", "initContainers: [{name: a, image: <image>}]", "", "placeholder `<image>`", 8),
         (
             "completionMode: Indexed",
-            "initContainers: [{name: a, image: a, args: [$(JOB_COMPLETION_INDEX)]}]",
+            "volumes: [{name: a, downwardAPI: {items: [{fieldRef: {fieldPath: job-completion-index}}]}}]",
             "",
-            "uses the completion index",
+            "completion index in a volume",
             8,
         ),
         ("", "", "comand: [a]", "did you mean `command`?", 11),

@@ -9,12 +9,13 @@ mod table;
 mod walk;
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::passed::{CONTAINER_LISTS, GPU_RESOURCE, items};
+use super::passed::{CONTAINER_LISTS, GPU_RESOURCE, added_containers, items};
+use super::{INDEX_VARIABLE, PodOptions};
 use crate::jobfile::Path;
 use crate::unit::GpuCount;
 pub use relations::amount_of;
@@ -113,6 +114,33 @@ impl Fragment {
         });
         sentences.collect()
     }
+}
+
+/// Gives the added containers the index of an array's element. Kubernetes would set it to 0,
+/// because each element has a Job of its own.
+pub fn set_index(options: &mut PodOptions, index: u32) {
+    let mut fragment = options.passed_value();
+    if !options.is_indexed || options.gang.is_some() || added_containers(&fragment).count() == 0 {
+        return;
+    }
+    let index = index.to_string();
+    for list in CONTAINER_LISTS {
+        let added = items_mut(&mut fragment, list).skip(usize::from(list == "containers"));
+        for container in added.filter(|container| container.is_object()) {
+            let mut variables = items(&container["env"]).to_vec();
+            for variable in &mut variables {
+                let path = variable["valueFrom"]["fieldRef"]["fieldPath"].as_str();
+                if path.is_some_and(|path| path.ends_with("/job-completion-index']")) {
+                    *variable = json!({ "name": variable["name"], "value": index });
+                }
+            }
+            if variables.iter().all(|variable| variable["name"] != INDEX_VARIABLE) {
+                variables.push(json!({ "name": INDEX_VARIABLE, "value": index }));
+            }
+            container["env"] = variables.into();
+        }
+    }
+    options.passed = fragment.to_string();
 }
 
 /// The items of the list at `key`; none if there is no such list.

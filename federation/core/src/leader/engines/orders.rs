@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::NodeRequestId;
+use specs::job::pod::fields::set_index;
 use specs::unit::Timestamp;
 use specs::wire::agent::NodeOrders;
 use specs::wire::engine::{EngineOrders, RequestOrder};
@@ -37,12 +38,16 @@ pub(crate) fn complete(state: &State, at: Timestamp, orders: &mut NodeOrders) {
 }
 
 fn order(state: &State, request: &NodeRequest) -> RequestOrder {
+    let mut pod = request.spec.pod.clone();
+    if let Some((pod, job)) = pod.as_mut().zip(engines::waiting_job(state, &request.spec.attempt)) {
+        set_index(&mut pod.options, job.array_index);
+    }
     RequestOrder {
         request: request.id,
         shape: request.spec.shape,
         user: request.spec.user.clone(),
         options: request.spec.options.clone(),
-        pod: request.spec.pod.clone(),
+        pod,
         owner: request.spec.owner.clone(),
         avoided: request.spec.avoided.clone(),
         delivery: None,
