@@ -34,6 +34,8 @@ pub(super) struct JobNamespace {
     trials: BTreeMap<String, PodTrial>,
     /// Since when all pods of a Job have been waiting for their volumes.
     mounting_since: BTreeMap<String, Instant>,
+    /// The pods of each Job that have containers besides the agent and its installer.
+    pods_with_others: BTreeMap<String, Vec<String>>,
     listed: Vec<ListedAllocation>,
     /// When the last listing found no object; none if the engine has created one since.
     empty_at: Option<Instant>,
@@ -58,6 +60,7 @@ impl JobNamespace {
             complete: BTreeSet::new(),
             trials: BTreeMap::new(),
             mounting_since: BTreeMap::new(),
+            pods_with_others: BTreeMap::new(),
             listed: Vec::new(),
             empty_at: None,
         }
@@ -141,6 +144,12 @@ impl JobNamespace {
     }
 
     pub(super) async fn delete(&self, job: &str) -> Result<(), ApiError> {
+        // A container may ignore SIGTERM, and a kubelet keeps the first grace period that it sees.
+        for pod in self.pods_with_others.get(job).into_iter().flatten() {
+            if self.api.delete::<Pod>(pod).await.is_err() {
+                break;
+            }
+        }
         self.api.delete::<Job>(job).await
     }
 

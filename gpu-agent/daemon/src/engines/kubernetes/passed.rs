@@ -41,6 +41,7 @@ impl PassedFields<'_> {
         let mut fragment = self.checked_fragment()?;
         set_default(&mut fragment["containers"], json!([{}]));
         security::confine(&mut fragment, self.template, self.options.shared_claim.is_some())?;
+        security::check_name_resolution(&fragment, self.template)?;
         security::set_token(&mut fragment, self.template, pod)?;
         scheduling::confine(&mut fragment, &self.own_pods, pod);
         super::config_maps::redirect(&mut fragment, self.order);

@@ -82,8 +82,12 @@ impl JobNamespace {
         self.empty_at = (jobs.is_empty() && pods.is_empty()).then(|| self.api.env.clock.now());
         let events = self.warnings(&pods).await;
         let mut by_job = PodsByJob::new();
+        self.pods_with_others.clear();
         for pod in &pods {
             let job = pod.labels().get(REQUEST_LABEL).cloned().unwrap_or_default();
+            if status::containers(pod).count() > 2 {
+                self.pods_with_others.entry(job.clone()).or_default().push(pod.name_any());
+            }
             by_job.entry(job).or_default().push(pod);
         }
         let present: BTreeSet<String> = jobs.iter().map(ResourceExt::name_any).collect();

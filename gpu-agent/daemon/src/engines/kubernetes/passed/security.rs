@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use specs::job::pod::fields::items_mut;
-use specs::job::pod::passed::{CONTAINER_LISTS, items};
+use specs::job::pod::passed::{CONTAINER_LISTS, added_containers, items};
 
 use super::merging::{add, conflict, remove};
 use crate::engines::kubernetes::defaults::{push, set_default};
@@ -77,6 +77,18 @@ pub(super) fn set_token(
     }
     if !wanted.is_null() && template[TOKEN].is_null() {
         pod[TOKEN] = wanted;
+    }
+    Ok(())
+}
+
+/// All containers of a pod resolve names alike, and the operator's may send credentials.
+pub(super) fn check_name_resolution(fragment: &Value, template: &Value) -> Result<(), String> {
+    let dns = &fragment["dnsConfig"];
+    let changes = [&fragment["hostAliases"], &dns["nameservers"], &dns["searches"]];
+    if added_containers(template).next().is_some() && changes.iter().any(|it| !it.is_null()) {
+        let why = "`hostAliases` and `dnsConfig` would also apply to the containers of the \
+                   engine's template";
+        return Err(why.into());
     }
     Ok(())
 }

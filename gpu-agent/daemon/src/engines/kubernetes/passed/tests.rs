@@ -69,8 +69,9 @@ fn the_engine_refuses_guests_and_missing_permissions() {
 fn a_job_cannot_weaken_the_template() {
     let template = "nodeSelector: {pool: a}, securityContext: {runAsUser: 7, runAsNonRoot: true}, \
         containers: [{securityContext: {capabilities: {drop: [ALL]}}, \
-        volumeMounts: [{name: v, mountPath: /v}]}]";
+        volumeMounts: [{name: v, mountPath: /v}]}, {name: proxy}]";
     for passed in [
+        "hostAliases: [{ip: 127.0.0.9, hostnames: [a.test]}]",
         "nodeSelector: {pool: b}",
         "securityContext: {runAsUser: 0}",
         "securityContext: {supplementalGroups: [0]}",

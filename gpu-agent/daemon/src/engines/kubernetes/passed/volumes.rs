@@ -17,7 +17,13 @@ pub(super) fn fit(
 ) -> Result<(), String> {
     let names: Vec<Value> =
         items(&fragment["volumes"]).iter().map(|it| it["name"].clone()).collect();
-    items_mut(fragment, "volumes").for_each(|volume| rename(volume, &names));
+    for volume in items_mut(fragment, "volumes") {
+        rename(volume, &names);
+        // The policy `Always` keeps a job from the cached images of others.
+        if let Some(image) = volume.get_mut("image") {
+            image["pullPolicy"] = pod["containers"][0]["imagePullPolicy"].clone();
+        }
+    }
     for list in CONTAINER_LISTS {
         for container in items_mut(fragment, list) {
             items_mut(container, "volumeMounts").for_each(|mount| rename(mount, &names));
