@@ -13,7 +13,7 @@ use crate::template::{Pod, Template};
 
 const MEBIBYTE: u64 = 1 << 20;
 const MODE_MAX: u32 = 0o777;
-const SOURCES: [&str; 4] = ["emptyDir", "persistentVolumeClaim", "secret", "configMap"];
+const SOURCES: [&str; 4] = ["persistentVolumeClaim", "secret", "configMap", "emptyDir"];
 const MOUNT_FIELDS: [&str; 7] = [
     "name",
     "mountPath",
@@ -31,7 +31,12 @@ pub(crate) fn read_volumes(pod: &Pod<'_>, template: &mut Template, findings: &mu
     let mut names = Vec::new();
     for volume in pod.spec.get("volumes").items() {
         let name = volume.get("name").as_str();
-        let is_translated = is_translated_volume(volume.value);
+        let is_plain = lacks_huge_pages(&volume, pod);
+        if is_plain {
+            findings.mark_handled(&volume);
+            findings.ignore(&volume.at("emptyDir.medium"));
+        }
+        let is_translated = is_plain || is_translated_volume(volume.value);
         if is_translated && names.contains(&name) {
             findings.error(&volume.get("name"), "is used twice", "");
             continue;
@@ -55,6 +60,14 @@ pub(crate) fn read_volumes(pod: &Pod<'_>, template: &mut Template, findings: &mu
     for container in &pod.other_containers {
         carry_all(container, pod, template, findings);
     }
+}
+
+/// True for a volume of huge pages in a pod that requests none.
+fn lacks_huge_pages(volume: &Field<'_>, pod: &Pod<'_>) -> bool {
+    let limits = pod.container.at("resources.limits").entries();
+    volume.at("emptyDir.medium").as_str().starts_with("HugePages")
+        && pod.other_containers.is_empty()
+        && !limits.iter().any(|limit| limit.key().starts_with("hugepages-"))
 }
 
 fn carry_all(field: &Field<'_>, pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
@@ -98,7 +111,7 @@ fn read_mount(
         findings.ignore(&propagation);
     }
     findings.one_of(&mount.get("recursiveReadOnly"), &["Disabled", "IfPossible"]);
-    let sub_path = inner_path(&mount.get("subPath"), findings);
+    let sub_path = sub_path(&mount.get("subPath"), source, findings);
     let read_only = findings.boolean(&mount.get("readOnly")).max(source.read_only);
     let path = findings.required_text(&mount.get("mountPath"))?;
     // The kubelet resolves a relative path against the root.
@@ -114,7 +127,7 @@ fn read_source(
 ) -> Option<RawPodVolume> {
     let mut sources = SOURCES.iter().map(|key| volume.get(key)).filter(Field::exists);
     let source = sources.next().unwrap_or_else(|| volume.get("emptyDir"));
-    if let Some(second) = sources.next() {
+    if let Some(second) = sources.find(|other| !other.is_empty()) {
         findings.error(&second, format!("cannot be combined with `{}`", source.key()), "");
     }
     let mut raw = RawPodVolume::default();
@@ -191,6 +204,16 @@ fn mode(field: &Field<'_>, findings: &mut Findings) -> Option<u32> {
         findings.error(field, "is not a mode from 0 to 0777", "an octal number begins with 0");
     }
     mode
+}
+
+/// Any path can name a part of an empty directory, so such a path is kept inside its volume.
+fn sub_path(field: &Field<'_>, source: &RawPodVolume, findings: &mut Findings) -> Option<String> {
+    let objects = [&source.claim, &source.secret, &source.config_map];
+    if is_inner_path(field.as_str()) || objects.iter().any(|object| object.is_some()) {
+        return inner_path(field, findings);
+    }
+    findings.warn(field, "is invalid in Kubernetes", "use a relative path without `..`");
+    Some(field.as_str().replace(['/', '.'], "_"))
 }
 
 fn inner_path(field: &Field<'_>, findings: &mut Findings) -> Option<String> {
