@@ -129,7 +129,9 @@ fn placement(spec: &JobSpec) -> String {
         rules.push(format!("only in {}", joined(&placement.residency)));
     }
     if !placement.spill || spec.is_cpu_only() {
-        rules.push("stays at home".to_owned());
+        let may_spill = spec.spills_with_secrets() && !spec.is_cpu_only();
+        let condition = if may_spill { " unless its account has its Secrets" } else { "" };
+        rules.push(format!("stays at home{condition}"));
     }
     rules.extend(own_attributes(spec).iter().map(|(name, value)| format!("{name}={value}")));
     if needs.exclusive {

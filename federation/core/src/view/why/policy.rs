@@ -52,6 +52,8 @@ pub(super) fn forbids_peer(state: &State, spec: &JobSpec, peer: &Peer) -> Option
         let needs_upload = spec.script.is_some() && spec.files.is_none();
         let change = if needs_upload {
             "`federation job run --upload .`"
+        } else if spec.spills_with_secrets() {
+            "its Secrets as shared secrets of its account, and a new submission"
         } else {
             "spec.placement.spill: true"
         };
