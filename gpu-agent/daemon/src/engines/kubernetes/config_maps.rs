@@ -21,18 +21,13 @@ pub(super) fn are_missing(order: &RequestOrder) -> bool {
 }
 
 pub(super) fn secrets(metadata: &ObjectMeta, order: &RequestOrder) -> Vec<Secret> {
-    let maps = order.pod.iter().flat_map(|pod| &pod.config_maps);
-    let secrets = maps.filter_map(|map| {
-        let name = secret_name(order, &map.name)?;
-        let data = map.data.iter().map(|(key, value)| (key.clone(), ByteString(value.0.clone())));
-        Some(Secret {
-            metadata: ObjectMeta { name: Some(name), ..metadata.clone() },
-            immutable: Some(true),
-            data: Some(data.collect()),
-            ..Secret::default()
-        })
-    });
-    secrets.collect()
+    let mut secrets = Vec::new();
+    for map in order.pod.iter().flat_map(|pod| &pod.config_maps) {
+        let Some(name) = secret_name(order, &map.name) else { continue };
+        secrets.extend(text_part(map).map(|text| secret(metadata, text_name(&name), &text)));
+        secrets.push(secret(metadata, name, map));
+    }
+    secrets
 }
 
 /// Makes passed fields refer to the Secrets instead of the ConfigMaps.
@@ -52,7 +47,9 @@ fn redirect_one(fragment: &mut Value, pointer: &str, map: &ConfigMap, secret: &s
     let parent = fragment.pointer_mut(parent)?.as_object_mut()?;
     let mut source = parent.remove(field)?;
     source.as_object_mut()?.remove("name");
-    source[if is_volume { "secretName" } else { "name" }] = json!(secret);
+    let takes_text = field == "configMapRef" && text_part(map).is_some();
+    let name = if takes_text { text_name(secret) } else { secret.to_owned() };
+    source[if is_volume { "secretName" } else { "name" }] = json!(name);
     if source["optional"] == true {
         require_present_keys(&mut source, map);
     }
@@ -76,6 +73,28 @@ fn require_present_keys(source: &mut Value, map: &ConfigMap) {
 
 fn lacks_key(selector: &Value, map: &ConfigMap) -> bool {
     selector["key"].as_str().is_some_and(|key| !map.data.contains_key(key))
+}
+
+fn secret(metadata: &ObjectMeta, name: String, map: &ConfigMap) -> Secret {
+    let data = map.data.iter().map(|(key, value)| (key.clone(), ByteString(value.0.clone())));
+    Secret {
+        metadata: ObjectMeta { name: Some(name), ..metadata.clone() },
+        immutable: Some(true),
+        data: Some(data.collect()),
+        ..Secret::default()
+    }
+}
+
+/// `envFrom` skips the binary keys of a ConfigMap, but not those of a Secret. Returns none if all
+/// keys are text.
+fn text_part(map: &ConfigMap) -> Option<ConfigMap> {
+    let mut text = map.clone();
+    text.data.retain(|_, value| str::from_utf8(&value.0).is_ok() && !value.0.contains(&0));
+    (text.data.len() < map.data.len()).then_some(text)
+}
+
+fn text_name(secret: &str) -> String {
+    format!("{secret}-text")
 }
 
 /// Returns none for a ConfigMap of the namespace.
