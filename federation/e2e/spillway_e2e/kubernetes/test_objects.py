@@ -161,6 +161,26 @@ class ObjectsTest(WorkloadTest):
         self.assertEqual(self.output_of(home, f"{pod}\n---{CONFIG_MAP}"), "ran\n$(X) 0.1|$(X) 0.1\nran\nAP8K\n")
         home.wait_until("the Job's Secrets are deleted", lambda: self.objects("secrets") == ["secret/db"])
 
+    def test_a_pod_without_capabilities_reads_the_files_and_mounts_a_claim_twice(self) -> None:
+        home = self.found()
+        self.add_engine(home, template={"containers": [{"securityContext": {"capabilities": {"drop": ["ALL"]}}}]})
+        self.cluster.add_volume()
+        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        self.cluster.create(self.namespace, "v1", "PersistentVolumeClaim", "data", spec=claim)
+        volumes = [
+            {"name": "code", "configMap": {"name": "code", "defaultMode": 0o500}},
+            {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+        ]
+        mounts = [
+            {"name": "code", "mountPath": "/code"},
+            {"name": "code", "mountPath": "/single", "subPath": "run.sh"},
+            {"name": "data", "mountPath": "/data"},
+            {"name": "data", "mountPath": "/code/out", "subPath": "out"},
+        ]
+        script = "(/single; /code/run.sh) >/code/out/file; cat /data/out/file"
+        pod = pod_file(script, {"volumeMounts": mounts}, volumes=volumes)
+        self.assertEqual(self.output_of(home, f"{pod}\n---{CONFIG_MAP}"), "ran\nran\n")
+
     def test_an_accounts_secret_opens_no_enrolment_token(self) -> None:
         home = self.found()
         self.add_engine(home)
