@@ -6,7 +6,7 @@ pub(crate) mod ports;
 mod tests;
 
 use specs::job::pod::INDEX_VARIABLE;
-use specs::job::pod::gang::{POD_ADDRESS, POD_MACHINE, POD_MACHINE_ADDRESS, POD_UID};
+use specs::job::pod::gang::{GangKind, POD_ADDRESS, POD_MACHINE, POD_MACHINE_ADDRESS, POD_UID};
 use specs::jobfile::kubernetes_quantity;
 
 use crate::field::Field;
@@ -42,6 +42,36 @@ pub(crate) fn read_host(pod: &Pod<'_>, template: &mut Template, findings: &mut F
     if is_qualified || named.is_some() || pod.context.workload.kind() == "Pod" {
         template.options.host = Some(identity::host(pod));
     }
+    warn_of_lookups(pod, findings);
+    let is_unnamed = pod.context.gang.is_none() && template.options.host.is_none();
+    if is_unnamed
+        && pod.context.is_indexed
+        && mentions(&pod.container, &["${HOSTNAME#", "hostname |"])
+    {
+        let reason = "may take its index from its host name, which is that of its node";
+        findings.warn(&pod.container, reason, "use `JOB_COMPLETION_INDEX`");
+    }
+}
+
+/// A loop that waits for a name in DNS would never end. The reader of an MPIJob removes such loops.
+fn warn_of_lookups(pod: &Pod<'_>, findings: &mut Findings) {
+    if pod.context.gang.is_none_or(|kind| kind == GangKind::Mpi) {
+        return;
+    }
+    if mentions(&pod.container, &["nslookup ", "dig +"]) {
+        let reason = "queries DNS, but the pods' names are only in `/etc/hosts`";
+        findings.warn(&pod.container, reason, "use `getent hosts`");
+    }
+    let lookups = ["nslookup ", "dig +", "getent ", "ping -"];
+    for container in pod.other_containers.iter().filter(|it| mentions(it, &lookups)) {
+        let reason = "cannot resolve the names of the gang's pods";
+        findings.warn(container, reason, "if it waits for one, remove it: all pods start together");
+    }
+}
+
+fn mentions(container: &Field<'_>, words: &[&str]) -> bool {
+    let command = format!("{} {}", container.value["command"], container.value["args"]);
+    words.iter().any(|word| command.contains(word))
 }
 
 /// The value of a `fieldRef` or a `resourceFieldRef`, as a text with references.

@@ -50,3 +50,10 @@ fn a_reference_without_a_value_is_refused() {
 fn a_host_name_cannot_add_a_line_to_the_hosts_file() {
     assert_eq!(job("", r#"hostname: "a\nb""#, "").errors.len(), 1);
 }
+
+#[test]
+fn a_wait_for_dns_causes_a_warning() {
+    let settings = "completionMode: Indexed\n  completions: 2\n  parallelism: 2";
+    let reading = job(settings, "subdomain: pods", "args: ['until nslookup a; do :; done']");
+    assert!(format!("{:?}", reading.warnings).contains("getent hosts"));
+}
