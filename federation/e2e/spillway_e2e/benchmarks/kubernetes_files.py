@@ -70,7 +70,7 @@ def measure(lab: ClusterTest, files: list[Path]) -> None:
     accepted = [it.messages for it in results if it.is_accepted]
     print_share("accepted with an engine of the GPU class that the file selects", len(accepted), len(counted))
     print_share("accepted, and free to spill", sum("from spilling" not in it for it in accepted), len(counted))
-    print_share("accepted, and needs its entry point", sum("the registry" in it for it in accepted), len(counted))
+    print_share("accepted, and needs its entry point", sum("its registry" in it for it in accepted), len(counted))
     for result in results:
         if not result.is_accepted:
             print(f"\n{result.path}\n{result.messages.replace(str(result.path), 'FILE')}", end="")
