@@ -130,17 +130,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
                 "nodes": spec.nodes,
                 "tasksPerNode": (!spec.launch.spawns_ranks).then_some(spec.tasks_per_node),
             },
-            "resources": {
-                "gpus": {
-                    "bind": spec.binds_gpus().then_some("task"),
-                    "count": (needs.gpu_milli == 0).then_some(spec.gpus_per_node.0),
-                    "milli": non_zero(needs.gpu_milli),
-                    "model": display::texts(&spec.gpu_classes),
-                },
-                "cpus": non_zero(needs.cpu_milli / 1_000),
-                "memory": non_zero(needs.memory_mib).map(|mib| mebibytes(mib.into())),
-                "disk": non_zero(spec.disk_mib).map(|mib| mebibytes(mib.into())),
-            },
+            "resources": node_resources(spec),
             "array": {
                 "count": (spec.array > 1).then_some(spec.array),
                 "maxRunning": non_zero(spec.array_running_max),
@@ -179,6 +169,21 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
         job_files::export(files, &mut file["spec"]);
     }
     file
+}
+
+fn node_resources(spec: &JobSpec) -> Value {
+    let needs = &spec.needs;
+    json!({
+        "gpus": {
+            "bind": spec.binds_gpus().then_some("task"),
+            "count": (needs.gpu_milli == 0).then_some(spec.gpus_per_node.0),
+            "milli": non_zero(needs.gpu_milli),
+            "model": display::texts(&spec.gpu_classes),
+        },
+        "cpus": non_zero(needs.cpu_milli / 1_000),
+        "memory": non_zero(needs.memory_mib).map(|mib| mebibytes(mib.into())),
+        "disk": non_zero(spec.disk_mib).map(|mib| mebibytes(mib.into())),
+    })
 }
 
 fn secret(SecretUse { name, variable, file }: &SecretUse) -> Value {

@@ -149,6 +149,7 @@ mod tests {
             repair: None,
             knows_networks: true,
             network_account: None,
+            has_fixed_ports: false,
         };
         let attempt = DemandedAttempt {
             job: JobId(1),

@@ -150,7 +150,7 @@ fn assert_rows<T: DeserializeOwned>(path: &str) {
 
 #[test]
 fn the_table_has_a_row_for_each_field_of_the_api() {
-    assert_rows::<v1::PodSpec>("");
+    assert_rows::<PodSpec>("");
     assert_rows::<v1::PodSecurityContext>("securityContext");
     assert_rows::<v1::Container>("containers");
     assert_rows::<v1::SecurityContext>("containers.securityContext");
