@@ -265,6 +265,13 @@ fn a_comment_that_a_program_wrapped_is_not_refused() {
 }
 
 #[test]
+fn the_first_argument_of_an_entry_point_is_not_a_program() {
+    let text = "apiVersion: spillway/v1\nkind: Job\nmetadata: {name: a}\nspec:\n  \
+                run: {image: a, command: [rate=1]}\n  kubernetes: {keepEntryPoint: true}\n";
+    assert_eq!(jobfile::read(text, Format::Yaml, "job.yaml").unwrap().command, ["rate=1"]);
+}
+
+#[test]
 fn files_of_other_programs_are_named() {
     let job = with_spec("priority: 1");
     let files = [

@@ -112,6 +112,11 @@ impl Scalar<'_> {
     }
 }
 
+fn keeps_entry_point(tree: &Tree) -> bool {
+    let field = ["spec", "kubernetes", "keepEntryPoint"].into_iter().try_fold(tree, Tree::get);
+    field.is_some_and(|field| matches!(field.kind, Kind::Bool(true)))
+}
+
 fn find(text: &str, tree: &Tree) -> Vec<Finding> {
     let Some(run) = tree.get("spec").and_then(|spec| spec.get("run")) else { return Vec::new() };
     let source = Source::new(text);
@@ -119,7 +124,7 @@ fn find(text: &str, tree: &Tree) -> Vec<Finding> {
     if let Some(command) = run.get("command") {
         let path = Path::of("spec.run.command");
         if let Kind::List(items) = &command.kind {
-            findings.extend(list::find(&source, &path, items));
+            findings.extend(list::find(&source, &path, items, !keeps_entry_point(tree)));
         } else {
             let scalar = source.scalar(path, command);
             findings.extend(escapes::find(&scalar, Severity::Error));

@@ -18,12 +18,17 @@ const OPERATORS: &[&str] = &["&&", "||", "|", "&", "<", ">", ">>", "2>", "2>&1",
 /// Programs that leave file name patterns to the shell.
 const FILE_TOOLS: &[&str] = &["cat", "cp", "ls", "mv", "rm"];
 
-pub(super) fn find(source: &Source<'_>, path: &Path, items: &[Tree]) -> Vec<Finding> {
+pub(super) fn find(
+    source: &Source<'_>,
+    path: &Path,
+    items: &[Tree],
+    has_program: bool,
+) -> Vec<Finding> {
     let scalars = items.iter().take(ITEMS_MAX).enumerate();
     let scalars: Vec<Scalar<'_>> =
         scalars.map(|(nth, item)| source.scalar(path.clone().index(nth), item)).collect();
     let Some(first) = scalars.first() else { return Vec::new() };
-    let mut findings = Vec::from_iter(program(first));
+    let mut findings = Vec::from_iter(program(first).filter(|_| has_program));
     findings.extend(scalars.iter().filter_map(|item| escapes::find(item, Severity::Error)));
     let mut pairs = scalars.iter().zip(items.windows(2));
     findings.extend(pairs.find_map(|(item, pair)| split_at_comma(item, pair)));
