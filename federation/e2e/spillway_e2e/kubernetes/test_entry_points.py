@@ -5,7 +5,7 @@ import os
 import socket
 from unittest import mock
 
-from spillway_e2e.harness import Site
+from spillway_e2e.harness import Site, job_file
 from spillway_e2e.kubernetes.cluster import HOST, ClusterTest
 from spillway_e2e.kubernetes.registry import LOGIN, Registry, Services, create_authority, serve
 
@@ -27,7 +27,7 @@ def manifest(version: str, kind: str, name: str, **spec: object) -> str:
 
 
 def run(site: Site, image: str, *flags: str) -> list[str]:
-    return site.run("job", "run", "-o", "name", "--gpus=1", f"--image={image}", *flags).split()
+    return site.submit(job_file("native", {"run": {"image": image}}), "--gpus=1", *flags)
 
 
 class EntryPoints(ClusterTest):
@@ -115,7 +115,7 @@ class EntryPoints(ClusterTest):
         home.join(self.site)
         self.assertEqual(self.outputs(self.site, run(self.site, f"{secure}/private:1")), ["private\n"])
         self.assertIn(secure, Services.tunnels)
-        check = ["job", "check", "--gpus=1", f"--image={secure}/public:1"]
+        check = ["job", "check", "--gpus=1", f"--image={secure}/public:1", "--", "true"]
         home.wait_until("the engine's GPUs are known", lambda: home.call(*check).returncode == 0)
         self.assertEqual(self.outputs(home, run(home, f"{secure}/public:1")), ["public\n"])
         self.assert_refused(home, run(home, f"{secure}/private:1"), "no valid login")
