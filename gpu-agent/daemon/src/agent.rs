@@ -413,12 +413,18 @@ impl Agent {
         }
     }
 
-    fn adapt_to_pod(&self, launch: &mut Launch) -> Result<(), String> {
-        pod_objects::prepare(launch, self.is_pod())?;
-        let Some(pod) = self.temporary.as_ref().filter(|_| self.is_pod()) else { return Ok(()) };
-        pod.allocation.entry_points.complete_command(Arc::make_mut(&mut launch.spec))?;
-        pod_options::remove_container(launch);
-        Ok(())
+    /// Adapts the launch to this node, and checks it. An error is the outcome of the attempt.
+    fn prepare_launch(&self, launch: &mut Launch) -> Result<(), Outcome> {
+        pod_objects::prepare(launch, self.is_pod())
+            .map_err(|why| Outcome::of(Ending::Refused, why))?;
+        if let Some(pod) = self.temporary.as_ref().filter(|_| self.is_pod()) {
+            pod.allocation
+                .entry_points
+                .complete_command(Arc::make_mut(&mut launch.spec))
+                .map_err(|why| Outcome::of(Ending::Refused, why).by(Cause::Image))?;
+            pod_options::remove_container(launch);
+        }
+        self.check(launch).map_err(|why| Outcome::of(Ending::Refused, why))
     }
 
     fn start(
@@ -437,8 +443,8 @@ impl Agent {
         }
         pod_options::apply_role(&mut launch);
         let pod = launch.spec.pod.clone();
-        if let Err(why) = self.adapt_to_pod(&mut launch).and_then(|()| self.check(&launch)) {
-            self.end(lease, Outcome::of(Ending::Refused, why), self.env.clock.wall());
+        if let Err(outcome) = self.prepare_launch(&mut launch) {
+            self.end(lease, outcome, self.env.clock.wall());
             self.reporter.report_soon();
             return;
         }

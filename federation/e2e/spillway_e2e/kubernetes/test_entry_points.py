@@ -120,6 +120,12 @@ class EntryPoints(ClusterTest):
         self.assertEqual(self.outputs(home, run(home, f"{secure}/public:1")), ["public\n"])
         self.assert_refused(home, run(home, f"{secure}/private:1"), "no valid login")
 
+    def test_an_image_without_an_entry_point_takes_one_attempt(self) -> None:
+        self.add_engine(self.site)
+        jobs = run(self.site, self.registry.push("empty:1"))
+        self.assert_refused(self.site, jobs, "has no entry point")
+        self.assertEqual(self.site.job(jobs[0])["epoch"], 1)
+
     def test_an_outage_is_retried_and_an_unreadable_image_delays_no_other_job(self) -> None:
         listed = serve(has_tls=False)
         self.add_engine(self.site, f"--http-registry={listed}")
@@ -141,7 +147,6 @@ class EntryPoints(ClusterTest):
             f"{listed}/huge:1": "an answer exceeds",
             self.registry.push("long:1", Cmd=["x" * 40_000]): "it exceeds",
             self.registry.push_index("foreign", ["s390x"]): "not built for Linux",
-            self.registry.push("empty:1"): "has no entry point",
         }
         refused = {why: run(self.site, name) for name, why in reasons.items()}
         for why, jobs in {**refused, "cannot reach the registry": unanswered}.items():
