@@ -16,13 +16,15 @@ NODES_MAX = 1024
 # The text alone decides whether a file is counted, so that a refusal cannot raise the share.
 NEEDS_RIGHTS_OR_DRA = re.compile(
     r"""^[^#\n]*\b(
-        (privileged|hostNetwork|hostIPC|hostPID)"?:\s*true
+        (privileged|hostNetwork|hostIPC|hostPID)"?:\s*(true|True)
         | (hostPath|hostPort|priorityClassName|resourceClaims)"?:
         | serviceAccount(Name)?"?:(?!\s*"?default\b)
         | IPC_LOCK | NET_ADMIN | SYS_(ADMIN|NICE|PTRACE|RESOURCE)
     )""",
     re.MULTILINE | re.VERBOSE,
 )
+# Volcano has another kind with the name Job.
+OTHER_KIND = b"apiVersion: batch.volcano.sh"
 
 
 @dataclass(frozen=True)
@@ -81,6 +83,7 @@ def main() -> None:
     parser.add_argument("folder", type=Path, help="the absolute path of a folder with a folder for each source")
     folder = parser.parse_args().folder
     files = sorted(path for path in folder.rglob("*") if path.suffix in {".yaml", ".yml", ".json"})
+    files = [path for path in files if OTHER_KIND not in path.read_bytes()]
     if not files:
         parser.error(f"{folder} has no YAML or JSON file")
     print(f"{len(files)} files from {len({path.relative_to(folder).parts[0] for path in files})} sources")
