@@ -59,6 +59,10 @@ const SOURCES: &[&str] = &[
     "gpu/measure",
     "job/output_files",
     "job/pod",
+    "job/pod/gang",
+    "job/pod/mpi",
+    "job/pod/objects",
+    "job/pod/resources",
     "job/progress",
     "job/secrets",
     "job/script_number",
@@ -136,10 +140,13 @@ pub(crate) fn sample<M: Message>(value: &M) -> Sample {
 }
 
 /// The name of the `.hex` file for a source path. All client messages share one file, as do those
-/// of usage.
+/// of usage and those of pods.
 fn module_of(source: &str) -> &str {
     if source.contains("usage/") {
         return "usage";
+    }
+    if source.contains("job/pod") {
+        return "pod";
     }
     if source.contains("wire/client") { "client" } else { source.rsplit('/').next().unwrap() }
 }
