@@ -5,7 +5,7 @@ import subprocess
 from typing import Any
 
 from spillway_e2e.harness import Site
-from spillway_e2e.kubernetes.cluster import BUSYBOX, NODES
+from spillway_e2e.kubernetes.cluster import BUSYBOX, GPUS, NODES
 from spillway_e2e.kubernetes.workload_lab import WorkloadTest
 
 GPU = {"nvidia.com/gpu": 1}
@@ -36,9 +36,11 @@ class Resources(WorkloadTest):
 
     def check_bounds(self, home: Site) -> None:
         script = f"{allocates(300)}; head -c 4000000 /dev/zero >/fill; {PRINTS_CPU_QUOTA}"
-        unlimited = job_file(script, {"requests": REQUESTS, "limits": GPU})
+        # A guest may reserve only the CPUs of its GPUs, and the machine may have just two.
+        gpus = {"nvidia.com/gpu": GPUS // 2}
+        unlimited = job_file(script, {"requests": REQUESTS, "limits": gpus})
         self.assertNotIn(self.output_of(home, unlimited).strip(), ["", "10000", "100000"])
-        limited = {"requests": REQUESTS, "limits": {**GPU, "cpu": "500m", "memory": "512Mi"}}
+        limited = {"requests": REQUESTS, "limits": {**gpus, "cpu": "500m", "memory": "512Mi"}}
         self.assertEqual(self.output_of(home, job_file(script, limited)).strip(), "50000")
         for job in home.submit(job_file(allocates(600), limited)) + home.submit(unlimited, "--memory=128Mi"):
             self.check_killed(home, job)
@@ -70,17 +72,18 @@ class Resources(WorkloadTest):
     def test_a_node_that_is_short_of_memory_ends_only_jobs_above_their_requests(self) -> None:
         site = self.found("--run-as=pool")
         self.add_ordinary_node(site)
-        # Only the node sees this file, so the machine of the test keeps its memory.
-        meminfo = site.directory / "meminfo"
-        meminfo.write_text("MemAvailable: 99999999 kB\n")
-        node = ["nsenter", f"--target={site.nodes[0].process.pid}", "--mount"]
-        subprocess.run([*node, "mount", "--bind", str(meminfo), "/proc/meminfo"], check=True)
         script = "dd if=/dev/zero bs={}M count=1 | (head -c 1 >/dev/null; echo up; sleep 600)"
         resources = {"requests": REQUESTS, "limits": GPU}
         [within, above] = [site.submit(job_file(script.format(mib), resources))[0] for mib in [50, 300]]
         for job in [within, above]:
             self.wait_for_log(site, job, "up")
+        # Each supervisor has its own `/proc`, so only they see the shortage.
+        meminfo = site.directory / "meminfo"
         meminfo.write_text("MemAvailable: 1024 kB\n")
+        search = ["pgrep", f"--parent={site.nodes[0].process.pid}", "--full", "supervise"]
+        for pid in subprocess.check_output(search, text=True).split():
+            mount = ["mount", "--bind", str(meminfo), "/proc/meminfo"]
+            subprocess.run(["nsenter", f"--target={pid}", "--mount", "--pid", *mount], check=True)
         self.check_killed(site, above)
         self.assertIn("requests only 128 MiB", site.run("job", "show", above))
         site.run("job", "exec", within, "--", "sleep", "1")
