@@ -69,6 +69,11 @@ class Names(WorkloadTest):
     def test_on_ordinary_nodes_of_a_peer(self) -> None:
         self.check_all(self.home_with_peer())
 
+    def test_copies_stay_apart_on_shared_networks(self) -> None:
+        home = self.home_with_peer()
+        self.peer.run("site", "set", "--job-networks=shared")
+        self.check_copies(home)
+
     def test_in_the_pods_of_a_guest_without_root_and_with_a_read_only_root(self) -> None:
         trainer_archive()
         template = with_trainers()

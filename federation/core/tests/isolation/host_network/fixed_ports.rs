@@ -11,7 +11,9 @@ use super::*;
 fn lab(nodes: usize, is_separate: bool) -> Lab {
     let version = ClusterVersion::WORKLOADS;
     let mut lab = Lab::at_version(nodes, version).with_home("berlin", version);
-    lab.separate(is_separate);
+    if !is_separate {
+        lab.separate(false);
+    }
     for number in 0..nodes {
         lab.host.apply(Command::RecordFeatures(RecordFeatures {
             node: format!("n{number}").parse().unwrap(),
