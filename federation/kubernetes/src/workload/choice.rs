@@ -56,7 +56,12 @@ impl WorkloadKind {
                 "kubeflow.org/v1beta1",
                 "kubeflow.org/v1alpha2",
             ],
-            Self::MpiJob => &["kubeflow.org/v2beta1", "kubeflow.org/v1", "kubeflow.org/v1alpha2"],
+            Self::MpiJob => &[
+                "kubeflow.org/v2beta1",
+                "kubeflow.org/v1",
+                "kubeflow.org/v1alpha2",
+                "kubeflow.org/v1alpha1",
+            ],
             Self::JobSet => &["jobset.x-k8s.io/v1alpha2"],
         }
     }

@@ -4,6 +4,7 @@ pub(super) mod commands;
 pub(super) mod containers;
 mod launcher;
 mod shell;
+mod single_template;
 #[cfg(test)]
 mod tests;
 mod variables;
@@ -29,10 +30,16 @@ const KEYS: &[&str] = &[
     "slotsPerWorker",
     "sshAuthMountPath",
 ];
+const V1_ALPHA1: &str = "kubeflow.org/v1alpha1";
 const V1: &str = "kubeflow.org/v1";
 const V2: &str = "kubeflow.org/v2beta1";
 
 pub(super) fn read(context: &PodContext<'_>, findings: &mut Findings) -> Option<Template> {
+    if version(context) == V1_ALPHA1 {
+        let mut template = single_template::read(context, findings);
+        template.options.gang = Some(gang(context, false));
+        return Some(template);
+    }
     let spec = context.workload.get("spec");
     let mut mpi = read_settings(&spec, findings);
     let container_name = findings.text(&spec.get("mainContainer")).unwrap_or_default();

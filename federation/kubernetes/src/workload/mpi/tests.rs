@@ -124,3 +124,30 @@ fn only_a_launcher_that_calls_mpi_may_name_another_image() {
     assert!(!reading.spec.unwrap().container.unwrap().image.contains("other"));
     assert!(crate::testing::read(&text.replace("mpirun", "/run.sh")).spec.is_none());
 }
+
+#[test]
+fn a_single_template_gives_each_gpu_or_cpu_a_slot() {
+    for (size, expected) in [
+        ("replicas: 3", Some([3, 2, 2])),
+        ("gpus: 16", Some([2, 8, 8])),
+        ("gpus: 4, slotsPerWorker: 1", Some([1, 4, 1])),
+        (
+            "processingUnits: 6, processingUnitsPerNode: 3, processingResourceType: cpu",
+            Some([2, 2, 3]),
+        ),
+        ("gpus: 12", None),
+        ("gpus: 8, gpusPerNode: 0", None),
+        ("gpus: 8, replicas: 2", None),
+    ] {
+        let text = format!(
+            "apiVersion: kubeflow.org/v1alpha1
+kind: MPIJob
+metadata: {{name: pi}}
+spec: {{{size}, template: {{spec: {{containers: [{{name: a, image: pi, {GPU}}}]}}}}}}"
+        );
+        let job = crate::testing::read(&text).spec;
+        let shape =
+            job.map(|it| [it.nodes, it.gpus_per_node.0, it.pod.unwrap().mpi.unwrap().slots]);
+        assert_eq!(shape, expected, "{size}");
+    }
+}
