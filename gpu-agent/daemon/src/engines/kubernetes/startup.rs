@@ -89,9 +89,15 @@ fn failure(fragment: &Value, pod: &Pod) -> Option<Outcome> {
             let end = status.state.as_ref()?.terminated.as_ref().filter(|it| it.exit_code != 0)?;
             return outcome("init container", status, end);
         }
-        let is_stuck = status.restart_count >= SIDECAR_RESTARTS_MAX && is_pending(pod);
-        let end = status.last_state.as_ref()?.terminated.as_ref().filter(|_| is_stuck)?;
-        outcome("sidecar", status, end)
+        if status.restart_count < SIDECAR_RESTARTS_MAX || !is_pending(pod) {
+            return None;
+        }
+        // The kubelet may have removed the earlier containers, and their exits with them.
+        let states = [&status.state, &status.last_state].into_iter().flatten();
+        let mut ends = states.filter_map(|state| state.terminated.as_ref());
+        let known = ends.find_map(|end| outcome("sidecar", status, end));
+        let detail = format!("its sidecar `{}` keeps restarting", status.name);
+        Some(known.unwrap_or_else(|| Outcome { detail, ..Outcome::exited(1, 0) }.by(Cause::Exit)))
     });
     failed.or_else(|| failed_check(pod))
 }
