@@ -6,6 +6,7 @@ import subprocess
 from typing import Any
 
 from spillway_e2e.harness import Site
+from spillway_e2e.kubernetes.registry import Registry
 from spillway_e2e.kubernetes.workload_lab import TRAINER, WorkloadTest
 
 # Rank 0 prints what each rank sees. The workers' setup writes the file.
@@ -83,6 +84,21 @@ class MpiJobs(WorkloadTest):
             pod["containers"][0]["volumeMounts"] = [{"name": "tmp", "mountPath": "/tmp"}]
             pod["containers"][0]["securityContext"] = {"runAsUser": 1000, "readOnlyRootFilesystem": True}
         self.check_world(self.home_with_engine(), job)
+
+    def test_a_launcher_with_only_arguments_runs_the_entry_point_after_the_setup(self) -> None:
+        home = self.home_with_engine()
+        image = Registry(home).push("pi:1", Entrypoint=["ssh", "pi-worker-1"])
+        job = mpi_job("", "sleep 900 & sleep 1 && echo $HOSTNAME >/tmp/$(DATA) && sshd -D & wait")
+        [launcher] = job["spec"]["mpiReplicaSpecs"]["Launcher"]["template"]["spec"]["containers"]
+        launcher.update(command=None, args=["cat", "/tmp/$(DATA)"])
+        self.assertEqual(self.output_of(home, json.dumps(job).replace(TRAINER, image)), "pi-worker-1\n")
+
+    def test_v1alpha1_starts_a_rank_for_each_gpu(self) -> None:
+        container = {"name": "pi", "image": TRAINER, "command": ["mpirun", "sh", "-c", "echo $HOSTNAME"]}
+        spec = {"gpus": 4, "gpusPerNode": 2, "backoffLimit": 0, "template": {"spec": {"containers": [container]}}}
+        job = {**mpi_job(""), "apiVersion": "kubeflow.org/v1alpha1", "spec": spec}
+        hosts = self.output_of(self.home_with_engine(), json.dumps(job)).split()
+        self.assertEqual(sorted(hosts), [f"pi-worker-{rank // 2}" for rank in range(4)])
 
     def check_all(self, home: Site) -> None:
         with self.subTest("world"):
