@@ -39,8 +39,8 @@ mod world;
 
 pub use access::run_access;
 pub use run::{
-    Run, run, run_copies, run_engines, run_networks, run_overload, run_repairs, run_scenario,
-    run_usage,
+    Run, run, run_copies, run_engines, run_networks, run_overload, run_pods, run_repairs,
+    run_scenario, run_usage,
 };
 pub use world::Violation;
 pub use world::coverage::{Coverage, Mark};

@@ -16,7 +16,8 @@ use crate::world::{Duty, Event, Violation, World, setup};
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
-/// stores. Twice as many run the one with repairs, and the one with separate networks.
+/// stores, Kubernetes workloads. Twice as many run the one with repairs, and the one with separate
+/// networks.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -75,7 +76,32 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && matches!(seed % VARIANT_EVERY, 6 | 7) {
         run.append(run_networks(seed, with_trace));
     }
+    if run.violation.is_none() && seed % VARIANT_EVERY == 8 {
+        run.append(run_pods(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with Kubernetes workloads and repairs. A third of the seeds has engines, and
+/// another third has separate networks.
+#[must_use]
+pub fn run_pods(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs.enable_repairs();
+    world.knobs.has_images = true;
+    match seed % 3 {
+        0 => world.knobs.enable_engines(),
+        1 => world.knobs.enable_networks(),
+        _ => world.knobs.has_files = false,
+    }
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
+    if world.knobs.separates_networks {
+        world.enable_networks();
+    }
+    world.enable_pods();
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with sites that separate the networks of jobs, and repair their gangs.

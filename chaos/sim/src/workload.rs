@@ -13,6 +13,7 @@ mod job_calls;
 mod manual_fencing;
 pub(crate) mod node_attributes;
 mod node_removal;
+mod pods;
 pub(crate) mod proofs;
 pub(crate) mod reboots;
 mod recalls;
@@ -214,6 +215,7 @@ impl World {
         }
         self.draw_network(site, &mut spec);
         self.draw_image(site, &mut spec);
+        self.draw_pod(site, &mut spec);
         self.schedule_lending();
         if self.draw_files(site, &mut spec) {
             self.submit_spec(site, Arc::new(spec));

@@ -28,6 +28,7 @@ mod no_unrequested_stop;
 mod node_constraints;
 mod observer;
 pub(crate) mod peer_proofs;
+mod pods;
 pub(crate) mod preemption;
 pub(crate) mod quiet_nodes;
 mod reboots;

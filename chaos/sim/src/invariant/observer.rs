@@ -84,6 +84,7 @@ impl World {
         let truth = self.oracle.truth.entry((known.job, known.epoch)).or_default();
         truth.nodes = process.spec.nodes;
         truth.has_driver = process.spec.ends_with_first();
+        truth.has_master = super::pods::has_master(&process.spec);
         if process.node_rank == 0 {
             truth.first_node = Some(at);
         }
@@ -171,6 +172,7 @@ impl World {
         found.extend(s6_quota::on_commit(&entry.command, &before, &after));
         found.extend(super::cpu_jobs::on_commit(&entry.command, &before, &after));
         found.extend(super::host_networks::on_commit(self, &before, &after));
+        found.extend(super::pods::on_commit(self, &before, &after));
         found.extend(time_limit::on_commit(&entry.command, &before, &after));
         found.extend(reserved_nodes::on_commit(&entry.command, &before, &after));
         found.extend(super::dependencies::on_commit(self, site, &after));
@@ -314,6 +316,8 @@ impl World {
             Command::MoveController(_) | Command::MovePeer(_) => (Mark::AddressesAgreed, 1),
             Command::CreateRequests(_) => (Mark::RequestsCreated, 1),
             Command::EnrolTemporaryNode(_) => (Mark::TemporaryNodesEnrolled, 1),
+            Command::RecordStartup(it) if it.failure.is_some() => (Mark::StartupsFailed, 1),
+            Command::RecordStartup(_) => (Mark::StartupsMetered, 1),
             Command::CloseRequest(_) => (Mark::RequestsClosed, 1),
             Command::DeleteRequest(_) => (Mark::RequestsDeleted, 1),
             Command::FoundSite(_)
@@ -341,7 +345,6 @@ impl World {
             | Command::RecallGuests(_)
             | Command::RefuseJobs(_)
             | Command::EndAllocation(_)
-            | Command::RecordStartup(_)
             | Command::SetLendRule(_)
             | Command::SetDefaultNotice(_)
             | Command::SetRepairPolicy(_)

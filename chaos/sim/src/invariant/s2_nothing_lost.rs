@@ -11,6 +11,7 @@ use specs::wire::client::JobState;
 
 use super::BrokenProperties;
 use crate::world::World;
+use crate::world::clusters::INIT_EXIT_CODE;
 
 const LOST: &str = "S2: nothing acknowledged is lost";
 const TRUE: &str = "S2: an end is true";
@@ -30,6 +31,9 @@ fn check_end(world: &World, job: &Job) -> Option<(&'static str, String)> {
         JobState::Finished if ending != Ending::Exited => "nothing exited",
         JobState::Finished => {
             let code = end.outcome.exit_code;
+            if code == INIT_EXIT_CODE && world.oracle.init_failures.get(&job.id) == Some(&true) {
+                return None;
+            }
             let mut attempts = world.oracle.truth.range((job.id, Epoch(0))..=(job.id, job.epoch));
             if attempts.any(|(_, truth)| truth.allows_exit_code(code)) {
                 return None;

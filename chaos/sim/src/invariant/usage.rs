@@ -58,7 +58,9 @@ pub(super) fn at_the_end(world: &World) -> BrokenProperties {
         for TaggedRecord { record, status, .. } in &site.log.usage {
             let attempt = &record.attempt;
             let day = TimeSpan::day_of(record.period.start);
-            let is_single = days.insert((attempt.job, attempt.epoch, day.start));
+            // Init containers have records of their own.
+            let is_single = days.insert((attempt.job, attempt.epoch, day.start))
+                || world.oracle.init_failures.contains_key(&attempt.job);
             if *status != RecordStatus::Disputed && (!is_single || record.period.end > day.end) {
                 broken
                     .push(("usage: one record for each day", format!("{}: {record:?}", site.name)));
@@ -96,6 +98,9 @@ fn miscounted(world: &World) -> BrokenProperties {
         let times = attempts.entry((time.known.job, time.known.epoch)).or_default();
         times.measured += ran.0 * time.gpu_milli;
         times.reported += u64::from(time.is_reported) * ran.0 * time.gpu_milli;
+    }
+    for (attempt, gpu_micros) in &world.oracle.init_times {
+        attempts.entry(*attempt).or_default().measured += gpu_micros;
     }
     for site in &world.sites {
         for record in

@@ -116,8 +116,10 @@ impl World {
         let call = CallId(self.rng.wide());
         let has_old_agents = self.knobs.has_drivers && !self.healing;
         let isolation = self.isolation_of(at);
-        // Like Slurm, the simulated clusters run no images.
-        let has_images = self.knobs.has_images && self.node(at).role == NodeRole::Permanent;
+        // Like Slurm, a cluster without pods runs no images.
+        let is_permanent = self.node(at).role == NodeRole::Permanent;
+        let is_pod = !is_permanent && self.clusters.has_pods(at.site);
+        let has_images = is_pod || (self.knobs.has_images && is_permanent);
         self.update_meter(at);
         let pending_files = self.pending_files(at);
         let node = self.node_mut(at);
@@ -130,7 +132,7 @@ impl World {
         let Some(runner) = &mut node.runner else { return };
         runner.handle_timeout(now);
         if has_images {
-            runner.set_containers(ContainerSupport::default());
+            runner.set_containers(ContainerSupport { is_pod, ..ContainerSupport::default() });
         }
         runner.set_pending_files(pending_files);
         let mut report = runner.ask(now);

@@ -109,6 +109,7 @@ impl World {
             id: id.to_string(),
             report: AllocationReport {
                 ends: Vec::from_iter(cluster.end_of(id)),
+                startup: allocation.init.map(|init| Box::new(init.report(self.now))),
                 ..AllocationReport::new(
                     allocation.order.request,
                     allocation.phase,
@@ -155,7 +156,12 @@ impl World {
         let id = allocations.len();
         let is_duplicate = allocations.iter().any(|it| it.order.request == order.request);
         let request = order.request;
-        allocations.push(Allocation { order, phase: AllocationPhase::Pending, is_listed: true });
+        allocations.push(Allocation {
+            order,
+            phase: AllocationPhase::Pending,
+            is_listed: true,
+            init: None,
+        });
         self.coverage.add(Mark::DuplicateAllocations, u64::from(is_duplicate));
         self.note(|_| format!("the cluster accepts request {request} as allocation {id}"));
         let wait_max = if self.cluster_fails(100) { 60_000 } else { 3_000 };
@@ -189,7 +195,19 @@ impl World {
         }
         allocation.phase = AllocationPhase::Running;
         let prefix = node_name_prefix(&engine, allocation.order.request);
-        for rank in 0..allocation.order.shape.nodes {
+        let nodes = allocation.order.shape.nodes;
+        if let Some(init) = allocation.init {
+            if init.report(self.now).is_running {
+                return;
+            }
+            if init.fails {
+                return self.end_allocation(site, id);
+            }
+        }
+        if let Some(span) = self.start_init_container(site, id) {
+            return self.schedule_in(span.0, Event::Engine { site, event: EngineEvent::Start(id) });
+        }
+        for rank in 0..nodes {
             if self.cluster_fails(60) {
                 self.mark(Mark::AgentsNeverStarted);
                 self.schedule_in(IDLE_SPAN, Event::Engine { site, event: EngineEvent::End(id) });

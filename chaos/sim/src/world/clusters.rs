@@ -5,13 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use gpu_agent_core::allocations::Allocations;
 use specs::id::{Epoch, JobId, NodeId};
 use specs::random::Rng;
+use specs::unit::Millis;
 use specs::wire::agent::{Ending, Outcome};
-use specs::wire::engine::{AllocationEnd, AllocationPhase, EngineDescription, RequestOrder};
+use specs::wire::engine::{
+    AllocationEnd, AllocationPhase, EngineDescription, RequestOrder, StartupReport,
+};
 
 use super::node_ref::NodeRef;
+use crate::machine::clock::Time;
 
 /// The detail of an outcome that no agent has reported.
 pub(crate) const ENDED_BY_CLUSTER: &str = "the cluster has ended its allocation";
+/// The exit code of a failed init container. No task has it.
+pub(crate) const INIT_EXIT_CODE: i32 = 253;
 
 #[derive(Debug, Clone)]
 pub(crate) enum EngineEvent {
@@ -53,6 +59,24 @@ pub(crate) struct Allocation {
     pub(crate) order: RequestOrder,
     pub(crate) phase: AllocationPhase,
     pub(crate) is_listed: bool,
+    pub(crate) init: Option<InitContainer>,
+}
+
+/// A container that must succeed before the agents of its allocation start.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct InitContainer {
+    pub(crate) started_at: Time,
+    pub(crate) runs_for: Millis,
+    pub(crate) fails: bool,
+}
+
+impl InitContainer {
+    pub(crate) fn report(self, now: Time) -> StartupReport {
+        let held = now.since(self.started_at).min(self.runs_for);
+        let is_running = held < self.runs_for;
+        let failure = (self.fails && !is_running).then(|| Outcome::exited(INIT_EXIT_CODE, 0));
+        StartupReport { held, is_running, failure }
+    }
 }
 
 /// An agent that a cluster has started.
@@ -84,6 +108,10 @@ impl Cluster {
 impl Clusters {
     pub(crate) fn new(seed: u64) -> Self {
         Self { rng: Rng::of(seed, "clusters"), by_site: BTreeMap::new(), billed: BTreeSet::new() }
+    }
+
+    pub(crate) fn has_pods(&self, site: usize) -> bool {
+        self.by_site.get(&site).is_some_and(|cluster| cluster.description.pods.is_some())
     }
 
     pub(crate) fn of(&mut self, site: usize) -> &mut Cluster {

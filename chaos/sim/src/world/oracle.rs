@@ -27,6 +27,10 @@ pub(crate) struct Truth {
     pub(crate) nodes: u32,
     /// True if only the exit of the first node counts.
     pub(crate) has_driver: bool,
+    /// True if the first node's exit counts, unless a worker fails earlier.
+    pub(crate) has_master: bool,
+    /// The first of those exits that the site has recorded while other parts had not ended.
+    pub(crate) decided_code: Option<i32>,
     pub(crate) first_node: Option<NodeRef>,
     /// Exit codes of the parts that exited.
     pub(crate) exits: BTreeMap<NodeRef, i32>,
@@ -42,7 +46,11 @@ impl Truth {
 
     /// True if `code` is a correct exit code for the attempt.
     pub(crate) fn allows_exit_code(&self, code: i32) -> bool {
-        if self.has_driver {
+        if self.decided_code.is_some_and(|decided| decided != code) {
+            return false;
+        }
+        let is_from_first = if self.has_master { code == 0 } else { self.has_driver };
+        if is_from_first {
             return self.first_node.and_then(|first| self.exits.get(&first)) == Some(&code);
         }
         if code == 0 {
@@ -85,6 +93,10 @@ pub(crate) struct Oracle {
     /// The parts whose end was reported before their site gave them up.
     pub(crate) reported_ends: BTreeSet<(usize, NodeId, LeaseId)>,
     pub(crate) failed_gangs: BTreeMap<(JobId, Epoch), FailedGang>,
+    /// For each job that has started init containers, whether one of them fails.
+    pub(crate) init_failures: BTreeMap<JobId, bool>,
+    /// The GPU time that each attempt's init containers take if they run to their ends.
+    pub(crate) init_times: BTreeMap<(JobId, Epoch), u64>,
     /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,
     /// The GPUs with a pending burn-in request, and the time of the request.
