@@ -31,7 +31,7 @@ pub(crate) fn is_worker_exit(lease: &Lease, node: &NodeId, outcome: &Outcome) ->
 /// that are stopped on another node first save a checkpoint, and then all ranks exit with 0.
 pub(crate) fn has_succeeded(lease: &Lease) -> bool {
     let has_driver = lease.spec.ends_with_first() || has_leading_pod(&lease.spec);
-    let Some(driver) = lease.parts.first().filter(|_| has_driver) else {
+    let Some(driver) = lease.parts.first().filter(|_| has_driver && lease.verdict.is_none()) else {
         return false;
     };
     driver.outcome.as_ref().is_some_and(Outcome::is_success)
