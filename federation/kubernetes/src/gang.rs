@@ -7,7 +7,7 @@ mod tests;
 
 use specs::job::pod::INDEX_VARIABLE;
 use specs::job::pod::gang::{GangKind, POD_ADDRESS, POD_MACHINE, POD_MACHINE_ADDRESS, POD_UID};
-use specs::jobfile::kubernetes_quantity;
+use specs::jobfile::{RawPodVariable, kubernetes_quantity};
 
 use crate::field::Field;
 use crate::findings::Findings;
@@ -43,13 +43,35 @@ pub(crate) fn read_host(pod: &Pod<'_>, template: &mut Template, findings: &mut F
         template.options.host = Some(identity::host(pod));
     }
     warn_of_lookups(pod, findings);
-    let is_unnamed = pod.context.gang.is_none() && template.options.host.is_none();
-    if is_unnamed
-        && pod.context.is_indexed
-        && mentions(&pod.container, &["${HOSTNAME#", "hostname |"])
-    {
-        let reason = "may take its index from its host name, which is that of its node";
-        findings.warn(&pod.container, reason, "use `JOB_COMPLETION_INDEX`");
+    warn_of_field_files(pod, findings);
+    if pod.context.is_indexed && pod.context.gang.is_none() && template.options.host.is_none() {
+        name_element(pod, template, findings);
+    }
+}
+
+/// An element of an array keeps its node's name, which resolves on agents of all releases. Only a
+/// script that takes its index from `HOSTNAME` gets the pod's name there.
+fn name_element(pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
+    let scripts = pod.context.documents.iter().map(|it| it.value["data"].to_string());
+    let text: String = scripts.chain([pod.container.value.to_string()]).collect();
+    if text.contains("${HOSTNAME#") {
+        let name = Some("HOSTNAME".into());
+        let value = Some(format!("{}-$({INDEX_VARIABLE})", identity::job_name(pod)));
+        template.options.env.insert(0, RawPodVariable { name, value, ..RawPodVariable::default() });
+    } else if text.to_ascii_lowercase().contains("hostname") {
+        let reason = "uses its host name, which is that of its node and lacks its index";
+        let hint = "for the name that Kubernetes gives, add `setHostnameAsFQDN: true` to the pod";
+        findings.warn(&pod.container, reason, hint);
+    }
+}
+
+fn warn_of_field_files(pod: &Pod<'_>, findings: &mut Findings) {
+    for volume in pod.spec.get("volumes").items() {
+        let has_metadata = volume.value.to_string().contains(r#""fieldPath":"metadata."#);
+        if has_metadata && !volume.get("name").as_str().starts_with("kube-api-access-") {
+            let reason = "shows the name, labels and annotations of the engine's pod";
+            findings.warn(&volume, reason, "a variable with a `fieldRef` has the file's values");
+        }
     }
 }
 

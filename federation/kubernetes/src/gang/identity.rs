@@ -117,7 +117,7 @@ fn kubeflow_label(name: &str, pod: &Pod<'_>) -> Option<String> {
 }
 
 /// The name of the Job that would own the pod.
-fn job_name(pod: &Pod<'_>) -> String {
+pub(super) fn job_name(pod: &Pod<'_>) -> String {
     let name = host_stem(&pod.context.workload);
     let Some(group) = replicated_job(pod) else { return name };
     let index = if pod.context.gang.is_some() { reference(POD_JOB_INDEX) } else { "0".into() };

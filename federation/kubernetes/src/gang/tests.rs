@@ -57,3 +57,11 @@ fn a_wait_for_dns_causes_a_warning() {
     let reading = job(settings, "subdomain: pods", "args: ['until nslookup a; do :; done']");
     assert!(format!("{:?}", reading.warnings).contains("getent hosts"));
 }
+
+#[test]
+fn an_element_finds_its_index_in_its_host_name() {
+    let reading = job("completionMode: Indexed\n  completions: 2", "", "args: ['${HOSTNAME##*-}']");
+    let spec = reading.spec.unwrap();
+    assert!(spec.since() < ClusterVersion::WORKLOADS);
+    assert_eq!(spec.pod.unwrap().variables[0].value, "train-$(JOB_COMPLETION_INDEX)");
+}
