@@ -67,8 +67,7 @@ impl BootWindow {
     ) -> WorkdirWait {
         let spec = &assignment.launch.spec;
         // A pod has all its volumes when it starts.
-        let is_pod = assignment.allocation.as_ref().is_some_and(|allocation| allocation.is_pod);
-        if is_pod || env.clock.now() >= self.until || node_paths(spec).is_empty() {
+        if assignment.is_in_pod() || env.clock.now() >= self.until || node_paths(spec).is_empty() {
             return WorkdirWait::NotNeeded;
         }
         let mut check = spawn_check(spec.clone());

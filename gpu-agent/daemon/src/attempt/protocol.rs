@@ -258,6 +258,11 @@ impl IsolationPlan {
 }
 
 impl Assignment {
+    /// True if the node is a pod of a Kubernetes engine.
+    pub(crate) fn is_in_pod(&self) -> bool {
+        self.allocation.is_some_and(|allocation| allocation.is_pod)
+    }
+
     pub(crate) fn filters_host_network(&self) -> bool {
         let network = self.isolation.as_ref().and_then(|plan| plan.network.as_ref());
         network.is_some_and(|network| !network.is_private)

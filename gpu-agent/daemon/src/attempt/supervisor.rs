@@ -288,8 +288,8 @@ impl Supervisor {
     /// Returns when every task has ended; on a node without tasks, when the attempt is stopped.
     fn watch(&mut self, attempt: &mut AttemptState, reaper: &mut Reaper, pipes: &mut OutputPipes) {
         let mut has_reported_start = false;
-        let mut monitor_at =
-            self.sandbox.as_ref().map(|_| self.env.clock.now().after(MONITOR_DELAY));
+        let has_pipes = self.sandbox.is_some() || self.assignment.is_in_pod();
+        let mut monitor_at = has_pipes.then(|| self.env.clock.now().after(MONITOR_DELAY));
         loop {
             let now = self.env.clock.now();
             // Reap first, so that a task that exited by itself is seen before anything could end
@@ -382,11 +382,11 @@ impl Supervisor {
         }
     }
 
-    /// Starts the threads that store an isolated attempt's output and measure its disk space.
+    /// Starts the threads that store piped output, and measure an isolated attempt's disk space.
     fn start_threads(&mut self, pipes: &mut OutputPipes) -> io::Result<()> {
-        let Some(sandbox) = &mut self.sandbox else { return Ok(()) };
+        let Some(sandbox) = &mut self.sandbox else { return pipes.start(None) };
         let copy = self.output_copy.as_ref().map(OutputCopy::progress);
-        pipes.start(OutputLimit::new(sandbox.disk_meter(), copy))?;
+        pipes.start(Some(OutputLimit::new(sandbox.disk_meter(), copy)))?;
         sandbox.watch_disk(&self.env)
     }
 

@@ -12,4 +12,4 @@ spec:
         - name: main
           image: lab.test/busybox:1
           command: [sh, -c]
-          args: ["echo trying; exit 3"]
+          args: ["echo trying; echo again >/dev/stdout; exit 3"]

@@ -109,7 +109,7 @@ impl Environment<'_> {
         let spec = &self.assignment.launch.spec;
         let world = World::of(self.assignment);
         let mut variables = Variables(inherited());
-        if self.assignment.allocation.is_some_and(|allocation| allocation.is_pod) {
+        if self.assignment.is_in_pod() {
             let of_image = env::vars_os().filter(|(name, _)| is_for_tasks(&name.to_string_lossy()));
             variables.0.extend(of_image);
         }

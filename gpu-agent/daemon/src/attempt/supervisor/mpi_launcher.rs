@@ -30,7 +30,7 @@ pub(super) fn complete(
             ["/bin/sh".into(), format!("{MPI_FOLDER}/{PREPARE_WORKERS}"), words.join(" ")],
         );
     }
-    if !assignment.allocation.is_some_and(|allocation| allocation.is_pod) {
+    if !assignment.is_in_pod() {
         return Ok(());
     }
     if let Some(devices) = task.get_mut(OsStr::new("CUDA_VISIBLE_DEVICES")) {

@@ -19,7 +19,7 @@ const FILTERS_SPAN: Millis = Millis(10_000);
 pub(super) struct OutputDrain {
     /// The directory with the tasks' logs.
     directory: PathBuf,
-    /// The pipes that lead to the logs, if the tasks are isolated.
+    /// The pipes that lead to the logs, if the tasks are isolated or in a pod.
     pipes: Vec<PathBuf>,
     since: Option<Instant>,
 }

@@ -1,4 +1,4 @@
-//! The standard output and error of isolated tasks: pipes that a thread appends to the logs.
+//! The output of isolated tasks, and of tasks in pods: pipes that a thread appends to the logs.
 //!
 //! With the log itself as its output, a task could rewrite it, and `echo x >/dev/stderr` would
 //! truncate it.
@@ -61,14 +61,14 @@ impl OutputPipes {
     }
 
     /// Starts the thread that empties the pipes, if there are any.
-    pub(super) fn start(&mut self, limit: OutputLimit) -> io::Result<()> {
+    pub(super) fn start(&mut self, limit: Option<OutputLimit>) -> io::Result<()> {
         if self.pipes.is_empty() {
             return Ok(());
         }
         let pipes = std::mem::take(&mut self.pipes);
         let flag = self.is_finishing.clone();
         let thread = thread::Builder::new().name("output-pipes".into());
-        let started = thread.spawn(move || copy(pipes, &flag, Some(limit)));
+        let started = thread.spawn(move || copy(pipes, &flag, limit));
         self.has_lost_pipes = started.is_err();
         self.thread = Some(started?);
         Ok(())

@@ -234,7 +234,7 @@ impl PodVariables<'_> {
     }
 
     fn is_in_pod(&self) -> bool {
-        self.environment.assignment.allocation.is_some_and(|allocation| allocation.is_pod)
+        self.environment.assignment.is_in_pod()
     }
 
     fn set(&mut self, name: &str, value: impl ToString) {

@@ -135,7 +135,7 @@ pub(super) fn prepare(
         if !assignment.launch.has_tasks() {
             continue;
         }
-        if sandbox.is_some() {
+        if sandbox.is_some() || assignment.is_in_pod() {
             stdout = pipes.add(stdout).map_err(no_pipes)?;
             stderr = pipes.add(stderr).map_err(no_pipes)?;
         }
