@@ -7,6 +7,7 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::image::{ImageOrder, ResolvedImage};
 
 use crate::world::coverage::Mark;
+use crate::world::node::NodeRole;
 use crate::world::process::{Next, Process};
 use crate::world::{Event, NodeRef, Notice, World};
 
@@ -29,6 +30,11 @@ impl Process {
 }
 
 impl World {
+    /// True for a pod or its engine. A pod has its job's image before its agent starts.
+    pub(super) fn is_pod(&self, at: NodeRef) -> bool {
+        self.node(at).role != NodeRole::Permanent && self.clusters.has_pods(at.site)
+    }
+
     pub(super) fn advance_pull(&mut self, at: NodeRef, lease: LeaseId) {
         if !self.healing
             && self.rng_images.chance(UNREACHABLE_PERMILLE)

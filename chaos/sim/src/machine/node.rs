@@ -118,7 +118,7 @@ impl World {
         let isolation = self.isolation_of(at);
         // Like Slurm, a cluster without pods runs no images.
         let is_permanent = self.node(at).role == NodeRole::Permanent;
-        let is_pod = !is_permanent && self.clusters.has_pods(at.site);
+        let is_pod = self.is_pod(at);
         let has_images = is_pod || (self.knobs.has_images && is_permanent);
         self.update_meter(at);
         let pending_files = self.pending_files(at);

@@ -94,7 +94,7 @@ impl World {
         }
         let next = process.next;
         let exit_code = process.exit_code;
-        let lacks_image = !process.may_start();
+        let lacks_image = !self.is_pod(at) && !process.may_start();
         let is_over = process.is_expired(now);
         if matches!(next, Next::Limit | Next::Gone(Ending::Stopped)) {
             self.save_on_signal(at, lease);

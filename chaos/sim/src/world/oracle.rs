@@ -46,7 +46,8 @@ impl Truth {
 
     /// True if `code` is a correct exit code for the attempt.
     pub(crate) fn allows_exit_code(&self, code: i32) -> bool {
-        if self.decided_code.is_some_and(|decided| decided != code) {
+        // The nodes' clocks choose among several failures.
+        if self.decided_code.is_some_and(|decided| (decided == 0) != (code == 0)) {
             return false;
         }
         let is_from_first = if self.has_master { code == 0 } else { self.has_driver };
