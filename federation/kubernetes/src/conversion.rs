@@ -8,6 +8,7 @@ use specs::jobfile::{
 };
 
 use crate::field::{Field, Location};
+use crate::file::IMAGE_HINT;
 use crate::findings::{Findings, Problem};
 use crate::template::Template;
 use crate::{metadata, workload};
@@ -145,7 +146,8 @@ fn traced(
         None => error.reason().into(),
     };
     let location = origin.map_or_else(|| workload.get("spec").location, |(_, it)| it.clone());
-    Problem { location, reason, hint: error.hint().into() }
+    let hint = if path == "spec.run.image" { IMAGE_HINT } else { error.hint() };
+    Problem { location, reason, hint: hint.into() }
 }
 
 /// Repeats the error of an image wherever the workload names the same image.

@@ -9,6 +9,8 @@ use specs::text::plain;
 use crate::field::{Field, Location, placeholder};
 use crate::findings::{Findings, Problem};
 
+/// The hint for an invalid image of the job's own container.
+pub(crate) const IMAGE_HINT: &str = "correct it, or pass `--image`";
 const HIDDEN_LINE: &str = "(not shown, because the file has a Secret)";
 /// Most documents that the note on unused ones names.
 const NAMED_MAX: usize = 12;
@@ -30,7 +32,7 @@ pub fn is_manifest(text: &str) -> bool {
     if !text.contains("apiVersion") || !text.contains("kind") {
         return false;
     }
-    let text = plain(text);
+    let text = cleaned(text);
     let Ok(documents) = ManifestDocument::parse_all(&text, "") else {
         let has_header = text.lines().any(|line| line.trim_start().starts_with("apiVersion:"));
         let is_json = text.trim_start().starts_with('{');
@@ -41,8 +43,13 @@ pub fn is_manifest(text: &str) -> bool {
     fields.iter().any(is_object) && !fields.iter().any(is_job_file) && !is_script
 }
 
+/// Normalizes line ends, and removes the byte order marks of concatenated files.
+pub(crate) fn cleaned(text: &str) -> String {
+    plain(text).replace("\n---\n\u{feff}", "\n---\n")
+}
+
 impl<'a> ManifestFile<'a> {
-    /// Parses a text that has passed through [`plain`].
+    /// Parses a text that has passed through [`cleaned`].
     pub(crate) fn parse(
         text: &'a str,
         name: &'a str,
@@ -68,6 +75,12 @@ impl<'a> ManifestFile<'a> {
         for document in documents.extract_if(.., |document| !is_object(document)) {
             let hint = "add them, or remove the document or the `---` before it";
             findings.error(&document, "this document needs an `apiVersion` and a `kind`", hint);
+        }
+        for kind in documents.iter().map(|document| document.get("kind")) {
+            if self.documents[kind.location.document].replaced.contains(&kind.location.path) {
+                let hint = "put `---` on a line of its own between two objects";
+                findings.error(&kind, "appears twice in one document", hint);
+            }
         }
         documents
     }
@@ -122,7 +135,8 @@ impl<'a> ManifestFile<'a> {
         if field.key() != "value" {
             error.reason = format!("has the placeholder `{}`", found.escape_debug());
             let tool = if found.starts_with('$') { ", for example with `envsubst`" } else { "" };
-            error.hint = format!("replace it{tool}");
+            let flag = if error.hint == IMAGE_HINT { ", or pass `--image`" } else { "" };
+            error.hint = format!("replace it{tool}{flag}");
         }
     }
 }
@@ -160,6 +174,9 @@ fn syntax_error(mut error: JobFileError, text: &str) -> JobFileError {
         let reason = "this line is part of a template, and is not valid YAML";
         let hint = "render the file first, for example with `helm template`";
         error = JobFileError::new(Path::default(), reason).with_hint(hint);
+    }
+    if text.starts_with('{') && text.contains("}\n{") {
+        error = error.with_hint("put a line with `---` between two JSON objects");
     }
     error.with_place(if mentions_secret(text) { hidden(place) } else { place })
 }

@@ -86,6 +86,9 @@ fn warn_of_lookups(pod: &Pod<'_>, findings: &mut Findings) {
     }
     let lookups = ["nslookup ", "dig +", "getent ", "ping -"];
     for container in pod.other_containers.iter().filter(|it| mentions(it, &lookups)) {
+        if findings.handled.contains(&container.location) {
+            continue;
+        }
         let reason = "cannot resolve the names of the gang's pods";
         findings.warn(container, reason, "if it waits for one, remove it: all pods start together");
     }

@@ -2,11 +2,10 @@
 
 use specs::job::JobSpec;
 use specs::jobfile::{JobFileError, RawJobFile};
-use specs::text::plain;
 
 use crate::conversion::{self, Conversion};
 use crate::field::Field;
-use crate::file::{ManifestFile, note_unused};
+use crate::file::{ManifestFile, cleaned, note_unused};
 use crate::findings::{Findings, HomeLocation, Problem};
 use crate::workload;
 
@@ -50,7 +49,7 @@ pub fn read(
     file_name: &str,
     convert: impl Fn(RawJobFile) -> Result<JobSpec, JobFileError>,
 ) -> ManifestReading {
-    let text = plain(text);
+    let text = cleaned(text);
     let mut findings = Findings::default();
     let file = match ManifestFile::parse(&text, file_name, &mut findings) {
         Ok(file) => file,

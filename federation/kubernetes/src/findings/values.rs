@@ -48,6 +48,10 @@ impl Findings {
     }
 
     pub(crate) fn number(&mut self, field: &Field<'_>) -> Option<u64> {
+        if field.value.is_number() && !field.value.is_u64() {
+            self.error(field, "must be a whole number, and not negative", "");
+            return None;
+        }
         self.expect_type(field, field.value.as_u64(), "a whole number from 0")
     }
 
@@ -63,7 +67,12 @@ impl Findings {
         let units = kubernetes_quantity(&text, unit);
         if units.is_none() {
             let reason = format!("`{}` is not a quantity", shown(&text));
-            self.error(field, reason, "write it as `2`, `500m` or `16Gi`");
+            let hint = match field.key() {
+                "cpu" | "divisor" => "write it as `2` or `500m`",
+                name if name.contains('/') => "write a whole number",
+                _ => "write it as `512Mi` or `16Gi`",
+            };
+            self.error(field, reason, hint);
         }
         units
     }

@@ -56,7 +56,7 @@ fn check_identity(pod: &Pod<'_>, findings: &mut Findings) {
         if pod.context.workload.get("kind").as_str() == "JobSet" && names_index {
             let reason = "uses the completion index, which only a JobSet's main container gets";
             findings.error(&field, reason, "move this step to the command of that container");
-        } else if !names_index
+        } else if (!names_index || pod.context.workload.kind() == "Pod")
             && field.key() == "fieldPath"
             && (text == "metadata.name" || text.contains('['))
         {

@@ -86,6 +86,9 @@ fn an_error_names_the_field_and_its_line() {
             "completion index in a volume",
             8,
         ),
+        ("backoffLimit: -1", "", "", "not negative", 5),
+        ("", "", "image: $IMAGE", "or pass `--image`", 11),
+        ("", "", "\nkind: ConfigMap", "put `---`", 12),
         ("", "", "comand: [a]", "did you mean `command`?", 11),
         ("", "", "workingDir: 1", "in quotes", 11),
         ("", "", "resources: {limits: {memory: 1GB}}", "limits.memory", 11),
@@ -129,7 +132,7 @@ fn all_forms_of_a_file_give_the_same_job() {
     let list = json!({"apiVersion": "v1", "kind": "List", "items": [other, pod]});
     let expected = read(&pod.to_string());
     for text in [
-        format!("\u{feff}---\r\n# none\r\n---\r\n{other}\r\n---\r\n{pod}\r\n---\r\n"),
+        format!("\u{feff}---\r\n# none\r\n---\r\n{other}\r\n---\r\n\u{feff}{pod}\r\n---\r\n"),
         format!("{list:#}").replace("  ", "\t"),
     ] {
         let reading = read(&text);
@@ -209,5 +212,17 @@ fn a_small_file_cannot_expand_without_bounds() {
         (format!("envFrom: [{}]{map}", "{configMapRef: {name: a}},".repeat(30)), "too large"),
     ] {
         assert!(job("", "", &container).errors[0].reason().contains(part), "{part}");
+    }
+}
+
+#[test]
+fn an_amount_that_cannot_be_meant_causes_a_warning() {
+    for (amounts, part) in [
+        ("limits: {nvidia.com/gpu: 0.5}", "rounded up"),
+        ("limits: {nvidia.com/gpu: 1}, requests: {nvidia.com/gpu: 2}", "differs"),
+        ("limits: {memory: 512m}", "less than 1 MiB"),
+    ] {
+        let reading = job("", "", &format!("resources: {{{amounts}}}"));
+        assert!(reading.warnings[0].reason().contains(part), "{amounts}");
     }
 }

@@ -70,6 +70,9 @@ fn amount(field: &Field<'_>, findings: &mut Findings) -> Option<u32> {
     if field.key() == CPU_RESOURCE {
         let text = field.value.as_str().map_or_else(|| field.value.to_string(), String::from);
         units = kubernetes_thousandths(&text).unwrap_or(u64::MAX);
+    } else if findings.quantity(field, 1).is_some_and(|bytes| (1..MEBIBYTE).contains(&bytes)) {
+        let hint = "write `Mi` or `Gi`; a plain number counts bytes, and `m` thousandths of a byte";
+        findings.warn(field, "is less than 1 MiB", hint);
     }
     let units = u32::try_from(units).ok();
     if units.is_none() {

@@ -1,5 +1,7 @@
 //! Reads the GPUs of a container, under any of their names.
 
+use specs::jobfile::kubernetes_thousandths;
+
 use super::gpu_models::{AllowedModels, GpuModel};
 use super::resource_names::ResourceKind;
 use crate::field::Field;
@@ -19,6 +21,7 @@ pub(super) fn read(resources: &Field<'_>, findings: &mut Findings) -> GpuRequest
     let mut for_parts = 0;
     let fields = accelerators(resources, findings);
     for field in &fields {
+        warn_of_count(field, &resources.get("requests").get(field.key()), findings);
         let Some(amount @ 1..) = findings.quantity(field, 1) else { continue };
         match ResourceKind::of(field.key()) {
             ResourceKind::Gpus => {
@@ -51,6 +54,20 @@ pub(super) fn note_share(name: &str, findings: &mut Findings) {
     findings.note(format!(
         "`{name}` asks for shared GPUs; the job gets whole ones, and is charged for them"
     ));
+}
+
+fn warn_of_count(count: &Field<'_>, request: &Field<'_>, findings: &mut Findings) {
+    let hint = "correct it; Kubernetes would refuse it";
+    if thousandths(count).is_some_and(|amount| !amount.is_multiple_of(1_000)) {
+        findings.warn(count, "is rounded up to a whole number", hint);
+    }
+    if request.exists() && thousandths(request) != thousandths(count) {
+        findings.warn(request, "differs from its limit, so the job requests the limit", hint);
+    }
+}
+
+fn thousandths(field: &Field<'_>) -> Option<u64> {
+    kubernetes_thousandths(field.value.to_string().trim_matches('"'))
 }
 
 /// The limit, or else the request, of each accelerator.

@@ -1,5 +1,7 @@
 //! Chooses the workload among the documents of a file.
 
+use specs::jobfile::closest;
+
 use crate::field::Field;
 use crate::findings::Findings;
 
@@ -73,7 +75,11 @@ pub(crate) fn choose<'a>(documents: &[Field<'a>], findings: &mut Findings) -> Op
     let workloads: Vec<&Field<'a>> = workloads.collect();
     let chosen = workloads.iter().copied().find(|it| WorkloadKind::of(it).is_some());
     if workloads.is_empty() {
-        findings.error(&documents.first()?.get("kind"), "the file has no workload", SUPPORTED);
+        let kind = documents.first()?.get("kind");
+        let close =
+            closest(kind.as_str(), ["Job", "Pod", "PyTorchJob", "MPIJob", "JobSet"].into_iter());
+        let hint = close.map_or_else(|| SUPPORTED.into(), |it| format!("did you mean `{it}`?"));
+        findings.error(&kind, "the file has no workload", hint);
     }
     for workload in workloads {
         findings.use_document(workload);

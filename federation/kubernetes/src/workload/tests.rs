@@ -219,6 +219,16 @@ fn a_flag_replaces_the_images_of_both_roles() {
 }
 
 #[test]
+fn an_init_container_that_waits_for_a_file_or_a_server_runs() {
+    for condition in ["[ -f /data/train-master-0 ]", "nc -z train-master-0 1 && nc -z redis 1"] {
+        let script = format!("until {condition}; do sleep 1; done");
+        let wait = json!({ "name": "wait", "image": "busybox", "command": ["sh", "-c", script] });
+        let role = template(&json!({ "initContainers": [wait] }), &Value::Null);
+        assert!(spec(&[pytorch(&role, &role)]).passed_fields().contains(condition));
+    }
+}
+
+#[test]
 fn an_init_container_that_waits_for_the_master_does_not_run() {
     let script = "until nslookup train-master-0; do echo waiting; sleep 2; done";
     let wait = json!({ "name": "wait", "image": "busybox", "command": ["sh", "-c", script] });

@@ -1,7 +1,7 @@
 //! Init containers that wait for other pods of a gang. They would wait without end, because the
 //! pods get their names and start their commands only after all init containers.
 
-use super::mpi::commands::only_pauses;
+use super::mpi::commands::{only_pauses, polls_others};
 use super::mpi::containers::words;
 use super::pods::host_stem;
 use crate::field::Field;
@@ -9,13 +9,15 @@ use crate::findings::Findings;
 
 /// Removes them from a pod template that has not been read yet.
 pub(super) fn skip(template: &Field<'_>, workload: &Field<'_>, findings: &mut Findings) {
+    let stem = host_stem(workload);
     for container in template.at("spec.initContainers").items() {
         let words = words(&container);
         let text = format!("{} {}", words.join(" "), container.value["env"]);
-        if !names_pod(&text, &host_stem(workload)) {
+        if !names_pod(&text, &stem) {
             continue;
         }
-        if !words.is_empty() && only_pauses(&words, true) {
+        let needs_others = polls_others(&words, |word| names_pod(word, &stem));
+        if !words.is_empty() && only_pauses(&words, true) && !needs_others {
             let name = container.get("name").as_str().escape_debug();
             findings.note(format!(
                 "the init container `{name}` only waits for other pods, so it does not run"

@@ -99,6 +99,23 @@ pub(crate) fn only_pauses(words: &[String], may_poll: bool) -> bool {
     })
 }
 
+/// True for a command that polls a file, or a host that is not a pod. A variable may name a pod.
+pub(crate) fn polls_others(words: &[String], names_pod: impl Fn(&str) -> bool) -> bool {
+    shell::commands(words).iter().any(|command| {
+        let mut arguments = command.arguments.iter();
+        match command.program {
+            "[" | "[[" | "test" | "cat" | "grep" => {
+                (command.program != "grep" && command.has_argument(&["-d", "-e", "-f", "-s"]))
+                    || arguments.any(|it| it.starts_with('/') && *it != "/dev/null")
+            }
+            "dig" | "getent" | "host" | "nc" | "nslookup" | "ping" => {
+                !arguments.any(|it| it.contains('$') || names_pod(it))
+            }
+            _ => false,
+        }
+    })
+}
+
 /// True for a command that probes a port of sshd by other means than `ssh`.
 pub(super) fn probes_sshd(words: &[String]) -> bool {
     shell::commands(words).iter().any(|command| {
