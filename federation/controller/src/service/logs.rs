@@ -230,6 +230,11 @@ fn nothing_yet(job: &Job, args: &JobLogs) -> Result<LogAnswer, Fault> {
 }
 
 fn node_at(nodes: &[NodeId], rank: u32) -> Result<&NodeId, Fault> {
+    if nodes.is_empty() {
+        let message = "the attempt has no output, because it ended before its command started";
+        let hint = "`federation job show` has the cause, such as the log of an init container";
+        return Err(Fault::new(FaultCode::NotFound, message).with_hint(hint));
+    }
     let node = usize::try_from(rank).ok().and_then(|rank| nodes.get(rank));
     node.ok_or_else(|| {
         let message = format!("there is no rank {rank}: the gang has {} nodes", nodes.len());
