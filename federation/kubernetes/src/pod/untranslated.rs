@@ -17,6 +17,7 @@ const WORKLOAD_FIELDS: [&str; 5] =
 
 pub(super) fn read(pod: &Pod<'_>, template: &mut Template, findings: &mut Findings) {
     check_identity(pod, findings);
+    check_hooks(pod, findings);
     let mut rest = pod.spec.value.clone();
     for location in &findings.handled {
         remove(&mut rest, pod, location);
@@ -65,6 +66,20 @@ fn check_identity(pod: &Pod<'_>, findings: &mut Findings) {
                 "refers to the engine's pod, which has another name and other labels",
                 "",
             );
+        }
+    }
+}
+
+/// The agent sets the variables and the directory only for the job's command.
+fn check_hooks(pod: &Pod<'_>, findings: &mut Findings) {
+    if ["env", "envFrom", "workingDir"].iter().all(|key| pod.container.get(key).is_empty()) {
+        return;
+    }
+    for action in ["livenessProbe", "startupProbe", "lifecycle.postStart", "lifecycle.preStop"] {
+        let field = pod.container.at(action);
+        if field.get("exec").exists() && !findings.handled.contains(&field.location) {
+            let reason = "runs without the container's `env` and `workingDir`";
+            findings.warn(&field, reason, "write values and absolute paths into its command");
         }
     }
 }
