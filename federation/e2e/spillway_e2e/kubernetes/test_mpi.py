@@ -1,6 +1,7 @@
 """MPIJobs with Open MPI, on a Kubernetes engine and on the ordinary nodes of a peer."""
 
 import json
+import re
 import secrets
 import subprocess
 from typing import Any
@@ -97,7 +98,12 @@ class MpiJobs(WorkloadTest):
         container = {"name": "pi", "image": TRAINER, "command": ["mpirun", "sh", "-c", "echo $HOSTNAME"]}
         spec = {"gpus": 4, "gpusPerNode": 2, "backoffLimit": 0, "template": {"spec": {"containers": [container]}}}
         job = {**mpi_job(""), "apiVersion": "kubeflow.org/v1alpha1", "spec": spec}
-        hosts = self.output_of(self.home_with_engine(), json.dumps(job)).split()
+        home = self.home_with_engine()
+        [submitted] = home.submit(json.dumps(job))
+        self.assertEqual(self.wait(home, submitted)["exit_code"], 0)
+        self.wait_until_released(home)
+        # The second worker has printed nothing, and its pod is gone.
+        hosts = re.findall(r"pi-worker-\d", home.run("job", "logs", submitted, "--task=all"))
         self.assertEqual(sorted(hosts), [f"pi-worker-{rank // 2}" for rank in range(4)])
 
     def check_all(self, home: Site) -> None:

@@ -215,7 +215,7 @@ specs::message! {
         /// Zero if it never started.
         2 => started_at: Timestamp,
         3 => ended_at: Timestamp,
-        /// No task wrote anything.
+        /// No task wrote anything, and the node stays to tell readers so.
         4 => is_silent: bool,
         /// How long its tasks ran. None unless a supervisor has measured it.
         5 => ran: Option<Millis>,

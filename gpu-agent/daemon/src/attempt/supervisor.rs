@@ -571,7 +571,9 @@ impl Supervisor {
             add_detail(&mut outcome, &why);
             outcome.lacks_output = true;
         }
-        let is_silent = attempts.is_silent(lease, self.assignment.launch.spec.tasks_per_node);
+        // A temporary node leaves, so the home must learn that its output is empty.
+        let is_silent = self.assignment.allocation.is_none()
+            && attempts.is_silent(lease, self.assignment.launch.spec.tasks_per_node);
         let mut exit = ExitRecord {
             outcome,
             started_at,
