@@ -131,12 +131,13 @@ impl Uploader {
         let (end, ended) = oneshot::channel();
         let context = self.context.clone();
         let needs_consent = may_be_restricted && home != context.site;
+        let is_temporary = assignment.is_some_and(|it| it.allocation.is_some());
         let has_output = Arc::new(Notify::new());
         let follower = assignment.and_then(|it| {
             Follower::start(&context.env, &context.attempts, it, has_output.clone())
         });
         self.context.env.spawn(async move {
-            Box::pin(run(&context, lease, needs_consent, &has_output, ended)).await;
+            Box::pin(run(&context, lease, needs_consent, is_temporary, &has_output, ended)).await;
             if let Some(follower) = follower {
                 follower.finish(&context.env).await;
             }
@@ -217,6 +218,7 @@ async fn run(
     context: &Arc<UploadContext>,
     lease: LeaseId,
     needs_consent: bool,
+    is_temporary: bool,
     has_output: &Notify,
     ended: oneshot::Receiver<()>,
 ) {
@@ -246,7 +248,8 @@ async fn run(
             tracing::debug!(%lease, %fault, "its output is not home yet");
         }
     }
-    if let Some(upload) = upload {
+    if let Some(mut upload) = upload {
+        upload.reports_empty = is_temporary;
         upload.finish().await;
     }
 }
@@ -266,6 +269,8 @@ struct Upload {
     tails: TailSender,
     segments: SegmentSender,
     has_sent_ends: bool,
+    /// The attempt has ended on a node that leaves, so its home needs even empty streams.
+    reports_empty: bool,
     /// When the stores were last asked, and their fault.
     asked_at: Instant,
     store_fault: Option<FaultCode>,
@@ -292,6 +297,7 @@ impl Upload {
             segments: SegmentSender::new(context.clone(), streams.clone()),
             streams,
             has_sent_ends: false,
+            reports_empty: false,
             asked_at: now,
             store_fault: None,
             flush_at: now.after(FLUSH_INTERVAL),
@@ -301,7 +307,7 @@ impl Upload {
     /// The lengths of the streams; none if nothing is to be sent.
     async fn sendable(&mut self) -> Result<Option<Vec<u64>>, Fault> {
         let lengths = lengths_of(&self.streams).await?;
-        if lengths.iter().all(|len| *len == 0) {
+        if !self.reports_empty && lengths.iter().all(|len| *len == 0) {
             return Ok(None);
         }
         if self.consent == Consent::Unknown {
