@@ -9,8 +9,8 @@ use specs::job::pod::INDEX_VARIABLE;
 use specs::job::{JobFeature, JobSpec};
 use specs::wire::agent::Launch;
 
-/// A pod has each variable of `envFrom` a second time with this prefix. Its agent can thus tell them
-/// from the variables of the image.
+/// A pod has the variables of `envFrom` with this prefix, which its agent removes for the tasks. A
+/// key such as `NVIDIA_VISIBLE_DEVICES` would otherwise give the pod the GPUs of other jobs.
 pub(crate) const KEY_PREFIX: &str = "SPILLWAY_KEY_";
 
 /// Gives the first node of a gang its own command and directory.

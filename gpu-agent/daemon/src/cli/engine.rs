@@ -189,6 +189,9 @@ pub(crate) struct NodeArgs {
     burn_in: Option<BurnInTier>,
     #[arg(long)]
     entry_points: Option<EntryPoints>,
+    /// An agent of an earlier release rejects this flag. It would run the job without `envFrom`.
+    #[arg(long = "prefixed-keys")]
+    _prefixed_keys: bool,
 }
 
 #[derive(Args)]

@@ -142,15 +142,17 @@ impl PodVariables<'_> {
         if !self.is_in_pod() {
             return;
         }
-        for (name, value) in texts(env::vars_os()).filter(|(name, _)| is_for_tasks(name)) {
-            let has_prefix = variable.key.is_empty() && name.starts_with(&variable.name);
-            if name == variable.name && !variable.key.is_empty() {
-                self.set_unless_fixed(&name, value);
-            } else if has_prefix && let Ok(of_object) = env::var(format!("{KEY_PREFIX}{name}")) {
-                self.set_unless_fixed(&name, of_object);
-            } else if has_prefix {
-                // An engine of an earlier release does not repeat the keys.
-                self.known.entry(name).or_insert(value);
+        for (in_pod, value) in texts(env::vars_os()) {
+            let key = in_pod.strip_prefix(KEY_PREFIX).filter(|_| variable.key.is_empty());
+            let name = key.unwrap_or(&in_pod);
+            if !is_for_tasks(name) || !name.starts_with(&variable.name) {
+                continue;
+            }
+            if key.is_some() || (name == variable.name && !variable.key.is_empty()) {
+                self.set_unless_fixed(name, value);
+            } else if variable.key.is_empty() {
+                // An engine of an earlier release adds no prefix.
+                self.known.entry(name.to_owned()).or_insert(value);
             }
         }
     }

@@ -172,7 +172,7 @@ impl Manifest<'_> {
         let amounts = resources::of_gpus(self.options, self.order.shape);
         let settings = json!({
             "env": variables.collect::<Vec<_>>(),
-            "envFrom": whole.into_iter().flat_map(all_keys).collect::<Vec<_>>(),
+            "envFrom": whole.into_iter().map(all_keys).collect::<Vec<_>>(),
             "volumeMounts": mounts.collect::<Vec<_>>(),
             "resources": { "limits": amounts, "requests": amounts },
             "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -194,6 +194,10 @@ impl Manifest<'_> {
             .push(format!("--name-prefix={}", node_name_prefix(&self.names.engine, order.request)));
         words.extend(crate::engines::gpu_arguments(order, self.options.declared.as_ref()));
         words.extend(self.image.map(|image| image.entry_points.to_flag()));
+        let mut variables = order.pod.iter().flat_map(|pod| &pod.options.variables);
+        if variables.any(|variable| variable.key.is_empty()) {
+            words.push("--prefixed-keys".into());
+        }
         words
     }
 
@@ -288,10 +292,10 @@ fn variable(variable: &PodVariable) -> Value {
     json!({ "name": variable.name, "valueFrom": { format!("{}KeyRef", variable.source): object } })
 }
 
-fn all_keys(variable: &PodVariable) -> [Value; 2] {
+fn all_keys(variable: &PodVariable) -> Value {
     let object = json!({ "name": variable.value, "optional": variable.is_optional });
-    let prefixes = [variable.name.clone(), format!("{KEY_PREFIX}{}", variable.name)];
-    prefixes.map(|prefix| json!({ "prefix": prefix, format!("{}Ref", variable.source): object }))
+    let prefix = format!("{KEY_PREFIX}{}", variable.name);
+    json!({ "prefix": prefix, format!("{}Ref", variable.source): object })
 }
 
 #[cfg(test)]
