@@ -173,6 +173,16 @@ class Names(WorkloadTest):
         report, _ = self.reports_of(self.home_with_engine(), defaults + indexed_job(template))
         self.assertEqual(values_of(report, "A B MASTER_PORT found"), ["secret", "map", "7000", {"store": "192.0.2.1"}])
 
+    def test_the_keys_of_an_object_do_not_reach_the_container_runtime(self) -> None:
+        self.kubectl("create", "configmap", "m", "--from-literal=NVIDIA_VISIBLE_DEVICES=all", "--from-literal=A=map")
+        template = pod(["sh", "-c", 'echo "A=$A"; sleep 300'])
+        template["containers"][0]["envFrom"] = [{"configMapRef": {"name": "m"}}]
+        home = self.home_with_engine()
+        [job] = home.submit(indexed_job(template))
+        self.wait_for_log(home, job, "A=map")
+        devices = self.kubectl("exec", min(self.objects("pods")), "--", "sh", "-c", 'echo "$NVIDIA_VISIBLE_DEVICES"')
+        self.assertEqual(devices.strip(), "")
+
     def test_the_names_follow_a_replaced_pod(self) -> None:
         home = self.home_with_engine()
         [job] = home.submit(indexed_job(pod(["python", "-c", WAITS_ONCE], NAMES="a-0 a-1")))
