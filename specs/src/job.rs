@@ -6,6 +6,7 @@ pub mod checkpoint_logs;
 pub mod cluster_options;
 pub mod container;
 mod cpu_only;
+pub mod data_sets;
 pub mod dependency;
 mod feature;
 pub mod files;

@@ -84,6 +84,8 @@ impl ClusterVersion {
     pub const SLURM_COMMANDS: Self = Self(28);
     /// Kubernetes workloads and passed pod fields: `specs/decisions/0086-pod-fields.md`.
     pub const WORKLOADS: Self = Self(29);
+    /// Data sets with content, buckets and setup steps: `specs/decisions/0090-data-sets.md`.
+    pub const DATA: Self = Self(30);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -30,6 +30,8 @@ crate::enumeration! {
         801 => PassedFields = "passed-fields",
         830 => PodIdentity = "pod-identity",
         860 => PodObjects = "pod-objects",
+        900 => DataSets = "data-sets",
+        901 => Setup = "setup",
     }
 }
 

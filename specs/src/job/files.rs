@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::checkpoint_logs;
+use super::data_sets::DataMount;
 use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
 use crate::id::{AccountId, JobId, SiteId};
 
@@ -108,6 +109,7 @@ crate::message! {
         /// For each element of the array, the ended job whose last checkpoint it starts from. Empty
         /// unless it comes from `job rerun --resume`.
         200 => continues: Vec<JobId>,
+        900 => data: Vec<DataMount>,
     }
 }
 

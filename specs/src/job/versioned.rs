@@ -382,6 +382,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.pod.as_ref().is_some_and(|pod| pod.resources.is_some()),
         reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.resources = None),
     },
+    VersionedField {
+        name: "`spec.data[].to`",
+        since: ClusterVersion::DATA,
+        kind: FieldKind::Feature(JobFeature::DataSets),
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.data.is_empty()),
+        reset: |spec| spec.files.iter_mut().for_each(|files| files.data.clear()),
+    },
 ];
 
 impl JobSpec {

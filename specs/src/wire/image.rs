@@ -113,6 +113,8 @@ impl ContainerSupport {
             | JobFeature::PodObjects
             | JobFeature::CheckpointLogs
             | JobFeature::OwnRestore
+            | JobFeature::DataSets
+            | JobFeature::Setup
             | JobFeature::Progress
             | JobFeature::BatchScript
             | JobFeature::Interactive

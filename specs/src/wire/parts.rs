@@ -120,6 +120,8 @@ crate::message! {
         3 => to: String,
         /// Absent below `ClusterVersion::REPAIRS`.
         200 => earlier: Option<EarlierOutputs>,
+        /// The job sees it read-only, and never sends it home. Never below `ClusterVersion::DATA`.
+        900 => is_data_set: bool,
     }
 
     /// The files that an attempt starts with. A node may read only these.

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId};
+use specs::job::data_sets::DataMount;
 use specs::job::files::{FileSpec, Folder, JobInput, is_within};
 use specs::job::packed::PackedSpec;
 use specs::job::{JobSpec, PlacementSpec, checkpoint_logs};
@@ -121,14 +122,22 @@ pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
             from: upload.file_name,
             to: upload.to,
             earlier: None,
+            is_data_set: false,
         });
     }
     for input in &files.job_inputs {
         add_results(state, input, &mut inputs);
     }
+    inputs.extend(files.data.into_iter().map(data_input));
     let checkpoint = last_checkpoint(state, record.continues.unwrap_or(job.id));
     let loss_notice = loss_notice(state, record.continues.unwrap_or(job.id));
     Some(StartFiles { account: record.account.clone(), inputs, checkpoint, loss_notice })
+}
+
+fn data_input(mount: DataMount) -> InputFiles {
+    let folders = mount.version.into_iter().flat_map(|version| version.folders);
+    let parts = folders.map(|folder| NodeFolder { node: None, folder }).collect();
+    InputFiles { parts, from: String::new(), to: mount.to, earlier: None, is_data_set: true }
 }
 
 fn last_checkpoint(state: &State, job: JobId) -> Vec<Folder> {
@@ -154,6 +163,7 @@ fn add_results(state: &State, input: &JobInput, inputs: &mut Vec<InputFiles>) {
             from: input.from.clone(),
             to,
             earlier,
+            is_data_set: false,
         });
     }
 }

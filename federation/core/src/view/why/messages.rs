@@ -191,6 +191,8 @@ fn remedy(feature: JobFeature) -> &'static str {
         | JobFeature::Interactive
         | JobFeature::CheckpointLogs
         | JobFeature::OwnRestore
+        | JobFeature::DataSets
+        | JobFeature::Setup
         | JobFeature::Progress
         | JobFeature::StartsOnFirst
         | JobFeature::EndsWithFirst

@@ -1,0 +1,26 @@
+//! The data sets that a job sees in its work folder.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::files::Folder;
+use crate::id::DataName;
+
+crate::message! {
+    /// The content of a data set after one push.
+    pub struct DataVersion {
+        /// The first push has number 1.
+        1 => number: u32,
+        /// Uploads of the owner's account. No two have the same file.
+        2 => folders: Vec<Folder>,
+    }
+
+    /// An entry of `spec.data` with `to`. The job also has a [`DataNeed`](super::DataNeed) of that name.
+    pub struct DataMount {
+        1 => name: DataName,
+        /// The path in the work folder.
+        2 => to: String,
+        /// The home resolves it once, at admission.
+        3 => version: Option<DataVersion>,
+    }
+}
