@@ -2,6 +2,7 @@
 //! both cases has passed [`JobSpec::check`].
 
 pub mod batch_script;
+pub mod buckets;
 pub mod checkpoint_logs;
 pub mod cluster_options;
 pub mod container;

@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::buckets::{BucketInput, BucketOutput};
 use super::checkpoint_logs;
 use super::data_sets::DataMount;
 use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
@@ -110,6 +111,8 @@ crate::message! {
         /// unless it comes from `job rerun --resume`.
         200 => continues: Vec<JobId>,
         900 => data: Vec<DataMount>,
+        1010 => imports: Vec<BucketInput>,
+        1011 => exports: Vec<BucketOutput>,
     }
 }
 
@@ -152,6 +155,12 @@ impl FileSpec {
         self.job_inputs.iter().flat_map(|input| &input.sources).map(|source| source.job)
     }
 
+    /// True if the job reads from a bucket or writes to one.
+    #[must_use]
+    pub fn uses_buckets(&self) -> bool {
+        !self.imports.is_empty() || !self.exports.is_empty()
+    }
+
     /// The folders that were uploaded.
     pub fn uploaded(&self) -> impl Iterator<Item = &Folder> {
         self.uploads.iter().filter_map(|upload| upload.folder.as_ref())
@@ -188,7 +197,7 @@ impl FileSpec {
     }
 
     fn check_inputs(&self) -> Result<(), String> {
-        let count = self.uploads.len() + self.job_inputs.len();
+        let count = self.uploads.len() + self.job_inputs.len() + self.imports.len();
         if count > PATHS_MAX {
             return Err(format!("{count} entries are more than {PATHS_MAX}"));
         }
@@ -206,9 +215,14 @@ impl FileSpec {
             check_normal(&input.from)?;
             check_normal(&input.to)?;
         }
+        for import in &self.imports {
+            import.from.check()?;
+            check_normal(&import.to)?;
+        }
         let uploaded = self.uploads.iter().map(|upload| &upload.to);
+        let imported = self.imports.iter().map(|import| &import.to);
         let targets: Vec<&String> =
-            uploaded.chain(self.job_inputs.iter().map(|it| &it.to)).collect();
+            uploaded.chain(imported).chain(self.job_inputs.iter().map(|it| &it.to)).collect();
         for (position, to) in targets.iter().enumerate() {
             if !to.is_empty() && targets[..position].contains(to) {
                 return Err(format!("two inputs go to `{to}`"));
@@ -226,6 +240,24 @@ impl FileSpec {
             let mut earlier = self.outputs[..position].iter();
             if let Some(other) = earlier.find(|it| is_within(output, it) || is_within(it, output)) {
                 return Err(format!("`{}` and `{}` overlap", shown(other), shown(output)));
+            }
+        }
+        self.check_exports()
+    }
+
+    fn check_exports(&self) -> Result<(), String> {
+        for (position, BucketOutput { from, to }) in self.exports.iter().enumerate() {
+            to.check()?;
+            let earlier = &self.exports[..position];
+            if !self.outputs.contains(from) || earlier.iter().any(|other| other.from == *from) {
+                return Err(format!("`{}` is not an output, or is exported twice", shown(from)));
+            }
+            for other in earlier.iter().map(|it| &it.to).filter(|it| it.bucket == to.bucket) {
+                if is_within(to.path(), other.path()) || is_within(other.path(), to.path()) {
+                    return Err(format!(
+                        "`{other}` and `{to}` overlap; give each output its own key"
+                    ));
+                }
             }
         }
         Ok(())

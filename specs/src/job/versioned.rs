@@ -383,6 +383,20 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.pod.iter_mut().for_each(|pod| pod.resources = None),
     },
     VersionedField {
+        name: "an input from a bucket",
+        since: ClusterVersion::DATA,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.imports.is_empty()),
+        reset: |spec| spec.files.iter_mut().for_each(|files| files.imports.clear()),
+    },
+    VersionedField {
+        name: "an output to a bucket",
+        since: ClusterVersion::DATA,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.exports.is_empty()),
+        reset: |spec| spec.files.iter_mut().for_each(|files| files.exports.clear()),
+    },
+    VersionedField {
         name: "`spec.data[].to`",
         since: ClusterVersion::DATA,
         kind: FieldKind::Feature(JobFeature::DataSets),

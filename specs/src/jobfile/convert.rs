@@ -56,6 +56,7 @@ impl TryFrom<RawJobFile> for JobSpec {
     fn try_from(mut raw: RawJobFile) -> Result<Self, JobFileError> {
         fixed("apiVersion", &raw.api_version, API_VERSION)?;
         fixed("kind", &raw.kind, KIND)?;
+        super::urls::check_run(&raw.spec.run)?;
         let RawMetadata { name, labels } = raw.metadata;
         let resources = raw.spec.complete_resources()?;
         let mut spec = spec(raw.spec, &name, labels)?;

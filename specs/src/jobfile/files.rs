@@ -6,8 +6,11 @@ use alloc::vec::Vec;
 
 use super::convert::keyword;
 use super::error::{JobFileError, Path};
+use super::outputs::{RawExport, RawOutput, RawOutputs};
 use super::raw::{OneOrMany, RawCheckpoint, RawInput, RawSpec};
+use super::urls::{CHECKPOINT_HINT, OUTPUT_HINT, PATH_HINT, bucket_url, refuse_url};
 use crate::job::JobSpec;
+use crate::job::buckets::{BucketInput, BucketOutput, is_url};
 use crate::job::dependency::{Condition, Dependency};
 use crate::job::files::{
     CheckpointSpec, FileSpec, JobInput, KEEP_DEFAULT, OwnRestore, Upload, normalize,
@@ -19,8 +22,8 @@ pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError
     for (index, input) in raw.inputs.iter().enumerate() {
         add_input(&mut files, input, &Path::of("spec.inputs").index(index))?;
     }
-    for (index, output) in entries(raw.outputs.as_ref()).iter().enumerate() {
-        files.outputs.push(literal_path(output, Path::of("spec.outputs").index(index))?);
+    for (index, output) in raw.outputs.iter().flat_map(RawOutputs::entries).enumerate() {
+        add_output(&mut files, output, Path::of("spec.outputs").index(index))?;
     }
     files.checkpoint = raw.checkpoint.as_ref().map(checkpoint).transpose()?;
     Ok((files != FileSpec::default()).then(|| Box::new(files)))
@@ -38,9 +41,15 @@ fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), 
     if input.from.is_empty() {
         return Err(JobFileError::new(path.clone().key("from"), "is empty"));
     }
+    let is_import = input.job.is_none() && is_url(&input.from);
+    let url = is_import.then(|| bucket_url(&input.from, path.clone().key("from"))).transpose()?;
     let name = input.from.rsplit('/').find(|name| !name.is_empty()).filter(|name| *name != "..");
     let to = input.to.as_deref().or(name).unwrap_or(".");
     let to = literal_path(to, path.clone().key("to"))?;
+    if let Some(from) = url {
+        files.imports.push(BucketInput { from, to });
+        return Ok(());
+    }
     let Some(job) = &input.job else {
         let from = input.from.clone();
         files.uploads.push(Upload { from, to, folder: None, file_name: String::new() });
@@ -53,7 +62,24 @@ fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), 
     Ok(())
 }
 
+fn add_output(files: &mut FileSpec, output: &RawOutput, path: Path) -> Result<(), JobFileError> {
+    match output {
+        RawOutput::Path(text) => {
+            refuse_url(text, &path, OUTPUT_HINT)?;
+            files.outputs.push(literal_path(text, path)?);
+        }
+        RawOutput::Export(RawExport { from, to }) => {
+            let from = literal_path(from, path.clone().key("from"))?;
+            let to = bucket_url(to, path.key("to"))?;
+            files.outputs.push(from.clone());
+            files.exports.push(BucketOutput { from, to });
+        }
+    }
+    Ok(())
+}
+
 fn checkpoint(raw: &RawCheckpoint) -> Result<CheckpointSpec, JobFileError> {
+    refuse_url(&raw.path, &Path::of("spec.checkpoint.path"), CHECKPOINT_HINT)?;
     Ok(CheckpointSpec {
         path: literal_path(&raw.path, Path::of("spec.checkpoint.path"))?,
         keep: raw.keep.map_or(KEEP_DEFAULT, |keep| u32::try_from(keep).unwrap_or(u32::MAX)),
@@ -78,6 +104,7 @@ fn patterns(list: Option<&OneOrMany>, field: &str) -> Result<Vec<String>, JobFil
     let mut patterns = Vec::new();
     for (index, pattern) in entries(list).iter().enumerate() {
         let path = Path::of(field).index(index);
+        refuse_url(pattern, &path, PATH_HINT)?;
         patterns.push(normalize(pattern).map_err(|reason| JobFileError::new(path, reason))?);
     }
     Ok(patterns)
@@ -88,6 +115,7 @@ fn literal_path(text: &str, path: Path) -> Result<String, JobFileError> {
     if text.is_empty() {
         return Err(JobFileError::new(path, "is empty").with_hint("`.` is the whole work folder"));
     }
+    refuse_url(text, &path, PATH_HINT)?;
     if text.contains(['*', '?', '$']) || text.starts_with('~') {
         return Err(JobFileError::new(path, "patterns, variables and `~` are not expanded")
             .with_hint("name a file or a folder, relative to the job's work folder"));

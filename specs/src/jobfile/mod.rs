@@ -29,6 +29,7 @@ mod kubernetes_quantity;
 #[cfg(feature = "files")]
 mod manifest;
 mod node_requirements;
+mod outputs;
 #[cfg(feature = "files")]
 mod parse;
 #[cfg(feature = "files")]
@@ -44,6 +45,7 @@ pub mod shell_syntax;
 mod slurm;
 #[cfg(feature = "files")]
 mod syntax_errors;
+mod urls;
 mod value;
 
 pub use crate::job::variables::{ENV_RESERVED, is_shell_identifier};
@@ -59,6 +61,7 @@ pub use kubernetes_quantity::{
 };
 #[cfg(feature = "files")]
 pub use manifest::ManifestDocument;
+pub use outputs::{RawExport, RawOutput, RawOutputs};
 #[cfg(feature = "files")]
 pub use parse::{FILE_BYTES_MAX, Format, read, read_as, read_job, read_settings, read_settings_as};
 #[cfg(feature = "files")]

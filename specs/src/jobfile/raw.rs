@@ -123,20 +123,20 @@ pub struct RawSpec {
     #[cfg_attr(test, schemars(length(max = job::files::PATHS_MAX)))]
     pub inputs: Vec<RawInput>,
     /// Files and folders in the work folder that are sent home when the job ends.
-    pub outputs: Option<OneOrMany>,
+    pub outputs: Option<super::outputs::RawOutputs>,
     /// Files that are sent home whenever the job touches `$SPILLWAY_CHECKPOINT_FILE`, and that its
     /// next attempt starts with.
     pub checkpoint: Option<RawCheckpoint>,
 }
 
-/// A file or a folder from the submitter's machine, or from the results of another job.
+/// A file or a folder from the submitter's machine, from a bucket, or from the results of another job.
 #[derive(Debug, Clone, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RawInput {
     /// The id or the name of the job whose results are read. This job starts after it.
     pub job: Option<String>,
-    /// A path relative to the job file; with `job`, a path in that job's outputs.
+    /// A path relative to the job file, or `s3://BUCKET/KEY`; with `job`, a path in that job's outputs.
     pub from: String,
     /// The path in the work folder; the last component of `from` if absent.
     pub to: Option<String>,

@@ -9,7 +9,8 @@ use federation_slurm::script::{Directives, Overrides, Problem, ResourceOverrides
 use specs::id::JobName;
 use specs::job::JobSpec;
 use specs::jobfile::{
-    JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawSpec, parse_span,
+    JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawOutputs, RawSpec,
+    parse_span,
 };
 
 use super::args::parse_label;
@@ -282,7 +283,7 @@ impl JobFlags {
             spec.inputs.push(RawInput { job: None, from, to: Some(".".into()) });
         }
         if !self.outputs.is_empty() {
-            spec.outputs = Some(OneOrMany::Many(self.outputs.clone()));
+            spec.outputs = Some(RawOutputs::from_flags(&self.outputs));
         }
         self.set_checkpoint(spec)
     }

@@ -8,8 +8,9 @@ use jiff::tz::{Offset, TimeZone};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use specs::job::JobSpec;
+use specs::job::buckets::is_url;
 use specs::job::files::normalize;
-use specs::jobfile::{self, JobFileError, OneOrMany, RawInput, RawJobFile};
+use specs::jobfile::{self, JobFileError, RawInput, RawJobFile, RawOutputs};
 
 use crate::error::{ApiError, ApiResult};
 
@@ -25,7 +26,7 @@ pub(crate) struct SubmitOptions {
     env: BTreeMap<String, String>,
     /// An absolute directory on the nodes, as `--workdir`.
     workdir: Option<String>,
-    /// The paths to keep when the job ends, as `--outputs`.
+    /// The paths to keep when the job ends, as `--outputs`: `PATH` or `PATH=s3://BUCKET/KEY`.
     outputs: Vec<String>,
     /// The account to charge, as `--account`.
     account: Option<String>,
@@ -78,7 +79,7 @@ impl ClientSettings for RequestSettings {
             file.spec.run.workdir.clone_from(workdir);
         }
         if !outputs.is_empty() {
-            file.spec.outputs = Some(OneOrMany::Many(outputs.clone()));
+            file.spec.outputs = Some(RawOutputs::from_flags(outputs));
         }
         if account.is_some() {
             file.spec.account.clone_from(account);
@@ -136,6 +137,9 @@ impl Overrides for RequestSettings {
 fn confine_inputs(file: &mut RawJobFile, has_archive: bool) -> Result<(), JobFileError> {
     let mut has_work_folder = false;
     for (index, input) in file.spec.inputs.iter().enumerate().filter(|(_, it)| it.job.is_none()) {
+        if is_url(&input.from) {
+            continue;
+        }
         let field = jobfile::Path::of("spec.inputs").index(index).key("from");
         let Ok(from) = normalize(&input.from) else {
             return Err(JobFileError::new(field, "it is not a path inside the archive")
