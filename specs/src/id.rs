@@ -276,6 +276,8 @@ names! {
     NodeId[NAME_ROOM], "node name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A process that stores the files of jobs, unique within its site: `store-1`.
     StoreId[NAME_ROOM], "store name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
+    /// An S3 server that a site's stores may use: `aws-frankfurt`.
+    EndpointName[NAME_ROOM], "endpoint name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A person or a service that talks to a site: `admin`.
     UserId[NAME_ROOM], "user name (1 to 63 of a-z, 0-9, '-', '.')", is_name;
     /// A user's name on the nodes: `j_doe`, `JDoe@corp.example`, `CORP\jdoe`.
@@ -312,7 +314,7 @@ macro_rules! exact {
 
 // People write a `GpuClass` in many ways: see `crate::gpu`.
 exact! { SiteId NodeId StoreId UserId UnixName JobName AccountId ReservationName DataName RequestId }
-exact! { SecretName }
+exact! { SecretName EndpointName }
 
 impl From<&JobName> for LegacyJobName {
     /// `Align_Reads` becomes `align-reads`.

@@ -120,6 +120,8 @@ impl Reporter {
             transfers: self.transfers.statuses(),
             pending: self.forwarder.pending(),
             space: Some(store.space()),
+            buckets: Vec::new(),
+            serves_buckets: false,
         };
         let orders = self.send(report).await?;
         cursor.revision = orders.revision;
@@ -203,7 +205,12 @@ impl Reporter {
         let Some(held) = self.store.catalog().get(&id).cloned() else { return Ok(()) };
         let mut writes: Vec<_> = held.parts.into_iter().map(WriteRequest::of_part).collect();
         if writes.is_empty() {
-            writes.push(WriteRequest { folder: Some(held.folder), part: None, placement: None });
+            writes.push(WriteRequest {
+                folder: Some(held.folder),
+                part: None,
+                placement: None,
+                import: None,
+            });
         }
         for write in writes {
             let record = StoreRecord { caller: None, write };

@@ -196,7 +196,7 @@ impl Transfer {
     /// restore.
     async fn send(&self, store: &Arc<Store>) -> Result<(), Fault> {
         let TransferOrder { folder, to, placement, .. } = self.order.clone();
-        let mut write = WriteRequest { folder: Some(folder), part: None, placement };
+        let mut write = WriteRequest { folder: Some(folder), part: None, placement, import: None };
         while to == store.site && store.recording.lock().contains(&self.order.folder.id) {
             store.env.sleep(RECORD_PAUSE).await;
         }

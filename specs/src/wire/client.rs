@@ -3,6 +3,7 @@
 
 mod audit;
 mod backup;
+mod bucket;
 mod controller;
 mod cost;
 mod enrolment;
@@ -25,6 +26,7 @@ mod user;
 
 pub use self::audit::*;
 pub use self::backup::*;
+pub use self::bucket::*;
 pub use self::controller::*;
 pub use self::cost::*;
 pub use self::enrolment::*;

@@ -1,6 +1,7 @@
 //! The messages between processes.
 
 pub mod agent;
+pub mod bucket;
 pub(crate) mod cause;
 pub mod client;
 pub mod engine;

@@ -4,6 +4,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::bucket::{BucketOrder, BucketStatus, BucketTryId};
 use super::parts::{Part, PartKind, PendingFiles, StoreAddress};
 use crate::codec::Blob;
 use crate::fault::Fault;
@@ -91,6 +92,9 @@ crate::message! {
         9 => space: Option<StoreSpace>,
         /// The boot id of its machine; empty if it is unknown.
         300 => boot_id: String,
+        980 => buckets: Vec<BucketStatus>,
+        /// False from earlier releases, which ignore [`StoreOrders::buckets`].
+        981 => serves_buckets: bool,
     }
 
     /// A site and its stores that are up.
@@ -112,6 +116,7 @@ crate::message! {
         6 => transfers: Vec<TransferOrder>,
         /// Folders that the site's log does not have in this store.
         7 => delete: Vec<FolderId>,
+        980 => buckets: Vec<BucketOrder>,
     }
 
     /// What a sender offers to a store. It has a folder, a part or both.
@@ -121,6 +126,8 @@ crate::message! {
         2 => part: Option<Part>,
         /// The policy of the job, for an upload and for a copy to a peer.
         3 => placement: Option<PlacementSpec>,
+        /// Present if the store itself has read the folder from a bucket. Since `ClusterVersion::DATA`.
+        980 => import: Option<BucketTryId>,
     }
 
     /// A user, an agent or a store, as the certificate of its connection to a store names it.
@@ -183,6 +190,6 @@ impl WriteRequest {
     /// The request for a part and its folder.
     #[must_use]
     pub fn of_part(part: Part) -> Self {
-        Self { folder: part.folder.clone(), part: Some(part), placement: None }
+        Self { folder: part.folder.clone(), part: Some(part), placement: None, import: None }
     }
 }

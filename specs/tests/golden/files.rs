@@ -86,6 +86,8 @@ fn stores() -> Vec<Sample> {
             pending: vec![pending()],
             space: Some(SPACE),
             boot_id: "4f1c".to_owned(),
+            buckets: vec![super::buckets::status()],
+            serves_buckets: true,
         }),
         sample(&SPACE),
         sample(&site_stores()),
@@ -97,6 +99,7 @@ fn stores() -> Vec<Sample> {
             peers: vec![site_stores()],
             transfers: vec![transfer_order()],
             delete: vec![folder_id(2)],
+            buckets: vec![super::buckets::order()],
         }),
         sample(&write_request()),
         sample(&caller()),
@@ -344,7 +347,12 @@ fn site_stores() -> SiteStores {
 }
 
 fn write_request() -> WriteRequest {
-    WriteRequest { folder: Some(folder(4)), part: Some(part()), placement: Some(placement()) }
+    WriteRequest {
+        folder: Some(folder(4)),
+        part: Some(part()),
+        placement: Some(placement()),
+        import: Some(super::buckets::try_id()),
+    }
 }
 
 pub(crate) fn caller() -> StoreCaller {
@@ -415,6 +423,7 @@ fn files_view() -> JobFilesView {
         lost_checkpoint: Some(discard()),
         down_stores: vec![address()],
         earlier: Some(earlier_outputs()),
+        buckets: vec![super::buckets::task_view()],
     }
 }
 

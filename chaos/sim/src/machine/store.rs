@@ -96,6 +96,8 @@ impl World {
             space: None,
             // The first two stores of a site share a machine.
             boot_id: (store.name.as_str() < "s2").to_string(),
+            buckets: Vec::new(),
+            serves_buckets: false,
         }
     }
 
@@ -170,7 +172,7 @@ impl World {
         }
         let TransferOrder { folder, to, placement, store: sibling } = order;
         let purpose = Purpose::Copy { store, to: to.clone(), folder: folder.id.clone() };
-        let write = WriteRequest { folder: Some(folder), part: None, placement };
+        let write = WriteRequest { folder: Some(folder), part: None, placement, import: None };
         let sibling = self.files.stores_of(own.site).find(|it| Some(&it.name) == sibling.as_ref());
         let Some(sibling) = sibling else { return self.write_to_site(store, &to, purpose, &write) };
         let call = Call { from: own.machine, to: sibling.machine, sent_at: self.now, purpose };

@@ -184,7 +184,7 @@ impl World {
         let Some(folder) = folder else { return true };
         let id = folder.id.clone();
         let placement = Some(upload_placement(&state, &PackedSpec::from(&*spec)));
-        let write = WriteRequest { folder: Some(folder), part: None, placement };
+        let write = WriteRequest { folder: Some(folder), part: None, placement, import: None };
         let spec = Arc::new(spec.clone());
         self.files.oracle.uploads.insert(id.digest, spec.clone());
         self.files.uploads.insert(id, PendingUpload { site, write, spec });

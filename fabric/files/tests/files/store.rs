@@ -93,7 +93,7 @@ impl TestStore {
     pub(crate) async fn upload(&self, packed: PackedFolder) -> Result<u64, Fault> {
         let connection = connect(&self.stores.pool, &self.stores.site, &self.address).await?;
         let folder = Some(packed.folder(owner()));
-        let write = WriteRequest { folder, part: None, placement: None };
+        let write = WriteRequest { folder, part: None, placement: None, import: None };
         let progress = Progress::default();
         let delivery =
             Delivery { write: &write, source: Some(Arc::new(packed)), progress: &progress };

@@ -291,7 +291,7 @@ impl FolderSource for UnreadFolder {
 async fn first_store(store: &TestStore, blocks: std::ops::Range<u32>) -> String {
     let content: Vec<BlockRef> = blocks.map(|it| BlockRef::of(&it.to_le_bytes())).collect();
     let folder = Folder { id: owner(), bytes: (content.len() * BLOCK_BYTES_MAX) as u64, files: 1 };
-    let write = WriteRequest { folder: Some(folder), part: None, placement: None };
+    let write = WriteRequest { folder: Some(folder), part: None, placement: None, import: None };
     let source = Arc::new(UnreadFolder(Manifest { listing: Vec::new(), content }));
     let delivery = Delivery { write: &write, source: Some(source), progress: &Progress::default() };
     let stores = ["a", "b", "c"]

@@ -78,6 +78,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         lost_checkpoint: lost.map(|lost| lost.checkpoint.clone()),
         down_stores: down_stores(state, leader, job),
         earlier: earlier_outputs::stored(state, job.id, record),
+        buckets: Vec::new(),
     }
 }
 

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::bucket::BucketTaskView;
 use crate::codec::Blob;
 use crate::id::{AccountId, ControllerId, Epoch, JobId, Revision, StoreId};
 use crate::job::files::{Folder, size_text};
@@ -194,6 +195,8 @@ crate::message! {
         200 => earlier: Option<EarlierOutputs>,
         /// A checkpoint that was the newest when its last copy was lost.
         300 => lost_checkpoint: Option<DiscardedCheckpoint>,
+        /// Its imports, and then its exports.
+        980 => buckets: Vec<BucketTaskView>,
     }
 
     pub struct JobFilesViews {

@@ -71,7 +71,7 @@ fn upload_owner() -> FolderId {
 fn restricted_write(folder: Folder) -> WriteRequest {
     let mut placement = JobSpec::sample().placement;
     placement.residency = vec!["DE".parse().unwrap()];
-    WriteRequest { folder: Some(folder), part: None, placement: Some(placement) }
+    WriteRequest { folder: Some(folder), part: None, placement: Some(placement), import: None }
 }
 
 #[test]

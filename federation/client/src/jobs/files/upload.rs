@@ -179,7 +179,7 @@ async fn upload_folder(
     let account = target.account.clone();
     let folder = source.folder(FolderId { home, account, job: None, digest: Digest::default() });
     let placement = Some(target.placement.clone());
-    let write = WriteRequest { folder: Some(folder.clone()), part: None, placement };
+    let write = WriteRequest { folder: Some(folder.clone()), part: None, placement, import: None };
     let progress = Progress::new(folder.bytes);
     let delivery = Delivery { write: &write, source: Some(source), progress: &progress };
     let mut sending = Box::pin(access.run(deliver(access, target, &delivery)));

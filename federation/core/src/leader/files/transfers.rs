@@ -94,6 +94,7 @@ impl Leader {
             peers,
             transfers,
             delete,
+            buckets: Vec::new(),
         })
     }
 

@@ -115,7 +115,12 @@ pub(super) fn upload(digest: u8, bytes: u64) -> Folder {
 }
 
 pub(super) fn write_of(folder: &Folder) -> WriteRequest {
-    WriteRequest { folder: Some(folder.clone()), part: None, placement: Some(gang(1, 1).placement) }
+    WriteRequest {
+        folder: Some(folder.clone()),
+        part: None,
+        placement: Some(gang(1, 1).placement),
+        import: None,
+    }
 }
 
 /// A part of 100 bytes from the first attempt of a job, on `n1` for rank 0 and on `n2` for rank 1.
@@ -200,6 +205,8 @@ pub(crate) fn store_report() -> StoreReport {
         pending: Vec::new(),
         space: None,
         boot_id: String::new(),
+        buckets: Vec::new(),
+        serves_buckets: true,
     }
 }
 
