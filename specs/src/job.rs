@@ -301,6 +301,8 @@ crate::message! {
         420 => secrets: OrDefault<secrets::JobSecrets>,
         /// The contents of the ConfigMaps that travel with the job.
         860 => config_maps: Vec<pod::objects::ConfigMap>,
+        /// The element of an array that this job repeats. Only the home reads this.
+        1050 => repeats: Option<crate::id::JobId>,
     }
 }
 
@@ -488,6 +490,7 @@ impl JobSpec {
             signal: None,
             restart_after: None,
             progress: None,
+            repeats: None,
             config_maps: Vec::new(),
             launch: OrDefault::default(),
             full_name: None,
@@ -673,6 +676,10 @@ impl JobSpec {
                 "{count} entries are more than {DEPENDENCIES_MAX}; an array counts as one"
             );
             return Err(JobSpecError { path, reason });
+        }
+        let mut bindings = self.after.bindings.iter();
+        if bindings.len() > DEPENDENCIES_MAX || bindings.any(|it| JobName::new(&it.name).is_err()) {
+            return Err(JobSpecError { path, reason: "its bound names are not valid".into() });
         }
         for dependency in &self.after.all {
             dependency.check().map_err(|error| JobSpecError { path, reason: error.to_string() })?;

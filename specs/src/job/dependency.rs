@@ -1,8 +1,12 @@
 //! Dependencies between jobs, as their users write them: `prepare`, `train:any`, `sweep[3]:failed`.
 
+use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
+
+use crate::id::{JobId, JobName, NAME_LEN_MAX};
 
 /// Most dependencies of one job. An array counts as one.
 pub const DEPENDENCIES_MAX: usize = 1_000;
@@ -31,8 +35,44 @@ crate::message! {
     /// The dependencies of a job. They are one field of its spec, so that listings skip them in one step.
     #[derive(Default)]
     pub struct Dependencies {
-        1 => all: alloc::vec::Vec<Dependency>,
+        1 => all: Vec<Dependency>,
+        /// The names of jobs that the same command has submitted. `spec.inputs` uses them too.
+        1050 => bindings: Vec<NameBinding>,
     }
+
+    /// The job that a name refers to, although other jobs may have that name.
+    pub struct NameBinding {
+        1 => name: String,
+        /// For an array, its first element.
+        2 => job: JobId,
+    }
+}
+
+impl Dependencies {
+    /// The reference with the id of its job, if its name is bound.
+    #[must_use]
+    pub fn bound(&self, reference: &str) -> String {
+        let name = name_of(reference);
+        let Some(binding) = self.bindings.iter().find(|it| it.name == name) else {
+            return reference.into();
+        };
+        let elements = reference.strip_prefix(name).filter(|rest| !rest.is_empty());
+        format!("{}{}", binding.job, elements.unwrap_or("[*]"))
+    }
+}
+
+/// A reference without its range of elements.
+#[must_use]
+pub fn name_of(reference: &str) -> &str {
+    reference.split('[').next().unwrap_or_default()
+}
+
+/// The default name of a job that repeats an element of an array.
+#[must_use]
+pub fn rerun_name(array: &str, index: u32) -> Option<JobName> {
+    let suffix = format!("-{index}");
+    let kept: String = array.chars().take(NAME_LEN_MAX - suffix.len()).collect();
+    JobName::new(&format!("{kept}{suffix}")).ok()
 }
 
 /// Text that is not a dependency.
@@ -121,6 +161,22 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Dependency>().unwrap().to_string(), printed);
         }
+    }
+
+    #[test]
+    fn a_bound_name_keeps_its_elements() {
+        let job = JobId(7);
+        let bindings = alloc::vec![NameBinding { name: "sweep".into(), job }];
+        let after = Dependencies { all: Vec::new(), bindings };
+        assert_eq!(after.bound("sweep"), format!("{job}[*]"));
+        assert_eq!(after.bound("sweep[3-9]"), format!("{job}[3-9]"));
+        assert_eq!(after.bound("sweep-3"), "sweep-3");
+    }
+
+    #[test]
+    fn a_repeated_element_has_a_name_of_its_own() {
+        assert_eq!(rerun_name("sweep", 3).unwrap().as_str(), "sweep-3");
+        assert_eq!(rerun_name(&"a".repeat(NAME_LEN_MAX), 42).unwrap().as_str().len(), NAME_LEN_MAX);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use core::ops::{Deref, Range};
 
 use crate::codec::{DecodeError, Message, Reader, Value, Wire, put_delimited};
-use crate::id::{AccountId, JobName, ReservationName};
+use crate::id::{AccountId, JobId, JobName, ReservationName};
 use crate::job::{JobDeadline, JobSpec, ResumePolicy};
 use crate::unit::{Millis, Timestamp};
 
@@ -31,6 +31,8 @@ const LAUNCH_TAG: u32 = 60;
 const FULL_NAME_TAG: u32 = 61;
 /// The number of [`JobSpec::after`] on the wire.
 const AFTER_TAG: u32 = 62;
+/// The number of [`JobSpec::repeats`] on the wire.
+const REPEATS_TAG: u32 = 1050;
 /// The number of [`JobSpec::reservation`] on the wire.
 const RESERVATION_TAG: u32 = 64;
 /// The number of [`JobSpec::resume`] on the wire.
@@ -48,8 +50,8 @@ const CONFIG_MAPS_TAG: u32 = 860;
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
 /// The tags of the fields that do not affect placement: the task fields, name, priority, tasks per
 /// node, array size, retries, partition policy, labels, account, preemptibility, limit signal,
-/// launch options, dependencies, output files, disk limit, script and ConfigMaps.
-const FOR_NO_PLACE: [u32; 19] = [
+/// launch options, dependencies, repeated element, output files, disk limit, script and ConfigMaps.
+const FOR_NO_PLACE: [u32; 20] = [
     1,
     3,
     5,
@@ -65,6 +67,7 @@ const FOR_NO_PLACE: [u32; 19] = [
     LAUNCH_TAG,
     FULL_NAME_TAG,
     AFTER_TAG,
+    REPEATS_TAG,
     63,
     81,
     SCRIPT_TAG,
@@ -292,6 +295,12 @@ impl PackedSpec {
     #[must_use]
     pub fn reservation(&self) -> Option<ReservationName> {
         self.field(RESERVATION_TAG)
+    }
+
+    /// Decodes only this field.
+    #[must_use]
+    pub fn repeats(&self) -> Option<JobId> {
+        self.field(REPEATS_TAG)
     }
 
     /// The resume policy. Decodes only this field.

@@ -397,6 +397,20 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.files.iter_mut().for_each(|files| files.exports.clear()),
     },
     VersionedField {
+        name: "the names of a submission's jobs",
+        since: ClusterVersion::DATA,
+        kind: FieldKind::Optional,
+        is_set: |spec| !spec.after.bindings.is_empty(),
+        reset: |spec| spec.after.0.bindings.clear(),
+    },
+    VersionedField {
+        name: "the element that a rerun repeats",
+        since: ClusterVersion::DATA,
+        kind: FieldKind::Optional,
+        is_set: |spec| spec.repeats.is_some(),
+        reset: |spec| spec.repeats = None,
+    },
+    VersionedField {
         name: "`spec.data[].to`",
         since: ClusterVersion::DATA,
         kind: FieldKind::Feature(JobFeature::DataSets),

@@ -132,6 +132,7 @@ fn spec(
         progress: raw.progress.as_ref().map(progress).transpose()?,
         launch: OrDefault(launch),
         after: OrDefault(dependencies(raw.after)?),
+        repeats: None,
         output_files: OrDefault(OutputFiles { stdout: raw.run.stdout, stderr: raw.run.stderr }),
         reservation: reservation(raw.reservation.as_deref())?,
         ..JobSpec::named(&name)
@@ -237,7 +238,7 @@ fn dependencies(written: Option<OneOrMany>) -> Result<Dependencies, JobFileError
         Some(OneOrMany::One(text)) => vec![named(&path, &text)?],
         Some(OneOrMany::Many(texts)) => all_named(&path, &texts, DEPENDENCIES_MAX)?,
     };
-    Ok(Dependencies { all })
+    Ok(Dependencies { all, bindings: Vec::new() })
 }
 
 fn max_running(written: Option<u64>) -> Result<u32, JobFileError> {

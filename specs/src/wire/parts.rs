@@ -132,8 +132,8 @@ crate::message! {
         /// The parts of the last complete checkpoint, by rank. With `restore: own`, a launch has
         /// only those of [`StartFiles::with_own_shard`].
         3 => checkpoint: Vec<Folder>,
-        /// A line for the attempt's standard error, if a newer checkpoint was lost. Empty below
-        /// `ClusterVersion::COPIES`.
+        /// A line for the attempt's standard error, if a newer checkpoint was lost or an input is
+        /// incomplete. Empty below `ClusterVersion::COPIES`.
         300 => loss_notice: String,
     }
 

@@ -407,6 +407,7 @@ fn checkpoint_view() -> CheckpointView {
 
 fn files_view() -> JobFilesView {
     JobFilesView {
+        rerun: Some(JobId(7)),
         job: job(),
         array_index: 7,
         uploads: vec![folder(1)],

@@ -122,6 +122,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         deadline: Some(JobDeadline { within: Millis(21_600_000), by: Timestamp(0) }),
         retry_on: 0x82,
         secrets: OrDefault(super::secrets::of_job()),
+        repeats: Some(specs::id::JobId(7)),
         config_maps: vec![super::pod_objects::config_map()],
         is_priority_default: true,
         signal: Some(LimitSignal { number: 10, before: Millis(300_000) }),

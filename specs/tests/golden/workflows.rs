@@ -1,6 +1,7 @@
 //! Values of the job fields for workflows.
 
-use specs::job::dependency::{Dependencies, Dependency};
+use specs::id::JobId;
+use specs::job::dependency::{Dependencies, Dependency, NameBinding};
 use specs::job::output_files::OutputFiles;
 use specs::wire::listing::VersionList;
 
@@ -10,6 +11,7 @@ pub(crate) fn all() -> Vec<Sample> {
     vec![
         sample(&dependency()),
         sample(&dependencies()),
+        sample(&binding()),
         sample(&output_files()),
         sample(&resume()),
         sample(&VersionList { site_only: true }),
@@ -21,7 +23,11 @@ fn dependency() -> Dependency {
 }
 
 pub(crate) fn dependencies() -> Dependencies {
-    Dependencies { all: vec![dependency()] }
+    Dependencies { all: vec![dependency()], bindings: vec![binding()] }
+}
+
+fn binding() -> NameBinding {
+    NameBinding { name: "prepare".into(), job: JobId(7) }
 }
 
 pub(crate) fn resume() -> specs::job::ResumePolicy {

@@ -64,6 +64,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     JobFilesView {
         job: job.id,
         array_index: job.array_index,
+        rerun: None,
         uploads: spec.uploaded().filter(|it| state.folders.contains(&it.id)).cloned().collect(),
         result_state,
         results,

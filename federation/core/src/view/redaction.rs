@@ -56,7 +56,9 @@ impl<'a> Redaction<'a> {
         {
             return;
         }
-        for dependency in &mut Arc::make_mut(spec).after.0.all {
+        let after = &mut Arc::make_mut(spec).after.0;
+        after.bindings.clear();
+        for dependency in &mut after.all {
             self.text(&mut dependency.job);
         }
     }

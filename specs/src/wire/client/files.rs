@@ -197,6 +197,8 @@ crate::message! {
         300 => lost_checkpoint: Option<DiscardedCheckpoint>,
         /// Its imports, and then its exports.
         980 => buckets: Vec<BucketTaskView>,
+        /// The successful rerun that takes the place of this element of an array.
+        1050 => rerun: Option<JobId>,
     }
 
     pub struct JobFilesViews {
