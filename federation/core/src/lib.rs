@@ -110,7 +110,10 @@ pub use rules::credentials::check_secrets;
 pub use rules::data_sets::default_data_owner;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
 pub use rules::files::copies::select_dropped_copies;
-pub use rules::files::inputs::{check_home, inherit_residency, upload_placement};
+pub use rules::files::incomplete::needs_rerun;
+pub use rules::files::inputs::{
+    check_home, check_source_jobs, inherit_residency, upload_placement,
+};
 pub use rules::files::logs::{check_keeps_output, log_status};
 pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};

@@ -120,6 +120,8 @@ specs::message! {
         201 => continues: Option<JobId>,
         /// Absent below `ClusterVersion::COPIES`.
         300 => lost: Option<Box<LostCheckpoint>>,
+        /// The job has ended without success. Never below `ClusterVersion::DATA`.
+        1050 => has_failed: bool,
     }
 
     /// A checkpoint that was the job's newest when its last copy was lost.
@@ -163,6 +165,7 @@ impl JobFiles {
             snapshot_request: Revision(0),
             snapshot: Vec::new(),
             is_deleted: false,
+            has_failed: false,
             provisional: Vec::new(),
             last_discard: None,
             interrupted_path: None,

@@ -13,8 +13,9 @@ use specs::wire::parts::PendingFiles;
 use super::stores::{down_stores, orphaned_holder};
 use crate::leader::Leader;
 use crate::rules::files::earlier_outputs;
+use crate::rules::files::incomplete::lacks_earlier_outputs;
 use crate::rules::files::inputs::node_folders;
-use crate::rules::files::parts::{folder_of, former_host, result_state};
+use crate::rules::files::parts::{former_host, result_state};
 use crate::state::{Job, JobFiles, State, StoredPart};
 
 /// Most notes of nodes that one view repeats.
@@ -130,13 +131,14 @@ fn result_note(
 /// What the stored results lack.
 fn stored_note(state: &State, job: &Job, record: &JobFiles) -> String {
     let of_last = notes(&record.results);
-    let Some(kept) = &record.earlier else { return of_last };
+    if record.earlier.is_none() {
+        return of_last;
+    }
     let mut texts = Vec::new();
     if !of_last.is_empty() {
         texts.push(format!("in the last attempt, {of_last}"));
     }
-    let mut parts = record.earlier_parts();
-    if kept.is_incomplete || parts.any(|part| folder_of(state, job.id, record, part).is_none()) {
+    if lacks_earlier_outputs(state, job.id, record) {
         texts.push("some outputs of earlier attempts were evicted".into());
     }
     texts.join("; ")

@@ -25,6 +25,7 @@ use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::earlier_outputs::are_possible;
+use crate::rules::files::incomplete;
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, Node, State};
@@ -51,7 +52,13 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
 
 /// Returns the files that the new attempt starts with.
 pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<StartFiles>> {
-    let files = start_files(state, job)?;
+    let mut files = start_files(state, job)?;
+    if state.version >= ClusterVersion::DATA
+        && let Some(notice) = incomplete::notice(state, &job.spec.files()?)
+    {
+        let separator = if files.loss_notice.is_empty() { "" } else { "; " };
+        files.loss_notice.extend([separator, &notice]);
+    }
     let record = state.agreed.job_files.get_mut(&job.id)?;
     record.lost.iter_mut().for_each(|lost| lost.is_final = true);
     record.partial.clear();
@@ -157,7 +164,10 @@ pub(crate) fn handle_job_end(state: &mut State, id: JobId, at: Timestamp) {
     }
     let interrupted = state.jobs.get(&id).filter(|job| !has_ended_itself(job));
     let checkpoint = interrupted.and_then(|job| job.spec.files()?.checkpoint);
+    let has_failed = state.version >= ClusterVersion::DATA
+        && state.jobs.get(&id).is_some_and(|job| !job.has_succeeded());
     if let Some(record) = state.agreed.job_files.get_mut(&id) {
+        record.has_failed = has_failed;
         record.interrupted_path = checkpoint.map(|checkpoint| checkpoint.path);
     }
 }

@@ -110,6 +110,16 @@ pub(crate) fn check_admission(
     }
 }
 
+/// The part of admission that concerns the results of other jobs. It can precede the uploads.
+///
+/// # Errors
+/// `not-found` for results that will never be stored.
+pub fn check_source_jobs(state: &State, job: &Job) -> Result<(), Fault> {
+    let Some(FileSpec { job_inputs, continues, .. }) = job.spec.files() else { return Ok(()) };
+    let files = FileSpec { job_inputs, continues, ..FileSpec::default() };
+    check_admission(state, &files, &job.account())
+}
+
 /// What the job's next attempt starts with. None for a job without files.
 pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
     let record = state.job_files.get(&job.id)?;

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod copies;
 pub(crate) mod earlier_outputs;
+pub(crate) mod incomplete;
 pub(crate) mod inputs;
 pub(crate) mod logs;
 pub(crate) mod parts;
