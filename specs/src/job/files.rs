@@ -10,6 +10,7 @@ use super::buckets::{BucketInput, BucketOutput};
 use super::checkpoint_logs;
 use super::data_sets::DataMount;
 use crate::codec::{DecodeError, Reader, Value, Wire, put_delimited};
+use crate::fault::{Fault, FaultCode};
 use crate::id::{AccountId, JobId, SiteId};
 
 /// Most entries of `spec.inputs`, and of `spec.outputs`.
@@ -121,6 +122,23 @@ crate::message! {
 pub struct FileSpecError {
     pub path: &'static str,
     pub reason: String,
+}
+
+impl JobInput {
+    /// Checks the input against the files of the job that it names.
+    ///
+    /// # Errors
+    /// That job does not send the path home.
+    pub fn check_source(&self, source: Option<&FileSpec>) -> Result<(), Fault> {
+        let mut outputs = source.into_iter().flat_map(|files| &files.outputs);
+        if outputs.any(|it| is_within(&self.from, it) || is_within(it, &self.from)) {
+            return Ok(());
+        }
+        let from = shown(&self.from);
+        let message = format!("spec.inputs: `{from}` is not in the outputs of `{}`", self.job);
+        Err(Fault::new(FaultCode::InvalidArgument, message)
+            .with_hint("name the path in that job's `spec.outputs`"))
+    }
 }
 
 impl OwnRestore {

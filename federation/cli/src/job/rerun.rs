@@ -25,6 +25,10 @@ pub(crate) struct JobRerunArgs {
     /// Leave out its dependencies (`spec.after`)
     #[arg(long, conflicts_with = "after")]
     no_after: bool,
+    /// Keep the jobs that were submitted with it as its dependencies and inputs, although later
+    /// jobs have their names
+    #[arg(long, conflicts_with = "no_after")]
+    same_after: bool,
     /// Leave out its reservation (`spec.reservation`)
     #[arg(long, conflicts_with = "reservation")]
     no_reservation: bool,
@@ -58,7 +62,18 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
         spec.reservation = None;
     }
     let start = if args.resume { RerunStart::Checkpoint } else { RerunStart::Beginning };
-    let plan = rerun::plan(&mut client, &args.text, &shown, spec, start).await?;
+    let mut plan = rerun::plan(&mut client, &args.text, &shown, spec, start).await?;
+    if args.same_after {
+        for job in &mut plan.jobs {
+            job.spec.after.0.bindings.clone_from(&original.after.bindings);
+        }
+    } else if !args.no_after {
+        for name in rerun::moved_names(&mut client, original).await? {
+            note(&format!(
+                "note: `{name}` now refers to a later job; to keep the earlier one, use --same-after"
+            ));
+        }
+    }
     client.close().await;
     if let Some(text) = &plan.note {
         note(&format!("note: {text}"));

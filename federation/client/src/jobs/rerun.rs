@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use specs::fault::FaultCode;
-use specs::id::{JobId, JobName, NAME_LEN_MAX};
+use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::job::batch_script::StartConditions;
 use specs::job::container::ARRAY_INDEX_VARIABLE;
+use specs::job::dependency::rerun_name;
 use specs::job::output_files::placeholders;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
@@ -51,6 +52,8 @@ pub async fn plan(
         let is_singleton = script.start.is_singleton;
         script.start.0 = StartConditions { is_singleton, ..StartConditions::default() };
     }
+    spec.repeats = shown.spec.repeats.filter(|_| spec.array == 1);
+    spec.after.0.bindings.clear();
     let originals = &shown.views.jobs;
     if start == RerunStart::Checkpoint {
         client.require_version(ClusterVersion::REPAIRS, "`job rerun --resume`").await?;
@@ -74,6 +77,16 @@ pub async fn plan(
         jobs.push(RepeatedJob { name: job::name(original), spec });
     }
     Ok(RerunPlan { jobs, note })
+}
+
+/// The names in the spec of a job that have referred to jobs of its submission, and no longer do.
+pub async fn moved_names(client: &mut Client, original: &JobSpec) -> ClientResult<Vec<String>> {
+    let bindings = &original.after.bindings;
+    let names: Vec<String> = bindings.iter().map(|binding| binding.name.clone()).collect();
+    let current = super::lookup::read(client, &names).await?;
+    let pairs = bindings.iter().zip(current);
+    let moved = pairs.filter(|(binding, now)| now.jobs.iter().all(|job| job.id != binding.job));
+    Ok(moved.map(|(binding, _)| binding.name.clone()).collect())
 }
 
 fn check_ended(jobs: &[JobView]) -> ClientResult<()> {
@@ -190,11 +203,13 @@ fn continuing(mut spec: JobSpec, jobs: &[JobView], sources: &BTreeMap<JobId, Job
 /// A single job that repeats one element of an array.
 fn element(array: &JobSpec, job: &JobView) -> ClientResult<JobSpec> {
     let name = job::name(job);
-    let mut spec = JobSpec { array: 1, array_running_max: 0, ..array.clone() };
+    let mut spec =
+        JobSpec { array: 1, array_running_max: 0, repeats: Some(job.id), ..array.clone() };
     // Under the array's name, this job would stand for the whole array in `--after` and `job
     // state`.
     if array.name() == job.spec.name() {
-        spec.set_name(&element_name(array.name(), job.array_index)?);
+        let own = rerun_name(array.name(), job.array_index);
+        spec.set_name(&own.ok_or_else(|| ClientError::internal("the rerun has no valid name"))?);
     }
     // A batch script keeps its index, and its files are named by its new numbers.
     if let Some(script) = &mut spec.script {
@@ -232,12 +247,6 @@ fn element(array: &JobSpec, job: &JobView) -> ClientResult<JobSpec> {
     Ok(spec)
 }
 
-fn element_name(array: &str, index: u32) -> ClientResult<JobName> {
-    let suffix = format!("-{index}");
-    let kept: String = array.chars().take(NAME_LEN_MAX - suffix.len()).collect();
-    JobName::new(&format!("{kept}{suffix}")).map_err(|error| ClientError::usage(error.to_string()))
-}
-
 /// The element's own output file. A file that all elements share gets the index as a suffix, since
 /// a single job would replace it.
 fn element_pattern(pattern: &str, array: &str, index: u32) -> String {
@@ -262,14 +271,5 @@ mod tests {
         ] {
             assert_eq!(element_pattern(pattern, "sweep", 3), expected);
         }
-    }
-
-    #[test]
-    fn a_repeated_element_has_a_name_of_its_own() {
-        assert_eq!(element_name("sweep", 3).unwrap().as_str(), "sweep-3");
-        assert_eq!(
-            element_name(&"a".repeat(NAME_LEN_MAX), 42).unwrap().as_str().len(),
-            NAME_LEN_MAX
-        );
     }
 }

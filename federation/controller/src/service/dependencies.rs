@@ -3,10 +3,11 @@
 use federation_core::{ResolvedDependency, State};
 use specs::fault::{Fault, FaultCode};
 use specs::job::JobSpec;
-use specs::job::dependency::Dependency;
+use specs::job::dependency::Condition;
 
 use crate::request::ClientRequest;
 use crate::service::lookup;
+use crate::service::reruns::ElementReruns;
 use crate::shared::Shared;
 
 /// Most jobs that one job waits for, elements of arrays included. Their ids are one entry of the
@@ -23,8 +24,11 @@ pub(crate) async fn resolve(
     let mut all = Vec::new();
     let mut awaited = 0;
     for dependency in &spec.after.all {
-        let resolved = resolve_one(shared, request, state, dependency).await.map_err(|fault| {
-            Fault { message: format!("spec.after: {}", fault.message), ..fault }
+        let text = spec.after.bound(&dependency.job);
+        let resolved = resolve_one(shared, request, state, &text, dependency.condition);
+        let resolved = resolved.await.map_err(|fault| Fault {
+            message: format!("spec.after: {}", fault.message),
+            ..fault
         })?;
         awaited += resolved.jobs.len();
         if awaited > AWAITED_MAX {
@@ -42,8 +46,16 @@ async fn resolve_one(
     shared: &Shared,
     request: &ClientRequest,
     state: &State,
-    dependency: &Dependency,
+    text: &str,
+    condition: Condition,
 ) -> Result<ResolvedDependency, Fault> {
-    let found = lookup::find(shared, request, state, &dependency.job).await?;
-    Ok(ResolvedDependency::of(dependency.condition, found.iter().map(|it| it.job.as_ref())))
+    let found = lookup::find(shared, request, state, text).await?;
+    let reruns = match condition {
+        Condition::Failed => ElementReruns::default(),
+        Condition::Ok | Condition::Any => {
+            Box::pin(ElementReruns::find(shared, request, state, text, &found)).await?
+        }
+    };
+    let jobs = found.iter().map(|it| reruns.of(it.job.id).unwrap_or(&it.job));
+    Ok(ResolvedDependency::of(condition, jobs))
 }

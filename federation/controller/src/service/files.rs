@@ -9,7 +9,7 @@ use federation_core::{
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
 use specs::job::JobSpec;
-use specs::job::files::{FileSpec, JobInput, SOURCE_JOBS_MAX, SourceJob, is_within, shown};
+use specs::job::files::{FileSpec, JobInput, SOURCE_JOBS_MAX, SourceJob};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -17,6 +17,7 @@ use specs::wire::client::{
 };
 
 use super::lookup::{self, FoundJob};
+use super::reruns::ElementReruns;
 use super::stores::check_store_started;
 use crate::access::audited;
 use crate::access::authenticate::check_unchanged;
@@ -54,10 +55,12 @@ pub(super) async fn resolve_inputs(
     }
     let resolved = Arc::make_mut(&mut spec);
     for input in &mut files.job_inputs {
-        let found = lookup::find(shared, request, state, &input.job).await;
+        let text = resolved.after.bound(&input.job);
+        let found = lookup::find(shared, request, state, &text).await;
         let found =
             found.map_err(|it| Fault { message: format!("spec.inputs: {}", it.message), ..it })?;
-        add_sources(state, input, &found, resolved)?;
+        let reruns = ElementReruns::find(shared, request, state, &text, &found).await?;
+        add_sources(state, input, &found, &reruns, resolved)?;
     }
     for source in &files.continues {
         for found in lookup::find(shared, request, state, &source.to_string()).await? {
@@ -125,18 +128,31 @@ fn add_sources(
     state: &State,
     input: &mut JobInput,
     found: &[FoundJob<'_>],
+    reruns: &ElementReruns<'_>,
     spec: &mut JobSpec,
 ) -> Result<(), Fault> {
-    let Some(source) = found.first().map(|first| first.job.spec()) else { return Ok(()) };
-    let name = &input.job;
-    let outputs = source.files.as_ref().map_or(&[][..], |files| &files.outputs);
-    if !outputs.iter().any(|it| is_within(&input.from, it) || is_within(it, &input.from)) {
-        let message =
-            format!("spec.inputs: `{}` is not in the outputs of `{name}`", shown(&input.from));
-        return Err(Fault::new(FaultCode::InvalidArgument, message)
-            .with_hint("name the path in that job's `spec.outputs`"));
+    // The elements of an array have one spec.
+    for source in found.iter().take(1).map(|first| first.job.as_ref()).chain(reruns.jobs()) {
+        check_source(state, input, &source.spec(), spec)?;
     }
-    if !inherit_residency(state, &source, spec) {
+    let sources = found.iter().map(|it| SourceJob {
+        job: reruns.of(it.job.id).unwrap_or(&it.job).id,
+        array_index: (found.len() > 1).then_some(it.job.array_index),
+    });
+    input.sources = sources.collect();
+    Ok(())
+}
+
+/// Checks that `source` has the input among its outputs, and adds its restrictions to the job's.
+fn check_source(
+    state: &State,
+    input: &JobInput,
+    source: &JobSpec,
+    spec: &mut JobSpec,
+) -> Result<(), Fault> {
+    input.check_source(source.files.as_deref())?;
+    let name = &input.job;
+    if !inherit_residency(state, source, spec) {
         let message = format!(
             "spec.inputs: data residency forbids the results of `{name}` at every site where \
                  this job may run"
@@ -145,11 +161,6 @@ fn add_sources(
             "a job inherits `dataResidency` and the data sets of the jobs that it reads",
         ));
     }
-    let sources = found.iter().map(|it| SourceJob {
-        job: it.job.id,
-        array_index: (found.len() > 1).then_some(it.job.array_index),
-    });
-    input.sources = sources.collect();
     Ok(())
 }
 
@@ -190,9 +201,13 @@ pub(crate) async fn list(
     loop {
         applied.borrow_and_update();
         let found = lookup::find(shared, request, &state, &query.text).await?;
-        let page = page_of(shared, &state, &found, query.first_index)?;
+        let mut page = page_of(shared, &state, &found, query.first_index)?;
         let waits = page.jobs.first().is_some_and(JobFilesView::is_in_transit);
         if !waits || shared.env.clock.now() >= until {
+            let reruns = ElementReruns::find(shared, request, &state, &query.text, &found).await?;
+            for view in &mut page.jobs {
+                view.rerun = reruns.of(view.job).filter(|it| it.has_succeeded()).map(|it| it.id);
+            }
             check_unchanged(shared, request)?;
             return Ok(page);
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Redaction, State, check_cpu_quota, check_named_reservation, check_secrets, if_submitted,
-    queue_why, secrets_remark, why, with_account_secrets, with_priority,
+    Redaction, State, check_cpu_quota, check_named_reservation, check_secrets, check_source_jobs,
+    if_submitted, queue_why, secrets_remark, why, with_account_secrets, with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -42,7 +42,9 @@ pub(crate) async fn check(
     };
     let id = RequestId::new(&format!("check-{:016x}", shared.env.random_u64()));
     let id = id.map_err(|it| Fault::new(FaultCode::Internal, it.to_string()))?;
-    let refusal = submit::check(shared, &state, &id, &spec).err();
+    let resolved = submit::with_inputs(shared, request, &state, &id, spec.clone()).await;
+    let spec = resolved.clone().unwrap_or(spec);
+    let refusal = submit::check(shared, &state, &id, &spec).err().or(resolved.err());
     if let Some(invalid) = refusal.clone().filter(|it| it.code == FaultCode::InvalidArgument) {
         return Ok(refused(&state, invalid));
     }
@@ -60,6 +62,7 @@ pub(crate) async fn check(
     let refusal = refusal.or(unknown_account).or(unknown_dependency).or(wrong_reservation);
     let refusal = refusal.or(check_cpu_quota(&state, &spec, &job.submitter).err());
     let refusal = refusal.or(check_secrets(&state, &job.spec, &job.submitter).err());
+    let refusal = refusal.or(check_source_jobs(&state, &job).err());
     let remark = secrets_remark(&state, &job.submitter, &spec);
     Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark })
 }

@@ -61,6 +61,7 @@ mod quota;
 mod recovered;
 mod renew;
 mod request_tokens;
+mod reruns;
 mod reserve;
 mod restart;
 mod script_change;

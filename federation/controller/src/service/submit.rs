@@ -268,13 +268,7 @@ async fn prepare(
     // A repeated request keeps the Secrets of its jobs, and a successor those of its parent.
     let is_settled = state.requests.contains(&id) || request.principal()?.attempt.is_some();
     let spec = if is_settled { spec } else { with_account_secrets(state, &submitter, spec)? };
-    // A successor has its parent's inputs, whose names may mean other jobs by now.
-    let spec = if spec.files.is_some() && request.principal()?.attempt.is_none() {
-        // Boxed, so that other submissions do not pay for its size.
-        Box::pin(super::files::resolve_inputs(shared, request, state, &id, spec)).await?
-    } else {
-        spec
-    };
+    let spec = with_inputs(shared, request, state, &id, spec).await?;
     check(shared, state, &id, &spec)?;
     if !state.requests.contains(&id) {
         check_cpu_quota(state, &spec, &submitter)?;
@@ -282,6 +276,22 @@ async fn prepare(
     let jobs = (0..spec.array).map(|_| stamp(shared, at)).collect();
     let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };
     command_of(shared, request, state, &spec, admit).await
+}
+
+/// Resolves the inputs of a job with files.
+pub(super) async fn with_inputs(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+    id: &RequestId,
+    spec: Arc<JobSpec>,
+) -> Result<Arc<JobSpec>, Fault> {
+    // A successor has its parent's inputs, whose names may mean other jobs by now.
+    if spec.files.is_none() || request.principal()?.attempt.is_some() {
+        return Ok(spec);
+    }
+    // Boxed, so that other submissions do not pay for its size.
+    Box::pin(super::files::resolve_inputs(shared, request, state, id, spec)).await
 }
 
 /// Resolves what a batch script leaves to the site.

@@ -24,6 +24,7 @@ pub fn inherit_from_parent(state: &State, job: &Job, spec: &mut JobSpec) -> Resu
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
     let parent = job.whole_spec();
+    spec.repeats = None;
     spec.account.clone_from(&parent.account);
     spec.labels.extend(parent.labels.clone());
     spec.pod.clone_from(&parent.pod);

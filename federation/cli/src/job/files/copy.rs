@@ -1,17 +1,19 @@
 //! `federation job cp`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use federation_client::display;
 use federation_client::documents::job_file::EnvValues;
-use federation_client::jobs::files::FEATURE;
 use federation_client::jobs::files::copy::{Copier, CopyRequest};
+use federation_client::jobs::files::{self, FEATURE};
 use federation_client::jobs::show::{Extent, read};
+use federation_client::{Client, display};
 use specs::fault::FaultCode;
-use specs::id::NodeId;
+use specs::id::{JobId, NodeId};
 use specs::job::files::normalize;
 use specs::version::ClusterVersion;
+use specs::wire::client::JobView;
 
 use crate::app::{App, unless_interrupted};
 use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
@@ -70,6 +72,7 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
     let copier = Copier::new(request, text, &files)?;
     let jobs = &shown_jobs.views.jobs;
     copier.request_snapshots(&mut client, text, jobs).await?;
+    let reruns = reruns(&mut client, text, shown_jobs.spec.array).await?;
     let mut exit_code = None;
     for job in jobs {
         let mut destination = args.destination.clone();
@@ -77,6 +80,7 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
             // The final slash makes it a folder, also for a file.
             destination.push(format!("{}/", job.array_index));
         }
+        let job = reruns.get(&job.id).unwrap_or(job);
         if let Err(failure) =
             copier.copy(&mut client, job, &destination).await.map_err(Failure::from)
         {
@@ -90,4 +94,19 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
     }
     client.close().await;
     exit_code.map_or(Ok(()), |code| Err(Failure::Exit(code)))
+}
+
+/// The successful reruns of an array's failed elements, by element.
+async fn reruns(client: &mut Client, text: &str, length: u32) -> Outcome<BTreeMap<JobId, JobView>> {
+    let mut reruns = BTreeMap::new();
+    if length == 1 {
+        return Ok(reruns);
+    }
+    for view in files::read(client, text).await?.jobs {
+        let Some(id) = view.rerun else { continue };
+        note(&format!("note: element {} is copied from its rerun {id}", view.array_index));
+        let shown = read(client, &id.to_string(), EnvValues::Hidden, Extent::All).await?;
+        reruns.extend(shown.views.jobs.into_iter().map(|rerun| (view.job, rerun)));
+    }
+    Ok(reruns)
 }
