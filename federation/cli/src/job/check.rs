@@ -11,6 +11,7 @@ use specs::wire::listing::JobChecked;
 use specs::wire::method::Method;
 
 use super::args::{CheckFormat, JobCheckArgs};
+use super::dependencies;
 use super::describe::{gang, spec_rows};
 use super::input::{self, Input};
 use crate::access::refusal::name_method;
@@ -33,7 +34,7 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
     }
     // A file can be checked without a site.
     let mut client = if valid.is_empty() { None } else { client(app) };
-    for (nth, input) in valid.iter().enumerate() {
+    for (nth, (input, detached)) in valid.iter().zip(dependencies::detach(&valid)).enumerate() {
         let Input { spec, remark, .. } = input;
         if nth > 0 {
             output::line(separator(args.format), "")?;
@@ -52,8 +53,16 @@ pub(crate) async fn run(app: &App, args: JobCheckArgs) -> Outcome<()> {
             exit_code = failure.exit_code();
             output::failure(&failure, app.terminal());
         }
+        let detached = match detached.map_err(Failure::from) {
+            Ok(detached) => detached,
+            Err(failure) => {
+                exit_code = failure.exit_code();
+                output::failure(&failure, app.terminal());
+                continue;
+            }
+        };
         let Some(site_client) = &mut client else { continue };
-        match check(site_client, spec).await {
+        match check(site_client, &detached).await {
             Ok(checked) => {
                 exit_code = print_response(app, args.format, &checked)?.unwrap_or(exit_code)
             }

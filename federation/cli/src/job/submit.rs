@@ -10,8 +10,8 @@ use federation_client::documents::to_json;
 use federation_client::jobs::files::upload::PendingUploads;
 use federation_client::jobs::submit::new_request_id;
 use federation_client::jobs::wait::all_complete;
-use federation_client::{Client, ClientResult, jobs};
-use serde_json::json;
+use federation_client::{Client, ClientError, ClientResult, jobs};
+use serde_json::{Value, json};
 use specs::fault::FaultCode;
 use specs::id::{JobId, RequestId};
 use specs::unit::{Instant, Timestamp};
@@ -77,13 +77,15 @@ pub(crate) async fn submit(
     mut inputs: Vec<Input>,
 ) -> Outcome<()> {
     check(args, &inputs)?;
-    dependencies::check_order(&inputs)?;
     let output = app.output(args.format);
     let uploads = PendingUploads::scan(inputs.iter().map(|input| &input.spec), &Console)?;
     if !args.yes {
         uploads.check_size(&Console)?;
     }
     let mut client = app.client()?;
+    if inputs.len() > 1 {
+        Box::pin(check_at_site(&mut client, &inputs, output)).await?;
+    }
     let specs = inputs.iter_mut().map(|input| &mut input.spec).collect();
     jobs::submit::prepare(&mut client, specs, uploads, app.timeout()).await?;
     if let Some(input) = inputs.pop_if(|input| input.spec.launch.is_interactive) {
@@ -137,6 +139,32 @@ fn check(args: &SubmitArgs, inputs: &[Input]) -> Outcome<()> {
             Err(Failure::usage(what).with_hint(hint))
         }
     }
+}
+
+/// Fails if the site would refuse any of the files, and reports each of those.
+async fn check_at_site(client: &mut Client, inputs: &[Input], output: Output) -> Outcome<()> {
+    let refusals = jobs::submit::refusals(client, dependencies::detach(inputs)).await?;
+    let Some(first) = refusals.iter().flatten().next().cloned() else { return Ok(()) };
+    let withheld = ClientError::new(FaultCode::Conflict, "another file was refused");
+    let mut items = Vec::new();
+    for (input, refusal) in inputs.iter().zip(&refusals) {
+        let file = input.file.to_string_lossy();
+        if let Some(refusal) = refusal {
+            note(&format!("{file} was not submitted: {}", refusal.message()));
+        }
+        let failure = refusal.as_ref().unwrap_or(&withheld);
+        items.push(failed_item(&file, &new_request_id(client)?, failure));
+    }
+    note(&format!("none of the {} jobs was submitted", inputs.len()));
+    if let Format::Json = output.format() {
+        output.document("JobsSubmitted", json!({ "items": items }))?;
+    }
+    Err(first.into())
+}
+
+fn failed_item(file: &str, request: &RequestId, failure: &ClientError) -> Value {
+    let error = json!({ "code": failure.code().to_string(), "message": failure.message() });
+    json!({ "file": file, "request": request.as_str(), "error": error })
 }
 
 fn for_one_job(flag: &str, count: usize) -> Failure {
@@ -245,10 +273,7 @@ fn print_all(
             }
             Err(failure) => {
                 note(&format!("{file} was not submitted: {}", failure.message()));
-                let code = failure.code().to_string();
-                let error = json!({ "code": code, "message": failure.message() });
-                let request = request.as_str();
-                items.push(json!({ "file": file, "request": request, "error": error }));
+                items.push(failed_item(&file, request, failure));
             }
         }
     }

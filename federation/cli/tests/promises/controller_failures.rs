@@ -184,7 +184,7 @@ fn a_batch_is_admitted_exactly_once_across_a_failover() {
 }
 
 #[test]
-fn one_unreadable_file_prevents_the_whole_batch() {
+fn one_unreadable_or_refused_file_prevents_the_whole_batch() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
     let good = world.job_file(Work::new("good", 1, 1));
@@ -194,9 +194,9 @@ fn one_unreadable_file_prevents_the_whole_batch() {
     site.run(&["job", "run", &good, &good, "--name", "x"]).refused(2, "invalid-argument");
     assert!(site.list(&["job", "ls", "--all"]).is_empty());
     let result = site.run(&["job", "run", &good, &large, "-o", "name"]);
-    assert_eq!((result.code, result.out.lines().count()), (6, 1), "{result:?}");
+    assert_eq!((result.code, result.out.lines().count()), (6, 0), "{result:?}");
     assert!(result.err.contains(&format!("{large} was not submitted: ")), "{result:?}");
-    site.assert_first_attempt_succeeded(result.out.trim());
+    assert!(site.list(&["job", "ls", "--all"]).is_empty());
 }
 
 /// Part of the log line of a controller whose identity another process holds.

@@ -1,10 +1,12 @@
 //! Checks and submits jobs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use specs::fault::FaultCode;
-use specs::id::RequestId;
+use specs::id::{JobId, RequestId};
 use specs::job::JobSpec;
+use specs::job::dependency::{NameBinding, name_of};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobSubmit, JobSubmitted};
@@ -87,6 +89,47 @@ pub async fn check(client: &mut Client, spec: &JobSpec) -> ClientResult<JobCheck
     Ok(checked)
 }
 
+/// Asks the site about each job that has no error yet. Returns why each would be refused.
+pub async fn refusals(
+    client: &mut Client,
+    specs: Vec<ClientResult<JobSpec>>,
+) -> ClientResult<Vec<Option<ClientError>>> {
+    let mut refusals = Vec::new();
+    let mut accepted: Option<JobSpec> = None;
+    for spec in specs {
+        let Ok(spec) = spec else {
+            refusals.push(spec.err());
+            continue;
+        };
+        if accepted.as_ref().is_some_and(|accepted| is_variant(&spec, accepted)) {
+            refusals.push(None);
+            continue;
+        }
+        let refusal = match check(client, &spec).await {
+            Err(failure) if failure.code() == FaultCode::VersionMismatch => None,
+            // A submission waits while the site is busy.
+            checked => checked?.refusal.filter(|fault| fault.code != FaultCode::Busy),
+        };
+        accepted = refusal.is_none().then_some(spec);
+        refusals.push(refusal.map(ClientError::from));
+    }
+    Ok(refusals)
+}
+
+/// True if two jobs differ only as those of a sweep do, so that one check covers both.
+fn is_variant(spec: &JobSpec, other: &JobSpec) -> bool {
+    let same = JobSpec {
+        legacy_name: other.legacy_name.clone(),
+        full_name: other.full_name.clone(),
+        command: other.command.clone(),
+        env: other.env.clone(),
+        labels: other.labels.clone(),
+        repeats: other.repeats,
+        ..spec.clone()
+    };
+    same == *other && spec.command.is_empty() == other.command.is_empty()
+}
+
 /// A unique request id. It begins with the time, so that recent requests are adjacent in the site's
 /// deduplication table.
 pub fn new_request_id(client: &Client) -> ClientResult<RequestId> {
@@ -114,6 +157,7 @@ async fn submit_in_order(
     requests: &[JobSubmit],
 ) -> Vec<ClientResult<JobSubmitted>> {
     let mut outcomes: Vec<ClientResult<JobSubmitted>> = Vec::new();
+    let mut submitted: BTreeMap<&str, JobId> = BTreeMap::new();
     for request in requests {
         if outcomes.last().is_some_and(Result::is_err) {
             outcomes.push(Err(ClientError::new(
@@ -122,7 +166,22 @@ async fn submit_in_order(
             )));
             continue;
         }
-        outcomes.push(client.call(rpc::JobSubmit, request).await);
+        let mut bound = request.clone();
+        bind_names(Arc::make_mut(&mut bound.spec), &submitted);
+        let outcome = client.call(rpc::JobSubmit, &bound).await;
+        let first = outcome.as_ref().ok().and_then(|done| done.jobs.first());
+        submitted.extend(first.map(|job| (request.spec.name(), *job)));
+        outcomes.push(outcome);
     }
     outcomes
+}
+
+/// Each job whose results it reads is also among the dependencies.
+fn bind_names(spec: &mut JobSpec, submitted: &BTreeMap<&str, JobId>) {
+    let after = &mut spec.after.0;
+    let names: BTreeSet<&str> = after.all.iter().map(|it| name_of(&it.job)).collect();
+    for name in names {
+        let binding = submitted.get(name).map(|job| NameBinding { name: name.into(), job: *job });
+        after.bindings.extend(binding);
+    }
 }
