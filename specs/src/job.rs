@@ -813,6 +813,12 @@ impl JobSpec {
                 return Err(JobSpecError { path, reason });
             }
         }
+        // The residency rules follow the entry.
+        let mut mounts = self.files.iter().flat_map(|files| &files.data);
+        if let Some(mount) = mounts.find(|it| self.data.iter().all(|need| need.name != it.name)) {
+            let reason = alloc::format!("`{}` is mounted without an entry", mount.name);
+            return Err(JobSpecError { path, reason });
+        }
         Ok(())
     }
 

@@ -6,6 +6,9 @@ use alloc::vec::Vec;
 use super::files::Folder;
 use crate::id::DataName;
 
+/// Most folders of one version.
+pub const VERSION_FOLDERS_MAX: usize = 64;
+
 crate::message! {
     /// The content of a data set after one push.
     pub struct DataVersion {
@@ -22,5 +25,24 @@ crate::message! {
         2 => to: String,
         /// The home resolves it once, at admission.
         3 => version: Option<DataVersion>,
+    }
+}
+
+impl DataVersion {
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.bytes))
+    }
+
+    #[must_use]
+    pub fn files(&self) -> u64 {
+        self.folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.files))
+    }
+}
+
+impl DataMount {
+    /// Empty until the version is resolved.
+    pub fn folders(&self) -> impl Iterator<Item = &Folder> {
+        self.version.iter().flat_map(|version| &version.folders)
     }
 }

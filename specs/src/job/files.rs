@@ -191,6 +191,7 @@ impl FileSpec {
     pub fn check(&self) -> Result<(), FileSpecError> {
         self.check_inputs().map_err(|reason| FileSpecError { path: "spec.inputs", reason })?;
         self.check_outputs().map_err(|reason| FileSpecError { path: "spec.outputs", reason })?;
+        self.check_mounts().map_err(|reason| FileSpecError { path: "spec.data", reason })?;
         let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
         if !(1..=KEEP_MAX).contains(&checkpoint.keep) {
             let reason = format!("{} is not between 1 and {KEEP_MAX}", checkpoint.keep);
@@ -247,6 +248,36 @@ impl FileSpec {
             }
         }
         Ok(())
+    }
+
+    fn check_mounts(&self) -> Result<(), String> {
+        for (position, DataMount { name, to, .. }) in self.data.iter().enumerate() {
+            check_normal(to)?;
+            if to.is_empty() {
+                return Err(format!("{name} needs a folder of its own, such as `data`"));
+            }
+            for other in &self.data[..position] {
+                if other.name == *name {
+                    return Err(format!("`{name}` is named twice"));
+                }
+                if is_within(to, &other.to) || is_within(&other.to, to) {
+                    return Err(format!("`{}` and `{to}` overlap", other.to));
+                }
+            }
+            if let Some(path) = self.written_paths().find(|path| is_within(path, to)) {
+                return Err(format!(
+                    "{name} is read-only at `{to}`, so `{path}` cannot be an input, an output or \
+                     the checkpoint"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn written_paths(&self) -> impl Iterator<Item = &String> {
+        let uploads = self.uploads.iter().map(|upload| &upload.to);
+        let inputs = uploads.chain(self.job_inputs.iter().map(|input| &input.to));
+        inputs.chain(&self.outputs).chain(self.checkpoint.iter().map(|it| &it.path))
     }
 
     fn check_outputs(&self) -> Result<(), String> {

@@ -9,8 +9,10 @@ use super::error::{JobFileError, Path};
 use super::outputs::{RawExport, RawOutput, RawOutputs};
 use super::raw::{OneOrMany, RawCheckpoint, RawInput, RawSpec};
 use super::urls::{CHECKPOINT_HINT, OUTPUT_HINT, PATH_HINT, bucket_url, refuse_url};
+use super::value::named;
 use crate::job::JobSpec;
 use crate::job::buckets::{BucketInput, BucketOutput, is_url};
+use crate::job::data_sets::DataMount;
 use crate::job::dependency::{Condition, Dependency};
 use crate::job::files::{
     CheckpointSpec, FileSpec, JobInput, KEEP_DEFAULT, OwnRestore, Upload, normalize,
@@ -24,6 +26,12 @@ pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError
     }
     for (index, output) in raw.outputs.iter().flat_map(RawOutputs::entries).enumerate() {
         add_output(&mut files, output, Path::of("spec.outputs").index(index))?;
+    }
+    for (index, data) in raw.data.iter().enumerate() {
+        let Some(to) = &data.to else { continue };
+        let path = Path::of("spec.data").index(index);
+        let name = named(&path.clone().key("name"), &data.name)?;
+        files.data.push(DataMount { name, to: mount_path(to, path.key("to"))?, version: None });
     }
     files.checkpoint = raw.checkpoint.as_ref().map(checkpoint).transpose()?;
     Ok((files != FileSpec::default()).then(|| Box::new(files)))
@@ -108,6 +116,11 @@ fn patterns(list: Option<&OneOrMany>, field: &str) -> Result<Vec<String>, JobFil
         patterns.push(normalize(pattern).map_err(|reason| JobFileError::new(path, reason))?);
     }
     Ok(patterns)
+}
+
+fn mount_path(text: &str, path: Path) -> Result<String, JobFileError> {
+    let hint = "name a folder relative to the job's work folder, such as `data`";
+    literal_path(text, path).map_err(|error| error.with_hint(hint))
 }
 
 /// A pattern would match nothing, and the job's results would be lost after it has run.

@@ -202,6 +202,9 @@ pub struct RawHealth {
 pub struct RawData {
     /// As the sites that hold it call it: `acme/corpus-2026`.
     pub name: String,
+    /// The path in the work folder at which the job sees a data set from `federation data push`,
+    /// read-only. If absent, the job gets no files, and only the residency rules apply.
+    pub to: Option<String>,
     /// How large it is, such as `800Gi` or `2Ti`; as its home says if absent.
     #[serde(default, deserialize_with = "number_or_text")]
     #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default, regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$")))]
