@@ -67,6 +67,15 @@ def test_an_upload_has_the_files_that_the_command_line_sends(
     assert list(job.logs(follow=True)) == expected.splitlines()
 
 
+def test_an_upload_leaves_out_a_virtual_environment(
+    client: spillway.Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    write(tmp_path, {"env/pyvenv.cfg": "", "venv/code.py": ""})
+    Path("env/python").symlink_to("/usr/bin/python3")
+    assert list(client.submit(shell_job("ls"), upload=".").logs(follow=True)) == ["venv"]
+    assert "env is a virtual environment" in caplog.text
+
+
 def test_inputs_of_a_job_file_are_paths_in_the_upload(client: spillway.Client, tmp_path: Path) -> None:
     write(tmp_path, {"src/a": "text\n"})
     job = shell_job("cat code/a src/a", inputs=[{"from": "src", "to": "code"}])
