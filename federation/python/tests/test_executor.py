@@ -146,3 +146,4 @@ def test_a_job_that_is_archived_during_an_outage_resolves_its_future(gate: Path,
                 site.wait_until("it is archived", lambda: not site.items("job", "ls", "--all"))
                 proxy.set_down(False)
                 assert future.result() == "gate"
+            assert client.job(future.job.id).result() == "gate"

@@ -15,6 +15,7 @@ OUTPUTS = [
     "training\n0\n",
     "finished 0\nfinished 1\nfinished 2\n3\n",
     "0.1\n",
+    "[1024, 9]\n",
     "ValueError(\"invalid literal for int() with base 10: 'ten'\")\nfinished 3\n",
 ]
 

@@ -2,7 +2,6 @@
 
 import io
 import json
-import marshal
 import py_compile
 import sys
 import tempfile
@@ -10,15 +9,18 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from types import CodeType
 from typing import Any
 
 import cloudpickle
+
+from ._pickling import NamePickler, dump_function
 
 # The folder of the runner and its files, in the job's work folder.
 FOLDER = "_spillway"
 RUNNER = f"{FOLDER}/runner.py"
 RESULT = f"{FOLDER}/result"
+# Every call's job has this label.
+EXECUTOR_LABEL = "spillway.executor"
 
 ARRAY_CALLS_MAX = 10_000
 # Every element of an array downloads the arguments of all. So they are limited, and large ones get their own job.
@@ -58,6 +60,7 @@ class Batch:
         compiled.write_bytes(_cloudpickle_bytecode())
         return {
             RUNNER: Path(__file__).with_name("_runner.py").resolve(),
+            f"{FOLDER}/_spillway_pickling.py": Path(__file__).with_name("_pickling.py").resolve(),
             f"{FOLDER}/calls.json": index,
             f"{FOLDER}/function": self.function_file,
             f"{FOLDER}/arguments": self.arguments_file,
@@ -69,12 +72,11 @@ class Batch:
 def pickle_calls(folder: Path, function: Callable[..., object], calls: Iterable[Arguments]) -> list[Batch]:
     """Writes the pickles into `folder`."""
     function_file = folder / "function"
-    with function_file.open("wb") as file:
-        _Pickler(file).dump(function)
+    definitions: dict[str, object] = {}
     batches = []
     shared = None
     for position, arguments in enumerate(calls):
-        pickled = _dumps(arguments)
+        pickled = _dumps(arguments, definitions)
         is_small = len(pickled) <= SHARED_CALL_BYTES_MAX
         if is_small and shared is not None and shared.fits(pickled):
             shared.add(position, pickled)
@@ -84,20 +86,14 @@ def pickle_calls(folder: Path, function: Callable[..., object], calls: Iterable[
         batches.append(batch)
         if is_small:
             shared = batch
+    with function_file.open("wb") as file:
+        dump_function(file, function, definitions)
     return batches
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def reducer_override(self, value: object) -> object:
-        # Cloudpickle would drop the file's name, which tracebacks need.
-        if isinstance(value, CodeType):
-            return marshal.loads, (marshal.dumps(value),)
-        return super().reducer_override(value)
-
-
-def _dumps(value: object) -> bytes:
+def _dumps(value: object, definitions: dict[str, object]) -> bytes:
     buffer = io.BytesIO()
-    _Pickler(buffer).dump(value)
+    NamePickler(buffer, definitions).dump(value)
     return buffer.getvalue()
 
 

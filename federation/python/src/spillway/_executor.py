@@ -13,17 +13,17 @@ from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
 from ._archive import packed, upload_entries, upload_root
-from ._calls import FOLDER, RESULT, RUNNER, Arguments, Batch, pickle_calls
+from ._calls import EXECUTOR_LABEL, FOLDER, RESULT, RUNNER, Arguments, Batch, pickle_calls
 from ._client import Client
 from ._connection import Document, StrPath
 from ._future import JobFuture
+from ._job import Job
 from ._submit import new_id, submit
 from ._tracker import Tracker
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-EXECUTOR_LABEL = "spillway.executor"
 SUBMISSION_LABEL = "spillway.submission"
 NAME_LENGTH_MAX = 63
 
@@ -35,6 +35,9 @@ class Executor(concurrent.futures.Executor):
 
     `python` is the interpreter on the node or in the `image`; it needs the minor version of this one. `name` is the
     jobs' name, by default the function's. `spec` has further fields of a job file's `spec`.
+
+    `setup` is a shell command that runs first, in the work folder; `python` may be a path that it creates. `data` has
+    data sets, each as `NAME:PATH` or as an entry of `spec.data`.
     """
 
     def __init__(
@@ -48,8 +51,10 @@ class Executor(concurrent.futures.Executor):
         progress_within: str | None = None,
         image: str | None = None,
         python: str = "python3",
+        setup: str | None = None,
         env: Mapping[str, str] | None = None,
         secrets: str | Sequence[str | Mapping[str, str]] = (),
+        data: str | Sequence[str | Mapping[str, str]] = (),
         upload: StrPath | None = None,
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
@@ -61,13 +66,15 @@ class Executor(concurrent.futures.Executor):
             "resources": {"gpus": {"count": gpus, "model": model}, "cpus": cpus, "memory": memory},
             "time": {"limit": time},
             "progress": {"within": progress_within},
-            "run": {"command": [python, RUNNER], "image": image, "env": env},
+            "run": {"command": [python, RUNNER], "image": image, "setup": setup, "env": env},
             "secrets": [secrets] if isinstance(secrets, str) else list(secrets) or None,
-            "outputs": [RESULT, *([outputs] if isinstance(outputs, str) else outputs)],
+            "data": _data_entries(data) or None,
+            "outputs": [RESULT, *([outputs] if isinstance(outputs, str | Mapping) else outputs)],
         }
         self._spec = _merged(spec or {}, fields)
         self._upload = None if upload is None else upload_root(upload)
         self._name = name
+        self._job_ids: list[str] = []
         own_label = {EXECUTOR_LABEL: new_id()}
         self._labels = {**(labels or {}), **own_label}
         self._client = client or Client()
@@ -98,6 +105,14 @@ class Executor(concurrent.futures.Executor):
         if wait:
             _join([self._tracker])
 
+    def detach(self) -> list[Job]:
+        """Shuts down without waiting or cancelling. Returns the jobs of all calls, in the order of the calls.
+
+        Futures that are not done fail; `Job.result` has their results.
+        """
+        self._tracker.detach()
+        return [Job(self._client._connection, id) for id in self._job_ids]
+
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
@@ -123,7 +138,9 @@ class Executor(concurrent.futures.Executor):
                 for future in futures.values():
                     future.cancel()
                 raise
-        return [futures[position] for position in sorted(futures)]
+        ordered = [futures[position] for position in sorted(futures)]
+        self._job_ids += [future.job.id for future in ordered]
+        return ordered
 
     def _submit_batch(self, batch: Batch, metadata: Document, files: Mapping[str, Path]) -> list[str]:
         spec = _merged(self._spec, {"array": {"count": len(batch.positions)}})
@@ -141,6 +158,19 @@ def _results(futures: list[JobFuture[T]], deadline: float | None) -> Iterator[T]
     finally:
         for future in futures:
             future.cancel()
+
+
+def _data_entries(data: str | Sequence[str | Mapping[str, str]]) -> list[Document]:
+    if isinstance(data, Mapping):
+        raise TypeError('`data` takes a list, such as ["acme/images:data"] or [{"name": "acme/images", "to": "data"}]')
+    return [_data_entry(entry) for entry in ([data] if isinstance(data, str) else data)]
+
+
+def _data_entry(entry: str | Mapping[str, str]) -> Document:
+    if not isinstance(entry, str):
+        return dict(entry)
+    name, colon, path = entry.partition(":")
+    return {"name": name, "to": path} if colon else {"name": name}
 
 
 def _merged(base: Mapping[str, Any], fields: Mapping[str, Any]) -> Document:

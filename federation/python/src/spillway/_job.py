@@ -1,14 +1,15 @@
 """Handles of jobs and arrays."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from ._connection import Connection, Document, StrPath, job_path, split_lines
+from ._connection import TRANSFER_SECONDS, Connection, Document, StrPath, job_path, split_lines
 from ._download import download
 from ._errors import JobError, SpillwayError, UnavailableError
 from ._logs import LogReader
+from ._results import Failure, check_loadable, fetch_result
 from ._retry import FOREVER, pauses
 from ._states import has_ended, outcome, results_state
 from ._submit import new_id, rerun
@@ -81,6 +82,22 @@ class Job:
             _check_results(element.document)
         return self
 
+    def result(self, timeout: float | None = None, *, trust: str | Iterable[str] = ()) -> Any:
+        """Waits for a call of an `Executor`, and returns its value or raises its exception.
+
+        Unpickling can run code, so the job of another user is refused unless `trust` names that user.
+        """
+        if len(self.elements) > 1:
+            raise SpillwayError(f"{self.id} is an array of {len(self.elements)} jobs: use `results`")
+        return next(self.results(timeout, trust=trust))
+
+    def results(self, timeout: float | None = None, *, trust: str | Iterable[str] = ()) -> Iterator[Any]:
+        """Yields the `result` of each element in order. Unlike `Executor.map`, it never cancels a job."""
+        deadline = time.monotonic() + (FOREVER if timeout is None else timeout)
+        user = self._connection.json("GET", "/whoami")["user"]
+        check_loadable(self.document, {user, *([trust] if isinstance(trust, str) else trust)})
+        return (element._result(deadline) for element in self.elements)
+
     def restart(self) -> None:
         """Stops the attempt with notice; the next starts from its checkpoint. Of an array, those that run."""
         elements = self.refresh().elements
@@ -141,6 +158,14 @@ class Job:
     def download(self, path: str = ".", dest: StrPath = ".") -> Path:
         """Copies a file, or the content of a folder, from the outputs or the checkpoint. Returns where it is."""
         return download(self._connection, self.id, path, dest)
+
+    def _result(self, deadline: float) -> object:
+        self.wait(max(0, round(deadline - time.monotonic(), 1)))
+        try:
+            return self._connection.retry(lambda: fetch_result(self._connection, self.document, TRANSFER_SECONDS))
+        except Failure as failure:
+            error = failure.error
+        raise error
 
     def _read(self, retry_seconds: float | None) -> None:
         self._document = self._connection.json("GET", job_path(self.id), retry_seconds=retry_seconds)

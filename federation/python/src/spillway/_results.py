@@ -1,13 +1,18 @@
 """Downloads and unpickles what the runner has written for a call."""
 
+import os
 import pickle
+import sys
 import tempfile
-from typing import IO
+from functools import cached_property
+from types import SimpleNamespace
+from typing import IO, Any
 
-from ._calls import RESULT
+from ._calls import EXECUTOR_LABEL, RESULT
 from ._connection import Connection, Document, job_path
 from ._errors import ApiError, JobError, RemoteError, RemoteTraceback, SpillwayError
 from ._logs import LogReader
+from ._pickling import RESULT_TRAILER, find
 from ._states import outcome
 
 STDERR_LINES = 20
@@ -24,6 +29,18 @@ class Failure(Exception):
         self.error = error
 
 
+def check_loadable(job: Document, trusted_users: set[str]) -> None:
+    name = f"{job['name']} ({job['id']})"
+    if EXECUTOR_LABEL not in job["labels"]:
+        raise SpillwayError(f"{name} is not a function call, so it has no result: use `logs` or `download`")
+    submitter = job["submitter"]
+    if submitter not in trusted_users:
+        raise SpillwayError(
+            f"{name} was submitted by {submitter}, and unpickling its result can run their code in this program:"
+            f" pass `trust={submitter!r}` to allow that"
+        )
+
+
 def fetch_result(connection: Connection, job: Document, read_seconds: float) -> object:
     """Makes one attempt for a job that has ended. Raises `Failure` if the call has no value."""
     path = f"{job_path(job['id'])}/files/{RESULT}"
@@ -37,10 +54,50 @@ def fetch_result(connection: Connection, job: Document, read_seconds: float) -> 
         return _load(file)
 
 
+class _ResultUnpickler(pickle.Unpickler):
+    """Prefers this program's definitions to the copies in the result file."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        super().__init__(file)
+        self._file = file
+
+    def find_class(self, module: str, name: str) -> Any:
+        if (module, name) == ("marshal", "loads"):
+            self._check_version()
+        if module != "__main__" or find(sys.modules[module], name) is not None:
+            return super().find_class(module, name)
+        definition = find(self._definitions, name)
+        if definition is None:
+            raise pickle.UnpicklingError(f"the job could not pickle `{name}`: define or import it in the main script")
+        return definition
+
+    @cached_property
+    def _definitions(self) -> SimpleNamespace:
+        self._check_version()
+        return SimpleNamespace(**pickle.loads(self._read_from(self._trailer[0], os.SEEK_SET)))
+
+    @cached_property
+    def _trailer(self) -> tuple[int, ...]:
+        return RESULT_TRAILER.unpack(self._read_from(-RESULT_TRAILER.size, os.SEEK_END))
+
+    def _check_version(self) -> None:
+        """Bytecode of another version can crash the interpreter."""
+        _, major, minor = self._trailer
+        if (major, minor) != sys.version_info[:2]:
+            raise pickle.UnpicklingError(f"it contains code, which only Python {major}.{minor} can load")
+
+    def _read_from(self, offset: int, whence: int) -> bytes:
+        position = self._file.tell()
+        self._file.seek(offset, whence)
+        rest = self._file.read()
+        self._file.seek(position)
+        return rest
+
+
 def _load(file: IO[bytes]) -> object:
     header = pickle.load(file)
     try:
-        value = pickle.load(file)
+        value = _ResultUnpickler(file).load()
     except Exception as error:
         if not header:
             failure = RemoteError(f"cannot unpickle the result: {type(error).__name__}: {error}")

@@ -118,6 +118,17 @@ class Tracker:
             self._is_closed = True
         self._stop_if_idle()
 
+    def detach(self) -> None:
+        """Fails the open futures, and leaves their jobs alone."""
+        self.close()
+        with self._lock:
+            ids = list(self._open)
+            # A `map` in another thread cancels its futures when the first one fails. Only active jobs are cancelled.
+            self._active -= {id for id in ids if not self._open[id].cancelled()}
+        for id in ids:
+            self._fail(id, SpillwayError(f"the executor is detached: use `client.job({id!r}).result()`"))
+        self.join()
+
     def join(self) -> None:
         """Waits until nothing is open, after `close`. A future's callback cannot wait for itself."""
         if threading.current_thread() not in [*self._watcher.threads, *self._downloaders.threads]:
