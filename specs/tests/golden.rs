@@ -32,6 +32,7 @@ mod output;
 mod page;
 mod peers;
 mod pod_objects;
+mod prefetch;
 mod reservations;
 mod script_jobs;
 mod secrets;
@@ -114,6 +115,7 @@ const SOURCES: &[&str] = &[
     "wire/output",
     "wire/parts",
     "wire/peer",
+    "wire/prefetch",
     "wire/revocation",
     "wire/script_jobs",
     "wire/secret",

@@ -21,6 +21,7 @@ use specs::wire::failure::AttemptActivity;
 use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
 use specs::wire::node::NodeFinding;
 use specs::wire::parts::PendingFiles;
+use specs::wire::prefetch::CacheReport;
 
 use crate::gpu_faults::GpuFaults;
 use crate::reboot::Rebooter;
@@ -169,6 +170,7 @@ pub struct Runner {
     awaiting_output: Vec<SiteId>,
     pending_files: Vec<PendingFiles>,
     retains_files: bool,
+    input_cache: Option<CacheReport>,
     /// The images of the attempts that the site has not allowed to start yet.
     images: BTreeMap<LeaseId, ImageStatus>,
     last_question: HeartbeatSeq,
@@ -233,6 +235,7 @@ impl Runner {
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),
             retains_files: false,
+            input_cache: None,
             images: BTreeMap::new(),
             last_question: HeartbeatSeq(0),
             asked: BTreeMap::new(),
@@ -464,6 +467,7 @@ impl Runner {
             awaiting_output: self.awaiting_output.clone(),
             pending_files: self.pending_files.clone(),
             retains_files: self.retains_files,
+            input_cache: self.input_cache.clone(),
             images: self.images.values().cloned().collect(),
             engine: None,
             has_left: false,
@@ -501,6 +505,11 @@ impl Runner {
     /// Sets whether the node has files that it may have to send again.
     pub fn set_retains_files(&mut self, retains_files: bool) {
         self.retains_files = retains_files;
+    }
+
+    /// Sets the large inputs that the node has. By default it has no cache.
+    pub fn set_input_cache(&mut self, cache: Option<CacheReport>) {
+        self.input_cache = cache;
     }
 
     /// Sets whether the node can run containers. By default it cannot.

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 pub use super::cause::Cause;
 use super::engine::{EngineOrders, EngineReport};
 use super::parts::{FileOrders, PendingFiles, StartFiles};
+use super::prefetch::CacheReport;
 use crate::codec::{Blob, OrDefault};
 use crate::gpu::{BurnInPermit, GpuInfo, GpuReport, InventorySource};
 use crate::id::{
@@ -203,6 +204,8 @@ crate::message! {
         31 => pending_files: Vec<PendingFiles>,
         /// It retains files that it may have to send again, so it needs the list of stores.
         300 => retains_files: bool,
+        /// None if the node has no input cache, and from an agent of an earlier release.
+        940 => input_cache: Option<CacheReport>,
         /// The problems that the agent's last check of its machine found.
         32 => findings: Vec<NodeFinding>,
         /// Present in the reports of an engine.
@@ -329,7 +332,7 @@ crate::message! {
         /// agent's default.
         61 => report_after: Millis,
         62 => reboot: Option<RebootOrder>,
-        /// Present while the node has a job with files, or reports pending files.
+        /// Present while the node has a job with files or a prefetch, or reports pending files.
         63 => files: Option<FileOrders>,
         /// The time over which the site's agents spread their reconnections and their retries.
         /// Zero at a small site, and from earlier releases.
@@ -441,6 +444,7 @@ impl NodeReport {
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),
             retains_files: false,
+            input_cache: None,
             engine: None,
             has_left: false,
             is_delivery: false,

@@ -17,6 +17,7 @@ pub mod output;
 pub mod parts;
 pub mod peer;
 pub mod permission;
+pub mod prefetch;
 pub mod revocation;
 pub mod script_jobs;
 pub mod secret;

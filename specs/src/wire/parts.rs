@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::output::LogSegment;
+use super::prefetch::{HostCache, LargeInput};
 use crate::id::{AccountId, Epoch, JobId, KeyId, LeaseId, NodeId, Revision, SiteId, StoreId};
 use crate::job::files::{Digest, Folder};
 use crate::unit::Timestamp;
@@ -150,6 +151,8 @@ crate::message! {
         /// The stores that are up.
         1 => stores: Vec<StoreAddress>,
         2 => attempts: Vec<SendingAttempt>,
+        /// The inputs of waiting jobs that the node's cache is to have.
+        940 => prefetch: Vec<LargeInput>,
     }
 
     /// The part of a host's report that concerns files.
@@ -162,6 +165,8 @@ crate::message! {
         /// No living node and no store can hold more than that.
         200 => is_complete: bool,
         550 => abandoned: Vec<AbandonedAttempt>,
+        /// The nodes with a cache on which the recipient has an idle GPU or a prefetch.
+        940 => caches: Vec<HostCache>,
     }
 
     /// An attempt whose temporary nodes are gone, with all files that they still had.

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::engine::{DemandedAttempt, GuestObstacle, GuestRequest};
 use super::parts::{PeerFiles, SnapshotOrder, StartFiles};
+use super::prefetch::{InputKey, PrefetchOrder};
 use crate::codec::{Blob, DecodeError, Field, Reader, Value, Wire, put_present};
 use crate::gpu::SignedProof;
 use crate::id::{
@@ -325,6 +326,9 @@ crate::message! {
         411 => network_account: Option<AccountId>,
         /// The jobs are gangs with fixed ports, so no two of them share a node.
         830 => has_fixed_ports: bool,
+        /// The largest input of each of the first gangs with large inputs. The host prefers nodes
+        /// that have it.
+        940 => inputs: Vec<InputKey>,
     }
 
     /// The nodes of a gang that is being repaired.
@@ -357,6 +361,7 @@ crate::message! {
         60 => snapshots: Vec<SnapshotOrder>,
         /// The answer to the report's batch of usage records.
         70 => receipt: Option<BatchReceipt>,
+        940 => prefetch: Vec<PrefetchOrder>,
     }
 
     /// Prompts a host to report immediately.

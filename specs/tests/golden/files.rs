@@ -292,7 +292,11 @@ pub(crate) fn start_files() -> StartFiles {
 }
 
 pub(crate) fn file_orders() -> FileOrders {
-    FileOrders { stores: vec![address()], attempts: vec![SENDING] }
+    FileOrders {
+        stores: vec![address()],
+        attempts: vec![SENDING],
+        prefetch: vec![super::prefetch::input()],
+    }
 }
 
 pub(crate) fn peer_files() -> PeerFiles {
@@ -301,6 +305,7 @@ pub(crate) fn peer_files() -> PeerFiles {
         pending: vec![pending()],
         is_complete: true,
         abandoned: vec![abandoned()],
+        caches: vec![super::prefetch::host_cache()],
     }
 }
 

@@ -76,6 +76,7 @@ fn needy_demand() -> peer::Demand {
         repair: Some(Box::new(repair_demand())),
         knows_networks: true,
         has_fixed_ports: true,
+        inputs: vec![super::prefetch::input().key()],
         network_account: "acme".parse().ok(),
         ..demand()
     }
@@ -147,6 +148,7 @@ fn demand() -> peer::Demand {
         repair: None,
         knows_networks: false,
         has_fixed_ports: false,
+        inputs: Vec::new(),
         network_account: None,
     }
 }
@@ -221,6 +223,7 @@ pub(crate) fn all() -> Vec<Sample> {
             addresses: vec!["c1.berlin:7000".to_owned()],
             snapshots: vec![files::snapshot_order()],
             receipt: Some(super::usage::receipt()),
+            prefetch: vec![super::prefetch::order()],
         }),
         sample(&peer::PeerProbe { load: Blob(vec![1, 2]), answer_bytes: 4_096, dial: true }),
         sample(&peer::PeerProbed {

@@ -50,6 +50,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(super::job_calls::all());
     all.extend(images::all());
     all.extend(super::secrets::all());
+    all.extend(super::prefetch::all());
     all.extend(lending::all());
     all.extend(files::all());
     all.extend(controllers::all());
@@ -551,6 +552,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             awaiting_output: vec![site("berlin")],
             pending_files: vec![files::pending()],
             retains_files: true,
+            input_cache: Some(super::prefetch::cache()),
             engine: Some(Box::new(engines::report())),
             has_left: true,
             is_delivery: true,

@@ -150,6 +150,7 @@ mod tests {
             knows_networks: true,
             network_account: None,
             has_fixed_ports: false,
+            inputs: Vec::new(),
         };
         let attempt = DemandedAttempt {
             job: JobId(1),

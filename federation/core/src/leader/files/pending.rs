@@ -129,7 +129,7 @@ impl FilesInTransit {
     }
 
     pub(crate) fn handle_peer_report(&mut self, now: Instant, state: &State, report: &PeerReport) {
-        let Some(PeerFiles { stores, pending, is_complete, abandoned }) = &report.files else {
+        let Some(PeerFiles { stores, pending, is_complete, abandoned, .. }) = &report.files else {
             self.peer_stores.remove(&report.host);
             return;
         };

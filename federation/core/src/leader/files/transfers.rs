@@ -190,7 +190,11 @@ impl Leader {
                 attempts.push(SendingAttempt { lease: lease.id, snapshot });
             }
         }
-        has_files.then(|| FileOrders { stores: self.store_addresses(state), attempts })
+        has_files.then(|| FileOrders {
+            stores: self.store_addresses(state),
+            attempts,
+            prefetch: Vec::new(),
+        })
     }
 
     pub(in crate::leader) fn peer_files(
@@ -209,6 +213,7 @@ impl Leader {
             pending,
             is_complete,
             abandoned: self.files.in_transit.abandoned_of(now, home),
+            caches: Vec::new(),
         })
     }
 

@@ -168,6 +168,7 @@ pub(super) fn orders(
         returned: Vec::new(),
         demand,
         hold: peer.suspicion.is_some(),
+        prefetch: Vec::new(),
         show: Vec::new(),
         snapshots: Vec::new(),
         receipt: receipt_for(state, report),

@@ -151,6 +151,7 @@ impl UnplacedJobs {
                     knows_networks: state.version >= host_network::SINCE,
                     network_account,
                     has_fixed_ports: pending.spec.has_fixed_ports(),
+                    inputs: Vec::new(),
                 });
             }
             let same = &mut demand[position];
@@ -231,6 +232,7 @@ fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
         repair: Some(Box::new(repair)),
         knows_networks: state.version >= host_network::SINCE,
         has_fixed_ports: claim.spec.has_fixed_ports(),
+        inputs: Vec::new(),
         network_account: account
             .and_then(|it| host_network::recorded_account(state, &claim.spec, it)),
     }
