@@ -19,7 +19,7 @@ use fabric_quic::verify::Expect;
 use specs::codec::{Blob, DecodeError, Message, Reader, Value, Wire, put_encoded};
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
-use specs::job::files::{Digest, FolderId};
+use specs::job::files::{Digest, Folder, FolderId};
 use specs::unit::Millis;
 use specs::wire::method::Method;
 use specs::wire::parts::StoreAddress;
@@ -75,6 +75,16 @@ specs::message! {
 
     pub struct FolderCommit {
         1 => session: u64,
+    }
+
+    /// From a home: asks how much of a folder a host's store lacks. It reserves nothing.
+    pub struct FolderComparison {
+        1 => folder: Folder,
+        2 => manifest: Blob,
+    }
+
+    pub struct FolderCompared {
+        1 => missing_bytes: u64,
     }
 
     /// From a home: the folders that a host's store is to keep. In the answer: those that it has.

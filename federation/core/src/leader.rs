@@ -391,7 +391,7 @@ impl Leader {
             self.peers.poll_liveness(clock, state, &mut commands);
             commands.extend(self.old_terms.poll(now, state));
             if self.files.stores.poll_liveness(now, state) {
-                self.scheduler.set_file_locations(self.files.stores.locations());
+                self.scheduler.set_file_locations(self.files.locations());
             }
             // Once applied, these commands start further timers, which the next poll must see.
             self.checked_at =

@@ -109,6 +109,7 @@ pub use rules::account::{check_not_revived, is_purged};
 pub use rules::credentials::check_secrets;
 pub use rules::data_sets::default_data_owner;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
+pub use rules::files::cached_copies::{CacheCheck, check_hosted_copies};
 pub use rules::files::copies::select_dropped_copies;
 pub use rules::files::incomplete::needs_rerun;
 pub use rules::files::inputs::{

@@ -5,6 +5,8 @@
 //!   is the rest of an interrupted write, and stays until its space is needed.
 //! * Files get and lose their names under the catalog's lock, so the two agree.
 
+mod guest_copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -17,7 +19,7 @@ use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::job::files::{Digest, Folder, FolderId};
-use specs::unit::{Instant, Millis};
+use specs::unit::Instant;
 use specs::wire::parts::Part;
 use specs::wire::store::PAGE_FOLDERS_MAX;
 
@@ -45,6 +47,8 @@ pub(crate) struct HeldFolder {
     pub(crate) parts: Vec<Part>,
     /// When it was last written, read, or named by its home.
     pub(crate) used_at: Instant,
+    /// When its home last answered that it may stay here.
+    pub(crate) confirmed_at: Instant,
     /// Orders that were requested before this time do not delete it.
     pub(crate) keep_until: Instant,
 }
@@ -81,11 +85,14 @@ pub(crate) struct Catalog {
     reserved_bytes: u64,
     /// Stored folders and writes in progress.
     guest_inputs: GuestInputs,
+    idle_guest_bytes: u64,
+    /// Inputs of guests that were offered, and are not stored.
+    interrupted: BTreeSet<FolderId>,
     /// Discarded files. They are deleted outside the lock.
     trash: Vec<PathBuf>,
 }
 
-specs::collections!(Catalog: folders, blocks, orphans, pins, guest_inputs, trash);
+specs::collections!(Catalog: folders, blocks, orphans, pins, guest_inputs, interrupted, trash);
 
 impl Catalog {
     /// Reads the directory. A folder with a damaged record or a missing block is dropped.
@@ -103,6 +110,8 @@ impl Catalog {
             used_bytes: 0,
             reserved_bytes: 0,
             guest_inputs: GuestInputs::default(),
+            idle_guest_bytes: 0,
+            interrupted: BTreeSet::new(),
             trash: Vec::new(),
         };
         let mut stored = stored_blocks(&directory)?;
@@ -117,6 +126,7 @@ impl Catalog {
                         manifest: Arc::new(manifest),
                         parts,
                         used_at: now,
+                        confirmed_at: now,
                         keep_until,
                     };
                     catalog.folders.insert(held.folder.id.clone(), held);
@@ -227,7 +237,8 @@ impl Catalog {
             return;
         }
         self.pins.remove(id);
-        if !self.folders.contains_key(id) {
+        if !self.folders.contains_key(id) && self.guest_inputs.contains(id) {
+            self.interrupted.insert(id.clone());
             self.guest_inputs.remove(id);
         }
     }
@@ -360,6 +371,7 @@ impl Catalog {
                 "a block is damaged; its folder is copied again if another store has it, and is \
                  lost otherwise"
             );
+            self.interrupted.extend(self.guest_inputs.contains(&id).then(|| id.clone()));
             self.remove_record(&id, now);
         }
         self.remove_orphan(key);
@@ -388,27 +400,6 @@ impl Catalog {
             }
         }
         self.used_bytes.saturating_sub(max_bytes)
-    }
-
-    /// Deletes what [`Catalog::free_space`] would, if it has not been used for `span`, and the folders
-    /// of homes that are not in `homes`.
-    pub(crate) fn expire(
-        &mut self,
-        own: &SiteId,
-        homes: &BTreeSet<SiteId>,
-        span: Millis,
-        now: Instant,
-    ) {
-        let foreign = self.folders.iter().filter(|(id, _)| id.home != *own);
-        let old = foreign
-            .filter(|(id, held)| now.since(held.used_at) >= span || !homes.contains(&id.home));
-        for id in old.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.delete(&id, now);
-        }
-        let old = self.orphans.iter().filter(|(_, since)| now.since(**since) >= span);
-        for key in old.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.remove_orphan(key);
-        }
     }
 
     /// One of the folders, chosen by a random number.

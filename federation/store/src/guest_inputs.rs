@@ -29,6 +29,12 @@ impl GuestInputs {
         self.bytes
     }
 
+    /// The space of the selected folders, as if they shared no block.
+    pub(crate) fn bytes_of(&self, is_selected: impl Fn(&FolderId) -> bool) -> u64 {
+        let selected = self.folders.iter().filter(|(id, _)| is_selected(id));
+        selected.flat_map(|(_, manifest)| manifest.blocks()).map(space_of).sum()
+    }
+
     pub(crate) fn contains(&self, id: &FolderId) -> bool {
         self.folders.contains_key(id)
     }

@@ -11,6 +11,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::Revision;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
+use specs::wire::cached_copies::UNANSWERED_KEPT;
 use specs::wire::method::rpc;
 use specs::wire::store::{
     InventoryPage, PAGE_FOLDERS_MAX, StoreOrders, StoreRecord, StoreReport, WriteRequest,
@@ -28,8 +29,6 @@ const REPORT_INTERVAL: Millis = Millis(100);
 const REPORT_INTERVAL_WITHOUT_PEERS: Millis = Millis(500);
 const PAGE_INTERVAL: Millis = Millis(1_000);
 const EXPIRY_INTERVAL: Millis = Millis(60_000);
-/// How long the unused folders of other homes, and the rests of interrupted writes, are kept.
-const UNUSED_KEPT: Millis = Millis(24 * 3_600_000);
 /// Most records in flight after a restore.
 const RECORDS_IN_FLIGHT: usize = 32;
 
@@ -117,6 +116,7 @@ impl Reporter {
             boot_id: self.boot_id.clone(),
             era: cursor.settings.era,
             page: self.next_page(cursor),
+            gaps: self.transfers.gaps.measured(),
             transfers: self.transfers.statuses(),
             pending: self.forwarder.pending(),
             space: Some(store.space()),
@@ -126,6 +126,7 @@ impl Reporter {
         let orders = self.send(report).await?;
         cursor.revision = orders.revision;
         store.link.follow(&orders);
+        self.transfers.gaps.follow(&orders.gaps);
         self.transfers.follow(&orders.transfers);
         if orders.era != cursor.settings.era {
             self.record_all().await?;
@@ -181,7 +182,7 @@ impl Reporter {
         let deleting = run_blocking(move || {
             if is_expiry_due {
                 let homes: BTreeSet<_> = orders.peers.into_iter().map(|peer| peer.site).collect();
-                store.catalog().expire(&store.site, &homes, UNUSED_KEPT, asked_at);
+                store.catalog().expire(&store.site, &homes, UNANSWERED_KEPT, asked_at);
             }
             Ok(store.delete(&orders.delete, asked_at))
         });

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use fabric_files::directory::{run_blocking, run_pooled};
 use fabric_files::manifest::{Manifest, read_listing};
 use fabric_files::protocol::{
-    BlockPut, BlockRequest, BlockStored, FolderCommit, FolderOffer, FolderOpened, HeldFolders,
-    MissingBlocks, WriteBegun, scope_of,
+    BlockPut, BlockRequest, BlockStored, FolderCommit, FolderCompared, FolderComparison,
+    FolderOffer, FolderOpened, HeldFolders, MissingBlocks, WriteBegun, scope_of,
 };
 use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
@@ -20,6 +20,7 @@ use fabric_quic::lane::Lane;
 use fabric_quic::service::{Request, Service};
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
+use specs::id::SiteId;
 use specs::job::files::{FolderId, size_text};
 use specs::unit::Millis;
 use specs::wire::client::Empty;
@@ -145,6 +146,9 @@ impl Handler {
                 Ok(Vec::new())
             }
             Method::FolderCheck => Ok(self.check(connection, request.decode()?).await?.encode()),
+            Method::FolderCompare => {
+                Ok(self.compare(&request.caller, request.decode()?).await?.encode())
+            }
             Method::FolderHold => Ok(self.hold(&request.caller, request.decode()?).encode()),
             method => Err(Fault::new(
                 FaultCode::Unimplemented,
@@ -339,9 +343,7 @@ impl Handler {
 
     /// Keeps the folders of the calling store's site, and answers with those that are here.
     fn hold(&self, caller: &Identity, request: HeldFolders) -> HeldFolders {
-        let home = caller
-            .site()
-            .filter(|site| matches!(caller, Identity::Store { .. }) && **site != self.store.site);
+        let home = self.calling_home(caller);
         let now = self.store.now();
         let max_bytes = self.store.limits.guest_bytes_max(self.store.capacity());
         let mut catalog = self.store.catalog();
@@ -353,6 +355,34 @@ impl Handler {
                 && catalog.touch(id, now, now.after(HOLD_SPAN)).is_some()
         });
         HeldFolders { folders }
+    }
+
+    async fn compare(
+        &self,
+        caller: &Identity,
+        FolderComparison { folder, manifest }: FolderComparison,
+    ) -> Result<FolderCompared, Fault> {
+        if self.calling_home(caller) != Some(&folder.id.home) {
+            return Err(Fault::new(
+                FaultCode::Forbidden,
+                "only a store of its home compares a folder",
+            ));
+        }
+        let store = self.store.clone();
+        run_blocking(move || {
+            let manifest = Manifest::read(&manifest.0, &folder)?;
+            let positions = store.catalog().missing(&folder.id, &manifest);
+            let blocks = positions.into_iter().filter_map(|position| manifest.block(position));
+            Ok(FolderCompared { missing_bytes: blocks.map(|block| u64::from(block.bytes)).sum() })
+        })
+        .await
+    }
+
+    /// The caller's site, if it is the store of a peer.
+    fn calling_home<'a>(&self, caller: &'a Identity) -> Option<&'a SiteId> {
+        caller
+            .site()
+            .filter(|site| matches!(caller, Identity::Store { .. }) && **site != self.store.site)
     }
 
     async fn request_access(

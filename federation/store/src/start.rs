@@ -26,7 +26,7 @@ use crate::service::StoreService;
 use crate::sessions::Sessions;
 use crate::space::SpaceLimits;
 use crate::store::repair::RepairQueue;
-use crate::store::{Store, scrub};
+use crate::store::{Store, cache_check, scrub};
 use crate::transfers::Transfers;
 
 /// The port of a store without `--listen`, unless it is in use.
@@ -124,6 +124,8 @@ pub async fn serve(
         outcome = Box::pin(reporting) => outcome,
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
         () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
+        () = Box::pin(reporter.transfers.gaps.run(&store)) => Ok(()),
+        () = Box::pin(cache_check::run(&store)) => Ok(()),
         () = Box::pin(scrub::run(&store)) => Ok(()),
         () = Box::pin(relay.run()) => Ok(()),
         () = shutdown => Ok(()),

@@ -1,5 +1,6 @@
 //! The state that the parts of a store share, and its operations on folders.
 
+pub(crate) mod cache_check;
 pub(crate) mod repair;
 pub(crate) mod scrub;
 
@@ -86,6 +87,7 @@ impl Store {
         StoreSpace {
             available_bytes: disk.map_or(unused, |disk| disk.free_bytes.min(unused)),
             guest_bytes: catalog.guest_bytes(),
+            idle_guest_bytes: catalog.idle_guest_bytes(),
             guest_bytes_max: self.limits.guest_bytes_max(capacity),
         }
     }
@@ -176,6 +178,7 @@ impl Store {
             manifest,
             parts: Vec::new(),
             used_at: now,
+            confirmed_at: now,
             keep_until: now,
         };
         let mut held = known.unwrap_or(new);

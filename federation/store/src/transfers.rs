@@ -1,10 +1,12 @@
 //! Carries out the leader's transfer orders: copies of inputs to hosts, and copies to other stores of
 //! this site.
 
+mod comparison;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use fabric_files::protocol::{HeldFolders, call};
+use fabric_files::protocol::{HeldFolders, is_refusal};
 use fabric_files::send::{Delivery, FolderSource, Progress};
 use fabric_quic::backoff::Backoff;
 use futures::future::join_all;
@@ -13,12 +15,12 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{SiteId, StoreId};
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
-use specs::wire::method::Method;
 use specs::wire::parts::{StoreAddress, short_note};
 use specs::wire::store::{TransferOrder, TransferStatus, WriteRequest};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::store::Store;
+use comparison::{Gaps, best_receiver, hold_in};
 
 const RETRY: Backoff = Backoff { base: Millis(250), cap: Millis(3_000) };
 /// Most folders in flight to one site. Few, so that the first jobs of the queue start first.
@@ -26,7 +28,6 @@ const CONCURRENT_MAX: usize = 8;
 /// A host's confirmation that it has a folder counts for this long. It keeps the folder longer.
 const CONFIRMED_FOR: Millis = Millis(10_000);
 const RECORD_PAUSE: Millis = Millis(5);
-const HOLD_TIMEOUT: Millis = Millis(4_000);
 const CHECK_INTERVAL: Millis = Millis(1_000);
 /// The first blocks of a folder are small, and say nothing about the speed of the link.
 const MEASURED_MIN: u64 = 4 << 20;
@@ -34,6 +35,7 @@ const MEASURED_MIN: u64 = 4 << 20;
 pub(crate) struct Transfers {
     store: Arc<Store>,
     sites: Mutex<BTreeMap<SiteId, SiteTransfers>>,
+    pub(crate) gaps: Gaps,
 }
 
 specs::collections!(Transfers: sites.lock(); each sites.lock());
@@ -68,7 +70,7 @@ struct TransferState {
 
 impl Transfers {
     pub(crate) fn new(store: Arc<Store>) -> Self {
-        Self { store, sites: Mutex::default() }
+        Self { store, sites: Mutex::default(), gaps: Gaps::default() }
     }
 
     /// Starts the new transfers, and ends those that are not ordered any more.
@@ -137,29 +139,13 @@ impl Transfers {
         let stores = self.store.link.stores_of(peer).unwrap_or_default();
         let asked_at = self.store.now();
         let answers =
-            join_all(stores.iter().map(|store| self.hold_in(peer, store, &request))).await;
+            join_all(stores.iter().map(|store| hold_in(&self.store, peer, store, &request))).await;
         let sites = self.sites.lock();
         for id in answers.into_iter().flatten().flat_map(|held| held.folders) {
             if let Some(running) = sites.get(peer).and_then(|site| site.running.get(&id)) {
                 running.transfer.confirm(asked_at);
             }
         }
-    }
-
-    async fn hold_in(
-        &self,
-        peer: &SiteId,
-        store: &StoreAddress,
-        request: &HeldFolders,
-    ) -> Option<HeldFolders> {
-        let asking = async {
-            let connection = self.store.link.connect(peer, store).await.ok()?;
-            if request.folders.is_empty() || store.is_read_only {
-                return None;
-            }
-            call(&connection, Method::FolderHold, request).await.ok()
-        };
-        self.store.env.timeout(HOLD_TIMEOUT, asking).await.ok()?
     }
 }
 
@@ -206,7 +192,10 @@ impl Transfer {
             write.part = parts.pop();
             match &self.order.store {
                 Some(name) => self.send_to_sibling(store, name, &write).await?,
-                None => send_to_site(store, &to, &write, &self.progress).await?,
+                None if to == store.site => {
+                    send_to_site(store, &to, &write, &self.progress).await?
+                }
+                None => Box::pin(self.send_to_peer(store, &write)).await?,
             }
             if parts.is_empty() {
                 return Ok(());
@@ -224,8 +213,31 @@ impl Transfer {
         let Some(sibling) = siblings.iter().find(|sibling| sibling.name == *name) else {
             return Err(Fault::new(FaultCode::Unreachable, format!("the store {name} is down")));
         };
+        self.send_to(store, sibling, write).await
+    }
+
+    async fn send_to_peer(&self, store: &Arc<Store>, write: &WriteRequest) -> Result<(), Fault> {
+        let TransferOrder { folder, to, .. } = &self.order;
+        // A comparison sends the manifest to every store, so it is not repeated while all are full.
+        if !self.status(store.now()).waits_for_space
+            && let Some(receiver) = best_receiver(store, to, folder).await
+        {
+            let sent = self.send_to(store, &receiver, write).await;
+            if sent.as_ref().err().is_none_or(is_refusal) {
+                return sent;
+            }
+        }
+        send_to_site(store, to, write, &self.progress).await
+    }
+
+    async fn send_to(
+        &self,
+        store: &Arc<Store>,
+        receiver: &StoreAddress,
+        write: &WriteRequest,
+    ) -> Result<(), Fault> {
         let source = Arc::new(store.source(&self.order.folder.id)?);
-        let connection = store.link.connect(&store.site, sibling).await?;
+        let connection = store.link.connect(&self.order.to, receiver).await?;
         Delivery { write, source: Some(source), progress: &self.progress }.send(&connection).await
     }
 

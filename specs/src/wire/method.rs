@@ -383,6 +383,8 @@ methods! {
         Store Internal Reads Leader 0x40_0000 5_000 SESSIONS;
     709 StoreCopies "store.copies" (CopyQuery -> FolderCopies)
         Store Internal Changes Leader 16_384 5_000 COPIES;
+    960 StoreCacheCheck "store.cache-check" (StoredCopies -> ObsoleteCopies)
+        Store Internal Reads Leader 0x10_0000 15_000 DATA;
     // Callers of a store; the bodies belong to `fabric-files`.
     710 FolderOpen "folder.open" (untyped) Files Internal Reads Direct 4_096 30_000 FIRST;
     711 BlockGet "block.get" (untyped) Files Internal Reads Direct 4_096 300_000 FIRST;
@@ -391,6 +393,7 @@ methods! {
     714 BlockPut "block.put" (untyped) Files Internal Changes Direct 0x41_0000 300_000 FIRST;
     715 FolderCommit "folder.commit" (untyped) Files Internal Changes Direct 4_096 300_000 FIRST;
     716 FolderHold "folder.hold" (untyped) Files Internal Reads Direct 0x100_0000 10_000 FIRST;
+    963 FolderCompare "folder.compare" (untyped) Files Internal Reads Direct 0x100_4000 30_000 DATA;
     719 FolderCheck "folder.check" (untyped) Files Internal Reads Direct 16_384 5_000 COPIES;
     // The lanes of sessions. `wire::session`.
     720 SessionOpen "session.open" (untyped) Files Internal Changes Direct 0x2_1000 10_000 SESSIONS;
@@ -409,6 +412,8 @@ methods! {
     // A short report is a `fabric_core::short_report::ShortRequest`.
     205 NodeShortReport "node.short-report" (untyped)
         Agent Internal Changes Leader 0x10_4000 5_000 FIRST;
+    961 NodeCacheCheck "node.cache-check" (CachedCopies -> ObsoleteCopies)
+        Agent Internal Reads Leader 0x10_0000 15_000 DATA;
     220 NodeLogStatus "node.log-status" (LogStatusQuery -> LogStatus)
         Agent Internal Reads Leader 4_096 10_000 COPIES;
     // The request is a `wire::job_call::AttemptCall`, as is that of `PeerJobCall`.
@@ -433,6 +438,8 @@ methods! {
         Peer Internal Reads Leader 4_096 25_000 COPIES;
     306 PeerShortReport "peer.short-report" (untyped)
         Peer Internal Changes Leader 0x100_4000 5_000 FIRST;
+    962 PeerCacheCheck "peer.cache-check" (HostedCopies -> ObsoleteCopies)
+        Peer Internal Reads Leader 0x20_0000 10_000 DATA;
     320 PeerLogStatus "peer.log-status" (LogStatusQuery -> LogStatus)
         Peer Internal Reads Leader 4_096 5_000 COPIES;
     731 PeerJobCall "peer.job-call" (untyped)

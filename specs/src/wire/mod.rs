@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod bucket;
+pub mod cached_copies;
 pub(crate) mod cause;
 pub mod client;
 pub mod engine;

@@ -167,6 +167,8 @@ crate::message! {
         550 => abandoned: Vec<AbandonedAttempt>,
         /// The nodes with a cache on which the recipient has an idle GPU or a prefetch.
         940 => caches: Vec<HostCache>,
+        /// As a home, the sender answers `peer.cache-check`.
+        960 => checks_copies: bool,
     }
 
     /// An attempt whose temporary nodes are gone, with all files that they still had.

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::bucket::{BucketOrder, BucketStatus, BucketTryId};
+use super::cached_copies::FolderGap;
 use super::parts::{Part, PartKind, PendingFiles, StoreAddress};
 use crate::codec::Blob;
 use crate::fault::Fault;
@@ -74,6 +75,8 @@ crate::message! {
         /// The inputs of guests.
         2 => guest_bytes: u64,
         3 => guest_bytes_max: u64,
+        /// The part of `guest_bytes` that it deletes when it needs space.
+        960 => idle_guest_bytes: u64,
     }
 
     pub struct StoreReport {
@@ -86,6 +89,8 @@ crate::message! {
         5 => era: u64,
         6 => page: Option<InventoryPage>,
         7 => transfers: Vec<TransferStatus>,
+        /// Those of [`StoreOrders::gaps`] that it has measured.
+        960 => gaps: Vec<FolderGap>,
         /// What it holds for other homes.
         8 => pending: Vec<PendingFiles>,
         /// None from earlier releases.
@@ -114,6 +119,8 @@ crate::message! {
         4 => siblings: Vec<StoreAddress>,
         5 => peers: Vec<SiteStores>,
         6 => transfers: Vec<TransferOrder>,
+        /// Folders to compare with the blocks that a peer has.
+        960 => gaps: Vec<FolderGap>,
         /// Folders that the site's log does not have in this store.
         7 => delete: Vec<FolderId>,
         980 => buckets: Vec<BucketOrder>,

@@ -7,6 +7,9 @@ use specs::job::files::{
     CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, OwnRestore, SourceJob, Upload,
 };
 use specs::unit::{Millis, Timestamp};
+use specs::wire::cached_copies::{
+    CachedCopies, FolderGap, HostedAccount, HostedCopies, ObsoleteCopies, StoredCopies,
+};
 use specs::wire::client::{
     BuiltInStoreEnrol, CheckpointView, DiscardedCheckpoint, JobFilesQuery, JobFilesView,
     JobFilesViews, ResultState, SingleCopies, SoleFiles, StorageLimit, StoreEnrol, StoreEnrolled,
@@ -28,14 +31,19 @@ use super::{Sample, sample};
 pub(crate) const STORAGE: StorageLimit = StorageLimit { max_bytes: Some(2 << 40) };
 const KEY: KeyId = KeyId(0x00bb_0000_0000_0000_0000_0000_0000_0002);
 const SOURCE: SourceJob = SourceJob { job: JobId(79), array_index: Some(3) };
-const SPACE: StoreSpace =
-    StoreSpace { available_bytes: 17 << 40, guest_bytes: 1 << 40, guest_bytes_max: 10 << 40 };
+const SPACE: StoreSpace = StoreSpace {
+    available_bytes: 17 << 40,
+    guest_bytes: 1 << 40,
+    guest_bytes_max: 10 << 40,
+    idle_guest_bytes: 1 << 39,
+};
 const SENDING: SendingAttempt = SendingAttempt { lease: LeaseId(42), snapshot: Revision(92) };
 
 pub(crate) fn all() -> Vec<Sample> {
     let mut all = jobs();
     all.extend(parts());
     all.extend(stores());
+    all.extend(cached_copies());
     all.extend(clients());
     all
 }
@@ -83,6 +91,7 @@ fn stores() -> Vec<Sample> {
             era: 2,
             page: Some(page()),
             transfers: vec![transfer_status()],
+            gaps: vec![gap()],
             pending: vec![pending()],
             space: Some(SPACE),
             boot_id: "4f1c".to_owned(),
@@ -98,6 +107,7 @@ fn stores() -> Vec<Sample> {
             siblings: vec![address()],
             peers: vec![site_stores()],
             transfers: vec![transfer_order()],
+            gaps: vec![gap()],
             delete: vec![folder_id(2)],
             buckets: vec![super::buckets::order()],
         }),
@@ -117,6 +127,32 @@ fn stores() -> Vec<Sample> {
         sample(&FolderCopies { state: CopyState::Copying }),
         sample(&StoreRecord { caller: Some(caller()), write: write_request() }),
     ]
+}
+
+fn cached_copies() -> Vec<Sample> {
+    let hosted =
+        HostedAccount { account: folder_id(1).account, generation: Revision(7), pool_uid: 9 };
+    vec![
+        sample(&CachedCopies { folders: vec![folder_id(1)], pool_uids: vec![9] }),
+        sample(&StoredCopies { folders: vec![folder_id(1)], are_partial: true }),
+        sample(&ObsoleteCopies {
+            folders: vec![folder_id(1)],
+            pool_uids: vec![9],
+            answered: vec![folder_id(1).home],
+            pause: Millis(5_000),
+        }),
+        sample(&hosted),
+        sample(&HostedCopies {
+            folders: vec![folder_id(1)],
+            accounts: vec![hosted],
+            are_stored: true,
+        }),
+        sample(&gap()),
+    ]
+}
+
+fn gap() -> FolderGap {
+    FolderGap { folder: folder_id(1), peer: transfer_order().to, missing_bytes: 4_096 }
 }
 
 fn clients() -> Vec<Sample> {
@@ -306,6 +342,7 @@ pub(crate) fn peer_files() -> PeerFiles {
         is_complete: true,
         abandoned: vec![abandoned()],
         caches: vec![super::prefetch::host_cache()],
+        checks_copies: true,
     }
 }
 

@@ -141,7 +141,9 @@ pub(crate) async fn call_peer(
     let call = Call::new(shared, peer, method, body.into(), wait)?;
     let answer = call.make(&other_controllers(shared)).await;
     // A home may refuse these over a sound link: it is busy, or of an earlier release.
-    if [Method::PeerOutput, Method::PeerLogStatus, Method::PeerJobCall].contains(&method) {
+    let refusable =
+        [Method::PeerOutput, Method::PeerLogStatus, Method::PeerJobCall, Method::PeerCacheCheck];
+    if refusable.contains(&method) {
         return answer;
     }
     let clock = &shared.env.clock;

@@ -12,11 +12,11 @@ use specs::wire::client::{Empty, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
-    agent, audit, backup, burn_in, controller, credentials, enrol, events, files, invitation, job,
-    job_check, job_status, lending, listing, login, logs, maintenance, output, output_copies,
-    overview, peer, peer_probe, quota, recovered, renew, reserve, restart, script_change,
-    script_list, sessions, settings, signals, site, sso, store_requests, stores, submit, upgrade,
-    usage, user,
+    agent, audit, backup, burn_in, cached_copies, controller, credentials, enrol, events, files,
+    invitation, job, job_check, job_status, lending, listing, login, logs, maintenance, output,
+    output_copies, overview, peer, peer_probe, quota, recovered, renew, reserve, restart,
+    script_change, script_list, sessions, settings, signals, site, sso, store_requests, stores,
+    submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -52,6 +52,10 @@ pub(super) async fn dispatch(
         PeerOutput(body) => output::keep(shared, peer::calling_site(request)?, body).await,
         NodeLogStatus(body) => output::status_for_agent(shared, request, body).await,
         PeerLogStatus(body) => output::status(shared, peer::calling_site(request)?, body).await,
+        NodeCacheCheck(body) => Box::pin(cached_copies::for_node(shared, body)).await,
+        StoreCacheCheck(body) => Box::pin(cached_copies::for_store(shared, body)).await,
+        PeerCacheCheck(body) =>
+            cached_copies::for_host(shared, peer::calling_site(request)?, body).await,
         PeerProbe(body) => peer_probe::answer_peer(shared, request, body).await,
         SiteProbe(body) => peer_probe::measure(shared, body).await,
         CertificateRenew(body) => renew::renew(shared, request, body).await,
@@ -184,7 +188,7 @@ pub(super) async fn dispatch(
         | Method::OutputList | Method::OutputFetch
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
-        | Method::FolderCheck | Method::NodeJobCall | Method::PeerJobCall
+        | Method::FolderCheck | Method::FolderCompare | Method::NodeJobCall | Method::PeerJobCall
         | Method::FolderCommit | Method::FolderHold | Method::Forward | Method::SessionOpen
         | Method::SessionEnter | Method::NodeDialStore | Method::UsageFetch => {
             Err(not_for_us(request.method))

@@ -30,6 +30,7 @@ mod agent;
 mod audit;
 mod backup;
 mod burn_in;
+mod cached_copies;
 mod controller;
 mod credentials;
 mod dependencies;

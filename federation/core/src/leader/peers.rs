@@ -15,6 +15,7 @@ mod withdraw_loans;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode, FaultDetail};
@@ -32,6 +33,7 @@ use specs::wire::peer::{
 use super::clock::LeaderClock;
 use super::metering::exchange::UsageExchange;
 use super::nodes::Nodes;
+use super::placement::file_locations::FileLocations;
 use super::placement::sites::Sites;
 use crate::apply::peering::host::in_use;
 use crate::apply::peering::reclaim;
@@ -304,9 +306,14 @@ impl Peers {
     }
 
     /// All sites, for scoring.
-    pub(crate) fn sites<'a>(&'a self, clock: LeaderClock, state: &'a State) -> Sites<'a> {
+    pub(crate) fn sites<'a>(
+        &'a self,
+        clock: LeaderClock,
+        state: &'a State,
+        files: &Arc<FileLocations>,
+    ) -> Sites<'a> {
         let statuses = self.tracked.iter().map(|(site, peer)| (site, peer.host.status()));
-        Sites::new(state, statuses, clock.now, clock.at)
+        Sites::new(state, statuses, files.clone(), clock.now, clock.at)
     }
 
     /// The capacity of all hosts, according to their last reports.

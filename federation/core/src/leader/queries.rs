@@ -144,7 +144,7 @@ impl Leader {
 
     /// All sites, for scoring.
     pub(crate) fn sites<'a>(&'a self, now: Instant, state: &'a State) -> Sites<'a> {
-        self.peers.sites(self.clock(now), state)
+        self.peers.sites(self.clock(now), state, self.scheduler.file_locations())
     }
 
     /// The time since the peer last provably received an answer. None if it never did.
@@ -357,7 +357,7 @@ impl Leader {
         state: &State,
         spec: &JobSpec,
     ) -> Vec<ShapeOption> {
-        let sites = self.peers.sites(self.clock(now), state);
+        let sites = self.peers.sites(self.clock(now), state, self.scheduler.file_locations());
         self.indexes.shape_search(state, &sites).options(spec)
     }
 

@@ -146,14 +146,14 @@ impl Scheduler {
         if let Some(last) = self.last_plan.as_mut().filter(|last| last.has_backlog(now)) {
             last.follow(state);
             let inputs = FairShareInputs { skips_equal_jobs: true, ..inputs };
-            let sites = peers.sites(clock, state);
+            let sites = peers.sites(clock, state, &self.files);
             let mut for_plan = indexes.for_plan(state);
             let mut plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites);
             commands.extend(self.assign(at, &mut plan, peers));
             return;
         }
         let mut for_plan = indexes.for_plan(state);
-        let sites = peers.sites(clock, state);
+        let sites = peers.sites(clock, state, &self.files);
         let mut plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites);
         let mut capacity = for_plan.into_capacity();
         self.last_plan = Some(LastPlan::new(now, state, &plan));
@@ -171,7 +171,7 @@ impl Scheduler {
         let unmet = self.lend(clock, state, &inputs, peers, &mut capacity, commands);
         drop(capacity);
 
-        let sites = peers.sites(clock, state);
+        let sites = peers.sites(clock, state, &self.files);
         commands.extend(self.review_shapes(now, state, &plan, &sites, indexes).into_commands());
         let Plan { waiting, waiting_cpu_jobs, waiting_for_engines, .. } = plan;
 
@@ -409,7 +409,7 @@ impl Scheduler {
         };
         let mut for_plan = indexes.for_plan(view);
         let mut pending_jobs = self.pending_jobs.clone();
-        let sites = peers.sites(clock, view);
+        let sites = peers.sites(clock, view, &self.files);
         plan(view, &inputs, &mut for_plan, &mut pending_jobs, &sites).assignments
     }
 
@@ -440,14 +440,20 @@ impl Scheduler {
         self.unplaced.staging(state, &self.pending_jobs, sites, &self.files, self.repairs())
     }
 
-    pub(crate) fn file_locations(&self) -> &FileLocations {
+    /// The specs of the first unplaced jobs that name data sets.
+    pub(crate) fn waiting_with_data(&self, state: &State) -> Vec<&JobSpec> {
+        self.unplaced.with_data(state, &self.pending_jobs)
+    }
+
+    pub(crate) fn file_locations(&self) -> &Arc<FileLocations> {
         &self.files
     }
 
     /// Returns true if a job may have become placeable.
     pub(crate) fn set_file_locations(&mut self, files: FileLocations) -> bool {
         let has_arrivals = files.staged() > self.files.staged();
-        let is_news = has_arrivals || files.stores != self.files.stores;
+        let is_news =
+            has_arrivals || files.gaps != self.files.gaps || files.stores != self.files.stores;
         if has_arrivals {
             self.unplaced.mark_new_demand();
         }

@@ -110,9 +110,13 @@ pub(crate) fn bytes_of(state: &State, need: &DataNeed) -> u64 {
     if known > 0 { known } else { need.bytes }
 }
 
-/// The bytes of the job's data that are missing at a site that holds the sets `held`.
+/// The bytes of the job's data that are missing at a site that holds the sets `held`. A data set
+/// with a mount does not count here: its folders do.
 pub(crate) fn missing(state: &State, spec: &JobSpec, held: &BTreeSet<DataName>) -> u64 {
-    let missing = spec.data.iter().filter(|need| !held.contains(&need.name));
+    let mounts = spec.files.as_ref().map_or(&[][..], |files| &files.data);
+    let missing = spec.data.iter().filter(|need| {
+        !held.contains(&need.name) && mounts.iter().all(|mount| mount.name != need.name)
+    });
     missing.fold(0, |sum, need| sum.saturating_add(bytes_of(state, need)))
 }
 

@@ -71,7 +71,8 @@ fn is_full(view: &StoreView, evictable: u64) -> bool {
     let below_limit = view.max_bytes.saturating_sub(view.used_bytes);
     let available = view.space.map_or(below_limit, |space| space.available_bytes);
     let size = view.used_bytes.saturating_add(available).max(1);
-    let free = available.saturating_add(evictable);
+    let idle = view.space.map_or(0, |space| space.idle_guest_bytes);
+    let free = available.saturating_add(evictable).saturating_add(idle);
     free.saturating_mul(100) < size.saturating_mul(FULL_BELOW_PERCENT)
 }
 

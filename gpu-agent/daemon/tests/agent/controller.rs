@@ -296,7 +296,9 @@ impl Service for Serve {
             if request.method == Method::NodeRelay {
                 return self.relay(&request);
             }
-            if [Method::NodeRoutes, Method::NodeLogStatus].contains(&request.method) {
+            if [Method::NodeRoutes, Method::NodeLogStatus, Method::NodeCacheCheck]
+                .contains(&request.method)
+            {
                 return Err(Fault::new(FaultCode::Unimplemented, "an earlier release"));
             }
             if request.method == Method::NodeOutput {

@@ -1,21 +1,26 @@
 //! The leader's view of stores and of files in transit. See decision 0063.
 
 pub(crate) mod copy_targets;
+mod gaps;
 pub(super) mod pending;
 mod replication;
 pub(crate) mod stores;
 pub(super) mod transfers;
 
+use alloc::sync::Arc;
+
 use self::pending::FilesInTransit;
 use self::replication::Replication;
 use self::stores::TrackedStores;
+use crate::leader::placement::peer_copies::PeerCopies;
 
 /// All that the leader knows of files besides the replicated state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Files {
     pub stores: TrackedStores,
+    at_peers: Arc<PeerCopies>,
     pub in_transit: FilesInTransit,
     replication: Replication,
 }
 
-specs::collections!(Files: stores, in_transit, replication);
+specs::collections!(Files: stores, at_peers, in_transit, replication);

@@ -39,6 +39,8 @@ pub(crate) struct FilesInTransit {
     /// As a home: by the last report of each host.
     hosts: BTreeMap<SiteId, HeldFiles>,
     peer_stores: BTreeMap<SiteId, Vec<StoreAddress>>,
+    /// See [`PeerFiles::checks_copies`].
+    pub(super) checks_copies: BTreeMap<SiteId, bool>,
     /// As a host: the snapshots that each home requests.
     snapshots: BTreeMap<SiteId, BTreeMap<JobId, Revision>>,
     /// As a home: the last report of pending files for each attempt.
@@ -53,7 +55,8 @@ pub(crate) struct FilesInTransit {
 }
 
 specs::collections! {
-    FilesInTransit: nodes, hosts, peer_stores, snapshots, sightings, waits, at_engines, abandoned
+    FilesInTransit: nodes, hosts, peer_stores, snapshots, sightings, waits, at_engines, abandoned,
+    checks_copies
 }
 
 #[derive(Debug, Clone)]
@@ -129,10 +132,13 @@ impl FilesInTransit {
     }
 
     pub(crate) fn handle_peer_report(&mut self, now: Instant, state: &State, report: &PeerReport) {
-        let Some(PeerFiles { stores, pending, is_complete, abandoned, .. }) = &report.files else {
+        let Some(PeerFiles { stores, pending, is_complete, abandoned, checks_copies, .. }) =
+            &report.files
+        else {
             self.peer_stores.remove(&report.host);
             return;
         };
+        self.checks_copies.insert(report.host.clone(), *checks_copies);
         let stores = stores.iter().take(STORES_MAX).cloned();
         self.peer_stores.insert(report.host.clone(), stores.collect());
         self.sight(now, state, &report.host, pending);
@@ -172,6 +178,7 @@ impl FilesInTransit {
         self.snapshots.retain(|home, _| state.peers.contains(home));
         self.nodes.retain(|node, _| state.nodes.contains(node));
         self.hosts.retain(|peer, _| state.peers.contains(peer));
+        self.checks_copies.retain(|peer, _| state.peers.contains(peer));
         self.peer_stores.retain(|peer, _| state.peers.contains(peer));
         self.sightings.retain(|_, sighting| now.since(sighting.at) < loan_term);
         self.abandoned.retain(|_, abandonment| now.since(abandonment.at) < loan_term);

@@ -9,6 +9,7 @@ use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
+use specs::wire::cached_copies::FolderGap;
 use specs::wire::parts::{PendingFiles, StoreAddress};
 use specs::wire::store::{
     InventoryPage, PAGE_FOLDERS_MAX, StoreReport, StoreSpace, TransferStatus,
@@ -46,6 +47,7 @@ pub(crate) struct TrackedStore {
     pub used_bytes: u64,
     pub space: Option<StoreSpace>,
     pub transfers: Vec<TransferStatus>,
+    gaps: Vec<FolderGap>,
     pub pending: Vec<PendingFiles>,
     /// Folders that have left the log since its last orders. Its inventory reveals those that a
     /// leader misses.
@@ -82,6 +84,7 @@ impl TrackedStores {
         tracked.boot_id.clone_from(&report.boot_id);
         tracked.space = report.space;
         tracked.transfers.clone_from(&report.transfers);
+        tracked.gaps.clone_from(&report.gaps);
         tracked.pending.clone_from(&report.pending);
         let mut commands = Vec::new();
         let StoreReport { address, max_bytes, shared_dir, .. } = report;
@@ -193,6 +196,10 @@ impl TrackedStores {
         let mut locations = FileLocations::default();
         for (name, tracked) in self.up() {
             locations.stores.insert(name.clone());
+            for gap in &tracked.gaps {
+                let at_peer = locations.gaps.entry(gap.peer.clone()).or_default();
+                at_peer.insert(gap.folder.clone(), gap.missing_bytes);
+            }
             for transfer in &tracked.transfers {
                 let at_site = locations.transfers.entry(transfer.to.clone()).or_default();
                 at_site.insert(transfer.folder.clone(), transfer.clone());

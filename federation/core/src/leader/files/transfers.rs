@@ -47,6 +47,7 @@ impl Leader {
         report: &StoreReport,
     ) -> StoreNews {
         self.follow_era(now, state);
+        self.sweep_peer_copies(now);
         let mut commands = self.files.stores.handle_report(now, state, name, report);
         // Otherwise the state may have copies that the store has lost.
         if commands.is_empty() && !self.rollback.is_rolled_back(state) {
@@ -92,6 +93,7 @@ impl Leader {
             controllers: own_addresses(state),
             siblings,
             peers,
+            gaps: self.gaps_to_measure(state, name),
             transfers,
             delete,
             buckets: Vec::new(),
@@ -212,6 +214,7 @@ impl Leader {
             stores,
             pending,
             is_complete,
+            checks_copies: state.version >= ClusterVersion::DATA,
             abandoned: self.files.in_transit.abandoned_of(now, home),
             caches: Vec::new(),
         })
@@ -229,7 +232,11 @@ impl Leader {
 
 impl super::Files {
     pub(crate) fn locations(&self) -> FileLocations {
-        FileLocations { guest_limits: self.in_transit.guest_limits(), ..self.stores.locations() }
+        FileLocations {
+            guest_limits: self.in_transit.guest_limits(),
+            at_peers: self.at_peers.clone(),
+            ..self.stores.locations()
+        }
     }
 
     /// What the reachable nodes and stores hold for a home.

@@ -2,13 +2,16 @@
 //! stores have all that it starts with.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::{SiteId, StoreId};
+use specs::job::JobSpec;
 use specs::job::files::{Folder, FolderId};
 use specs::wire::parts::StartFiles;
 use specs::wire::store::TransferStatus;
 
+use super::peer_copies::PeerCopies;
 use crate::rules::files::inputs::start_files;
 use crate::rules::files::stores::takes_new_files;
 use crate::state::{Job, State};
@@ -19,6 +22,9 @@ pub(crate) struct FileLocations {
     pub stores: BTreeSet<StoreId>,
     /// The transfers that those stores have reported, by receiver.
     pub transfers: BTreeMap<SiteId, BTreeMap<FolderId, TransferStatus>>,
+    pub at_peers: Arc<PeerCopies>,
+    /// The bytes of folders that each peer lacks, as far as those stores have compared them.
+    pub gaps: BTreeMap<SiteId, BTreeMap<FolderId, u64>>,
     /// The most space that the stores of each peer give to the inputs of guests, if it is known.
     pub guest_limits: BTreeMap<SiteId, u64>,
 }
@@ -69,6 +75,30 @@ impl FileLocations {
         refused.map_or_else(|| files.folders().collect(), |folder| Vec::from([folder]))
     }
 
+    /// The bytes that have to cross the link to the peer. A folder counts once.
+    pub(crate) fn missing_bytes<'a>(
+        &self,
+        folders: impl Iterator<Item = &'a Folder>,
+        peer: &SiteId,
+    ) -> u64 {
+        let missing: BTreeMap<_, _> = folders.map(|it| (&it.id, self.gap(it, peer))).collect();
+        missing.into_values().fold(0, u64::saturating_add)
+    }
+
+    /// A transfer reports the whole folder as missing until its receiver has answered.
+    fn gap(&self, folder: &Folder, peer: &SiteId) -> u64 {
+        let transfer = self.transfer(peer, &folder.id);
+        let reported = transfer.map_or(folder.bytes, |it| it.missing_bytes.min(folder.bytes));
+        if reported < folder.bytes || transfer.is_some_and(|it| it.waits_for_space) {
+            return reported;
+        }
+        if self.at_peers.contains(peer, &folder.id) {
+            return 0;
+        }
+        let compared = self.gaps.get(peer).and_then(|gaps| gaps.get(&folder.id));
+        compared.map_or(reported, |bytes| reported.min(*bytes))
+    }
+
     /// Why a transfer of the files to the peer has failed.
     pub(crate) fn obstacle(&self, files: &StartFiles, peer: &SiteId) -> Option<&str> {
         let transfers = files.folders().filter_map(|folder| self.transfer(peer, &folder.id));
@@ -83,4 +113,10 @@ impl FileLocations {
     pub(crate) fn staged(&self) -> usize {
         self.transfers.values().flat_map(BTreeMap::values).filter(|it| it.is_done).count()
     }
+}
+
+/// The folders of the data sets that the job sees in its work folder.
+pub(crate) fn data_folders(spec: &JobSpec) -> impl Iterator<Item = &Folder> {
+    let mounts = spec.files.iter().flat_map(|files| &files.data);
+    mounts.flat_map(|mount| &mount.version).flat_map(|version| &version.folders)
 }

@@ -11,6 +11,7 @@ pub(crate) mod fragmentation;
 mod grant_slots;
 mod interner;
 pub(crate) mod lend;
+pub(crate) mod peer_copies;
 pub(crate) mod pending_jobs;
 pub(crate) mod plan;
 pub(crate) mod replacements;

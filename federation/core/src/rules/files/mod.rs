@@ -1,6 +1,7 @@
 //! The rules for stores and the files of jobs. See decision 0063.
 
 pub(crate) mod access;
+pub(crate) mod cached_copies;
 pub(crate) mod copies;
 pub(crate) mod earlier_outputs;
 pub(crate) mod incomplete;

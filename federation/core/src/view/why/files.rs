@@ -104,15 +104,13 @@ pub(super) fn in_transit(state: &State, leader: &Leader, job: &Job, peer: &Peer)
         );
         return Some(Reason::new(constraint, format!("a larger store at {}", peer.site)));
     }
-    let mut total = 0_u64;
-    let mut missing = 0_u64;
+    let total = files.bytes();
+    let missing = locations.missing_bytes(files.folders(), &peer.site);
     let mut rate = 0_u64;
     let mut has_begun = false;
     for folder in files.folders() {
         let transfer = locations.transfer(&peer.site, &folder.id);
         has_begun |= transfer.is_some();
-        total = total.saturating_add(folder.bytes);
-        missing = missing.saturating_add(transfer.map_or(folder.bytes, |it| it.missing_bytes));
         rate = rate.saturating_add(transfer.map_or(0, |it| it.bytes_per_second));
     }
     if !has_begun || locations.are_staged(&files, &peer.site) {

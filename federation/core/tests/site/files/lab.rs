@@ -198,6 +198,7 @@ pub(crate) fn store_report() -> StoreReport {
         address: "store:1".into(),
         max_bytes: 1_000,
         used_bytes: 0,
+        gaps: Vec::new(),
         shared_dir: String::new(),
         era: 0,
         page: None,

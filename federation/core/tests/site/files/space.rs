@@ -49,11 +49,8 @@ fn upload_of(account: &str, digest: u8, bytes: u64) -> Folder {
 
 /// True if `s1` is full after it has reported these figures, with a limit of 20 MiB.
 fn is_full(site: &mut Site, used_bytes: u64, available: Option<u64>) -> bool {
-    let space = available.map(|available_bytes| StoreSpace {
-        available_bytes,
-        guest_bytes: 0,
-        guest_bytes_max: 0,
-    });
+    let space =
+        available.map(|available_bytes| StoreSpace { available_bytes, ..StoreSpace::default() });
     let report = StoreReport { max_bytes: 20 * MIB, used_bytes, space, ..store_report() };
     site.report_store("s1", &report);
     let mut views = store_views(&site.state, &site.leader, site.instant());

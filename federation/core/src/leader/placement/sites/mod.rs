@@ -39,6 +39,7 @@ use specs::wire::failure::AttemptCondition;
 use specs::wire::image::PullProgress;
 use specs::wire::peer::{ClassCapacity, LendingPause};
 
+use super::file_locations::{FileLocations, data_folders};
 use super::pending_jobs::PendingJob;
 use super::spill::work_patience;
 use crate::rules::capacity::could_hold;
@@ -169,6 +170,7 @@ impl Rates {
 pub(crate) struct Sites<'a> {
     state: &'a State,
     statuses: BTreeMap<&'a SiteId, &'a PeerStatus>,
+    files: Arc<FileLocations>,
     /// This site's own figures.
     own: Option<SiteCosts>,
     now: Instant,
@@ -181,13 +183,14 @@ impl<'a> Sites<'a> {
     pub(crate) fn new(
         state: &'a State,
         statuses: impl Iterator<Item = (&'a SiteId, &'a PeerStatus)>,
+        files: Arc<FileLocations>,
         now: Instant,
         at: Timestamp,
     ) -> Self {
         let rates = OnceCell::new();
         let scores = RefCell::default();
         let own = state.signals.as_deref().map(|own_signals| cost::aged(own_signals, at));
-        Self { state, statuses: statuses.collect(), own, now, at, rates, scores }
+        Self { state, statuses: statuses.collect(), files, own, now, at, rates, scores }
     }
 
     /// The peer's report; none before the first.
@@ -326,7 +329,8 @@ impl<'a> Sites<'a> {
         let rates = self.rates();
         let mut classes: BTreeSet<&GpuClass> = rates.held_at(&peer.site).collect();
         classes.extend(status.capacity.iter().map(|it| &it.class));
-        let missing = residency::missing(self.state, spec, &status.data);
+        let missing = residency::missing(self.state, spec, &status.data)
+            .saturating_add(self.files.missing_bytes(data_folders(spec), &peer.site));
         let transfer = residency::time_to_bring(missing, self.state.links.get(&peer.site));
         for class in classes.into_iter().filter(|class| fits::may_take(self.state, spec, class)) {
             let capacity = status.capacity.iter().find(|it| it.class == *class);
@@ -457,6 +461,9 @@ fn key(job: &Job, pending: &PendingJob) -> Arc<[u8]> {
         key.extend_from_slice(&number.to_be_bytes());
     }
     key.extend_from_slice(&pending.spec.class.number().to_be_bytes());
+    for folder in data_folders(&pending.spec) {
+        key.extend_from_slice(&folder.id.digest.0[..8]);
+    }
     for host in refusals(job) {
         key.extend_from_slice(host.as_str().as_bytes());
         key.push(0);

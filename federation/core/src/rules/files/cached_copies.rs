@@ -1,0 +1,115 @@
+//! Decides which copies in the caches of nodes, and in the stores of a host, are obsolete. See
+//! decision 0093.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use specs::id::{Country, SiteId};
+use specs::job::files::FolderId;
+use specs::unit::Millis;
+use specs::wire::cached_copies::{
+    CHECK_INTERVAL, CachedCopies, HostedAccount, HostedCopies, ObsoleteCopies,
+};
+
+use crate::rules::residency;
+use crate::state::State;
+
+/// The nodes of a site together ask at most once in this time.
+const PAUSE_PER_NODE: Millis = Millis(50);
+
+/// The check of one holder's copies, at the holder's site.
+#[derive(Debug, Default)]
+pub struct CacheCheck {
+    obsolete: ObsoleteCopies,
+    questions: BTreeMap<SiteId, HostedCopies>,
+}
+
+impl CacheCheck {
+    /// Decides about the copies of this site and of former peers.
+    #[must_use]
+    pub fn new(state: &State, copies: CachedCopies) -> Self {
+        let mut check = Self::default();
+        let Some(own) = &state.site else { return check };
+        check.obsolete.answered.push(own.site.clone());
+        for id in copies.folders {
+            if state.peers.contains(&id.home) {
+                check.questions.entry(id.home.clone()).or_default().folders.push(id);
+            } else if !may_stay(state, &id, &own.site, own.country) {
+                check.obsolete.folders.push(id);
+            }
+        }
+        if !copies.pool_uids.is_empty() {
+            check.add_accounts(state, copies.pool_uids.into_iter().collect());
+        }
+        check
+    }
+
+    /// No id is allocated twice, so one without an account belongs to a removed one.
+    fn add_accounts(&mut self, state: &State, mut unknown: BTreeSet<u32>) {
+        for identity in state.identities.values() {
+            unknown.remove(&identity.uid);
+        }
+        for (guest, uid) in state.guest_uids.iter().filter(|(_, uid)| unknown.remove(*uid)) {
+            self.questions.entry(guest.home.clone()).or_default().accounts.push(HostedAccount {
+                account: guest.account.clone(),
+                generation: guest.generation,
+                pool_uid: *uid,
+            });
+        }
+        self.obsolete.pool_uids.extend(unknown);
+    }
+
+    /// What each other home has to decide, with [`check_hosted_copies`].
+    #[must_use]
+    pub fn questions(&self) -> &BTreeMap<SiteId, HostedCopies> {
+        &self.questions
+    }
+
+    /// A home decides only about the copies that it was asked about.
+    pub fn handle_answer(&mut self, home: &SiteId, answer: ObsoleteCopies) {
+        let Some(asked) = self.questions.remove(home) else { return };
+        let folders = BTreeSet::from_iter(answer.folders);
+        let uids = BTreeSet::from_iter(answer.pool_uids);
+        let asked_uids = asked.accounts.iter().map(|account| account.pool_uid);
+        self.obsolete.pool_uids.extend(asked_uids.filter(|uid| uids.contains(uid)));
+        self.obsolete.folders.extend(asked.folders.into_iter().filter(|id| folders.contains(id)));
+        self.obsolete.answered.push(home.clone());
+    }
+
+    /// The answer to the holder. Folders stay while a lease of this site names them.
+    #[must_use]
+    pub fn finish(self, state: &State) -> ObsoleteCopies {
+        let pause = CHECK_INTERVAL.max(PAUSE_PER_NODE.times(state.nodes.len() as u64));
+        let mut obsolete = ObsoleteCopies { pause, ..self.obsolete };
+        if obsolete.folders.is_empty() {
+            return obsolete;
+        }
+        let files = state.leases.values().filter_map(|lease| lease.files.as_deref());
+        let leased: BTreeSet<_> = files.flat_map(|it| it.folders()).map(|it| &it.id).collect();
+        obsolete.folders.retain(|id| !leased.contains(id));
+        obsolete
+    }
+}
+
+/// As a home: the copies that a host has to delete.
+#[must_use]
+pub fn check_hosted_copies(state: &State, host: &SiteId, copies: &HostedCopies) -> ObsoleteCopies {
+    let peer = state.peers.get(host);
+    let folders = copies.folders.iter();
+    let folders = folders.filter(|id| peer.is_none_or(|it| !may_stay(state, id, host, it.country)));
+    let purged = copies.accounts.iter().filter(|hosted| {
+        state.identities.get(&hosted.account).is_none_or(|it| it.generation != hosted.generation)
+    });
+    ObsoleteCopies {
+        folders: folders.cloned().collect(),
+        pool_uids: purged.map(|hosted| hosted.pool_uid).collect(),
+        ..ObsoleteCopies::default()
+    }
+}
+
+/// The checkpoints and results of a job follow the rules of its data sets.
+fn may_stay(state: &State, id: &FolderId, site: &SiteId, country: Country) -> bool {
+    let writer = id.job.and_then(|job| state.jobs.get(&job));
+    state.folders.contains(id)
+        && writer
+            .is_none_or(|job| residency::forbidden(state, &job.spec(), site, country).is_none())
+}
