@@ -37,6 +37,7 @@ pub struct Directory {
     path: PathBuf,
     /// Other paths at which its writer sees it.
     aliases: Vec<PathBuf>,
+    hidden: Vec<String>,
     rights: Option<Rights>,
     owners: Option<Owners>,
 }
@@ -60,6 +61,7 @@ impl Directory {
             handle,
             path: path.canonicalize()?,
             aliases: Vec::new(),
+            hidden: Vec::new(),
             rights: None,
             owners: None,
         })
@@ -75,6 +77,17 @@ impl Directory {
     #[must_use]
     pub fn with_aliases(self, aliases: Vec<PathBuf>) -> Self {
         Self { aliases, ..self }
+    }
+
+    /// Makes a scan pass over these paths and all that is below them.
+    #[must_use]
+    pub fn with_hidden(self, paths: &[String]) -> Self {
+        Self { hidden: paths.to_vec(), ..self }
+    }
+
+    #[must_use]
+    pub fn is_hidden(&self, path: &[u8]) -> bool {
+        self.hidden.iter().any(|hidden| path::below(path, hidden.as_bytes()).is_some())
     }
 
     /// For rights that can read any file: makes a scan skip the private entries of other owners.

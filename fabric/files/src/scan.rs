@@ -202,7 +202,7 @@ fn describe(
     path::check(path).map_err(|why| SkipReason::Unreadable(format!("its path {why}")))?;
     let name = os(path::name(path));
     let status = status_of(&parent, path).map_err(|errno| reason_of(&errno.into()))?;
-    if is_whiteout(&status) {
+    if is_whiteout(&status) || directory.is_hidden(path) {
         return Err(SkipReason::Missing);
     }
     let mut entry = entry_of(path, &status).ok_or(SkipReason::Special)?;
