@@ -9,6 +9,7 @@ pub(crate) mod engine;
 pub(crate) mod exceeded_limit;
 pub(crate) mod files;
 pub(crate) mod image;
+pub(crate) mod input_cache;
 pub(crate) mod isolation;
 pub(crate) mod job_calls;
 pub(crate) mod job_files;

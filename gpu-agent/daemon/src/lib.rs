@@ -41,6 +41,7 @@ mod start;
 pub(crate) const THIS_PROGRAM: &str = "/proc/self/exe";
 
 pub use attempt::engine::{Launcher, SelfLauncher};
+pub use attempt::input_cache::options::InputCacheOptions;
 pub use attempt::isolation::container::host::ContainerOptions;
 pub use attempt::isolation::container::job_mounts::AllowedMount;
 pub use attempt::namespace::settle;

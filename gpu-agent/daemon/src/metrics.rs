@@ -1,6 +1,7 @@
 //! An agent's metrics.
 
 pub(crate) mod gpu_exporter;
+pub(crate) mod inputs;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,7 @@ use specs::unit::{Instant, Millis};
 use crate::gpu::inventory::Gpus;
 use crate::link::certificate_renewal::SharedCredentials;
 use crate::metrics::gpu_exporter::Exporter;
+use crate::metrics::inputs::InputMetrics;
 
 /// Histogram buckets, from a read of a GPU's counters to a soak of hours.
 const BURN_IN_SECONDS: [f64; 10] =
@@ -55,6 +57,7 @@ pub(crate) struct Metrics {
     /// The second of the clock in which they were last measured.
     measured_in: Arc<AtomicU64>,
     pub(crate) exporter: Exporter,
+    pub(crate) inputs: InputMetrics,
 }
 
 impl Metrics {
@@ -118,6 +121,7 @@ impl Metrics {
             collections: CollectionGauge::register(&registry)?,
             measured_in: Arc::default(),
             exporter: Exporter::default(),
+            inputs: InputMetrics::register(&registry)?,
             registry,
         };
         metrics.register()?;

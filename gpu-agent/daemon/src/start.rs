@@ -17,6 +17,7 @@ use crate::agent::Agent;
 use crate::attempt::adopt::{Takeover, adopt};
 use crate::attempt::engine::SelfLauncher;
 use crate::attempt::files::Attempts;
+use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::attempt::isolation::container::host::ContainerOptions;
 use crate::data_dir::agent_lifetime::DataDir;
 use crate::data_dir::config::{Config, Declared, check_declared};
@@ -62,6 +63,7 @@ pub struct AgentOptions {
     pub health: HealthOptions,
     pub reboot: RebootOptions,
     pub containers: ContainerOptions,
+    pub input_cache: InputCacheOptions,
     /// Present for a temporary node.
     pub allocation: Option<Allocation>,
 }

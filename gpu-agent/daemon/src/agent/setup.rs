@@ -24,6 +24,7 @@ use crate::attempt::adopt::{AdoptedSupervisor, Takeover};
 use crate::attempt::cleanup::Cleaner;
 use crate::attempt::engine::Launcher;
 use crate::attempt::files::Attempts;
+use crate::attempt::input_cache::InputCacheSetup;
 use crate::attempt::isolation::isolator::{Isolator, IsolatorSetup};
 use crate::attempt::job_files::JobFiles;
 use crate::attempt::process_table::Marks;
@@ -98,7 +99,8 @@ impl Agent {
 
         env.spawn(job_calls::run(link.clone(), files.clone()));
         let uploads = Uploader::start(&endpoint, &config, &files, &adopted, &link);
-        let job_files = JobFiles::load(&endpoint, &config, &files, &adopted, &wake)
+        let inputs = input_cache_setup(options, &metrics);
+        let job_files = JobFiles::load(&endpoint, &config, &files, &adopted, &wake, inputs)
             .map_err(error::disk("read", path))?;
 
         let health = options.health.clone();
@@ -151,6 +153,10 @@ async fn serve_metrics(
         return Ok(None);
     }
     metrics.serve(env, options.metrics).await.map(Some)
+}
+
+fn input_cache_setup(options: &AgentOptions, metrics: &Metrics) -> InputCacheSetup {
+    InputCacheSetup { options: options.input_cache.clone(), metrics: metrics.inputs.clone() }
 }
 
 fn find_gpus(data_dir: &Path, config: &Config, options: &AgentOptions) -> Result<Gpus, Fault> {

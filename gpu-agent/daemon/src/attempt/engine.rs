@@ -269,11 +269,14 @@ impl Engine {
                 return ExitRecord::unstarted(outcome, self.env.clock.wall());
             }
         };
-        if let Some(download) = download
-            && let Err(outcome) = download.run(&assignment, &receiver).await
-        {
-            return ExitRecord::unstarted(outcome, self.env.clock.wall());
-        }
+        let downloaded = match download {
+            Some(download) => download.run(&mut assignment, &receiver).await,
+            None => Ok(Vec::new()),
+        };
+        let _data_sets = match downloaded {
+            Ok(held) => held,
+            Err(outcome) => return ExitRecord::unstarted(outcome, self.env.clock.wall()),
+        };
         // A temporary node has the devices of its allocation.
         if assignment.allocation.is_none() {
             assignment.cuda_devices = match self.cuda_order.devices(&assignment.launch.gpus).await {

@@ -25,6 +25,7 @@
 //!   staging/<lease>               the job's files while they are fetched; becomes `work`
 //!   outbox/<lease>                its files that no store has yet; the attempt stays meanwhile
 //!   file-cache/<lease>            its outbox and work folder, for the job's next attempt
+//!   input-cache, input-overflow   unpacked data sets and uploads, which attempts share
 //! ```
 //!
 //! These files outlive the agent and its supervisors. A power loss may lose the last few seconds.

@@ -17,6 +17,7 @@
 
 pub(crate) mod cgroup;
 pub(crate) mod container;
+mod data_sets;
 mod devices;
 pub(crate) mod disk_limit;
 pub(crate) mod entry;

@@ -11,6 +11,7 @@
 //! * An attempt is reported as pending from the report of its end until a store has all its parts.
 
 mod cache;
+mod cached_inputs;
 mod checkpoint;
 mod collector;
 mod copy;
@@ -44,6 +45,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
+use crate::attempt::input_cache::{InputCache, InputCacheSetup};
 use crate::data_dir::config::Config;
 use cache::FileCache;
 use collector::{Collector, CollectorOrders};
@@ -75,6 +77,9 @@ struct FileContext {
     attempts: Attempts,
     stores: Stores,
     cache: Arc<FileCache>,
+    inputs: Arc<InputCache>,
+    /// Has the mounted data sets that `inputs` cannot take.
+    overflow: Arc<InputCache>,
     result_permits: Arc<Semaphore>,
     /// Requests a report.
     wake: Arc<Notify>,
@@ -93,21 +98,26 @@ impl JobFiles {
         attempts: &Attempts,
         running: &BTreeSet<LeaseId>,
         wake: &Arc<Notify>,
+        inputs: InputCacheSetup,
     ) -> io::Result<Self> {
         let (addresses, receiver) = watch::channel(Vec::new());
+        let stores = Stores {
+            pool: Pool::new(endpoint.clone()),
+            site: config.site.clone(),
+            addresses: receiver,
+            patience: DOWNLOAD_PATIENCE,
+            reads_in_place: true,
+            read_order: Arc::new(ReadOrder::random()),
+            activity: Arc::default(),
+        };
+        let inputs = InputCache::start(inputs, attempts, &stores, wake);
         let context = FileContext {
             env: endpoint.env().clone(),
             node: config.node.clone(),
             attempts: attempts.clone(),
-            stores: Stores {
-                pool: Pool::new(endpoint.clone()),
-                site: config.site.clone(),
-                addresses: receiver,
-                patience: DOWNLOAD_PATIENCE,
-                reads_in_place: true,
-                read_order: Arc::new(ReadOrder::random()),
-                activity: Arc::default(),
-            },
+            stores,
+            overflow: inputs.start_overflow(attempts),
+            inputs,
             cache: FileCache::start(endpoint.env(), attempts),
             result_permits: Arc::new(Semaphore::new(RESULTS_IN_FLIGHT)),
             wake: wake.clone(),

@@ -115,6 +115,15 @@ specs::message! {
         10 => spare_cgroup_name: String,
         /// None for the node's network without a filter.
         400 => network: Option<NetworkPlan>,
+        930 => data_sets: Vec<DataSetPlan>,
+    }
+
+    /// A data set that is mounted in the work folder.
+    pub struct DataSetPlan {
+        /// An existing directory of the work folder.
+        1 => to: String,
+        /// The path of its entry in the input cache.
+        2 => entry: Blob,
     }
 
     /// The separate network of an attempt.

@@ -12,7 +12,7 @@ use gpu_agent_daemon::engines::kubernetes::{
 };
 use gpu_agent_daemon::engines::slurm::{self, AccountUser, Slurm, SlurmOptions};
 use gpu_agent_daemon::engines::{self, EngineOptions, EntryPoints, NodeOptions};
-use gpu_agent_daemon::{Attribute, Declared};
+use gpu_agent_daemon::{Attribute, Declared, InputCacheOptions};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::BurnInTier;
 use specs::id::GpuClass;
@@ -22,7 +22,7 @@ use specs::job::pod::fields::PERMISSIONS;
 use specs::unit::Millis;
 use specs::wire::engine::DeliveryOrder;
 
-use super::settings::{is_spent, token};
+use super::settings::{is_spent, parse_cache_size, token};
 
 #[derive(Subcommand)]
 pub(crate) enum EngineCommand {
@@ -106,6 +106,9 @@ pub(crate) struct SlurmArgs {
     /// the jobs' work folders, and the engine delivers what an allocation leaves there.
     #[arg(long, value_name = "DIR")]
     shared_dir: Option<PathBuf>,
+    /// Caches data sets and uploads in --shared-dir, up to this size for each Unix user.
+    #[arg(long, value_name = "SIZE", value_parser = parse_cache_size, requires = "shared_dir")]
+    input_cache_size: Option<u64>,
     /// Slurm's name for the declared GPUs, if the partition has several types.
     #[arg(long, value_name = "TYPE")]
     gpu_type: Option<String>,
@@ -128,6 +131,9 @@ pub(crate) struct KubernetesArgs {
     /// engine delivers what a pod leaves there.
     #[arg(long, value_name = "NAME")]
     shared_claim: Option<String>,
+    /// Caches data sets and uploads in --shared-claim, up to this size for each account.
+    #[arg(long, value_name = "SIZE", value_parser = parse_cache_size, requires = "shared_claim")]
+    input_cache_size: Option<u64>,
     /// A Job manifest with settings for every pod, such as a node selector or an image for jobs
     /// without one.
     #[arg(long, value_name = "FILE")]
@@ -179,6 +185,10 @@ pub(crate) struct NodeArgs {
     name_prefix: String,
     #[arg(long)]
     shared_stem: Option<PathBuf>,
+    #[arg(long)]
+    input_cache_dir: Option<PathBuf>,
+    #[arg(long, default_value_t = 0)]
+    input_cache_bytes: u64,
     #[arg(long)]
     kill_wait_millis: Option<u64>,
     #[arg(long)]
@@ -281,6 +291,10 @@ impl NodeArgs {
             token,
             name_prefix: self.name_prefix,
             shared_stem: self.shared_stem,
+            input_cache: InputCacheOptions {
+                directory: self.input_cache_dir,
+                bytes_max: Some(self.input_cache_bytes),
+            },
             kill_wait: self.kill_wait_millis.map(Millis),
             gpus: self.gpus,
             class: self.class,
@@ -306,6 +320,7 @@ async fn run_slurm(
         is_enrolled: gpu_agent_daemon::is_enrolled(&options.directory),
         gpu_type: args.gpu_type,
         shared_dir: args.shared_dir,
+        input_cache_bytes: args.input_cache_size,
         sbatch_options: args.sbatch_options,
     };
     let cluster = Slurm::new(&env, cluster).await?;
@@ -324,6 +339,7 @@ async fn run_kubernetes(
         nodes_max: args.common.max_nodes,
         agent_image: args.agent_image,
         shared_claim: args.shared_claim,
+        input_cache_bytes: args.input_cache_size,
         template: args.template,
         guest_template: args.guest_template,
         guest_namespace: args.guest_namespace,

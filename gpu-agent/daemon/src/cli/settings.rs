@@ -9,11 +9,12 @@ use fabric_daemon::flag_file;
 use fabric_quic::token::Token;
 use gpu_agent_daemon::{
     AgentOptions, AllowedMount, Attribute, ContainerOptions, Declared, HealthOptions,
-    RebootOptions, Topology,
+    InputCacheOptions, RebootOptions, Topology,
 };
 use specs::fault::Fault;
 use specs::id::NodeId;
 use specs::isolation::RunAs;
+use specs::jobfile::parse_mib;
 use specs::unit::Millis;
 
 use super::faults::file_fault;
@@ -67,6 +68,14 @@ pub(crate) struct AgentSettings {
     run_as: Option<RunAs>,
     #[command(flatten)]
     containers: ContainerArgs,
+    /// The size of the cache of data sets and uploads, such as `500Gi`; 0 turns it off. The default
+    /// is a quarter of its file system.
+    #[arg(long, value_name = "SIZE", value_parser = parse_cache_size)]
+    input_cache_size: Option<u64>,
+    /// An existing folder for that cache, which several agents may share. The default is the data
+    /// directory.
+    #[arg(long, value_name = "DIR")]
+    input_cache_dir: Option<PathBuf>,
     /// The HTTP address for Prometheus metrics. Port 0 means 7190, or the next free port.
     #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))]
     metrics: SocketAddr,
@@ -187,6 +196,9 @@ impl AgentSettings {
     pub(crate) fn into_options(self) -> Result<AgentOptions, Fault> {
         let token_file = self.token_file.filter(|file| !is_spent(file, &self.dir));
         let reboot_command = self.reboot_command.or(self.default_reboot_command);
+        let input_cache =
+            InputCacheOptions { directory: self.input_cache_dir, bytes_max: self.input_cache_size };
+        input_cache.check()?;
         Ok(AgentOptions {
             token: if self.renamed { None } else { token(token_file.as_deref())? },
             directory: self.dir,
@@ -200,6 +212,7 @@ impl AgentSettings {
             has_no_gpus: self.no_gpus,
             run_as: self.run_as,
             containers: self.containers.into(),
+            input_cache,
             metrics: self.metrics,
             listen: self.listen,
             health: HealthOptions {
@@ -224,6 +237,16 @@ pub(super) fn is_spent(token_file: &Path, data_dir: &Path) -> bool {
     token_file != Path::new(STANDARD_INPUT)
         && !token_file.exists()
         && gpu_agent_daemon::is_enrolled(data_dir)
+}
+
+/// Returns bytes.
+pub(super) fn parse_cache_size(text: &str) -> Result<u64, &'static str> {
+    if text == "0" {
+        return Ok(0);
+    }
+    parse_mib(text)
+        .and_then(|mib| mib.checked_mul(1 << 20))
+        .ok_or("write a size such as `500Gi`, or 0")
 }
 
 fn parse_host(text: &str) -> Result<String, String> {

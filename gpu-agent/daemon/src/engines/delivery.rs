@@ -27,6 +27,8 @@ use super::node_folders::{self, NodeFolder};
 use crate::agent::reporter::Reporter;
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
+use crate::attempt::input_cache::InputCacheSetup;
+use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::attempt::job_files::{FileOrdersOfNode, JobFiles};
 use crate::data_dir::agent_lifetime::{self, DataDir};
 use crate::data_dir::config::Config;
@@ -148,7 +150,9 @@ async fn deliver(env: &Env, path: &Path, order: DeliveryOrder) -> Result<(), Fau
     let Connected { endpoint, link, revocations } =
         connect(env, path, &config, &credentials, any, Some(services), &wake)?;
     let running = BTreeSet::new();
-    let job_files = JobFiles::load(&endpoint, &config, &attempts, &running, &wake);
+    let metrics = Metrics::new().map_err(error::internal)?.inputs;
+    let inputs = InputCacheSetup { options: InputCacheOptions::OFF, metrics };
+    let job_files = JobFiles::load(&endpoint, &config, &attempts, &running, &wake, inputs);
     let delivery = NodeDelivery {
         runner,
         job_files: job_files.map_err(error::disk("read", path))?,

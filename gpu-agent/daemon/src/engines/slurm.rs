@@ -60,6 +60,8 @@ pub struct SlurmOptions {
     pub allows_suspension: bool,
     /// The folder on shared storage for the directories of temporary nodes.
     pub shared_dir: Option<PathBuf>,
+    /// The size of each user's input cache in that folder.
+    pub input_cache_bytes: Option<u64>,
     /// The engine has run before. It starts despite mistakes in its options, and reports them.
     pub is_enrolled: bool,
     /// Slurm's name of the declared GPUs, for a partition with several types.

@@ -18,6 +18,7 @@ use specs::wire::engine::{ALLOCATION_ATTRIBUTE, MACHINE_ATTRIBUTE};
 
 use super::entry_points::EntryPoints;
 use super::node_folders::{self, SCRATCH_STEM};
+use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::attempt::protocol::AllocationPlan;
 use crate::data_dir::config::Declared;
 use crate::gpu::inventory::{self, Gpus};
@@ -77,6 +78,7 @@ pub struct NodeOptions {
     pub kill_wait: Option<Millis>,
     /// See `Allocation::shared_stem`.
     pub shared_stem: Option<PathBuf>,
+    pub input_cache: InputCacheOptions,
     pub gpus: usize,
     pub entry_points: EntryPoints,
     pub class: Option<GpuClass>,
@@ -96,6 +98,7 @@ pub(crate) struct TemporaryOptions {
     pub address: Option<String>,
     /// The agent's directory is created below this one, unless it is on shared storage.
     pub parent: PathBuf,
+    pub input_cache: InputCacheOptions,
     pub allocation: Allocation,
 }
 
@@ -185,6 +188,7 @@ fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
             pull_stall_max: ENROL_SPAN,
             seccomp_profile: None,
         },
+        input_cache: options.input_cache,
         allocation: Some(options.allocation),
     }
 }

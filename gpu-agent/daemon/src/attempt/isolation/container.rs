@@ -45,6 +45,7 @@ use specs::job::pod::mpi::MPI_FOLDER;
 use specs::wire::agent::Cause;
 
 use super::cgroup::AttemptCgroups;
+use super::data_sets;
 use super::devices;
 use super::entry::Namespaces;
 use super::mount_calls::{PathHandle, bind, in_private_namespace};
@@ -153,6 +154,7 @@ impl ContainerBuilder<'_> {
         pod_volumes::add(&mut mounts, launch, &stage, self.private, self.user.uid.as_raw())?;
         mounts.extend(self.stage_secrets(&stage, has_map)?);
         mounts.extend(self.stage_mpi_files(&stage)?);
+        let data_sets = self.open_data_sets(&image.image)?;
         let work = MountTree::of_path(&work)?;
         let ipc: OwnedFd = File::open("/proc/thread-self/ns/ipc")?.into();
         let created =
@@ -163,6 +165,9 @@ impl ContainerBuilder<'_> {
         root.add_system_files(&stage.node_files, Path::new(WORK_FOLDER))?;
         self.attach(&root, mounts, attempt_files)?;
         root.attach(work, Path::new(WORK_FOLDER), FileKind::Directory)?;
+        for JobMount { tree, target, kind } in data_sets {
+            root.attach(tree, &target, kind)?;
+        }
         let home = if has_map { root_home(&root, &image.image) } else { None };
         let workdir = self.workdir(&root, &image.image)?;
         let user = ids.as_ref().map(|ids| ids.namespace.try_clone()).transpose()?;
@@ -295,6 +300,21 @@ impl ContainerBuilder<'_> {
             target: secrets::SANDBOX_FOLDER.into(),
             kind: FileKind::Directory,
         }))
+    }
+
+    /// Each data set is mounted at each path of the work folder.
+    fn open_data_sets(&self, image: &StoredImage) -> io::Result<Vec<JobMount>> {
+        let mut folders = vec![self.attempts.work(self.assignment.lease), WORK_FOLDER.into()];
+        folders.extend(self.overlaid_workdir(image));
+        let mut mounts = Vec::new();
+        for folder in folders {
+            for data_set in &self.isolation.data_sets {
+                let tree = MountTree::of_path(&data_sets::files_of(data_set)?)?.restrict(true)?;
+                let target = folder.join(&data_set.to);
+                mounts.push(JobMount { tree, target, kind: FileKind::Directory });
+            }
+        }
+        Ok(mounts)
     }
 
     fn stage_mpi_files(&self, stage: &Stage) -> io::Result<Option<JobMount>> {

@@ -8,7 +8,7 @@ use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use rustix::fs::{AtFlags, Mode, OFlags, Stat, open, statat};
+use rustix::fs::{AtFlags, Mode, OFlags, Stat, StatVfsMountFlags, open, statat, statvfs};
 use rustix::process::{chroot, fchdir, umask};
 use rustix::thread::move_into_link_name_space;
 
@@ -129,8 +129,22 @@ pub(super) fn bind(source: &Path, target: &Path) -> io::Result<()> {
 /// Mounts `source` on the existing directory `target`, for reading only.
 pub(super) fn bind_read_only(source: &Path, target: &Path) -> io::Result<()> {
     bind(source, target)?;
-    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-    let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    remount_read_only(target, MsFlags::MS_NOEXEC)
+}
+
+/// Mounts a directory on itself for reading only. The mount keeps its `noexec` flag.
+pub(super) fn make_read_only(directory: &Path) -> io::Result<()> {
+    let forbids_programs = statvfs(directory)?.f_flag.contains(StatVfsMountFlags::NOEXEC);
+    bind(directory, directory)?;
+    remount_read_only(
+        directory,
+        if forbids_programs { MsFlags::MS_NOEXEC } else { MsFlags::empty() },
+    )
+}
+
+fn remount_read_only(target: &Path, flags: MsFlags) -> io::Result<()> {
+    let flags = flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(None::<&str>, target, None::<&str>, flags, None::<&str>)
         .map_err(|error| failed(target, error.into()))
 }

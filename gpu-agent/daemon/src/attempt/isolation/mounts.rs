@@ -7,7 +7,7 @@
 //! | `/run` | only [`RUN_PATHS`], so no socket of D-Bus, systemd or a container engine |
 //! | `/run/secrets` | the job's secret files, in the tmpfs of `/run` |
 //! | `/sys/fs/cgroup` | the attempt's cgroups, read-only |
-//! | [`WORK_FOLDER`] | the attempt's work folder |
+//! | [`WORK_FOLDER`] | the attempt's work folder, with its data sets read-only |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
 //! | the agent's directory | only the attempt's work folder and the files for launchers |
 //! | `/etc` | for a user from the pool, see [`super::user_databases`] |
@@ -23,6 +23,7 @@ use specs::job::files::WORK_FOLDER;
 use specs::wire::agent::Launch;
 
 use super::cgroup::AttemptCgroups;
+use super::data_sets;
 use super::devices::PrivateDev;
 use super::entry::Namespaces;
 use super::file_version::FileVersion;
@@ -173,6 +174,7 @@ impl MountPlan<'_> {
     }
 
     fn mount_all(&self, supervisor_namespace: MountNamespace) -> io::Result<UnassignedMounts> {
+        data_sets::mount_in(&self.directory.join(files::WORK), &self.plan.data_sets)?;
         // The sources of mounts are opened before the mounts below cover them.
         let attempt = PathHandle::open(self.directory)?;
         let shared = self.open_shared()?;

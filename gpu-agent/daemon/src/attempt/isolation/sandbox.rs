@@ -16,6 +16,7 @@ use specs::wire::agent::{Cause, Outcome};
 
 use super::cgroup::AttemptCgroups;
 use super::container::{Container, ContainerBuilder, CreatedContainer};
+use super::data_sets;
 use super::disk_limit::{DiskLimit, DiskMeter};
 use super::entry::{Namespaces, SandboxEntry};
 use super::mount_calls::PathHandle;
@@ -26,6 +27,7 @@ use super::user::JobUser;
 use super::user_cache::{ResolvedUser, UserCache};
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::image::store::HeldImage;
+use crate::attempt::input_cache::directory::HeldEntry;
 use crate::attempt::protocol::{Assignment, IsolationPlan};
 use crate::attempt::refusal::Refusal;
 
@@ -46,6 +48,7 @@ pub(crate) struct Sandbox {
     pub(crate) network: Option<JobNetwork>,
     /// None if the tasks see the file systems of the node.
     container: Option<Container>,
+    _data_sets: Vec<HeldEntry>,
 }
 
 /// What a supervisor already has when it creates a sandbox.
@@ -92,6 +95,7 @@ impl Sandbox {
         };
         let ResolvedUser { user, search_path } = resolved
             .map_err(|why| Refusal::new(Cause::User, format!("cannot run on {node}: {why}")))?;
+        let held = data_sets::hold(&plan.data_sets).map_err(cannot_isolate)?;
         let directory = attempts.path(lease);
         let (mut cgroups, mounts) = match spare {
             Some(spare) => (spare.cgroups, Some(spare.mounts)),
@@ -136,7 +140,8 @@ impl Sandbox {
             seccomp_filter: assignment.container.as_ref().and_then(|it| it.seccomp_filter.clone()),
         };
         let cgroups = Arc::new(cgroups);
-        Ok(Self { entry: Arc::new(entry), cgroups, disk, home, search_path, network, container })
+        let entry = Arc::new(entry);
+        Ok(Self { entry, cgroups, disk, home, search_path, network, container, _data_sets: held })
     }
 
     pub(crate) fn entry(&self) -> Arc<SandboxEntry> {

@@ -281,6 +281,7 @@ impl StepContainers {
             mounts: &request.spec.mounts,
             allowed_mounts: &built.plan.allowed_mounts,
             work: &self.attempts.work(self.assignment.lease),
+            data_sets: self.assignment.isolation.as_ref().map_or(&[], |plan| &plan.data_sets),
             workdir: &workdir,
         };
         let entry = SandboxEntry {

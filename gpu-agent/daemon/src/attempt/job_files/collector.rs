@@ -150,8 +150,9 @@ impl Collector {
             watcher,
         };
         let path = self.context.attempts.work(self.outbox.lease());
+        let data_paths = self.outbox.record().data_paths.clone();
         let checked = run_blocking(move || {
-            let work = Directory::open(&path).map_err(no_work_folder)?;
+            let work = Directory::open(&path).map_err(no_work_folder)?.with_hidden(&data_paths);
             Ok(checkpoint.check_mappings(&work).map(|()| checkpoint))
         });
         let checkpoint = checked.await.map_err(|fault| fault.message)??;
@@ -197,8 +198,9 @@ impl Collector {
         let attempts = self.context.attempts.clone();
         let lease = self.outbox.lease();
         let path = self.outbox.copy_path(self.outbox.next_number());
+        let data_paths = self.outbox.record().data_paths.clone();
         let opened = run_blocking(move || {
-            let work = open_work_folder(&attempts, lease).map_err(no_work_folder)?;
+            let work = open_work_folder(&attempts, lease, &data_paths).map_err(no_work_folder)?;
             let owner = owner_of(&attempts.work(lease)).map_err(no_work_folder)?;
             let to = create_for(&path, owner).map_err(|it| io_fault("copy", b"", &it))?;
             Ok([work, to])
@@ -259,7 +261,9 @@ impl Collector {
 
     /// The size of the outputs, for reports. The sender finds any error again.
     async fn measure(&self, outputs: Vec<String>) -> Option<u64> {
-        let work = open_work_folder(&self.context.attempts, self.outbox.lease()).ok()?;
+        let data_paths = self.outbox.record().data_paths.clone();
+        let work =
+            open_work_folder(&self.context.attempts, self.outbox.lease(), &data_paths).ok()?;
         let scan = work.run(move |work| Scan::of_roots(work, &outputs)).await.ok()?;
         Some(scan.entries.iter().map(|scanned| scanned.entry.bytes).sum())
     }

@@ -26,11 +26,16 @@ const NAMED_MAX: usize = 4;
 const READ_ANY: CapabilitySet = CapabilitySet::DAC_OVERRIDE;
 
 /// The work folder, with the rights of its owner, or of root in the attempt's container.
-pub(super) fn open_work_folder(attempts: &Attempts, lease: LeaseId) -> io::Result<Directory> {
+pub(super) fn open_work_folder(
+    attempts: &Attempts,
+    lease: LeaseId,
+    data_paths: &[String],
+) -> io::Result<Directory> {
     let path = attempts.work(lease);
     let container = attempts.container(lease).unwrap_or_default();
     let aliases = [WORK_FOLDER, &container.workdir].into_iter().filter(|path| !path.is_empty());
     let work = Directory::open(&path)?.with_aliases(aliases.map(PathBuf::from).collect());
+    let work = work.with_hidden(data_paths);
     let owner = owner_of(&path)?;
     let Some(user) = owner.clone().filter(|_| container.uid_count > 0) else {
         return Ok(work.with_rights(rights_of(owner)));
@@ -88,7 +93,7 @@ pub(super) fn copy_entry(from: &Directory, to: &Directory, entry: &Entry) -> io:
     }
 }
 
-fn copy_file(source: &File, to: &Directory, entry: &Entry) -> io::Result<Copied> {
+pub(super) fn copy_file(source: &File, to: &Directory, entry: &Entry) -> io::Result<Copied> {
     let mut target = to.create_file(&entry.path.0, entry.mode)?;
     // A clone takes no time and no space, on file systems that have them.
     if rustix::fs::ioctl_ficlone(&target, source).is_err() {

@@ -19,11 +19,13 @@ use specs::wire::parts::{InputFiles, StartFiles};
 use tokio::sync::watch;
 
 use super::cache::EarlierFiles;
+use super::cached_inputs::{CachedFiles, HeldDataSet, create_mount_point};
 use super::copy::create_for;
 use super::outbox::Outbox;
 use super::own_shard;
 use super::restored::{GangPosition, RestoredFiles};
 use super::{FileContext, retention};
+use crate::attempt::input_cache::make_read_only;
 use crate::attempt::isolation::user::JobUser;
 use crate::attempt::mount_wait::interruption;
 use crate::attempt::protocol::{Assignment, SupervisorOrders};
@@ -45,6 +47,16 @@ struct Staging {
     directory: Directory,
     earlier: EarlierFiles,
     fetched_bytes: u64,
+    is_isolated: bool,
+    copies: CopySource,
+}
+
+/// Where the inputs that an attempt gets as copies come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopySource {
+    InputCache,
+    /// The disk has no space for both an entry and its copy.
+    Stores,
 }
 
 impl Download {
@@ -57,15 +69,28 @@ impl Download {
         Self { context, outbox, files, retaining }
     }
 
-    /// Fills the staging directory, which becomes the attempt's work folder.
+    /// Fills the staging directory, which becomes the attempt's work folder. Adds the data sets
+    /// that have to be mounted to the assignment. The result keeps them in the cache.
     ///
     /// # Errors
     /// The outcome of the attempt, which must not start.
     pub(crate) async fn run(
+        self,
+        assignment: &mut Assignment,
+        orders: &watch::Receiver<SupervisorOrders>,
+    ) -> Result<Vec<HeldDataSet>, Outcome> {
+        let held = self.stage_until_stopped(assignment, orders).await?;
+        if let Some(plan) = &mut assignment.isolation {
+            plan.data_sets = held.iter().map(HeldDataSet::plan).collect();
+        }
+        Ok(held)
+    }
+
+    async fn stage_until_stopped(
         &self,
         assignment: &Assignment,
         orders: &watch::Receiver<SupervisorOrders>,
-    ) -> Result<(), Outcome> {
+    ) -> Result<Vec<HeldDataSet>, Outcome> {
         let env = &self.context.env;
         let mut staging = Box::pin(self.stage(assignment));
         loop {
@@ -80,20 +105,26 @@ impl Download {
     }
 
     /// Cached and retained files never take the space that an attempt needs.
-    async fn stage(&self, assignment: &Assignment) -> Result<(), Refusal> {
-        let cache = &self.context.cache;
-        let can_free_space = !cache.is_empty() || !self.retaining.is_empty();
-        match self.try_stage(assignment).await {
+    async fn stage(&self, assignment: &Assignment) -> Result<Vec<HeldDataSet>, Refusal> {
+        let FileContext { env, attempts, cache, inputs, .. } = &self.context;
+        let can_free_space =
+            !cache.is_empty() || !self.retaining.is_empty() || inputs.bytes_max() > 0;
+        match self.try_stage(assignment, CopySource::InputCache).await {
             Err(refusal) if refusal.cause() == Some(Cause::Disk) && can_free_space => {
-                retention::give_up(&self.context.env, &self.retaining).await;
+                retention::give_up(env, &self.retaining).await;
                 cache.clear().await;
-                self.try_stage(assignment).await
+                inputs.clear(attempts).await;
+                self.try_stage(assignment, CopySource::Stores).await
             }
             staged => staged,
         }
     }
 
-    async fn try_stage(&self, assignment: &Assignment) -> Result<(), Refusal> {
+    async fn try_stage(
+        &self,
+        assignment: &Assignment,
+        copies: CopySource,
+    ) -> Result<Vec<HeldDataSet>, Refusal> {
         let files = self.files.as_deref();
         let files = files.ok_or_else(|| Refusal::new(Cause::Store, "its lease names no files"))?;
         self.outbox.save().await.map_err(|error| {
@@ -101,9 +132,11 @@ impl Download {
         })?;
         let directory = self.create_directory(assignment).await?;
         let record = self.outbox.record().clone();
+        let directory = directory.with_hidden(&record.data_paths);
         let earlier = self.context.cache.find(record).await;
-        let mut staging = Staging { directory, earlier, fetched_bytes: 0 };
-        let mut inputs: Vec<&InputFiles> = files.inputs.iter().collect();
+        let is_isolated = assignment.isolation.is_some();
+        let mut staging = Staging { directory, earlier, fetched_bytes: 0, is_isolated, copies };
+        let mut inputs = Vec::from_iter(files.inputs.iter().filter(|it| !it.is_data_set));
         // An input replaces files of an input that contains it.
         inputs.sort_by_key(|input| input.to.len());
         let checkpoint = self.outbox.record().checkpoint.clone();
@@ -117,13 +150,33 @@ impl Download {
             GangPosition { rank: launch.node_rank as usize, nodes: launch.spec.nodes as usize };
         let unpacked = self.unpack_checkpoint(&files.checkpoint, position, &mut staging).await;
         unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
-        let Staging { directory, earlier, fetched_bytes } = staging;
+        let mut held = Vec::new();
+        for input in files.inputs.iter().filter(|it| it.is_data_set) {
+            let added = self.add_data_set(input, &mut staging).await;
+            let what = format!("the data set at `{}`", input.to);
+            held.extend(added.map_err(|fault| refusal(&what, &fault))?);
+        }
+        let Staging { directory, earlier, fetched_bytes, .. } = staging;
         if !files.checkpoint.is_empty() {
             tracing::info!(lease = %assignment.lease, fetched_bytes, "a checkpoint is restored");
         }
         self.context.cache.release(&self.context.env, earlier);
-        self.outbox.watch_checkpoints(Some(directory), assignment.isolation.is_some()).await;
-        Ok(())
+        self.outbox.watch_checkpoints(Some(directory), is_isolated).await;
+        Ok(held)
+    }
+
+    /// Returns none for an attempt without a mount namespace, which gets a copy.
+    async fn add_data_set(
+        &self,
+        input: &InputFiles,
+        staging: &mut Staging,
+    ) -> Result<Option<HeldDataSet>, Fault> {
+        let to = input.to.clone();
+        staging.directory.run(move |work| create_mount_point(work, to.as_bytes())).await?;
+        if staging.is_isolated {
+            return HeldDataSet::fetch(&self.context, input).await.map(Some);
+        }
+        self.unpack_input(input, None, staging).await.map(|()| None)
     }
 
     async fn create_directory(&self, assignment: &Assignment) -> Result<Directory, Refusal> {
@@ -147,6 +200,12 @@ impl Download {
         restored: Option<&str>,
         staging: &mut Staging,
     ) -> Result<(), Fault> {
+        let cached = match staging.copies {
+            CopySource::InputCache => {
+                CachedFiles::fetch(&self.context, input, staging.is_isolated).await?
+            }
+            CopySource::Stores => None,
+        };
         let named = Vec::from_iter(input.all_parts().cloned());
         let parts = self.open_all(named.iter().map(|part| &part.folder)).await?;
         let listings = named.iter().zip(&parts);
@@ -174,7 +233,15 @@ impl Download {
         }
         let name = path::name(input.from.as_bytes());
         let to = if to.is_empty() && selection.is_file() { name } else { to };
-        staging.unpack(&parts, selection, to).await
+        if input.is_data_set {
+            selection.entries.iter_mut().for_each(|selected| make_read_only(&mut selected.entry));
+        } else {
+            staging.leave_out_data_paths(&mut selection, to);
+        }
+        let unpacked = staging.unpack(&parts, selection, to, cached).await;
+        let fetched_bytes = parts.iter().map(RemoteFolder::fetched_bytes).sum();
+        self.context.inputs.metrics.fetched_bytes.inc_by(fetched_bytes);
+        unpacked
     }
 
     /// A node gets its own version of a file that several nodes have written.
@@ -196,10 +263,11 @@ impl Download {
             Some(restore) => own_shard::select(&listings, restore)?,
             None => Selection::of(&listings, b"", OnConflict::KeepOwn(position.rank))?,
         };
+        staging.leave_out_data_paths(&mut selection, b"");
         infer_times(&mut selection.entries);
         let unpacked = selection.entries.clone();
         begin_at(position.rank, &mut parts, &mut selection);
-        staging.unpack(&parts, selection, b"").await?;
+        staging.unpack(&parts, selection, b"", None).await?;
         let restored =
             staging.directory.run(move |it| RestoredFiles::scan(it, spec, &unpacked, position));
         let saved = self.outbox.save_restored(restored.await?).await;
@@ -216,15 +284,21 @@ impl Download {
 }
 
 impl Staging {
-    /// Fetches only the files that no earlier attempt has left.
+    /// A data set replaces what the other inputs and the checkpoint have at its path.
+    fn leave_out_data_paths(&self, selection: &mut Selection, to: &[u8]) {
+        selection.entries.retain(|it| !self.directory.is_hidden(&path::join(to, &it.entry.path.0)));
+    }
+
+    /// Fetches only the files that neither the input cache nor an earlier attempt has.
     async fn unpack(
         &mut self,
         parts: &[RemoteFolder],
         mut selection: Selection,
         to: &[u8],
+        cached: Option<CachedFiles>,
     ) -> Result<(), Fault> {
-        if !self.earlier.is_empty() {
-            selection = self.copy_earlier(selection, to).await?;
+        if cached.is_some() || !self.earlier.is_empty() {
+            selection = self.copy_local(selection, to, cached).await?;
             if selection.entries.is_empty() {
                 return Ok(());
             }
@@ -235,7 +309,12 @@ impl Staging {
     }
 
     /// Returns the selection without the files that were copied.
-    async fn copy_earlier(&self, mut selection: Selection, to: &[u8]) -> Result<Selection, Fault> {
+    async fn copy_local(
+        &self,
+        mut selection: Selection,
+        to: &[u8],
+        cached: Option<CachedFiles>,
+    ) -> Result<Selection, Fault> {
         let entries = selection.entries.iter().filter(|it| it.entry.kind == EntryKind::Directory);
         let directories = Selection { entries: entries.cloned().collect(), ..Selection::default() };
         let top = if selection.is_file() { path::parent(to) } else { to };
@@ -244,8 +323,13 @@ impl Staging {
         let to = to.to_vec();
         let copied = self.directory.run(move |directory| {
             selection.entries.retain(|SelectedEntry { entry, .. }| {
+                if entry.kind != EntryKind::File {
+                    return true;
+                }
                 let placed = Entry { path: Blob(path::join(&to, &entry.path.0)), ..entry.clone() };
-                entry.kind != EntryKind::File || !earlier.copy(directory, &placed)
+                let is_cached =
+                    cached.as_ref().is_some_and(|it| it.copy(&entry.path.0, directory, &placed));
+                !is_cached && !earlier.copy(directory, &placed)
             });
             Ok(selection)
         });

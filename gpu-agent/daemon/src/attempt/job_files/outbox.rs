@@ -78,6 +78,8 @@ specs::message! {
         /// The last checkpoint and the result that a store has taken, while their files are here.
         300 => retained: Vec<WaitingPart>,
         360 => is_gang: bool,
+        /// The paths of its data sets, which no part includes.
+        930 => data_paths: Vec<String>,
     }
 
     pub struct WaitingPart {
@@ -103,6 +105,7 @@ impl OutboxRecord {
             account: launch.and_then(|it| it.files.as_ref()).map(|files| files.account.clone()),
             outputs: files.map(|files| files.outputs.clone()).unwrap_or_default(),
             checkpoint: files.and_then(|files| files.checkpoint.clone()),
+            data_paths: files.iter().flat_map(|it| &it.data).map(|it| it.to.clone()).collect(),
             touched: 0,
             sent_saved_at: Timestamp(0),
             snapshot: Revision(0),
@@ -275,6 +278,7 @@ impl Outbox {
         let Some(spec) = self.record().checkpoint.clone() else { return };
         let attempts = self.attempts.clone();
         let lease = self.lease;
+        let data_paths = self.record().data_paths.clone();
         let started = beside::run("outbox", move || {
             let announcement = if is_isolated {
                 attempts.private_checkpoint(lease)
@@ -283,6 +287,7 @@ impl Outbox {
             };
             let is_fresh = staged.is_some();
             let work = staged.map_or_else(|| Directory::open(&attempts.work(lease)), Ok)?;
+            let work = work.with_hidden(&data_paths);
             CheckpointWatcher::start(WatchedPaths { work, spec, announcement, is_fresh })
         });
         match started.await.flatten() {

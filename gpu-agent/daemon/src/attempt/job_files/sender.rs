@@ -130,7 +130,8 @@ impl Sender {
         let record = self.outbox.record().clone();
         let account = record.account.ok_or(Fault::new(FaultCode::Internal, "it has no account"))?;
         let (directory, roots) = if part.kind == PartKind::Result {
-            (open_work_folder(&self.context.attempts, self.outbox.lease()), record.outputs)
+            let lease = self.outbox.lease();
+            (open_work_folder(&self.context.attempts, lease, &record.data_paths), record.outputs)
         } else {
             (Directory::open(&self.outbox.copy_path(waiting.number)), vec![String::new()])
         };

@@ -233,6 +233,9 @@ impl Watches {
 
     /// The checkpoint's path, and the directories above and below it.
     fn follows_directory(&self, path: &[u8]) -> bool {
+        if self.paths.work.is_hidden(path) {
+            return false;
+        }
         let checkpoint = self.paths.spec.path.as_bytes();
         path::below(path, checkpoint).is_some() || path::below(checkpoint, path).is_some()
     }

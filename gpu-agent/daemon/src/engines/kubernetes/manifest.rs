@@ -89,7 +89,9 @@ impl Manifest<'_> {
         self.add_defaults(&mut job["spec"], &name);
         volumes::add_files(&mut job["spec"]["template"]["spec"], &request.options, AGENT);
         if let Some(claim) = &self.options.shared_claim {
-            shared_claim::mount(&mut job["spec"]["template"]["spec"], claim, &name);
+            let pod = &mut job["spec"]["template"]["spec"];
+            shared_claim::mount(pod, claim, &name);
+            shared_claim::mount_input_cache(pod, self.options.input_cache_bytes, self.order);
         }
         if let Some(order) = self.order.delivery {
             shared_claim::make_delivery(&mut job, self.options, order);

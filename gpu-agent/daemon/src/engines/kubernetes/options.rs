@@ -23,6 +23,8 @@ pub struct KubernetesOptions {
     pub agent_image: String,
     /// The claim for the directories of temporary nodes.
     pub shared_claim: Option<String>,
+    /// The size of each account's input cache in that claim.
+    pub input_cache_bytes: Option<u64>,
     pub template: Option<PathBuf>,
     /// The template for the jobs of peers. Without one, nothing is lent.
     pub guest_template: Option<PathBuf>,

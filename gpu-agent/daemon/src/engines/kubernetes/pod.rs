@@ -31,6 +31,7 @@ pub async fn run_pod(
         address: Some(variable(ADDRESS_VARIABLE)?),
         allocation_id: variable(NAME_VARIABLE).ok(),
         parent: AGENT_FOLDER.into(),
+        input_cache: options.input_cache,
         allocation: Allocation {
             devices: devices(options.gpus),
             class: options.class,

@@ -1,8 +1,10 @@
 //! What `--shared-claim` changes in the Job of a request, and the Job that delivers from the claim.
 //!
-//! Each request has a folder of the claim. A container with a job's image mounts only that folder.
+//! Each request has a folder of the claim. A container with a job's image mounts only that folder,
+//! and the input cache of its account.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
@@ -14,6 +16,7 @@ use specs::wire::engine::{AllocationShape, DeliveryOrder, RequestOrder};
 use super::defaults::push;
 use super::options::KubernetesOptions;
 use super::passed;
+use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::engines::delivery::DeliveryOptions;
 
 /// Selects the deliveries of one engine.
@@ -23,6 +26,7 @@ pub(super) const DELIVERY_SUFFIX: &str = "-d";
 const VOLUME: &str = "spillway-shared";
 const REQUEST_FOLDER: &str = "/.spillway/shared";
 const NODE_STEM: &str = "/.spillway/shared/node";
+const CACHE_FOLDER: &str = "/.spillway/inputs";
 /// Where the container that installs the agent has the whole claim.
 const WHOLE_CLAIM: &str = "/.spillway/claim";
 /// A younger empty folder may be that of a container that is starting.
@@ -61,6 +65,20 @@ pub(super) fn mount(pod: &mut Value, claim: &str, folder: &str) {
     push(&mut main["command"], json!(format!("--shared-stem={NODE_STEM}")));
     if let Some(installer) = pod["initContainers"].as_array_mut().and_then(|all| all.last_mut()) {
         push(&mut installer["volumeMounts"], json!({ "name": VOLUME, "mountPath": WHOLE_CLAIM }));
+    }
+}
+
+/// Gives the pod the input cache of its account. A pod whose account is unknown gets none.
+pub(super) fn mount_input_cache(pod: &mut Value, bytes_max: Option<u64>, order: &RequestOrder) {
+    let Some(bytes_max) = bytes_max else { return };
+    let Some(owner) = order.owner.as_ref().filter(|it| !it.account.is_empty()) else { return };
+    // The name of an account has slashes, and can be longer than that of a folder.
+    let folder = format!("inputs.{}.{}", owner.home, blake3::hash(owner.account.as_bytes()));
+    let main = &mut pod["containers"][0];
+    let own = json!({ "name": VOLUME, "mountPath": CACHE_FOLDER, "subPath": folder });
+    push(&mut main["volumeMounts"], own);
+    for argument in InputCacheOptions::arguments(Path::new(CACHE_FOLDER), bytes_max) {
+        push(&mut main["command"], json!(argument));
     }
 }
 

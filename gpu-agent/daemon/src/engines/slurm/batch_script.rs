@@ -8,6 +8,7 @@ use specs::wire::engine::{RequestOrder, node_name_prefix};
 
 use super::SlurmOptions;
 use super::partition::Partition;
+use crate::attempt::input_cache::options::InputCacheOptions;
 use crate::attempt::slurm_tasks;
 use crate::engines::{RequestNames, gpu_arguments};
 use crate::remote_shell::quoted;
@@ -110,6 +111,11 @@ impl BatchRequest<'_> {
         let stem =
             self.options.shared_dir.as_ref().map(|it| it.join(self.names.name(order.request)));
         words.extend(stem.map(|stem| format!("--shared-stem={}", stem.display())));
+        if let Some(directory) = &self.options.shared_dir
+            && let Some(bytes) = self.options.input_cache_bytes
+        {
+            words.extend(InputCacheOptions::arguments(directory, bytes));
+        }
         words.extend(kill_wait.map(|wait| format!("--kill-wait-millis={}", wait.0)));
         words.extend(gpu_arguments(order, self.options.declared.as_ref()));
         let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();

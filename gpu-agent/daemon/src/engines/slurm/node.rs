@@ -31,6 +31,7 @@ pub async fn run_node(
         allocation_id: variable("SLURM_JOB_ID").ok(),
         machine: variable("SLURMD_NODENAME")?,
         parent: parent.into_iter().find(|path| path.is_dir()).unwrap_or_else(|| "/tmp".into()),
+        input_cache: options.input_cache,
         allocation: Allocation {
             devices: devices.map(str::to_owned).collect(),
             class: options.class,

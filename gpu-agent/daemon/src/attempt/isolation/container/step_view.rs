@@ -15,9 +15,11 @@ use specs::job::files::WORK_FOLDER;
 
 use super::job_mounts::{self, JobMount};
 use super::root::{ContainerRoot, FileKind};
+use crate::attempt::isolation::data_sets;
 use crate::attempt::isolation::entry::Namespaces;
 use crate::attempt::isolation::mount_calls::{PathHandle, in_private_namespace};
 use crate::attempt::isolation::user::JobUser;
+use crate::attempt::protocol::DataSetPlan;
 
 pub(in crate::attempt::isolation) struct ViewBuilder<'a> {
     pub container: &'a Namespaces,
@@ -26,6 +28,7 @@ pub(in crate::attempt::isolation) struct ViewBuilder<'a> {
     pub allowed_mounts: &'a [String],
     /// The attempt's work folder on the node.
     pub work: &'a Path,
+    pub data_sets: &'a [DataSetPlan],
     pub workdir: &'a Path,
 }
 
@@ -35,6 +38,7 @@ impl ViewBuilder<'_> {
     }
 
     fn build(&self) -> io::Result<Namespaces> {
+        data_sets::mount_in(self.work, self.data_sets)?;
         let mounts = self.open_mounts()?;
         // The container's paths are not trusted.
         let thread = File::open("/proc/thread-self")?;
