@@ -56,6 +56,7 @@ SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
+    "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),
     "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),
