@@ -183,6 +183,20 @@ pub(crate) fn owner(state: &State, job: &Job, spec: &JobSpec) -> Option<Box<Requ
     }))
 }
 
+/// The disk limit of a job's pod. The kubelet counts its copies of data sets, which the job's own
+/// limit does not include.
+pub(crate) fn pod_disk_mib(spec: &JobSpec) -> u32 {
+    const BLOCK_BYTES: u64 = 4_096;
+    if spec.disk_mib == 0 {
+        return 0;
+    }
+    let versions = spec.files.iter().flat_map(|files| &files.data).flat_map(|it| &it.version);
+    let sizes =
+        versions.map(|it| it.files().saturating_mul(BLOCK_BYTES).saturating_add(it.bytes()));
+    let mib = sizes.fold(0, u64::saturating_add).div_ceil(1 << 20) + u64::from(spec.disk_mib);
+    u32::try_from(mib).unwrap_or(u32::MAX).min(specs::job::DISK_MIB_MAX)
+}
+
 pub(crate) fn next_epoch(job: &Job) -> Epoch {
     Epoch(job.epoch.0.saturating_add(1))
 }

@@ -79,7 +79,7 @@ fn request(
             time_limit: job.time_limit,
             is_exclusive: job.needs.exclusive && !job.is_exclusive_for_memory(),
             deferred: OrDefault(deferred.unwrap_or_default()),
-            disk_mib: if is_current { job.disk_mib } else { 0 },
+            disk_mib: if is_current { engines::pod_disk_mib(job) } else { 0 },
         },
         class: engine.class_for(job),
         user: None,

@@ -323,7 +323,7 @@ fn demanded_attempt(state: &State, job: &Job, spec: &JobSpec) -> DemandedAttempt
         pod,
         entry_point_pod,
         owner: engines::owner(state, job, spec),
-        disk_mib: spec.disk_mib,
+        disk_mib: engines::pod_disk_mib(spec),
         deferred: specs::codec::OrDefault(job.deferred_amounts(spec)),
     }
 }

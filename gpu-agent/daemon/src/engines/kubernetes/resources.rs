@@ -114,7 +114,8 @@ pub(super) fn add_own(
         unit: "Mi",
         counted: shape.disk_mib,
         request: requests.disk_mib,
-        limit: limits.disk_mib,
+        // The shape also has the space for the job's data sets.
+        limit: limits.disk_mib.max(shape.disk_mib),
         overhead: AGENT_DISK_MIB,
     };
     for amount in [cpu, memory, disk] {
