@@ -57,6 +57,8 @@ SUITES = {
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
     "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),
+    "data-cache-slurm": isolated(Kind.UNITTEST, "data.test_cache_slurm", *SLURM, *REGISTRY),
+    "data-cache-pods": isolated(Kind.UNITTEST, "data.test_cache_pods", *KUBERNETES),
     "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),

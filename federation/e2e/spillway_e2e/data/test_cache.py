@@ -48,7 +48,7 @@ class CacheTest(DataTest):
     def setUp(self) -> None:
         self.addCleanup(self.doClassCleanups)
         self.home = self.start_site("berlin", 0)
-        self.home.run("account", "create", "lab")
+        self.home.run("quota", "set", "lab", "--max=64")
 
     def add_node(self, *flags: str, wrapper: tuple[str, ...] = ()) -> Daemon:
         name = f"b{len(self.home.nodes) + 1}"
@@ -121,7 +121,7 @@ class IsolatedNodes(CacheTest):
 
     def test_accounts_share_no_files(self) -> None:
         node = self.add_node()
-        self.home.run("account", "create", "other")
+        self.home.run("quota", "set", "other", "--max=64")
         project = self.new_folder(4, 4 * MIB)
         for account in [ACCOUNT, ACCOUNT, "--account=other"]:
             output = self.run_job(f"{DIGEST}; echo changed >0/0", account, f"--upload={project}")
