@@ -11,7 +11,7 @@ use federation_core::{
 use federation_raft::{Applied, MembersWithout};
 use specs::codec::Message;
 use specs::fault::Fault;
-use specs::id::SiteId;
+use specs::id::{Revision, SiteId};
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
@@ -158,6 +158,11 @@ async fn plan_loop(shared: &Arc<Shared>) {
             for peer in state.peers.keys() {
                 wake_peer(shared, peer.clone());
             }
+        }
+        let fetching = shared.with_leader(|leader, _| leader.take_prefetch_wakeups());
+        for node in fetching.unwrap_or_default() {
+            // These orders are not in the log, so no revision shows that the node has them.
+            shared.wakeups.push(node, Revision(u64::MAX));
         }
         let gap_max = if shared.is_large_site() { LARGE_SITE_PLAN_GAP_MAX } else { PLAN_GAP_MAX };
         let gap = planned_at.since(begun).clamp(PLAN_GAP_MIN, gap_max);

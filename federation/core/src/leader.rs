@@ -199,6 +199,7 @@ impl Leader {
         commands.extend(self.scheduler.engines.handle_report(now, state, report));
         self.files.in_transit.handle_node_report(now, state, report);
         self.network.handle_report(state, report);
+        self.scheduler.prefetches.handle_node_report(state, report);
         self.exits.handle_report(now, state, report, &mut commands);
         self.allocations.handle_report(now, state, report);
         Ok(commands)
@@ -284,6 +285,7 @@ impl Leader {
         self.follow_era(now, state);
         self.rollback.check_peer_report(at, state, report)?;
         let commands = self.peers.handle_report(self.clock(now), state, report)?;
+        self.scheduler.prefetches.handle_peer_report(report);
         self.files.in_transit.handle_peer_report(now, state, report);
         Ok(commands)
     }
@@ -308,6 +310,7 @@ impl Leader {
         let now = self.peers.host(&report.host).map_or(self.reign, |host| host.status().at);
         let demand = self.scheduler.demand_for(state, &self.sites(now, state), &report.host);
         let mut orders = self.peers.orders(now, state, report, demand, self.answer_bytes_max)?;
+        orders.prefetch = self.prefetch_orders_for(&report.host);
         if self.rollback.is_rolled_back(state) {
             orders.hold = true;
             orders.loans.clear();
@@ -360,6 +363,7 @@ impl Leader {
         };
         self.at = at;
         self.files.in_transit.handle_peer_orders(orders);
+        self.files.prefetch_orders.handle_peer_orders(now, state, orders);
         if handled.demand_changed {
             self.scheduler.invalidate_plan();
         }
@@ -408,7 +412,13 @@ impl Leader {
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
         self.allocations.poll(at, state, &mut commands);
         if is_check_due {
-            peers.poll_grants(clock, state, scheduler.repairs(), &mut commands);
+            peers.poll_grants(
+                clock,
+                state,
+                scheduler.repairs(),
+                &scheduler.prefetches,
+                &mut commands,
+            );
             peers.poll_peerings(
                 clock,
                 state,
@@ -437,6 +447,7 @@ impl Leader {
         if let Some(archive) = self.archivist.poll(clock, state, &self.files.in_transit) {
             commands.push(Command::ArchiveJobs(archive));
         }
+        self.poll_prefetch_orders(now, state);
         (commands, alarms)
     }
 

@@ -60,6 +60,7 @@ pub(crate) async fn access(
     let state = shared.confirm().await?;
     let mut content_refusal = None;
     let checked = identify(shared, &state, &caller).and_then(|caller| match &access {
+        FolderAccess::Read(id) if is_prefetch(shared, &caller, id)? => Ok(None),
         FolderAccess::Read(id) if limits_reads => {
             content_refusal = check_read(&state, &caller, id).err();
             check_list(&state, &caller, id).map(|()| None)
@@ -82,6 +83,11 @@ pub(crate) async fn access(
     let shortage = SpaceShortage { store, bytes: short_bytes, folder, kind };
     let evicted = make_room(shared, &state, &keepers, shortage);
     Ok(AccessGranted { evicted: evicted.await?, content_refusal })
+}
+
+fn is_prefetch(shared: &Shared, caller: &FolderCaller, id: &FolderId) -> Result<bool, Fault> {
+    let FolderCaller::Node(node) = caller else { return Ok(false) };
+    shared.with_leader(|leader, _| leader.may_prefetch(node, id))
 }
 
 /// Returns the folders that the store has to delete. It asks again if they are not enough.

@@ -34,6 +34,7 @@ use super::clock::LeaderClock;
 use super::metering::exchange::UsageExchange;
 use super::nodes::Nodes;
 use super::placement::file_locations::FileLocations;
+use super::placement::prefetches::Prefetches;
 use super::placement::sites::Sites;
 use crate::apply::peering::host::in_use;
 use crate::apply::peering::reclaim;
@@ -103,9 +104,10 @@ impl Peers {
         clock: LeaderClock,
         state: &State,
         claims: &[RepairClaim],
+        prefetches: &Prefetches,
         commands: &mut Vec<Command>,
     ) {
-        self.return_idle_grants(clock.now, state, claims, commands);
+        self.return_idle_grants(clock.now, state, claims, prefetches, commands);
         let grant_term = state.terms().grant_term;
         for grant in state.grants.values() {
             let answered_at = self.home(&grant.home).and_then(TrackedHome::answered_at);
@@ -266,6 +268,7 @@ impl Peers {
         now: Instant,
         state: &State,
         claims: &[RepairClaim],
+        prefetches: &Prefetches,
         commands: &mut Vec<Command>,
     ) {
         let grant_idle = state.terms().grant_idle;
@@ -273,7 +276,9 @@ impl Peers {
             .held
             .iter()
             .filter(|(key, grant)| {
-                self.is_idle(state, key, grant) && !is_claimed(claims, key, grant)
+                self.is_idle(state, key, grant)
+                    && !is_claimed(claims, key, grant)
+                    && !prefetches.waits_on(key, grant)
             })
             .map(|(key, grant)| (key.clone(), grant.recalled))
             .collect();

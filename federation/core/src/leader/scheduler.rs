@@ -5,6 +5,7 @@ mod call_backs;
 mod home_shares;
 mod idle_grants;
 mod last_plan;
+mod prefetching;
 mod recalls;
 mod repairs;
 mod unplaced_jobs;
@@ -34,7 +35,9 @@ use super::placement::capacity::plan_view::{PlanView, Pool};
 use super::placement::dry_run::DryRun;
 use super::placement::lend;
 use super::placement::pending_jobs::{LOOKED_AT_MAX, PendingJobs};
+use super::placement::plan::large_inputs::InputRules;
 use super::placement::plan::{Plan, plan};
+use super::placement::prefetches::Prefetches;
 use super::placement::sites::Sites;
 use super::queue::backfill::{Backfill, BarredNodes};
 use super::queue::fair_share::FairShareInputs;
@@ -74,11 +77,14 @@ pub(crate) struct Scheduler {
     files: Arc<FileLocations>,
     shapes_reviewed_at: Option<Instant>,
     pub(super) engines: Engines,
+    pub(super) prefetches: Prefetches,
+    /// Since when jobs wait for capacity while others wait for their inputs.
+    contended_since: Option<Instant>,
 }
 
 specs::collections! {
     Scheduler: pending_jobs, unplaced, preemption, call_backs, own_job_reclaimer, home_reclaimer,
-    home_shares, engines, repairs
+    home_shares, engines, repairs, prefetches
 }
 
 impl Scheduler {
@@ -112,6 +118,7 @@ impl Scheduler {
     ///
     /// While the last complete round has a backlog, a round ends after step 2, and skips the jobs
     /// that equal one that did not fit. Many equal jobs then add nothing to the cost of a start.
+    /// So does a round in which jobs that wait for their inputs leave their GPUs to others.
     pub(crate) fn poll(
         &mut self,
         clock: LeaderClock,
@@ -134,6 +141,7 @@ impl Scheduler {
         self.preemption.review(at, state);
         self.repairs.review(clock, state, peers, &self.files, self.preemption.claims());
         self.call_backs.review(now, at, state);
+        self.prefetches.review(now, state);
         let barred = BarredNodes {
             jobs: &self.pending_jobs,
             claims: self.preemption.claims(),
@@ -143,22 +151,27 @@ impl Scheduler {
         self.cpu_backfill.review(now, at, state, &barred);
 
         let inputs = self.fair_share_inputs(clock, state, indexes, peers);
-        if let Some(last) = self.last_plan.as_mut().filter(|last| last.has_backlog(now)) {
-            last.follow(state);
+        let yielding = self.poll_yielding(now, state);
+        let backlog = self.last_plan.as_mut().filter(|last| last.has_backlog(now));
+        if backlog.is_some() || yielding.is_some() {
+            backlog.into_iter().for_each(|last| last.follow(state));
             let inputs = FairShareInputs { skips_equal_jobs: true, ..inputs };
             let sites = peers.sites(clock, state, &self.files);
-            let mut for_plan = indexes.for_plan(state);
-            let mut plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites);
+            let rules = InputRules { prefetches: &self.prefetches, yielding: yielding.as_ref() };
+            let for_plan = &mut indexes.for_plan(state);
+            let mut plan = plan(state, &inputs, for_plan, &mut self.pending_jobs, &sites, rules);
             commands.extend(self.assign(at, &mut plan, peers));
             return;
         }
         let mut for_plan = indexes.for_plan(state);
         let sites = peers.sites(clock, state, &self.files);
-        let mut plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites);
+        let rules = InputRules::ordinary(&self.prefetches);
+        let mut plan = plan(state, &inputs, &mut for_plan, &mut self.pending_jobs, &sites, rules);
         let mut capacity = for_plan.into_capacity();
         self.last_plan = Some(LastPlan::new(now, state, &plan));
         self.pending_jobs.sweep(state);
         self.unplaced.record(now, state, &plan, &self.pending_jobs);
+        self.record_prefetches(state, &inputs, &plan);
 
         let unblocking = self.unblock(state, &inputs, &plan, nodes, &sites, &mut capacity);
         commands.extend(self.assign(at, &mut plan, peers));
@@ -173,10 +186,9 @@ impl Scheduler {
 
         let sites = peers.sites(clock, state, &self.files);
         commands.extend(self.review_shapes(now, state, &plan, &sites, indexes).into_commands());
-        let Plan { waiting, waiting_cpu_jobs, waiting_for_engines, .. } = plan;
 
         if plan.has_engines {
-            let waiting = &self.pending_jobs.requests(state, &waiting_for_engines);
+            let waiting = &self.pending_jobs.requests(state, &plan.waiting_for_engines);
             commands.extend(self.engines.refuse(clock, state, waiting, &sites, indexes));
             let claims = self.preemption.claims().iter().chain(self.recalls.claims());
             let claiming = &claims.map(|claim| claim.job).collect::<Vec<_>>();
@@ -188,6 +200,20 @@ impl Scheduler {
             commands.extend(self.engines.request(&round, reviewed));
         }
 
+        self.record_waiting(state, &inputs, indexes, plan);
+    }
+
+    /// Picks the jobs that may hold nodes next.
+    fn record_waiting(
+        &mut self,
+        state: &State,
+        inputs: &FairShareInputs,
+        indexes: &Indexes,
+        mut plan: Plan,
+    ) {
+        plan.add_prefetching_to_waiting();
+        let Plan { waiting, waiting_cpu_jobs, .. } = plan;
+        let now = inputs.now;
         self.backfill.record_waiting(now, state, indexes.capacity(), waiting, &self.pending_jobs);
         let claims = self.preemption.claims().iter().chain(self.recalls.claims());
         self.backfill.drop_claimed(claims.map(|claim| claim.job));
@@ -263,7 +289,7 @@ impl Scheduler {
             recalling: &[],
             may_spill: &plan.may_spill,
             sites,
-            assignments: &plan.assignments,
+            assignments: &plan.allocations(),
             pending_jobs: &self.pending_jobs,
             repairs: &inputs.repairs,
             hold: self.backfill.hold(),
@@ -325,7 +351,8 @@ impl Scheduler {
             if demand.is_empty() {
                 continue;
             }
-            let covered = lend::cover(state, home, demand, &closed, capacity, clock.at);
+            let caches = self.prefetches.caches_at(None);
+            let covered = lend::cover(state, home, demand, &closed, capacity, caches, clock.at);
             commands.extend(covered.grant.map(Command::CreateGrant));
             commands.extend(covered.reclaim.map(Command::ReclaimGpus));
             if !covered.unmet.is_empty() {
@@ -350,6 +377,7 @@ impl Scheduler {
         let mut specs: Vec<Arc<JobSpec>> = distinct.map(|pending| pending.spec.clone()).collect();
 
         let held = self.backfill.hold().map(|hold| hold.job);
+        let held = held.filter(|job| !self.prefetches.is_waiting(*job));
         let claims = self.preemption.claims().iter().chain(self.recalls.claims());
         let preempting = claims.map(|claim| claim.job);
         let next = held.into_iter().chain(preempting).chain(self.own_job_reclaimer.awaiting());
@@ -380,8 +408,8 @@ impl Scheduler {
         DryRun::new(state, inputs, indexes.capacity_for(state, &job.spec()), job)
     }
 
-    /// The assignments that the next plan would make in the state `view`. The indexes are left at
-    /// that state.
+    /// The assignments that the next plan would make or delay in the state `view`. The indexes are
+    /// left at that state.
     pub(crate) fn rehearse(
         &self,
         clock: LeaderClock,
@@ -410,7 +438,10 @@ impl Scheduler {
         let mut for_plan = indexes.for_plan(view);
         let mut pending_jobs = self.pending_jobs.clone();
         let sites = peers.sites(clock, view, &self.files);
-        plan(view, &inputs, &mut for_plan, &mut pending_jobs, &sites).assignments
+        let rules = InputRules::ordinary(&self.prefetches);
+        plan(view, &inputs, &mut for_plan, &mut pending_jobs, &sites, rules)
+            .allocations()
+            .into_owned()
     }
 
     /// The capacity to request from a peer for the unplaced jobs.

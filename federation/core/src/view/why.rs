@@ -19,6 +19,7 @@ mod peer_capacity;
 mod peer_proofs;
 mod peer_sites;
 mod policy;
+mod prefetch;
 pub(crate) mod queue;
 mod quota;
 mod silent_hosts;
@@ -103,6 +104,9 @@ pub fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -> Vec<S
         return alloc::vec![reason.at(&site.site)];
     }
     let spec = &job.spec();
+    if let Some(reason) = prefetch::wait(state, leader, job, None) {
+        return alloc::vec![reason.at(&site.site)];
+    }
     if let Some((constraint, change)) = super::reservation::why_named(state, leader.wall(), spec) {
         return alloc::vec![Reason::new(constraint, change).at(&site.site)];
     }

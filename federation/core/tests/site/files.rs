@@ -10,6 +10,7 @@ mod guests;
 pub(crate) mod lab;
 mod late_results;
 mod logs;
+mod prefetch;
 mod purge;
 mod recovered;
 mod residency;

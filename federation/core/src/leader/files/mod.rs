@@ -3,6 +3,7 @@
 pub(crate) mod copy_targets;
 mod gaps;
 pub(super) mod pending;
+mod prefetch_orders;
 mod replication;
 pub(crate) mod stores;
 pub(super) mod transfers;
@@ -10,6 +11,7 @@ pub(super) mod transfers;
 use alloc::sync::Arc;
 
 use self::pending::FilesInTransit;
+use self::prefetch_orders::PrefetchOrders;
 use self::replication::Replication;
 use self::stores::TrackedStores;
 use crate::leader::placement::peer_copies::PeerCopies;
@@ -20,7 +22,8 @@ pub(crate) struct Files {
     pub stores: TrackedStores,
     at_peers: Arc<PeerCopies>,
     pub in_transit: FilesInTransit,
+    pub prefetch_orders: PrefetchOrders,
     replication: Replication,
 }
 
-specs::collections!(Files: stores, at_peers, in_transit, replication);
+specs::collections!(Files: stores, at_peers, in_transit, prefetch_orders, replication);

@@ -192,11 +192,9 @@ impl Leader {
                 attempts.push(SendingAttempt { lease: lease.id, snapshot });
             }
         }
-        has_files.then(|| FileOrders {
-            stores: self.store_addresses(state),
-            attempts,
-            prefetch: Vec::new(),
-        })
+        let prefetch = self.files.prefetch_orders.for_node(&report.node);
+        has_files |= !prefetch.is_empty();
+        has_files.then(|| FileOrders { stores: self.store_addresses(state), attempts, prefetch })
     }
 
     pub(in crate::leader) fn peer_files(
@@ -216,7 +214,7 @@ impl Leader {
             is_complete,
             checks_copies: state.version >= ClusterVersion::DATA,
             abandoned: self.files.in_transit.abandoned_of(now, home),
-            caches: Vec::new(),
+            caches: self.caches_for(state, home),
         })
     }
 

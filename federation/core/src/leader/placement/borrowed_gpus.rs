@@ -18,6 +18,7 @@ use specs::wire::peer::{LoanSlot, Slot};
 
 use super::capacity_index::number;
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
+use super::node_caches::PreferredNodes;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::{fits, peer_proofs, resources};
@@ -113,6 +114,16 @@ impl<'a> BorrowedGpus<'a> {
         spec: &JobSpec,
         class: &GpuClass,
     ) -> Option<(GpuClass, Vec<LoanSlot>)> {
+        self.take_among(spec, class, &PreferredNodes::Any)
+    }
+
+    /// Draws them only on these nodes.
+    pub(crate) fn take_among(
+        &mut self,
+        spec: &JobSpec,
+        class: &GpuClass,
+        preferred: &PreferredNodes<'_>,
+    ) -> Option<(GpuClass, Vec<LoanSlot>)> {
         let classes = core::slice::from_ref(class);
         let needs = &*spec.needs;
         let user =
@@ -125,6 +136,7 @@ impl<'a> BorrowedGpus<'a> {
             Some((need, slots)) if need == needs.proof => slots,
             Some(_) | None => self.build_index(needs.proof),
         };
+        slots.limit_to(preferred);
         let taken = slots.take(&Gang {
             classes,
             nodes: spec.nodes,

@@ -46,7 +46,7 @@ use topology_groups::{GROUP_NODES_MAX, TopologyGroups};
 
 pub(super) use bitset::number;
 pub use explain::{ClassTotals, Shortage};
-pub(crate) use restriction::Restriction;
+pub(crate) use restriction::{NodeLimit, Restriction};
 pub use types::{
     Ask, AttributeIndex, Busy, ClassIndex, Fill, FreeShape, GPU_MILLI, GpuAsk, GpuMask, GroupIndex,
     LOOKED_AT_MAX, Level, NODE_GPUS_MAX, NodeIndex, NodeShape, Parts, Placement, Scorer, TakenPart,

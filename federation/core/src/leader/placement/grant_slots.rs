@@ -10,6 +10,7 @@ use specs::wire::agent::NodeFacts;
 
 use super::capacity_index::{Ask, CapacityIndex, ClassIndex, NodeIndex, NodeShape};
 use super::interner::{self, Interner};
+use super::node_caches::{NodeLimits, PreferredNodes};
 use crate::rules::host_network::NetworkUser;
 use crate::state::cpu_memory::CpuMemory;
 
@@ -48,6 +49,9 @@ pub(crate) struct Slots {
     /// Sorted.
     classes: Vec<GpuClass>,
     interner: Interner,
+    /// The inverse of `nodes`. It is empty until a request prefers nodes.
+    numbers: BTreeMap<NodeId, Vec<NodeIndex>>,
+    limits: NodeLimits,
 }
 
 impl Slots {
@@ -84,6 +88,19 @@ impl Slots {
             self.index.set_network_users(NodeIndex(number), users_of(node));
         }
         self
+    }
+
+    /// Limits the following allocations to these nodes.
+    pub(crate) fn limit_to(&mut self, preferred: &PreferredNodes<'_>) {
+        if self.numbers.is_empty() && !matches!(preferred, PreferredNodes::Any) {
+            for (node, number) in self.nodes.iter().zip(0..) {
+                self.numbers.entry(node.clone()).or_default().push(NodeIndex(number));
+            }
+        }
+        let limit = self
+            .limits
+            .get(preferred, |node| self.numbers.get(node).into_iter().flatten().copied());
+        self.index.set_limit(limit);
     }
 
     /// Allocates the gang on the first of its classes that has room.

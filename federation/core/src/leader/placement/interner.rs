@@ -69,3 +69,8 @@ pub(crate) fn together(needs: &NodeRequirements) -> Option<capacity_index::Toget
 pub(crate) fn fill(needs: &NodeRequirements) -> Fill {
     if needs.spread { Fill::Spread } else { Fill::Pack }
 }
+
+/// True if the job prefers some of the nodes that meet its requirements.
+pub(crate) fn has_preference(needs: &NodeRequirements) -> bool {
+    needs.together.as_ref().is_some_and(|it| !it.required) || fill(needs) == Fill::Spread
+}

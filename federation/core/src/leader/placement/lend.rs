@@ -10,13 +10,16 @@ use specs::id::{GpuClass, GpuIndex, NodeId, SiteId};
 use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::Demand;
+use specs::wire::prefetch::InputKey;
 
 use self::replacements::ReplacementSearch;
 pub(crate) use self::replacements::kept_nodes;
 use super::capacity::plan_view::{PlanView, Pool};
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
+use super::interner;
+use super::node_caches::{NodeCaches, PreferredNodes};
 use crate::apply::peering::reclaim;
-use crate::command::{CreateGrant, ReclaimGpus};
+use crate::command::{CreateGrant, PartPlan, ReclaimGpus};
 use crate::rules::host_network::{self, NetworkUser};
 use crate::rules::lend::{LendBudget, count};
 use crate::rules::repair::CLAIMS_MAX;
@@ -48,13 +51,14 @@ struct RepairGrants<'a> {
 
 /// Proposes one grant for the demand that earlier grants do not cover, as far as the lend rules and
 /// the free GPUs allow. Classes in `wanted_here` are not granted. The granted GPUs are allocated in
-/// `capacity`.
+/// `capacity`. With `caches`, nodes that have the inputs of the home's jobs come first.
 pub(crate) fn cover(
     state: &State,
     home: &SiteId,
     demands: &[Demand],
     wanted_here: &BTreeSet<GpuClass>,
     capacity: &mut PlanView<'_>,
+    caches: Option<&NodeCaches>,
     at: Timestamp,
 ) -> GrantProposal {
     // Idle GPUs count once per proof requirement.
@@ -107,7 +111,10 @@ pub(crate) fn cover(
             // An empty list of classes would mean any class.
             let lent =
                 (!lendable.is_empty()).then_some(Gang { classes: &lendable, network, ..gang });
-            let Some((class, parts)) = lent.and_then(|gang| capacity.take_gang(&gang, at)) else {
+            let input = demand.inputs.get(covered as usize).or(demand.inputs.last());
+            let cached = caches.zip(input.copied().filter(|key| key.is_from(home)));
+            let Some((class, parts)) = lent.and_then(|it| take_near(capacity, &it, cached, at))
+            else {
                 let attempts = demand.attempts.iter().skip(covered as usize).cloned().collect();
                 unmet.push(Demand { count: demand.count - covered, attempts, ..demand.clone() });
                 break;
@@ -122,6 +129,25 @@ pub(crate) fn cover(
     capacity.dissolve(&Pool::BarsGuests);
     let reclaim = idle_of_classes(state, home, &exhausted, &claimed);
     GrantProposal { grant: create_grant(home, granted), unmet, reclaim }
+}
+
+/// Allocates the gang, if possible on nodes that have the input or are fetching it.
+fn take_near(
+    capacity: &mut PlanView<'_>,
+    gang: &Gang<'_>,
+    input: Option<(&NodeCaches, InputKey)>,
+    at: Timestamp,
+) -> Option<(GpuClass, Vec<PartPlan>)> {
+    let Some((caches, key)) = input.filter(|_| !interner::has_preference(gang.needs)) else {
+        return capacity.take_gang(gang, at);
+    };
+    let preferences = [caches.having(alloc::vec![key]), caches.fetching(key)];
+    let place = preferences.iter().flatten().find_map(|preferred| {
+        capacity.limit_to(preferred);
+        capacity.take_gang(gang, at)
+    });
+    capacity.limit_to(&PreferredNodes::Any);
+    place.or_else(|| capacity.take_gang(gang, at))
 }
 
 /// The command that reclaims the home's idle GPUs of these classes, except on claimed nodes.

@@ -14,6 +14,7 @@ use specs::job::script_resources::ScriptShape;
 use specs::unit::{Instant, Timestamp};
 
 use super::capacity::plan_view::AskKey;
+use super::node_caches::KeyedInput;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::rules::host_network::NetworkUser;
 use crate::state::charge::Charge;
@@ -48,6 +49,8 @@ pub(crate) struct PendingJob {
     pub ask: Arc<[u8]>,
     /// The nodes that the last plan excluded, because they lack the job's working directory.
     pub excluded: Vec<NodeId>,
+    /// The largest first. Empty in a dry run.
+    pub large_inputs: Vec<KeyedInput>,
     /// The number of the last plan that visited it.
     last_plan: u64,
 }
@@ -69,8 +72,17 @@ impl PendingJob {
             spec,
             packed: job.spec.clone(),
             excluded: Vec::new(),
+            large_inputs: Vec::new(),
             last_plan: 0,
         }
+    }
+
+    fn with_inputs(state: &State, inputs: &FairShareInputs, job: &Job) -> Self {
+        let mut pending = Self::new(inputs, job);
+        if pending.spec.files.is_some() {
+            pending.large_inputs = KeyedInput::all_of(state, job);
+        }
+        pending
     }
 
     /// The entry that the job would have with another shape.
@@ -109,14 +121,22 @@ specs::collections!(PendingJobs: jobs);
 
 impl PendingJobs {
     /// Returns the job's up-to-date entry and marks it as visited by the current plan.
-    pub(crate) fn visit(&mut self, inputs: &FairShareInputs, job: &Job) -> &PendingJob {
-        let pending =
-            self.jobs.entry(job.id).or_insert_with(|| PendingJob::new(inputs, job).into());
+    pub(crate) fn visit(
+        &mut self,
+        state: &State,
+        inputs: &FairShareInputs,
+        job: &Job,
+    ) -> &PendingJob {
+        let pending = self
+            .jobs
+            .entry(job.id)
+            .or_insert_with(|| PendingJob::with_inputs(state, inputs, job).into());
         // The job's limits may have changed, or an attempt since the last plan has fixed its shape.
         if !pending.packed.is_same(&job.spec)
             || (pending.spec.takes_all_gpus() && job.may_have_run())
         {
-            **pending = PendingJob { since: pending.since, ..PendingJob::new(inputs, job) };
+            **pending =
+                PendingJob { since: pending.since, ..PendingJob::with_inputs(state, inputs, job) };
         }
         pending.last_plan = self.plan;
         pending

@@ -12,9 +12,11 @@
 
 mod claimed_nodes;
 pub(crate) mod home_site;
+pub(crate) mod large_inputs;
 mod other_shapes;
 pub(crate) mod peer_sites;
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -35,6 +37,7 @@ use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
 use home_site::{excluded_nodes, hold_nodes};
+use large_inputs::InputRules;
 use peer_sites::{PeerDecision, PeerPlanner, SpillTimer};
 
 /// The maximum number of assignments in one plan.
@@ -49,6 +52,8 @@ pub(crate) struct Plan {
     /// The revision of the state that the plan was computed from.
     pub base: Revision,
     pub assignments: Vec<Assignment>,
+    /// The jobs that fit, but wait until their nodes have their large inputs.
+    pub prefetching: Vec<DelayedStart>,
     /// The assigned jobs that change their shape first.
     pub reshapes: Reshapes,
     /// Jobs with GPUs that wait for capacity, in queue order.
@@ -73,6 +78,15 @@ pub(crate) struct Plan {
     pub is_partial: bool,
     /// The number of nodes in all assignments.
     pub parts: usize,
+}
+
+/// An allocation that the plan keeps from later jobs, but does not propose.
+#[derive(Debug, Clone)]
+pub(crate) struct DelayedStart {
+    pub assignment: Assignment,
+    pub is_cpu_only: bool,
+    /// The number of earlier jobs of its kind that wait for capacity.
+    pub position: usize,
 }
 
 /// How long a job waited for its first attempt.
@@ -108,12 +122,15 @@ pub(crate) fn plan(
     indexes: &mut PlanIndexes<'_>,
     pending_jobs: &mut PendingJobs,
     sites: &Sites<'_>,
+    rules: InputRules<'_>,
 ) -> Plan {
     let mut plan =
         Plan { base: state.revision, has_engines: sites.has_engines(), ..Plan::default() };
     let PlanIndexes { capacity, cpu_capacity, groups } = indexes;
-    let mut planner = Planner::new(state, inputs, capacity).with_peers(sites);
-    let mut cpu_planner = cpu_capacity.as_mut().map(|it| Planner::for_cpu_jobs(state, inputs, it));
+    let mut planner = Planner::new(state, inputs, capacity).with_peers(sites, rules);
+    let mut cpu_planner = cpu_capacity
+        .as_mut()
+        .map(|it| Planner::for_cpu_jobs(state, inputs, it).with_input_rules(rules));
     let mut queue = FairShareQueue::new(state, inputs, groups, pending_jobs.cursor.take());
     while !plan.is_full()
         && let Some(job) = queue.next()
@@ -127,7 +144,10 @@ pub(crate) fn plan(
             plan.set_aside.extend(planner.set_aside(job));
             continue;
         }
-        let pending = pending_jobs.visit(inputs, job);
+        if planner.skips_for_yield(job) {
+            continue;
+        }
+        let pending = pending_jobs.visit(state, inputs, job);
         let request = Request { job, pending };
         let decision = match &mut cpu_planner {
             Some(cpu_planner) if pending.spec.is_cpu_only() => cpu_planner.place(request),
@@ -137,6 +157,12 @@ pub(crate) fn plan(
             planner.hold_quota(job);
         }
         match decision {
+            Decision::Start { place, charge, .. }
+                if planner.waits_for_inputs(&plan, request, &place) =>
+            {
+                plan.delay(request, place);
+                queue.placed(&charge);
+            }
             Decision::Start { place, charge, shape } => {
                 plan.record_wait(job, &place, &charge, inputs.at);
                 plan.assign(request, shape, place);
@@ -147,18 +173,9 @@ pub(crate) fn plan(
             Decision::Wait(WaitReason::OverQuota(limit)) => queue.bar(&limit),
             Decision::Wait(WaitReason::NoCapacityInReservation { .. } | WaitReason::NoStore) => {}
             Decision::Wait(WaitReason::NoCapacity { excluded, spill, .. }) => {
-                plan.waiting_for_engines.extend(plan.has_engines.then_some(job.id));
-                if pending.spec.is_cpu_only() {
-                    plan.waiting_cpu_jobs.push(job.id);
-                    // They create no demand at peers, so only engines need the equal jobs.
-                    if excluded.is_empty() && state.engines.is_empty() {
-                        queue.skip_group();
-                    }
-                } else {
-                    plan.wait(job, spill.as_ref(), inputs.at);
-                    if inputs.skips_equal_jobs && spill.is_some() && stands_for_group(request) {
-                        queue.skip_group();
-                    }
+                plan.wait(request, spill.as_ref(), inputs.at);
+                if skips_group(state, inputs, request, &excluded, spill.as_ref()) {
+                    queue.skip_group();
                 }
                 if job.avoided().is_empty() {
                     plan.waiting_groups.extend(groups.group_of(job.id));
@@ -172,6 +189,21 @@ pub(crate) fn plan(
     pending_jobs.cursor = queue.end();
     capacity.clear_proof_filter();
     plan
+}
+
+/// True if the plan need not visit the jobs that equal this one, which did not fit.
+fn skips_group(
+    state: &State,
+    inputs: &FairShareInputs,
+    request: Request<'_>,
+    excluded: &[NodeId],
+    spill: Option<&SpillTimer>,
+) -> bool {
+    if request.pending.spec.is_cpu_only() {
+        // They create no demand at peers, so only engines need the equal jobs.
+        return excluded.is_empty() && state.engines.is_empty();
+    }
+    inputs.skips_equal_jobs && spill.is_some() && stands_for_group(request)
 }
 
 /// True if only capacity can keep the job from starting.
@@ -231,6 +263,8 @@ pub(crate) struct Planner<'a, 'view> {
     repairs: Vec<&'a RepairClaim>,
     /// None until a batch script does not fit.
     node_sizes: Option<Vec<NodeSize>>,
+    /// None for a planner that only tests whether jobs fit.
+    input_rules: Option<InputRules<'a>>,
 }
 
 impl<'a, 'view> Planner<'a, 'view> {
@@ -255,6 +289,7 @@ impl<'a, 'view> Planner<'a, 'view> {
             peers: None,
             repairs,
             node_sizes: None,
+            input_rules: None,
         }
     }
 
@@ -271,8 +306,13 @@ impl<'a, 'view> Planner<'a, 'view> {
         planner
     }
 
-    fn with_peers(self, sites: &'a Sites<'a>) -> Self {
-        Self { peers: Some(PeerPlanner::new(self.state, self.inputs, sites)), ..self }
+    fn with_peers(self, sites: &'a Sites<'a>, rules: InputRules<'a>) -> Self {
+        let peers = Some(PeerPlanner::new(self.state, self.inputs, sites, rules));
+        Self { peers, ..self.with_input_rules(rules) }
+    }
+
+    fn with_input_rules(self, rules: InputRules<'a>) -> Self {
+        Self { input_rules: Some(rules), ..self }
     }
 
     /// Allocates GPUs to the job, or returns the reason why it waits.
@@ -298,7 +338,7 @@ impl<'a, 'view> Planner<'a, 'view> {
         {
             return self.start(request, class, AssignmentPlace::There(loan));
         }
-        if let Some((class, parts)) = self.place_at_home(request, &key) {
+        if let Some((class, parts)) = self.place_near_inputs(request, &key) {
             return self.start(request, class, AssignmentPlace::Here(LeasePlan { parts }));
         }
         if let Some(start) = self.place_with_other_shape(request) {
@@ -343,6 +383,15 @@ impl<'a, 'view> Planner<'a, 'view> {
 }
 
 impl Plan {
+    /// The assignments, and those that wait for inputs.
+    pub(crate) fn allocations(&self) -> Cow<'_, [Assignment]> {
+        let mut all = Cow::Borrowed(self.assignments.as_slice());
+        for delayed in &self.prefetching {
+            all.to_mut().push(delayed.assignment.clone());
+        }
+        all
+    }
+
     fn is_full(&self) -> bool {
         self.assignments.len() >= ASSIGNMENTS_MAX || self.parts >= PARTS_MAX
     }
@@ -357,7 +406,30 @@ impl Plan {
         self.assignments.push(Assignment { job: job.id, after: job.epoch, place });
     }
 
-    fn wait(&mut self, job: &Job, spill: Option<&SpillTimer>, at: Timestamp) {
+    fn delay(&mut self, request: Request<'_>, place: AssignmentPlace) {
+        let is_cpu_only = request.pending.spec.is_cpu_only();
+        let position = if is_cpu_only { self.waiting_cpu_jobs.len() } else { self.waiting.len() };
+        let assignment = Assignment { job: request.job.id, after: request.job.epoch, place };
+        self.prefetching.push(DelayedStart { assignment, is_cpu_only, position });
+    }
+
+    /// Adds the jobs that wait for their inputs at this site to those that wait for capacity.
+    /// Otherwise backfill would let a later job hold their nodes.
+    pub(crate) fn add_prefetching_to_waiting(&mut self) {
+        for delayed in self.prefetching.iter().rev() {
+            let AssignmentPlace::Here(_) = delayed.assignment.place else { continue };
+            let waiting =
+                if delayed.is_cpu_only { &mut self.waiting_cpu_jobs } else { &mut self.waiting };
+            waiting.insert(delayed.position, delayed.assignment.job);
+        }
+    }
+
+    fn wait(&mut self, request: Request<'_>, spill: Option<&SpillTimer>, at: Timestamp) {
+        let job = request.job;
+        self.waiting_for_engines.extend(self.has_engines.then_some(job.id));
+        if request.pending.spec.is_cpu_only() {
+            return self.waiting_cpu_jobs.push(job.id);
+        }
         self.waiting.push(job.id);
         let Some(timer) = spill else { return };
         if let Some(expired_for) = timer.expired_for() {

@@ -108,7 +108,7 @@ impl HomeShares {
         }
         self.without_others.follow(&view);
         let capacity = &mut self.without_others.plan_view(&view);
-        let grant = lend::cover(&view, home, demand, needed_here, capacity, at).grant;
+        let grant = lend::cover(&view, home, demand, needed_here, capacity, None, at).grant;
         grant.into_iter().flat_map(|grant| grant.slots).map(|slot| slot.class).collect()
     }
 }

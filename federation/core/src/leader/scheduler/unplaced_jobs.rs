@@ -13,7 +13,9 @@ use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::engine::{DemandedAttempt, PodRequest};
 use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, RepairDemand};
+use specs::wire::prefetch::LISTED_INPUTS_MAX;
 
+use crate::command::{AssignmentPlace, LoanPlan};
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
@@ -40,7 +42,7 @@ pub(crate) struct Staging<'a> {
 /// The jobs that fit nowhere at present and have waited for at least `spill_after`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UnplacedJobs {
-    /// In queue order.
+    /// Those with a delayed loan, and then the others in queue order.
     jobs: Vec<UnplacedJob>,
     /// A job has begun to wait for a peer since [`UnplacedJobs::take_new_demand`] was called.
     has_new_demand: bool,
@@ -50,12 +52,14 @@ pub(crate) struct UnplacedJobs {
 
 specs::collections!(UnplacedJobs: jobs);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct UnplacedJob {
     id: JobId,
     /// How many times the job has waited for a grant without success. Each turn tries another
     /// host. None while waiting at home is the better choice.
     turn: Option<u64>,
+    /// The loan that it draws once the nodes have its inputs.
+    delayed: Option<Box<LoanPlan>>,
 }
 
 impl UnplacedJobs {
@@ -79,6 +83,12 @@ impl UnplacedJobs {
         let had_demand: BTreeSet<JobId> =
             self.jobs.iter().filter(|job| job.turn.is_some()).map(|job| job.id).collect();
         self.jobs.clear();
+        // Without their demand, the host would count their idle GPUs for other jobs.
+        for assignment in plan.prefetching.iter().map(|delayed| &delayed.assignment) {
+            let AssignmentPlace::There(loan) = &assignment.place else { continue };
+            let delayed = Some(Box::new(loan.clone()));
+            self.jobs.push(UnplacedJob { id: assignment.job, turn: Some(0), delayed });
+        }
         for &id in &plan.waiting {
             let Some(pending) = pending_jobs.get(id) else { continue };
             if now.since(pending.since) < terms.spill_after {
@@ -86,7 +96,7 @@ impl UnplacedJobs {
             }
             let turn = leaving.get(&id).map(|since| since.0 / terms.grant_idle.0.max(1));
             self.has_new_demand |= turn.is_some() && !had_demand.contains(&id);
-            self.jobs.push(UnplacedJob { id, turn });
+            self.jobs.push(UnplacedJob { id, turn, delayed: None });
         }
     }
 
@@ -118,8 +128,7 @@ impl UnplacedJobs {
             let JobPhase::Queued(_) = job.phase else { continue };
             let Some(pending) = pending_jobs.get(unplaced.id) else { continue };
             let request = Request { job, pending };
-            let Some(class) = demanded_class(state, sites, files, request, unplaced.turn, peer)
-            else {
+            let Some(class) = demanded_class(state, sites, files, request, unplaced, peer) else {
                 continue;
             };
             let nodes = pending.spec.nodes;
@@ -156,6 +165,8 @@ impl UnplacedJobs {
             }
             let same = &mut demand[position];
             same.count += 1;
+            let input = pending.large_inputs.first().map(|input| input.key);
+            same.inputs.extend(input.filter(|_| same.inputs.len() < LISTED_INPUTS_MAX));
             if has_engines && has_room_for(same, job) {
                 same.attempts.push(demanded_attempt(state, job, &pending.spec));
             }
@@ -180,13 +191,15 @@ impl UnplacedJobs {
             all.extend(job.zip(peer).map(|(job, peer)| Staging { job, peer: &peer.site }));
         }
         let with_files = self.jobs.iter().filter(|it| state.job_files.contains(&it.id));
-        for (id, turn) in with_files.filter_map(|it| Some((it.id, it.turn?))).take(STAGED_JOBS_MAX)
-        {
+        let limit = STAGED_JOBS_MAX + self.jobs.partition_point(|it| it.delayed.is_some());
+        for (unplaced, turn) in with_files.filter_map(|it| Some((it, it.turn?))).take(limit) {
+            let id = unplaced.id;
             let Some((job, pending)) = state.jobs.get(&id).zip(pending_jobs.get(id)) else {
                 continue;
             };
             let turn = staging_turn(state, sites, files, Request { job, pending }, turn);
             let chosen = choose_host(state, sites, job, pending, turn).map(|(site, _)| site);
+            let chosen = chosen.filter(|_| unplaced.delayed.is_none());
             for peer in state.peers.keys().filter(|_| job.is_queued()) {
                 if chosen.as_ref() == Some(peer) || files.are_at_peer(state, job, peer) {
                     all.push(Staging { job, peer });
@@ -254,15 +267,18 @@ fn demanded_class(
     sites: &Sites<'_>,
     files: &FileLocations,
     request: Request<'_>,
-    turn: Option<u64>,
+    unplaced: &UnplacedJob,
     peer: &SiteId,
 ) -> Option<GpuClass> {
     let Request { job, pending } = request;
+    if let Some(loan) = &unplaced.delayed {
+        return loan.slots.first().filter(|_| loan.peer == *peer).map(|slot| slot.class.clone());
+    }
     // The job keeps its place in the queue of the peer's cluster.
     if let Some(requested) = sites.status(peer).and_then(|status| status.request_for(job)) {
         return Some(requested.class.clone());
     }
-    let turn = staging_turn(state, sites, files, request, turn?);
+    let turn = staging_turn(state, sites, files, request, unplaced.turn?);
     let (site, class) = choose_host(state, sites, job, pending, turn)?;
     // Granted GPUs would be idle while the job's files are in transit.
     (site == *peer && files.are_at_peer(state, job, peer)).then_some(class)

@@ -43,6 +43,7 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         let open = candidates.clone().find(|it| !closed.contains(&it.class));
         let candidate = open.or_else(|| candidates.next());
         let reason = not_considered(state, leader, now, spec, peer)
+            .or_else(|| super::prefetch::wait(state, leader, job, Some(&peer.site)))
             .or_else(|| super::lending::paused(state, &sites, peer))
             .or_else(|| super::engines::at_peer(leader, job, peer))
             .or_else(|| super::lending::short_notice(state, &sites, spec, peer))

@@ -41,10 +41,11 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
     } else if let Err(limit) = PlannedUse::default().closed(state, job, &spec) {
         let Reason { constraint, change } = quota::describe(state, &limit, &spec);
         found.push(QueueWhy { constraint, change });
-    } else {
+    } else if !leader.prefetches().is_waiting(job.id) {
         found.extend(held_nodes(state, leader.backfill_for(job), at, job));
         found.extend(super::lending::protected_guests(state, at, &spec));
     }
+    found.extend(super::prefetch::meanwhile(state, leader, job));
     found.extend(leader.repair_of(job.id).map(claimed_nodes));
     let reserved = view::reservation::why(state, at, job);
     found.extend(reserved.into_iter().map(|(constraint, change)| QueueWhy { constraint, change }));

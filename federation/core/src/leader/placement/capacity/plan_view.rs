@@ -20,10 +20,11 @@ use super::proof_filter::ProofFilter;
 use super::{Capacity, place};
 use crate::command::PartPlan;
 use crate::leader::placement::capacity_index::{
-    Ask, CapacityIndex, Fill, NodeIndex, Placement, TakenPart,
+    Ask, CapacityIndex, Fill, NodeIndex, NodeLimit, Placement, TakenPart,
 };
 use crate::leader::placement::grant_slots::Gang;
 use crate::leader::placement::interner;
+use crate::leader::placement::node_caches::{NodeLimits, PreferredNodes};
 use crate::rules::host_network::NetworkUser;
 use crate::state::State;
 
@@ -39,6 +40,9 @@ pub(crate) struct PlanView<'a> {
     pools: BTreeMap<Pool, PoolNodes>,
     held: Vec<claims::HeldEntry>,
     proof_filter: ProofFilter,
+    /// The only nodes that allocations may use, in any pool.
+    limit: Option<NodeLimit>,
+    limits: NodeLimits,
 }
 
 #[derive(Debug)]
@@ -99,6 +103,8 @@ impl Capacity {
             pools: BTreeMap::new(),
             held: Vec::new(),
             proof_filter: ProofFilter::default(),
+            limit: None,
+            limits: NodeLimits::default(),
         }
     }
 
@@ -166,6 +172,17 @@ impl PlanView<'_> {
         }
     }
 
+    /// Limits the following allocations to these nodes.
+    pub(crate) fn limit_to(&mut self, preferred: &PreferredNodes<'_>) {
+        let capacity = &*self.capacity;
+        self.limit =
+            self.limits.get(preferred, |node| capacity.node_numbers(core::slice::from_ref(node)));
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.limit.is_some()
+    }
+
     /// True if one of the nodes is in the shared pool.
     pub(crate) fn is_any_shared(&self, nodes: &[NodeId]) -> bool {
         self.node_numbers(nodes).any(|number| self.index.is_usable(number))
@@ -202,10 +219,11 @@ impl PlanView<'_> {
                 continue;
             }
             let filter = NodeFilter { closed: &key.closed, excluded };
+            nodes.set_limit(self.limit.as_ref());
             if let Some(place) = nodes.take(self.capacity, spec, filter) {
                 return Some(place);
             }
-            if excluded.is_empty() && matches!(pool, Pool::Reserved(_)) {
+            if excluded.is_empty() && self.limit.is_none() && matches!(pool, Pool::Reserved(_)) {
                 nodes.full.insert(key.clone());
             }
         }
@@ -305,13 +323,16 @@ impl PlanView<'_> {
 
     fn take_ask(&mut self, ask: &Ask) -> Option<(GpuClass, Vec<PartPlan>)> {
         let capacity = &mut *self.capacity;
+        capacity.index.set_limit(self.limit.clone());
         let placement = match &mut capacity.job_mix.scorer {
             // Gangs, spread jobs and exclusive jobs are placed by their own constraints.
             Some(scorer) if ask.nodes == 1 && ask.fill == Fill::Pack && !ask.exclusive => {
-                capacity.index.place_scored(ask, scorer)?
+                capacity.index.place_scored(ask, scorer)
             }
-            Some(_) | None => place(&mut capacity.index, ask)?,
+            Some(_) | None => place(&mut capacity.index, ask),
         };
+        capacity.index.set_limit(None);
+        let placement = placement?;
         let nodes = capacity.index.join_networks(ask, &placement);
         self.joined.extend(ask.network.clone().map(|user| JoinedNetworks { user, nodes }));
         let place = self.resolve(&placement.parts);
@@ -363,6 +384,14 @@ impl PoolNodes {
         let (class, mut parts) = site.resolve(&taken)?;
         site.sort_by_topology(spec, &mut parts);
         Some((class, parts))
+    }
+
+    /// Sets a limit that has the numbers of the site's index.
+    fn set_limit(&mut self, limit: Option<&NodeLimit>) {
+        self.index.set_limit(limit.map(|limit| {
+            let members = self.members.iter().zip(0..).filter(|(node, _)| limit.contains(**node));
+            NodeLimit::of(members.map(|(_, number)| NodeIndex(number)))
+        }));
     }
 
     /// Converts a node's number in the site's index to its number in this pool.

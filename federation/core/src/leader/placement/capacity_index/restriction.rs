@@ -2,8 +2,9 @@
 //!
 //! They are not part of a shape, because few requests meet them: a decision checks them node by
 //! node, and only if the request is for a fraction, uses its nodes' networks, or jobs without GPUs
-//! run somewhere.
+//! run somewhere. A [`NodeLimit`] is checked in the same way.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::id::AccountId;
@@ -32,12 +33,40 @@ pub(super) struct Restrictions {
     nodes: Vec<Restriction>,
     /// The number of nodes with [`Restriction::cpu_jobs`].
     with_cpu_jobs: u32,
+    limit: Option<NodeLimit>,
+}
+
+/// The only nodes that requests may use.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeLimit(Arc<[bool]>);
+
+impl NodeLimit {
+    pub(crate) fn of(nodes: impl Iterator<Item = NodeIndex>) -> Self {
+        let mut is_member = Vec::new();
+        for node in nodes {
+            is_member.resize(is_member.len().max(at(node.0) + 1), false);
+            is_member[at(node.0)] = true;
+        }
+        Self(is_member.into())
+    }
+
+    pub(crate) fn contains(&self, node: NodeIndex) -> bool {
+        self.0.get(at(node.0)) == Some(&true)
+    }
 }
 
 impl CapacityIndex {
+    pub(crate) fn set_limit(&mut self, limit: Option<NodeLimit>) {
+        self.restrictions.limit = limit;
+    }
+
+    fn limit(&self) -> Option<&NodeLimit> {
+        self.restrictions.limit.as_ref()
+    }
+
     /// Replaces the node's restriction.
     pub(crate) fn restrict(&mut self, node: NodeIndex, restriction: Restriction) {
-        let Restrictions { nodes, with_cpu_jobs } = &mut self.restrictions;
+        let Restrictions { nodes, with_cpu_jobs, .. } = &mut self.restrictions;
         if nodes.len() <= at(node.0) {
             if restriction == Restriction::default() {
                 return;
@@ -89,11 +118,15 @@ impl CapacityIndex {
         let asks_beside_gpus = ask.exclusive || ask.cpu_milli > 0 || ask.memory_mib > 0;
         matches!(ask.gpus, GpuAsk::Milli(_))
             || ask.network.is_some()
+            || self.limit().is_some()
             || (self.restrictions.with_cpu_jobs > 0 && asks_beside_gpus)
     }
 
     /// True if the restriction of a node that fits the request admits it.
     pub(super) fn admits(&self, ask: &Ask, chosen: ChosenNode) -> bool {
+        if self.limit().is_some_and(|limit| !limit.contains(NodeIndex(chosen.node))) {
+            return false;
+        }
         if ask.network.as_ref().is_some_and(|it| !self.network_admits(NodeIndex(chosen.node), it)) {
             return false;
         }

@@ -116,7 +116,8 @@ impl Planner<'_, '_> {
         }
         let filter = NodeFilter { closed: &key.closed, excluded };
         let place = self.capacity.take(spec, filter, self.inputs.at);
-        if place.is_none() && !self.capacity.is_any_shared(excluded) {
+        if place.is_none() && !self.capacity.is_limited() && !self.capacity.is_any_shared(excluded)
+        {
             self.full.insert(key.clone());
         }
         place

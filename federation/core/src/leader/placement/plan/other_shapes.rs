@@ -19,7 +19,7 @@ impl Planner<'_, '_> {
             let pending = &pending.with_shape(job, shape);
             let closed = self.quota_taken.closed_to(self.state, &pending.charge, &pending.spec);
             let Ok(closed) = closed else { continue };
-            let place = self.place_at_home(Request { job, pending }, &pending.key(closed));
+            let place = self.place_near_inputs(Request { job, pending }, &pending.key(closed));
             let Some((class, parts)) = place else { continue };
             let charge = pending.charge.of(class);
             self.quota_taken.take(&charge);

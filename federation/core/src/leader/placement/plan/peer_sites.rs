@@ -9,6 +9,7 @@ use specs::unit::{Millis, Timestamp};
 use specs::wire::engine::attempt_attribute;
 
 use super::home_site::could_run_at_home;
+use super::large_inputs::InputRules;
 use crate::command::LoanPlan;
 use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::capacity::Capacity;
@@ -86,6 +87,7 @@ pub(super) struct PeerPlanner<'a> {
     state: &'a State,
     inputs: &'a FairShareInputs,
     sites: &'a Sites<'a>,
+    input_rules: InputRules<'a>,
     /// GPUs that become free at home soon, less those that earlier jobs wait for.
     free_soon: FreeSoon,
     /// The unused GPUs of each peer's grants, counted when the first job needs them.
@@ -101,7 +103,12 @@ pub(super) struct PeerPlanner<'a> {
 }
 
 impl<'a> PeerPlanner<'a> {
-    pub(super) fn new(state: &'a State, inputs: &'a FairShareInputs, sites: &'a Sites<'a>) -> Self {
+    pub(super) fn new(
+        state: &'a State,
+        inputs: &'a FairShareInputs,
+        sites: &'a Sites<'a>,
+        input_rules: InputRules<'a>,
+    ) -> Self {
         let mut requested = BTreeMap::new();
         for (key, grant) in state.held.iter().filter(|(_, it)| !it.recalled && !it.returned) {
             // The nodes of a request are granted alone.
@@ -114,6 +121,7 @@ impl<'a> PeerPlanner<'a> {
             state,
             inputs,
             sites,
+            input_rules,
             free_soon: inputs.free_soon.clone(),
             borrowed: BTreeMap::new(),
             full: BTreeSet::new(),
@@ -229,8 +237,11 @@ impl<'a> PeerPlanner<'a> {
             {
                 return None;
             }
+            let mut preferences = self.input_rules.preferences(request, Some(&candidate.site));
             let borrowed = self.borrowed_at(&candidate.site);
-            if let Some((class, slots)) = borrowed.take(&request.pending.spec, &candidate.class) {
+            let spec = &request.pending.spec;
+            let drawn = preferences.find_map(|it| borrowed.take_among(spec, &candidate.class, &it));
+            if let Some((class, slots)) = drawn {
                 return Some((class, LoanPlan { peer: candidate.site.clone(), slots }));
             }
             // The first candidate is late only if all candidates that have not refused the job are.
@@ -238,7 +249,7 @@ impl<'a> PeerPlanner<'a> {
                 best_with_room.get_or_insert(candidate.total);
             }
         }
-        if !avoids_a_site {
+        if !avoids_a_site && !self.input_rules.needs_cached_inputs(request) {
             self.full.insert(key.clone());
         }
         None

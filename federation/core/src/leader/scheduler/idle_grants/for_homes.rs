@@ -100,7 +100,7 @@ impl HomeReclaimer {
                 reclaim(&mut view, &mut Effects::default(), &candidates);
                 self.without_expired.follow(&view);
                 let capacity = &mut self.without_expired.plan_view(&view);
-                let covered = lend::cover(&view, home, &demand, needed_here, capacity, at);
+                let covered = lend::cover(&view, home, &demand, needed_here, capacity, None, at);
                 if covered.grant.is_some() {
                     add_unusable(&mut needed, state, home, &demand, &candidates);
                 }
