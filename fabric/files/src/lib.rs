@@ -26,4 +26,5 @@ pub mod protocol;
 pub mod scan;
 pub mod select;
 pub mod send;
+pub mod split;
 pub mod unpack;

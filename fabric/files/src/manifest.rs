@@ -20,7 +20,7 @@ use crate::path;
 pub const ENTRIES_MAX: usize = 2_000_000;
 /// Most blocks of a folder: 1.4 TiB in large files. Its manifest has to fit into one message.
 pub const BLOCKS_MAX: usize = 380_000;
-const LISTING_BYTES_MAX: u64 = 512 << 20;
+pub(crate) const LISTING_BYTES_MAX: u64 = 512 << 20;
 /// Most bytes of a path in a refusal. A received path may be as long as a block.
 const SHOWN_BYTES_MAX: usize = 200;
 /// The permission bits. Set-uid, set-gid and sticky bits do not travel.

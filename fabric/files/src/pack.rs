@@ -24,7 +24,7 @@ use crate::scan::{Skipped, reason_of};
 use crate::send::FolderSource;
 
 /// The mean size of a block of small files. A file of this size has blocks of its own.
-const SHARED_BLOCK_BYTES: u64 = 512 << 10;
+pub(crate) const SHARED_BLOCK_BYTES: u64 = 512 << 10;
 /// The mean number of entries in a listing block.
 const LISTED_PER_BLOCK: u64 = 2_048;
 
