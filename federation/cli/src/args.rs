@@ -18,6 +18,7 @@ use crate::controller::doctor::DoctorArgs;
 use crate::controller::init::InitArgs;
 use crate::controller::serve::ServeArgs;
 use crate::controller::upgrade::UpgradeCommand;
+use crate::data::DataSetCommand;
 use crate::demo::router::RouterArgs;
 use crate::demo::{BenchArgs, DemoArgs};
 use crate::gpu::GpuCommand;
@@ -78,6 +79,9 @@ pub(crate) enum Command {
     /// Submit, list, inspect and cancel jobs, and fetch their logs and results
     #[command(subcommand)]
     Job(JobCommand),
+    /// Store, share and fetch the data sets that jobs get with `--data`
+    #[command(subcommand)]
+    Data(DataSetCommand),
     /// Show the number of GPUs at each site, by class
     Capacity(FormatArgs),
     /// Manage the credentials with which jobs pull private container images

@@ -11,7 +11,7 @@ struct CommandGroup {
 const GROUPS: &[CommandGroup] = &[
     CommandGroup {
         heading: "Run jobs",
-        commands: &["job", "capacity", "secret", "registry", "web", "slurm-commands"],
+        commands: &["job", "data", "capacity", "secret", "registry", "web", "slurm-commands"],
     },
     CommandGroup { heading: "Connect to a site", commands: &["login", "context"] },
     CommandGroup { heading: "Try Spillway", commands: &["demo", "simulate", "replay", "bench"] },

@@ -17,6 +17,7 @@ mod app;
 mod args;
 mod context;
 mod controller;
+mod data;
 mod decimal;
 mod demo;
 mod error;
@@ -237,6 +238,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Secret(command) => Box::pin(access::secret::run(app, command)).await,
         Command::Registry(command) => access::registry::run(app, command).await,
         Command::Usage(command) => Box::pin(usage::run(app, command)).await,
+        Command::Data(command) => Box::pin(data::run(app, command)).await,
         Command::Quota(command) => quota::run(app, command).await,
         Command::Reservation(command) => reservation::run(app, command).await,
         Command::Job(command) => Box::pin(job::run(app, command)).await,

@@ -14,6 +14,7 @@
 //! caller's [`Observer`]. `examples/submit.rs` is a complete program.
 
 mod connection;
+pub mod data_sets;
 pub mod display;
 pub mod documents;
 mod error;

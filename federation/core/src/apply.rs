@@ -33,6 +33,7 @@ pub(crate) mod peering;
 pub(crate) mod ports;
 pub(crate) mod preemption;
 mod purge;
+mod pushed_sets;
 pub(crate) mod quota;
 pub(crate) mod reboot;
 pub(crate) mod remove_node;
@@ -221,6 +222,10 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetHealthLimits(it) => breaker::set_limits(state, fx, it),
         Command::SetCosts(it) => costs::set(state, fx, it),
         Command::SetWeights(it) => costs::set_weights(state, fx, it),
+        Command::BeginDataPush(it) => pushed_sets::begin(state, it),
+        Command::CommitDataPush(it) => pushed_sets::commit(state, fx, it),
+        Command::ChangeData(it) => pushed_sets::change(state, fx, it),
+        Command::DeleteData(it) => pushed_sets::delete(state, fx, it),
         Command::SetDataSet(it) => costs::set_data(state, fx, it),
         Command::RemoveDataSet(it) => costs::remove_data(state, fx, it),
         Command::SetLink(it) => costs::set_link(state, fx, it),

@@ -8,6 +8,7 @@ mod files;
 mod image;
 mod isolation;
 mod lending;
+mod pushed_sets;
 mod repair;
 mod reshape;
 mod restart;
@@ -36,7 +37,7 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::usage::MeterReading;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Inventory, NodeTrouble};
-use specs::wire::client::{Period, SetCostsRequest};
+use specs::wire::client::{DataChange, DataDelete, Period, SetCostsRequest};
 use specs::wire::node::{NodeReboot, RebootOrder};
 use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 
@@ -49,6 +50,7 @@ pub use files::*;
 pub use image::*;
 pub use isolation::*;
 pub use lending::*;
+pub use pushed_sets::*;
 pub use repair::*;
 pub use reshape::ReshapeJobs;
 pub use restart::*;
@@ -886,6 +888,10 @@ specs::choice! {
         341 => DeleteRecovered(DeleteRecovered),
         420 => SetSecret(SetSecret),
         421 => RemoveSecret(RemoveSecret),
+        902 => BeginDataPush(BeginDataPush),
+        903 => CommitDataPush(CommitDataPush),
+        904 => ChangeData(DataChange),
+        905 => DeleteData(DataDelete),
         570 => CountAllocations(CountAllocations),
         #[cfg(feature = "next")]
         1_000 => Note(Note),

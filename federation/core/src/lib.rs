@@ -75,6 +75,7 @@ pub use command::{
     AnswerBatch, DeleteRecovered, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
     SetSpentBudgets, SettleBatch,
 };
+pub use command::{BeginDataPush, CommitDataPush};
 pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
 pub use command::{
     DeleteJobFiles, DropCopies, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders,
@@ -116,6 +117,7 @@ pub use rules::files::inputs::{
     check_home, check_source_jobs, inherit_residency, upload_placement,
 };
 pub use rules::files::logs::{check_keeps_output, log_status};
+pub use rules::files::mounts::resolve_mounts;
 pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
@@ -126,6 +128,7 @@ pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
 pub use rules::pod_fields::check_pod_fields;
 pub use rules::pod_secrets::{secrets_remark, with_account_secrets};
+pub use rules::pushed_sets::{check_owner, check_push, may_be_at};
 pub use rules::quota::{check_cpu_quota, with_priority};
 pub use rules::reservation::{Window, check_named as check_named_reservation};
 pub use rules::restart::check_restart;
@@ -137,7 +140,6 @@ pub use rules::sso::{
 };
 pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
-pub use state::LogKey;
 pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
@@ -166,6 +168,7 @@ pub use state::{
     FormerPeer, GoodputRecord, GuestTerms, Peering, Recall, RecallHold, RecallReason, Repair,
     StartWait,
 };
+pub use state::{LogKey, PushedSet};
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
 pub use view::client::script_numbers::{array_elements, numbered_jobs, scripts_from};
 pub use view::client::{
@@ -183,6 +186,7 @@ pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::logs::StoredStream;
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::purge::rehearse_purge;
+pub use view::pushed_sets::{pushed_set_view, pushed_set_views};
 pub use view::quota::{no_quota, quota_views};
 pub use view::recovered::recovered_results;
 pub use view::redaction::Redaction;

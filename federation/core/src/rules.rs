@@ -22,6 +22,7 @@ pub(crate) mod peer_proofs;
 pub(crate) mod pod_fields;
 pub(crate) mod pod_secrets;
 pub(crate) mod proofs;
+pub(crate) mod pushed_sets;
 pub(crate) mod quota;
 pub(crate) mod recall;
 pub(crate) mod repair;

@@ -19,6 +19,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metering;
 mod node;
 mod peer;
+mod pushed_sets;
 mod repair;
 mod reservation;
 pub(crate) mod restore;
@@ -90,6 +91,7 @@ pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};
 pub(crate) use node::{RecordedProof, Share};
 pub use peer::{BorrowedGrant, Grant, Guest, GuestKey, Peer, VerifiedProof};
 pub(crate) use peer::{BorrowedGrantKey, GrantSlot};
+pub use pushed_sets::PushedSet;
 pub use repair::Repair;
 pub use reservation::Reservation;
 pub(crate) use site::OldTerms;
@@ -238,6 +240,8 @@ specs::message! {
         420 => secrets: Table<CredentialKey, Secret>,
         /// The queued jobs that cannot get their secrets, and the revision that recorded it.
         421 => secret_waits: Index<JobId, Revision>,
+        /// Empty below [`ClusterVersion::DATA`].
+        902 => pushed_sets: Table<DataName, PushedSet>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -248,7 +252,7 @@ specs::collections! {
     AgreedState: jobs, requests, nodes, leases, guests, grants, held, peers, tokens, controllers,
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
-    batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits,
+    batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -338,6 +342,7 @@ impl Default for State {
             signals: None,
             weights: None,
             data_sets: Table::default(),
+            pushed_sets: Table::default(),
             links: Table::default(),
             health_limits: None,
             quarantined_at: Vec::new(),

@@ -16,6 +16,7 @@ mod next_step;
 pub(crate) mod outage;
 pub(crate) mod progress;
 pub(crate) mod purge;
+pub(crate) mod pushed_sets;
 pub(crate) mod quota;
 pub(crate) mod recovered;
 pub(crate) mod redaction;

@@ -261,6 +261,16 @@ methods! {
         Client Operate Changes Leader 16_384 10_000 FIRST;
     173 DataSetRemove "data.remove" (RemoveDataSetRequest -> Empty)
         Client Operate Changes Leader 4_096 10_000 FIRST;
+    902 DataPrepare "data.prepare" (DataPush -> UploadTarget)
+        Client ManageJobs Changes Leader 0x1_0000 10_000 DATA;
+    903 DataCommit "data.commit" (DataPush -> PushedSetView)
+        Client ManageJobs Changes Leader 0x1_0000 10_000 DATA;
+    904 DataChange "data.change" (DataChange -> PushedSetView)
+        Client ManageJobs Changes Leader 0x1_0000 10_000 DATA;
+    905 DataDelete "data.delete" (DataDelete -> PushedSetView)
+        Client ManageJobs Changes Leader 4_096 10_000 DATA;
+    906 DataList "data.list" (DataQuery -> PushedSetViews)
+        Client Read Reads Leader 4_096 10_000 DATA;
     174 LinkSet "link.set" (SetLinkRequest -> Empty)
         Client Administer Changes Leader 4_096 10_000 FIRST;
     180 ReservationList "reservation.list" (Empty -> ReservationViews)

@@ -52,6 +52,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Usage(_)
         | Command::Registry(_)
         | Command::Secret(_)
+        | Command::Data(_)
         | Command::Reservation(_)
         | Command::User(_)
         | Command::Sso(_)

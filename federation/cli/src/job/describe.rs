@@ -48,7 +48,7 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
     let cpus = f64::from(needs.cpu_milli) / 1_000.0;
     let memory = mebibytes(needs.memory_mib.into());
     let disk = mebibytes(spec.disk_mib.into());
-    let data: Vec<_> = spec.data.iter().map(|set| &set.name).collect();
+    let data: Vec<_> = spec.data.iter().map(|set| job_files::data_text(spec, &set.name)).collect();
     let finish = spec.deadline.map(|deadline| match deadline.by {
         Timestamp::ZERO => format!("within {}", span(deadline.within)),
         by => format!("by {}", moment(by)),

@@ -9,8 +9,8 @@ use federation_slurm::script::{Directives, Overrides, Problem, ResourceOverrides
 use specs::id::JobName;
 use specs::job::JobSpec;
 use specs::jobfile::{
-    JobFileError, OneOrMany, Path, RawCheckpoint, RawInput, RawJobFile, RawOutputs, RawSpec,
-    parse_span,
+    JobFileError, OneOrMany, Path, RawCheckpoint, RawData, RawInput, RawJobFile, RawOutputs,
+    RawSpec, parse_span,
 };
 
 use super::args::parse_label;
@@ -115,6 +115,9 @@ pub(crate) struct JobFlags {
     /// repeated
     #[arg(long, value_delimiter = ',', value_name = "PATH")]
     outputs: Vec<String>,
+    /// Show a data set from `data push` read-only at PATH in the working directory; without PATH, only its residency rules apply; may be repeated
+    #[arg(long, value_name = "NAME[:PATH]")]
+    data: Vec<String>,
     /// The file or folder to store as a checkpoint whenever the job touches
     /// `$SPILLWAY_CHECKPOINT_FILE`
     #[arg(long, value_name = "PATH")]
@@ -193,11 +196,18 @@ impl JobFlags {
 
     /// True if no flag gives the job files in its working directory.
     pub(crate) fn starts_in_empty_dir(&self) -> bool {
-        self.upload.is_none() && self.workdir.is_none() && self.image.is_none()
+        self.upload.is_none()
+            && self.data.iter().all(|text| !text.contains(':'))
+            && self.workdir.is_none()
+            && self.image.is_none()
     }
 
     pub(crate) fn has_upload(&self) -> bool {
         self.upload.is_some()
+    }
+
+    pub(crate) fn names_data_set(&self, name: &str) -> bool {
+        self.data.iter().any(|text| data_entry(text).name == name)
     }
 
     /// Adds the variables of `--export ALL`.
@@ -285,6 +295,8 @@ impl JobFlags {
         if !self.outputs.is_empty() {
             spec.outputs = Some(RawOutputs::from_flags(&self.outputs));
         }
+        spec.data.retain(|entry| !self.names_data_set(&entry.name));
+        spec.data.extend(self.data.iter().map(|text| data_entry(text)));
         self.set_checkpoint(spec)
     }
 
@@ -323,8 +335,10 @@ impl JobFlags {
         if let Some(workdir) = &self.workdir {
             spec.run.workdir = absolute(workdir, "spec.run.workdir")?;
         }
-        let has_files =
-            !spec.inputs.is_empty() || spec.outputs.is_some() || spec.checkpoint.is_some();
+        let has_files = !spec.inputs.is_empty()
+            || spec.outputs.is_some()
+            || spec.checkpoint.is_some()
+            || spec.data.iter().any(|entry| entry.to.is_some());
         let workdir = if has_files { ".".to_owned() } else { spec.run.workdir.clone() };
         if let Some(pattern) = &self.stdout {
             spec.run.stdout = output_pattern(pattern, &workdir, "spec.run.stdout")?;
@@ -382,6 +396,7 @@ impl JobFlags {
             "spec.checkpoint.restore" => {
                 ("--checkpoint-restore", self.checkpoint_restore.is_some())
             }
+            "spec.data" => ("--data", !self.data.is_empty()),
             "spec.secrets" => ("--secret", !self.secret.is_empty()),
             "spec.after" => ("--after", !self.after.is_empty()),
             "spec.slurm.partition" => ("--partition", self.partition.is_some()),
@@ -447,6 +462,12 @@ pub(super) fn environment() -> BTreeMap<String, String> {
     variables
         .map(|(name, value)| (name.display().to_string(), value.display().to_string()))
         .collect()
+}
+
+fn data_entry(text: &str) -> RawData {
+    let (name, to) =
+        text.split_once(':').map_or((text, None), |(name, to)| (name, Some(to.into())));
+    RawData { name: name.into(), to, size: None }
 }
 
 fn checkpoint_of<'a>(

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use federation_client::documents::job_file::{EnvValues, editable_file};
+use federation_client::documents::job_files::mount_of;
 use federation_client::jobs::rerun::{self, RerunStart};
 use federation_client::jobs::show::{Extent, read};
 use specs::job::{CPU_MILLI_DEFAULT, JobSpec, MEMORY_MIB_DEFAULT};
@@ -52,6 +53,7 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
         make_interactive(&mut spec)?;
     }
     keep_uploads(original, &mut spec, &args.job);
+    keep_versions(original, &mut spec, &args.job);
     if original.container.is_none() && spec.container.is_some() && spec.env.contains_key("PATH") {
         note("note: the job's own `PATH` replaces that of the image");
     }
@@ -88,6 +90,14 @@ fn keep_uploads(original: &JobSpec, spec: &mut JobSpec, flags: &JobFlags) {
     let stored = stored.filter(|upload| !flags.has_upload() || !upload.to.is_empty());
     for (upload, before) in spec.files.iter_mut().flat_map(|it| &mut it.uploads).zip(stored) {
         upload.clone_from(before);
+    }
+}
+
+/// The new job mounts the same versions. `--data` selects the current one.
+fn keep_versions(original: &JobSpec, spec: &mut JobSpec, flags: &JobFlags) {
+    let mounts = spec.files.iter_mut().flat_map(|files| &mut files.data);
+    for mount in mounts.filter(|mount| !flags.names_data_set(mount.name.as_str())) {
+        mount.version = mount_of(original, &mount.name).and_then(|before| before.version.clone());
     }
 }
 

@@ -35,6 +35,10 @@ job.restart | job restart busy
 job.cancel | job cancel busy
 data.set | site data add {n}
 data.remove | site data rm {n} | site data add {n}
+data.list | data ls
+data.prepare data.commit | data push job.sh acme/{n}
+data.change | data share acme/{n} beta | data push job.sh acme/{n}
+data.delete | data rm acme/{n} | data push job.sh acme/{n}
 gpu.list | gpu ls
 grant.list | grant ls
 health-limits.set | gpu limits --quarantines 5

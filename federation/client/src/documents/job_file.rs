@@ -112,7 +112,8 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     });
     let data = spec.data.iter().map(|it| {
         let size = (it.bytes > 0).then(|| mebibytes(it.bytes >> 20));
-        pruned(json!({ "name": it.name.as_str(), "size": size }))
+        let to = job_files::mount_of(spec, &it.name).map(|mount| &mount.to);
+        pruned(json!({ "name": it.name.as_str(), "to": to, "size": size }))
     });
     let mut file = json!({
         "apiVersion": API_VERSION,

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use specs::id::{JobId, NodeId};
+use specs::id::{DataName, JobId, NodeId};
+use specs::job::JobSpec;
+use specs::job::data_sets::DataMount;
 use specs::job::files::{FileSpec, WORK_FOLDER, shown, size_text};
 use specs::unit::Timestamp;
 use specs::wire::client::{
@@ -40,6 +42,18 @@ pub(crate) fn export(files: &FileSpec, spec: &mut Value) {
             spec["checkpoint"]["common"] = own.common.clone().into();
         }
     }
+}
+
+/// None for an entry of `spec.data` without `to`.
+pub fn mount_of<'a>(spec: &'a JobSpec, name: &DataName) -> Option<&'a DataMount> {
+    spec.files.as_ref()?.data.iter().find(|mount| mount.name == *name)
+}
+
+/// An entry of `spec.data`, such as `acme/corpus as data (version 2)`.
+pub fn data_text(spec: &JobSpec, name: &DataName) -> String {
+    let Some(mount) = mount_of(spec, name) else { return name.to_string() };
+    let version = mount.version.as_ref().map(|it| format!(" (version {})", it.number));
+    format!("{name} as {}{}", mount.to, version.unwrap_or_default())
 }
 
 /// What the job file says.

@@ -39,6 +39,7 @@ pub mod lending;
 pub mod link;
 pub mod node;
 pub mod probe;
+pub mod pushed_set;
 pub mod quota;
 pub mod recovered;
 pub mod registry;

@@ -15,6 +15,7 @@ use specs::wire::method::rpc;
 
 use crate::documents::job::{JobArrayDocument, JobDetailsDocument};
 use crate::documents::job_file::{EnvValues, as_file};
+use crate::documents::job_files::mount_of;
 use crate::{Client, ClientError, ClientResult, pages};
 
 /// Maximum number of array elements in a table.
@@ -130,6 +131,11 @@ fn spec_json(spec: &JobSpec, values: EnvValues) -> Value {
     let mut json = as_file(spec, values)["spec"].take();
     // Clients read this key also of jobs whose file leaves it out.
     json["replicas"]["tasksPerNode"] = spec.tasks_per_node.into();
+    for (index, need) in spec.data.iter().enumerate() {
+        if let Some(version) = mount_of(spec, &need.name).and_then(|it| it.version.as_ref()) {
+            json["data"][index]["version"] = version.number.into();
+        }
+    }
     json
 }
 

@@ -12,11 +12,11 @@ use specs::wire::client::{Empty, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
-    agent, audit, backup, burn_in, cached_copies, controller, credentials, enrol, events, files,
-    invitation, job, job_check, job_status, lending, listing, login, logs, maintenance, output,
-    output_copies, overview, peer, peer_probe, quota, recovered, renew, reserve, restart,
-    script_change, script_list, sessions, settings, signals, site, sso, store_requests, stores,
-    submit, upgrade, usage, user,
+    agent, audit, backup, burn_in, cached_copies, controller, credentials, data_sets, enrol,
+    events, files, invitation, job, job_check, job_status, lending, listing, login, logs,
+    maintenance, output, output_copies, overview, peer, peer_probe, quota, recovered, renew,
+    reserve, restart, script_change, script_list, sessions, settings, signals, site, sso,
+    store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -155,6 +155,11 @@ pub(super) async fn dispatch(
         WeightsSet(body) => signals::set_weights(shared, request, body).await,
         DataSetSet(body) => signals::set_data(shared, request, body).await,
         DataSetRemove(body) => signals::remove_data(shared, request, body).await,
+        DataPrepare(body) => Box::pin(data_sets::prepare(shared, request, body)).await,
+        DataCommit(body) => Box::pin(data_sets::commit(shared, request, body)).await,
+        DataChange(body) => Box::pin(data_sets::change(shared, request, body)).await,
+        DataDelete(body) => Box::pin(data_sets::delete(shared, request, body)).await,
+        DataList(body) => Box::pin(data_sets::list(shared, request, body)).await,
         LinkSet(body) => signals::set_link(shared, request, body).await,
         UpgradeStatus(body) => upgrade::status(shared, body).await,
         UpgradeFinalize(body) => upgrade::finalize(shared, request, body).await,

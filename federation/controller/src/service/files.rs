@@ -7,9 +7,9 @@ use federation_core::{
     inherit_residency, job_files_view, upload_placement,
 };
 use specs::fault::{Fault, FaultCode};
-use specs::id::RequestId;
-use specs::job::JobSpec;
+use specs::id::{AccountId, RequestId};
 use specs::job::files::{FileSpec, JobInput, SOURCE_JOBS_MAX, SourceJob};
+use specs::job::{JobSpec, PlacementSpec};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
@@ -80,6 +80,10 @@ fn as_resolved_before(spec: &JobSpec, job: &Job) -> Arc<JobSpec> {
     let resolved = known.files.iter().flat_map(|files| &files.job_inputs);
     for (input, before) in spec.files.iter_mut().flat_map(|it| &mut it.job_inputs).zip(resolved) {
         input.sources.clone_from(&before.sources);
+    }
+    let mounts = known.files.iter().flat_map(|files| &files.data);
+    for (mount, before) in spec.files.iter_mut().flat_map(|it| &mut it.data).zip(mounts) {
+        mount.version.clone_from(&before.version);
     }
     if spec.files.as_ref().is_some_and(|it| !it.job_inputs.is_empty() || !it.continues.is_empty()) {
         spec.placement = known.placement.clone();
@@ -173,20 +177,28 @@ pub(crate) async fn prepare_upload(
     let state = shared.confirm().await?;
     state.version.require(ClusterVersion::FILES, "a job with files")?;
     let spec = super::submit::in_scope(shared, request, &state, spec)?;
-    super::submit::check_data_sets(shared, request, &state, &spec)?;
+    let spec = super::submit::with_data_sets(shared, request, &state, spec)?;
     check_store_started(shared, &state)?;
     check_home(&state, &spec)?;
     let spec = super::submit::fitted(shared, request, &state, spec)?;
     let spec = federation_core::with_account_secrets(&state, &request.user(), spec)?;
     super::submit::placeable(shared, &state, &spec)?;
-    let stores = shared.with_leader(|leader, _| leader.writable_stores(&state))?;
+    let account = spec.account.clone().unwrap_or_else(|| account_of(&request.user()));
+    upload_target(shared, &state, account, upload_placement(&state, &PackedSpec::from(&*spec)))
+}
+
+pub(super) fn upload_target(
+    shared: &Shared,
+    state: &State,
+    account: AccountId,
+    placement: PlacementSpec,
+) -> Result<UploadTarget, Fault> {
+    let stores = shared.with_leader(|leader, _| leader.writable_stores(state))?;
     if stores.is_empty() {
         let message = format!("every store of {} is being removed", shared.site);
         let fault = Fault::new(FaultCode::Unreachable, message);
         return Err(fault.with_hint("see `federation store ls`"));
     }
-    let account = spec.account.clone().unwrap_or_else(|| account_of(&request.user()));
-    let placement = upload_placement(&state, &PackedSpec::from(&*spec));
     Ok(UploadTarget { account, stores, placement, awaits_copies: state.stores.len() > 1 })
 }
 

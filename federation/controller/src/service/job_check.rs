@@ -26,9 +26,10 @@ pub(crate) async fn check(
         Ok(spec) => with_priority(&state, &request.user(), None, spec),
         Err(refusal) => return Ok(refused(&state, refusal)),
     };
-    if let Err(refusal) = submit::check_data_sets(shared, request, &state, &spec) {
-        return Ok(refused(&state, refusal));
-    }
+    let spec = match submit::with_data_sets(shared, request, &state, spec) {
+        Ok(spec) => spec,
+        Err(refusal) => return Ok(refused(&state, refusal)),
+    };
     let spec = match submit::fitted(shared, request, &state, spec) {
         Ok(spec) => spec,
         Err(refusal) if refusal.code == FaultCode::InvalidArgument => {

@@ -33,6 +33,7 @@ mod burn_in;
 mod cached_copies;
 mod controller;
 mod credentials;
+mod data_sets;
 mod dependencies;
 mod dispatch;
 mod enrol;

@@ -8,7 +8,7 @@ use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
     State, account_of, account_remark, budget_remark, check_cpu_quota, check_data, cpu_remark,
-    fit_to_site, never, script_remark, with_account_secrets, with_priority,
+    fit_to_site, never, resolve_mounts, script_remark, with_account_secrets, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -258,10 +258,10 @@ async fn prepare(
 ) -> Result<Command, Fault> {
     let submitter = request.user();
     let id = stored_id(shared, request.principal()?, submit.request);
-    let spec =
+    let mut spec =
         in_scope(shared, request, state, with_known_account(request, state, &id, submit.spec))?;
     if !state.requests.contains(&id) {
-        check_data_sets(shared, request, state, &spec)?;
+        spec = with_data_sets(shared, request, state, spec)?;
     }
     let spec = with_priority(state, &submitter, Some(&id), spec);
     let spec = fitted(shared, request, state, with_known_options(state, spec))?;
@@ -355,18 +355,20 @@ pub(crate) fn in_scope(
 }
 
 /// Refuses a data set that is unknown, or that the user may not see. This precedes every check whose
-/// answer depends on the data set's rules or size.
-pub(super) fn check_data_sets(
+/// answer depends on the data set's rules or size. Resolves the versions that the job mounts.
+pub(super) fn with_data_sets(
     shared: &Shared,
     request: &ClientRequest,
     state: &State,
-    spec: &JobSpec,
-) -> Result<(), Fault> {
+    spec: Arc<JobSpec>,
+) -> Result<Arc<JobSpec>, Fault> {
     if spec.data.is_empty() || state.version < ClusterVersion::SITES {
-        return Ok(());
+        return Ok(spec);
     }
     let principal = request.principal()?;
-    shared.with_leader(|leader, now| check_data(state, leader, now, principal, spec))?
+    let spec = resolve_mounts(state, principal, spec)?;
+    shared.with_leader(|leader, now| check_data(state, leader, now, principal, &spec))??;
+    Ok(spec)
 }
 
 /// The id under which a request is recorded. Each user has its own ids, so that it can neither

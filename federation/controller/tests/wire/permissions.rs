@@ -15,13 +15,13 @@ const ANY_USER: &str = "user.whoami stale.read sso.show";
 const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.count node.list \
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
-    secret.list \
+    secret.list data.list \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site";
 const READ_ALL: &str =
     "token.list user.list audit.list audit.verify revocation.status usage.statement";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
-    secret.set secret.remove script.change \
+    secret.set secret.remove script.change data.prepare data.commit data.change data.delete \
     upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \

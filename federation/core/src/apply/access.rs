@@ -22,6 +22,7 @@ use specs::wire::permission::Permission;
 use crate::command::{AdmitJobs, Audited, Command};
 use crate::rules::access::{Principal, authenticate};
 use crate::rules::job_calls::principal_of_attempt;
+use crate::rules::pushed_sets::check_owner;
 use crate::rules::reservation::check_extension;
 use crate::state::State;
 
@@ -76,6 +77,9 @@ fn check_scope(
         check_admission(state, principal, &it.admit)?;
         return it.after.iter().try_for_each(|after| check_jobs(state, principal, &after.jobs));
     }
+    if let Some(name) = changed_data_set(command) {
+        return check_owner(state, principal, name).map(drop);
+    }
     if let Some(key) = changed_credential(command)
         && !principal.sees_account(&key.account)
     {
@@ -98,6 +102,20 @@ fn check_scope(
         return jobs.try_for_each(|job| check_extension(state, job, it.time_limit, at));
     }
     Ok(())
+}
+
+fn changed_data_set(command: &Command) -> Option<&specs::id::DataName> {
+    if let Command::BeginDataPush(it) = command {
+        Some(&it.push.name)
+    } else if let Command::CommitDataPush(it) = command {
+        Some(&it.push.name)
+    } else if let Command::ChangeData(it) = command {
+        Some(&it.name)
+    } else if let Command::DeleteData(it) = command {
+        Some(&it.name)
+    } else {
+        None
+    }
 }
 
 fn changed_credential(command: &Command) -> Option<&crate::state::CredentialKey> {

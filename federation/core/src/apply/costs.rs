@@ -87,7 +87,7 @@ fn figure(value: u64, command: &SetCosts) -> CostFigure {
     CostFigure { value, set_at: command.at, age: Millis::ZERO, expires_after }
 }
 
-fn sync_peers(state: &State, fx: &mut Effects) {
+pub(super) fn sync_peers(state: &State, fx: &mut Effects) {
     for peer in state.peers.keys() {
         fx.insert(Effect::SyncPeer(peer.clone()));
     }

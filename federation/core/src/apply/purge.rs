@@ -75,6 +75,7 @@ fn remove_records(state: &mut State, fx: &mut Effects, account: &AccountId) -> b
     }
     super::metering::budgets::handle_purge(state, account);
     had_records |= state.agreed.quotas.remove(account);
+    had_records |= super::pushed_sets::handle_purge(state, account);
     had_records |= uid_pool::retire(state, account);
     had_records |= credentials::remove_all(state, account);
     had_records |= folders::delete_of_account(state, account);

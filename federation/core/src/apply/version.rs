@@ -134,6 +134,10 @@ impl Command {
             Self::RecordGpuFault(_) | Self::RecordCheckpoint(_) | Self::StopStalledLease(_) => {
                 ClusterVersion::REPAIRS
             }
+            Self::BeginDataPush(_)
+            | Self::CommitDataPush(_)
+            | Self::ChangeData(_)
+            | Self::DeleteData(_) => ClusterVersion::DATA,
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
             Self::RefuseJobs(_) | Self::EndAllocation(_) => ClusterVersion::SHARED_ENGINES,
             Self::RecordStartup(_) => ClusterVersion::WORKLOADS,

@@ -20,7 +20,7 @@ use specs::wire::method::Method;
 use super::account::is_purged;
 use super::reservation;
 use crate::state::access::{FIRST_ADMIN, KeyHolder, KeyRecord, User};
-use crate::state::{Job, State};
+use crate::state::{Job, PushedSet, State};
 
 /// An authenticated user with its current rights.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +111,12 @@ impl Principal {
     pub fn sees_data_set(&self, state: &State, name: &DataName) -> bool {
         let owner = state.data_sets.get(name).and_then(|set| set.account.as_ref());
         owner.is_none_or(|owner| self.sees_resources_of(owner))
+    }
+
+    /// True if the principal has an account that may read the data set.
+    #[must_use]
+    pub fn sees_pushed(&self, set: &PushedSet) -> bool {
+        set.accounts().any(|account| self.sees_resources_of(account))
     }
 
     /// True if the principal may see and use the reservations, credentials and data sets of that

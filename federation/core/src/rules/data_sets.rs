@@ -9,7 +9,7 @@ use specs::version::ClusterVersion;
 use specs::wire::peer::PeerReport;
 
 use super::account::identities_within;
-use crate::state::State;
+use crate::state::{PushedSet, State};
 
 /// The owner of a data set for which the operator names none. A known data set keeps its owner. A new
 /// one belongs to the longest account that precedes a `/` in its name.
@@ -28,7 +28,21 @@ pub fn default_data_owner(state: &State, name: &DataName) -> Option<AccountId> {
 pub(crate) fn data_sets_of(state: &State, account: &AccountId) -> Vec<DataName> {
     let all = state.data_sets.iter();
     let owned = all.filter(|(_, set)| set.account.as_ref().is_some_and(|it| it.is_within(account)));
-    owned.map(|(name, _)| name.clone()).collect()
+    let mut names: BTreeSet<&DataName> = owned.map(|(name, _)| name).collect();
+    names.extend(pushed_within(state, account).map(|(name, _)| name));
+    names.into_iter().cloned().collect()
+}
+
+/// The pushed data sets of the account and its subaccounts.
+pub(crate) fn pushed_within<'a>(
+    state: &'a State,
+    account: &'a AccountId,
+) -> impl Iterator<Item = (&'a DataName, &'a PushedSet)> {
+    let first = DataName::new(account.as_str()).ok();
+    let later = first.into_iter().flat_map(|first| state.pushed_sets.range(first..));
+    later
+        .take_while(|(name, _)| name.as_str().starts_with(account.as_str()))
+        .filter(|(_, set)| set.owner.is_within(account))
 }
 
 /// The name without its last part, as an account.

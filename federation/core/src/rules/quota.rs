@@ -369,7 +369,11 @@ pub fn with_priority(
     spec
 }
 
-fn refuses_unknown(state: &State, account: &AccountId, submitter: &str) -> Option<Fault> {
+pub(crate) fn refuses_unknown(
+    state: &State,
+    account: &AccountId,
+    submitter: &str,
+) -> Option<Fault> {
     if is_own(account, submitter) || account.line().any(|it| state.quotas.contains(&it)) {
         return None;
     }

@@ -1,7 +1,6 @@
 //! Where data sets are, how long their transfer takes, and where they may be used.
 //!
-//! Spillway moves no data sets: tasks read them from wherever they run. A job that runs far from its data
-//! waits for it, and only that wait counts here.
+//! A name can have an operator's entry and an owner's pushed data set. The rules of both apply.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -39,10 +38,20 @@ pub(crate) fn data_sets<'a>(
     state: &'a State,
     spec: &'a JobSpec,
 ) -> impl Iterator<Item = (&'a DataName, &'a DataSet)> {
-    spec.data.iter().filter_map(|need| Some((&need.name, state.data_sets.get(&need.name)?)))
+    let names = spec.data.iter().map(|need| &need.name);
+    names.flat_map(|name| rules_of(state, name).map(move |set| (name, set)))
 }
 
-fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
+/// The owner's rules, and then the operator's.
+pub(crate) fn rules_of<'a>(
+    state: &'a State,
+    name: &'a DataName,
+) -> impl Iterator<Item = &'a DataSet> {
+    let pushed = state.pushed_sets.get(name).map(|set| &set.rules);
+    pushed.into_iter().chain(state.data_sets.get(name))
+}
+
+pub(crate) fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
     (set.sites.is_empty() || set.sites.contains(site)) && allows(&set.countries, country)
 }
 
@@ -106,8 +115,7 @@ fn allowed_by(countries: &[Country], other: &[Country]) -> impl Iterator<Item = 
 
 /// The size of a data set as its home records it, or else as the job states it.
 pub(crate) fn bytes_of(state: &State, need: &DataNeed) -> u64 {
-    let known = state.data_sets.get(&need.name).map_or(0, |set| set.bytes);
-    if known > 0 { known } else { need.bytes }
+    rules_of(state, &need.name).map(|set| set.bytes).find(|bytes| *bytes > 0).unwrap_or(need.bytes)
 }
 
 /// The bytes of the job's data that are missing at a site that holds the sets `held`. A data set

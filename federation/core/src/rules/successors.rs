@@ -6,9 +6,9 @@ use alloc::{format, vec};
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::JobId;
-use specs::job::JobSpec;
 use specs::job::files::{FileSpec, JobInput, SourceJob, is_within};
 use specs::job::script_number::ScriptNumber;
+use specs::job::{DataNeed, JobSpec};
 
 use super::files::inputs::inherit_residency;
 use super::residency::narrow_sites;
@@ -40,6 +40,11 @@ pub fn inherit_from_parent(state: &State, job: &Job, spec: &mut JobSpec) -> Resu
         return Err(Fault::new(FaultCode::Forbidden, message));
     }
     if let Some(files) = job.spec.files().filter(|_| spec.workdir.is_empty()) {
+        for mount in &files.data {
+            if spec.data.iter().all(|need| need.name != mount.name) {
+                spec.data.push(DataNeed { name: mount.name.clone(), bytes: 0 });
+            }
+        }
         spec.files = Some(Box::new(inherited_files(job, files, spec)?));
     }
     spec.require_features();

@@ -226,6 +226,7 @@ tables! {
     344 => recovered: Plain,
     420 => secrets: Plain,
     421 => secret_waits: Plain,
+    902 => pushed_sets: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

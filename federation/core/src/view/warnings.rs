@@ -35,6 +35,7 @@ pub fn check_data(
 ) -> Result<(), Fault> {
     let foreign = spec.data.iter().map(|need| &need.name);
     let mut foreign = foreign
+        .filter(|name| state.pushed_sets.get(*name).is_none_or(|set| !principal.sees_pushed(set)))
         .filter(|name| !state.data_sets.contains(*name) || !principal.sees_data_set(state, name))
         .peekable();
     if foreign.peek().is_none() {

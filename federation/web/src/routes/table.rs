@@ -10,6 +10,7 @@ use federation_client::documents::job::{JobDocument, JobListDocument};
 use federation_client::documents::job_files::JobFileDocument;
 use federation_client::documents::lending::{GrantDocument, LoanDocument};
 use federation_client::documents::node::NodeDocument;
+use federation_client::documents::pushed_set::PushedSetDocument;
 use federation_client::documents::quota::QuotaDocument;
 use federation_client::documents::reservation::ReservationDocument;
 use federation_client::documents::secret::SecretDocument;
@@ -400,6 +401,16 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::List("QuotaList", schema::<QuotaDocument>),
         handler: |request| Box::pin(site::quotas(request)),
+    },
+    Route {
+        id: "listDataSets",
+        method: Method::GET,
+        path: "/data-sets",
+        summary: "List pushed data sets, as `data ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("PushedDataSetList", schema::<PushedSetDocument>),
+        handler: |request| Box::pin(site::data_sets(request)),
     },
     Route {
         id: "listSecrets",

@@ -201,7 +201,7 @@ fn walk(
     Ok(())
 }
 
-fn check_skipped(from: &Path, scan: &Scan, observer: &dyn Observer) -> ClientResult<()> {
+pub(super) fn check_skipped(from: &Path, scan: &Scan, observer: &dyn Observer) -> ClientResult<()> {
     for skipped in &scan.skipped {
         match skipped.reason {
             SkipReason::Missing => {}

@@ -1,6 +1,8 @@
 //! The files that travel with a job.
 
 pub mod copy;
+mod data_scan;
+pub mod data_transfer;
 mod ignored;
 pub mod list;
 mod local;

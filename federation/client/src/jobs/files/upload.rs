@@ -197,7 +197,7 @@ async fn upload_folder(
 }
 
 /// Nobody has the files after the command has ended, so it waits for their second copy.
-async fn deliver(
+pub(super) async fn deliver(
     access: &StoreAccess,
     target: &UploadTarget,
     delivery: &Delivery<'_>,

@@ -200,6 +200,10 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::CreateReservation(it) => Subject::Reservation(&it.name),
         Command::DeleteReservation(it) => Subject::Reservation(&it.name),
         Command::SetDataSet(it) => Subject::DataSet(it.name.clone()),
+        Command::BeginDataPush(it) => Subject::DataSet(it.push.name.clone()),
+        Command::CommitDataPush(it) => Subject::DataSet(it.push.name.clone()),
+        Command::ChangeData(it) => Subject::DataSet(it.name.clone()),
+        Command::DeleteData(it) => Subject::DataSet(it.name.clone()),
         Command::RemoveDataSet(it) => Subject::DataSet(it.name.clone()),
         Command::AddUser(it) => {
             return [Subject::User(it.user.clone()), Subject::Key(it.token.key)].into();
@@ -435,6 +439,13 @@ impl AuditAttributes {
     }
 
     fn of_data_set(&mut self, state: &State, name: &DataName) -> Option<()> {
+        if let Some(pushed) = state.pushed_sets.get(name) {
+            self.set("owner", &pushed.owner);
+            self.set_some("version", pushed.versions.last().map(|version| version.number));
+            self.set_list("readers", &pushed.readers);
+            self.set_list("owner_countries", &pushed.rules.countries);
+            self.set_list("owner_sites", &pushed.rules.sites);
+        }
         let set = state.data_sets.get(name)?;
         self.set("bytes", set.bytes);
         self.set("held", set.held);

@@ -14,7 +14,7 @@ use crate::apply::effect::{Effect, Effects};
 use crate::command::{
     DeleteJobFiles, DeleteRecovered, EvictFolders, LoseFolders, Reply, SetStorageLimit,
 };
-use crate::rules::files::inputs::{Readiness, readiness};
+use crate::rules::files::inputs::{Readiness, job_readiness};
 use crate::rules::files::parts::{folder_of, id_of};
 use crate::rules::files::recovered::{is_of_revoked_account, is_only_recovered};
 use crate::rules::files::space::{FoldersInUse, RESULT_KEPT};
@@ -73,7 +73,7 @@ pub(super) fn add_copy(state: &mut State, store: &StoreId, id: &FolderId) -> boo
     true
 }
 
-pub(super) fn remove(state: &mut State, id: &FolderId) {
+pub(crate) fn remove(state: &mut State, id: &FolderId) {
     state.agreed.recovered.remove(id);
     let Some(folder) = state.agreed.folders.take(id) else { return };
     count_bytes(&mut state.stored_bytes, &id.account, |sum| sum.saturating_sub(folder.bytes));
@@ -137,6 +137,11 @@ pub(super) fn remove_copies(state: &mut State, store: &StoreId, ids: &[FolderId]
     }
     super::copies::record_losses(state, store, &lost);
     remove_all(state, &lost);
+    recheck_inputs(state);
+}
+
+/// Call this after inputs were lost, deleted or withdrawn.
+pub(crate) fn recheck_inputs(state: &mut State) {
     for job in state.job_files.keys().copied().collect::<Vec<_>>() {
         await_inputs(state, job);
     }
@@ -145,7 +150,7 @@ pub(super) fn remove_copies(state: &mut State, store: &StoreId, ids: &[FolderId]
 /// Takes a queued job out of the queue unless its inputs are at home. The leader ends the wait.
 pub(super) fn await_inputs(state: &mut State, id: JobId) {
     let Some(job) = state.jobs.get(&id).filter(|job| job.is_queued()) else { return };
-    let is_ready = job.spec.files().is_none_or(|it| readiness(state, &it) == Readiness::Ready);
+    let is_ready = job_readiness(state, job) == Readiness::Ready;
     if !is_ready && !state.file_waits.contains(&id) {
         block(state, id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
     }

@@ -26,7 +26,7 @@ use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::earlier_outputs::are_possible;
 use crate::rules::files::incomplete;
-use crate::rules::files::inputs::{Readiness, readiness, start_files};
+use crate::rules::files::inputs::{Readiness, job_readiness, readiness, start_files};
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, Node, State};
 
@@ -245,9 +245,8 @@ pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &EndFileWaits) -
         if state.file_waits.get(job) != Some(wait) {
             continue;
         }
-        let files = state.jobs.get(job).and_then(|job| job.spec.files());
-        let inputs = files.filter(|_| wait.kind == FileWaitKind::Inputs);
-        if let Some(Readiness::Missing(why)) = inputs.map(|files| readiness(state, &files)) {
+        let waiting = state.jobs.get(job).filter(|_| wait.kind == FileWaitKind::Inputs);
+        if let Some(Readiness::Missing(why)) = waiting.map(|job| job_readiness(state, job)) {
             let outcome = Outcome::of(Ending::Refused, why).by(Cause::Inputs);
             end_job(state, fx, *job, JobState::Refused, outcome, command.at);
         } else {

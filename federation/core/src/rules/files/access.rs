@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::Part;
 use specs::wire::store::WriteRequest;
 
-use super::{parts, recovered, space};
+use super::{mounts, parts, recovered, space};
 use crate::command::WriteOrigin;
 use crate::rules::access::Principal;
 use crate::rules::residency;
@@ -49,7 +49,9 @@ pub fn check_list(state: &State, caller: &FolderCaller, id: &FolderId) -> Result
             principal.authorize(Method::FilesList)?;
             let is_hidden = recovered::is_only_recovered(state, id)
                 && principal.authorize(Method::RecoveredList).is_err();
-            if principal.sees_account(&id.account) && state.folders.contains(id) && !is_hidden {
+            let is_visible =
+                principal.sees_account(&id.account) || mounts::is_shared_with(state, principal, id);
+            if is_visible && state.folders.contains(id) && !is_hidden {
                 return Ok(());
             }
             Err(forbidden("the user's accounts have no such folder"))

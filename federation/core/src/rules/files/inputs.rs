@@ -14,8 +14,8 @@ use specs::wire::client::ResultState;
 use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
 use super::copies::loss_notice;
-use super::earlier_outputs;
 use super::parts::{folder_of, result_state};
+use super::{earlier_outputs, mounts};
 use crate::rules::residency;
 use crate::state::{Job, JobFiles, State, StoredPart};
 
@@ -57,6 +57,15 @@ pub(crate) fn readiness(state: &State, files: &FileSpec) -> Readiness {
     found
 }
 
+/// As [`readiness`], with the data sets that the job mounts.
+pub(crate) fn job_readiness(state: &State, job: &Job) -> Readiness {
+    let Some(files) = job.spec.files() else { return Readiness::Ready };
+    match mounts::check(state, &files, &job.account()) {
+        Ok(()) => readiness(state, &files),
+        Err(fault) => Readiness::Missing(fault.message),
+    }
+}
+
 fn reads_only_checkpoint(state: &State, files: &FileSpec, source: JobId) -> bool {
     let inputs = files.job_inputs.iter();
     let mut inputs = inputs.filter(|input| input.sources.iter().any(|it| it.job == source));
@@ -89,6 +98,7 @@ pub(crate) fn check_admission(
             return Err(Fault::new(FaultCode::InvalidArgument, message).with_hint(hint));
         }
     }
+    mounts::check(state, files, account)?;
     if let Some(first) = files.continues.first()
         && files.continues.iter().all(|job| last_checkpoint(state, *job).is_empty())
     {

@@ -3,9 +3,11 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
+use core::cell::LazyCell;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId, StoreId};
+use specs::job::data_sets::DataMount;
 use specs::job::files::{Folder, FolderId, size_text};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
@@ -15,6 +17,7 @@ use super::copies::{is_kept_by, surplus_checkpoints};
 use super::logs;
 use super::parts::id_of;
 use super::recovered::{is_only_recovered, is_unverified};
+use crate::rules::data_sets::pushed_within;
 use crate::state::{Job, JobFiles, State, StoredFolder};
 
 /// How long a result is protected after it has arrived.
@@ -37,7 +40,7 @@ pub struct SpaceShortage<'a> {
     pub kind: WriteKind,
 }
 
-/// The folders that active jobs have or read.
+/// The folders that active jobs have or read, and the current versions of data sets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FoldersInUse {
     uploads: BTreeSet<FolderId>,
@@ -45,10 +48,14 @@ pub(crate) struct FoldersInUse {
     /// Provisional and recovered results, earlier outputs and surplus checkpoints of those jobs.
     /// They must not take the space of a checkpoint.
     provisional: BTreeSet<FolderId>,
+    /// The versions of data sets that are current or mounted.
+    data: BTreeSet<FolderId>,
+    /// The folders of unfinished pushes, and when their protection ends.
+    incoming: BTreeMap<FolderId, Timestamp>,
 }
 
 impl FoldersInUse {
-    /// Linear in the jobs with files.
+    /// Linear in the jobs with files, and in the pushed data sets.
     pub(crate) fn of(state: &State) -> Self {
         let mut in_use = Self::default();
         let jobs = state.job_files.keys().filter_map(|id| state.jobs.get(id));
@@ -63,7 +70,15 @@ impl FoldersInUse {
             {
                 in_use.uploads.extend(files.uploaded().map(|folder| folder.id.clone()));
                 in_use.jobs.extend(files.source_jobs());
+                let mounted = files.data.iter().flat_map(DataMount::folders);
+                in_use.data.extend(mounted.map(|folder| folder.id.clone()));
             }
+        }
+        for set in state.pushed_sets.values() {
+            in_use.data.extend(set.current().iter().map(|folder| folder.id.clone()));
+            in_use
+                .incoming
+                .extend(set.incoming.iter().map(|it| (it.id.clone(), set.incoming_until)));
         }
         if state.version >= ClusterVersion::TENANT_SEPARATION {
             let recovered = state.recovered.keys().filter(|id| is_only_recovered(state, id));
@@ -73,8 +88,13 @@ impl FoldersInUse {
     }
 
     pub(crate) fn contains(&self, id: &FolderId) -> bool {
-        let Some(job) = id.job else { return self.uploads.contains(id) };
+        let Some(job) = id.job else { return self.is_upload(id) || self.data.contains(id) };
         self.jobs.contains(&job) && !self.provisional.contains(id)
+    }
+
+    /// True if the folder is an upload of an active job.
+    pub(crate) fn is_upload(&self, id: &FolderId) -> bool {
+        self.uploads.contains(id)
     }
 
     /// True if the job is active, or an active job reads its results.
@@ -84,7 +104,9 @@ impl FoldersInUse {
 
     /// A log yields to all other files.
     pub(crate) fn protects(&self, id: &FolderId, folder: &StoredFolder, at: Timestamp) -> bool {
-        at < folder.keep_until || (self.contains(id) && folder.log.is_none())
+        at < folder.keep_until
+            || (self.contains(id) && folder.log.is_none())
+            || self.incoming.get(id).is_some_and(|until| at < *until)
     }
 }
 
@@ -257,8 +279,41 @@ pub(crate) fn excess(state: &State, folder: &Folder) -> Option<LimitExcess> {
         let max_bytes = *state.storage_limits.get(&account)?;
         let stored = state.stored_bytes.get(&account).copied().unwrap_or_default();
         let bytes = stored.saturating_add(folder.bytes).saturating_sub(max_bytes);
+        if bytes == 0 {
+            return None;
+        }
+        let bytes = bytes.saturating_sub(exempt_bytes(state, &account, folder));
         (bytes > 0).then_some(LimitExcess { account, max_bytes, bytes })
     })
+}
+
+/// The incoming and the mounted versions of a data set usually share their blocks with the current
+/// one. Up to its size they do not count, or a data set above half the limit could never change.
+fn exempt_bytes(state: &State, account: &AccountId, new: &Folder) -> u64 {
+    let in_use = LazyCell::new(|| FoldersInUse::of(state));
+    let current = pushed_within(state, account).flat_map(|(_, set)| set.current());
+    let mut counted: BTreeSet<&FolderId> = current.map(|folder| &folder.id).collect();
+    let mut unclaimed = counted.clone();
+    let mut exempt = 0_u64;
+    for (_, set) in pushed_within(state, account) {
+        let protected =
+            set.folders().filter(|it| set.incoming.contains(it) || in_use.contains(&it.id));
+        let others = stored_size(state, protected.filter(|it| counted.insert(&it.id)), new);
+        if others > 0 {
+            let own = set.current().iter().filter(|folder| unclaimed.remove(&folder.id));
+            exempt = exempt.saturating_add(others.min(stored_size(state, own, new)));
+        }
+    }
+    exempt
+}
+
+/// The size of those folders that are stored once `new` is.
+fn stored_size<'a>(state: &State, folders: impl Iterator<Item = &'a Folder>, new: &Folder) -> u64 {
+    let sizes = folders.filter_map(|folder| {
+        let stored = state.folders.get(&folder.id).map(|stored| stored.bytes);
+        stored.or((folder.id == new.id).then_some(new.bytes))
+    });
+    sizes.fold(0, u64::saturating_add)
 }
 
 impl LimitExcess {
