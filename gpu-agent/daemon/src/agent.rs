@@ -301,6 +301,7 @@ impl Agent {
         self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_pending_files(self.store.job_files.pending());
         self.runner.set_retains_files(self.store.job_files.retains_files());
+        self.runner.set_input_cache(self.store.job_files.cache_report());
         self.runner.set_trouble(self.trouble(now));
         let report = self.runner.ask(now).encode();
         self.reporter.send(&self.env, now, report);

@@ -20,6 +20,7 @@ mod history;
 mod mappings;
 mod outbox;
 mod own_shard;
+mod prefetch;
 mod restored;
 mod retention;
 mod saved_folders;
@@ -41,6 +42,7 @@ use specs::id::{LeaseId, NodeId, Revision};
 use specs::unit::{Instant, Millis};
 use specs::wire::agent::{Launch, NodeOrders};
 use specs::wire::parts::{PENDING_MAX, PendingFiles, StoreAddress};
+use specs::wire::prefetch::{CacheReport, LargeInput};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::attempt::directory_tree;
@@ -51,6 +53,7 @@ use cache::FileCache;
 use collector::{Collector, CollectorOrders};
 use download::Download;
 use outbox::{Outbox, OutboxRecord};
+use prefetch::Prefetcher;
 use sender::Sender;
 
 /// How long a download is repeated while no store answers.
@@ -65,9 +68,10 @@ pub(crate) struct JobFiles {
     addresses: watch::Sender<Vec<StoreAddress>>,
     attempts: BTreeMap<LeaseId, TrackedAttempt>,
     last_end: Instant,
+    prefetcher: Prefetcher,
 }
 
-specs::collections!(JobFiles: attempts);
+specs::collections!(JobFiles: attempts, prefetcher);
 
 /// What the tasks of all attempts share.
 #[derive(Clone)]
@@ -123,7 +127,9 @@ impl JobFiles {
             wake: wake.clone(),
         };
         let last_end = context.env.clock.now();
-        let mut files = Self { context, addresses, attempts: BTreeMap::new(), last_end };
+        let prefetcher = Prefetcher::new(context.env.clone(), context.inputs.clone(), wake.clone());
+        let mut files =
+            Self { context, addresses, attempts: BTreeMap::new(), last_end, prefetcher };
         directory_tree::remove(&attempts.staging_directory())?;
         for outbox in Outbox::load_all(attempts)? {
             let lease = outbox.lease();
@@ -149,12 +155,13 @@ impl JobFiles {
         let ended: BTreeSet<LeaseId> = ended.collect();
         // An attempt is tracked while it is known, so that its parts are sent only once.
         self.attempts.retain(|lease, it| ended.contains(lease) || !it.outbox.is_finished());
-        let Some(stores) = &orders.stores else { return };
+        let Some(stores) = &orders.stores else { return self.prefetcher.handle_orders(&[]) };
         // Receivers are woken when a store comes or goes, and not when its free space changes.
         self.addresses.send_if_modified(|known| {
             let before = std::mem::replace(known, stores.clone());
             before.iter().map(|it| it.key).ne(stores.iter().map(|it| it.key))
         });
+        self.prefetcher.handle_orders(&orders.prefetch);
         for (lease, order) in &orders.attempts {
             // The other nodes of its gang may have started, and their home waits for all.
             if ended.contains(lease) && !self.attempts.contains_key(lease) {
@@ -228,6 +235,11 @@ impl JobFiles {
         let _ = removed.await;
     }
 
+    /// The large entries of the input cache; none if it is off.
+    pub(crate) fn cache_report(&mut self) -> Option<CacheReport> {
+        self.prefetcher.report()
+    }
+
     /// True if the node may have to send files again.
     pub(crate) fn retains_files(&self) -> bool {
         self.attempts.values().any(|tracked| !tracked.outbox.record().retained.is_empty())
@@ -276,6 +288,7 @@ pub(crate) struct FileOrdersOfNode {
     /// None if the orders say nothing about files.
     stores: Option<Vec<StoreAddress>>,
     attempts: BTreeMap<LeaseId, SendOrder>,
+    prefetch: Vec<LargeInput>,
 }
 
 struct SendOrder {
@@ -295,6 +308,6 @@ impl FileOrdersOfNode {
                 KnownAttempt { home: order.home.clone(), job: order.job, epoch: order.epoch };
             attempts.insert(order.lease, SendOrder { known, snapshot: sending.snapshot });
         }
-        Self { stores: Some(files.stores.clone()), attempts }
+        Self { stores: Some(files.stores.clone()), attempts, prefetch: files.prefetch.clone() }
     }
 }
