@@ -382,9 +382,7 @@ impl Leader {
         let clock = self.clock(now);
         let mut alarms = Vec::new();
         let mut commands = Vec::new();
-        if let Some(recovery) = self.rollback.poll(state, &mut alarms) {
-            commands.push(recovery);
-        }
+        commands.extend(self.rollback.poll(state, &mut alarms));
         if self.rollback.is_rolled_back(state) {
             return (commands, alarms);
         }

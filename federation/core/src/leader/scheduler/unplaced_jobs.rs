@@ -42,7 +42,7 @@ pub(crate) struct Staging<'a> {
 /// The jobs that fit nowhere at present and have waited for at least `spill_after`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UnplacedJobs {
-    /// Those with a delayed loan, and then the others in queue order.
+    /// The jobs with a delayed loan come first. The others are in queue order.
     jobs: Vec<UnplacedJob>,
     /// A job has begun to wait for a peer since [`UnplacedJobs::take_new_demand`] was called.
     has_new_demand: bool,
