@@ -54,6 +54,7 @@ BROWSER: list[Need] = [Venv(), Program(CHROMIUM)]
 
 SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
+    "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
     "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),
