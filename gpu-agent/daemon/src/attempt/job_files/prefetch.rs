@@ -18,6 +18,8 @@ const UNORDERED_SPAN: Millis = Millis(10_000);
 const SILENCE_MAX: Millis = Millis(120_000);
 /// An input that did not fit is tried again after this long.
 const FULL_RETRY_DELAY: Millis = Millis(30_000);
+/// A new leader refuses reads until it has repeated the order, which takes less than this.
+const REFUSAL_RETRY_DELAY: Millis = Millis(5_000);
 /// A rate is measured over one to two such spans.
 const RATE_SPAN: Millis = Millis(10_000);
 
@@ -111,6 +113,7 @@ impl Prefetcher {
         let (stop, stopped) = oneshot::channel();
         let result = Arc::new(OnceLock::new());
         let filling = Box::pin(fill_and_hold(
+            self.env.clone(),
             self.cache.clone(),
             self.wake.clone(),
             input.clone(),
@@ -188,12 +191,17 @@ impl FillRate {
 
 /// Keeps the entry from eviction until the future is dropped.
 async fn fill_and_hold(
+    env: Env,
     cache: Arc<InputCache>,
     wake: Arc<Notify>,
     input: LargeInput,
     result: Arc<OnceLock<Result<(), FaultCode>>>,
 ) {
-    let held = cache.fill(&input.folders).await;
+    let mut held = cache.fill(&input.folders).await;
+    if held.as_ref().is_err_and(|fault| fault.code == FaultCode::Forbidden) {
+        env.sleep(REFUSAL_RETRY_DELAY).await;
+        held = cache.fill(&input.folders).await;
+    }
     if let Err(fault) = &held {
         tracing::info!(%fault, bytes = input.bytes(), "an input of a waiting job is not cached");
     }
