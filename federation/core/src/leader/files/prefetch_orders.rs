@@ -40,7 +40,8 @@ struct HomePrefetches {
 }
 
 impl PrefetchOrders {
-    /// A home may begin copies of its own folders, on nodes that it could use now.
+    /// A home may begin copies of its own folders, on nodes that it could use now. They end with
+    /// its last grant on the node, because a node evicts no ordered entry.
     pub(crate) fn handle_peer_orders(&mut self, now: Instant, state: &State, orders: &PeerOrders) {
         if orders.hold {
             return;
@@ -55,7 +56,8 @@ impl PrefetchOrders {
             for node in order.nodes.iter().filter_map(|id| state.nodes.get(id)) {
                 let has_begun =
                     before.get(&node.id).is_some_and(|it| it.get(&input.key) == Some(&input.input));
-                if has_begun || has_idle_grant(state, node, home) {
+                if (has_begun && has_grant(state, node, home)) || has_idle_grant(state, node, home)
+                {
                     add(&mut inputs, &node.id, &input);
                 }
             }
@@ -141,6 +143,13 @@ impl Leader {
         });
         caches.collect()
     }
+}
+
+fn has_grant(state: &State, node: &Node, home: &SiteId) -> bool {
+    node.gpus
+        .iter()
+        .filter_map(|gpu| state.grants.get(&gpu.grant?))
+        .any(|grant| grant.home == *home)
 }
 
 fn has_idle_grant(state: &State, node: &Node, home: &SiteId) -> bool {

@@ -346,6 +346,16 @@ fn the_right_to_read_ends_when_the_home_is_silent() {
 }
 
 #[test]
+fn the_jobs_of_a_host_take_its_gpus_back_and_end_the_copy() {
+    let mut lab = Lab::at_host();
+    lab.submit(1, reader());
+    lab.site.submit(50, gang(2, 8));
+    lab.pass(2);
+    assert_eq!(lab.site.holding([50]), [50]);
+    assert_eq!(lab.ordered, NO_NODES);
+}
+
+#[test]
 fn a_home_sees_and_orders_only_its_own_inputs_on_granted_nodes() {
     let mut lab = Lab::at_host();
     let mut foreign = data();
