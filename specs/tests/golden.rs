@@ -12,6 +12,7 @@ use specs::codec::{DecodeError, Message};
 
 mod access;
 mod backups;
+mod buckets;
 mod controllers;
 mod engines;
 mod enrolment;
@@ -81,10 +82,12 @@ const SOURCES: &[&str] = &[
     "usage/reading",
     "usage/record",
     "wire/agent",
+    "wire/bucket",
     "wire/cause",
     "wire/client",
     "wire/client/audit",
     "wire/client/backup",
+    "wire/client/bucket",
     "wire/client/controller",
     "wire/client/cost",
     "wire/client/enrolment",

@@ -8,13 +8,15 @@ use clap::{Args, Subcommand};
 use federation_client::display::{files_text, joined};
 use federation_client::documents::Listed;
 use federation_client::documents::pushed_set::restrictions;
+use federation_client::jobs::files::data_import;
 use federation_client::jobs::files::data_transfer::{DataTransfer, TransferredData};
 use federation_client::{Client, data_sets};
 use specs::fault::FaultCode;
 use specs::id::{AccountId, Country, DataName, SiteId};
+use specs::job::buckets::{BucketUrl, is_url};
 use specs::job::files::size_text;
 use specs::version::ClusterVersion;
-use specs::wire::client::{DataChange, DataDelete, DataResidency, PushedSetView};
+use specs::wire::client::{DataChange, DataDelete, DataPush, DataResidency, PushedSetView};
 use specs::wire::method::rpc;
 
 use self::progress::TransferBar;
@@ -69,7 +71,7 @@ pub(crate) struct DataSetArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct DataPushArgs {
-    /// The folder or the file; a `.spillwayignore` in it applies, but `.gitignore` does not
+    /// A folder, a file or `s3://BUCKET/KEY`; `.spillwayignore` applies to a folder, `.gitignore` does not
     path: PathBuf,
     #[command(flatten)]
     set: DataSetArgs,
@@ -152,9 +154,16 @@ async fn dispatch(app: &App, client: &mut Client, command: DataSetCommand) -> Ou
 async fn push(app: &App, client: &mut Client, args: DataPushArgs) -> Outcome<()> {
     let DataPushArgs { path, set, residency } = args;
     let bar = TransferBar::new(app.terminal());
-    let transfer =
-        DataTransfer { name: set.name, path: &path, timeout: app.timeout(), observer: &bar };
-    let pushed = transfer.push(client, residency.rules()).await?;
+    let residency = residency.rules();
+    let pushed = if let Some(text) = path.to_str().filter(|text| is_url(text)) {
+        let url = text.parse::<BucketUrl>().map_err(Failure::usage)?;
+        let push = DataPush { name: set.name, folders: Vec::new(), residency };
+        data_import::push(client, url, push, app.timeout(), &bar).await?
+    } else {
+        let transfer =
+            DataTransfer { name: set.name, path: &path, timeout: app.timeout(), observer: &bar };
+        transfer.push(client, residency).await?
+    };
     drop(bar);
     print_transfer(app, &pushed, set.format)
 }

@@ -11,7 +11,7 @@ use prometheus::{
 };
 use specs::gpu::GpuState;
 use specs::unit::{Millis, Timestamp};
-use specs::wire::client::{JobState, NodeState, StoreView};
+use specs::wire::client::{BucketTaskState, JobState, NodeState, StoreView};
 use specs::wire::node::RebootPhase;
 
 use crate::backup::recovery;
@@ -81,6 +81,7 @@ pub(crate) fn gather(shared: &Shared) -> prometheus::Result<String> {
     nodes(shared, &state, &gauges)?;
     peers(shared, &state, &gauges)?;
     stores(shared, &state, &gauges)?;
+    bucket_tasks(&state, &gauges)?;
     bad_gpus(&state, &gauges)?;
     reboots(shared, &state, &gauges)?;
     refusals(shared, &state, &gauges)?;
@@ -364,6 +365,25 @@ fn stores(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result
     let values = evictable.into_iter().map(|(name, bytes)| ([name.to_string()], bytes));
     let help = "The files of this site that it may evict for new ones; on the leader only.";
     gauges.many("spillway_store_evictable_bytes", help, ["store"], values)
+}
+
+fn bucket_tasks(state: &State, gauges: &Gauges) -> prometheus::Result<()> {
+    let mut counts = BTreeMap::new();
+    for direction in ["import", "export"] {
+        counts.extend(["waiting", "running", "retrying", "failed"].map(|it| ([direction, it], 0)));
+    }
+    let ended = state.ended_bucket_tasks.iter();
+    let failed = ended.filter(|(_, task)| task.state == BucketTaskState::Failed);
+    for (id, task) in state.open_bucket_tasks.iter().chain(failed) {
+        let direction = if id.job.is_some() { "export" } else { "import" };
+        let is_retried = task.state.is_open() && task.failures > 0;
+        let label = if is_retried { "retrying" } else { task.state.as_str() };
+        *counts.entry([direction, label]).or_default() += 1_u64;
+    }
+    let values = counts.into_iter().map(|(labels, count)| (labels.map(String::from), count));
+    let help =
+        "Imports from buckets and exports to them that wait, run, are retried or have failed.";
+    gauges.many("spillway_bucket_transfers", help, ["direction", "state"], values)
 }
 
 fn bad_gpus(state: &State, gauges: &Gauges) -> prometheus::Result<()> {

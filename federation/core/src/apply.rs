@@ -7,6 +7,7 @@ pub(crate) mod archive;
 mod attempt_end;
 pub(crate) mod blame;
 pub(crate) mod breaker;
+mod buckets;
 pub(crate) mod burn_in;
 mod costs;
 pub(crate) mod credentials;
@@ -149,6 +150,11 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordCheckpoint(it) => blame::record_checkpoint(state, it),
         Command::StopStalledLease(it) => stall::stop(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),
+        Command::AddEndpoint(it) => buckets::endpoints::add(state, it),
+        Command::RemoveEndpoint(it) => buckets::endpoints::remove(state, it),
+        Command::OpenImport(it) => buckets::tasks::open_import(state, it),
+        Command::ChangeExports(it) => buckets::tasks::change_exports(state, it),
+        Command::UpdateBucketTasks(it) => buckets::tries::update(state, fx, it),
         Command::SetRegistryLogin(it) => credentials::set_login(state, fx, it),
         Command::SetSecret(it) => credentials::set_secret(state, fx, it),
         Command::RemoveSecret(it) => credentials::remove_secret(state, fx, it),

@@ -3,6 +3,7 @@
 
 mod access;
 mod blame;
+mod buckets;
 mod engine;
 mod files;
 mod image;
@@ -37,7 +38,9 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::usage::MeterReading;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Inventory, NodeTrouble};
-use specs::wire::client::{DataChange, DataDelete, Period, SetCostsRequest};
+use specs::wire::client::{
+    DataChange, DataDelete, EndpointAdd, EndpointRemove, Period, SetCostsRequest,
+};
 use specs::wire::node::{NodeReboot, RebootOrder};
 use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 
@@ -45,6 +48,7 @@ use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
 pub(crate) use blame::*;
+pub use buckets::*;
 pub use engine::*;
 pub use files::*;
 pub use image::*;
@@ -892,6 +896,11 @@ specs::choice! {
         903 => CommitDataPush(CommitDataPush),
         904 => ChangeData(DataChange),
         905 => DeleteData(DataDelete),
+        980 => AddEndpoint(EndpointAdd),
+        981 => RemoveEndpoint(EndpointRemove),
+        982 => OpenImport(OpenImport),
+        983 => ChangeExports(ChangeExports),
+        984 => UpdateBucketTasks(UpdateBucketTasks),
         570 => CountAllocations(CountAllocations),
         #[cfg(feature = "next")]
         1_000 => Note(Note),

@@ -432,6 +432,7 @@ impl Leader {
                 &mut commands,
             );
             commands.extend(files.in_transit.poll(clock, state).map(Command::EndFileWaits));
+            commands.extend(files.buckets.poll(clock, state, &files.stores));
             nodes.poll_outliers(clock, state, &mut commands, &mut alarms);
             commands.extend(reservation::over(state, at).map(Command::DeleteReservation));
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));

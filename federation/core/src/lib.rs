@@ -76,6 +76,7 @@ pub use command::{
     SetSpentBudgets, SettleBatch,
 };
 pub use command::{BeginDataPush, CommitDataPush};
+pub use command::{BucketAssignment, ChangeExports, OpenImport, UpdateBucketTasks};
 pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
 pub use command::{
     DeleteJobFiles, DropCopies, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders,
@@ -107,11 +108,13 @@ pub use rules::access::{
     first_use, invalid_key, principal_of,
 };
 pub use rules::account::{check_not_revived, is_purged};
+pub use rules::buckets::endpoints::check_buckets;
 pub use rules::credentials::check_secrets;
 pub use rules::data_sets::default_data_owner;
 pub use rules::files::access::{FolderCaller, check_list, check_read, check_write};
 pub use rules::files::cached_copies::{CacheCheck, check_hosted_copies};
 pub use rules::files::copies::select_dropped_copies;
+pub use rules::files::imports::imported_folders;
 pub use rules::files::incomplete::needs_rerun;
 pub use rules::files::inputs::{
     check_home, check_source_jobs, inherit_residency, upload_placement,
@@ -141,6 +144,7 @@ pub use rules::sso::{
 pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
 pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
+pub use state::buckets::{BucketTask, BucketTry, JobResidency};
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};
 pub use state::few::Few;
@@ -169,6 +173,7 @@ pub use state::{
     StartWait,
 };
 pub use state::{LogKey, PushedSet};
+pub use view::buckets::import_view;
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
 pub use view::client::script_numbers::{array_elements, numbered_jobs, scripts_from};
 pub use view::client::{

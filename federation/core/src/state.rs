@@ -2,6 +2,7 @@
 //! only [`crate::apply()`] changes the state.
 
 pub(crate) mod access;
+pub(crate) mod buckets;
 pub(crate) mod charge;
 pub(crate) mod cpu_memory;
 mod credentials;
@@ -39,8 +40,9 @@ use specs::codec::{DecodeError, Message, OrDefault};
 use specs::gpu::HealthLimits;
 use specs::id::StoreId;
 use specs::id::{
-    AccountId, ControllerId, DataName, Epoch, GpuClass, GpuIndex, GrantId, JobId, KeyId, LeaseId,
-    NodeId, NodeRequestId, RequestId, ReservationName, Revision, SiteId, TokenId, UserId,
+    AccountId, ControllerId, DataName, EndpointName, Epoch, GpuClass, GpuIndex, GrantId, JobId,
+    KeyId, LeaseId, NodeId, NodeRequestId, RequestId, ReservationName, Revision, SiteId, TokenId,
+    UserId,
 };
 use specs::job::files::FolderId;
 use specs::job::packed::PackedSpec;
@@ -50,6 +52,8 @@ use specs::site::{IsolationPolicy, SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::usage::{Budget, TaggedRecord};
 use specs::version::ClusterVersion;
+use specs::wire::bucket::BucketTaskId;
+use specs::wire::client::BucketEndpoint;
 use specs::wire::client::SsoSettings;
 use specs::wire::revocation::{HeldList, RevocationEntry};
 
@@ -69,6 +73,7 @@ use table::{Index, Table};
 use uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 use usage::RecentUsage;
 
+pub(crate) use buckets::BucketTask;
 pub use credentials::{CredentialKey, RegistryLogin, SealedSecret, Secret};
 pub use engine::{
     AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,
@@ -242,6 +247,11 @@ specs::message! {
         421 => secret_waits: Index<JobId, Revision>,
         /// Empty below [`ClusterVersion::DATA`].
         902 => pushed_sets: Table<DataName, PushedSet>,
+        /// Empty below [`ClusterVersion::DATA`], like the next two fields.
+        980 => endpoints: Table<EndpointName, BucketEndpoint>,
+        /// The imports and exports that wait or run. The leader scans them.
+        981 => open_bucket_tasks: Table<BucketTaskId, BucketTask>,
+        982 => ended_bucket_tasks: Table<BucketTaskId, BucketTask>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -253,6 +263,7 @@ specs::collections! {
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
+    endpoints, open_bucket_tasks, ended_bucket_tasks,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -373,6 +384,9 @@ impl Default for State {
             folders: Table::default(),
             job_files: Table::default(),
             file_waits: Table::default(),
+            endpoints: Table::default(),
+            open_bucket_tasks: Table::default(),
+            ended_bucket_tasks: Table::default(),
             logs: Table::default(),
             deleted_logs: Index::default(),
             storage_limits: Index::default(),

@@ -179,6 +179,11 @@ impl FileSpec {
         !self.imports.is_empty() || !self.exports.is_empty()
     }
 
+    /// Directs the exports to the prefixes of one element of an array.
+    pub fn export_as_element(&mut self, index: u32) {
+        self.exports.iter_mut().for_each(|export| export.to = export.to.of_element(index));
+    }
+
     /// The folders that were uploaded.
     pub fn uploaded(&self) -> impl Iterator<Item = &Folder> {
         self.uploads.iter().filter_map(|upload| upload.folder.as_ref())

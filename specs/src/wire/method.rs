@@ -380,6 +380,19 @@ methods! {
         Client ManageJobs Changes Leader 0x10_0000 10_000 SLURM_COMMANDS;
     727 ScriptSite "script.site" (Page -> ScriptSite)
         Client Read Reads Leader 4_096 10_000 SLURM_COMMANDS;
+    // Buckets.
+    980 EndpointAdd "endpoint.add" (EndpointAdd -> Empty)
+        Client Administer Changes Leader 0x1_0000 10_000 DATA;
+    981 EndpointRemove "endpoint.remove" (EndpointRemove -> BucketEndpoint)
+        Client Administer Changes Leader 4_096 10_000 DATA;
+    982 EndpointList "endpoint.list" (Empty -> BucketEndpoints)
+        Client Read Reads Leader 4_096 10_000 DATA;
+    983 ImportStart "import.start" (ImportStart -> BucketTaskId)
+        Client ManageJobs Changes Leader 4_096 10_000 DATA;
+    984 ImportShow "import.show" (BucketTaskId -> BucketTaskView)
+        Client ManageJobs Reads Leader 4_096 10_000 DATA;
+    985 FilesExport "files.export" (ExportRequest -> Empty)
+        Client ManageJobs Changes Leader 4_096 10_000 DATA;
     // Stores. `wire::store`.
     700 StoreReport "store.report" (StoreReport -> StoreOrders)
         Store Internal Changes Leader 0x100_0000 5_000 FIRST;

@@ -3,6 +3,7 @@
 
 use crate::gpu::HealthLimits;
 use crate::site::{SiteSetRequest, SiteSettings};
+use crate::wire::bucket::BucketTaskId;
 use crate::wire::method::{Method, Rpc, for_each_method, rpc};
 use crate::wire::parts::StoreAddress;
 use crate::wire::revocation::HeldList;

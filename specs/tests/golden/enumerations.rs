@@ -14,8 +14,8 @@ use specs::site::{GuestPolicy, Trust};
 use specs::usage::RecordStatus;
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
-    AuditDefectKind, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind, NodeState, RecordLog,
-    ResultState, UsageView, UserRole,
+    AuditDefectKind, BucketTaskState, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind,
+    NodeState, RecordLog, ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::method::Method;
@@ -79,6 +79,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         PartKind,
         CopyState,
         ResultState,
+        BucketTaskState,
         JobGroup,
         GpuAllocation,
         GpuFitness,

@@ -45,6 +45,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(stores());
     all.extend(cached_copies());
     all.extend(clients());
+    all.extend(super::buckets::all());
     all
 }
 

@@ -3,7 +3,7 @@
 use federation_client::display::{self, joined, moment};
 use federation_client::documents::job::{self, cause_text, host_text, name, state_text};
 use federation_client::documents::job_file::{EnvValues, job_file_text};
-use federation_client::documents::{Listed, job_files, to_json};
+use federation_client::documents::{Listed, bucket, job_files, to_json};
 use federation_client::jobs::lookup::lookup_fault;
 use federation_client::jobs::show::{Extent, ShownJobs, read};
 use serde_json::json;
@@ -111,6 +111,7 @@ fn print_array(output: Output, shown: &ShownJobs) -> Outcome<()> {
                     ("Submitted", moment(first.submitted_at)),
                 ];
                 rows.extend(job_files::array_row(files.values()));
+                rows.extend(bucket::array_rows(files.values()));
                 rows.extend(spec_rows(spec, *values));
                 pairs(&rows)?;
                 output::line("", "\n")?;

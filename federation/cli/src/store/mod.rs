@@ -1,5 +1,6 @@
 //! `federation store …`.
 
+mod endpoint;
 mod recovered;
 pub(crate) mod serve;
 pub(crate) mod setup;
@@ -41,6 +42,9 @@ pub(crate) enum StoreCommand {
     /// Move the files that only this store has to the others, then remove it and revoke its key
     #[command(visible_alias = "remove")]
     Rm(StoreRemoveArgs),
+    /// The S3 servers from which stores import, and to which they export
+    #[command(subcommand)]
+    Endpoint(endpoint::EndpointCommand),
     /// After a restore: the results of jobs that ran after the backup
     #[command(subcommand)]
     Recovered(recovered::RecoveredCommand),
@@ -61,6 +65,7 @@ pub(crate) async fn run(app: &App, command: StoreCommand) -> Outcome<()> {
     match command {
         StoreCommand::Serve(args) => Box::pin(serve::run(app, args)).await,
         StoreCommand::Recovered(command) => Box::pin(recovered::run(app, command)).await,
+        StoreCommand::Endpoint(command) => Box::pin(endpoint::run(app, command)).await,
         StoreCommand::Enroll(args) => serve::enrol_only(app, args).await,
         StoreCommand::Ls(format) => {
             let mut client = app.client()?;

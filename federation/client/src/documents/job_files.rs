@@ -13,6 +13,7 @@ use specs::wire::client::{
 };
 use specs::wire::parts::NodeFolder;
 
+use super::bucket::{BucketTransferDocument, task_row};
 use super::{Item, Listed, each, to_json};
 use crate::display::{after_colon, age, files_text, moment, moment_ms};
 
@@ -94,6 +95,7 @@ pub fn state_rows(view: &JobFilesView) -> Vec<(&'static str, String)> {
         let state = view.result_state.as_str().replace('-', " ");
         rows.push(("Results", format!("{state}{size}{}", after_colon(&view.result_note))));
     }
+    rows.extend(view.buckets.iter().map(task_row));
     if let Some(CheckpointView { epoch, label, saved_at, parts, note }) = view.checkpoints.last() {
         let label = if label.is_empty() { String::new() } else { format!("`{label}`, ") };
         let text = format!("{label}{} of attempt {epoch} ({})", moment(*saved_at), size(parts));
@@ -177,6 +179,9 @@ document! {
         last_discard: Option<DiscardDocument> = view.last_discard.as_ref().map(Into::into),
         /// A checkpoint that was the newest when its last copy was lost.
         lost_checkpoint: Option<DiscardDocument> = view.lost_checkpoint.as_ref().map(Into::into),
+        imports: Vec<BucketTransferDocument> = view.imports().map(Into::into).collect(),
+        /// Empty until the job has ended.
+        exports: Vec<BucketTransferDocument> = view.exports().map(Into::into).collect(),
     }
 }
 

@@ -24,6 +24,7 @@ macro_rules! document {
 }
 
 pub mod audit;
+pub mod bucket;
 pub mod burn_in;
 pub mod capacity;
 pub mod controller;

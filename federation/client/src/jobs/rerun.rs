@@ -211,6 +211,7 @@ fn element(array: &JobSpec, job: &JobView) -> ClientResult<JobSpec> {
         let own = rerun_name(array.name(), job.array_index);
         spec.set_name(&own.ok_or_else(|| ClientError::internal("the rerun has no valid name"))?);
     }
+    spec.files.iter_mut().for_each(|files| files.export_as_element(job.array_index));
     // A batch script keeps its index, and its files are named by its new numbers.
     if let Some(script) = &mut spec.script {
         script.repeated = script.repeated.or(Some(job.array_index));

@@ -1,5 +1,5 @@
-//! Encrypts secrets and registry passwords before they enter the log, and decrypts them for agents
-//! and peers.
+//! Encrypts secrets and registry passwords before they enter the log, and decrypts them for agents,
+//! stores and peers.
 //!
 //! The key is derived from the site's signing key. Every controller has that key, and a restore
 //! needs it, but no log, snapshot or backup contains it.
@@ -14,6 +14,7 @@ use specs::wire::image::{
 };
 use specs::wire::peer::PeerOrders;
 use specs::wire::secret::{AttemptSecret, JOB_SECRET_BYTES_MAX, SecretValue};
+use specs::wire::store::StoreOrders;
 
 use crate::shared::Shared;
 
@@ -33,6 +34,17 @@ pub(crate) fn open_for_node(shared: &Shared, orders: &mut NodeOrders) {
             Some(StepLogin { registry, credential: open_login(shared, credential)? })
         }));
         launch.secrets.retain_mut(|it| open_secret(shared, it));
+    }
+}
+
+/// Prepares the keys in a store's orders for sending. A key that cannot be decrypted stays empty, so
+/// that its try fails.
+pub(crate) fn open_for_store(shared: &Shared, orders: &mut StoreOrders) {
+    for keys in orders.buckets.iter_mut().filter_map(|order| order.keys.as_mut()) {
+        let required = [&mut keys.access_key_id, &mut keys.secret_access_key];
+        for secret in required.into_iter().chain(&mut keys.session_token) {
+            open_secret(shared, secret);
+        }
     }
 }
 
@@ -79,7 +91,7 @@ fn open_login(shared: &Shared, mut credential: RegistryCredential) -> Option<Reg
 /// Returns false if the value cannot be decrypted.
 fn open_secret(shared: &Shared, secret: &mut AttemptSecret) -> bool {
     let Some(value) = open(shared, &mut secret.sealed) else {
-        tracing::warn!(name = %secret.name, "cannot decrypt a secret; its attempt will be refused");
+        tracing::warn!(name = %secret.name, "cannot decrypt a secret; the work that needs it will fail");
         return false;
     };
     secret.value = SecretValue(value);

@@ -12,8 +12,8 @@ use specs::wire::client::{Empty, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
-    agent, audit, backup, burn_in, cached_copies, controller, credentials, data_sets, enrol,
-    events, files, invitation, job, job_check, job_status, lending, listing, login, logs,
+    agent, audit, backup, buckets, burn_in, cached_copies, controller, credentials, data_sets,
+    enrol, events, files, invitation, job, job_check, job_status, lending, listing, login, logs,
     maintenance, output, output_copies, overview, peer, peer_probe, quota, recovered, renew,
     reserve, restart, script_change, script_list, sessions, settings, signals, site, sso,
     store_requests, stores, submit, upgrade, usage, user,
@@ -140,6 +140,12 @@ pub(super) async fn dispatch(
         UploadPrepare(body) => files::prepare_upload(shared, request, body).await,
         FilesList(body) => files::list(shared, request, body).await,
         FilesSnapshot(body) => files::request_snapshots(shared, request, body).await,
+        FilesExport(body) => buckets::change_exports(shared, request, body).await,
+        EndpointAdd(body) => buckets::add_endpoint(shared, request, body).await,
+        EndpointRemove(body) => buckets::remove_endpoint(shared, request, body).await,
+        EndpointList(Empty {}) => buckets::list_endpoints(shared, request).await,
+        ImportStart(body) => buckets::start_import(shared, request, body).await,
+        ImportShow(body) => buckets::show_import(shared, request, body).await,
         FilesRemove(body) => files::remove(shared, request, body).await,
         LendSet(body) => lending::set_rule(shared, request, body).await,
         LoanRecall(body) => lending::recall(shared, request, body).await,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Command, DeleteJobFiles, Job, PackedSpec, RequestSnapshots, State, account_of, check_home,
-    inherit_residency, job_files_view, upload_placement,
+    Command, DeleteJobFiles, Job, PackedSpec, RequestSnapshots, State, account_of, check_buckets,
+    check_home, imported_folders, inherit_residency, job_files_view, upload_placement,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, RequestId};
@@ -180,6 +180,7 @@ pub(crate) async fn prepare_upload(
     let spec = super::submit::with_data_sets(shared, request, &state, spec)?;
     check_store_started(shared, &state)?;
     check_home(&state, &spec)?;
+    check_buckets(&state, &spec, &request.user())?;
     let spec = super::submit::fitted(shared, request, &state, spec)?;
     let spec = federation_core::with_account_secrets(&state, &request.user(), spec)?;
     super::submit::placeable(shared, &state, &spec)?;
@@ -279,7 +280,8 @@ pub(crate) async fn remove(
     state.version.require(ClusterVersion::FILES, "managing the files of jobs")?;
     let found = lookup::find(shared, request, &state, &text).await?;
     let files = found.first().and_then(|first| first.job.spec.files()).unwrap_or_default();
-    let uploads = files.uploaded().map(|folder| folder.id.clone()).collect();
+    let imported = found.iter().take(1).flat_map(|first| imported_folders(&state, &first.job));
+    let uploads = files.uploaded().chain(imported).map(|folder| folder.id.clone()).collect();
     let jobs = found.iter().map(|it| it.job.id).collect();
     audited::propose(shared, request, Command::DeleteJobFiles(DeleteJobFiles { jobs, uploads }))
         .await?;

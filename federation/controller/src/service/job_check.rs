@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Redaction, State, check_cpu_quota, check_named_reservation, check_secrets, check_source_jobs,
-    if_submitted, queue_why, secrets_remark, why, with_account_secrets, with_priority,
+    Redaction, State, check_buckets, check_cpu_quota, check_named_reservation, check_secrets,
+    check_source_jobs, if_submitted, queue_why, secrets_remark, why, with_account_secrets,
+    with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -64,6 +65,7 @@ pub(crate) async fn check(
     let refusal = refusal.or(check_cpu_quota(&state, &spec, &job.submitter).err());
     let refusal = refusal.or(check_secrets(&state, &job.spec, &job.submitter).err());
     let refusal = refusal.or(check_source_jobs(&state, &job).err());
+    let refusal = refusal.or(check_buckets(&state, &spec, &job.submitter).err());
     let remark = secrets_remark(&state, &job.submitter, &spec);
     Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark })
 }

@@ -29,6 +29,7 @@ use crate::shared::Shared;
 mod agent;
 mod audit;
 mod backup;
+mod buckets;
 mod burn_in;
 mod cached_copies;
 mod controller;

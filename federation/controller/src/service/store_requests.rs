@@ -19,8 +19,8 @@ use specs::wire::store::{
 };
 
 use super::stores::invalid;
-use crate::access::audited;
 use crate::access::authenticate::check_store_key;
+use crate::access::{audited, sealing};
 use crate::request::ClientRequest;
 use crate::shared::Shared;
 
@@ -47,7 +47,10 @@ pub(crate) async fn report(
     }
     let orders =
         shared.with_leader(|leader, now| leader.store_orders(now, &state, name, &report))?;
-    orders.ok_or_else(|| Fault::new(FaultCode::Busy, "the site begins a recovery"))
+    let mut orders =
+        orders.ok_or_else(|| Fault::new(FaultCode::Busy, "the site begins a recovery"))?;
+    sealing::open_for_store(shared, &mut orders);
+    Ok(orders)
 }
 
 /// Decides whether the caller of a store may read or write, and evicts folders for a write.

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
-    State, account_of, account_remark, budget_remark, check_cpu_quota, check_data, cpu_remark,
-    fit_to_site, never, resolve_mounts, script_remark, with_account_secrets, with_priority,
+    State, account_of, account_remark, budget_remark, check_buckets, check_cpu_quota, check_data,
+    cpu_remark, fit_to_site, never, resolve_mounts, script_remark, with_account_secrets,
+    with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -272,6 +273,7 @@ async fn prepare(
     check(shared, state, &id, &spec)?;
     if !state.requests.contains(&id) {
         check_cpu_quota(state, &spec, &submitter)?;
+        check_buckets(state, &spec, &submitter)?;
     }
     let jobs = (0..spec.array).map(|_| stamp(shared, at)).collect();
     let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };

@@ -94,6 +94,12 @@ fn check_scope(
             return Err(Fault::new(FaultCode::NotFound, "there are no such files"));
         }
     }
+    if let Command::OpenImport(it) = command
+        && !principal.sees_account(&it.import.account)
+    {
+        let message = format!("there is no account {}", it.import.account);
+        return Err(Fault::new(FaultCode::NotFound, message));
+    }
     check_jobs(state, principal, changed_jobs(command))?;
     if let Command::SetTimeLimit(it) = command
         && !principal.role.includes(UserRole::Operator)
@@ -143,6 +149,8 @@ fn changed_jobs(command: &Command) -> &[JobId] {
     } else if let Command::DeleteRecovered(it) = command {
         core::slice::from_ref(&it.job)
     } else if let Command::DeleteJobFiles(it) = command {
+        &it.jobs
+    } else if let Command::ChangeExports(it) = command {
         &it.jobs
     } else if let Command::RequestSnapshots(it) = command {
         &it.jobs

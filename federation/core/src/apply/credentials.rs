@@ -1,7 +1,7 @@
 //! Stores and removes the secrets and the registry logins of accounts.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
@@ -108,9 +108,11 @@ pub(super) fn record_use(state: &State, fx: &mut Effects, id: JobId, at: Timesta
     fx.secret_uses.push(SecretUseEvent {
         at,
         submitter: job.submitter.clone(),
-        job: id,
-        epoch: attempt.epoch,
-        host: attempt.host.clone(),
+        purpose: Vec::from([
+            ("job", id.to_string()),
+            ("epoch", attempt.epoch.0.to_string()),
+            ("site", attempt.host.to_string()),
+        ]),
         secrets: secrets.into_iter().map(|it| it.key).collect(),
     });
 }

@@ -65,6 +65,7 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitDependen
     }
     let admission = state.revision;
     block(state, admission, &command.admit.jobs);
+    super::buckets::tasks::handle_dependencies(state, &command.after);
     for (position, dependency) in (0..).zip(&command.after) {
         if let Err(unsatisfiable) = await_jobs(state, admission, position, dependency) {
             cancel(state, &unsatisfiable, command.admit.at);

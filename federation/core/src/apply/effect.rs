@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{Epoch, JobId, NodeId, SiteId};
+use specs::id::{NodeId, SiteId};
 use specs::unit::Timestamp;
 
 use crate::state::{CredentialKey, State};
@@ -48,14 +48,13 @@ pub(crate) struct Effects {
     pub(crate) secret_uses: Vec<SecretUseEvent>,
 }
 
-/// An attempt that gets secrets. It becomes an entry of the audit log.
+/// An attempt or a store that gets secrets. It becomes an entry of the audit log.
 #[derive(Debug)]
 pub(crate) struct SecretUseEvent {
     pub at: Timestamp,
     pub submitter: String,
-    pub job: JobId,
-    pub epoch: Epoch,
-    pub host: SiteId,
+    /// The names and values of the attributes that say who gets them, and for what.
+    pub purpose: Vec<(&'static str, String)>,
     pub secrets: Vec<CredentialKey>,
 }
 

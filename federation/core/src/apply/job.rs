@@ -15,7 +15,7 @@ use super::attempt_end::AttemptEnd;
 use super::effect::{Effect, Effects};
 use super::files::waits;
 use super::retry::{self, RetryDecision};
-use super::{dependency, lease, quota, script_number, service, start_wait, usage};
+use super::{buckets, dependency, lease, quota, script_number, service, start_wait, usage};
 use crate::command::{AdmitJobs, CancelJobs, Reply};
 use crate::rules;
 use crate::state::charge::account_of;
@@ -72,6 +72,7 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     }
     start_wait::handle_admission(state, command);
     if let Some(files) = &files {
+        buckets::tasks::handle_admission(state, command, files);
         waits::handle_admission(state, command, files);
     }
     let record = RequestRecord { jobs: command.jobs.as_slice().into() };
@@ -202,6 +203,7 @@ pub(super) fn mark_ended(
         lease::forget_lapsed(state, lease);
     }
     waits::handle_job_end(state, id, at);
+    buckets::tasks::handle_job_end(state, id, at);
 }
 
 /// Begins a new attempt with the next epoch.

@@ -193,6 +193,7 @@ pub(super) fn restore_after(
     let fx = &mut Effects::default();
     super::files::waits::handle_restore(&mut state, fx);
     for id in ended {
+        super::buckets::tasks::handle_job_end(&mut state, id, plan.at);
         super::dependency::handle_end(&mut state, fx, id, plan.at);
     }
     super::reservation::end_jobs_without_reservation(&mut state, fx, plan.at);

@@ -139,6 +139,11 @@ impl Command {
             | Self::ChangeData(_)
             | Self::DeleteData(_) => ClusterVersion::DATA,
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
+            Self::AddEndpoint(_)
+            | Self::RemoveEndpoint(_)
+            | Self::OpenImport(_)
+            | Self::ChangeExports(_)
+            | Self::UpdateBucketTasks(_) => ClusterVersion::DATA,
             Self::RefuseJobs(_) | Self::EndAllocation(_) => ClusterVersion::SHARED_ENGINES,
             Self::RecordStartup(_) => ClusterVersion::WORKLOADS,
             Self::ReshapeJobs(_) => ClusterVersion::SLURM_COMMANDS,

@@ -54,6 +54,9 @@ pub fn inherit_from_parent(state: &State, job: &Job, spec: &mut JobSpec) -> Resu
 /// The parent's inputs and paths. A successor that waits for its parent also reads its results.
 fn inherited_files(parent: &Job, mut files: FileSpec, spec: &JobSpec) -> Result<FileSpec, Fault> {
     files.continues.clear();
+    if parent.spec().array > 1 {
+        files.export_as_element(parent.array_index);
+    }
     let reads_results = !files.outputs.is_empty() && waits_for(spec, parent);
     if let Some(checkpoint) = &files.checkpoint
         && !(reads_results && files.outputs.iter().any(|it| is_within(&checkpoint.path, it)))

@@ -227,6 +227,9 @@ tables! {
     420 => secrets: Plain,
     421 => secret_waits: Plain,
     902 => pushed_sets: Plain,
+    980 => endpoints: Plain,
+    981 => open_bucket_tasks: Plain,
+    982 => ended_bucket_tasks: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -13,6 +13,7 @@ use specs::wire::parts::PendingFiles;
 use super::stores::{down_stores, orphaned_holder};
 use crate::leader::Leader;
 use crate::rules::files::earlier_outputs;
+use crate::rules::files::imports::imported_folders;
 use crate::rules::files::incomplete::lacks_earlier_outputs;
 use crate::rules::files::inputs::node_folders;
 use crate::rules::files::parts::{former_host, result_state};
@@ -62,11 +63,12 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
     let snapshot = if has_snapshot { record.snapshot.as_slice() } else { &[] };
     let source = state.job_files.get(&record.continues.unwrap_or(job.id));
     let lost = source.and_then(|source| source.lost.as_ref());
+    let uploads = spec.uploaded().chain(imported_folders(state, job));
     JobFilesView {
         job: job.id,
         array_index: job.array_index,
         rerun: None,
-        uploads: spec.uploaded().filter(|it| state.folders.contains(&it.id)).cloned().collect(),
+        uploads: uploads.filter(|it| state.folders.contains(&it.id)).cloned().collect(),
         result_state,
         results,
         result_note,
@@ -80,7 +82,7 @@ pub fn job_files_view(state: &State, leader: &Leader, now: Instant, job: &Job) -
         lost_checkpoint: lost.map(|lost| lost.checkpoint.clone()),
         down_stores: down_stores(state, leader, job),
         earlier: earlier_outputs::stored(state, job.id, record),
-        buckets: Vec::new(),
+        buckets: super::buckets::of_job(state, leader, job),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The rules for stores and the files of jobs that the simulator does not reach.
 
 mod access;
+mod buckets;
 mod built_in;
 mod copies;
 mod dead_nodes;

@@ -5,10 +5,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::address;
 use crate::id::{AccountId, Country, EndpointName, Revision, SecretName};
+use crate::job::buckets::{BucketUrl, check_bucket_name};
 use crate::job::files::{Folder, shown, size_text};
 use crate::unit::Timestamp;
 use crate::wire::bucket::{BucketProgress, BucketServer, BucketTaskId};
+
+/// Most bytes of the certificates of an endpoint's authorities.
+pub const ENDPOINT_CA_BYTES_MAX: usize = 16 << 10;
+/// Most entries of [`BucketEndpoint::buckets`].
+const PATTERNS_MAX: usize = 256;
 
 crate::enumeration! {
     pub enum BucketTaskState {
@@ -16,9 +23,9 @@ crate::enumeration! {
         1 => Waiting = "waiting",
         2 => Running = "running",
         3 => Done = "done",
-        /// The site has stopped trying.
+        /// The site has stopped trying, or a user has cancelled it.
         4 => Failed = "failed",
-        /// It was cancelled, or its job has not succeeded.
+        /// An export's job has not succeeded, or nothing waits for an import.
         5 => Skipped = "skipped",
     }
 }
@@ -60,10 +67,8 @@ crate::message! {
 
     /// Starts an import without a job. The site cancels it if nobody asks for its state.
     pub struct ImportStart {
-        1 => url: String,
+        1 => url: BucketUrl,
         2 => account: AccountId,
-        /// The countries in which the files may be; empty for all.
-        3 => countries: Vec<Country>,
     }
 
     /// Exports the results of ended jobs again, or cancels their exports.
@@ -88,8 +93,48 @@ crate::message! {
         /// What it waits for, or why its last try has failed.
         7 => note: String,
         8 => retry_at: Option<Timestamp>,
-        /// The uploads of a complete import without a job.
+        /// The uploads of a complete import.
         9 => folders: Vec<Folder>,
+    }
+}
+
+impl BucketEndpoint {
+    /// Checks the rules that the types do not enforce.
+    ///
+    /// # Errors
+    /// The first rule that is broken.
+    pub fn check(&self) -> Result<(), String> {
+        let BucketServer { url, region, ca, .. } = &self.server;
+        check_url(url)?;
+        let is_plain = region.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+        if !is_plain || !(1..=63).contains(&region.len()) {
+            return Err("a region has 1 to 63 letters, digits, `.`, `-` or `_`".into());
+        }
+        if ca.len() > ENDPOINT_CA_BYTES_MAX || ca.contains("PRIVATE KEY") {
+            return Err(format!(
+                "a CA file has at most {ENDPOINT_CA_BYTES_MAX} bytes, and no private key"
+            ));
+        }
+        if !ca.is_empty() && url.starts_with("http:") {
+            return Err("a CA needs an `https://` URL".into());
+        }
+        if !(1..=PATTERNS_MAX).contains(&self.buckets.len()) {
+            return Err(format!(
+                "an endpoint has 1 to {PATTERNS_MAX} names or prefixes of buckets"
+            ));
+        }
+        for pattern in &self.buckets {
+            let shortest_match = pattern.strip_suffix('*').map(|prefix| format!("{prefix:a<3}"));
+            check_bucket_name(shortest_match.as_ref().unwrap_or(pattern))
+                .map_err(|rule| format!("{rule}; a final `*` makes it a prefix"))?;
+        }
+        Ok(())
+    }
+}
+
+impl BucketKeyNames {
+    pub fn all(&self) -> impl Iterator<Item = &SecretName> {
+        [&self.access_key_id, &self.secret_access_key].into_iter().chain(&self.session_token)
     }
 }
 
@@ -137,6 +182,34 @@ impl fmt::Display for BucketTaskView {
             write!(f, "the export of `{}` to {} {}", shown(&self.path), self.url, self.status())
         } else {
             write!(f, "the import of {} {}", self.url, self.status())
+        }
+    }
+}
+
+/// The error does not repeat a URL that may contain a password.
+fn check_url(url: &str) -> Result<(), String> {
+    let authority = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+    let Some(authority) = authority.filter(|it| !it.contains(['/', '@', '?', '#'])) else {
+        return Err("an endpoint's URL is `https://HOST[:PORT]` or `http://HOST[:PORT]`".into());
+    };
+    let has_port = authority.contains(':') && !authority.ends_with(']');
+    let default_port = if has_port { "" } else { ":443" };
+    address::check(&format!("{authority}{default_port}")).map_err(|error| format!("{url}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_url_has_only_a_scheme_a_host_and_a_port() {
+        for url in ["https://s3.example", "http://10.0.0.5:9000", "https://[fd00::1]"] {
+            assert_eq!(check_url(url), Ok(()));
+        }
+        for url in
+            ["s3.example", "s3://a", "https://", "https://a/b", "https://id:pw@a", "http://a:b"]
+        {
+            assert!(check_url(url).is_err_and(|error| !error.contains("pw")), "{url}");
         }
     }
 }

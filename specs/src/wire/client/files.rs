@@ -231,6 +231,15 @@ impl JobFilesView {
         self.results.iter().chain(self.earlier.iter().flat_map(|earlier| &earlier.parts))
     }
 
+    pub fn imports(&self) -> impl Iterator<Item = &BucketTaskView> {
+        self.buckets.iter().filter(|task| !task.is_export())
+    }
+
+    /// A job has none until it has ended.
+    pub fn exports(&self) -> impl Iterator<Item = &BucketTaskView> {
+        self.buckets.iter().filter(|task| task.is_export())
+    }
+
     /// True if files that a user waits for are on their way.
     #[must_use]
     pub fn is_in_transit(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The files that travel with a job: `--upload`, `federation job cp` and `federation job files …`.
 
 pub(super) mod copy;
+mod export;
 mod list;
 mod remove;
 
@@ -14,6 +15,8 @@ pub(crate) enum FilesCommand {
     /// List the uploads, the checkpoints and the results that are stored for a job
     #[command(visible_alias = "list")]
     Ls(list::FilesListArgs),
+    /// Repeat the failed exports of a job to its buckets, and wait for them
+    Export(export::FilesExportArgs),
     /// Delete the stored files and logs of ended jobs; an upload stays while an active job needs it
     #[command(visible_alias = "remove")]
     Rm {
@@ -26,6 +29,7 @@ pub(crate) enum FilesCommand {
 pub(super) async fn run(app: &App, command: FilesCommand) -> Outcome<()> {
     match command {
         FilesCommand::Ls(args) => list::run(app, args).await,
+        FilesCommand::Export(args) => Box::pin(export::run(app, args)).await,
         FilesCommand::Rm { jobs } => remove::run(app, jobs).await,
     }
 }

@@ -92,6 +92,12 @@ impl Listing {
                 self.rows.push(StoredFile { bytes: folder.bytes, files: folder.files, ..row });
             }
         }
+        for import in view.imports() {
+            for folder in import.folders.iter().filter(|it| view.uploads.contains(it)) {
+                let row = StoredFile { path: import.path.clone(), ..row.clone() };
+                self.rows.push(StoredFile { bytes: folder.bytes, files: folder.files, ..row });
+            }
+        }
         Ok(())
     }
 

@@ -1,8 +1,10 @@
 //! The files that travel with a job.
 
 pub mod copy;
+pub mod data_import;
 mod data_scan;
 pub mod data_transfer;
+pub mod exports;
 mod ignored;
 pub mod list;
 mod local;

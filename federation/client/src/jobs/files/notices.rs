@@ -1,4 +1,5 @@
-//! Tells a user who waits for jobs about discarded checkpoints, and about stores that are down.
+//! Tells a user who waits for jobs about discarded checkpoints, slow imports and exports, and stores
+//! that are down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +17,9 @@ use crate::{Client, Observer};
 const POLL_INTERVAL: Millis = Millis(2_000);
 /// A store that is starting, or that has a new leader, is down for less than this.
 const DOWN_SPAN_MIN: Millis = Millis(1_500);
+/// An import or an export is first reported after this time, and then at intervals.
+const BUCKET_QUIET_SPAN: Millis = Millis(1_500);
+const BUCKET_INTERVAL: Millis = Millis(10_000);
 /// Most warnings about checkpoints in one command. An array may have thousands.
 const WARNINGS_MAX: usize = 20;
 
@@ -25,6 +29,8 @@ pub(crate) struct FileNotices {
     /// Why the newest checkpoint was not at home at the last poll.
     last_obstacle: String,
     down: BTreeMap<StoreId, DownStore>,
+    last_bucket_status: String,
+    bucket_status_due: Option<Instant>,
 }
 
 struct DownStore {
@@ -39,6 +45,8 @@ impl FileNotices {
             warnings: BTreeSet::new(),
             last_obstacle: String::new(),
             down: BTreeMap::new(),
+            last_bucket_status: String::new(),
+            bucket_status_due: None,
         }
     }
 
@@ -75,6 +83,19 @@ impl FileNotices {
             }
             self.last_obstacle.clone_from(&view.checkpoint_note);
             self.report_down_stores(client.env().clock.now(), &view.down_stores);
+            self.report_buckets(client.env().clock.now(), view);
+        }
+    }
+
+    /// Reports on the first import or export that has not ended.
+    pub(super) fn report_buckets(&mut self, now: Instant, view: &JobFilesView) {
+        let Some(task) = view.buckets.iter().find(|task| task.state.is_open()) else { return };
+        let due = self.bucket_status_due.get_or_insert(now.after(BUCKET_QUIET_SPAN));
+        let status = task.to_string();
+        if now >= *due && status != self.last_bucket_status {
+            *due = now.after(BUCKET_INTERVAL);
+            self.observer.note(&status);
+            self.last_bucket_status = status;
         }
     }
 

@@ -3,13 +3,13 @@
 use fabric_files::select::OnConflict;
 use specs::fault::FaultCode;
 use specs::unit::Millis;
-use specs::wire::client::{JobFilesQuery, JobFilesView, JobView, ResultState};
+use specs::wire::client::{BucketTaskState, JobFilesQuery, JobFilesView, JobView, ResultState};
 use specs::wire::method::rpc;
 use specs::wire::parts::StoreAddress;
 
 use super::notices::FileNotices;
 use super::store_access::StoreAccess;
-use super::{OpenParts, has_files, stores_to_read};
+use super::{OpenParts, exports, has_files, stores_to_read};
 use crate::display::after_colon;
 use crate::documents::job;
 use crate::documents::job_files::results_text;
@@ -66,7 +66,8 @@ pub(crate) async fn settled(
     }
 }
 
-/// Waits for the results of jobs that have ended. Returns why some of them cannot be used.
+/// Waits for the results of jobs that have ended, and for their exports. Returns why some of them
+/// cannot be used.
 pub(crate) async fn wait_for(
     client: &mut Client,
     ends: &[JobView],
@@ -84,6 +85,12 @@ pub(crate) async fn wait_for(
         if !view.result_note.is_empty() {
             client.note(&format!("warning: the results of {name}: {}", view.result_note));
         }
+        let view = Box::pin(exports::ended(client, view, notices)).await?;
+        problems.extend(exports::failures(&view));
+        if ends.len() == 1 {
+            let others = view.exports().filter(|it| it.state != BucketTaskState::Failed);
+            others.for_each(|export| client.note(&export.to_string()));
+        }
         if view.results.len() > 1 && !stores.is_empty() && view.down_stores.is_empty() {
             let access = StoreAccess::new(client, stores, None);
             let selected = access.run(async {
@@ -98,7 +105,7 @@ pub(crate) async fn wait_for(
     Ok(problems)
 }
 
-/// Why the results of a job that has ended are not at home.
+/// Why the results of a job that has ended are not at home, or not in their bucket.
 pub async fn obstacle(client: &mut Client, job: &JobView) -> ClientResult<Option<String>> {
     if !job.state.is_terminal() || !has_files(job) || client.is_stale() {
         return Ok(None);
@@ -106,5 +113,10 @@ pub async fn obstacle(client: &mut Client, job: &JobView) -> ClientResult<Option
     let files = super::read(client, &job.id.to_string()).await?;
     let away = [ResultState::InTransit, ResultState::WaitsForSpace, ResultState::Lost];
     let found = files.jobs.iter().find(|files| away.contains(&files.result_state));
-    Ok(found.map(|files| results_text(files, &job::name(job))))
+    if let Some(files) = found {
+        return Ok(Some(results_text(files, &job::name(job))));
+    }
+    let mut all = files.jobs.iter().flat_map(JobFilesView::exports);
+    let incomplete = all.find(|export| export.state != BucketTaskState::Done);
+    Ok(files.jobs.iter().flat_map(exports::failures).next().or(incomplete.map(ToString::to_string)))
 }

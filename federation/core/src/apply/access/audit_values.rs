@@ -15,7 +15,7 @@ use specs::id::{
 };
 use specs::isolation::network::list_text;
 use specs::version::ClusterVersion;
-use specs::wire::client::{AuditObject, AuditValue};
+use specs::wire::client::{AuditObject, AuditValue, BucketEndpoint, BucketKeyNames};
 
 use crate::apply::effect::SecretUseEvent;
 use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
@@ -46,6 +46,7 @@ enum Subject<'a> {
     User(UserId),
     Key(KeyId),
     Store(&'a specs::id::StoreId),
+    Endpoint(&'a specs::id::EndpointName),
     RegistryLogin(&'a CredentialKey),
     Secret(&'a CredentialKey),
     /// A peer that the command does not name itself.
@@ -110,16 +111,12 @@ fn admission(admit: &AdmitJobs, reply: &Reply) -> AuditObject {
     AuditObject { name, values, refusal: String::new() }
 }
 
-/// Each secret of an attempt, with the attempt and the site that receives it.
+/// Each secret of the event, with its purpose.
 pub(super) fn used_secrets(event: &SecretUseEvent) -> Vec<AuditObject> {
-    let values = [
-        created("job", event.job.to_string()),
-        created("epoch", event.epoch.0.to_string()),
-        created("site", event.host.to_string()),
-    ];
+    let values = event.purpose.iter().map(|(name, value)| created(name, value.clone()));
     let objects = event.secrets.iter().map(|key| AuditObject {
         name: Subject::Secret(key).to_string(),
-        values: values.to_vec(),
+        values: values.clone().collect(),
         refusal: String::new(),
     });
     objects.collect()
@@ -151,6 +148,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         | Command::RequeueJob(_)
         | Command::SetTimeLimit(_)
         | Command::DeleteJobFiles(_)
+        | Command::ChangeExports(_)
         | Command::HoldJobs(_)
         | Command::SignalJob(_)
         | Command::DeleteRecovered(_)
@@ -223,6 +221,9 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::SetSecret(it) => Subject::Secret(&it.key),
         Command::RemoveSecret(it) => Subject::Secret(&it.key),
         Command::EnrolStore(it) => Subject::Store(&it.name),
+        Command::AddEndpoint(it) => Subject::Endpoint(&it.endpoint.name),
+        Command::RemoveEndpoint(it) => Subject::Endpoint(&it.name),
+        Command::OpenImport(it) => Subject::Account(&it.import.account),
         Command::RemoveStore(it) => Subject::Store(&it.name),
         Command::SetStorageLimit(it) => Subject::Account(&it.account),
         _ => Subject::Site,
@@ -275,6 +276,7 @@ impl fmt::Display for Subject<'_> {
             Self::DataSet(name) => write!(f, "data/{name}"),
             Self::User(name) => write!(f, "user/{name}"),
             Self::Store(name) => write!(f, "store/{name}"),
+            Self::Endpoint(name) => write!(f, "endpoint/{name}"),
             Self::Key(id) => write!(f, "key/{id}"),
             Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.name, key.account),
             Self::Secret(key) => write!(f, "secret/{}/{}", key.name, key.account),
@@ -311,6 +313,7 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
             found.set("key", store.key);
             found.set("draining", store.is_draining);
         }),
+        Subject::Endpoint(name) => state.endpoints.get(*name).map(|it| found.of_endpoint(it)),
         Subject::Sso => found.of_sso(state),
         Subject::Site => found.of_site(state),
     };
@@ -524,6 +527,17 @@ impl AuditAttributes {
         self.of_costs(state);
         self.of_weights(state);
         Some(())
+    }
+
+    fn of_endpoint(&mut self, endpoint: &BucketEndpoint) {
+        let BucketEndpoint { server, country, buckets, keys, .. } = endpoint;
+        self.set("url", &server.url);
+        self.set("region", &server.region);
+        self.set("virtual_hosted", server.is_virtual_hosted);
+        self.set_some("ca", (!server.ca.is_empty()).then(|| blake3::hash(server.ca.as_bytes())));
+        self.set("country", country);
+        self.set_list("buckets", buckets);
+        self.set_list("secrets", keys.iter().flat_map(BucketKeyNames::all));
     }
 
     fn of_registry_login(&mut self, state: &State, key: &CredentialKey) -> Option<()> {

@@ -14,7 +14,7 @@ use crate::apply::effect::{Effect, Effects};
 use crate::command::{
     DeleteJobFiles, DeleteRecovered, EvictFolders, LoseFolders, Reply, SetStorageLimit,
 };
-use crate::rules::files::inputs::{Readiness, job_readiness};
+use crate::rules::files::inputs::{Readiness, readiness};
 use crate::rules::files::parts::{folder_of, id_of};
 use crate::rules::files::recovered::{is_of_revoked_account, is_only_recovered};
 use crate::rules::files::space::{FoldersInUse, RESULT_KEPT};
@@ -150,7 +150,7 @@ pub(crate) fn recheck_inputs(state: &mut State) {
 /// Takes a queued job out of the queue unless its inputs are at home. The leader ends the wait.
 pub(super) fn await_inputs(state: &mut State, id: JobId) {
     let Some(job) = state.jobs.get(&id).filter(|job| job.is_queued()) else { return };
-    let is_ready = job_readiness(state, job) == Readiness::Ready;
+    let is_ready = readiness(state, job) == Readiness::Ready;
     if !is_ready && !state.file_waits.contains(&id) {
         block(state, id, FileWait { kind: FileWaitKind::Inputs, epoch: Epoch(0) });
     }
@@ -182,6 +182,13 @@ pub(crate) fn evict(state: &mut State, command: &EvictFolders) -> Reply {
 
 /// All or nothing.
 pub(crate) fn delete_of_jobs(state: &mut State, command: &DeleteJobFiles) -> Reply {
+    let exported: BTreeSet<JobId> =
+        state.open_bucket_tasks.keys().filter_map(|id| id.job).collect();
+    if let Some(job) = command.jobs.iter().find(|job| exported.contains(job)) {
+        let fault = Fault::new(FaultCode::Conflict, format!("the export of {job} has not ended"));
+        let hint = format!("wait for it, or use `federation job files export --cancel {job}`");
+        return Reply::Refused(fault.with_hint(hint));
+    }
     let in_use = FoldersInUse::of(state);
     let mut jobs = command.jobs.iter();
     if let Some(job) = jobs.find(|job| in_use.contains_job(**job) || logs::is_open(state, **job)) {

@@ -14,6 +14,7 @@ use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
 use crate::rules::files::copies::wanted_copies;
 use crate::rules::files::earlier_outputs::is_kept;
+use crate::rules::files::imports;
 use crate::rules::files::parts::{check, check_restored, is_covered, may_become_final};
 use crate::rules::files::space::{self, RESULT_KEPT, UPLOAD_KEPT};
 use crate::state::{
@@ -53,6 +54,7 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
             Some(_) => Millis::ZERO,
         };
         folders::insert(state, store, folder, *at, kept);
+        crate::apply::buckets::tries::handle_record(state, write);
     }
     if let Some(part) = &write.part {
         let is_unchanged = part.is_unchanged && state.version >= ClusterVersion::REPAIRS;
@@ -82,6 +84,9 @@ fn is_final_result(state: &State, part: &Part) -> bool {
 
 fn check_record(state: &State, command: &RecordFolder) -> Result<(), Fault> {
     let folder = command.write.folder.as_ref();
+    if let Some(import) = command.write.import {
+        imports::check_write(state, import, &command.write)?;
+    }
     match (command.origin, &command.write.part) {
         (WriteOrigin::Attempt, Some(part)) => check(state, &command.sender, part)?,
         (WriteOrigin::Restore, Some(part)) => return check_restored(state, part),

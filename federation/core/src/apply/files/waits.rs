@@ -26,13 +26,14 @@ use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::earlier_outputs::are_possible;
 use crate::rules::files::incomplete;
-use crate::rules::files::inputs::{Readiness, job_readiness, readiness, start_files};
+use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, Node, State};
 
 /// Call this after the jobs were queued.
 pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &FileSpec) {
     let Some(first) = command.jobs.first().and_then(|id| state.jobs.get(id)) else { return };
+    let is_ready = readiness(state, first) == Readiness::Ready;
     let record = JobFiles::new(first.account(), first.spec().nodes);
     for folder in files.uploaded() {
         if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
@@ -40,7 +41,6 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
             stored.keep_until = Timestamp(0);
         }
     }
-    let is_ready = readiness(state, files) == Readiness::Ready;
     for (index, id) in command.jobs.iter().enumerate() {
         let continues = files.continues.get(index).copied();
         state.agreed.job_files.insert(*id, JobFiles { continues, ..record.clone() });
@@ -245,8 +245,8 @@ pub(crate) fn end(state: &mut State, fx: &mut Effects, command: &EndFileWaits) -
         if state.file_waits.get(job) != Some(wait) {
             continue;
         }
-        let waiting = state.jobs.get(job).filter(|_| wait.kind == FileWaitKind::Inputs);
-        if let Some(Readiness::Missing(why)) = waiting.map(|job| job_readiness(state, job)) {
+        let reader = state.jobs.get(job).filter(|_| wait.kind == FileWaitKind::Inputs);
+        if let Some(Readiness::Missing(why)) = reader.map(|job| readiness(state, job)) {
             let outcome = Outcome::of(Ending::Refused, why).by(Cause::Inputs);
             end_job(state, fx, *job, JobState::Refused, outcome, command.at);
         } else {

@@ -1,5 +1,6 @@
 //! The leader's view of stores and of files in transit. See decision 0063.
 
+pub(crate) mod buckets;
 pub(crate) mod copy_targets;
 mod gaps;
 pub(super) mod pending;
@@ -10,6 +11,7 @@ pub(super) mod transfers;
 
 use alloc::sync::Arc;
 
+use self::buckets::BucketWatch;
 use self::pending::FilesInTransit;
 use self::prefetch_orders::PrefetchOrders;
 use self::replication::Replication;
@@ -19,6 +21,7 @@ use crate::leader::placement::peer_copies::PeerCopies;
 /// All that the leader knows of files besides the replicated state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Files {
+    pub buckets: BucketWatch,
     pub stores: TrackedStores,
     at_peers: Arc<PeerCopies>,
     pub in_transit: FilesInTransit,
@@ -26,4 +29,4 @@ pub(crate) struct Files {
     replication: Replication,
 }
 
-specs::collections!(Files: stores, at_peers, in_transit, prefetch_orders, replication);
+specs::collections!(Files: buckets, stores, at_peers, in_transit, prefetch_orders, replication);

@@ -191,8 +191,7 @@ impl FilesInTransit {
             let is_over = if wait.kind == FileWaitKind::Inputs {
                 let Some(job) = state.jobs.get(id) else { continue };
                 *decided.entry(job.order).or_insert_with(|| {
-                    let files = job.spec.files().unwrap_or_default();
-                    !matches!(readiness(state, &files), Readiness::Awaits(_))
+                    !matches!(readiness(state, job), Readiness::Awaits(_) | Readiness::Importing)
                 })
             } else {
                 let new = WaitTimer { wait: *wait, since: now, held_at: None };

@@ -9,6 +9,7 @@ use specs::id::StoreId;
 use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
+use specs::wire::bucket::BucketStatus;
 use specs::wire::cached_copies::FolderGap;
 use specs::wire::parts::{PendingFiles, StoreAddress};
 use specs::wire::store::{
@@ -49,6 +50,8 @@ pub(crate) struct TrackedStore {
     pub transfers: Vec<TransferStatus>,
     gaps: Vec<FolderGap>,
     pub pending: Vec<PendingFiles>,
+    pub serves_buckets: bool,
+    pub buckets: Vec<BucketStatus>,
     /// Folders that have left the log since its last orders. Its inventory reveals those that a
     /// leader misses.
     removed: BTreeSet<FolderId>,
@@ -83,6 +86,8 @@ impl TrackedStores {
         tracked.inventory_ends = if tracked.is_in_era { ends } else { 0 };
         tracked.boot_id.clone_from(&report.boot_id);
         tracked.space = report.space;
+        tracked.serves_buckets = report.serves_buckets;
+        tracked.buckets.clone_from(&report.buckets);
         tracked.transfers.clone_from(&report.transfers);
         tracked.gaps.clone_from(&report.gaps);
         tracked.pending.clone_from(&report.pending);

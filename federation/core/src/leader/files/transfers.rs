@@ -8,12 +8,14 @@ use specs::job::files::{Folder, FolderId};
 use specs::unit::Instant;
 use specs::version::ClusterVersion;
 use specs::wire::agent::NodeReport;
+use specs::wire::bucket::BucketTaskId;
 use specs::wire::parts::{
     FileOrders, PENDING_MAX, PeerFiles, PendingFiles, SendingAttempt, StoreAddress,
 };
 use specs::wire::peer::GuestPhase;
 use specs::wire::store::{CopyState, SiteStores, StoreOrders, StoreReport, TransferOrder};
 
+use super::buckets;
 use super::copy_targets::CopyTargets;
 use super::pending::{HANDOVER, HOLDER_SILENCE};
 use super::stores::unrecorded_folders;
@@ -53,6 +55,13 @@ impl Leader {
         if commands.is_empty() && !self.rollback.is_rolled_back(state) {
             let site = CopyTargets::new(state, &self.files.stores, self.reign, now);
             commands = self.files.replication.poll(&site, self.at);
+            commands.extend(buckets::handle_report(
+                self.at,
+                state,
+                &self.files.stores,
+                name,
+                report,
+            ));
         }
         let needs_plan = self.scheduler.set_file_locations(self.files.locations());
         StoreNews { commands, needs_plan }
@@ -96,7 +105,7 @@ impl Leader {
             gaps: self.gaps_to_measure(state, name),
             transfers,
             delete,
-            buckets: Vec::new(),
+            buckets: buckets::orders(state, name),
         })
     }
 
@@ -139,6 +148,11 @@ impl Leader {
     pub fn handle_copy_query(&mut self, now: Instant, state: &State, id: &FolderId) -> CopyState {
         let site = CopyTargets::new(state, &self.files.stores, self.reign, now);
         self.files.replication.handle_query(&site, id)
+    }
+
+    /// Records that a client still waits for an import without a job.
+    pub fn handle_import_query(&mut self, now: Instant, id: BucketTaskId) {
+        self.files.buckets.handle_query(now, id);
     }
 
     /// The number of attempts whose files wait on the node.

@@ -225,7 +225,7 @@ pub(super) fn add_specs(
         let same = last_spec.clone().filter(|(stored, _)| stored.is_same(&job.spec));
         let is_shared = same.is_some() && report.reads_shared;
         let (stored, spec) =
-            same.unwrap_or_else(|| (job.spec.clone(), residency::narrowed(state, &job.spec)));
+            same.unwrap_or_else(|| (job.spec.clone(), spec_for_host(state, &job.spec)));
         let sent = credentials::for_loan(state, job, &report.host);
         let bytes = loan.slots.len() * SLOT_BYTES
             + loan.files.as_ref().map_or(0, |files| files.folders().count() * FOLDER_BYTES)
@@ -258,4 +258,18 @@ pub(super) fn add_specs(
         last_job = Some(order.job);
     }
     last_job
+}
+
+/// A host sees imports and exports as ordinary inputs and outputs, and learns no URL.
+fn spec_for_host(state: &State, stored: &PackedSpec) -> PackedSpec {
+    let narrowed = residency::narrowed(state, stored);
+    if narrowed.files().is_none_or(|files| !files.uses_buckets()) {
+        return narrowed;
+    }
+    let mut whole = narrowed.whole();
+    if let Some(files) = &mut alloc::sync::Arc::make_mut(&mut whole).files {
+        files.imports.clear();
+        files.exports.clear();
+    }
+    PackedSpec::from(&*whole)
 }

@@ -10,7 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::Part;
 use specs::wire::store::WriteRequest;
 
-use super::{mounts, parts, recovered, space};
+use super::{imports, mounts, parts, recovered, space};
 use crate::command::WriteOrigin;
 use crate::rules::access::Principal;
 use crate::rules::residency;
@@ -80,6 +80,12 @@ pub fn check_write(
 ) -> Result<Option<WriteOrigin>, Fault> {
     if write.part.as_ref().is_some_and(|it| it.folder != write.folder || !it.is_well_formed()) {
         return Err(Fault::new(FaultCode::InvalidArgument, "the part does not match its folder"));
+    }
+    if let Some(import) = write.import {
+        if !matches!(caller, FolderCaller::Store(site) if state.is_own(site)) {
+            return Err(forbidden("only a store of this site imports"));
+        }
+        return imports::check_write(state, import, write).map(|()| Some(WriteOrigin::Upload));
     }
     let id = write.folder.as_ref().map(|folder| &folder.id);
     match (caller, &write.part, id) {

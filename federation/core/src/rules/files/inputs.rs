@@ -15,7 +15,7 @@ use specs::wire::parts::{InputFiles, NodeFolder, StartFiles};
 
 use super::copies::loss_notice;
 use super::parts::{folder_of, result_state};
-use super::{earlier_outputs, mounts};
+use super::{earlier_outputs, imports, mounts};
 use crate::rules::residency;
 use crate::state::{Job, JobFiles, State, StoredPart};
 
@@ -25,11 +25,31 @@ pub(crate) enum Readiness {
     Ready,
     /// The results of this job have not arrived yet.
     Awaits(JobId),
+    /// An import from a bucket has not ended.
+    Importing,
     /// Why they will never be there.
     Missing(String),
 }
 
-pub(crate) fn readiness(state: &State, files: &FileSpec) -> Readiness {
+pub(crate) fn readiness(state: &State, job: &Job) -> Readiness {
+    let Some(files) = job.spec.files() else { return Readiness::Ready };
+    if let Err(fault) = mounts::check(state, &files, &job.account()) {
+        return Readiness::Missing(fault.message);
+    }
+    let mut found = stored_readiness(state, &files);
+    for (_, import) in state.bucket_tasks_of(job.order, None) {
+        if let Some(problem) = imports::problem(state, import) {
+            return Readiness::Missing(problem);
+        }
+        if import.state.is_open() && found == Readiness::Ready {
+            found = Readiness::Importing;
+        }
+    }
+    found
+}
+
+/// The readiness of uploads and of the results of other jobs.
+fn stored_readiness(state: &State, files: &FileSpec) -> Readiness {
     for upload in &files.uploads {
         if upload.folder.as_ref().is_none_or(|folder| !state.folders.contains(&folder.id)) {
             return Readiness::Missing(format!("the upload of `{}` is gone", upload.from));
@@ -55,15 +75,6 @@ pub(crate) fn readiness(state: &State, files: &FileSpec) -> Readiness {
         return Readiness::Missing(format!("its input {source} {problem}"));
     }
     found
-}
-
-/// As [`readiness`], with the data sets that the job mounts.
-pub(crate) fn job_readiness(state: &State, job: &Job) -> Readiness {
-    let Some(files) = job.spec.files() else { return Readiness::Ready };
-    match mounts::check(state, &files, &job.account()) {
-        Ok(()) => readiness(state, &files),
-        Err(fault) => Readiness::Missing(fault.message),
-    }
 }
 
 fn reads_only_checkpoint(state: &State, files: &FileSpec, source: JobId) -> bool {
@@ -108,8 +119,8 @@ pub(crate) fn check_admission(
                  plain rerun starts from the beginning",
             ));
     }
-    match readiness(state, files) {
-        Readiness::Ready | Readiness::Awaits(_) => Ok(()),
+    match stored_readiness(state, files) {
+        Readiness::Ready | Readiness::Importing | Readiness::Awaits(_) => Ok(()),
         Readiness::Missing(why) => {
             let mut uploads = files.uploaded();
             let has_uploads = uploads.all(|folder| state.folders.contains(&folder.id));
@@ -145,6 +156,7 @@ pub(crate) fn start_files(state: &State, job: &Job) -> Option<StartFiles> {
             is_data_set: false,
         });
     }
+    inputs.extend(imports::inputs(state, job));
     for input in &files.job_inputs {
         add_results(state, input, &mut inputs);
     }
@@ -168,23 +180,26 @@ fn last_checkpoint(state: &State, job: JobId) -> Vec<Folder> {
 
 fn add_results(state: &State, input: &JobInput, inputs: &mut Vec<InputFiles>) {
     for source in &input.sources {
-        let checkpoint = checkpoint_at(state, source.job, &input.from);
-        let record = state.job_files.get(&source.job).filter(|_| checkpoint.is_none());
-        let earlier = record.and_then(|it| earlier_outputs::stored(state, source.job, it));
-        let parts =
-            checkpoint.or(record.map(|it| earlier_outputs::last_results(state, source.job, it)));
         let to = match source.array_index {
             Some(index) if input.to.is_empty() => format!("{index}"),
             Some(index) => format!("{}/{index}", input.to),
             None => input.to.clone(),
         };
-        inputs.push(InputFiles {
-            parts: parts.unwrap_or_default(),
-            from: input.from.clone(),
-            to,
-            earlier,
-            is_data_set: false,
-        });
+        inputs.push(InputFiles { to, ..results_at(state, source.job, &input.from) });
+    }
+}
+
+/// The results of an ended job at a path of its work folder.
+pub(crate) fn results_at(state: &State, job: JobId, path: &str) -> InputFiles {
+    let checkpoint = checkpoint_at(state, job, path);
+    let record = state.job_files.get(&job).filter(|_| checkpoint.is_none());
+    let parts = checkpoint.or(record.map(|it| earlier_outputs::last_results(state, job, it)));
+    InputFiles {
+        parts: parts.unwrap_or_default(),
+        from: path.into(),
+        to: String::new(),
+        earlier: record.and_then(|it| earlier_outputs::stored(state, job, it)),
+        is_data_set: false,
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod cached_copies;
 pub(crate) mod copies;
 pub(crate) mod earlier_outputs;
+pub(crate) mod imports;
 pub(crate) mod incomplete;
 pub(crate) mod inputs;
 pub(crate) mod logs;

@@ -14,6 +14,7 @@ use specs::version::ClusterVersion;
 use specs::wire::store::WriteRequest;
 
 use super::copies::{is_kept_by, surplus_checkpoints};
+use super::imports::imported_folders;
 use super::logs;
 use super::parts::id_of;
 use super::recovered::{is_only_recovered, is_unverified};
@@ -40,7 +41,7 @@ pub struct SpaceShortage<'a> {
     pub kind: WriteKind,
 }
 
-/// The folders that active jobs have or read, and the current versions of data sets.
+/// The folders of active jobs, of open imports and exports, and of the current versions of data sets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FoldersInUse {
     uploads: BTreeSet<FolderId>,
@@ -70,6 +71,7 @@ impl FoldersInUse {
             {
                 in_use.uploads.extend(files.uploaded().map(|folder| folder.id.clone()));
                 in_use.jobs.extend(files.source_jobs());
+                in_use.uploads.extend(imported_folders(state, job).map(|it| it.id.clone()));
                 let mounted = files.data.iter().flat_map(DataMount::folders);
                 in_use.data.extend(mounted.map(|folder| folder.id.clone()));
             }
@@ -79,6 +81,10 @@ impl FoldersInUse {
             in_use
                 .incoming
                 .extend(set.incoming.iter().map(|it| (it.id.clone(), set.incoming_until)));
+        }
+        for (id, task) in state.open_bucket_tasks.iter() {
+            in_use.jobs.extend(id.job);
+            in_use.uploads.extend(task.imported.folders.iter().map(|it| it.id.clone()));
         }
         if state.version >= ClusterVersion::TENANT_SEPARATION {
             let recovered = state.recovered.keys().filter(|id| is_only_recovered(state, id));

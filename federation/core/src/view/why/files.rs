@@ -15,6 +15,7 @@ use crate::leader::Leader;
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
 use crate::rules::residency::time_to_bring;
 use crate::state::{FileWaitKind, Job, Peer, State};
+use crate::view::buckets;
 use crate::view::files::holder_text;
 use crate::view::stores::down_stores;
 
@@ -32,7 +33,14 @@ pub(super) fn wait(state: &State, leader: &Leader, now: Instant, job: &Job) -> O
             ),
         });
     }
-    let Readiness::Awaits(source) = readiness(state, &job.spec.files()?) else { return None };
+    let mut imports = buckets::of_job(state, leader, job).into_iter();
+    if let Some(import) = imports.find(|import| import.state.is_open()) {
+        return Some(QueueWhy {
+            constraint: import.to_string(),
+            change: "a complete import".into(),
+        });
+    }
+    let Readiness::Awaits(source) = readiness(state, job) else { return None };
     Some(QueueWhy {
         constraint: format!("the results of {source} are not at home yet"),
         change: format!("their arrival; see `federation job show {source}`"),
