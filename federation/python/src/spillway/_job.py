@@ -11,7 +11,7 @@ from ._errors import JobError, SpillwayError, UnavailableError
 from ._logs import LogReader
 from ._results import Failure, check_loadable, fetch_result
 from ._retry import FOREVER, pauses
-from ._states import has_ended, outcome, results_state
+from ._states import exports, has_ended, has_settled_results, outcome, results_state
 from ._submit import new_id, rerun
 
 AnyJob = TypeVar("AnyJob", bound="Job")
@@ -63,9 +63,10 @@ class Job:
         return self
 
     def wait(self: AnyJob, timeout: float | None = None) -> AnyJob:
-        """Returns when the job has ended, with any exit code, and its results are at home.
+        """Returns when the job has ended, with any exit code, and its results are at home and exported.
 
-        Raises `JobError` if the results are lost or wait for space, and `TimeoutError` after `timeout` seconds.
+        Raises `JobError` if the results are lost or wait for space, or if an export has failed.
+        Raises `TimeoutError` after `timeout` seconds.
         """
         deadline = time.monotonic() + (FOREVER if timeout is None else timeout)
         for pause in pauses():
@@ -73,7 +74,7 @@ class Job:
                 self._read(deadline - time.monotonic())
             except UnavailableError as error:
                 raise TimeoutError(f"cannot read {self.id}: {error}") from error
-            if self.ended and results_state(self.document) not in ("expected", "in-transit"):
+            if self.ended and has_settled_results(self.document):
                 break
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"{self.id} is {self.state}, and not complete after {timeout} s")
@@ -220,11 +221,16 @@ def whole_array(element: str) -> str:
 
 
 def _completeness(job: Document) -> tuple[bool, bool, bool]:
-    return has_ended(job), results_state(job) not in ("expected", "in-transit"), job["exit_code"] == 0
+    return has_ended(job), has_settled_results(job), job["exit_code"] == 0
 
 
 def _check_results(job: Document) -> None:
     problem = {"lost": "are lost", "waits-for-space": "wait for space"}.get(results_state(job))
+    failed = [export for export in exports(job) if export["state"] == "failed"]
     if problem:
         message = f"{outcome(job)}, but its results {problem}: {job['files']['result_note']}".removesuffix(": ")
-        raise JobError(message, job_id=job["id"], state=job["state"], cause=job["cause"], exit_code=job["exit_code"])
+    elif failed:
+        message = f"{outcome(job)}, but its export to {failed[0]['url']} has failed: {failed[0]['note']}"
+    else:
+        return
+    raise JobError(message, job_id=job["id"], state=job["state"], cause=job["cause"], exit_code=job["exit_code"])
