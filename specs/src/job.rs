@@ -22,6 +22,7 @@ pub mod script_number;
 pub mod script_resources;
 mod script_shape;
 pub mod secrets;
+pub mod setup;
 pub mod user_signal;
 pub(crate) mod variables;
 pub mod versioned;
@@ -301,13 +302,15 @@ crate::message! {
         420 => secrets: OrDefault<secrets::JobSecrets>,
         /// The contents of the ConfigMaps that travel with the job.
         860 => config_maps: Vec<pod::objects::ConfigMap>,
+        1030 => setup: Option<Box<setup::SetupStep>>,
         /// The element of an array that this job repeats. Only the home reads this.
         1050 => repeats: Option<crate::id::JobId>,
     }
 }
 
 /// The causes that `spec.retry.on` may name.
-pub const RETRY_CAUSES: [Cause; 4] = [Cause::Exit, Cause::TimeLimit, Cause::Node, Cause::Lease];
+pub const RETRY_CAUSES: [Cause; 5] =
+    [Cause::Exit, Cause::TimeLimit, Cause::Node, Cause::Lease, Cause::Setup];
 
 /// Signals that `spec.time.signal` may name, with their numbers.
 pub const SIGNALS: [(&str, u32); 6] =
@@ -492,6 +495,7 @@ impl JobSpec {
             progress: None,
             repeats: None,
             config_maps: Vec::new(),
+            setup: None,
             launch: OrDefault::default(),
             full_name: None,
             after: OrDefault::default(),
@@ -588,6 +592,7 @@ impl JobSpec {
             }
             Cause::Node | Cause::Lease => self.retry_on == 0 || self.retry_on & bit_of(cause) != 0,
             Cause::Gpu => self.retries_on(Cause::Node),
+            Cause::Setup => self.retry_on & bit_of(cause) != 0 || self.retries_on(Cause::Exit),
             // The job or its user has asked for the next attempt.
             Cause::Stalled | Cause::Restarted => true,
             // Nothing ran, or not all of it.
@@ -653,6 +658,7 @@ impl JobSpec {
             let reason = alloc::format!("longer than {COMMAND_BYTES_MAX} bytes");
             return Err(JobSpecError { path: "spec.run.command", reason });
         }
+        self.setup.as_ref().map_or(Ok(()), |setup| setup.check())?;
         self.check_sizes()?;
         self.check_data()?;
         self.check_deadline()?;

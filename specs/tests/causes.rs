@@ -37,7 +37,12 @@ specs::message! {
 
 fn outcome(cause: Cause) -> Outcome {
     let ending = match cause {
-        Cause::Exit | Cause::Gpu | Cause::MemoryLimit | Cause::DiskLimit | Cause::ProcessLimit => {
+        Cause::Exit
+        | Cause::Setup
+        | Cause::Gpu
+        | Cause::MemoryLimit
+        | Cause::DiskLimit
+        | Cause::ProcessLimit => {
             return Outcome::exited(3, 0).by(cause);
         }
         Cause::TimeLimit

@@ -242,6 +242,7 @@ impl Node {
                 | Action::Signal { .. }
                 | Action::Forget { .. }
                 | Action::Image { .. }
+                | Action::StartTasks { .. }
                 | Action::Reboot => {}
             }
         }

@@ -221,6 +221,7 @@ impl Leader {
             return Some(NodeOrders { hold: true, leases: Vec::new(), ..orders });
         }
         if !orders.hold {
+            self.nodes.release_gangs(state, report, &mut orders);
             engines::orders::complete(state, self.at, &mut orders);
             self.scheduler.engines.add_deliveries(&mut orders);
             orders.network = self.network.orders(state, &report.node);

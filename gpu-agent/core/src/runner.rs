@@ -51,6 +51,8 @@ pub enum Action {
     Signal { lease: LeaseId, signals: Vec<SignalOrder> },
     /// Use this image, and start the tasks if the order allows it.
     Image { lease: LeaseId, order: ImageOrder },
+    /// Start the tasks, because all nodes have finished the setup step.
+    StartTasks { lease: LeaseId },
     /// Kill the processes at once: the deadline has passed.
     Kill { lease: LeaseId },
     /// The site is done with the attempt. Its output may be deleted eventually.
@@ -628,6 +630,9 @@ impl Runner {
         }
         if !order.signals.is_empty() {
             self.actions.push_back(Action::Signal { lease, signals: order.signals });
+        }
+        if order.is_set_up {
+            self.actions.push_back(Action::StartTasks { lease });
         }
         if let Some(order) = order.image.filter(|_| self.images.contains_key(&lease)) {
             if order.may_start {

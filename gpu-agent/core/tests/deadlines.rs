@@ -49,6 +49,7 @@ fn ask(agent: &mut Runner, second: u64, lease_term: u64, validity: &LeaseValidit
 
 fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> NodeOrders {
     let order = LeaseOrder {
+        is_set_up: false,
         lease: LEASE,
         home: "berlin".parse().unwrap(),
         job: JobId(1),

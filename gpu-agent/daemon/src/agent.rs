@@ -403,6 +403,7 @@ impl Agent {
                 self.running.set_time_limit(lease, time_limit);
             }
             Action::Image { lease, order } => self.running.set_image(lease, order),
+            Action::StartTasks { lease } => self.running.start_tasks(lease),
             Action::Reboot if self.is_leaving() => {
                 self.runner.rebooter().handle_failure("its agent was told to leave".into());
             }
@@ -481,13 +482,9 @@ impl Agent {
             launch,
             orders: SupervisorOrders {
                 deadline,
-                end: None,
-                time_limit: None,
-                signals: Vec::new(),
                 limit: self.runner.limit(lease),
                 warn_at: self.runner.warn_at(lease),
-                image: None,
-                network: None,
+                ..SupervisorOrders::default()
             },
             outlives_agent: true,
             awaits_next: true,

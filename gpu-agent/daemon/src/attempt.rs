@@ -26,6 +26,7 @@ pub mod protocol;
 pub(crate) mod refusal;
 pub(crate) mod secrets;
 pub(crate) mod session_children;
+pub(crate) mod setup_marker;
 pub(crate) mod slurm_commands;
 pub(crate) mod slurm_tasks;
 mod socket_file;

@@ -45,13 +45,16 @@ const SCRIPT_TAG: u32 = 85;
 const SECRETS_TAG: u32 = 420;
 /// The number of [`JobSpec::config_maps`] on the wire.
 const CONFIG_MAPS_TAG: u32 = 860;
+/// The number of [`JobSpec::setup`] on the wire.
+const SETUP_TAG: u32 = 1030;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
 /// The tags of the fields that do not affect placement: the task fields, name, priority, tasks per
 /// node, array size, retries, partition policy, labels, account, preemptibility, limit signal,
-/// launch options, dependencies, repeated element, output files, disk limit, script and ConfigMaps.
-const FOR_NO_PLACE: [u32; 20] = [
+/// launch options, dependencies, repeated element, output files, disk limit, script, ConfigMaps and
+/// setup step.
+const FOR_NO_PLACE: [u32; 21] = [
     1,
     3,
     5,
@@ -72,6 +75,7 @@ const FOR_NO_PLACE: [u32; 20] = [
     81,
     SCRIPT_TAG,
     CONFIG_MAPS_TAG,
+    SETUP_TAG,
 ];
 /// A spec without an environment rarely has more.
 const USUAL_SPEC_BYTES: usize = 512;
@@ -177,14 +181,18 @@ impl PackedSpec {
         JobSpec::decode(&self.0)
     }
 
-    /// The spec without command, environment, working directory, dependencies and ConfigMaps.
+    /// The spec without commands, environment, working directory, dependencies and ConfigMaps.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub fn read_outline(&self) -> Result<JobSpec, DecodeError> {
         let mut kept = Vec::with_capacity(self.0.len().min(USUAL_SPEC_BYTES));
         self.append_except(&[AFTER_TAG, CONFIG_MAPS_TAG], &mut kept)?;
-        JobSpec::decode(&kept)
+        let mut outline = JobSpec::decode(&kept)?;
+        if let Some(setup) = &mut outline.setup {
+            setup.command = Vec::new();
+        }
+        Ok(outline)
     }
 
     /// Appends all fields except the task fields and the given ones.

@@ -411,6 +411,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         reset: |spec| spec.repeats = None,
     },
     VersionedField {
+        name: "`spec.run.setup`",
+        since: ClusterVersion::DATA,
+        kind: FieldKind::Feature(JobFeature::Setup),
+        is_set: |spec| spec.setup.is_some(),
+        reset: |spec| spec.setup = None,
+    },
+    VersionedField {
         name: "`spec.data[].to`",
         since: ClusterVersion::DATA,
         kind: FieldKind::Feature(JobFeature::DataSets),

@@ -29,6 +29,7 @@ use crate::job::container::ARRAY_INDEX_VARIABLE;
 use crate::job::dependency::{DEPENDENCIES_MAX, Dependencies};
 use crate::job::output_files::OutputFiles;
 use crate::job::progress::ProgressPolicy;
+use crate::job::setup::SetupStep;
 use crate::job::variables::is_reserved;
 use crate::job::{
     JobClass, JobSpec, LABEL_BYTES_MAX, LABELS_MAX, LaunchOptions, LimitSignal, MIN_RUN_DEFAULT,
@@ -102,6 +103,7 @@ fn spec(
         secrets: OrDefault(super::secrets::secrets(&raw.secrets)?),
         workdir: workdir(&raw.run)?,
         command: command(raw.run.command, container.is_some())?,
+        setup: raw.run.setup.map(setup).transpose()?.map(Box::new),
         container,
         files,
         cluster: raw.slurm.cluster_options(),
@@ -299,6 +301,20 @@ fn command(written: Option<OneOrMany>, has_image: bool) -> Result<Vec<String>, J
         return Err(JobFileError::new(path, "is missing")
             .with_hint("write the command, or an `image` that has an entry point"));
     };
+    words(path, written)
+}
+
+fn setup(written: OneOrMany) -> Result<SetupStep, JobFileError> {
+    if let OneOrMany::One(text) = &written {
+        let step = SetupStep::of_script(text);
+        if step.script().is_some() {
+            return Ok(step);
+        }
+    }
+    Ok(SetupStep { command: words(Path::of("spec.run.setup"), written)? })
+}
+
+fn words(path: Path, written: OneOrMany) -> Result<Vec<String>, JobFileError> {
     match written {
         OneOrMany::One(script) if script.trim().is_empty() => {
             Err(JobFileError::new(path, "is empty"))

@@ -35,8 +35,8 @@ const BATCH_HINT: &str = "write the script below `spec.run.command: |`, with `sp
                           on the first of several nodes only";
 const KUBERNETES_HINT: &str = "submit a Kubernetes workload with `federation job run`";
 const SKYPILOT_HINT: &str = "write `num_nodes` as `spec.replicas.nodes`, `accelerators: H100:8` as \
-                             `spec.resources.gpus: {model: h100, count: 8}`, and `setup` and `run` below \
-                             `spec.run.command: |`, after a line `#!/bin/bash`";
+                             `spec.resources.gpus: {model: h100, count: 8}`, `setup` below `spec.run.setup: |`, \
+                             and `run` below `spec.run.command: |`, each after a line `#!/bin/bash`";
 /// Endings of file names, and the interpreters of such files.
 const INTERPRETERS: &[(&str, &str)] = &[
     (".py", "python3"),

@@ -121,8 +121,9 @@ fn find(text: &str, tree: &Tree) -> Vec<Finding> {
     let Some(run) = tree.get("spec").and_then(|spec| spec.get("run")) else { return Vec::new() };
     let source = Source::new(text);
     let mut findings = blank_conditions(&source, tree);
-    if let Some(command) = run.get("command") {
-        let path = Path::of("spec.run.command");
+    for key in ["setup", "command"] {
+        let Some(command) = run.get(key) else { continue };
+        let path = Path::of("spec.run").key(key);
         if let Kind::List(items) = &command.kind {
             findings.extend(list::find(&source, &path, items, !keeps_entry_point(tree)));
         } else {

@@ -286,6 +286,9 @@ pub struct RawRun {
     /// another program, as `#!/bin/bash` does. No shell reads a list. It replaces the entry point of
     /// `image`, and is required without one.
     pub command: Option<OneOrMany>,
+    /// A command that each node runs once before the tasks, for example to install packages. It is written like
+    /// `command`, but `/bin/sh` stops at the first line that fails.
+    pub setup: Option<OneOrMany>,
     /// The container image, named as for `docker pull`, or `oci-archive:/path` for a file on the node.
     #[serde(default, deserialize_with = "super::container::image_name")]
     #[cfg_attr(test, schemars(with = "Option<String>", transform = forget_default))]
@@ -389,11 +392,12 @@ pub struct RawProgress {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RawRetry {
     /// How often the job is started again after one of the causes in `on`, or a stall; 10 if absent.
-    /// A new checkpoint restores the retries that were not used for `exit` or `time-limit`.
+    /// A new checkpoint restores the retries that were not used for `exit`, `setup` or `time-limit`.
     #[cfg_attr(test, schemars(range(max = job::RETRIES_MAX)))]
     pub max: Option<u64>,
     /// Only after these: `exit` (a task ended with another code than 0), `time-limit`, `node` (a node
-    /// was lost, or a GPU had a fault), `lease` (a node or a site was cut off); `node` and `lease` if absent.
+    /// was lost, or a GPU had a fault), `lease` (a node or a site was cut off), `setup` (the setup step failed,
+    /// which `exit` includes); `node` and `lease` if absent.
     #[serde(default, deserialize_with = "stated")]
     #[cfg_attr(test, schemars(with = "Vec<String>", length(min = 1), transform = forget_default))]
     pub on: Option<Vec<String>>,

@@ -54,7 +54,7 @@ pub(super) fn run(script: String) -> Result<Vec<String>, String> {
 
 /// The hint for a script whose program cannot run it.
 pub(super) fn hint(program: &str) -> String {
-    format!("write `command` as a list: `{program}`, and then its arguments")
+    format!("write the command as a list: `{program}`, and then its arguments")
 }
 
 fn name(path: &str) -> &str {

@@ -298,6 +298,8 @@ crate::message! {
         21 => image: Option<ImageOrder>,
         /// The latest signal of each kind that users have sent, the oldest first.
         700 => signals: Vec<crate::job::user_signal::SignalOrder>,
+        /// The setup step has succeeded on all nodes. Only a node that waits for this gets it.
+        1030 => is_set_up: bool,
     }
 
     /// The complete desired state of a node. A lease that is not listed must not run.
@@ -536,6 +538,9 @@ impl Outcome {
         }
         let is_repaired = matches!(cause, Cause::Gpu | Cause::Stalled | Cause::Restarted);
         if is_repaired && version < ClusterVersion::REPAIRS {
+            return self.implied_cause();
+        }
+        if cause == Cause::Setup && version < ClusterVersion::DATA {
             return self.implied_cause();
         }
         if cause.is_of_container() && version < ClusterVersion::IMAGES {

@@ -57,6 +57,8 @@ crate::enumeration! {
         24 => Stalled = "stalled",
         /// A user has restarted the job.
         25 => Restarted = "restarted",
+        /// The job's: its setup step failed. The ending is `exited`, with the step's exit code.
+        26 => Setup = "setup",
     }
 }
 

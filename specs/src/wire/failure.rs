@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::id::{Epoch, GpuIndex, LeaseId, NodeId, SiteId};
+use crate::job::setup::SetupPhase;
 use crate::unit::Millis;
 
 /// Most silent nodes that an [`AttemptCondition`] lists.
@@ -29,6 +30,8 @@ crate::message! {
         /// The last touch of the progress file.
         4 => since_touch: Option<Millis>,
         5 => since_checkpoint: Option<Millis>,
+        /// Present until the tasks of a job with a setup step start.
+        1030 => setup: Option<SetupPhase>,
     }
 
     /// A suspected node of an attempt.

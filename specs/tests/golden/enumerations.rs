@@ -8,6 +8,7 @@ use specs::job::dependency::Condition;
 use specs::job::pod::PodSource;
 use specs::job::pod::gang::GangKind;
 use specs::job::pod::mpi::MpiImplementation;
+use specs::job::setup::SetupPhase;
 use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
 use specs::site::PeeringStage;
 use specs::site::{GuestPolicy, Trust};
@@ -87,6 +88,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         Obstacle,
         MpiImplementation,
         PodSource,
+        SetupPhase,
         GangKind,
     ]
 }

@@ -2,6 +2,7 @@
 
 use specs::id::{Epoch, GpuIndex, LeaseId};
 use specs::job::progress::ProgressPolicy;
+use specs::job::setup::{SetupPhase, SetupStep};
 use specs::unit::Millis;
 use specs::wire::failure::*;
 
@@ -16,7 +17,12 @@ pub(crate) const ACTIVITY: AttemptActivity = AttemptActivity {
     since_output: Some(Millis(0)),
     since_touch: Some(Millis(2_000)),
     since_checkpoint: Some(Millis(3_000)),
+    setup: Some(SetupPhase::Waiting),
 };
+
+pub(crate) fn setup_step() -> SetupStep {
+    SetupStep::of_script("uv sync")
+}
 
 pub(crate) fn gpu_fault() -> GpuFault {
     GpuFault { lease: LeaseId(5), gpu: GpuIndex(3), why: "Xid 79".into() }
@@ -48,6 +54,7 @@ pub(crate) fn job_failure() -> JobFailure {
 
 pub(crate) fn all() -> Vec<Sample> {
     vec![
+        sample(&setup_step()),
         sample(&POLICY),
         sample(&ACTIVITY),
         sample(&gpu_fault()),

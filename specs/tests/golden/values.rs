@@ -125,6 +125,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         secrets: OrDefault(super::secrets::of_job()),
         repeats: Some(specs::id::JobId(7)),
         config_maps: vec![super::pod_objects::config_map()],
+        setup: Some(Box::new(super::failures::setup_step())),
         is_priority_default: true,
         signal: Some(LimitSignal { number: 10, before: Millis(300_000) }),
         restart_after: Some(Millis(30_000)),
@@ -472,6 +473,7 @@ pub(crate) fn endpoint() -> agent::JobEndpoint {
 
 pub(crate) fn lease_order() -> agent::LeaseOrder {
     agent::LeaseOrder {
+        is_set_up: true,
         signals: vec![super::script_jobs::signal_order()],
         lease: LeaseId(42),
         home: site("berlin"),

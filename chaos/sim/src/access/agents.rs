@@ -173,6 +173,7 @@ impl AccessWorld {
                 | Action::Limit { .. }
                 | Action::Signal { .. }
                 | Action::Image { .. }
+                | Action::StartTasks { .. }
                 | Action::Forget { .. }
                 | Action::Reboot => {}
             }

@@ -308,6 +308,8 @@ impl World {
                 Action::Signal { .. } => {}
                 Action::Limit { lease, time_limit } => self.limit_process(at, lease, time_limit),
                 Action::Image { lease, order } => self.order_image(at, lease, order),
+                // No simulated job has a setup step.
+                Action::StartTasks { .. } => {}
                 Action::Forget { lease } => self.forget_result(at, lease),
                 Action::Reboot => self.run_reboot_command(at),
             }

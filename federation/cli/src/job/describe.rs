@@ -10,6 +10,7 @@ use federation_client::documents::job_files;
 use federation_slurm::script::{Script, quoted};
 use specs::job::JobSpec;
 use specs::job::pod::resources::PodResources;
+use specs::job::setup::SetupStep;
 use specs::unit::{Millis, Timestamp};
 
 /// Limits on the part of a command that is shown.
@@ -55,6 +56,7 @@ pub(crate) fn spec_rows(spec: &JobSpec, values: EnvValues) -> Vec<(&'static str,
     });
     let container = spec.container.as_deref();
     let optional = [
+        ("Setup", spec.setup.as_deref().map(setup)),
         ("Image", container.map(|it| it.image.clone())),
         ("Mounts", container.map(|it| it.mounts.join(", "))),
         ("User", container.filter(|it| it.keeps_user).map(|_| "self".into())),
@@ -164,6 +166,14 @@ fn command(spec: &JobSpec) -> String {
         }
         None => script(spec).map_or_else(|| shell_words(&spec.command), ToOwned::to_owned),
     };
+    shortened(&text)
+}
+
+fn setup(step: &SetupStep) -> String {
+    shortened(&step.script().map_or_else(|| shell_words(&step.command), ToOwned::to_owned))
+}
+
+fn shortened(text: &str) -> String {
     let mut shown: String = text.chars().take(COMMAND_CHARS_MAX).collect();
     if let Some((end, _)) = shown.match_indices('\n').nth(COMMAND_LINES_MAX - 1) {
         shown.truncate(end);

@@ -108,6 +108,9 @@ pub(crate) struct JobFlags {
     /// Working directory on the nodes; `.` is the current one [default: a new, empty directory]
     #[arg(long, short = 'D', visible_alias = "chdir", value_name = "DIR")]
     workdir: Option<PathBuf>,
+    /// A shell command that each node runs once before the tasks, for example to install packages
+    #[arg(long, value_name = "COMMAND")]
+    setup: Option<String>,
     /// Upload this folder, and start the job in it; `.gitignore` and `.spillwayignore` apply
     #[arg(long, value_name = "DIR", conflicts_with = "workdir")]
     upload: Option<PathBuf>,
@@ -322,6 +325,7 @@ impl JobFlags {
     fn set_command(&self, spec: &mut RawSpec) -> Result<(), JobFileError> {
         set(&mut spec.network, self.network.clone());
         set(&mut spec.run.starts_on, self.starts_on.clone());
+        set(&mut spec.run.setup, self.setup.clone().map(OneOrMany::One));
         set(&mut spec.run.image, self.image.clone());
         for mount in &self.mount {
             spec.run.mounts.push(absolute_mount(mount)?);
@@ -383,6 +387,7 @@ impl JobFlags {
             "spec.array.count" | "spec.array.maxRunning" => ("--array", self.array.is_some()),
             "spec.placement.sites" => ("--site", !self.site.is_empty()),
             "spec.run.startsOn" => ("--starts-on", self.starts_on.is_some()),
+            "spec.run.setup" => ("--setup", self.setup.is_some()),
             "spec.network" => ("--network", self.network.is_some()),
             "spec.run.image" => ("--image", self.image.is_some()),
             "spec.run.mounts" => ("--mount", !self.mount.is_empty()),

@@ -245,6 +245,10 @@ fn run(spec: &JobSpec, values: EnvValues) -> Value {
             run.insert("user".to_owned(), json!("self"));
         }
     }
+    if let Some(setup) = &spec.setup {
+        let command = setup.script().map_or_else(|| json!(setup.command), |script| json!(script));
+        run.insert("setup".to_owned(), command);
+    }
     if !spec.command.is_empty() || spec.container.is_none() {
         run.insert("command".to_owned(), command);
     }

@@ -226,7 +226,11 @@ fn element(array: &JobSpec, job: &JobView) -> ClientResult<JobSpec> {
         return Err(ClientError::usage(message).with_hint("repeat the whole array"));
     } else {
         let index = format!("{ARRAY_INDEX_VARIABLE}={}", job.array_index);
-        spec.command.splice(..0, ["/usr/bin/env".to_owned(), index]);
+        let prefix = ["/usr/bin/env".to_owned(), index];
+        if let Some(setup) = &mut spec.setup {
+            setup.command.splice(..0, prefix.clone());
+        }
+        spec.command.splice(..0, prefix);
     }
     spec.output_files.0.stdout =
         element_pattern(&array.output_files.stdout, array.name(), job.array_index);

@@ -20,6 +20,9 @@ pub(crate) fn is_worker_exit(lease: &Lease, node: &NodeId, outcome: &Outcome) ->
     if outcome.ending != Ending::Exited || lease.is_first(node) {
         return false;
     }
+    if lease.spec.setup.is_some() && outcome.cause() == Some(Cause::Setup) {
+        return false;
+    }
     if !has_leading_pod(&lease.spec) {
         return lease.spec.ends_with_first();
     }

@@ -4,6 +4,7 @@
 //!   cause               attributed to    consequence
 //!   exit, time limit    the job          the job ends, unless `spec.retry.on` names the cause
 //!   exceeded limit      the job          as an exit
+//!   setup               the job          likewise
 //!   disk, start, site   a node or site   it is placed elsewhere, and loses no retry
 //!   store               a site           likewise
 //!   recalled            no one           it is queued again, as if it had not been placed
@@ -85,6 +86,7 @@ pub(crate) fn next(
     let by_retry = if is_spent { RetryDecision::End(last_state(&end.outcome)) } else { AGAIN };
     match cause {
         Cause::Exit
+        | Cause::Setup
         | Cause::TimeLimit
         | Cause::MemoryLimit
         | Cause::DiskLimit
@@ -223,7 +225,7 @@ pub(crate) fn is_own_failure(version: ClusterVersion, outcome: &Outcome) -> bool
     let Some(cause) = outcome.cause().filter(|_| version >= ClusterVersion::REPAIRS) else {
         return false;
     };
-    matches!(cause, Cause::Exit | Cause::TimeLimit) || cause.is_exceeded_limit()
+    matches!(cause, Cause::Exit | Cause::Setup | Cause::TimeLimit) || cause.is_exceeded_limit()
 }
 
 /// Forgets the job's earlier losses and their backoff, if the ended attempt has saved a checkpoint.

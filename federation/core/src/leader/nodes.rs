@@ -14,6 +14,7 @@ pub(crate) mod isolation;
 pub(crate) mod maintenance;
 pub(crate) mod reclaim;
 pub(crate) mod report_interval;
+mod setup_barrier;
 mod stalls;
 mod takeover;
 pub(crate) mod tracked_node;
@@ -193,6 +194,16 @@ impl Nodes {
             orders.report_after = interval;
         }
         has_begun
+    }
+
+    /// Tells the node which of its gangs have finished their setup step.
+    pub(crate) fn release_gangs(
+        &self,
+        state: &State,
+        report: &NodeReport,
+        orders: &mut NodeOrders,
+    ) {
+        setup_barrier::release(state, &self.tracked, report, orders);
     }
 
     pub(crate) fn handle_packet(&mut self, now: Instant, node: &NodeId) {

@@ -113,6 +113,7 @@ pub(crate) fn node_orders(
             time_limit: (state.version >= ClusterVersion::ENDINGS).then_some(lease.spec.time_limit),
             image: awaits_image.then(|| apply::image::order(lease, &node.id)).flatten(),
             signals: lease.signals().to_vec(),
+            is_set_up: false,
         });
     }
     if report.attempts.is_empty() && orders.leases.is_empty() && orders.permits.is_empty() {

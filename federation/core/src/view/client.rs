@@ -223,7 +223,7 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
 
 /// True if an exit code alone would hide the cause.
 fn explains_exit(cause: Cause) -> bool {
-    cause.is_exceeded_limit() || matches!(cause, Cause::Gpu | Cause::Stalled)
+    cause.is_exceeded_limit() || matches!(cause, Cause::Gpu | Cause::Stalled | Cause::Setup)
 }
 
 /// How the job ended, or else its last attempt.

@@ -42,6 +42,7 @@ pub fn script_group(redaction: Redaction<'_>, job: &Job) -> ScriptGroup {
     let listed = Arc::make_mut(&mut spec);
     listed.command.clear();
     listed.env.clear();
+    listed.setup = None;
     listed.config_maps.clear();
     ScriptGroup {
         spec,

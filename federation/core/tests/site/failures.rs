@@ -280,6 +280,7 @@ fn report_ages(site: &mut Site, node: &str, seconds: [u64; 3]) {
         since_output,
         since_touch,
         since_checkpoint: None,
+        setup: None,
     });
     send(site, node, running(1), |report| report.activity.extend(activity));
     site.advance(Millis(500));

@@ -156,6 +156,11 @@ impl RunningAttempts {
         attempt.orders.send_modify(|orders| orders.image = Some(order));
     }
 
+    pub(super) fn start_tasks(&self, lease: LeaseId) {
+        let Some(attempt) = self.attempts.get(&lease) else { return };
+        attempt.orders.send_modify(|orders| orders.is_set_up = true);
+    }
+
     pub(super) fn isolation(&mut self, now: Instant) -> NodeIsolation {
         self.isolator.refreshed_report(now)
     }

@@ -12,12 +12,14 @@ use std::thread::{self, JoinHandle};
 use parking_lot::Mutex;
 use specs::id::LeaseId;
 use specs::job::progress::PROGRESS_RESOLUTION;
+use specs::job::setup::SetupPhase;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Checkpoint, LogStream};
 use specs::wire::failure::AttemptActivity;
 
 use super::checkpoints::{modified_at, saved_at};
 use super::files::Attempts;
+use super::setup_marker::SetupMarker;
 
 /// Names the progress file in the environment of each task.
 pub(crate) const PROGRESS_VARIABLE: &str = "SPILLWAY_PROGRESS_FILE";
@@ -36,6 +38,7 @@ specs::collections!(ActivityScanner: latest.lock());
 #[derive(Debug, Clone, Copy, Default)]
 struct ScannedAttempt {
     tasks: u32,
+    setup: Option<SetupPhase>,
     start: LastChange,
     output: LastChange,
     touch: LastChange,
@@ -82,8 +85,7 @@ impl ActivityScanner {
                 let before = latest.lock().get(&lease).copied();
                 let time = before.map_or(ScanTime::First(wall), |_| ScanTime::After(elapsed));
                 let mut attempt = before.unwrap_or_default();
-                attempt.start.update(Some(started_at), time);
-                attempt.read_files(&attempts, lease, time);
+                attempt.read_files(&attempts, lease, started_at, time);
                 scanned.insert(lease, attempt);
             }
             *latest.lock() = scanned;
@@ -107,13 +109,20 @@ impl ActivityScanner {
             since_output: attempt.output.age,
             since_touch: attempt.touch.age,
             since_checkpoint: attempt.checkpoint.age,
+            setup: attempt.setup,
         });
         all.collect()
     }
 }
 
 impl ScannedAttempt {
-    fn read_files(&mut self, attempts: &Attempts, lease: LeaseId, time: ScanTime) {
+    fn read_files(
+        &mut self,
+        attempts: &Attempts,
+        lease: LeaseId,
+        started_at: Timestamp,
+        time: ScanTime,
+    ) {
         if self.tasks == 0 {
             self.tasks = attempts.record(lease).map_or(0, |record| record.tasks);
         }
@@ -122,7 +131,18 @@ impl ScannedAttempt {
                 .map(|stream| attempts.output(lease, task, stream))
         });
         let written = logs.filter_map(|path| fs::metadata(path).ok()).filter(|log| log.len() > 0);
-        self.output.update(written.filter_map(|log| modified_at(&log)).max(), time);
+        let mut written_at = written.filter_map(|log| modified_at(&log)).max();
+        let marked = SetupMarker::of(attempts, lease).read();
+        self.setup = marked.and_then(|it| it.phase);
+        let start = Some(marked.map_or(started_at, |it| it.since));
+        if self.setup.is_some() {
+            // A setup step may be silent for as long as tasks may take for their first progress.
+            return self.start.update(start.max(written_at), time);
+        }
+        // The step's last output may reach the log a moment after its end.
+        written_at.take_if(|at| marked.is_some_and(|it| at.since(it.since) < INTERVAL_MIN));
+        self.start.update(start, time);
+        self.output.update(written_at, time);
         // A full disk drops the output of tasks that do make progress.
         if attempts.is_full() {
             self.output.age = Some(Millis::ZERO);

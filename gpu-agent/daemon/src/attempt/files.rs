@@ -7,6 +7,7 @@
 //!                   /checkpoint   touched by the job when it has saved a checkpoint
 //!                   /last-checkpoint   that file of an isolated attempt, after its end
 //!                   /progress     touched by the job when it has made progress
+//!                   /setup-<phase>   how far its setup step is
 //!                   /gpu-fault    the first hardware fault of its GPUs
 //!                   /supervisor   the socket by which the agent's next process adopts the attempt
 //!                   /sessions     the socket by which the agent opens sessions
@@ -596,6 +597,13 @@ pub(crate) fn is_nearly_full(directory: &Path) -> bool {
     let total = disk.f_blocks.saturating_mul(disk.f_frsize);
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     free < (total / FREE_SHARE).min(FREE_BYTES)
+}
+
+/// Sets the times of a file or a directory to the current time.
+pub(crate) fn touch(file: &File) -> io::Result<()> {
+    let now = rustix::fs::Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_NOW };
+    let times = rustix::fs::Timestamps { last_access: now, last_modification: now };
+    Ok(rustix::fs::futimens(file, &times)?)
 }
 
 fn directory_builder() -> DirBuilder {

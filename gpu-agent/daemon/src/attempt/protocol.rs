@@ -184,6 +184,8 @@ specs::message! {
         400 => network: Option<Arc<NetworkAccess>>,
         /// The latest signal of each kind that users have sent, the oldest first.
         700 => signals: Vec<specs::job::user_signal::SignalOrder>,
+        /// All nodes of the gang have finished the setup step.
+        1030 => is_set_up: bool,
     }
 
     /// A supervisor's first message to an agent that adopts its attempt. Small, so that writing it
@@ -377,6 +379,7 @@ mod tests {
             end: Some(end),
             time_limit: None,
             signals: Vec::new(),
+            is_set_up: false,
             limit: None,
             warn_at: None,
             image: None,

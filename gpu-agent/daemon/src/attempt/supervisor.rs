@@ -57,6 +57,7 @@ mod pod_variables;
 mod prolog_variables;
 mod reaper;
 mod sessions;
+mod setup_step;
 mod signal_order;
 mod slurm_variables;
 mod socket;
@@ -72,6 +73,7 @@ use output_copy::{COPY_STALL_MAX, OutputCopy};
 use output_limit::OutputLimit;
 use output_pipes::OutputPipes;
 use reaper::Reaper;
+use setup_step::{PendingSetup, setup_failure};
 use socket::SupervisorSocket;
 use task_usage::TaskUsage;
 
@@ -128,6 +130,7 @@ pub fn supervise(env: &Env, directory: PathBuf, socket: OwnedFd) -> io::Result<(
             connection,
             listener: None,
             output_copy: None,
+            setup: None,
             sandbox: None,
             idle_network: network,
             user: None,
@@ -172,6 +175,7 @@ struct Supervisor {
     /// The socket for the agent's next process; none if the attempt ends with its agent.
     listener: Option<UnixListener>,
     output_copy: Option<OutputCopy>,
+    setup: Option<PendingSetup>,
     spare: Option<SpareSandbox>,
     /// None if the attempt is not isolated.
     sandbox: Option<Sandbox>,
@@ -218,7 +222,7 @@ impl Supervisor {
         let started_at = self.env.clock.wall();
         self.usage = TaskUsage::start(self.env.clock.now());
         self.disk_watch.watch();
-        let mut reaper = Reaper::start(plan, &self.directory, &self.assignment);
+        let mut reaper = Reaper::start(plan, self.setup.take(), &self.directory, &self.assignment);
         self.watch(&mut attempt, &mut reaper, &mut pipes);
         self.usage.finish(self.env.clock.now(), self.sandbox.as_ref());
         self.kill_remaining(&mut reaper);
@@ -228,7 +232,7 @@ impl Supervisor {
         let outcome = Outcome {
             lacks_output: !has_all_output || self.disk_watch.was_full(),
             saved_at: saved_at(&attempts, self.assignment.lease).unwrap_or_default(),
-            ..self.prefer_violation(attempt.into_outcome())
+            ..self.final_outcome(attempt, &reaper)
         };
         reaper.sessions.close(&outcome);
         self.finish(&attempts, outcome, started_at, reaper.notes());
@@ -273,14 +277,34 @@ impl Supervisor {
         }
         self.output_copy = plan.output_copy.take();
         self.sandbox = plan.sandbox.take();
+        if let Some(step) = plan.setup_step.take() {
+            let now = self.env.clock.now();
+            self.setup =
+                Some(PendingSetup::new(now, attempts, &self.assignment, step, &mut plan.tasks)?);
+        }
         self.receive(attempt);
         attempt.handle_timeout(self.env.clock.now());
         Ok((!attempt.is_ending()).then_some(plan))
     }
 
+    fn final_outcome(&self, attempt: AttemptState, reaper: &Reaper) -> Outcome {
+        let outcome = self.prefer_violation(attempt.into_outcome());
+        let launch = &self.assignment.launch;
+        // With any other cause, the job would start without this worker.
+        let is_worker = launch.node_rank > 0 && launch.spec.ends_with_first();
+        if is_worker
+            && reaper.is_in_setup()
+            && outcome.cause().is_some_and(Cause::is_exceeded_limit)
+        {
+            return setup_failure(outcome);
+        }
+        outcome
+    }
+
     /// A task that hits a limit often exits before the supervisor notices the reason.
     fn prefer_violation(&self, outcome: Outcome) -> Outcome {
-        let is_plain_exit = outcome.is_success() || outcome.cause() == Some(Cause::Exit);
+        let is_plain_exit =
+            outcome.is_success() || matches!(outcome.cause(), Some(Cause::Exit | Cause::Setup));
         let sandbox = self.sandbox.as_ref().filter(|_| is_plain_exit);
         sandbox.and_then(Sandbox::final_violation).unwrap_or(outcome)
     }
@@ -323,6 +347,8 @@ impl Supervisor {
             }
             if attempt.is_ending() {
                 reaper.start_no_more();
+            } else {
+                reaper.poll_setup(now, self.assignment.orders.is_set_up);
             }
             reaper.accept_remote_commands();
             self.send_signals(attempt, reaper);
@@ -331,8 +357,8 @@ impl Supervisor {
                 Step::Terminate => reaper.terminate(attempt.grace_period(self.env.clock.now())),
                 Step::Kill => drop(reaper.kill()),
             }
-            let is_reserved = !self.assignment.launch.has_tasks() && !attempt.is_ending();
-            let is_over = reaper.is_over() && !is_reserved;
+            let is_reserved = !self.assignment.launch.has_tasks() || reaper.is_in_setup();
+            let is_over = reaper.is_over() && (!is_reserved || attempt.is_ending());
             let may_end =
                 is_over && !attempt.is_provisional(now) && !reaper.sessions.has_commands();
             if (is_over && attempt.is_killing())
@@ -356,7 +382,12 @@ impl Supervisor {
     }
 
     fn send_signals(&self, attempt: &mut AttemptState, reaper: &Reaper) {
-        if let Some(number) = attempt.poll_signal(self.env.clock.now()) {
+        let limit_signal = attempt.poll_signal(self.env.clock.now());
+        // These signals are meant for the tasks, and would kill a setup step.
+        if reaper.is_in_setup() || reaper.is_starting() {
+            return;
+        }
+        if let Some(number) = limit_signal {
             reaper.send_limit_signal(number, self.assignment.launch.spec.script.as_deref());
         }
         while let Some(signal) = attempt.poll_user_signal(&self.assignment.orders.signals) {

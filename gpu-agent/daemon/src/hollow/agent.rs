@@ -248,6 +248,7 @@ impl HollowAgent {
             Action::Limit { lease, time_limit } => self.attempts.set_time_limit(lease, time_limit),
             Action::Extend { .. }
             | Action::Image { .. }
+            | Action::StartTasks { .. }
             | Action::Forget { .. }
             | Action::Reboot => {}
         }

@@ -63,6 +63,7 @@ pub(crate) fn end_without_agent(data_dir: &DataDir) -> usize {
                 end,
                 time_limit: None,
                 signals: Vec::new(),
+                is_set_up: false,
                 limit: None,
                 warn_at: None,
                 image: None,

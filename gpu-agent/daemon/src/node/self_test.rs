@@ -226,6 +226,7 @@ impl SelfTest {
             }
             Some(
                 Cause::Exit
+                | Cause::Setup
                 | Cause::TimeLimit
                 | Cause::MemoryLimit
                 | Cause::DiskLimit

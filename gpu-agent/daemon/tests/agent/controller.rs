@@ -159,6 +159,7 @@ impl Controller {
         let mut state = self.state();
         state.revision += 1;
         let order = LeaseOrder {
+            is_set_up: false,
             lease,
             home: site(),
             job: job_id(),

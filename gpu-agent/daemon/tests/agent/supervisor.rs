@@ -69,6 +69,7 @@ fn orders(deadline: Option<Instant>, end: Option<End>) -> SupervisorOrders {
         end,
         time_limit: None,
         signals: Vec::new(),
+        is_set_up: false,
         limit: None,
         warn_at: None,
         image: None,

@@ -19,7 +19,7 @@ use specs::wire::session::{JobTask, SessionCommand, SessionKind};
 
 use super::exec::{exit_with, follow};
 use super::standard_streams::{EXIT_BROKEN_PIPE, has_terminal, terminal_request};
-use super::target::{not_running, not_the_command, until_signal, wait_for_start};
+use super::target::{explain_end, not_running, not_the_command, until_signal, wait_for_start};
 use crate::app::App;
 use crate::error::{EXIT_INTERRUPTED, EXIT_TIMED_OUT, Failure, Outcome};
 use crate::output::note;
@@ -100,8 +100,20 @@ async fn open(client: &mut Client, id: JobId, arguments: Vec<Blob>) -> Outcome<M
     note(&format!("running at {} on {}", host_text(&job), joined(&job.nodes)));
     let terminal = has_terminal().then(terminal_request);
     let command = SessionCommand { arguments, shell_line: None, terminal, is_main: true };
-    let stream = access.exec(job.epoch, command).await?;
-    Ok(MainSession { job, stream })
+    if job.spec.setup.is_none() {
+        let stream = access.exec(job.epoch, command).await?;
+        return Ok(MainSession { job, stream });
+    }
+    note(&format!("waiting for the setup step; follow it with: federation job logs -f {id}"));
+    loop {
+        match Box::pin(access.exec(job.epoch, command.clone())).await {
+            Ok(stream) => return Ok(MainSession { job, stream }),
+            Err(error) if error.code() == FaultCode::Busy => {}
+            Err(error) => {
+                return Err(Box::pin(explain_end(client, &job, error.fault)).await.into());
+            }
+        }
+    }
 }
 
 /// True if the attempt has ended, or the user has given up on it.

@@ -118,6 +118,7 @@ pub(super) fn is_settled(report: &NodeReport, orders: &NodeOrders, interval: Mil
         || orders.reboot.is_some()
         || !report.images.is_empty()
         || report.input_cache.iter().flat_map(|it| &it.fills).any(|fill| !fill.has_failed)
+        || report.activity.iter().any(|it| it.setup.is_some())
         || !report.pending_files.is_empty()
         || !report.awaiting_output.is_empty();
     let mut unended = report.attempts.iter().filter(|it| it.phase != AttemptPhase::Ended);

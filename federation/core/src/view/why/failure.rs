@@ -15,7 +15,7 @@ pub fn last_failure(job: &Job) -> Option<JobFailure> {
     let outcome = last_outcome(job)?;
     let attempt = job.attempts.iter().rfind(|it| it.outcome.as_ref() == Some(outcome))?;
     let cause = outcome.cause()?;
-    let is_own = cause == Cause::Exit || cause.is_exceeded_limit();
+    let is_own = matches!(cause, Cause::Exit | Cause::Setup) || cause.is_exceeded_limit();
     if !is_own && !matches!(cause, Cause::Node | Cause::Lease | Cause::Gpu | Cause::Stalled) {
         return None;
     }
@@ -35,7 +35,8 @@ pub fn last_failure(job: &Job) -> Option<JobFailure> {
 fn failed_task(job: &Job, outcome: &Outcome) -> Option<u32> {
     let spec = job.spec();
     let has_one_task = spec.nodes == 1 && spec.tasks_per_node == 1;
-    if has_one_task || spec.launch.starts_on_first {
+    let is_driver = spec.launch.starts_on_first && outcome.cause() != Some(Cause::Setup);
+    if has_one_task || is_driver {
         return Some(0);
     }
     first_in(&outcome.detail)

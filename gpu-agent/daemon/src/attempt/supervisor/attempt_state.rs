@@ -317,6 +317,7 @@ mod tests {
             end: None,
             time_limit: None,
             signals: Vec::new(),
+            is_set_up: false,
             limit: None,
             warn_at: None,
             image: None,

@@ -22,6 +22,7 @@ use specs::wire::agent::{Cause, Outcome};
 use super::attempt_state::AttemptState;
 use super::output_drain::OutputDrain;
 use super::sessions::SessionServer;
+use super::setup_step::PendingSetup;
 use super::signal_order::{GracePeriod, ProcessTraits, Role, Signals, Termination, above};
 use super::task::{LogNote, Plan, SpawnResult, Task};
 use super::worker_processes;
@@ -65,32 +66,26 @@ pub(super) struct Reaper {
     first_failure: Option<TaskFailure>,
     output_drain: OutputDrain,
     has_tasks: bool,
+    /// Present until the tasks start. Meanwhile the setup step is the only entry of `tasks`.
+    setup: Option<PendingSetup>,
     remote_shell: Option<RemoteShellServer>,
     pub(super) sessions: SessionServer,
 }
 
 impl Reaper {
-    /// Starts the tasks on a separate thread: a program on a slow disk must not delay the check of
-    /// the deadline.
-    pub(super) fn start(plan: Plan, directory: &Path, assignment: &Assignment) -> Self {
-        let is_cancelled = Arc::new(AtomicBool::new(false));
-        let (sender, spawns) = channel();
-        let flag = is_cancelled.clone();
-        let refusals = sender.clone();
+    pub(super) fn start(
+        plan: Plan,
+        setup: Option<PendingSetup>,
+        directory: &Path,
+        assignment: &Assignment,
+    ) -> Self {
         let Plan { tasks, output_drain, remote_shell, sessions, .. } = plan;
-        let unstarted = tasks.len();
-        let starter = thread::Builder::new().name("starter".into());
-        if let Err(error) = starter.spawn(move || start(tasks, &flag, &sender)) {
-            let why = Refusal::new(Cause::Start, format!("cannot start a thread: {error}"));
-            // The receiver is still in scope.
-            let _ = refusals.send(SpawnResult::Refused(why));
-        }
-        Self {
+        let mut reaper = Self {
             tasks: BTreeMap::new(),
-            spawns: Some(spawns),
+            spawns: None,
             next_spawn: None,
-            is_cancelled,
-            unstarted,
+            is_cancelled: Arc::default(),
+            unstarted: 0,
             ranks: BTreeMap::new(),
             first_rank: u64::from(assignment.launch.node_rank)
                 * u64::from(assignment.launch.spec.tasks_per_node),
@@ -102,9 +97,66 @@ impl Reaper {
             pausing_shells: Vec::new(),
             first_failure: None,
             output_drain,
-            has_tasks: unstarted > 0,
+            has_tasks: false,
+            setup,
             remote_shell,
             sessions,
+        };
+        reaper.spawn(tasks.len(), || Ok(tasks));
+        reaper
+    }
+
+    /// Starts `count` tasks on a separate thread: a program on a slow disk must not delay the check of
+    /// the deadline.
+    fn spawn(
+        &mut self,
+        count: usize,
+        prepare: impl FnOnce() -> Result<Vec<Task>, Refusal> + Send + 'static,
+    ) {
+        let (sender, spawns) = channel();
+        let flag = self.is_cancelled.clone();
+        let refusals = sender.clone();
+        let starter =
+            thread::Builder::new().name("starter".into()).spawn(move || match prepare() {
+                Ok(tasks) => start(tasks, &flag, &sender),
+                Err(why) => drop(sender.send(SpawnResult::Refused(why))),
+            });
+        if let Err(error) = starter {
+            let why = Refusal::new(Cause::Start, format!("cannot start a thread: {error}"));
+            // The receiver is still in scope.
+            let _ = refusals.send(SpawnResult::Refused(why));
+        }
+        self.spawns = Some(spawns);
+        self.unstarted = count;
+        self.has_tasks = count > 0;
+    }
+
+    /// Starts the tasks after the setup step. In a gang, that also needs `is_set_up`.
+    pub(super) fn poll_setup(&mut self, now: Instant, is_set_up: bool) {
+        if self.is_starting() {
+            return;
+        }
+        let Some(change) = self.setup.as_mut().and_then(|it| it.poll(now, is_set_up)) else {
+            return;
+        };
+        if self.setup.take_if(|setup| setup.is_done()).is_some() {
+            self.sessions.handle_setup_end();
+        }
+        self.spawn(change.tasks.len(), || change.record());
+    }
+
+    /// True while a setup step holds back the tasks.
+    pub(super) fn is_in_setup(&self) -> bool {
+        self.setup.is_some()
+    }
+
+    fn handle_exit(&mut self, now: Instant, attempt: &mut AttemptState, rank: u32, exit: Outcome) {
+        let outcome = match &mut self.setup {
+            Some(setup) => setup.handle_exit(exit),
+            None => Some(exit),
+        };
+        if let Some(outcome) = outcome {
+            attempt.handle_exit(now, self.with_task(rank, outcome));
         }
     }
 
@@ -135,7 +187,7 @@ impl Reaper {
                     }
                 }
                 Ok(SpawnResult::Failed(outcome, note)) => {
-                    attempt.handle_exit(now, self.with_task(note.rank, outcome));
+                    self.handle_exit(now, attempt, note.rank, outcome);
                     self.notes.push(note);
                 }
                 Ok(SpawnResult::Refused(why)) => attempt.handle_refusal(now, why),
@@ -172,7 +224,7 @@ impl Reaper {
                 if status.exit_status() != Some(0) {
                     self.first_failure.get_or_insert(TaskFailure { group: pid, at: now });
                 }
-                attempt.handle_exit(now, self.with_task(rank, outcome(status)));
+                self.handle_exit(now, attempt, rank, outcome(status));
             } else {
                 self.report_to_session(pid, status);
             }

@@ -11,6 +11,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ struct StreamOpener {
     tasks: Vec<Arc<TaskContext>>,
     master_port: u32,
     launcher: CommandLauncher,
+    /// The main command of an interactive job waits for the setup step, as tasks do.
+    is_in_setup: AtomicBool,
     /// Never held during a spawn.
     streams: Mutex<Vec<OpenStream>>,
 }
@@ -88,6 +91,7 @@ impl SessionServer {
             tasks,
             master_port: launch.master_port,
             launcher: CommandLauncher::new(*job, *epoch),
+            is_in_setup: launch.spec.setup.is_some().into(),
             streams: Mutex::default(),
         });
         let is_interactive = launch.spec.launch.is_interactive && launch.node_rank == 0;
@@ -99,6 +103,10 @@ impl SessionServer {
     /// Becomes readable when the agent opens a stream.
     pub(super) fn handle(&self) -> BorrowedFd<'_> {
         self.listener.as_fd()
+    }
+
+    pub(super) fn handle_setup_end(&self) {
+        self.opener.is_in_setup.store(false, Ordering::Relaxed);
     }
 
     pub(super) fn children(&self) -> &SessionChildren {
@@ -124,6 +132,9 @@ impl SessionServer {
         let mut exits = Vec::new();
         let mut streams = self.opener.streams.lock();
         streams.retain(|stream| stream.poll(verdict, &mut exits));
+        if self.opener.is_in_setup.load(Ordering::Relaxed) {
+            return None;
+        }
         let open: Vec<_> = streams.iter().flat_map(|it| &it.command).map(|it| it.role).collect();
         self.interactive.as_mut()?.poll(now, &open, &exits)
     }
@@ -199,6 +210,9 @@ impl StreamOpener {
                 descriptors.push(stream.map_err(crate::error::internal)??.into());
             }
             StreamTarget::Command(command) => {
+                if command.is_main && self.is_in_setup.load(Ordering::Relaxed) {
+                    return Err(Fault::new(FaultCode::Busy, "the job is running its setup step"));
+                }
                 let started = self.launcher.start(task, &command)?;
                 descriptors = started.descriptors;
                 running = Some(started.command);

@@ -41,6 +41,7 @@ use crate::remote_shell::{CommandContext, RemoteShellServer};
 pub(super) struct Plan {
     /// Empty on a node that is only reserved for remote commands.
     pub(super) tasks: Vec<Task>,
+    pub(super) setup_step: Option<Task>,
     pub(super) output_drain: OutputDrain,
     pub(super) output_copy: Option<OutputCopy>,
     pub(super) pipes: OutputPipes,
@@ -55,7 +56,7 @@ pub(super) struct Task {
     command: Vec<String>,
     context: Arc<TaskContext>,
     stdout: File,
-    stderr: File,
+    pub(super) stderr: File,
 }
 
 /// The result of starting a task.
@@ -124,26 +125,8 @@ pub(super) fn prepare(
         sandbox: sandbox.as_ref(),
         interface,
     };
-    let mut pipes = OutputPipes::default();
-    let mut tasks = Vec::new();
-    let mut contexts = Vec::new();
-    for rank in 0..spec.tasks_per_node {
-        let TaskSetup { command, context } = TaskSetup::new(&environment, &workdir, rank)?;
-        contexts.push(context.clone());
-        let mut stdout = open_log(attempts, assignment.lease, rank, LogStream::Stdout)?;
-        let mut stderr = open_log(attempts, assignment.lease, rank, LogStream::Stderr)?;
-        if !assignment.launch.has_tasks() {
-            continue;
-        }
-        if sandbox.is_some() || assignment.is_in_pod() {
-            stdout = pipes.add(stdout).map_err(no_pipes)?;
-            stderr = pipes.add(stderr).map_err(no_pipes)?;
-        }
-        if spec.merges_streams() {
-            stderr = stdout.try_clone().map_err(no_pipes)?;
-        }
-        tasks.push(Task { rank, command, context, stdout, stderr });
-    }
+    let PreparedTasks { tasks, setup_step, contexts, pipes } =
+        PreparedTasks::new(&environment, &workdir)?;
     let output_drain = OutputDrain::new(attempts.path(assignment.lease), pipes.names());
     let mut remote_shell = None;
     if let Some((listener, first)) = listener.zip(contexts.first()) {
@@ -152,7 +135,16 @@ pub(super) fn prepare(
     }
     let sessions = SessionServer::listen(attempts, assignment, contexts)?;
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
-    Ok(Plan { tasks, output_drain, output_copy, pipes, remote_shell, sessions, sandbox })
+    Ok(Plan {
+        tasks,
+        setup_step,
+        output_drain,
+        output_copy,
+        pipes,
+        remote_shell,
+        sessions,
+        sandbox,
+    })
 }
 
 fn command_context(
@@ -169,6 +161,49 @@ fn command_context(
         pod_gang: assignment.pod.as_ref().and_then(|pod| pod.gang.clone()),
         slurm_marks: slurm_tasks::marks(attempts, assignment),
     })
+}
+
+/// The commands of an attempt on this node, with their output.
+#[derive(Default)]
+struct PreparedTasks {
+    tasks: Vec<Task>,
+    setup_step: Option<Task>,
+    /// One for each local rank, also on a node without tasks.
+    contexts: Vec<Arc<TaskContext>>,
+    pipes: OutputPipes,
+}
+
+impl PreparedTasks {
+    fn new(environment: &Environment<'_>, workdir: &Path) -> Result<Self, Refusal> {
+        let Environment { assignment, attempts, sandbox, .. } = *environment;
+        let spec = &assignment.launch.spec;
+        let mut prepared = Self::default();
+        for rank in 0..spec.tasks_per_node {
+            let TaskSetup { command, context } = TaskSetup::new(environment, workdir, rank)?;
+            prepared.contexts.push(context.clone());
+            let mut stdout = open_log(attempts, assignment.lease, rank, LogStream::Stdout)?;
+            let mut stderr = open_log(attempts, assignment.lease, rank, LogStream::Stderr)?;
+            let setup = spec.setup.as_ref().filter(|_| rank == 0);
+            if !assignment.launch.has_tasks() && setup.is_none() {
+                continue;
+            }
+            if sandbox.is_some() || assignment.is_in_pod() {
+                stdout = prepared.pipes.add(stdout).map_err(no_pipes)?;
+                stderr = prepared.pipes.add(stderr).map_err(no_pipes)?;
+            }
+            if spec.merges_streams() {
+                stderr = stdout.try_clone().map_err(no_pipes)?;
+            }
+            let task = Task { rank, command, context, stdout, stderr };
+            if let Some(setup) = setup {
+                prepared.setup_step = Some(task.with_command(&setup.command).map_err(no_pipes)?);
+            }
+            if assignment.launch.has_tasks() {
+                prepared.tasks.push(task);
+            }
+        }
+        Ok(prepared)
+    }
 }
 
 /// What one task runs, and in which surroundings.
@@ -248,6 +283,17 @@ fn open_log(
 }
 
 impl Task {
+    /// Another command with the same environment and the same logs.
+    fn with_command(&self, command: &[String]) -> io::Result<Self> {
+        Ok(Self {
+            rank: self.rank,
+            command: command.to_vec(),
+            context: self.context.clone(),
+            stdout: self.stdout.try_clone()?,
+            stderr: self.stderr.try_clone()?,
+        })
+    }
+
     /// Spawns the task. May block on the program's disk.
     pub(super) fn start(self) -> SpawnResult {
         let Some((program, arguments)) = self.command.split_first() else {

@@ -1,0 +1,124 @@
+//! The setup step of an attempt, which holds back the tasks (decision 0095).
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use specs::job::setup::SetupPhase;
+use specs::unit::Instant;
+use specs::wire::agent::{Cause, Outcome};
+
+use super::task::Task;
+use crate::attempt::files::Attempts;
+use crate::attempt::protocol::Assignment;
+use crate::attempt::refusal::Refusal;
+use crate::attempt::setup_marker::SetupMarker;
+
+const FAILED: &str = "the setup step failed";
+
+pub(super) struct PendingSetup {
+    tasks: Vec<Task>,
+    marker: SetupMarker,
+    log: Arc<File>,
+    is_gang: bool,
+    started_at: Instant,
+    /// None once the tasks are released.
+    phase: Option<SetupPhase>,
+    has_succeeded: bool,
+}
+
+/// The work that follows a phase. It may block on the disk.
+pub(super) struct PhaseChange {
+    marker: SetupMarker,
+    from: SetupPhase,
+    to: Option<SetupPhase>,
+    log: Arc<File>,
+    note: String,
+    pub(super) tasks: Vec<Task>,
+}
+
+impl PendingSetup {
+    /// Replaces the `tasks` with the `step`, and keeps them.
+    pub(super) fn new(
+        now: Instant,
+        attempts: &Attempts,
+        assignment: &Assignment,
+        step: Task,
+        tasks: &mut Vec<Task>,
+    ) -> Result<Self, Refusal> {
+        let marker = SetupMarker::of(attempts, assignment.lease);
+        marker.create().map_err(unrecorded)?;
+        let log = Arc::new(step.stderr.try_clone().map_err(unrecorded)?);
+        write_note(&log, "running the setup step");
+        Ok(Self {
+            tasks: std::mem::replace(tasks, vec![step]),
+            marker,
+            log,
+            is_gang: assignment.launch.spec.nodes > 1,
+            started_at: now,
+            phase: Some(SetupPhase::Running),
+            has_succeeded: false,
+        })
+    }
+
+    /// Returns the attempt's outcome if the step has failed.
+    pub(super) fn handle_exit(&mut self, exit: Outcome) -> Option<Outcome> {
+        self.has_succeeded = exit.is_success();
+        (!self.has_succeeded).then(|| setup_failure(exit))
+    }
+
+    /// `is_set_up` is true once all nodes of a gang have finished the step.
+    pub(super) fn poll(&mut self, now: Instant, is_set_up: bool) -> Option<PhaseChange> {
+        let from = self.phase.filter(|_| self.has_succeeded)?;
+        let to = (self.is_gang && !is_set_up).then_some(SetupPhase::Waiting);
+        if to == Some(from) {
+            return None;
+        }
+        self.phase = to;
+        let seconds = now.since(self.started_at).0.div_ceil(1_000);
+        let mut note = format!("the setup step took {seconds} s");
+        let mut tasks = Vec::new();
+        match to {
+            Some(_) => note.push_str(" on this node; waiting for the other nodes"),
+            None => tasks.append(&mut self.tasks),
+        }
+        Some(PhaseChange {
+            marker: self.marker.clone(),
+            from,
+            to,
+            log: self.log.clone(),
+            note,
+            tasks,
+        })
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.phase.is_none()
+    }
+}
+
+impl PhaseChange {
+    /// Returns the tasks to start.
+    pub(super) fn record(self) -> Result<Vec<Task>, Refusal> {
+        write_note(&self.log, &self.note);
+        self.marker.advance(self.from, self.to).map_err(unrecorded)?;
+        Ok(self.tasks)
+    }
+}
+
+pub(super) fn setup_failure(exit: Outcome) -> Outcome {
+    let detail = match exit.detail.trim_start_matches("spillway: ") {
+        "" => FAILED.to_owned(),
+        reason => format!("{FAILED}: {reason}"),
+    };
+    Outcome { detail, ..exit }.by(Cause::Setup)
+}
+
+fn write_note(mut log: &File, text: &str) {
+    // The job continues without its output on a full disk.
+    let _ = log.write_all(format!("spillway: {text}\n").as_bytes());
+}
+
+fn unrecorded(error: io::Error) -> Refusal {
+    Refusal::new(Cause::Disk, format!("cannot record the phase of the setup step: {error}"))
+}
