@@ -221,10 +221,10 @@ impl Leader {
             return Some(NodeOrders { hold: true, leases: Vec::new(), ..orders });
         }
         if !orders.hold {
-            self.nodes.release_gangs(state, report, &mut orders);
             engines::orders::complete(state, self.at, &mut orders);
             self.scheduler.engines.add_deliveries(&mut orders);
             orders.network = self.network.orders(state, &report.node);
+            self.nodes.release_gangs(state, report, &mut orders);
         }
         orders.send_history = self.nodes.outliers().requests_history(&report.node);
         orders.files = self.file_orders(state, report);

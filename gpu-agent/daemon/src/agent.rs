@@ -26,6 +26,7 @@ use specs::wire::image::ContainerSupport;
 use specs::wire::node::NodeCheck;
 use tokio::sync::Notify;
 
+use crate::attempt::account_cache::sweeper::CacheSweeper;
 use crate::attempt::engine::AttemptProgress;
 use crate::attempt::exceeded_limit::name_memory_kill;
 use crate::attempt::job_files::FileOrdersOfNode;
@@ -66,6 +67,7 @@ pub(crate) struct Agent {
     node: LocalNode,
     runner: Runner,
     self_test: SelfTest,
+    cache_sweeper: CacheSweeper,
     checks: MachineChecks,
     store: AttemptStore,
     metrics: Metrics,
@@ -494,6 +496,7 @@ impl Agent {
             isolation: None,
             container,
             is_probe: false,
+            has_account_cache: self.cache_sweeper.is_enabled,
             step_containers: None,
             pod,
         };

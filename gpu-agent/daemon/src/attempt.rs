@@ -1,5 +1,6 @@
 //! Attempts on this node: their files, their supervisors, and the engine that starts supervisors.
 
+pub(crate) mod account_cache;
 pub(crate) mod activity;
 pub(crate) mod adopt;
 pub(crate) mod checkpoints;

@@ -58,6 +58,8 @@ pub struct AgentOptions {
     pub has_no_gpus: bool,
     /// None for the site's default.
     pub run_as: Option<RunAs>,
+    /// The limit of an account's cache folder; none for the default.
+    pub account_cache_bytes: Option<u64>,
     pub metrics: SocketAddr,
     pub listen: SocketAddr,
     pub health: HealthOptions,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use specs::job::JobSpec;
 use specs::job::container::ContainerSpec;
+use specs::job::setup::CACHE_FOLDER;
 use specs::jobfile::{ENV_RESERVED, is_shell_identifier};
 
 use super::problem::Problem;
@@ -86,6 +87,7 @@ fn is_exported(spec: &JobSpec, environment: &Environment, name: &str, value: &st
     let is_of_other_job = spec.script.is_some() && is_of_slurm(environment, name);
     !name.starts_with("SPILLWAY_")
         && !is_of_other_job
+        && value != CACHE_FOLDER
         && !is_default_rendezvous_id(environment, name, value)
         && !ENV_RESERVED.contains(&name)
         && !spec.env.contains_key(name)

@@ -20,6 +20,7 @@ use super::local_node::LocalNode;
 use super::machine_checks::MachineChecks;
 use super::reporter::Reporter;
 use super::running_attempts::RunningAttempts;
+use crate::attempt::account_cache::sweeper::CacheSweeper;
 use crate::attempt::adopt::{AdoptedSupervisor, Takeover};
 use crate::attempt::cleanup::Cleaner;
 use crate::attempt::engine::Launcher;
@@ -122,6 +123,8 @@ impl Agent {
             checks: MachineChecks::new(env, &node, credentials),
             node,
             self_test,
+            cache_sweeper: CacheSweeper::start(env, &files, options.account_cache_bytes)
+                .map_err(error::disk("read", path))?,
             store: AttemptStore::new(now, files, log_index, uploads, cleaner, job_files, ended),
             runner,
             metrics,

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
 use rustix::io::Errno;
+use specs::unit::Timestamp;
 
 /// The most directories that a walk holds open.
 pub(crate) const DEPTH_MAX: usize = 256;
@@ -29,6 +30,15 @@ pub(crate) struct DiskUsage {
 impl DiskUsage {
     /// Entries that disappear during the walk are skipped.
     pub(crate) fn add_tree(&mut self, root: &Path) {
+        self.add_selected(root, |_| true);
+    }
+
+    /// Adds the entries of a tree that were created or changed in that second or later.
+    pub(crate) fn add_changed(&mut self, root: &Path, since: Timestamp) {
+        self.add_selected(root, |file| file.st_ctime.unsigned_abs() >= since.0 / 1_000);
+    }
+
+    fn add_selected(&mut self, root: &Path, is_selected: impl Fn(&Stat) -> bool) {
         let mut open: Vec<Dir> = open_directory(CWD, root).into_iter().collect();
         while let Some(directory) = open.last_mut() {
             let Ok(Some(name)) = next_name(directory) else {
@@ -37,7 +47,9 @@ impl DiskUsage {
             };
             let Ok(parent) = directory.fd() else { return };
             let Ok(file) = statat(parent, &name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
-            self.add_file(&file);
+            if is_selected(&file) {
+                self.add_file(&file);
+            }
             if FileType::from_raw_mode(file.st_mode) != FileType::Directory {
                 continue;
             }

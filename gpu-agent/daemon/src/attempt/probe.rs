@@ -120,6 +120,7 @@ impl ProbePlanner<'_> {
             isolation: None,
             container,
             is_probe: true,
+            has_account_cache: false,
             step_containers: None,
             pod: None,
             allocation: None,

@@ -55,6 +55,8 @@ specs::message! {
         680 => step_containers: Option<Box<StepContainerPlans>>,
         /// The options of a Kubernetes workload. In a pod, the launch lacks them.
         830 => pod: Option<Box<specs::job::pod::PodOptions>>,
+        /// The attempt gets the cache folder of its account.
+        1030 => has_account_cache: bool,
     }
 
     /// The node's settings for the containers of a script's steps.

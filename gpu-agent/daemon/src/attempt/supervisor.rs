@@ -46,6 +46,7 @@ use crate::attempt::refusal::Refusal;
 mod attempt_state;
 mod disk_full;
 mod environment;
+mod home_cache;
 mod image_wait;
 mod launcher_files;
 mod mpi_launcher;
@@ -218,6 +219,7 @@ impl Supervisor {
             Ok(None) => return self.finish(&attempts, attempt.into_outcome(), Timestamp(0), &[]),
             Err(refusal) => return self.finish(&attempts, refusal.outcome(), Timestamp(0), &[]),
         };
+        let _held_cache = plan.cache.take();
         let mut pipes = std::mem::take(&mut plan.pipes);
         let started_at = self.env.clock.wall();
         self.usage = TaskUsage::start(self.env.clock.now());

@@ -66,6 +66,10 @@ pub(crate) struct AgentSettings {
     /// user, without isolation). The site's default if left out.
     #[arg(long, value_name = "USER")]
     run_as: Option<RunAs>,
+    /// The size limit of each account's cache folder, such as `200Gi`; 0 for no such folders. The
+    /// default is a tenth of the disk.
+    #[arg(long, value_name = "SIZE", value_parser = parse_cache_size)]
+    account_cache_size: Option<u64>,
     #[command(flatten)]
     containers: ContainerArgs,
     /// The size of the cache of data sets and uploads, such as `500Gi`; 0 turns it off. The default
@@ -211,6 +215,7 @@ impl AgentSettings {
             clears_declared: self.no_declare,
             has_no_gpus: self.no_gpus,
             run_as: self.run_as,
+            account_cache_bytes: self.account_cache_size,
             containers: self.containers.into(),
             input_cache,
             metrics: self.metrics,

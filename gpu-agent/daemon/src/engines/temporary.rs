@@ -157,6 +157,7 @@ fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
         options.allocation_id.and_then(|id| format!("{ALLOCATION_ATTRIBUTE}={id}").parse().ok());
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     AgentOptions {
+        account_cache_bytes: Some(0),
         directory: fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned()),
         token: Some(options.token),
         node: Some(options.node),

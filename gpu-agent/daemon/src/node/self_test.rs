@@ -19,6 +19,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use tokio::sync::{Notify, mpsc};
 
+use crate::attempt::account_cache::AccountCaches;
 use crate::attempt::files::Attempts;
 use crate::attempt::image::stores::ImageStores;
 use crate::attempt::probe::Probe;
@@ -186,6 +187,7 @@ impl SelfTest {
         let spawned = thread::Builder::new().name("disk".into()).spawn(move || {
             // An image can be pulled again, but output is lost for good.
             images.free_space();
+            AccountCaches::beside(&attempts).free_space();
             disk_cleanup::free_space(&attempts, &log_index, wall);
             let has_changed = probe.set(Disk::of(&attempts.probe()));
             probe.is_running.store(false, Ordering::Relaxed);

@@ -12,6 +12,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use specs::job::setup::CACHE_FOLDER;
+
 use super::PATH_VARIABLE;
 use super::channel::{
     Channel, Chunk, CommandExit, ContainerTask, Heartbeat, Packet, PacketSender, Variable,
@@ -122,14 +124,17 @@ fn command(container: &StepContainer, task: &ContainerTask) -> Result<Command, &
 }
 
 fn set_variables(command: &mut Command, container: &StepContainer, task: &ContainerTask) {
-    command.envs(task.defaults.iter().map(as_pair)).env("PATH", PATH_DEFAULT);
+    // The container of a step does not have the account's cache folder.
+    let defaults = task.defaults.iter().filter(|it| it.value.0 != CACHE_FOLDER.as_bytes());
+    command.envs(defaults.map(as_pair)).env("PATH", PATH_DEFAULT);
     if container.container().is_root {
         command.envs(["USER", "LOGNAME"].map(|name| (name, "root")));
         command.env("OMPI_ALLOW_RUN_AS_ROOT", "1").env("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1");
     }
     command.envs(container.container().env.iter().filter_map(|entry| entry.split_once('=')));
     command.env("HOME", container.home()).env("PWD", &container.workdir);
-    command.envs(task.variables.iter().map(as_pair));
+    let own = task.variables.iter().filter(|it| it.value.0 != CACHE_FOLDER.as_bytes());
+    command.envs(own.map(as_pair));
 }
 
 /// Frameworks call `scontrol requeue` from their tasks.

@@ -58,6 +58,7 @@ pub(crate) fn assignment(spec: JobSpec, deadline: Option<Instant>) -> Assignment
         isolation: None,
         container: None,
         is_probe: false,
+        has_account_cache: false,
         step_containers: None,
         pod: None,
     }

@@ -42,6 +42,7 @@ use rustix::thread::move_into_link_name_space;
 use specs::job::container::ContainerSpec;
 use specs::job::files::WORK_FOLDER;
 use specs::job::pod::mpi::MPI_FOLDER;
+use specs::job::setup::CACHE_FOLDER;
 use specs::wire::agent::Cause;
 
 use super::cgroup::AttemptCgroups;
@@ -103,6 +104,8 @@ pub(super) struct ContainerBuilder<'a> {
     pub(super) cgroups: &'a AttemptCgroups,
     /// The directory for its writable layer and the runtime's state.
     pub(super) private: &'a Path,
+    /// The account's cache folder on the node.
+    pub(super) cache: Option<&'a Path>,
 }
 
 impl ContainerBuilder<'_> {
@@ -152,6 +155,7 @@ impl ContainerBuilder<'_> {
         let attempt_files = self.stage_attempt_files(&stage, &work)?;
         let launch = &self.assignment.launch;
         pod_volumes::add(&mut mounts, launch, &stage, self.private, self.user.uid.as_raw())?;
+        mounts.extend(self.cache_mount()?);
         mounts.extend(self.stage_secrets(&stage, has_map)?);
         mounts.extend(self.stage_mpi_files(&stage)?);
         let data_sets = self.open_data_sets(&image.image)?;
@@ -315,6 +319,12 @@ impl ContainerBuilder<'_> {
             }
         }
         Ok(mounts)
+    }
+
+    fn cache_mount(&self) -> io::Result<Option<JobMount>> {
+        let Some(folder) = self.cache else { return Ok(None) };
+        let tree = MountTree::of_path(folder)?.restrict(false)?;
+        Ok(Some(JobMount { tree, target: CACHE_FOLDER.into(), kind: FileKind::Directory }))
     }
 
     fn stage_mpi_files(&self, stage: &Stage) -> io::Result<Option<JobMount>> {

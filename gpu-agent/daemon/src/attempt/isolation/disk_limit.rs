@@ -1,7 +1,8 @@
 //! Enforces the disk limit of an attempt by measuring its work folder and temporary directories.
 //!
 //! While the disk is nearly full, an attempt is also limited to its share of the space that was free
-//! when it started. That holds whatever it has requested, because no space is reserved.
+//! when it started. That holds whatever it has requested, because no space is reserved. What its
+//! account's cache folder has gained since then counts against that share.
 //!
 //! Its output counts against that share too. Output is trimmed instead of ending the job, and already
 //! when half of that free space is gone.
@@ -17,10 +18,12 @@ use std::time::Duration;
 use fabric_quic::env::Env;
 use specs::id::LeaseId;
 use specs::job::files::WORK_FOLDER;
+use specs::job::setup::CACHE_FOLDER;
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
 use super::limits::MILLION;
+use crate::attempt::account_cache::{AccountCaches, HeldCache};
 use crate::attempt::directory_tree::{DEPTH_MAX, DiskUsage};
 use crate::attempt::exceeded_limit::exceeded;
 use crate::attempt::files::Attempts;
@@ -53,12 +56,18 @@ pub(crate) struct DiskMeter {
     /// Its logs are copied to other files, so only their writer knows when they may be trimmed.
     has_output_files: bool,
     has_container: bool,
+    cache: Option<Arc<HeldCache>>,
     violation: OnceLock<Outcome>,
     is_stopped: AtomicBool,
 }
 
 impl DiskLimit {
-    pub(super) fn new(attempts: &Attempts, assignment: &Assignment, share_ppm: u64) -> Self {
+    pub(super) fn new(
+        attempts: &Attempts,
+        assignment: &Assignment,
+        share_ppm: u64,
+        cache: Option<Arc<HeldCache>>,
+    ) -> Self {
         let spec = &assignment.launch.spec;
         let free_at_start = attempts.disk_free().unwrap_or(u64::MAX);
         let share = free_at_start / MILLION * share_ppm;
@@ -78,6 +87,7 @@ impl DiskLimit {
             has_output_files: !spec.output_files.stdout.is_empty()
                 || !spec.output_files.stderr.is_empty(),
             has_container: spec.container.is_some(),
+            cache,
             violation: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
@@ -195,9 +205,25 @@ impl DiskMeter {
         if let Some(limit) = self.requested_bytes.filter(|limit| usage.bytes > *limit) {
             return Some(self.over_limit(usage.bytes, limit, "; raise `spec.resources.disk`"));
         }
-        let reason = ", its share of a disk that is nearly full";
-        (usage.bytes > self.share_bytes && self.attempts.is_nearly_full())
-            .then(|| self.over_limit(usage.bytes, self.share_bytes, reason))
+        if is_nearly_full { self.exceeded_share(usage) } else { None }
+    }
+
+    fn exceeded_share(&self, mut usage: DiskUsage) -> Option<Outcome> {
+        AccountCaches::beside(&self.attempts).free_space();
+        let own_bytes = usage.bytes;
+        if let Some(cache) = &self.cache {
+            usage.add_changed(&cache.files, cache.since);
+        }
+        let mut remark = ", its share of a disk that is nearly full".to_owned();
+        let cached_mib = (usage.bytes - own_bytes) >> 20;
+        if usage.is_too_deep {
+            remark += "; its account's cache folder is nested too deep to be measured";
+        } else if cached_mib > 0 {
+            remark += &format!("; {cached_mib} MiB of that are in its account's cache folder");
+        }
+        let is_exceeded = usage.bytes > self.share_bytes || usage.is_too_deep;
+        (is_exceeded && self.attempts.is_nearly_full())
+            .then(|| self.over_limit(usage.bytes, self.share_bytes, &remark))
     }
 
     fn over_limit(&self, used_bytes: u64, limit_bytes: u64, remark: &str) -> Outcome {
@@ -218,7 +244,8 @@ impl DiskMeter {
 fn add_deleted_files(usage: &mut DiskUsage, work: &Path, workdir: Option<&str>) {
     let Ok(disk) = rustix::fs::stat(work) else { return };
     let overlaid = workdir.filter(|path| !path.is_empty());
-    let roots = [WORK_FOLDER, "/tmp", "/var/tmp"].into_iter().chain(overlaid).map(Path::new);
+    let roots =
+        [WORK_FOLDER, CACHE_FOLDER, "/tmp", "/var/tmp"].into_iter().chain(overlaid).map(Path::new);
     let roots: Vec<&Path> = roots.chain([work]).collect();
     for process in process_table::own_descendants(&process_table::processes()) {
         // The `/tmp` of a container is in its writable layer.

@@ -8,6 +8,7 @@
 //! | `/run/secrets` | the job's secret files, in the tmpfs of `/run` |
 //! | `/sys/fs/cgroup` | the attempt's cgroups, read-only |
 //! | [`WORK_FOLDER`] | the attempt's work folder, with its data sets read-only |
+//! | [`CACHE_FOLDER`] | the cache folder of its account |
 //! | [`HIDDEN_DIRECTORIES`] | empty |
 //! | the agent's directory | only the attempt's work folder and the files for launchers |
 //! | `/etc` | for a user from the pool, see [`super::user_databases`] |
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::Mode;
 use specs::job::files::WORK_FOLDER;
+use specs::job::setup::CACHE_FOLDER;
 use specs::wire::agent::Launch;
 
 use super::cgroup::AttemptCgroups;
@@ -33,6 +35,7 @@ use super::mount_calls::{
 use super::user::JobUser;
 use super::user_databases::{self, UserDatabases};
 use crate::THIS_PROGRAM;
+use crate::attempt::account_cache::AccountCaches;
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::protocol::IsolationPlan;
 use crate::attempt::secrets;
@@ -81,6 +84,8 @@ pub(super) struct MountPlan<'a> {
     pub(super) directory: &'a Path,
     /// Resolved directories that stay visible even if they are below a temporary directory.
     pub(super) shared: &'a [PathBuf],
+    /// The account's cache folder on the node.
+    pub(super) cache: Option<&'a Path>,
 }
 
 /// Namespaces with all mounts, but without the GPUs and the user of an attempt.
@@ -89,6 +94,8 @@ pub(super) struct UnassignedMounts {
     supervisor_namespace: MountNamespace,
     ipc: OwnedFd,
     dev: PrivateDev,
+    /// The directory of all cache folders, which has no path in the namespace.
+    account_caches: Option<PathHandle>,
     /// None for a named user.
     user_databases: Option<UserDatabases>,
     /// See [`MountPlan::directory`].
@@ -160,7 +167,14 @@ impl MountPlan<'_> {
         if let Some(databases) = &mounts.user_databases {
             databases.add(self.user, Path::new(WORK_FOLDER))?;
         }
-        Ok(())
+        self.add_cache(mounts)
+    }
+
+    fn add_cache(&self, mounts: &UnassignedMounts) -> io::Result<()> {
+        let Some(cache) = self.cache else { return Ok(()) };
+        let all = mounts.account_caches.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let below = cache.strip_prefix(AccountCaches::beside(self.attempts).directory());
+        bind(&all.path().join(below.map_err(io::Error::other)?), Path::new(CACHE_FOLDER))
     }
 
     /// The mount is read-only, because the job owns the files and could otherwise fill `/run`.
@@ -178,6 +192,8 @@ impl MountPlan<'_> {
         // The sources of mounts are opened before the mounts below cover them.
         let attempt = PathHandle::open(self.directory)?;
         let shared = self.open_shared()?;
+        let account_caches =
+            PathHandle::open(AccountCaches::beside(self.attempts).directory()).ok();
         let is_gang = attempt.contains(files::GANG);
         let program = is_gang.then(open_program).flatten();
 
@@ -206,6 +222,7 @@ impl MountPlan<'_> {
             supervisor_namespace,
             ipc: File::open("/proc/thread-self/ns/ipc")?.into(),
             dev,
+            account_caches,
             user_databases,
             directory: self.directory.to_owned(),
         })

@@ -25,6 +25,7 @@ use super::network::job_network::{JobNetwork, SocketOwner};
 use super::spare::SpareSandbox;
 use super::user::JobUser;
 use super::user_cache::{ResolvedUser, UserCache};
+use crate::attempt::account_cache::{AccountCaches, HeldCache};
 use crate::attempt::files::{self, Attempts};
 use crate::attempt::image::store::HeldImage;
 use crate::attempt::input_cache::directory::HeldEntry;
@@ -42,6 +43,7 @@ pub(crate) struct Sandbox {
     entry: Arc<SandboxEntry>,
     pub(super) cgroups: Arc<AttemptCgroups>,
     disk: DiskLimit,
+    pub(crate) cache: Option<Arc<HeldCache>>,
     home: PathBuf,
     search_path: OsString,
     /// None for the node's network without a filter.
@@ -106,18 +108,18 @@ impl Sandbox {
             }
         };
         cgroups.deny_gpus(&plan.other_gpu_minors).map_err(cannot_isolate)?;
-        transfer_to_user(&directory, &user).map_err(|error| {
-            if error.kind() != io::ErrorKind::InvalidInput {
-                return no_private_directories(error);
-            }
-            let why = format!("the agent's container on {node} has no user id {}", user.uid);
-            Refusal::new(Cause::User, why)
-        })?;
+        transfer_to_user(&directory, &user)
+            .map_err(|error| untransferred(assignment, &user, error))?;
+        let cache =
+            AccountCaches::beside(attempts).hold(env, assignment, user.uid, user.gid).map(Arc::new);
+        let cached = cache.as_ref().map(|cache| cache.files.as_path());
         let SandboxView { namespaces, home, workdir, container } = match image {
             Some(image) => {
-                SandboxView::of_image(attempts, assignment, plan, &user, &cgroups, image)?
+                SandboxView::of_image(attempts, assignment, plan, &user, &cgroups, cached, image)?
             }
-            None => SandboxView::of_node(attempts, assignment, plan, &user, &cgroups, mounts)?,
+            None => {
+                SandboxView::of_node(attempts, assignment, plan, &user, &cgroups, cached, mounts)?
+            }
         };
         let network = plan.network.as_ref().map(|plan| {
             if plan.is_private {
@@ -127,7 +129,7 @@ impl Sandbox {
             JobNetwork::host(env, assignment, plan, &owner)
         });
         let network = network.transpose().map_err(cannot_isolate)?;
-        let disk = DiskLimit::new(attempts, assignment, plan.limits.share_ppm);
+        let disk = DiskLimit::new(attempts, assignment, plan.limits.share_ppm, cache.clone());
         let entry = SandboxEntry {
             cgroups: cgroups.take_membership_files(),
             namespaces,
@@ -141,7 +143,17 @@ impl Sandbox {
         };
         let cgroups = Arc::new(cgroups);
         let entry = Arc::new(entry);
-        Ok(Self { entry, cgroups, disk, home, search_path, network, container, _data_sets: held })
+        Ok(Self {
+            entry,
+            cgroups,
+            disk,
+            cache,
+            home,
+            search_path,
+            network,
+            container,
+            _data_sets: held,
+        })
     }
 
     pub(crate) fn entry(&self) -> Arc<SandboxEntry> {
@@ -202,12 +214,20 @@ impl SandboxView {
         plan: &IsolationPlan,
         user: &JobUser,
         cgroups: &AttemptCgroups,
+        cache: Option<&Path>,
         spare: Option<UnassignedMounts>,
     ) -> Result<Self, Refusal> {
         let JobDirectories { home, workdir, shared } = JobDirectories::find(assignment, user)?;
         let directory = attempts.path(assignment.lease);
-        let own =
-            MountPlan { plan, user, attempts, cgroups, directory: &directory, shared: &shared };
+        let own = MountPlan {
+            plan,
+            user,
+            attempts,
+            cgroups,
+            directory: &directory,
+            shared: &shared,
+            cache,
+        };
         // Spare mounts may lead through a directory that only the previous user can enter.
         if let Some(mounts) = spare.filter(|_| shared.is_empty())
             && let Ok(namespaces) = own.assign(mounts, &workdir, &assignment.launch)
@@ -229,6 +249,7 @@ impl SandboxView {
         isolation: &IsolationPlan,
         user: &JobUser,
         cgroups: &AttemptCgroups,
+        cache: Option<&Path>,
         image: HeldImage,
     ) -> Result<Self, Refusal> {
         let (Some(plan), Some(spec)) = (&assignment.container, &assignment.launch.spec.container)
@@ -245,6 +266,7 @@ impl SandboxView {
             user,
             cgroups,
             private,
+            cache,
         };
         let CreatedContainer { container, namespaces, home, workdir } = builder.create(image)?;
         Ok(Self { namespaces, home, workdir, container: Some(container) })
@@ -333,6 +355,14 @@ fn closed_workdir(assignment: &Assignment, user: &JobUser, error: &io::Error) ->
         format!("the Unix user `{}` cannot enter `{workdir}` on {node}: {error}", user.name)
     };
     Refusal::new(Cause::Directory, why)
+}
+
+fn untransferred(assignment: &Assignment, user: &JobUser, error: io::Error) -> Refusal {
+    if error.kind() != io::ErrorKind::InvalidInput {
+        return no_private_directories(error);
+    }
+    let why = format!("the agent's container on {} has no user id {}", assignment.node, user.uid);
+    Refusal::new(Cause::User, why)
 }
 
 fn no_private_directories(error: io::Error) -> Refusal {

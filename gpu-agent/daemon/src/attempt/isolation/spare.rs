@@ -76,8 +76,15 @@ impl SpareSandbox {
         create_private_directories(&path).ok()?;
         let cgroups = AttemptCgroups::create(plan, &plan.spare_cgroup_name, &path).ok()?;
         let sources = source_versions();
-        let mounts =
-            MountPlan { plan, user, attempts, cgroups: &cgroups, directory: &path, shared: &[] };
+        let mounts = MountPlan {
+            plan,
+            user,
+            attempts,
+            cgroups: &cgroups,
+            directory: &path,
+            shared: &[],
+            cache: None,
+        };
         let mounts = mounts.build().ok()?;
         Some(Self { cgroups, mounts, sources, listener, directory })
     }

@@ -216,6 +216,7 @@ impl StepContainers {
             user: &sandbox.user,
             cgroups: &cgroups,
             private: &layer.directory,
+            cache: None,
         };
         let created = builder.create(image).map_err(|refusal| refusal.outcome().detail)?;
         Ok(BuiltContainer { created, plan, layer })

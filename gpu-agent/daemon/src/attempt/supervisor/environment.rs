@@ -15,10 +15,13 @@ use nix::unistd::{User, geteuid};
 use specs::job::batch_script::BatchScript;
 use specs::job::container::ARRAY_INDEX_VARIABLE;
 use specs::job::files::WORK_FOLDER;
+use specs::job::setup::CACHE_FOLDER;
 
+use super::home_cache;
 use super::launcher_files::LauncherFiles;
 use super::prolog_variables;
 use super::slurm_variables::PlacedScript;
+use crate::attempt::account_cache::{CACHE_VARIABLE, HeldCache};
 use crate::attempt::activity::PROGRESS_VARIABLE;
 use crate::attempt::checkpoints;
 use crate::attempt::files::Attempts;
@@ -45,6 +48,7 @@ pub(super) struct Environment<'a> {
     pub(super) attempts: &'a Attempts,
     pub(super) files: &'a LauncherFiles,
     pub(super) sandbox: Option<&'a Sandbox>,
+    pub(super) cache: Option<&'a HeldCache>,
     /// The network interface on which the other nodes of a gang reach this one.
     pub(super) interface: Option<String>,
 }
@@ -121,6 +125,7 @@ impl Environment<'_> {
             Some(sandbox) => set_job_user(&mut variables, sandbox),
             None => self.set_agent_user(&mut variables),
         }
+        self.set_cache(&mut variables);
         if let Some(script) = &spec.script {
             self.set_script(&mut variables, script);
             return variables.0;
@@ -187,6 +192,17 @@ impl Environment<'_> {
             Some(_) if self.assignment.launch.spec.workdir.is_empty() => "/tmp".into(),
             Some(_) => WORK_FOLDER.into(),
             None => self.attempts.script_tmp(self.assignment.lease).into(),
+        }
+    }
+
+    fn set_cache(&self, variables: &mut Variables) {
+        let Some(cache) = self.cache else { return };
+        let folder = self.sandbox.map_or(cache.files.as_path(), |_| Path::new(CACHE_FOLDER));
+        variables.set_path(CACHE_VARIABLE, folder);
+        let Some(home) = variables.0.get(OsStr::new("HOME")).map(Path::new) else { return };
+        let work = self.attempts.work(self.assignment.lease);
+        if home_cache::is_replaceable(&self.assignment.launch.spec, self.sandbox, home, &work) {
+            variables.set_if_missing("XDG_CACHE_HOME", folder);
         }
     }
 

@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use fabric_quic::env::Env;
 use rustix::fs::{Access, access};
-use rustix::process::Pid;
+use rustix::process::{Pid, getegid, geteuid};
 use specs::id::LeaseId;
 use specs::job::host_list;
 use specs::wire::agent::{Cause, LogStream, Outcome};
 
+use crate::attempt::account_cache::{AccountCaches, HeldCache};
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::sandbox::{Sandbox, SandboxSources};
 use crate::attempt::isolation::spare::SpareSandbox;
@@ -48,6 +49,7 @@ pub(super) struct Plan {
     pub(super) remote_shell: Option<RemoteShellServer>,
     pub(super) sessions: SessionServer,
     pub(super) sandbox: Option<Sandbox>,
+    pub(super) cache: Option<Arc<HeldCache>>,
 }
 
 /// One task that is ready to start.
@@ -115,6 +117,12 @@ pub(super) fn prepare(
             None
         }
     };
+    let cache = match &sandbox {
+        Some(sandbox) => sandbox.cache.clone(),
+        None => AccountCaches::beside(attempts)
+            .hold(env, assignment, geteuid(), getegid())
+            .map(Arc::new),
+    };
     let hosts = host_list::expand(&assignment.launch.hosts);
     let interface = network::gang_interface(&hosts, assignment.launch.node_rank as usize);
     let environment = Environment {
@@ -123,6 +131,7 @@ pub(super) fn prepare(
         attempts,
         files: &files,
         sandbox: sandbox.as_ref(),
+        cache: cache.as_deref(),
         interface,
     };
     let PreparedTasks { tasks, setup_step, contexts, pipes } =
@@ -137,6 +146,7 @@ pub(super) fn prepare(
     let output_copy = OutputCopy::start(attempts, assignment, &workdir, sandbox.as_ref())?;
     Ok(Plan {
         tasks,
+        cache,
         setup_step,
         output_drain,
         output_copy,
