@@ -40,6 +40,7 @@ pub struct Directory {
     hidden: Vec<String>,
     rights: Option<Rights>,
     owners: Option<Owners>,
+    pub(crate) skips_environments: bool,
 }
 
 /// The user ids that a directory's writer has.
@@ -64,6 +65,7 @@ impl Directory {
             hidden: Vec::new(),
             rights: None,
             owners: None,
+            skips_environments: false,
         })
     }
 
@@ -94,6 +96,12 @@ impl Directory {
     #[must_use]
     pub fn with_owners(self, owners: Owners) -> Self {
         Self { owners: Some(owners), ..self }
+    }
+
+    /// Makes a scan skip the virtual environments below its roots.
+    #[must_use]
+    pub fn without_environments(self) -> Self {
+        Self { skips_environments: true, ..self }
     }
 
     #[must_use]

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use rustix::fs::{AtFlags, Dir, FileType, Mode, Statx, StatxFlags, StatxTimestamp};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Statx, StatxFlags, StatxTimestamp};
 use rustix::io::Errno;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -11,6 +11,9 @@ use specs::fault::{Fault, FaultCode};
 use crate::directory::{Directory, os};
 use crate::manifest::{ENTRIES_MAX, Entry, EntryKind, MODE_BITS};
 use crate::path;
+
+/// A folder with one of these entries is a virtual environment of Python or conda.
+pub const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 
 /// An entry without its digest. Times are in nanoseconds since 1970.
 #[derive(Debug, Clone)]
@@ -28,6 +31,8 @@ pub enum SkipReason {
     Missing,
     /// A socket, a named pipe or a device.
     Special,
+    /// A virtual environment.
+    Environment,
     /// A link with this target.
     LeadsOutside(String),
     Unreadable(String),
@@ -124,7 +129,9 @@ impl Scan {
                 }
                 continue;
             }
-            if self.record(&child, found) == Some(EntryKind::Directory) {
+            if found.as_ref().is_ok_and(|it| is_skipped_environment(directory, &it.entry, roots)) {
+                self.skip(&child, SkipReason::Environment);
+            } else if self.record(&child, found) == Some(EntryKind::Directory) {
                 unlisted.push(child);
             }
         }
@@ -222,6 +229,15 @@ fn describe(
     Ok(ScannedEntry { entry, created, changed: nanos(status.stx_ctime), owner })
 }
 
+fn is_skipped_environment(directory: &Directory, entry: &Entry, roots: &[String]) -> bool {
+    if !directory.skips_environments || entry.kind != EntryKind::Directory {
+        return false;
+    }
+    let markers = ENVIRONMENT_MARKERS.map(|name| path::join(&entry.path.0, name.as_bytes()));
+    roots.iter().all(|root| root.as_bytes() != entry.path.0)
+        && markers.iter().any(|it| directory.open_beneath(it, OFlags::PATH, Mode::empty()).is_ok())
+}
+
 fn status_of(parent: impl AsFd, path: &[u8]) -> Result<Statx, Errno> {
     let wanted = StatxFlags::BASIC_STATS | StatxFlags::BTIME;
     rustix::fs::statx(parent, os(path::name(path)), AtFlags::SYMLINK_NOFOLLOW, wanted)
@@ -293,6 +309,7 @@ impl std::fmt::Display for Skipped {
         match &self.reason {
             SkipReason::Missing => write!(f, "`{path}` does not exist"),
             SkipReason::Special => write!(f, "`{path}` is a socket, a pipe or a device"),
+            SkipReason::Environment => write!(f, "`{path}` is a virtual environment"),
             SkipReason::LeadsOutside(target) => {
                 write!(f, "`{path}` is a symbolic link that leads outside, to `{target}`")
             }

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 
 use fabric_files::directory::Directory;
 use fabric_files::manifest::{Entry, EntryKind, count_files};
 use fabric_files::path;
-use fabric_files::scan::{Scan, SkipReason};
-use ignore::WalkBuilder;
+use fabric_files::scan::{ENVIRONMENT_MARKERS, Scan, SkipReason};
+use ignore::{DirEntry, WalkBuilder};
 use specs::job::files::size_text;
 
 use super::ignored::{IgnoredEntries, topmost};
-use super::tracked::ignored_files;
+use super::tracked::{ignored_files, is_kept};
 use crate::display::files_text;
 use crate::{ClientError, ClientResult, Observer};
 
@@ -175,7 +176,15 @@ fn walk(
     let is_in_repository = root.ancestors().any(|folder| folder.join(".git").exists());
     let mut builder = WalkBuilder::new(root);
     builder.hidden(false).ignore(false).git_global(false).require_git(is_in_repository);
-    builder.add_custom_ignore_filename(IGNORE_FILE).filter_entry(|it| it.file_name() != ".git");
+    let (left_out, environments) = mpsc::channel();
+    builder.add_custom_ignore_filename(IGNORE_FILE).filter_entry(move |entry| {
+        if is_environment(entry) && !is_kept(entry.path()) {
+            // The receiver outlives the walk.
+            let _ = left_out.send(entry.path().to_owned());
+            return false;
+        }
+        entry.file_name() != ".git"
+    });
     for found in builder.build() {
         let found = match found {
             Ok(found) => found,
@@ -198,14 +207,31 @@ fn walk(
         scan.add(directory, path.as_os_str().as_bytes());
         scan.check_size()?;
     }
+    for folder in environments.try_iter() {
+        let name =
+            path::display(folder.strip_prefix(root).unwrap_or(&folder).as_os_str().as_bytes());
+        observer.note(&format!(
+            "note: `{name}` is a virtual environment, and is left out; create it with --setup, or \
+             add the line `!/{name}` to {IGNORE_FILE}"
+        ));
+    }
     Ok(())
+}
+
+/// True for a virtual environment below the top of the upload, and for a link to one.
+fn is_environment(entry: &DirEntry) -> bool {
+    entry.depth() > 0
+        && entry.file_type().is_some_and(|kind| !kind.is_file())
+        && ENVIRONMENT_MARKERS.iter().any(|name| entry.path().join(name).exists())
 }
 
 pub(super) fn check_skipped(from: &Path, scan: &Scan, observer: &dyn Observer) -> ClientResult<()> {
     for skipped in &scan.skipped {
         match skipped.reason {
             SkipReason::Missing => {}
-            SkipReason::Special => observer.note(&format!("note: {skipped}, and is left out")),
+            SkipReason::Special | SkipReason::Environment => {
+                observer.note(&format!("note: {skipped}, and is left out"))
+            }
             SkipReason::LeadsOutside(_) | SkipReason::Unreadable(_) => {
                 let failure =
                     ClientError::usage(format!("cannot upload {}: {skipped}", from.display()));
@@ -237,6 +263,20 @@ pub(super) mod tests {
     fn paths(from: &Path) -> Vec<String> {
         let entries = LocalFolder::scan(from, &Unobserved).unwrap().entries;
         entries.iter().map(|entry| path::display(&entry.path.0)).collect()
+    }
+
+    #[test]
+    fn virtual_environments_are_left_out_unless_the_user_names_them() {
+        let root = folder_with(&[
+            [".spillwayignore", "!/kept\n"],
+            ["kept/pyvenv.cfg", ""],
+            ["src/py/pyvenv.cfg", ""],
+            ["conda/conda-meta/history", ""],
+        ]);
+        symlink("/usr/bin/python3", root.path().join("src/py/python")).unwrap();
+        symlink("conda", root.path().join(".venv")).unwrap();
+        assert_eq!(paths(root.path()), [".spillwayignore", "kept", "kept/pyvenv.cfg", "src"]);
+        assert_eq!(paths(&root.path().join("conda")), ["conda-meta", "conda-meta/history"]);
     }
 
     #[test]

@@ -45,6 +45,11 @@ pub(super) fn ignored_files(
     found
 }
 
+/// True if a line with `!` in `.spillwayignore` matches the path.
+pub(super) fn is_kept(path: &Path) -> bool {
+    UploadRules { root: path, by_folder: BTreeMap::new() }.excludes_entry(path) == Some(false)
+}
+
 /// The paths in the index of the repository. Git reads it, because it has several formats.
 fn list(top: &Path, observer: &dyn Observer) -> Vec<PathBuf> {
     let mut git = Command::new("git");
@@ -78,20 +83,22 @@ impl UploadRules<'_> {
     /// True if they exclude the path, or a folder of the upload above it.
     fn excludes(&mut self, path: &Path) -> bool {
         let root = self.root;
-        path.ancestors().take_while(|it| *it != root).any(|it| self.excludes_entry(it))
+        path.ancestors()
+            .take_while(|it| *it != root)
+            .any(|it| self.excludes_entry(it) == Some(true))
     }
 
     /// The nearest file with a matching line decides.
-    fn excludes_entry(&mut self, path: &Path) -> bool {
+    fn excludes_entry(&mut self, path: &Path) -> Option<bool> {
         let is_folder = path.is_dir() && !path.is_symlink();
         for folder in path.ancestors().skip(1) {
             let rules = self.by_folder.entry(folder.to_owned());
             let rules = rules.or_insert_with(|| Gitignore::new(folder.join(IGNORE_FILE)).0);
             let decision = rules.matched(path, is_folder);
             if !decision.is_none() {
-                return decision.is_ignore();
+                return Some(decision.is_ignore());
             }
         }
-        false
+        None
     }
 }

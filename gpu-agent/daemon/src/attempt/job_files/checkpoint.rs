@@ -285,7 +285,11 @@ impl AnnouncedCheckpoint {
         // The watcher takes a whiteout for a file. If it is late, it has changed that file.
         let entries = entries.chain(&scan.whiteouts);
         let found: BTreeSet<_> = entries.chain(scan.skipped.iter().map(|it| &it.path)).collect();
-        let mut needed = self.known.files.keys().filter(|path| !self.is_superseded(path));
+        let environments =
+            Vec::from_iter(scan.skipped.iter().filter(|it| it.reason == SkipReason::Environment));
+        let needed = self.known.files.keys().filter(|path| !self.is_superseded(path));
+        let mut needed = needed
+            .filter(|file| environments.iter().all(|it| path::below(file, &it.path).is_none()));
         needed.find(|path| !found.contains(path)).cloned().map(Damage::Deleted)
     }
 

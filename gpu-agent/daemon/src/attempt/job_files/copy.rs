@@ -19,6 +19,7 @@ use specs::job::files::WORK_FOLDER;
 use crate::attempt::directory_tree;
 use crate::attempt::files::Attempts;
 use crate::attempt::isolation::user::JobUser;
+use crate::attempt::setup_marker::SetupMarker;
 
 /// Most entries that a note names.
 const NAMED_MAX: usize = 4;
@@ -35,7 +36,11 @@ pub(super) fn open_work_folder(
     let container = attempts.container(lease).unwrap_or_default();
     let aliases = [WORK_FOLDER, &container.workdir].into_iter().filter(|path| !path.is_empty());
     let work = Directory::open(&path)?.with_aliases(aliases.map(PathBuf::from).collect());
-    let work = work.with_hidden(data_paths);
+    let mut work = work.with_hidden(data_paths);
+    // A job with a setup step creates its environment again wherever it runs.
+    if SetupMarker::of(attempts, lease).read().is_some() {
+        work = work.without_environments();
+    }
     let owner = owner_of(&path)?;
     let Some(user) = owner.clone().filter(|_| container.uid_count > 0) else {
         return Ok(work.with_rights(rights_of(owner)));
