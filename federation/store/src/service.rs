@@ -2,15 +2,14 @@
 
 mod logs;
 
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use fabric_files::directory::{run_blocking, run_pooled};
-use fabric_files::manifest::{Manifest, read_listing};
+use fabric_files::manifest::Manifest;
 use fabric_files::protocol::{
     BlockPut, BlockRequest, BlockStored, FolderCommit, FolderCompared, FolderComparison,
-    FolderOffer, FolderOpened, HeldFolders, MissingBlocks, WriteBegun, scope_of,
+    FolderOffer, FolderOpened, HeldFolders, MissingBlocks, WriteBegun,
 };
 use fabric_files::send::FolderSource;
 use fabric_quic::connection::Connection;
@@ -23,25 +22,19 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::job::files::{FolderId, size_text};
 use specs::unit::Millis;
-use specs::wire::client::Empty;
 use specs::wire::method::{Method, rpc};
-use specs::wire::store::{
-    AccessGranted, AccessQuery, CopyQuery, FolderAccess, FolderCopies, StoreCaller, StoreRecord,
-    WriteRequest,
-};
+use specs::wire::store::{CopyQuery, FolderAccess, FolderCopies, WriteRequest};
 
-use crate::disk::BLOCKS;
 use crate::forwarder::Forwarder;
 use crate::link::caller_of;
 use crate::relay::Relay;
+use crate::sessions::writes::{for_caller, seal};
 use crate::sessions::{ReadSession, Sessions, WriteSession};
 use crate::store::Store;
 use logs::LogIntake;
 
 /// How long a folder of another home is kept after that home has last named it.
 const HOLD_SPAN: Millis = Millis(30_000);
-/// How long a folder is kept if it is unknown whether the log has it. The command may still commit.
-const UNSETTLED_SPAN: Millis = Millis(600_000);
 
 /// The service of a store's endpoint. It answers once the store is up.
 #[derive(Default)]
@@ -158,8 +151,10 @@ impl Handler {
     }
 
     async fn open(&self, connection: &Connection, id: FolderId) -> Result<FolderOpened, Fault> {
-        let granted =
-            self.request_access(caller_of(connection)?, FolderAccess::Read(id.clone()), 0).await?;
+        let granted = self
+            .store
+            .request_access(caller_of(connection)?, FolderAccess::Read(id.clone()), 0)
+            .await?;
         let source = self.store.source(&id)?;
         let manifest = Blob(source.manifest().encode());
         let memory = self.store.env.transfer_memory.share();
@@ -181,7 +176,7 @@ impl Handler {
         write: WriteRequest,
     ) -> Result<WriteBegun, Fault> {
         let caller = caller_of(connection)?;
-        self.ask(caller.clone(), FolderAccess::Write(Box::new(write.clone())), 0).await?;
+        self.store.ask(caller.clone(), FolderAccess::Write(Box::new(write.clone())), 0).await?;
         let max_bytes = self.store.limits.max_bytes;
         if let Some(folder) = write.folder.as_ref().filter(|folder| folder.bytes > max_bytes) {
             let message = format!(
@@ -219,7 +214,7 @@ impl Handler {
         // One at a time, so that two offers that each would fit do not refuse each other.
         let _turn = self.store.offer_turn.lock().await;
         session.set_manifest(manifest.clone());
-        let reserved = self.make_room(&session).await;
+        let reserved = self.store.make_room(&session).await;
         if reserved.is_err() {
             self.sessions.close(connection, id);
             drop(session);
@@ -227,30 +222,6 @@ impl Handler {
         reserved?;
         let positions = self.store.catalog().missing(&folder.id, &manifest);
         Ok(MissingBlocks { positions, window_bytes: self.sessions.grant_window(connection, id) })
-    }
-
-    async fn make_room(&self, session: &WriteSession) -> Result<(), Fault> {
-        session.check_guest_limit()?;
-        loop {
-            let store = self.store.clone();
-            let short_bytes = run_blocking(move || {
-                // The capacity depends on the disk, so deleted files have to be gone.
-                store.empty_trash();
-                let capacity = store.capacity();
-                let short_bytes = store.catalog().free_space(&store.site, capacity, store.now());
-                store.empty_trash();
-                Ok(short_bytes)
-            })
-            .await?;
-            if short_bytes == 0 {
-                return Ok(());
-            }
-            let access = FolderAccess::Write(Box::new(session.write.clone()));
-            let evicted = self.ask(session.caller.clone(), access, short_bytes).await;
-            if evicted.map_err(|fault| self.store.explain(fault))? == 0 {
-                return Err(Fault::new(FaultCode::Busy, "the store is making room"));
-            }
-        }
     }
 
     async fn put(&self, request: &Request, put: BlockRequest) -> Result<(), Fault> {
@@ -282,7 +253,7 @@ impl Handler {
         let id = write.folder.as_ref().map(|folder| &folder.id);
         let home = write.part.as_ref().map(|part| &part.home).or(id.map(|id| &id.home));
         if home == Some(&store.site) {
-            return self.record(session).await;
+            return self.store.record(session).await;
         }
         if write.log_part().is_some() {
             return Box::pin(logs::pass_on(&store, session)).await;
@@ -294,36 +265,6 @@ impl Handler {
             store.catalog().touch(id, store.now(), store.now().after(HOLD_SPAN));
         }
         Ok(())
-    }
-
-    /// Has the leader record a write of this site.
-    async fn record(&self, session: Arc<WriteSession>) -> Result<(), Fault> {
-        let store = self.store.clone();
-        let id = session.write.folder.as_ref().map(|folder| folder.id.clone());
-        store.recording.lock().extend(id.clone());
-        let mut recording = Recording { id, is_settled: false, store: &self.store };
-        let record =
-            StoreRecord { caller: Some(session.caller.clone()), write: session.write.clone() };
-        let answer: Result<Empty, Fault> = store.link.call_leader(rpc::StoreRecord, &record).await;
-        let unknown = [
-            FaultCode::OutcomeUnknown,
-            FaultCode::Timeout,
-            FaultCode::NotLeader,
-            FaultCode::Unreachable,
-        ];
-        recording.is_settled = !answer.as_ref().is_err_and(|fault| unknown.contains(&fault.code));
-        answer.map_err(for_caller)?;
-        if session.write.folder.is_none() || session.write.part.is_none() {
-            return Ok(());
-        }
-        run_blocking(move || {
-            store.save_folder(
-                session.folder()?,
-                session.manifest()?.clone(),
-                session.write.part.as_ref(),
-            )
-        })
-        .await
     }
 
     /// Tells a sender how many copies its folder has. The leader checks the sender's rights.
@@ -383,82 +324,5 @@ impl Handler {
         caller
             .site()
             .filter(|site| matches!(caller, Identity::Store { .. }) && **site != self.store.site)
-    }
-
-    async fn request_access(
-        &self,
-        caller: StoreCaller,
-        access: FolderAccess,
-        short_bytes: u64,
-    ) -> Result<AccessGranted, Fault> {
-        let query = AccessQuery { caller, access, short_bytes, limits_reads: true };
-        self.store.link.call_leader(rpc::StoreAccess, &query).await.map_err(for_caller)
-    }
-
-    /// Asks the leader, and deletes the folders that it evicts. Returns their number.
-    async fn ask(
-        &self,
-        caller: StoreCaller,
-        access: FolderAccess,
-        short_bytes: u64,
-    ) -> Result<usize, Fault> {
-        let store = self.store.clone();
-        let asked_at = store.now();
-        let evicted = self.request_access(caller, access, short_bytes).await?.evicted;
-        if evicted.is_empty() {
-            return Ok(0);
-        }
-        run_blocking(move || Ok(store.delete(&evicted, asked_at))).await
-    }
-}
-
-/// A folder that the leader is asked to record. It is kept if the outcome stays unknown, also if the
-/// request is cancelled.
-struct Recording<'a> {
-    id: Option<FolderId>,
-    is_settled: bool,
-    store: &'a Store,
-}
-
-impl Drop for Recording<'_> {
-    fn drop(&mut self) {
-        let Some(id) = &self.id else { return };
-        self.store.recording.lock().remove(id);
-        if !self.is_settled {
-            let now = self.store.now();
-            self.store.catalog().touch(id, now, now.after(UNSETTLED_SPAN));
-        }
-    }
-}
-
-/// Checks that the folder is complete and valid, and makes it durable. Blocks on the disk.
-fn seal(store: &Store, session: &WriteSession) -> Result<(), Fault> {
-    let folder = session.folder()?;
-    let manifest = session.manifest()?;
-    if store.catalog().get(&folder.id).is_some_and(|held| held.folder == *folder) {
-        return Ok(());
-    }
-    if !store.catalog().missing(&folder.id, manifest).is_empty() {
-        return Err(Fault::new(FaultCode::Busy, "blocks of the folder are missing"));
-    }
-    read_listing(
-        folder,
-        manifest.listing.iter().map(|block| {
-            Ok(block.decode_block(&store.read_block(&folder.id, *block)?)?.into_owned())
-        }),
-    )?;
-    if manifest.blocks().next().is_some() {
-        store.directory.sync_folder(&Path::new(BLOCKS).join(scope_of(&folder.id).to_string()))?;
-        store.directory.sync_folder(Path::new(BLOCKS))?;
-    }
-    store.save_folder(folder, manifest.clone(), None)
-}
-
-/// That the site does not know this store says nothing about the caller's folder.
-fn for_caller(fault: Fault) -> Fault {
-    if fault.code == FaultCode::NotFound {
-        Fault { code: FaultCode::Unreachable, ..fault }
-    } else {
-        fault
     }
 }

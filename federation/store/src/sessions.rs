@@ -1,5 +1,7 @@
 //! The reads and writes that the leader has permitted, by connection.
 
+pub(crate) mod writes;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
