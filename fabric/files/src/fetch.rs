@@ -56,7 +56,7 @@ pub struct RemoteFolder {
     folder: Folder,
     fetched_bytes: AtomicU64,
     session: Mutex<Option<ReadSession>>,
-    pub(crate) manifest: Manifest,
+    pub manifest: Manifest,
     path: PathFacts,
     pub entries: Vec<Entry>,
 }
@@ -202,7 +202,10 @@ impl RemoteFolder {
     }
 
     /// The verified content of a block.
-    pub(crate) async fn block(&self, position: u32, block: BlockRef) -> Result<Bytes, Fault> {
+    ///
+    /// # Errors
+    /// No store provides it within the patience.
+    pub async fn block(&self, position: u32, block: BlockRef) -> Result<Bytes, Fault> {
         self.fetched_bytes.fetch_add(block.bytes.into(), Ordering::Relaxed);
         self.stores.with_retries(|| self.try_block(position, block)).await
     }

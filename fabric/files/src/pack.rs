@@ -4,6 +4,7 @@
 //! before it, so a change of one file changes one or two blocks.
 
 mod large_file;
+pub mod planned;
 pub mod segment;
 
 use std::fs::File;
@@ -262,7 +263,7 @@ fn packed_files(mut entries: Vec<Entry>) -> Vec<PackedFile> {
 }
 
 /// The offsets of consecutive pieces with these sizes.
-pub(crate) fn starts(sizes: impl Iterator<Item = u64>) -> Vec<u64> {
+pub fn starts(sizes: impl Iterator<Item = u64>) -> Vec<u64> {
     sizes.scan(0, |next, size| Some(std::mem::replace(next, *next + size))).collect()
 }
 

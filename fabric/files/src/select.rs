@@ -37,7 +37,7 @@ pub struct SelectedEntry {
     /// Another node has its own, different entry at this path.
     pub is_private: bool,
     /// The offset of a file in the content of its part.
-    pub(crate) start: u64,
+    pub start: u64,
 }
 
 #[derive(Debug, Default)]

@@ -45,8 +45,18 @@ pub(super) fn hash(file: &File, bytes: u64, blocks: &mut Vec<BlockRef>) -> io::R
         io::Result::Ok(())
     })?;
     blocks.extend(hashed.iter().map(|it| it.block));
-    let [left, right] = children(&hashed);
-    Ok(Digest(*merge_subtrees_root(&left, &right, Mode::Hash).as_bytes()))
+    Ok(root(&Vec::from_iter(hashed.iter().map(|it| it.subtree))))
+}
+
+/// The chaining value of the block that begins at `start` of its file.
+pub(super) fn subtree_at(start: u64, content: &[u8]) -> Digest {
+    Digest(Hasher::new().set_input_offset(start).update(content).finalize_non_root())
+}
+
+/// The digest of a file of at least two blocks.
+pub(super) fn root(blocks: &[ChainingValue]) -> Digest {
+    let [left, right] = children(blocks);
+    Digest(*merge_subtrees_root(&left, &right, Mode::Hash).as_bytes())
 }
 
 fn hash_blocks(file: &File, starts: &[u64], file_bytes: u64) -> io::Result<Vec<HashedBlock>> {
@@ -77,14 +87,14 @@ fn hash_block(
 }
 
 /// The two subtrees of at least two blocks.
-fn children(blocks: &[HashedBlock]) -> [ChainingValue; 2] {
+fn children(blocks: &[ChainingValue]) -> [ChainingValue; 2] {
     let (left, right) = blocks.split_at(blocks.len().next_power_of_two() / 2);
     [subtree(left), subtree(right)]
 }
 
-fn subtree(blocks: &[HashedBlock]) -> ChainingValue {
+fn subtree(blocks: &[ChainingValue]) -> ChainingValue {
     if let [only] = blocks {
-        return only.subtree;
+        return *only;
     }
     let [left, right] = children(blocks);
     merge_subtrees_non_root(&left, &right, Mode::Hash)
