@@ -274,6 +274,18 @@ impl Catalog {
         }
     }
 
+    /// Reserves space for blocks whose digests are not known yet.
+    pub(crate) fn reserve(&mut self, bytes: u64) {
+        self.used_bytes += bytes;
+        self.reserved_bytes += bytes;
+    }
+
+    /// Undoes [`Catalog::reserve`].
+    pub(crate) fn unreserve(&mut self, bytes: u64) {
+        self.used_bytes -= bytes;
+        self.reserved_bytes -= bytes;
+    }
+
     /// The first position of each block that is not stored.
     pub(crate) fn missing(&self, id: &FolderId, manifest: &Manifest) -> Vec<u32> {
         let scope = scope_of(id);

@@ -1,5 +1,5 @@
 //! A store: keeps the files of a site's jobs, and exchanges them with the stores of peers. It
-//! also relays sessions between users and running jobs.
+//! also imports from buckets, exports to them, and relays sessions between users and running jobs.
 //!
 //! ```text
 //!   users, agents, stores ──▶ service ──▶ catalog ──▶ disk
@@ -18,6 +18,7 @@
 //! Deliberately absent: decisions about access, eviction and placement. The leader makes them.
 
 mod adoption;
+mod buckets;
 mod catalog;
 mod disk;
 mod forwarder;

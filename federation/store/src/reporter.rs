@@ -17,6 +17,7 @@ use specs::wire::store::{
     InventoryPage, PAGE_FOLDERS_MAX, StoreOrders, StoreRecord, StoreReport, WriteRequest,
 };
 
+use crate::buckets::BucketTries;
 use crate::disk::StoreSettings;
 use crate::forwarder::Forwarder;
 use crate::sessions::Sessions;
@@ -37,6 +38,7 @@ pub(crate) struct Reporter {
     pub(crate) store: Arc<Store>,
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) transfers: Arc<Transfers>,
+    pub(crate) buckets: Arc<BucketTries>,
     pub(crate) sessions: Arc<Sessions>,
     /// See [`StoreReport::address`].
     pub(crate) address: String,
@@ -120,14 +122,15 @@ impl Reporter {
             transfers: self.transfers.statuses(),
             pending: self.forwarder.pending(),
             space: Some(store.space()),
-            buckets: Vec::new(),
-            serves_buckets: false,
+            buckets: self.buckets.statuses(),
+            serves_buckets: true,
         };
         let orders = self.send(report).await?;
         cursor.revision = orders.revision;
         store.link.follow(&orders);
         self.transfers.gaps.follow(&orders.gaps);
         self.transfers.follow(&orders.transfers);
+        self.buckets.follow(&orders.buckets, asked_at);
         if orders.era != cursor.settings.era {
             self.record_all().await?;
         }

@@ -16,6 +16,7 @@ use specs::id::SiteId;
 use specs::unit::Millis;
 use tokio::sync::Notify;
 
+use crate::buckets::BucketTries;
 use crate::catalog::Catalog;
 use crate::disk::StoreDirectory;
 use crate::forwarder::Forwarder;
@@ -92,6 +93,7 @@ pub async fn serve(
     let reporter = Reporter {
         forwarder: Forwarder::load(store.clone())?,
         transfers: Arc::new(Transfers::new(store.clone())),
+        buckets: Arc::new(BucketTries::new(store.clone(), &credentials)),
         sessions: Arc::new(Sessions::default()),
         address: advertised(options, endpoint.local_address()),
         boot_id: std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_owned(),
@@ -145,6 +147,7 @@ async fn serve_metrics(
         gauge.measure("store", &reporter.store);
         gauge.measure("store.forwarder", &reporter.forwarder);
         gauge.measure("store.transfers", &reporter.transfers);
+        gauge.measure("store.buckets", &reporter.buckets);
         gauge.measure("store.sessions", &reporter.sessions);
         gauge.measure("store.relay", &relay);
     });
