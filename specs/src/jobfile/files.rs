@@ -37,6 +37,20 @@ pub(super) fn files(raw: &RawSpec) -> Result<Option<Box<FileSpec>>, JobFileError
     Ok((files != FileSpec::default()).then(|| Box::new(files)))
 }
 
+impl RawInput {
+    /// True if both go to the same path. Several inputs can share the work folder itself.
+    #[must_use]
+    pub fn replaces(&self, other: &Self) -> bool {
+        let own = normalize(self.target());
+        own == normalize(other.target()) && own.is_ok_and(|path| !path.is_empty())
+    }
+
+    fn target(&self) -> &str {
+        let name = self.from.rsplit('/').find(|name| !name.is_empty()).filter(|name| *name != "..");
+        self.to.as_deref().or(name).unwrap_or(".")
+    }
+}
+
 fn entries(list: Option<&OneOrMany>) -> &[String] {
     match list {
         None => &[],
@@ -51,9 +65,7 @@ fn add_input(files: &mut FileSpec, input: &RawInput, path: &Path) -> Result<(), 
     }
     let is_import = input.job.is_none() && is_url(&input.from);
     let url = is_import.then(|| bucket_url(&input.from, path.clone().key("from"))).transpose()?;
-    let name = input.from.rsplit('/').find(|name| !name.is_empty()).filter(|name| *name != "..");
-    let to = input.to.as_deref().or(name).unwrap_or(".");
-    let to = literal_path(to, path.clone().key("to"))?;
+    let to = literal_path(input.target(), path.clone().key("to"))?;
     if let Some(from) = url {
         files.imports.push(BucketInput { from, to });
         return Ok(());

@@ -3,6 +3,7 @@
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, Epoch, JobId, KeyId, LeaseId, Revision, StoreId};
+use specs::job::buckets::{BucketInput, BucketOutput, BucketUrl};
 use specs::job::files::{
     CheckpointSpec, Digest, FileSpec, Folder, FolderId, JobInput, OwnRestore, SourceJob, Upload,
 };
@@ -58,6 +59,9 @@ fn jobs() -> Vec<Sample> {
         sample(&SOURCE),
         sample(&checkpoint_spec()),
         sample(&own_restore()),
+        sample(&bucket_url()),
+        sample(&bucket_input()),
+        sample(&bucket_output()),
         sample(&file_spec()),
     ]
 }
@@ -240,6 +244,18 @@ fn checkpoint_spec() -> CheckpointSpec {
     }
 }
 
+fn bucket_url() -> BucketUrl {
+    BucketUrl { bucket: "corpora".to_owned(), key: "news/2026/".to_owned() }
+}
+
+fn bucket_input() -> BucketInput {
+    BucketInput { from: bucket_url(), to: "news".to_owned() }
+}
+
+fn bucket_output() -> BucketOutput {
+    BucketOutput { from: "results".to_owned(), to: bucket_url() }
+}
+
 fn own_restore() -> OwnRestore {
     OwnRestore { common: vec!["*.json".to_owned()] }
 }
@@ -248,6 +264,8 @@ pub(crate) fn file_spec() -> FileSpec {
     FileSpec {
         uploads: vec![upload()],
         job_inputs: vec![job_input()],
+        imports: vec![bucket_input()],
+        exports: vec![bucket_output()],
         outputs: vec!["results".to_owned()],
         checkpoint: Some(checkpoint_spec()),
         continues: vec![job()],

@@ -8,6 +8,7 @@ use clap::Args;
 use federation_slurm::script::{Directives, Overrides, Problem, ResourceOverrides, export_all};
 use specs::id::JobName;
 use specs::job::JobSpec;
+use specs::job::buckets::{is_url, split_path_and_url};
 use specs::jobfile::{
     JobFileError, OneOrMany, Path, RawCheckpoint, RawData, RawInput, RawJobFile, RawOutputs,
     RawSpec, parse_span,
@@ -114,9 +115,12 @@ pub(crate) struct JobFlags {
     /// Upload this folder, and start the job in it; `.gitignore` and `.spillwayignore` apply
     #[arg(long, value_name = "DIR", conflicts_with = "workdir")]
     upload: Option<PathBuf>,
-    /// Files and folders in the working directory to keep when the job ends, for `job cp`; may be
-    /// repeated
-    #[arg(long, value_delimiter = ',', value_name = "PATH")]
+    /// Copy an object or a prefix, `s3://BUCKET/KEY`, to this path in the working directory; may be repeated
+    #[arg(long = "input", id = "bucket_input", value_name = "[PATH=]URL")]
+    inputs: Vec<String>,
+    /// Files and folders in the working directory to keep when the job ends, for `job cp`;
+    /// `PATH=s3://BUCKET/KEY` also copies one to a bucket; may be repeated
+    #[arg(long, value_delimiter = ',', value_name = "PATH[=URL]")]
     outputs: Vec<String>,
     /// Show a data set from `data push` read-only at PATH in the working directory; without PATH, only its residency rules apply; may be repeated
     #[arg(long, value_name = "NAME[:PATH]")]
@@ -295,6 +299,10 @@ impl JobFlags {
             let from = absolute(folder, "spec.inputs")?;
             spec.inputs.push(RawInput { job: None, from, to: Some(".".into()) });
         }
+        let inputs = self.inputs.iter().map(|value| bucket_input(value));
+        let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+        spec.inputs.retain(|old| !inputs.iter().any(|new| new.replaces(old)));
+        spec.inputs.extend(inputs);
         if !self.outputs.is_empty() {
             spec.outputs = Some(RawOutputs::from_flags(&self.outputs));
         }
@@ -394,6 +402,8 @@ impl JobFlags {
             "spec.run.workdir" => ("--workdir", self.workdir.is_some()),
             "spec.run.stdout" => ("--stdout", self.stdout.is_some()),
             "spec.run.stderr" => ("--stderr", self.stderr.is_some()),
+            "spec.inputs" if !self.inputs.is_empty() => ("--input", true),
+            "spec.inputs" => ("--upload", self.upload.as_deref().and_then(as_url).is_some()),
             "spec.outputs" => ("--outputs", !self.outputs.is_empty()),
             "spec.checkpoint.path" => ("--checkpoint", self.checkpoint.is_some()),
             "spec.checkpoint.logs" => ("--checkpoint-log", !self.checkpoint_log.is_empty()),
@@ -500,8 +510,27 @@ fn gpus_per_node(total: u64, nodes: u64) -> Result<u64, JobFileError> {
         .with_hint(format!("for {total} on each node, use --gpus-per-node {total}")))
 }
 
-/// Resolves a path against the current directory. `field` is the field that errors name.
+fn bucket_input(value: &str) -> Result<RawInput, JobFileError> {
+    if let Some((to, from)) = split_path_and_url(value) {
+        return Ok(RawInput { job: None, from: from.into(), to: Some(to.into()) });
+    }
+    if !is_url(value) {
+        return Err(JobFileError::new(Path::of("spec.inputs"), "is not `[PATH=]s3://BUCKET/KEY`")
+            .with_hint("send local files with --upload"));
+    }
+    Ok(RawInput { job: None, from: value.into(), to: None })
+}
+
+fn as_url(path: &path::Path) -> Option<&str> {
+    path.to_str().filter(|text| is_url(text))
+}
+
+/// Resolves a path against the current directory. `field` is the field that errors name. A URL stays as
+/// it is, so that the conversion recognizes it.
 fn absolute(path: &path::Path, field: &str) -> Result<String, JobFileError> {
+    if let Some(url) = as_url(path) {
+        return Ok(url.to_owned());
+    }
     let path = path::absolute(path).map_err(|error| {
         JobFileError::new(Path::of(field), format!("cannot read the current directory: {error}"))
     })?;
@@ -512,7 +541,11 @@ fn absolute(path: &path::Path, field: &str) -> Result<String, JobFileError> {
 /// A relative path is below the job's working directory if it has one, and below the current
 /// directory otherwise.
 fn output_pattern(pattern: &str, workdir: &str, field: &str) -> Result<String, JobFileError> {
-    if pattern.is_empty() || pattern.starts_with(['/', '~']) || !workdir.is_empty() {
+    if pattern.is_empty()
+        || pattern.starts_with(['/', '~'])
+        || is_url(pattern)
+        || !workdir.is_empty()
+    {
         return Ok(pattern.to_owned());
     }
     let current = absolute(path::Path::new("."), field)?;

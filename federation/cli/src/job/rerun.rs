@@ -88,8 +88,11 @@ pub(crate) async fn run(app: &App, args: JobRerunArgs) -> Outcome<()> {
 fn keep_uploads(original: &JobSpec, spec: &mut JobSpec, flags: &JobFlags) {
     let stored = original.files.iter().flat_map(|files| &files.uploads);
     let stored = stored.filter(|upload| !flags.has_upload() || !upload.to.is_empty());
-    for (upload, before) in spec.files.iter_mut().flat_map(|it| &mut it.uploads).zip(stored) {
-        upload.clone_from(before);
+    for upload in spec.files.iter_mut().flat_map(|it| &mut it.uploads) {
+        if let Some(before) = stored.clone().find(|it| it.from == upload.from && it.to == upload.to)
+        {
+            upload.clone_from(before);
+        }
     }
 }
 

@@ -26,12 +26,14 @@ pub(crate) fn export(files: &FileSpec, spec: &mut Value) {
     let results = files.job_inputs.iter();
     let results =
         results.map(|it| json!({ "job": it.job, "from": shown(&it.from), "to": shown(&it.to) }));
-    let inputs: Vec<Value> = uploads.chain(results).collect();
+    let imports = files.imports.iter();
+    let imports = imports.map(|it| json!({ "from": it.from.to_string(), "to": shown(&it.to) }));
+    let inputs: Vec<Value> = uploads.chain(imports).chain(results).collect();
     if !inputs.is_empty() {
         spec["inputs"] = inputs.into();
     }
     if !files.outputs.is_empty() {
-        spec["outputs"] = files.outputs.iter().map(|path| shown(path)).collect();
+        spec["outputs"] = files.outputs.iter().map(|path| output_entry(files, path)).collect();
     }
     if let Some(it) = &files.checkpoint {
         spec["checkpoint"] = json!({ "path": it.path, "keep": it.keep, "sharded": it.is_sharded });
@@ -57,12 +59,27 @@ pub fn data_text(spec: &JobSpec, name: &DataName) -> String {
     format!("{name} as {}{}", mount.to, version.unwrap_or_default())
 }
 
+fn output_entry(files: &FileSpec, path: &str) -> Value {
+    match files.exports.iter().find(|export| export.from == path) {
+        Some(export) => json!({ "from": shown(path), "to": export.to.to_string() }),
+        None => shown(path).into(),
+    }
+}
+
+fn output_text(files: &FileSpec, path: &str) -> String {
+    match files.exports.iter().find(|export| export.from == path) {
+        Some(export) => format!("{} to {}", shown(path), export.to),
+        None => shown(path).into(),
+    }
+}
+
 /// What the job file says.
 pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
     let uploads = files.uploads.iter().map(|it| format!("{} as {}", it.from, shown(&it.to)));
     let results = files.job_inputs.iter();
     let results = results.map(|it| format!("{}:{} as {}", it.job, shown(&it.from), shown(&it.to)));
-    let outputs: Vec<&str> = files.outputs.iter().map(|path| shown(path)).collect();
+    let imports = files.imports.iter().map(|it| format!("{} as {}", it.from, shown(&it.to)));
+    let outputs: Vec<String> = files.outputs.iter().map(|path| output_text(files, path)).collect();
     let checkpoint = files.checkpoint.as_ref().map(|it| {
         let sharded = if it.is_sharded { ", sharded" } else { "" };
         let own = if it.own_restore.is_some() { ", restore own" } else { "" };
@@ -75,7 +92,7 @@ pub fn spec_rows(files: &FileSpec) -> Vec<(&'static str, String)> {
         [first, others @ ..] => format!("{first} and {} more", others.len()),
     };
     let rows = [
-        ("Inputs", uploads.chain(results).collect::<Vec<_>>().join("\n")),
+        ("Inputs", uploads.chain(imports).chain(results).collect::<Vec<_>>().join("\n")),
         ("Outputs", outputs.join(", ")),
         ("Checkpoint", checkpoint.unwrap_or_default()),
         ("Continues", continued),
