@@ -42,6 +42,7 @@ def isolated(kind: Kind, target: str, *needs: Need) -> Suite:
 
 
 TRAINERS = Variable("TRAINERS", "bin/torchrun")
+SEAWEEDFS = Variable("SEAWEEDFS", "bin/weed")
 SLURM = programs("munged sbatch slurmctld slurmd")
 SLURM_TOOLS: list[Need] = [Variable("SLURM_TOOLS", "bin/snakemake"), Program("setfacl")]
 REGISTRY = programs("podman runc skopeo docker-registry busybox")
@@ -110,6 +111,7 @@ SUITES = {
     "recalls": isolated(Kind.UNITTEST, "trainers.test_recalls", TRAINERS),
     "recovery": isolated(Kind.UNITTEST, "trainers.test_recovery", TRAINERS),
     "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
+    "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
     "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),
     "bench-container-start": Suite(
