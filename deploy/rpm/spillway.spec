@@ -15,6 +15,7 @@ Packager:       Spillway developers <spillway@localhost>
 URL:            https://github.com/spillway-fabric/spillway
 Requires(pre):  /usr/sbin/useradd
 Requires:       coreutils
+Recommends:     ca-certificates
 Recommends:     logrotate
 Suggests:       podman >= 4.3
 
