@@ -5,7 +5,9 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use fabric_files::block::{self, BlockRef};
+use fabric_files::manifest::Entry;
 use fabric_files::pack::PackedFolder;
+use fabric_files::pack::planned::BlockPlan;
 use fabric_files::scan::SkipReason;
 use fabric_files::send::FolderSource;
 use specs::job::files::Digest;
@@ -121,4 +123,26 @@ fn file_that_vanishes_or_becomes_a_link_after_the_scan_is_reported() {
     assert_eq!(skipped, [&b"gone"[..], b"parent/secret", b"swapped"]);
     assert_eq!(packed.skipped[0].reason, SkipReason::Missing);
     assert_eq!(packed.manifest().content, [BlockRef::of(b"public")]);
+}
+
+#[test]
+fn planned_blocks_give_the_folder_of_an_upload() {
+    let sandbox = Sandbox::new();
+    let data = noise(9 << 20);
+    let sizes = [0, 1, 300_000, 0, 400_000, 512 << 10, 7, 4 << 20, (8 << 20) + 1, 9, 9];
+    for (number, bytes) in sizes.into_iter().enumerate() {
+        sandbox.write(format!("a/{number:02}"), &data[..bytes]);
+    }
+    let entries = sandbox.scan().into_entries().into_iter();
+    let plan = BlockPlan::of(entries.map(|it| Entry { modified: 0, ..it }).collect()).unwrap();
+    let mut hashed = Vec::new();
+    for (position, pieces) in plan.blocks.iter().enumerate() {
+        let mut content = Vec::new();
+        for piece in pieces {
+            let start = usize::try_from(piece.range.start).unwrap();
+            content.extend_from_slice(&data[start..usize::try_from(piece.range.end).unwrap()]);
+        }
+        hashed.push(plan.hash(position, &content));
+    }
+    assert_eq!(plan.assemble(&hashed, owner()).unwrap().folder, sandbox.pack().folder(owner()));
 }
