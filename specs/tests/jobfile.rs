@@ -19,6 +19,7 @@ use specs::jobfile::{self, Format, JobFileError};
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 
+mod buckets;
 mod edited;
 mod isolation;
 

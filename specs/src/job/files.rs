@@ -282,6 +282,7 @@ impl FileSpec {
     fn written_paths(&self) -> impl Iterator<Item = &String> {
         let uploads = self.uploads.iter().map(|upload| &upload.to);
         let inputs = uploads.chain(self.job_inputs.iter().map(|input| &input.to));
+        let inputs = inputs.chain(self.imports.iter().map(|import| &import.to));
         inputs.chain(&self.outputs).chain(self.checkpoint.iter().map(|it| &it.path))
     }
 
