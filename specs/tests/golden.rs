@@ -14,6 +14,7 @@ mod access;
 mod backups;
 mod buckets;
 mod controllers;
+mod data_sets;
 mod engines;
 mod enrolment;
 mod enumerations;
@@ -49,6 +50,7 @@ const SOURCES: &[&str] = &[
     "job/batch_script",
     "job/cluster_options",
     "job/container",
+    "job/data_sets",
     "job/dependency",
     "job/feature",
     "job/files",
@@ -90,6 +92,7 @@ const SOURCES: &[&str] = &[
     "wire/client/bucket",
     "wire/client/controller",
     "wire/client/cost",
+    "wire/client/data_sets",
     "wire/client/enrolment",
     "wire/client/files",
     "wire/client/gpu",

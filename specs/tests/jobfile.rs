@@ -787,6 +787,7 @@ fn inputs_outputs_and_checkpoint_are_parsed() {
         sources: Vec::new(),
     };
     let expected = FileSpec {
+        data: Vec::new(),
         uploads: vec![upload],
         job_inputs: vec![job_input],
         continues: Vec::new(),

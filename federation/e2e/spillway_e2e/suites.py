@@ -61,6 +61,7 @@ SUITES = {
     "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),
     "data-cache-slurm": isolated(Kind.UNITTEST, "data.test_cache_slurm", *SLURM, *REGISTRY),
     "data-cache-pods": isolated(Kind.UNITTEST, "data.test_cache_pods", *KUBERNETES),
+    "data-sets": Suite(Kind.UNITTEST, "data.test_sets"),
     "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),

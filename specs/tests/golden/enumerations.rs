@@ -15,8 +15,8 @@ use specs::site::{GuestPolicy, Trust};
 use specs::usage::RecordStatus;
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
-    AuditDefectKind, BucketTaskState, GpuAllocation, GpuFitness, JobGroup, JobState, KeyKind,
-    NodeState, RecordLog, ResultState, UsageView, UserRole,
+    AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, JobGroup, JobState,
+    KeyKind, NodeState, RecordLog, ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::method::Method;
@@ -81,6 +81,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         CopyState,
         ResultState,
         BucketTaskState,
+        DataState,
         JobGroup,
         GpuAllocation,
         GpuFitness,

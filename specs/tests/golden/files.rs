@@ -262,6 +262,7 @@ fn own_restore() -> OwnRestore {
 
 pub(crate) fn file_spec() -> FileSpec {
     FileSpec {
+        data: vec![super::data_sets::mount()],
         uploads: vec![upload()],
         job_inputs: vec![job_input()],
         imports: vec![bucket_input()],
@@ -334,6 +335,7 @@ fn input_files() -> InputFiles {
         from: "shards".to_owned(),
         to: "data".to_owned(),
         earlier: Some(earlier_outputs()),
+        is_data_set: true,
     }
 }
 

@@ -49,6 +49,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(output::all());
     all.extend(super::job_calls::all());
     all.extend(images::all());
+    all.extend(super::data_sets::all());
     all.extend(super::secrets::all());
     all.extend(super::prefetch::all());
     all.extend(lending::all());

@@ -4,6 +4,7 @@ mod access;
 mod buckets;
 mod built_in;
 mod copies;
+mod data_sets;
 mod dead_nodes;
 mod earlier_outputs;
 mod goodput;
