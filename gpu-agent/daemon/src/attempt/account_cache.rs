@@ -110,6 +110,13 @@ impl AccountCaches {
         }
     }
 
+    /// Deletes all folders that no attempt has.
+    pub(crate) fn clear(&self) {
+        for folder in self.folders() {
+            folder.delete_unless_used();
+        }
+    }
+
     /// Deletes unused folders while the disk is nearly full. Retires the others if that is too little.
     pub(crate) fn free_space(&self) {
         if !is_nearly_full(&self.directory) {

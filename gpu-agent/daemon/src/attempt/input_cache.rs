@@ -32,6 +32,7 @@ use specs::job::files::{Folder, FolderId};
 use specs::unit::Millis;
 use tokio::sync::{Notify, watch};
 
+use crate::attempt::account_cache::AccountCaches;
 use crate::attempt::files::Attempts;
 use crate::metrics::inputs::InputMetrics;
 pub(crate) use directory::HeldEntry;
@@ -200,11 +201,14 @@ impl InputCache {
     }
 
     /// Deletes all entries that nothing uses, if that frees space on the disk of the attempts.
+    /// The unused cache folders of accounts go too.
     pub(crate) async fn clear(&self, attempts: &Attempts) {
         let evictor = self.evictor.clone();
         let disk = attempts.directory().to_owned();
         // The caller's next write shows whether there is space.
         let _ = beside::run("input-cache", move || evictor.clear_for(&disk)).await;
+        let accounts = AccountCaches::beside(attempts);
+        let _ = beside::run("account-caches", move || accounts.clear()).await;
         self.sweep_due.notify_one();
     }
 
