@@ -171,7 +171,7 @@ class ScriptedServer(ObjectTest):
     def serve(self, *flags: str, tls: ssl.SSLContext | None = None) -> ScriptedBucket:
         bucket = ScriptedBucket(tls)
         self.addCleanup(bucket.close)
-        self.home.run("store", "endpoint", "add", "scripted", "--replace", f"--url={bucket.url}", "--country=DE", *flags)
+        self.home.run("store", "endpoint", "add", "s3", "--replace", f"--url={bucket.url}", "--country=DE", *flags)
         return bucket
 
     def test_a_key_that_is_no_path_is_refused_by_name_before_anything_is_read(self) -> None:
