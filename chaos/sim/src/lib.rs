@@ -18,7 +18,8 @@
 //!
 //! Each seed then runs a smaller world with users, revocation lists and restores: `access`. Every
 //! tenth seed then runs the first world again with engines and their clusters, another tenth
-//! with usage records, and a third with overloaded leaders.
+//! with usage records, and a third with overloaded leaders. One seed in twenty runs it with data
+//! sets, input caches, buckets and setup steps.
 //!
 //! # Invariants
 //! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
@@ -39,7 +40,7 @@ mod world;
 
 pub use access::run_access;
 pub use run::{
-    Run, run, run_copies, run_engines, run_networks, run_overload, run_pods, run_repairs,
+    Run, run, run_copies, run_data, run_engines, run_networks, run_overload, run_pods, run_repairs,
     run_scenario, run_usage,
 };
 pub use world::Violation;

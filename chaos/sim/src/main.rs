@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use chaos_sim::{
-    Coverage, Run, run, run_access, run_copies, run_engines, run_networks, run_overload, run_pods,
-    run_repairs, run_usage,
+    Coverage, Run, run, run_access, run_copies, run_data, run_engines, run_networks, run_overload,
+    run_pods, run_repairs, run_usage,
 };
 use parking_lot::Mutex;
 
 const USAGE: &str = "\
-usage: sim --seeds A..B [--jobs N] [--keep-going] [--access|--engines|--usage|--overload|--repairs|--copies|--networks|--pods] [-o json|text]
-       sim --seed N [--trace] [--access|--engines|--usage|--overload|--repairs|--copies|--networks|--pods] [-o json|text]
+usage: sim --seeds A..B [--jobs N] [--keep-going] [--access|--engines|--usage|--overload|--repairs|--copies|--networks|--pods|--data] [-o json|text]
+       sim --seed N [--trace] [--access|--engines|--usage|--overload|--repairs|--copies|--networks|--pods|--data] [-o json|text]
 
 Runs the seeds from A up to but without B. Ends with 0 if no property is violated, with 1 if one
 is, with 2 if this was not understood.
@@ -25,6 +25,7 @@ is, with 2 if this was not understood.
   --copies       run only the world in which stores lose their disks, for every seed
   --networks     run only the world with separate networks, for every seed
   --pods         run only the world with Kubernetes workloads, for every seed
+  --data         run only the world with data sets, buckets and setup steps, for every seed
   --usage        run only the world with usage records, for every seed
   --overload     run only the world with overloaded leaders, for every seed
   --trace        print what happens
@@ -67,6 +68,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             "--copies" => it.only = Some(run_copies),
             "--networks" => it.only = Some(run_networks),
             "--pods" => it.only = Some(run_pods),
+            "--data" => it.only = Some(run_data),
             "--usage" => it.only = Some(run_usage),
             "--keep-going" => it.keep_going = true,
             "-o" => match words.next()?.as_str() {

@@ -6,6 +6,7 @@ use chaos_scenario::scenario::Scenario;
 use specs::unit::Millis;
 
 use crate::access::{run_access, run_restored_usage};
+use crate::invariant::data::buckets;
 use crate::machine::clock::Time;
 use crate::world::coverage::Coverage;
 use crate::world::knobs::Knobs;
@@ -17,7 +18,7 @@ use crate::world::{Duty, Event, Violation, World, setup};
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
 /// stores, Kubernetes workloads. Twice as many run the one with repairs, and the one with separate
-/// networks.
+/// networks. Half as many run the one with data sets.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -79,7 +80,22 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && seed % VARIANT_EVERY == 8 {
         run.append(run_pods(seed, with_trace));
     }
+    if run.violation.is_none() && seed % (2 * VARIANT_EVERY) == 9 {
+        run.append(run_data(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with data sets, input caches, buckets and setup steps.
+#[must_use]
+pub fn run_data(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs.enable_data();
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
+    world.enable_data();
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with Kubernetes workloads and repairs. A third of the seeds has engines, and
@@ -338,6 +354,11 @@ impl World {
 
     fn arrive(&mut self, packet: Packet) {
         self.mix_bytes(&packet.bytes);
+        let found = buckets::on_packet(self, &packet);
+        self.violate_all(found);
+        if self.data.calls.contains(&(packet.to, packet.call)) {
+            return self.receive_file_packet(&packet);
+        }
         self.note_link(&packet);
         let is_from_store = matches!(self.machines[packet.from.0].duty, Duty::Store(_));
         match self.machines[packet.to.0].duty {

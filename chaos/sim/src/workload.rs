@@ -4,6 +4,7 @@
 pub(crate) mod accounts;
 pub(crate) mod costs;
 pub(crate) mod cpu_jobs;
+pub(crate) mod data;
 pub(crate) mod driver_gangs;
 pub(crate) mod engines;
 mod files;
@@ -216,6 +217,7 @@ impl World {
         self.draw_network(site, &mut spec);
         self.draw_image(site, &mut spec);
         self.draw_pod(site, &mut spec);
+        self.draw_account_and_setup(site, &mut spec);
         self.schedule_lending();
         if self.draw_files(site, &mut spec) {
             self.submit_spec(site, Arc::new(spec));

@@ -7,6 +7,9 @@ pub(crate) mod client;
 pub(crate) mod clusters;
 pub(crate) mod controller;
 pub(crate) mod coverage;
+mod ctl_ref;
+pub(crate) mod data;
+mod data_events;
 mod faults;
 pub(crate) mod files;
 pub(crate) mod knobs;
@@ -40,6 +43,8 @@ use client::{Client, Operation};
 use clusters::{Clusters, EngineEvent};
 use controller::Controller;
 use coverage::{Coverage, Mark};
+pub(crate) use ctl_ref::CtlRef;
+use data::DataWorld;
 use files::{FileEvent, Files};
 use knobs::{FaultKind, Knobs};
 use network::{MachineId, Network, Packet};
@@ -54,13 +59,6 @@ pub struct Violation {
     pub property: &'static str,
     pub detail: String,
     pub at_millis: u64,
-}
-
-/// A controller of a site.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CtlRef {
-    pub(crate) site: usize,
-    pub(crate) ctl: usize,
 }
 
 /// The role of a machine.
@@ -283,6 +281,7 @@ pub(crate) struct World {
     pub(crate) moves: Moves,
     pub(crate) reboots: Reboots,
     pub(crate) files: Files,
+    pub(crate) data: DataWorld,
     pub(crate) clusters: Clusters,
     pub(crate) machines: Vec<Machine>,
     pub(crate) sites: Vec<Site>,
@@ -349,6 +348,7 @@ impl World {
             moves: Moves::new(seed),
             reboots: Reboots::new(seed),
             files: Files::new(seed),
+            data: DataWorld::new(seed),
             clusters: Clusters::new(seed),
             machines: Vec::new(),
             sites: Vec::new(),

@@ -200,6 +200,8 @@ fn unfit(world: &World) -> Vec<String> {
 /// True if some site could run the job if nothing else ran.
 fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
     let own = &world.sites[home].name;
+    let needs_data_version =
+        spec.setup.is_some() || spec.files.as_ref().is_some_and(|files| !files.data.is_empty());
     (0..world.sites.len()).any(|at| {
         let site = &world.sites[at];
         let state = site.log.latest();
@@ -216,6 +218,7 @@ fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
             return true;
         }
         reachable
+            && (!needs_data_version || state.version >= ClusterVersion::DATA)
             && (spec.files.is_none() || world.files.stores_of(at).next().is_some())
             && is_allowed
             && classes(state).into_iter().any(|class| {

@@ -7,6 +7,7 @@ pub(crate) mod backfill;
 pub(crate) mod burn_ins;
 pub(crate) mod capacity_index;
 mod cpu_jobs;
+pub(crate) mod data;
 mod dependencies;
 pub(crate) mod engines;
 mod enrolment;

@@ -181,6 +181,7 @@ impl World {
         found.extend(evictions::on_commit(&entry.command, &before, &after));
         found.extend(super::recalls::on_commit(&entry.command, &before, &after));
         found.extend(super::files::on_commit(self, site, &entry, &before));
+        found.extend(super::data::on_commit(self, site, &entry, &before));
         self.count_recalls(site, &before, &after);
         let beside = reserved_nodes::starts(&entry.command, &before, &after);
         self.coverage.add(Mark::StartedOnReserved, beside);
@@ -194,9 +195,13 @@ impl World {
         }
         self.violate_all(found);
         self.note_ends(site, &after);
-        let cancelled = if let Command::CancelJobs(it) = &*entry.command {
+        self.note_cancels(site, &entry.command, &before, &after);
+    }
+
+    fn note_cancels(&mut self, site: usize, command: &Command, before: &State, after: &State) {
+        let cancelled = if let Command::CancelJobs(it) = command {
             it.jobs.as_slice()
-        } else if let Command::CancelJob(it) = &*entry.command {
+        } else if let Command::CancelJob(it) = command {
             std::slice::from_ref(&it.job)
         } else {
             &[]
@@ -207,7 +212,7 @@ impl World {
                 if self.oracle.executing.contains_key(&job) {
                     self.mark(Mark::CancelsWhileRunning);
                 }
-                let due = l3_cancel::due(&after, job);
+                let due = l3_cancel::due(after, job);
                 self.schedule_in(due.0, Event::CancelDue { site, job });
             }
         }

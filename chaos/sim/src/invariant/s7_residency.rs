@@ -21,7 +21,7 @@ pub(crate) fn allows(spec: &JobSpec, site: &SiteId, country: Country) -> bool {
 }
 
 /// True if this record of a data set allows its use at the site.
-fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
+pub(super) fn may_be_used(set: &DataSet, site: &SiteId, country: Country) -> bool {
     (set.sites.is_empty() || set.sites.contains(site)) && includes(&set.countries, country)
 }
 
@@ -35,6 +35,11 @@ pub(super) fn includes(allowed: &[Country], country: Country) -> bool {
 /// True if the records of both the home and the site `at` allow the data to be used there.
 pub(crate) fn allows_data(world: &World, home: usize, at: usize, data: &[DataNeed]) -> bool {
     let site = &world.sites[at];
+    let pushed = &world.sites[home].log.latest().pushed_sets;
+    let mut pushed = data.iter().filter_map(|need| pushed.get(&need.name));
+    if !pushed.all(|set| may_be_used(&set.rules, &site.name, site.country)) {
+        return false;
+    }
     [home, at].into_iter().all(|knows| {
         let sets = &world.sites[knows].log.latest().data_sets;
         let known = data.iter().filter_map(|need| sets.get(&need.name));

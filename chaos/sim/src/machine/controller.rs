@@ -17,8 +17,9 @@ use specs::wire::client::{JobCancelled, JobSelector, JobSubmit, JobSubmitted};
 use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerReport};
 
-use super::store_requests;
+use super::{cache_checks, store_requests};
 use crate::invariant::files::checkpoints;
+use crate::workload::data;
 use crate::world::controller::{Controller, Request, RequestKind, Stage};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, MachineId, Packet};
@@ -140,6 +141,9 @@ impl World {
         {
             let request = request.map_err(RequestError::Undecodable)?;
             return Ok(Some(RequestKind::Store(name.clone(), Box::new(request))));
+        }
+        if let Some(request) = cache_checks::parse(method, body) {
+            return Ok(Some(RequestKind::Cache(request.map_err(RequestError::Undecodable)?)));
         }
         if method == Method::NodeReport {
             let report = NodeReport::decode(body).map_err(RequestError::Undecodable)?;
@@ -273,6 +277,7 @@ impl World {
             RequestKind::Node(_)
             | RequestKind::Peer(_)
             | RequestKind::Cancel(_)
+            | RequestKind::Cache(_)
             | RequestKind::Store(..) => 0,
         };
         if let RequestKind::Peer(report) = kind {
@@ -294,11 +299,14 @@ impl World {
             }
             RequestKind::Peer(report) => self.receive_peer_report(at, report, now, wall),
             RequestKind::Store(store, request) => self.store_commands(at, store, request),
+            RequestKind::Cache(_) => Ok(Vec::new()),
             RequestKind::Submit(submit) => {
+                let spec =
+                    data::resolve(&state, submit).inspect_err(|_| self.mark(Mark::DataRefusals))?;
                 let admit = federation_core::AdmitJobs {
                     request: submit.request.clone(),
                     jobs: ids,
-                    spec: PackedSpec::from(&*submit.spec),
+                    spec: PackedSpec::from(&*spec),
                     submitter: "tenant".into(),
                     at: wall,
                 };
@@ -344,6 +352,7 @@ impl World {
                 .ok_or_else(not_found)
                 .and_then(|orders| network::answer(Method::PeerReport, &orders)),
             RequestKind::Store(store, request) => self.answer_store(at, store, request, it.reply),
+            RequestKind::Cache(body) => return self.answer_cache_request(at, &it, body),
             RequestKind::Submit(_) => match it.reply {
                 Some(Reply::Jobs { jobs, repeated }) => {
                     let revision = state.revision;

@@ -87,9 +87,10 @@ impl World {
             self.violate("a leader proposes what the site's version takes", detail);
         }
         let tickets: Vec<Ticket> = commands.into_iter().map(|it| self.propose(at, it)).collect();
-        if let Some(leadership) = &mut self.controller_mut(at).leadership {
-            leadership.proposed = tickets;
-        }
+        let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
+        leadership.proposed = tickets;
+        let fetching = leadership.leader.take_prefetch_wakeups();
+        self.run_effects(at, fetching.into_iter().map(Effect::SyncNode).collect());
     }
 
     pub(crate) fn ask_peers(&mut self, at: CtlRef, generation: u64) {

@@ -121,7 +121,7 @@ impl World {
         let is_pod = self.is_pod(at);
         let has_images = is_pod || (self.knobs.has_images && is_permanent);
         self.update_meter(at);
-        let pending_files = self.pending_files(at);
+        self.update_runner(at);
         let node = self.node_mut(at);
         node.lacks_features = has_old_agents && driver_gangs::is_downgraded(generation);
         node.misses += 1;
@@ -134,7 +134,6 @@ impl World {
         if has_images {
             runner.set_containers(ContainerSupport { is_pod, ..ContainerSupport::default() });
         }
-        runner.set_pending_files(pending_files);
         let mut report = runner.ask(now);
         report.isolation = isolation;
         report.checkpoints = resumable_jobs::checkpoints(&node.processes);
@@ -164,6 +163,17 @@ impl World {
         if report.has_left {
             self.exit_temporary_node(at);
         }
+    }
+
+    /// Tells the runner what is on the node's disk.
+    fn update_runner(&mut self, at: NodeRef) {
+        let pending_files = self.pending_files(at);
+        let cache = self.cache_report(at);
+        let activity = self.setup_activity(at);
+        let Some(runner) = &mut self.node_mut(at).runner else { return };
+        runner.set_pending_files(pending_files);
+        runner.set_input_cache(cache);
+        runner.set_activity(activity);
     }
 
     /// Schedules an extra report after a change.
@@ -308,8 +318,7 @@ impl World {
                 Action::Signal { .. } => {}
                 Action::Limit { lease, time_limit } => self.limit_process(at, lease, time_limit),
                 Action::Image { lease, order } => self.order_image(at, lease, order),
-                // No simulated job has a setup step.
-                Action::StartTasks { .. } => {}
+                Action::StartTasks { lease } => self.allow_tasks(at, lease),
                 Action::Forget { lease } => self.forget_result(at, lease),
                 Action::Reboot => self.run_reboot_command(at),
             }

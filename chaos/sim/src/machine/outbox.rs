@@ -10,6 +10,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::{Part, PartKind, PendingFiles};
 use specs::wire::store::WriteRequest;
 
+use crate::invariant::data::fixed_inputs;
 use crate::invariant::file_history::FolderOrigin;
 use crate::invariant::files::{checkpoints, locations};
 use crate::world::coverage::Mark;
@@ -34,13 +35,16 @@ impl World {
         known: &KnownAttempt,
         launch: &Launch,
     ) {
+        let found = fixed_inputs::on_launch(self, known, launch);
+        self.violate_all(found);
         if launch.spec.files.is_none() {
             return;
         }
         self.violate_all(checkpoints::on_launch(self, known, launch));
         let resumes = launch.files.as_ref().is_some_and(|files| !files.checkpoint.is_empty());
         self.coverage.add(Mark::CheckpointsRestored, u64::from(resumes));
-        let attempt = self.attempt_files(known.clone(), Some(launch.clone()));
+        let mut attempt = self.attempt_files(known.clone(), Some(launch.clone()));
+        self.read_from_cache(at, &mut attempt);
         self.files.nodes.entry(at).or_default().attempts.insert(lease, attempt);
     }
 
@@ -62,6 +66,9 @@ impl World {
     /// Call this after the runner has handled the orders. An attempt that ends without a launch
     /// sends only its end.
     pub(super) fn follow_file_orders(&mut self, at: NodeRef, orders: &NodeOrders) {
+        if !orders.hold {
+            self.follow_prefetch_orders(at, orders.files.as_ref().map_or(&[], |it| &it.prefetch));
+        }
         let Some(files) = &orders.files else { return };
         self.files.nodes.entry(at).or_default().stores.clone_from(&files.stores);
         let ended: Vec<LeaseId> = self.node(at).runner.iter().flat_map(|it| it.ended()).collect();
@@ -107,6 +114,7 @@ impl World {
     }
 
     pub(crate) fn finish_read(&mut self, at: NodeRef, lease: LeaseId, folder: &FolderId) {
+        self.add_to_cache(at, folder);
         if let Some(attempt) = self.files_of_mut(at, lease) {
             attempt.missing.remove(folder);
         }
@@ -213,13 +221,17 @@ impl World {
 
 /// Transfers between a node and the stores of its site.
 impl World {
-    pub(crate) fn transfer_files(&mut self, at: NodeRef) {
+    pub(crate) fn is_agent_running(&self, at: NodeRef) -> bool {
         let node = self.node(at);
         let is_paused = node.paused_until.is_some_and(|until| until > self.now);
-        if node.runner.is_none() || is_paused || self.is_suspended(node.machine) {
+        node.runner.is_some() && !is_paused && !self.is_suspended(node.machine)
+    }
+
+    pub(crate) fn transfer_files(&mut self, at: NodeRef) {
+        if !self.is_agent_running(at) {
             return;
         }
-        let from = node.machine;
+        let from = self.node(at).machine;
         let Some(files) = self.files.nodes.get(&at) else { return };
         let stores = files.stores.clone();
         let mut reads = Vec::new();
@@ -258,6 +270,7 @@ impl World {
     pub(super) fn interrupt_transfers(&mut self, at: NodeRef) {
         self.coverage.add(Mark::CrashesWhileMoving, u64::from(!self.pending_files(at).is_empty()));
         self.files.forget_calls(self.node(at).machine);
+        self.follow_prefetch_orders(at, &[]);
         if let Some(files) = self.files.nodes.get_mut(&at) {
             files.stores.clear();
         }

@@ -15,6 +15,7 @@ use specs::wire::store::{
 };
 
 use super::clock::Time;
+use crate::invariant::data::sets;
 use crate::invariant::files::locations;
 use crate::world::coverage::Mark;
 use crate::world::files::{Call, FileEvent, Purpose, Sender, Session, Store};
@@ -42,7 +43,7 @@ impl World {
         if self.files.stores[store].report_due_at <= self.now && !self.files.is_calling(&purpose) {
             let interval = Millis(self.files.rng.range(0, REPORT_INTERVAL_MAX.0));
             self.files.stores[store].report_due_at = self.now.after(interval);
-            let report = self.store_report(&self.files.stores[store]);
+            let report = self.store_report(store);
             self.call(self.leader_call(store, purpose), Method::StoreReport, &report);
         }
         let orders = self.files.stores[store].orders.iter().flat_map(|it| &it.transfers);
@@ -55,13 +56,14 @@ impl World {
         }
     }
 
-    fn leader_call(&self, store: usize, purpose: Purpose) -> Call {
+    pub(super) fn leader_call(&self, store: usize, purpose: Purpose) -> Call {
         let Store { site, machine, target, .. } = self.files.stores[store];
         let to = self.machine_of(CtlRef { site, ctl: target });
         Call { from: machine, to, sent_at: self.now, purpose }
     }
 
-    fn store_report(&self, store: &Store) -> StoreReport {
+    fn store_report(&self, index: usize) -> StoreReport {
+        let store = &self.files.stores[index];
         let site = &self.sites[store.site].name;
         let page = store.orders.as_ref().map(|orders| InventoryPage {
             after: None,
@@ -97,8 +99,8 @@ impl World {
             space: None,
             // The first two stores of a site share a machine.
             boot_id: (store.name.as_str() < "s2").to_string(),
-            buckets: Vec::new(),
-            serves_buckets: false,
+            buckets: self.bucket_statuses(index),
+            serves_buckets: self.data.sites.contains(&store.site),
         }
     }
 
@@ -132,15 +134,16 @@ impl World {
         for id in &orders.delete {
             self.delete_folder(index, id, asked_at);
         }
+        self.follow_bucket_orders(index, &orders.buckets);
         self.files.stores[index].orders = Some(orders);
     }
 
     /// Deletes a folder, unless it was in use when that was decided.
-    fn delete_folder(&mut self, index: usize, id: &FolderId, decided_at: Time) {
+    pub(super) fn delete_folder(&mut self, index: usize, id: &FolderId, decided_at: Time) {
         let store = &mut self.files.stores[index];
-        let waiting = store.outbox.values().flat_map(|backlog| &backlog.parts);
-        let is_pinned = waiting.filter_map(|it| it.folder.as_ref()).any(|it| it.id == *id);
-        if is_pinned || store.folders.get(id).is_none_or(|kept_until| *kept_until >= decided_at) {
+        if store.is_sending(id)
+            || store.folders.get(id).is_none_or(|kept_until| *kept_until >= decided_at)
+        {
             return;
         }
         store.folders.remove(id);
@@ -157,6 +160,7 @@ impl World {
         store.refused.clear();
         let machine = store.machine;
         self.files.forget_calls(machine);
+        self.data.tries.remove(&index);
         self.note(|world| format!("{} crashes", world.machines[machine.0].identity));
         self.schedule_in(down.0, Event::Files(FileEvent::Restart(index)));
     }
@@ -309,6 +313,7 @@ impl World {
             *kept_until = self.now.after(span).max(*kept_until);
             let found = locations::on_arrival(self, site, id);
             self.violate_all(found);
+            self.violate_all(sets::on_arrival(self, site, id));
         }
         if is_own {
             let caller = Some(self.store_caller(session.caller));

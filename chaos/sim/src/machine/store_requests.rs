@@ -7,6 +7,7 @@ use federation_core::{
 use specs::codec::{DecodeError, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::StoreId;
+use specs::job::files::FolderId;
 use specs::wire::client::{Empty, UserRole};
 use specs::wire::method::Method;
 use specs::wire::store::{
@@ -14,6 +15,7 @@ use specs::wire::store::{
     StoreReport,
 };
 
+use crate::invariant::data::{buckets, sets};
 use crate::invariant::files::{copies, results};
 use crate::world::controller::StoreRequest;
 use crate::world::network;
@@ -48,7 +50,11 @@ impl World {
             StoreRequest::Access(AccessQuery { caller, access, .. }) => match access {
                 FolderAccess::Write(write) => (caller, &**write),
                 FolderAccess::Read(id) => {
-                    return check_read(&state, &identify(&state, caller)?, id).map(|()| Vec::new());
+                    let caller = identify(&state, caller)?;
+                    if !self.is_prefetch(at, &caller, id) {
+                        check_read(&state, &caller, id)?;
+                    }
+                    return Ok(Vec::new());
                 }
             },
             StoreRequest::Record(StoreRecord { caller, write }) => {
@@ -72,6 +78,11 @@ impl World {
             write: write.clone(),
             at: self.wall(self.machine_of(at)),
         })])
+    }
+
+    fn is_prefetch(&self, at: CtlRef, caller: &FolderCaller, id: &FolderId) -> bool {
+        let FolderCaller::Node(node) = caller else { return false };
+        self.controller(at).leadership.as_ref().is_some_and(|it| it.leader.may_prefetch(node, id))
     }
 
     fn handle_store_report(
@@ -112,6 +123,10 @@ impl World {
         let leadership = self.controller_mut(at).leadership.as_mut();
         let orders = leadership.and_then(|it| it.leader.store_orders(now, &state, store, report));
         let orders = orders.ok_or_else(|| Fault::new(FaultCode::Busy, "there are no orders"))?;
+        self.violate_all(sets::on_store_orders(self, &state, &orders));
+        for order in &orders.buckets {
+            self.violate_all(buckets::on_order(self, at.site, &state, order));
+        }
         network::answer(Method::StoreReport, &orders)
     }
 

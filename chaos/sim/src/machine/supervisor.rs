@@ -16,7 +16,7 @@ use crate::world::scenario_script;
 use crate::world::{Event, NodeRef, Notice, World};
 
 /// Longer than any run.
-const FOR_EVER: Millis = Millis(1 << 40);
+pub(super) const FOR_EVER: Millis = Millis(1 << 40);
 
 impl World {
     pub(crate) fn start_process(
@@ -143,6 +143,7 @@ impl World {
         process.spawned_at = now;
         self.measure_start(at, lease);
         self.draw_xid(at, lease, false);
+        self.begin_setup(at, lease);
         self.turn_to_end(at, lease);
         self.begin_executing(at, lease, true);
         self.plan_job_call(at, lease);
@@ -153,7 +154,7 @@ impl World {
     }
 
     /// Schedules the process's exit, or its time limit if that is earlier.
-    fn turn_to_end(&mut self, at: NodeRef, lease: LeaseId) {
+    pub(super) fn turn_to_end(&mut self, at: NodeRef, lease: LeaseId) {
         let Some(process) = self.node(at).processes.get(&lease) else { return };
         let ran = self.now.since(process.spawned_at);
         let limit = process.time_limit;

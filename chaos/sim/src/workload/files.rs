@@ -19,6 +19,7 @@ use specs::wire::method::Method;
 use specs::wire::store::WriteRequest;
 
 use super::accounts;
+use crate::invariant::data::{buckets, cached_copies};
 use crate::invariant::files::copies;
 use crate::world::coverage::Mark;
 use crate::world::files::{Call, CheckCaller, FileEvent, PendingUpload, Purpose, Store};
@@ -142,6 +143,8 @@ impl World {
             left.extend(oldest.map(|part| format!("{} holds {part:?}", self.node_name(*at))));
         }
         left.extend(copies::left_over(self));
+        left.extend(cached_copies::left_over(self));
+        left.extend(buckets::left_over(self));
         left
     }
 }
@@ -169,7 +172,8 @@ impl World {
             keep: rng.small(1, 2),
             is_sharded: rng.chance(if spec.nodes > 1 { 600 } else { 100 }),
         });
-        let has_upload = rng.chance(600) || files == FileSpec::default();
+        self.draw_data(site, &mut with_files, &mut files);
+        let has_upload = self.files.rng.chance(600) || files == FileSpec::default();
         let home = self.sites[site].name.clone();
         let folder = has_upload.then(|| self.draw_folder(home, accounts::of(spec), None));
         files.uploads.extend(folder.clone().map(|folder| Upload {

@@ -78,6 +78,8 @@ impl World {
 /// True if repeating the submission cannot help.
 pub(super) fn is_final_refusal(spec: &JobSpec, fault: &Fault) -> bool {
     let codes = [FaultCode::NotFound, FaultCode::Forbidden, FaultCode::Unplaceable];
-    let reads_results = spec.files.as_ref().is_some_and(|files| !files.job_inputs.is_empty());
-    (spec.reservation.is_some() || reads_results) && codes.contains(&fault.code)
+    let needs_data = spec.files.as_ref().is_some_and(|files| {
+        !files.job_inputs.is_empty() || !files.data.is_empty() || files.uses_buckets()
+    });
+    (spec.reservation.is_some() || needs_data) && codes.contains(&fault.code)
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use fabric_core::short_report::{ExpandedReport, LastExchange};
 use federation_core::{Leader, Reply, State};
 use specs::id::{CallId, JobId, Revision, SiteId, StoreId};
+use specs::job::files::FolderId;
 use specs::wire::agent::NodeReport;
+use specs::wire::cached_copies::HostedCopies;
 use specs::wire::client::JobSubmit;
 use specs::wire::peer::PeerReport;
 use specs::wire::store::{AccessQuery, CopyQuery, StoreRecord, StoreReport};
@@ -23,6 +25,14 @@ pub(crate) enum RequestKind {
     Submit(Box<JobSubmit>),
     Cancel(Vec<JobId>),
     Store(StoreId, Box<StoreRequest>),
+    Cache(CacheRequest),
+}
+
+/// A check of cached copies.
+#[derive(Debug, Clone)]
+pub(crate) enum CacheRequest {
+    Holder(Vec<FolderId>),
+    Host(HostedCopies),
 }
 
 #[derive(Debug, Clone)]

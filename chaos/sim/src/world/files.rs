@@ -17,6 +17,7 @@ use specs::wire::method::Method;
 use specs::wire::parts::{Part, PartKind, PendingFiles, StoreAddress};
 use specs::wire::store::{FolderAccess, StoreOrders, WriteRequest};
 
+use super::data::DataCall;
 use super::network::{self, Frames, MachineId, Packet};
 use super::{Event, NodeRef, World};
 use crate::invariant::file_history::FileOracle;
@@ -148,6 +149,7 @@ pub(crate) enum Purpose {
     Upload(FolderId),
     Check(Box<CopyCheck>),
     Copies(Session),
+    Data(DataCall),
 }
 
 /// A `folder.check`, which goes to one store after another until one of them knows the answer.
@@ -216,6 +218,14 @@ impl Files {
     pub(crate) fn pick_store(&mut self, site: usize, listed: &[StoreAddress]) -> Option<MachineId> {
         let name = &listed.get(self.rng.index(listed.len()))?.name;
         self.stores_of(site).find(|store| store.name == *name).map(|store| store.machine)
+    }
+}
+
+impl Store {
+    /// True if the folder waits in its outbox.
+    pub(crate) fn is_sending(&self, id: &FolderId) -> bool {
+        let waiting = self.outbox.values().flat_map(|backlog| &backlog.parts);
+        waiting.filter_map(|it| it.folder.as_ref()).any(|it| it.id == *id)
     }
 }
 
@@ -293,6 +303,7 @@ impl World {
             self.transfer_files(at);
         }
         self.send_uploads();
+        self.tick_data();
     }
 
     /// Sends a request, unless one with the same purpose is unanswered.
@@ -306,6 +317,9 @@ impl World {
         let is_to_store = self.files.stores.iter().any(|store| store.machine == call.to);
         let timeout = if is_to_store { 3 * TIMEOUT.0 } else { TIMEOUT.0 };
         self.schedule_in(timeout, Event::Files(FileEvent::Timeout(id)));
+        if let Purpose::Data(_) = call.purpose {
+            self.data.calls.insert((call.from, id));
+        }
         self.files.calls.insert(id, call);
     }
 
@@ -348,6 +362,7 @@ impl World {
                 self.finish_read(at, lease, &folder);
             }
             Purpose::Upload(folder) if answer.is_ok() => self.check_upload(call.from, folder),
+            Purpose::Data(purpose) => self.finish_data_call(purpose, call.sent_at, answer),
             Purpose::Check(check) => self.continue_check(call.from, *check, answer),
             Purpose::Copies(session) => self.answer_check(session, answer),
             Purpose::Forward { store, .. } => {

@@ -345,6 +345,15 @@ impl Knobs {
         }
     }
 
+    /// Most jobs are submitted later, once there are data sets.
+    pub(crate) fn enable_data(&mut self) {
+        self.records_causes = true;
+        self.has_files = true;
+        self.has_many_gangs = true;
+        self.is_spilling = true;
+        self.submits /= 8;
+    }
+
     /// The gangs of several accounts compete for the networks of nodes.
     pub(crate) fn enable_networks(&mut self) {
         self.enable_repairs();

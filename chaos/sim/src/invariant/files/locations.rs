@@ -50,7 +50,9 @@ pub(super) fn on_loan(world: &mut World, job: &Job, loan: &Loan) -> BrokenProper
 
 /// A node waits for the folders of an attempt.
 pub(crate) fn on_wait(world: &World, at: NodeRef, attempt: &AttemptFiles) -> BrokenProperties {
-    if world.files.oracle.damaged.contains(&at.site) {
+    if world.files.oracle.damaged.contains(&at.site)
+        || world.data.oracle.revoked_jobs.contains(&attempt.known.job)
+    {
         return Vec::new();
     }
     let known = &attempt.known;
