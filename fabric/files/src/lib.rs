@@ -26,5 +26,4 @@ pub mod protocol;
 pub mod scan;
 pub mod select;
 pub mod send;
-pub mod split;
 pub mod unpack;

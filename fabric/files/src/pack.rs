@@ -6,6 +6,7 @@
 mod large_file;
 pub mod planned;
 pub mod segment;
+pub mod split;
 
 use std::fs::File;
 use std::io;
@@ -25,7 +26,7 @@ use crate::scan::{Skipped, reason_of};
 use crate::send::FolderSource;
 
 /// The mean size of a block of small files. A file of this size has blocks of its own.
-pub(crate) const SHARED_BLOCK_BYTES: u64 = 512 << 10;
+const SHARED_BLOCK_BYTES: u64 = 512 << 10;
 /// The mean number of entries in a listing block.
 const LISTED_PER_BLOCK: u64 = 2_048;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::SHARED_BLOCK_BYTES;
 use crate::block::BLOCK_BYTES_MAX;
 use crate::manifest::{BLOCKS_MAX, ENTRIES_MAX, Entry, EntryKind, LISTING_BYTES_MAX};
-use crate::pack::SHARED_BLOCK_BYTES;
 use crate::path;
 
 /// The encoded size of an entry without its path and its target is below this.
