@@ -74,6 +74,7 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     if let Some(files) = &files {
         buckets::tasks::handle_admission(state, command, files);
         waits::handle_admission(state, command, files);
+        super::pushed_sets::handle_admission(state, command);
     }
     let record = RequestRecord { jobs: command.jobs.as_slice().into() };
     state.agreed.requests.insert(command.request.clone(), record);

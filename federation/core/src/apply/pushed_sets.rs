@@ -19,11 +19,12 @@ use specs::wire::client::{DataChange, DataDelete, DataPush, DataResidency};
 use super::costs::sync_peers;
 use super::effect::Effects;
 use super::files::folders;
-use crate::command::{BeginDataPush, CommitDataPush, Reply};
+use crate::command::{AdmitJobs, BeginDataPush, CommitDataPush, Reply};
 use crate::rules::data_sets::pushed_within;
 use crate::rules::files::mounts::not_pushed;
 use crate::rules::files::space::FoldersInUse;
 use crate::rules::pushed_sets::{check_push, check_residency, owner_of};
+use crate::state::charge::account_of;
 use crate::state::{PushedSet, State};
 
 /// How long the folders of an unfinished push are protected. The client renews it for each folder.
@@ -157,10 +158,7 @@ pub(crate) fn delete(state: &mut State, fx: &mut Effects, command: &DataDelete) 
                 .with_hint("wait for them, or add --force, which ends those that have not started"),
         );
     }
-    set.versions.clear();
-    set.incoming.clear();
-    set.readers.clear();
-    set.rules.bytes = 0;
+    set.clear();
     replace(state, fx, name, set);
     if is_mounted {
         folders::recheck_inputs(state);
@@ -174,7 +172,7 @@ fn replace(state: &mut State, fx: &mut Effects, name: &DataName, set: PushedSet)
     let mut unnamed: BTreeSet<&FolderId> =
         before.iter().flat_map(PushedSet::folders).map(|folder| &folder.id).collect();
     let owner = set.owner.clone();
-    if !set.is_removed() || !set.rules.countries.is_empty() || !set.rules.sites.is_empty() {
+    if !set.is_removed() || set.is_restricted() {
         state.agreed.pushed_sets.insert(name.clone(), set);
     }
     sync_peers(state, fx);
@@ -190,6 +188,19 @@ fn replace(state: &mut State, fx: &mut Effects, name: &DataName, set: PushedSet)
     }
 }
 
+/// Call this for an admitted job with files. Its results may outlive the owners of its data sets.
+pub(super) fn handle_admission(state: &mut State, command: &AdmitJobs) {
+    if state.pushed_sets.is_empty() {
+        return;
+    }
+    let account = command.spec.account().unwrap_or_else(|| account_of(&command.submitter));
+    for need in &command.spec.outline().data {
+        if let Some(set) = state.agreed.pushed_sets.get_mut(&need.name) {
+            set.has_foreign_jobs |= !account.is_within(&set.owner);
+        }
+    }
+}
+
 /// Removes the account's data sets and its right to read others. Returns true if it had either.
 pub(super) fn handle_purge(state: &mut State, account: &AccountId) -> bool {
     let sets = state.pushed_sets.iter();
@@ -200,6 +211,9 @@ pub(super) fn handle_purge(state: &mut State, account: &AccountId) -> bool {
         if !set.owner.is_within(account) {
             set.readers.retain(|reader| !reader.is_within(account));
             state.agreed.pushed_sets.insert(name.clone(), set);
+        } else if set.has_foreign_jobs && set.is_restricted() {
+            set.clear();
+            state.agreed.pushed_sets.insert(name.clone(), PushedSet { is_purged: true, ..set });
         }
     }
     if names.is_empty() {

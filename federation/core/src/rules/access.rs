@@ -116,7 +116,7 @@ impl Principal {
     /// True if the principal has an account that may read the data set.
     #[must_use]
     pub fn sees_pushed(&self, set: &PushedSet) -> bool {
-        set.accounts().any(|account| self.sees_resources_of(account))
+        self.sees_all_accounts || set.accounts().any(|account| self.sees_resources_of(account))
     }
 
     /// True if the principal may see and use the reservations, credentials and data sets of that

@@ -42,7 +42,7 @@ pub(crate) fn pushed_within<'a>(
     let later = first.into_iter().flat_map(|first| state.pushed_sets.range(first..));
     later
         .take_while(|(name, _)| name.as_str().starts_with(account.as_str()))
-        .filter(|(_, set)| set.owner.is_within(account))
+        .filter(|(_, set)| set.owner.is_within(account) && !set.is_purged)
 }
 
 /// The name without its last part, as an account.

@@ -1,4 +1,4 @@
-//! Who may push a data set, the limits of a push, and where its folders may be.
+//! The owners of pushed data sets, the limits of a push, and the sites that may have its folders.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -48,12 +48,22 @@ pub fn check_owner(
     if let Some(fault) = refuses_unknown(state, &owner, principal.user.as_str()) {
         return Err(fault);
     }
+    check_not_purged(state, name)?;
     let Some(entry) = state.data_sets.get(name) else { return Ok(owner) };
     if principal.sees_all_accounts || entry.account.iter().any(|it| principal.sees_account(it)) {
         return Ok(owner);
     }
     let message = format!("an operator has registered {name} as public, or for another account");
     Err(Fault::new(FaultCode::Conflict, message).with_hint("choose another name"))
+}
+
+fn check_not_purged(state: &State, name: &DataName) -> Result<(), Fault> {
+    if state.pushed_sets.get(name).is_none_or(|set| !set.is_purged) {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::Conflict, format!("the name {name} is reserved")).with_hint(format!(
+        "choose another name, or have an operator run `federation data set {name} --anywhere`"
+    )))
 }
 
 pub(crate) fn owner_of(name: &DataName) -> Result<AccountId, Fault> {
@@ -71,6 +81,7 @@ pub fn check_push(state: &State, push: &DataPush, at: Timestamp) -> Result<(), F
     state.version.require(ClusterVersion::DATA, "a pushed data set")?;
     let DataPush { name, folders, residency } = push;
     let owner = owner_of(name)?;
+    check_not_purged(state, name)?;
     residency.iter().try_for_each(|residency| check_residency(state, name, residency))?;
     if let Some((site, entry)) = state.site.as_ref().zip(state.data_sets.get(name))
         && !may_be_used(entry, &site.site, site.country)

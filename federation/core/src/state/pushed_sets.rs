@@ -26,6 +26,10 @@ specs::message! {
         7 => incoming: Vec<Folder>,
         /// They are not evicted before this time.
         8 => incoming_until: Timestamp,
+        /// A job outside the owner's account has named it.
+        9 => has_foreign_jobs: bool,
+        /// Its owner was purged. Its rules still bind those jobs, and only operators change them.
+        10 => is_purged: bool,
     }
 }
 
@@ -47,6 +51,8 @@ impl PushedSet {
             pushed_at: Timestamp::ZERO,
             incoming: Vec::new(),
             incoming_until: Timestamp::ZERO,
+            has_foreign_jobs: false,
+            is_purged: false,
         }
     }
 
@@ -67,11 +73,23 @@ impl PushedSet {
 
     /// Its owner and its readers.
     pub(crate) fn accounts(&self) -> impl Iterator<Item = &AccountId> {
-        [&self.owner].into_iter().chain(&self.readers)
+        [&self.owner].into_iter().chain(&self.readers).filter(|_| !self.is_purged)
     }
 
     pub(crate) fn is_readable_by(&self, account: &AccountId) -> bool {
         self.accounts().any(|it| account.is_within(it) || it.is_within(account))
+    }
+
+    pub(crate) fn is_restricted(&self) -> bool {
+        !self.rules.countries.is_empty() || !self.rules.sites.is_empty()
+    }
+
+    /// Leaves only its rules.
+    pub(crate) fn clear(&mut self) {
+        self.versions.clear();
+        self.incoming.clear();
+        self.readers.clear();
+        self.rules.bytes = 0;
     }
 
     pub(crate) fn is_removed(&self) -> bool {

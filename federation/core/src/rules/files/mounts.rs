@@ -34,7 +34,7 @@ pub fn resolve_mounts(
     for mount in Arc::make_mut(&mut spec).files.iter_mut().flat_map(|files| &mut files.data) {
         let name = &mount.name;
         let set = visible(state, principal, name)?;
-        if !set.is_readable_by(&account) {
+        if !set.is_removed() && !set.is_readable_by(&account) {
             let own =
                 set.accounts().find(|it| principal.sees_resources_of(it)).unwrap_or(&set.owner);
             let hint = format!(

@@ -1,12 +1,12 @@
 //! Pushed data sets: their readers, their space and their rules.
 
 use federation_core::{
-    BeginDataPush, Command, CommitDataPush, EvictFolders, Reply, SetDataSet, SetStorageLimit,
-    WriteOrigin, check_hosted_copies, check_read, inherit_residency,
+    BeginDataPush, CancelJob, Command, CommitDataPush, EvictFolders, Reply, SetDataSet,
+    SetStorageLimit, WriteOrigin, check_hosted_copies, check_read, inherit_residency,
 };
 use specs::codec::Message;
 use specs::fault::FaultCode;
-use specs::id::Revision;
+use specs::id::{JobId, Revision};
 use specs::job::data_sets::{DataMount, DataVersion};
 use specs::job::files::{FileSpec, Folder};
 use specs::job::{DataNeed, JobSpec};
@@ -216,4 +216,28 @@ fn the_rules_of_owner_and_operator_bind_old_versions_and_outlive_the_removal() {
     let mut reader = gang(1, 1);
     assert!(inherit_residency(&site.state, &mounting(NAME, &old), &mut reader));
     assert_eq!(reader.placement.residency, [de]);
+}
+
+#[test]
+fn the_results_of_a_reader_stay_bound_after_the_purge_of_the_owner() {
+    let mut site = site();
+    let folder = upload_of_bob(1, 10);
+    push(&mut site, "bob/set", &folder);
+    site.apply(Command::ChangeData(DataChange {
+        name: "bob/set".parse().unwrap(),
+        residency: Some(DataResidency {
+            countries: vec![],
+            sites: vec!["berlin".parse().unwrap()],
+        }),
+        added_readers: vec!["ada".parse().unwrap()],
+        removed_readers: vec![],
+    }));
+    site.submit(1, mounting("bob/set", &folder));
+    assert_eq!(refusal(site.purge("bob", Revision(0))), FaultCode::Conflict);
+    site.apply(Command::CancelJob(CancelJob { job: JobId(1), at: site.wall() }));
+    assert_eq!(site.purge("bob", Revision(0)), Reply::Done);
+    let mut reader = gang(1, 1);
+    assert!(inherit_residency(&site.state, &mounting("bob/set", &folder), &mut reader));
+    assert_eq!(reader.placement.sites.len(), 1);
+    assert_eq!(refusal(begin(&mut site, "bob/set", &folder)), FaultCode::Conflict);
 }
