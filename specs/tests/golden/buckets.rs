@@ -44,7 +44,11 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&EndpointAdd { endpoint: endpoint.clone(), replaces: true }),
         sample(&EndpointRemove { name: endpoint.name.clone() }),
         sample(&BucketEndpoints { revision: Revision(9), endpoints: vec![endpoint] }),
-        sample(&ImportStart { url: "s3://data/a".parse().unwrap(), account: account() }),
+        sample(&ImportStart {
+            url: "s3://data/a".parse().unwrap(),
+            account: account(),
+            data_set: "acme/corpus".parse().unwrap(),
+        }),
         sample(&ExportRequest { text: "train".into(), cancels: true, force: true }),
         sample(&task_view()),
     ]

@@ -29,23 +29,27 @@ specs::message! {
         6 => residency: JobResidency,
         /// The admissions whose exports an import may read.
         7 => producers: Vec<Revision>,
-        /// The last export to the same place that was open when this one was opened.
+        /// The last open export to the same place that was opened before this one.
         8 => predecessor: Option<BucketTaskId>,
-        9 => opened_in: Revision,
+        /// It is above that of each open export of another admission that was opened earlier.
+        9 => turn: u64,
         /// Results are exported although outputs of earlier attempts are missing.
         10 => is_forced: bool,
         11 => state: BucketTaskState,
         /// Invariant: present while the task is running.
         12 => last_try: Option<BucketTry>,
+        /// The number of failed tries since the last progress.
         13 => failures: u32,
-        /// Why the last try has failed, or why the task was skipped.
+        /// Why the last try has failed, why the task was skipped, or what a complete import may lack.
         14 => note: String,
         /// When the task or its last try has ended.
         15 => ended_at: Timestamp,
-        /// Zero until the task is done.
+        /// The progress of the ended try that got furthest.
         16 => size: BucketProgress,
         /// The folders that the running try has recorded, or the result of a complete import.
         17 => imported: ImportedFiles,
+        /// Present for `data push`.
+        18 => data_set: Option<DataName>,
     }
 
     pub struct BucketTry {
@@ -80,7 +84,7 @@ impl BucketTask {
             residency: JobResidency::default(),
             producers: Vec::new(),
             predecessor: None,
-            opened_in: Revision(0),
+            turn: 0,
             is_forced: false,
             state: BucketTaskState::Waiting,
             last_try: None,
@@ -89,6 +93,7 @@ impl BucketTask {
             ended_at: Timestamp::ZERO,
             size: BucketProgress::default(),
             imported: ImportedFiles::default(),
+            data_set: None,
         }
     }
 
@@ -98,7 +103,7 @@ impl BucketTask {
 
     /// True for an import without a job.
     pub(crate) fn is_push(&self) -> bool {
-        self.jobs.as_slice().is_empty()
+        self.data_set.is_some()
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::address;
-use crate::id::{AccountId, Country, EndpointName, Revision, SecretName};
+use crate::id::{AccountId, Country, DataName, EndpointName, Revision, SecretName};
 use crate::job::buckets::{BucketUrl, check_bucket_name};
 use crate::job::files::{Folder, shown, size_text};
 use crate::unit::Timestamp;
@@ -69,6 +69,8 @@ crate::message! {
     pub struct ImportStart {
         1 => url: BucketUrl,
         2 => account: AccountId,
+        /// The account's data set, whose current version the files replace in the quota.
+        3 => data_set: DataName,
     }
 
     /// Exports the results of ended jobs again, or cancels their exports.
@@ -169,7 +171,8 @@ impl BucketTaskView {
             BucketTaskState::Running => {
                 format!("is running: {} of {total}", size_text(progress.done_bytes))
             }
-            BucketTaskState::Done => format!("is complete: {total}"),
+            BucketTaskState::Done if note.is_empty() => format!("is complete: {total}"),
+            BucketTaskState::Done => format!("is complete: {total}; but {note}"),
             BucketTaskState::Failed => format!("has failed: {note}"),
             BucketTaskState::Skipped => format!("was skipped: {note}"),
         }

@@ -25,7 +25,8 @@ pub async fn push(
     observer: &dyn TransferObserver,
 ) -> ClientResult<TransferredData> {
     let account = client.poll(rpc::DataPrepare, &push, Millis::ZERO).await?.account;
-    let id = client.poll(rpc::ImportStart, &ImportStart { url, account }, Millis::ZERO).await?;
+    let start = ImportStart { url, account, data_set: push.name.clone() };
+    let id = client.poll(rpc::ImportStart, &start, Millis::ZERO).await?;
     let import = complete(client, id, timeout, observer).await?;
     let set = client.call(rpc::DataCommit, &DataPush { folders: import.folders, ..push }).await?;
     Ok(TransferredData { set, transferred_bytes: import.progress.total_bytes })

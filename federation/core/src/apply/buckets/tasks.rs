@@ -95,7 +95,7 @@ pub(crate) fn handle_job_end(state: &mut State, id: JobId, at: Timestamp) {
 }
 
 pub(crate) fn open_import(state: &mut State, command: &OpenImport) -> Reply {
-    let ImportStart { url, account } = &command.import;
+    let ImportStart { url, account, data_set } = &command.import;
     let new = BucketTask::new(account.clone(), &command.requester, url.clone(), &[]);
     if let Err(fault) = resolve_task(state, &new) {
         return Reply::Refused(fault);
@@ -107,7 +107,7 @@ pub(crate) fn open_import(state: &mut State, command: &OpenImport) -> Reply {
         return Reply::Refused(Fault::new(FaultCode::Conflict, message));
     }
     let id = BucketTaskId { admission: state.revision, job: None, position: 0 };
-    open(state, id, new);
+    open(state, id, BucketTask { data_set: Some(data_set.clone()), ..new });
     Reply::Done
 }
 
@@ -156,21 +156,33 @@ pub(crate) fn remove_of_account(state: &mut State, account: &AccountId) -> bool 
 }
 
 fn open(state: &mut State, id: BucketTaskId, task: BucketTask) {
-    let predecessor = id.job.and_then(|_| predecessor(state, id, &task));
-    let task = BucketTask { predecessor, opened_in: state.revision, ..task };
-    state.agreed.open_bucket_tasks.insert(id, task);
+    let last_turn = other_exports(state, id).map(|(_, other)| other.turn).max();
+    let turn = last_turn.map_or(0, |last| last + 1);
+    state.agreed.open_bucket_tasks.insert(id, BucketTask { turn, ..task });
+    update_predecessor(state, id);
 }
 
-/// The retry of an earlier export must not replace the objects of a later one. The exports of one
-/// admission do not overlap.
-fn predecessor(state: &State, id: BucketTaskId, task: &BucketTask) -> Option<BucketTaskId> {
+/// The retry of an earlier export must not replace the objects of a later one.
+fn update_predecessor(state: &mut State, id: BucketTaskId) {
+    let Some(task) = state.open_bucket_tasks.get(&id).filter(|_| id.job.is_some()) else { return };
+    let overlapping = other_exports(state, id)
+        .filter(|(_, other)| other.account == task.account && overlap(&other.url, &task.url));
+    let earlier = overlapping.filter(|(_, other)| other.turn < task.turn);
+    let predecessor = earlier.max_by_key(|(_, other)| other.turn).map(|(other, _)| *other);
+    if let Some(task) = state.agreed.open_bucket_tasks.get_mut(&id) {
+        task.predecessor = predecessor;
+    }
+}
+
+/// The open exports of other admissions. Those of one admission do not overlap.
+fn other_exports(
+    state: &State,
+    id: BucketTaskId,
+) -> impl Iterator<Item = (&BucketTaskId, &BucketTask)> {
     let own = export_ids(id.admission);
     let tasks = &state.open_bucket_tasks;
     let others = tasks.range(..*own.start()).chain(tasks.range(*own.end()..));
-    let overlapping = others.filter(|(other_id, other)| {
-        other_id.job.is_some() && other.account == task.account && overlap(&other.url, &task.url)
-    });
-    overlapping.max_by_key(|(_, other)| other.opened_in).map(|(other_id, _)| *other_id)
+    others.filter(|(other, _)| other.job.is_some())
 }
 
 pub(super) fn close(
@@ -186,4 +198,8 @@ pub(super) fn close(
     }
     let ended = BucketTask { state: end, note: short_note(note), ended_at: at, ..task };
     state.agreed.ended_bucket_tasks.insert(id, ended);
+    let successors = other_exports(state, id).filter(|(_, other)| other.predecessor == Some(id));
+    for successor in Vec::from_iter(successors.map(|(successor, _)| *successor)) {
+        update_predecessor(state, successor);
+    }
 }

@@ -1,5 +1,6 @@
 //! Starts and ends the tries of imports and exports.
 
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -16,7 +17,7 @@ use super::tasks::close;
 use crate::apply::effect::{Effect, Effects, SecretUseEvent};
 use crate::command::{BucketAssignment, Reply, UpdateBucketTasks};
 use crate::rules::buckets::endpoints::{AccountKeys, resolve_task};
-use crate::rules::buckets::tries::{is_due, source_problem, tries_max};
+use crate::rules::buckets::tries::{is_due, producer_with, source_problem, tries_max};
 use crate::rules::files::space::UPLOAD_KEPT;
 use crate::state::buckets::BucketTry;
 use crate::state::{BucketTask, CredentialKey, State};
@@ -101,7 +102,10 @@ fn end(state: &mut State, status: &BucketStatus, at: Timestamp) {
     let id = status.id.task;
     let files = match &status.outcome {
         None => return,
-        Some(BucketOutcome::Failed(failure)) => return fail(state, id, failure, at),
+        Some(BucketOutcome::Failed(failure)) => {
+            record_progress(state, status);
+            return fail(state, id, failure, at);
+        }
         Some(BucketOutcome::Done(files)) => files,
     };
     // A restored log may lack what the store has recorded.
@@ -110,18 +114,29 @@ fn end(state: &mut State, status: &BucketStatus, at: Timestamp) {
         let message = String::from("the site has lost some of the imported files");
         return fail(state, id, &BucketFailure { message, is_permanent: false }, at);
     }
+    let skipped = producer_with(state, task, BucketTaskState::Skipped);
+    let note = skipped.map(|job| format!("{job} did not succeed, and has exported nothing there"));
     // Jobs protect their imports. A push needs time to name the folders.
     let keep_until = if task.is_push() { at.after(UPLOAD_KEPT) } else { Timestamp::ZERO };
     for folder in &files.folders {
         if let Some(stored) = state.agreed.folders.get_mut(&folder.id) {
-            stored.keep_until = keep_until;
+            stored.keep_until = stored.keep_until.max(keep_until);
         }
     }
     if let Some(task) = state.agreed.open_bucket_tasks.get_mut(&id) {
         task.imported = files.clone();
         task.size = status.progress;
     }
-    close(state, id, BucketTaskState::Done, "", at);
+    close(state, id, BucketTaskState::Done, &note.unwrap_or_default(), at);
+}
+
+/// A long transfer that advances between its interruptions keeps all its tries.
+fn record_progress(state: &mut State, status: &BucketStatus) {
+    let Some(task) = state.agreed.open_bucket_tasks.get_mut(&status.id.task) else { return };
+    if status.progress.done_bytes > task.size.done_bytes {
+        task.size = status.progress;
+        task.failures = 0;
+    }
 }
 
 fn fail(state: &mut State, id: BucketTaskId, failure: &BucketFailure, at: Timestamp) {

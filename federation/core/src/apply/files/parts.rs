@@ -49,6 +49,7 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordFolder
     }
     if let Some(folder) = write.folder.as_ref().filter(|_| !is_copy) {
         let kept = match &write.part {
+            None if write.import.is_some() => Millis::ZERO,
             None => UPLOAD_KEPT,
             Some(part) if is_final_result(state, part) => RESULT_KEPT,
             Some(_) => Millis::ZERO,

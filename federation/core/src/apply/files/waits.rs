@@ -25,8 +25,8 @@ use crate::apply::effect::{Effect, Effects};
 use crate::apply::job::end_job;
 use crate::command::{AdmitJobs, EndFileWaits, JobFileWait, Reply};
 use crate::rules::files::earlier_outputs::are_possible;
-use crate::rules::files::incomplete;
 use crate::rules::files::inputs::{Readiness, readiness, start_files};
+use crate::rules::files::{imports, incomplete};
 use crate::rules::isolation::has_fixed_work_folder;
 use crate::state::{FileWait, FileWaitKind, Job, JobFiles, JobPhase, Node, State};
 
@@ -53,11 +53,12 @@ pub(crate) fn handle_admission(state: &mut State, command: &AdmitJobs, files: &F
 /// Returns the files that the new attempt starts with.
 pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<StartFiles>> {
     let mut files = start_files(state, job)?;
-    if state.version >= ClusterVersion::DATA
-        && let Some(notice) = incomplete::notice(state, &job.spec.files()?)
-    {
-        let separator = if files.loss_notice.is_empty() { "" } else { "; " };
-        files.loss_notice.extend([separator, &notice]);
+    if state.version >= ClusterVersion::DATA {
+        let of_results = incomplete::notice(state, &job.spec.files()?);
+        for notice in of_results.into_iter().chain(imports::notice(state, job)) {
+            let separator = if files.loss_notice.is_empty() { "" } else { "; " };
+            files.loss_notice.extend([separator, &notice]);
+        }
     }
     let record = state.agreed.job_files.get_mut(&job.id)?;
     record.lost.iter_mut().for_each(|lost| lost.is_final = true);

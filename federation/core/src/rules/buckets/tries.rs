@@ -65,10 +65,7 @@ pub(crate) fn prerequisite(
         if state.file_waits.contains(&job) {
             return Some(Prerequisite::Results);
         }
-        let earlier = task.predecessor?;
-        // A predecessor that was opened again waits for this task instead.
-        let is_first = state.open_bucket_tasks.get(&earlier)?.opened_in <= task.opened_in;
-        return earlier.job.filter(|_| is_first).map(Prerequisite::Export);
+        return task.predecessor?.job.map(Prerequisite::Export);
     }
     if state.blocked.contains(&id.admission) {
         return Some(Prerequisite::Dependencies);
@@ -84,11 +81,20 @@ pub(crate) fn source_problem(state: &State, id: BucketTaskId, task: &BucketTask)
     if let Some(job) = id.job {
         return result_problem(state, job, task).map(String::from);
     }
+    let job = producer_with(state, task, BucketTaskState::Failed)?;
+    Some(format!("the export of {job} to that place has failed"))
+}
+
+/// A dependency of an import whose export to that place has ended in this state.
+pub(crate) fn producer_with(
+    state: &State,
+    task: &BucketTask,
+    end: BucketTaskState,
+) -> Option<JobId> {
     let producers = task.producers.iter();
     let mut exports = producers.flat_map(|it| state.ended_bucket_tasks.range(export_ids(*it)));
-    let (export, _) = exports
-        .find(|(_, it)| it.state == BucketTaskState::Failed && overlap(&it.url, &task.url))?;
-    export.job.map(|job| format!("the export of {job} to that place has failed"))
+    let (export, _) = exports.find(|(_, it)| it.state == end && overlap(&it.url, &task.url))?;
+    export.job
 }
 
 fn result_problem(state: &State, job: JobId, task: &BucketTask) -> Option<&'static str> {

@@ -1,10 +1,13 @@
 //! The folders that stores import from buckets. They are uploads of the importing account.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::job::files::Folder;
+use specs::id::DataName;
+use specs::job::files::{Digest, Folder, FolderId};
 use specs::wire::bucket::{BucketTryId, IMPORT_FOLDERS_MAX};
 use specs::wire::client::BucketTaskState;
 use specs::wire::parts::{InputFiles, NodeFolder};
@@ -66,4 +69,37 @@ pub(crate) fn check_write(
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     Ok(())
+}
+
+/// A warning for an attempt whose import may lack the files of a dependency.
+pub(crate) fn notice(state: &State, job: &Job) -> Option<String> {
+    let (_, task) = state.bucket_tasks_of(job.order, None).find(|(_, it)| !it.note.is_empty())?;
+    Some(format!("warning: {} may be incomplete or outdated: {}", task.url, task.note))
+}
+
+/// True if an import announces its size without a digest, and the account has an upload of that size.
+/// They are probably the same folder. The quota is checked again when the digest is known.
+pub(super) fn is_probably_stored(state: &State, folder: &Folder) -> bool {
+    if folder.id.digest != Digest::default() || folder.id.job.is_some() {
+        return false;
+    }
+    let last = FolderId { digest: Digest([u8::MAX; 32]), ..folder.id.clone() };
+    let mut uploads = state.folders.range(folder.id.clone()..=last);
+    uploads.any(|(_, it)| it.bytes == folder.bytes && it.files == folder.files)
+}
+
+/// The folders that running imports write for each data set. `new` may be one of them.
+pub(super) fn pushed_folders<'a>(
+    state: &'a State,
+    new: &'a Folder,
+) -> BTreeMap<&'a DataName, Vec<&'a Folder>> {
+    let mut pushed: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for task in state.open_bucket_tasks.values().filter(|task| task.running_try().is_some()) {
+        let Some(name) = &task.data_set else { continue };
+        if state.pushed_sets.get(name).is_some_and(|set| set.owner == task.account) {
+            let own = Some(new).filter(|it| it.id.account == task.account && it.id.job.is_none());
+            pushed.entry(name).or_default().extend(task.imported.folders.iter().chain(own));
+        }
+    }
+    pushed
 }

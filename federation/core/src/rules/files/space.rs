@@ -14,7 +14,7 @@ use specs::version::ClusterVersion;
 use specs::wire::store::WriteRequest;
 
 use super::copies::{is_kept_by, surplus_checkpoints};
-use super::imports::imported_folders;
+use super::imports::{imported_folders, is_probably_stored, pushed_folders};
 use super::logs;
 use super::parts::id_of;
 use super::recovered::{is_only_recovered, is_unverified};
@@ -189,6 +189,7 @@ pub fn select_evictions(
 ) -> Result<Vec<FolderId>, Fault> {
     let SpaceShortage { store, bytes, folder, kind } = shortage;
     let new = folder.filter(|folder| !state.folders.contains(&folder.id));
+    let new = new.filter(|folder| !is_probably_stored(state, folder));
     if let Some(excess) = new.and_then(|folder| excess(state, folder)) {
         let selected =
             oldest(state, at, kind, excess.bytes, |id, _| id.account.is_within(&excess.account));
@@ -301,9 +302,11 @@ fn exempt_bytes(state: &State, account: &AccountId, new: &Folder) -> u64 {
     let mut counted: BTreeSet<&FolderId> = current.map(|folder| &folder.id).collect();
     let mut unclaimed = counted.clone();
     let mut exempt = 0_u64;
-    for (_, set) in pushed_within(state, account) {
+    let mut imported = pushed_folders(state, new);
+    for (name, set) in pushed_within(state, account) {
         let protected =
             set.folders().filter(|it| set.incoming.contains(it) || in_use.contains(&it.id));
+        let protected = protected.chain(imported.remove(name).unwrap_or_default());
         let others = stored_size(state, protected.filter(|it| counted.insert(&it.id)), new);
         if others > 0 {
             let own = set.current().iter().filter(|folder| unclaimed.remove(&folder.id));

@@ -20,6 +20,8 @@ const COMMON_SLOTS: usize = 4;
 const ACCOUNT_SLOTS: usize = 8;
 /// The same for the first try of a top-level account and all its subaccounts.
 const TENANT_SLOTS: usize = 16;
+/// A task moves to the next store after this many failures in a row.
+const TRIES_PER_STORE: u32 = 3;
 
 /// The tasks that the store starts once the tries in `ended` are over.
 pub(super) fn assign(
@@ -35,12 +37,10 @@ pub(super) fn assign(
     });
     let mut busy = Vec::from_iter(running.map(|(_, task)| &task.account));
     let mut due: BTreeMap<&AccountId, Vec<BucketTaskId>> = BTreeMap::new();
-    for (id, task) in state.open_bucket_tasks.iter() {
+    for (id, task) in state.open_bucket_tasks.iter().filter(|(id, it)| is_due(state, **id, it, at))
+    {
         let ids = due.entry(&task.account).or_default();
-        if ids.len() < COMMON_SLOTS
-            && is_due(state, *id, task, at)
-            && preferred_stores(state, stores, *id, task).contains(&name)
-        {
+        if ids.len() < COMMON_SLOTS && preferred_stores(state, stores, *id, task).contains(&name) {
             ids.push(*id);
         }
     }
@@ -75,8 +75,8 @@ pub(crate) fn able_stores<'a>(
     up.filter(|name| id.job.is_some() || stores.takes_new_files(state, name)).collect()
 }
 
-/// An export begins where its files are. After a failure the stores take turns, because one of them
-/// may lack space, or a route to the endpoint.
+/// An export begins where its files are, and a URL is always imported by the same store, which reuses
+/// its blocks. Stores take turns after failures, because one may lack space or a route.
 fn preferred_stores<'a>(
     state: &State,
     stores: &'a TrackedStores,
@@ -85,8 +85,14 @@ fn preferred_stores<'a>(
 ) -> Vec<&'a StoreId> {
     let able = able_stores(state, stores, id);
     if let Some(last) = &task.last_try {
-        let next = able.iter().find(|name| ***name > last.store).or(able.first());
-        return Vec::from_iter(next.copied());
+        let moves = task.failures > 0 && task.failures.is_multiple_of(TRIES_PER_STORE);
+        let next =
+            able.iter().find(|name| ***name > last.store || (***name == last.store && !moves));
+        return Vec::from_iter(next.or(able.first()).copied());
+    }
+    if id.job.is_none() {
+        let sum: usize = task.url.bucket.bytes().chain(task.url.key.bytes()).map(usize::from).sum();
+        return Vec::from_iter(sum.checked_rem(able.len()).map(|position| able[position]));
     }
     let holders = holders(state, id).unwrap_or_default();
     let local = Vec::from_iter(able.iter().copied().filter(|name| holders.contains(name)));

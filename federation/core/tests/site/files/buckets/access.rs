@@ -9,7 +9,11 @@ use super::super::lab::{code, refusal, store_of, upload, user};
 use super::*;
 
 fn push(site: &mut Site, account: &str, url: &str) -> Reply {
-    let import = ImportStart { url: url.parse().unwrap(), account: account.parse().unwrap() };
+    let import = ImportStart {
+        url: url.parse().unwrap(),
+        account: account.parse().unwrap(),
+        data_set: format!("{account}/set").parse().unwrap(),
+    };
     site.apply(Command::OpenImport(OpenImport { import, requester: "ada".into() }))
 }
 

@@ -60,13 +60,16 @@ fn an_open_export_outlives_its_job_and_protects_the_results() {
 #[test]
 fn exports_to_one_place_run_in_the_order_in_which_they_were_opened() {
     let mut site = site();
-    produce(&mut site, 1, exporting(1));
-    produce(&mut site, 2, exporting(1));
+    for job in 1..=3 {
+        produce(&mut site, job, exporting(1));
+    }
     fail(&mut site, false);
+    site.apply(Command::ChangeExports(ChangeExports { cancels: true, ..repetition(&site, 2) }));
     assert_eq!(orders(&mut site), []);
-    site.apply(Command::ChangeExports(ChangeExports { cancels: true, ..repetition(&site, 1) }));
-    site.apply(Command::ChangeExports(repetition(&site, 1)));
     for job in [2, 1] {
+        site.apply(Command::ChangeExports(repetition(&site, job)));
+    }
+    for job in [1, 3, 2] {
         complete(&mut site, &[]);
         assert_eq!(task_of(&site, job).state, BucketTaskState::Done);
     }

@@ -139,3 +139,20 @@ fn a_failed_export_ends_only_the_dependents_that_read_it() {
     pass(&mut site, 1);
     assert_eq!(site.state_of(2), JobState::Refused);
 }
+
+#[test]
+fn an_import_that_advances_keeps_its_tries() {
+    let mut site = site();
+    site.submit(1, importing("s3://data"));
+    for done_bytes in 1..30 {
+        let failure = BucketFailure { message: "cut".into(), is_permanent: false };
+        let status = BucketStatus {
+            id: only_order(&mut site).id,
+            progress: BucketProgress { done_bytes, ..BucketProgress::default() },
+            outcome: Some(BucketOutcome::Failed(failure)),
+        };
+        site.report_store("s1", &StoreReport { buckets: vec![status], ..store_report() });
+        pass(&mut site, 1);
+    }
+    assert_eq!(task_of(&site, 1).failures, 1);
+}
