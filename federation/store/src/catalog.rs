@@ -87,7 +87,7 @@ pub(crate) struct Catalog {
     guest_inputs: GuestInputs,
     idle_guest_bytes: u64,
     /// Inputs of guests that were offered, and are not stored.
-    interrupted: BTreeSet<FolderId>,
+    interrupted: BTreeMap<FolderId, Arc<Manifest>>,
     /// Discarded files. They are deleted outside the lock.
     trash: Vec<PathBuf>,
 }
@@ -111,7 +111,7 @@ impl Catalog {
             reserved_bytes: 0,
             guest_inputs: GuestInputs::default(),
             idle_guest_bytes: 0,
-            interrupted: BTreeSet::new(),
+            interrupted: BTreeMap::new(),
             trash: Vec::new(),
         };
         let mut stored = stored_blocks(&directory)?;
@@ -237,8 +237,8 @@ impl Catalog {
             return;
         }
         self.pins.remove(id);
-        if !self.folders.contains_key(id) && self.guest_inputs.contains(id) {
-            self.interrupted.insert(id.clone());
+        if !self.folders.contains_key(id) {
+            self.note_interruption(id);
             self.guest_inputs.remove(id);
         }
     }
@@ -383,7 +383,7 @@ impl Catalog {
                 "a block is damaged; its folder is copied again if another store has it, and is \
                  lost otherwise"
             );
-            self.interrupted.extend(self.guest_inputs.contains(&id).then(|| id.clone()));
+            self.note_interruption(&id);
             self.remove_record(&id, now);
         }
         self.remove_orphan(key);

@@ -12,12 +12,17 @@ use crate::catalog::{BlockKey, space_of};
 /// A block that several folders share counts once, as on the disk.
 #[derive(Default)]
 pub(crate) struct GuestInputs {
-    folders: BTreeMap<FolderId, Arc<Manifest>>,
+    folders: BTreeMap<FolderId, CountedFolder>,
     blocks: BTreeMap<BlockKey, CountedBlock>,
     bytes: u64,
 }
 
 specs::collections!(GuestInputs: folders, blocks);
+
+struct CountedFolder {
+    manifest: Arc<Manifest>,
+    bytes: u64,
+}
 
 struct CountedBlock {
     bytes: u64,
@@ -32,7 +37,11 @@ impl GuestInputs {
     /// The space of the selected folders, as if they shared no block.
     pub(crate) fn bytes_of(&self, is_selected: impl Fn(&FolderId) -> bool) -> u64 {
         let selected = self.folders.iter().filter(|(id, _)| is_selected(id));
-        selected.flat_map(|(_, manifest)| manifest.blocks()).map(space_of).sum()
+        selected.map(|(_, folder)| folder.bytes).sum()
+    }
+
+    pub(crate) fn manifest(&self, id: &FolderId) -> Option<&Arc<Manifest>> {
+        self.folders.get(id).map(|folder| &folder.manifest)
     }
 
     pub(crate) fn contains(&self, id: &FolderId) -> bool {
@@ -40,7 +49,12 @@ impl GuestInputs {
     }
 
     pub(crate) fn insert(&mut self, id: &FolderId, manifest: &Arc<Manifest>) {
-        if self.folders.insert(id.clone(), manifest.clone()).is_some() {
+        let bytes = manifest.blocks().map(space_of).sum();
+        if self
+            .folders
+            .insert(id.clone(), CountedFolder { manifest: manifest.clone(), bytes })
+            .is_some()
+        {
             return;
         }
         let scope = scope_of(id);
@@ -55,7 +69,7 @@ impl GuestInputs {
     }
 
     pub(crate) fn remove(&mut self, id: &FolderId) {
-        let Some(manifest) = self.folders.remove(id) else { return };
+        let Some(CountedFolder { manifest, .. }) = self.folders.remove(id) else { return };
         let scope = scope_of(id);
         for key in manifest.blocks().map(|block| BlockKey { scope, digest: block.digest }) {
             let Some(counted) = self.blocks.get_mut(&key) else { continue };

@@ -1,9 +1,10 @@
 //! Tells nodes, stores and hosts which of their cached copies they have to delete.
 
+use fabric_quic::identity::Identity;
 use federation_core::{CacheCheck, check_hosted_copies};
 use futures::future::join_all;
 use specs::codec::Message;
-use specs::fault::Fault;
+use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::unit::Millis;
 use specs::wire::cached_copies::{CachedCopies, HostedCopies, ObsoleteCopies, StoredCopies};
@@ -17,9 +18,15 @@ const HOME_TIMEOUT: Millis = Millis(10_000);
 
 pub(crate) async fn for_node(
     shared: &Shared,
+    caller: &Identity,
     copies: CachedCopies,
 ) -> Result<ObsoleteCopies, Fault> {
-    check(shared, copies, false).await
+    let Identity::Agent { node, .. } = caller else {
+        return Err(Fault::new(FaultCode::Forbidden, format!("{caller} is not a node")));
+    };
+    let state = shared.confirm_for_agent().await?;
+    let check = shared.run_long(move || CacheCheck::of_node(&state, node, copies));
+    Ok(ask_homes(shared, check, false).await)
 }
 
 pub(crate) async fn for_store(
@@ -27,7 +34,9 @@ pub(crate) async fn for_store(
     stored: StoredCopies,
 ) -> Result<ObsoleteCopies, Fault> {
     let copies = CachedCopies { folders: stored.folders, pool_uids: Vec::new() };
-    check(shared, copies, !stored.are_partial).await
+    let state = shared.confirm().await?;
+    let check = shared.run_long(move || CacheCheck::new(&state, copies));
+    Ok(ask_homes(shared, check, !stored.are_partial).await)
 }
 
 pub(crate) async fn for_host(
@@ -44,14 +53,7 @@ pub(crate) async fn for_host(
     Ok(shared.run_long(|| check_hosted_copies(&state, host, &copies)))
 }
 
-async fn check(
-    shared: &Shared,
-    copies: CachedCopies,
-    are_stored: bool,
-) -> Result<ObsoleteCopies, Fault> {
-    let state = shared.confirm_for_agent().await?;
-    let mut check = shared.run_long(|| CacheCheck::new(&state, copies));
-    drop(state);
+async fn ask_homes(shared: &Shared, mut check: CacheCheck, are_stored: bool) -> ObsoleteCopies {
     let homes: Vec<SiteId> = check.questions().keys().cloned().collect();
     let mut calls = Vec::new();
     for (home, question) in check.questions() {
@@ -63,7 +65,7 @@ async fn check(
             check.handle_answer(home, answer);
         }
     }
-    Ok(shared.run_long(|| check.finish(&shared.group.state())))
+    shared.run_long(|| check.finish(&shared.group.state()))
 }
 
 /// None if the home is unreachable, or of an earlier release.

@@ -52,7 +52,8 @@ pub(super) async fn dispatch(
         PeerOutput(body) => output::keep(shared, peer::calling_site(request)?, body).await,
         NodeLogStatus(body) => output::status_for_agent(shared, request, body).await,
         PeerLogStatus(body) => output::status(shared, peer::calling_site(request)?, body).await,
-        NodeCacheCheck(body) => Box::pin(cached_copies::for_node(shared, body)).await,
+        NodeCacheCheck(body) =>
+            Box::pin(cached_copies::for_node(shared, &request.caller, body)).await,
         StoreCacheCheck(body) => Box::pin(cached_copies::for_store(shared, body)).await,
         PeerCacheCheck(body) =>
             cached_copies::for_host(shared, peer::calling_site(request)?, body).await,

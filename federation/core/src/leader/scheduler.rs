@@ -471,9 +471,9 @@ impl Scheduler {
         self.unplaced.staging(state, &self.pending_jobs, sites, &self.files, self.repairs())
     }
 
-    /// The specs of the first unplaced jobs that name data sets.
-    pub(crate) fn waiting_with_data(&self, state: &State) -> Vec<&JobSpec> {
-        self.unplaced.with_data(state, &self.pending_jobs)
+    /// The specs of the waiting jobs that plans have reached, the oldest first.
+    pub(crate) fn waiting_specs(&self) -> impl Iterator<Item = &JobSpec> {
+        self.pending_jobs.specs()
     }
 
     pub(crate) fn file_locations(&self) -> &Arc<FileLocations> {

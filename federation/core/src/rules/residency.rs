@@ -113,9 +113,11 @@ fn allowed_by(countries: &[Country], other: &[Country]) -> impl Iterator<Item = 
     })
 }
 
-/// The size of a data set as its home records it, or else as the job states it.
-pub(crate) fn bytes_of(state: &State, need: &DataNeed) -> u64 {
-    rules_of(state, &need.name).map(|set| set.bytes).find(|bytes| *bytes > 0).unwrap_or(need.bytes)
+/// The size of a data set as an operator has registered it, or else as the job states it. Pushed
+/// content does not count: without a mount, it does not move.
+fn bytes_of(state: &State, need: &DataNeed) -> u64 {
+    let known = state.data_sets.get(&need.name).map_or(0, |set| set.bytes);
+    if known > 0 { known } else { need.bytes }
 }
 
 /// The bytes of the job's data that are missing at a site that holds the sets `held`. A data set

@@ -3,6 +3,7 @@
 mod access;
 mod buckets;
 mod built_in;
+mod cached_copies;
 mod copies;
 mod data_sets;
 mod dead_nodes;

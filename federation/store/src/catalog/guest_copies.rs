@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use fabric_files::manifest::Manifest;
 use fabric_files::protocol::scope_of;
 use specs::id::SiteId;
-use specs::job::files::{Digest, FolderId};
+use specs::job::files::FolderId;
 use specs::unit::{Instant, Millis};
 
 use super::{BlockKey, Catalog, HeldFolder};
@@ -18,20 +19,24 @@ impl Catalog {
 
     /// The inputs of guests whose transfers have left blocks since the store's start.
     pub(crate) fn interrupted_inputs(&mut self) -> Vec<FolderId> {
-        self.interrupted.retain(|id| {
-            let scope = scope_of(id);
-            let first = self.orphans.range(BlockKey { scope, digest: Digest::default() }..).next();
-            !self.folders.contains_key(id) && first.is_some_and(|(key, _)| key.scope == scope)
+        self.interrupted.retain(|id, manifest| {
+            !self.folders.contains_key(id)
+                && keys_of(id, manifest).any(|key| self.orphans.contains_key(&key))
         });
-        self.interrupted.iter().cloned().collect()
+        self.interrupted.keys().cloned().collect()
     }
 
-    /// Deletes the rests of all interrupted transfers that may share blocks with this one.
+    /// Call this before the input of a guest loses its record or its last write.
+    pub(super) fn note_interruption(&mut self, id: &FolderId) {
+        if let Some(manifest) = self.guest_inputs.manifest(id) {
+            self.interrupted.insert(id.clone(), manifest.clone());
+        }
+    }
+
+    /// Deletes the blocks that the folder's interrupted transfer has left.
     pub(crate) fn delete_interrupted(&mut self, id: &FolderId) {
-        let scope = scope_of(id);
-        let from_scope = self.orphans.range(BlockKey { scope, digest: Digest::default() }..);
-        let keys = from_scope.map(|(key, _)| *key).take_while(|key| key.scope == scope);
-        for key in keys.collect::<Vec<_>>() {
+        let Some(manifest) = self.interrupted.remove(id) else { return };
+        for key in keys_of(id, &manifest) {
             self.remove_orphan(key);
         }
     }
@@ -78,8 +83,41 @@ impl Catalog {
     }
 }
 
+fn keys_of(id: &FolderId, manifest: &Manifest) -> impl Iterator<Item = BlockKey> {
+    let scope = scope_of(id);
+    manifest.blocks().map(move |block| BlockKey { scope, digest: block.digest })
+}
+
 /// A confirmation keeps only an upload. Checkpoints and results are rarely read after a day.
 fn age(held: &HeldFolder, now: Instant) -> Millis {
     let is_upload = held.folder.id.job.is_none();
     now.since(if is_upload { held.used_at.max(held.confirmed_at) } else { held.used_at })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use specs::id::JobId;
+    use specs::job::files::{Digest, Folder};
+
+    use super::*;
+
+    #[test]
+    fn a_confirmation_renews_an_upload_and_no_checkpoint() {
+        for (job, expected) in [(None, Millis(1)), (Some(JobId(1)), Millis(100))] {
+            let home = "berlin".parse().unwrap();
+            let id =
+                FolderId { home, account: "ada".parse().unwrap(), job, digest: Digest::default() };
+            let held = HeldFolder {
+                folder: Folder { id, bytes: 0, files: 0 },
+                manifest: Arc::new(Manifest { listing: Vec::new(), content: Vec::new() }),
+                parts: Vec::new(),
+                used_at: Instant::ZERO,
+                confirmed_at: Instant(99),
+                keep_until: Instant::ZERO,
+            };
+            assert_eq!(age(&held, Instant(100)), expected);
+        }
+    }
 }

@@ -47,10 +47,8 @@ async fn check(store: Arc<Store>, copies: StoredCopies) -> Result<(), Fault> {
     run_blocking(move || {
         let answered = copies.folders.iter().filter(|id| obsolete.answered.contains(&id.home));
         store.catalog().confirm(answered, asked_at);
-        if copies.are_partial {
-            for id in &obsolete.folders {
-                store.catalog().delete_interrupted(id);
-            }
+        for id in &obsolete.folders {
+            store.catalog().delete_interrupted(id);
         }
         store.delete(&obsolete.folders, asked_at);
         Ok(())

@@ -14,7 +14,7 @@ use crate::leader::placement::file_locations::data_folders;
 use crate::rules::fits;
 use crate::state::State;
 
-/// Most comparisons in the orders of a store.
+/// Most comparisons in the orders of a store, and most jobs for which they are made.
 const GAPS_MAX: usize = 256;
 
 impl Leader {
@@ -49,7 +49,10 @@ impl Leader {
         let locations = self.scheduler.file_locations();
         let mut seen = BTreeSet::new();
         let mut gaps = Vec::new();
-        for spec in self.scheduler.waiting_with_data(state) {
+        let with_data = self.scheduler.waiting_specs().filter(|spec| !spec.data.is_empty());
+        let mut specs: Vec<_> = with_data.take(GAPS_MAX).collect();
+        specs.dedup_by(|one, other| one.placement == other.placement && one.files == other.files);
+        for spec in specs {
             for peer in state.peers.values() {
                 if !fits::may_leave(state, spec)
                     || !fits::may_go(state, spec, &peer.site, peer.country)

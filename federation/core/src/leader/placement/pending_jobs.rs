@@ -142,6 +142,10 @@ impl PendingJobs {
         pending
     }
 
+    pub(crate) fn specs(&self) -> impl Iterator<Item = &JobSpec> {
+        self.jobs.values().map(|pending| &*pending.spec)
+    }
+
     /// After a plan, removes jobs that no longer wait. Waiting jobs that this plan did not reach
     /// stay cached, up to a limit.
     pub(crate) fn sweep(&mut self, state: &State) {

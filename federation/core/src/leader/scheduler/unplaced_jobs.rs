@@ -209,16 +209,6 @@ impl UnplacedJobs {
         all
     }
 
-    pub(crate) fn with_data<'a>(
-        &self,
-        state: &State,
-        pending_jobs: &'a PendingJobs,
-    ) -> Vec<&'a JobSpec> {
-        let with_files = self.ids().filter(|id| state.job_files.contains(id));
-        let pending = with_files.take(STAGED_JOBS_MAX).filter_map(|id| pending_jobs.get(id));
-        pending.map(|it| &*it.spec).filter(|spec| !spec.data.is_empty()).collect()
-    }
-
     /// Makes the shell wake the peers, so that they receive the demand.
     pub(crate) fn mark_new_demand(&mut self) {
         self.has_new_demand = true;

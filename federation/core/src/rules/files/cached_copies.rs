@@ -2,16 +2,18 @@
 //! decision 0093.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
-use specs::id::{Country, SiteId};
+use specs::id::{Country, NodeId, SiteId};
 use specs::job::files::FolderId;
 use specs::unit::Millis;
 use specs::wire::cached_copies::{
     CHECK_INTERVAL, CachedCopies, HostedAccount, HostedCopies, ObsoleteCopies,
 };
 
-use crate::rules::residency;
-use crate::state::State;
+use crate::rules::data_sets::pushed_within;
+use crate::rules::{pushed_sets, residency};
+use crate::state::{Node, State};
 
 /// The nodes of a site together ask at most once in this time.
 const PAUSE_PER_NODE: Millis = Millis(50);
@@ -30,17 +32,28 @@ impl CacheCheck {
         let mut check = Self::default();
         let Some(own) = &state.site else { return check };
         check.obsolete.answered.push(own.site.clone());
-        for id in copies.folders {
-            if state.peers.contains(&id.home) {
-                check.questions.entry(id.home.clone()).or_default().folders.push(id);
-            } else if !may_stay(state, &id, &own.site, own.country) {
-                check.obsolete.folders.push(id);
-            }
+        let mut folders = copies.folders;
+        for id in folders.extract_if(.., |id| state.peers.contains(&id.home)) {
+            check.questions.entry(id.home.clone()).or_default().folders.push(id);
         }
+        check.obsolete.folders = obsolete_at(state, &folders, &own.site, own.country);
         if !copies.pool_uids.is_empty() {
             check.add_accounts(state, copies.pool_uids.into_iter().collect());
         }
         check
+    }
+
+    /// A tenant runs the agent of a temporary node, so that learns only about its own account's folders.
+    #[must_use]
+    pub fn of_node(state: &State, node: &NodeId, mut copies: CachedCopies) -> Self {
+        if !state.nodes.get(node).is_some_and(Node::is_permanent) {
+            copies.pool_uids.clear();
+            copies.folders.retain(|id| {
+                let leases = state.leases_of(node).filter(|lease| lease.home == id.home);
+                leases.filter_map(|lease| lease.files.as_deref()).any(|it| it.account == id.account)
+            });
+        }
+        Self::new(state, copies)
     }
 
     /// No id is allocated twice, so one without an account belongs to a removed one.
@@ -84,7 +97,9 @@ impl CacheCheck {
             return obsolete;
         }
         let files = state.leases.values().filter_map(|lease| lease.files.as_deref());
-        let leased: BTreeSet<_> = files.flat_map(|it| it.folders()).map(|it| &it.id).collect();
+        let named = BTreeSet::from_iter(&obsolete.folders);
+        let leased = files.flat_map(|files| files.folders()).map(|folder| &folder.id);
+        let leased: BTreeSet<_> = leased.filter(|id| named.contains(id)).collect();
         obsolete.folders.retain(|id| !leased.contains(id));
         obsolete
     }
@@ -93,23 +108,35 @@ impl CacheCheck {
 /// As a home: the copies that a host has to delete.
 #[must_use]
 pub fn check_hosted_copies(state: &State, host: &SiteId, copies: &HostedCopies) -> ObsoleteCopies {
-    let peer = state.peers.get(host);
-    let folders = copies.folders.iter();
-    let folders = folders.filter(|id| peer.is_none_or(|it| !may_stay(state, id, host, it.country)));
+    let Some(peer) = state.peers.get(host) else { return ObsoleteCopies::default() };
     let purged = copies.accounts.iter().filter(|hosted| {
         state.identities.get(&hosted.account).is_none_or(|it| it.generation != hosted.generation)
     });
     ObsoleteCopies {
-        folders: folders.cloned().collect(),
+        folders: obsolete_at(state, &copies.folders, host, peer.country),
         pool_uids: purged.map(|hosted| hosted.pool_uid).collect(),
         ..ObsoleteCopies::default()
     }
 }
 
+fn obsolete_at(state: &State, ids: &[FolderId], site: &SiteId, country: Country) -> Vec<FolderId> {
+    // `may_be_at` reads all data sets of an account, so it gets only the folders that one forbids.
+    let accounts: BTreeSet<_> = ids.iter().map(|id| &id.account).collect();
+    let sets = accounts.into_iter().flat_map(|account| pushed_within(state, account));
+    let bound = sets.filter(|(name, _)| {
+        residency::rules_of(state, name).any(|rules| !residency::may_be_used(rules, site, country))
+    });
+    let bound: BTreeSet<_> = bound.flat_map(|(_, set)| set.folders()).map(|it| &it.id).collect();
+    let obsolete = ids.iter().filter(|id| {
+        !state.folders.contains(*id)
+            || (bound.contains(id) && !pushed_sets::may_be_at(state, id, site, country))
+            || is_forbidden_output(state, id, site, country)
+    });
+    obsolete.cloned().collect()
+}
+
 /// The checkpoints and results of a job follow the rules of its data sets.
-fn may_stay(state: &State, id: &FolderId, site: &SiteId, country: Country) -> bool {
+fn is_forbidden_output(state: &State, id: &FolderId, site: &SiteId, country: Country) -> bool {
     let writer = id.job.and_then(|job| state.jobs.get(&job));
-    state.folders.contains(id)
-        && writer
-            .is_none_or(|job| residency::forbidden(state, &job.spec(), site, country).is_none())
+    writer.is_some_and(|job| residency::forbidden(state, &job.spec(), site, country).is_some())
 }
