@@ -8,6 +8,7 @@
 //! listed stays in use while it works and for some time afterwards, because an operator may have
 //! configured it.
 
+pub(crate) mod cache_check;
 pub(crate) mod certificate_renewal;
 pub(crate) mod connect;
 pub(crate) mod enrol;

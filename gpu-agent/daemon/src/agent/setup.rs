@@ -39,8 +39,8 @@ use crate::gpu::health::GpuHealthTask;
 use crate::gpu::inventory::{self, Gpus};
 use crate::link::certificate_renewal::{self, SharedCredentials};
 use crate::link::connect::{Connected, connect};
-use crate::link::job_calls;
 use crate::link::service::JobServices;
+use crate::link::{cache_check, job_calls};
 use crate::metrics::Metrics;
 use crate::node::facts;
 use crate::node::reboot::RebootCommand;
@@ -103,6 +103,7 @@ impl Agent {
         let inputs = input_cache_setup(options, &metrics);
         let job_files = JobFiles::load(&endpoint, &config, &files, &adopted, &wake, inputs)
             .map_err(error::disk("read", path))?;
+        env.spawn(cache_check::run(link.clone(), files.clone(), job_files.input_cache()));
 
         let health = options.health.clone();
         let signer = credentials.clone();

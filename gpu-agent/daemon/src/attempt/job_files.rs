@@ -141,6 +141,10 @@ impl JobFiles {
         Ok(files)
     }
 
+    pub(crate) fn input_cache(&self) -> Arc<InputCache> {
+        self.context.inputs.clone()
+    }
+
     /// Call this before [`JobFiles::load`] if another machine has written the files, and has not failed.
     pub(crate) fn trust_unsynced(attempts: &Attempts) -> io::Result<()> {
         Outbox::trust_all(attempts)
