@@ -62,6 +62,7 @@ SUITES = {
     "data-cache-slurm": isolated(Kind.UNITTEST, "data.test_cache_slurm", *SLURM, *REGISTRY),
     "data-cache-pods": isolated(Kind.UNITTEST, "data.test_cache_pods", *KUBERNETES),
     "data-sets": Suite(Kind.UNITTEST, "data.test_sets"),
+    "data-copies": isolated(Kind.UNITTEST, "data.test_copies"),
     "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),
@@ -118,6 +119,7 @@ SUITES = {
     "bench-container-start": Suite(
         Kind.SCRIPT, "benchmarks.container_start", [*CONTAINERS, *programs("skopeo docker-registry busybox")]
     ),
+    "bench-data-sets": Suite(Kind.SCRIPT, "benchmarks.data_sets", [*SLOW_LINK, Program("curl")]),
     "bench-executor": Suite(Kind.CLIENT_SCRIPT, "benches/executor.py", [Venv()]),
     "bench-file-transfer": Suite(Kind.SCRIPT, "benchmarks.file_transfer", SLOW_LINK),
     "bench-job-state": Suite(Kind.SCRIPT, "benchmarks.job_state"),
