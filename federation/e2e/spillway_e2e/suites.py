@@ -113,6 +113,7 @@ SUITES = {
     "recalls": isolated(Kind.UNITTEST, "trainers.test_recalls", TRAINERS),
     "recovery": isolated(Kind.UNITTEST, "trainers.test_recovery", TRAINERS),
     "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
+    "buckets": isolated(Kind.UNITTEST, "data.test_buckets", SEAWEEDFS),
     "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
     "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),

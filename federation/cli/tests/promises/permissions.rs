@@ -75,6 +75,9 @@ reservation.list | reservation ls
 sso.set | sso map {n} --role viewer
 sso.show | sso show
 store.list | store ls
+endpoint.list | store endpoint ls
+endpoint.add | store endpoint add {n} --url http://{address} --country DE --bucket {n}
+endpoint.remove | store endpoint rm {n} | store endpoint add {n} --url http://{address} --country DE --bucket {n}
 recovered.list | store recovered ls
 store.enrol | store enroll --dir {n} --name {n}
 store.remove | store rm {n} --force | store enroll --dir {n} --name {n}
@@ -120,6 +123,9 @@ const WITHOUT_COMMAND: [&str; 13] = [
 
 /// These also depend on the job's submitter. The suite `sessions` tries them with each role.
 const OF_SESSIONS: [&str; 2] = ["job.exec", "job.port-forward"];
+
+/// Their commands need an S3 server. The suite `buckets` runs them as submitters.
+const OF_BUCKETS: [&str; 3] = ["files.export", "import.show", "import.start"];
 
 /// Its command succeeds only at a restored site, where the suite `usage` runs it.
 const AFTER_RESTORE: &str = "recovered.remove";
@@ -182,6 +188,7 @@ fn every_method_of_the_manual_has_a_command() {
     let listed = COMMANDS.lines().filter_map(|line| line.split_once(" | "));
     let mut listed: Vec<&str> =
         listed.flat_map(|it| it.0.split(' ')).chain(WITHOUT_COMMAND).chain(OF_SESSIONS).collect();
+    listed.extend(OF_BUCKETS);
     listed.push(AFTER_RESTORE);
     listed.sort_unstable();
     let rows = MANUAL.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());

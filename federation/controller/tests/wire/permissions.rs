@@ -15,13 +15,14 @@ const ANY_USER: &str = "user.whoami stale.read sso.show";
 const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.count node.list \
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
-    secret.list data.list \
+    secret.list data.list endpoint.list \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site";
 const READ_ALL: &str =
     "token.list user.list audit.list audit.verify revocation.status usage.statement";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
     secret.set secret.remove script.change data.prepare data.commit data.change data.delete \
+    import.start import.show files.export \
     upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
@@ -30,6 +31,7 @@ const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fenc
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
     upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \
+    endpoint.add endpoint.remove \
     store.enrol store.remove sso.set backup.records recovered.list recovered.remove";
 
 /// No request decodes from these bytes, so a permitted call changes nothing.
