@@ -13,6 +13,7 @@
 //! * Equal states produce equal chunks: tables ascend, keys ascend, and a chunk ends where the next
 //!   record would make it too long.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::iter;
 
@@ -147,7 +148,11 @@ macro_rules! tables {
 
         fn table_chunks(agreed: &AgreedState) -> impl Iterator<Item = Chunk> + '_ {
             let shares = agreed.version >= ClusterVersion::ENDINGS;
-            iter::empty()$( .chain(chunks_of::<_, _, $spec>($number, shares, agreed.$table.iter())) )*
+            // A chain of all tables would exceed the compiler's limit for nested types.
+            let tables: Vec<Box<dyn Iterator<Item = Chunk> + Send + '_>> = alloc::vec![
+                $( Box::new(chunks_of::<_, _, $spec>($number, shares, agreed.$table.iter())) ),*
+            ];
+            tables.into_iter().flatten()
         }
 
         fn push_records(
