@@ -22,7 +22,7 @@ crate::message! {
         2 => pool_uids: Vec<u32>,
     }
 
-    /// Those of the [`CachedCopies`] that their holder has to delete.
+    /// The [`CachedCopies`] that their holder has to delete.
     #[derive(Default)]
     pub struct ObsoleteCopies {
         1 => folders: Vec<FolderId>,

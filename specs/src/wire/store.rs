@@ -89,7 +89,7 @@ crate::message! {
         5 => era: u64,
         6 => page: Option<InventoryPage>,
         7 => transfers: Vec<TransferStatus>,
-        /// Those of [`StoreOrders::gaps`] that it has measured.
+        /// The [`StoreOrders::gaps`] that it has measured.
         960 => gaps: Vec<FolderGap>,
         /// What it holds for other homes.
         8 => pending: Vec<PendingFiles>,

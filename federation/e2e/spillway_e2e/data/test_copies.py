@@ -92,14 +92,19 @@ class Placement(CopyTest):
         self.home.run("site", "set", "--spill-after=1h")
         same = self.submit_reader("ada/set")
         self.home.wait_until("tera has the version", lambda: self.missing_mib(same) == {"giga": FILES, "tera": 0})
+        replaced = (folder / "0/3").read_bytes()[:64]
         (folder / "0/3").write_bytes(os.urandom(MIB))
         self.home.run("data", "push", str(folder), "ada/set")
+        # The quota evicts the first version at home.
+        self.home.run("job", "cancel", same)
+        self.home.run("quota", "set", "ada", f"--storage={FILES + 4}Mi")
+        self.submit("true", "--account=ada", f"--upload={self.new_folder(1, MIB)}")
+        self.await_removal(self.home, replaced)
         changed = self.submit_reader("ada/set")
         self.home.wait_until("tera lacks one file", lambda: self.missing_mib(changed) == {"giga": FILES, "tera": 1})
         self.home.run("site", "set", "--spill-after=0s")
-        for job in [same, changed]:
-            self.output_of(job)
-            self.assertEqual(self.home.job(job)["attempts"][0]["host"], "tera")
+        self.output_of(changed)
+        self.assertEqual(self.home.job(changed)["attempts"][0]["host"], "tera")
         self.assertEqual(holders(self.host, sample_of(folder)), set())
 
 
@@ -150,8 +155,8 @@ class Removal(CopyTest):
             self.await_removal(self.host, samples[name])
         self.await_removal(self.host, samples["ada/bound"])
         self.assertEqual(holders(self.home, samples["ada/bound"]), {"s1", "b1"})
-        for site in [self.home, self.host]:
-            self.assertEqual(len(files_with(site.directory, samples["ada/kept"])), 3, "a block and two cached files")
+        for directory in [self.home.directory, self.host.directory]:
+            self.assertEqual(len(files_with(directory, samples["ada/kept"])), 3, "a block and two cached files")
 
         self.home.run("site", "leave", "giga")
         self.await_removal(self.host, samples["ada/kept"])

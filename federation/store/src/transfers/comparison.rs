@@ -92,7 +92,7 @@ impl OrderedGap {
     }
 }
 
-/// Of several stores of a peer, the one that has the upload or much of it. The usual order of
+/// The store that has the upload or much of it, if the peer has several. The usual order of
 /// receivers changes whenever a store joins, leaves or is full.
 pub(super) async fn best_receiver(
     store: &Store,

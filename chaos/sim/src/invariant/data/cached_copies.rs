@@ -32,5 +32,8 @@ fn is_obsolete(world: &World, site: usize, id: &FolderId) -> bool {
     let state = world.sites[home].log.latest();
     let answers =
         world.data.sites.contains(&home) && (home == site || state.peers.contains(&holder.name));
-    answers && (!state.folders.contains(id) || sets::is_forbidden(state, id, holder))
+    let previous = state.pushed_sets.values().filter_map(|set| set.versions.iter().nth_back(1));
+    let is_previous = previous.flat_map(|version| &version.folders).any(|folder| folder.id == *id);
+    let is_gone = !state.folders.contains(id) && !is_previous;
+    answers && (is_gone || sets::is_forbidden(state, id, holder))
 }

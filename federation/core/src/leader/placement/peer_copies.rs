@@ -7,6 +7,7 @@ use specs::id::SiteId;
 use specs::job::files::{Digest, FolderId};
 use specs::unit::{Instant, Millis};
 
+use crate::rules::files::cached_copies::is_reusable;
 use crate::state::State;
 
 /// A folder counts for this long after a store has listed it.
@@ -22,7 +23,7 @@ specs::collections!(PeerCopies: listed_at);
 
 impl PeerCopies {
     pub(crate) fn add(&mut self, now: Instant, state: &State, peer: &SiteId, ids: &[FolderId]) {
-        let uploads = ids.iter().filter(|id| id.job.is_none() && state.folders.contains(*id));
+        let uploads = ids.iter().filter(|id| id.job.is_none() && is_reusable(state, id));
         self.listed_at.entry(peer.clone()).or_default().extend(uploads.map(|id| (id.clone(), now)));
     }
 

@@ -43,7 +43,7 @@ impl CacheCheck {
         check
     }
 
-    /// A tenant runs the agent of a temporary node, so that learns only about its own account's folders.
+    /// A tenant runs the agent of a temporary node, so the answer has only its account's folders.
     #[must_use]
     pub fn of_node(state: &State, node: &NodeId, mut copies: CachedCopies) -> Self {
         if !state.nodes.get(node).is_some_and(Node::is_permanent) {
@@ -119,6 +119,17 @@ pub fn check_hosted_copies(state: &State, host: &SiteId, copies: &HostedCopies) 
     }
 }
 
+/// True if this site has the folder, or has evicted it from the previous version of a data set. A
+/// quota often has room for only one version, and the current one may still have to travel.
+pub(crate) fn is_reusable(state: &State, id: &FolderId) -> bool {
+    if state.folders.contains(id) {
+        return true;
+    }
+    let previous =
+        pushed_within(state, &id.account).filter_map(|(_, set)| set.versions.iter().nth_back(1));
+    previous.flat_map(|version| &version.folders).any(|folder| folder.id == *id)
+}
+
 fn obsolete_at(state: &State, ids: &[FolderId], site: &SiteId, country: Country) -> Vec<FolderId> {
     // `may_be_at` reads all data sets of an account, so it gets only the folders that one forbids.
     let accounts: BTreeSet<_> = ids.iter().map(|id| &id.account).collect();
@@ -128,7 +139,7 @@ fn obsolete_at(state: &State, ids: &[FolderId], site: &SiteId, country: Country)
     });
     let bound: BTreeSet<_> = bound.flat_map(|(_, set)| set.folders()).map(|it| &it.id).collect();
     let obsolete = ids.iter().filter(|id| {
-        !state.folders.contains(*id)
+        !is_reusable(state, id)
             || (bound.contains(id) && !pushed_sets::may_be_at(state, id, site, country))
             || is_forbidden_output(state, id, site, country)
     });

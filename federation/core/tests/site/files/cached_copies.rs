@@ -25,7 +25,7 @@ fn copies_of(folders: &[FolderId]) -> CachedCopies {
 }
 
 #[test]
-fn a_host_deletes_what_the_home_lacks_and_what_is_of_no_peer() {
+fn a_host_deletes_removed_folders_and_the_folders_of_former_peers() {
     let loan = Loan::queued(trainer(1), &[upload(1, 100)]);
     let foreign = FolderId { home: name("paris"), ..upload(1, 100).id };
     let ids = [foreign, upload(2, 100).id, upload(1, 100).id];
