@@ -26,6 +26,14 @@ class Pods(ClusterTest):
         site.run("job", "cancel", job)
         self.wait_until_released(site)
 
+    def test_a_pod_runs_the_setup_step_without_a_cache_folder(self) -> None:
+        site = self.site_with_data()
+        job = self.start(site, "cat /tmp/made", "--setup=echo ${XDG_CACHE_HOME-none} >/tmp/made")
+        self.assertEqual(self.wait(site, job)["exit_code"], 0)
+        self.assertEqual(site.run("job", "logs", job), "none\n")
+        failed = self.wait(site, self.start(site, "true", "--setup=exit 7"))
+        self.assertEqual([failed["cause"], failed["exit_code"]], ["setup", 7])
+
     def test_only_the_pods_of_one_account_share_a_cache(self) -> None:
         self.cluster.add_volume("ReadWriteMany")
         spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "8Gi"}}}

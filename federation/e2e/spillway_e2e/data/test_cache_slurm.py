@@ -25,6 +25,15 @@ class Steps(StepTest):
         lines = self.output(script, DATA).splitlines()
         self.assertEqual([lines.count("1000"), lines.count("Read-only")], [16, 16], lines)
 
+    def test_each_node_of_an_allocation_runs_the_setup_step_without_a_cache_folder(self) -> None:
+        site = self.found()
+        self.add_engine(site)
+        self.user = User(site, "ada")
+        setup = "--setup=echo $SPILLWAY_NODE ${SPILLWAY_CACHE_DIR-none} >>installed"
+        self.output("cp installed seen", setup)
+        lines = (self.user.home / "seen").read_text().splitlines()
+        self.assertEqual([line.split()[1] for line in set(lines)], ["none", "none"])
+
     def test_the_allocations_of_a_user_share_a_private_cache(self) -> None:
         shared = self.cluster.lab.new_workdir()
         shared.chmod(0o1777)
