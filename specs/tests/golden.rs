@@ -20,6 +20,7 @@ mod enrolment;
 mod enumerations;
 mod failures;
 mod files;
+mod health;
 mod images;
 mod isolation;
 mod job_calls;

@@ -31,6 +31,7 @@ fn every_metric_is_described() {
         "federation/controller/src/timings.rs",
         "gpu-agent/daemon/src/metrics.rs",
         "gpu-agent/daemon/src/metrics/gpu_exporter.rs",
+        "gpu-agent/daemon/src/metrics/inputs.rs",
     ];
     let defined: BTreeSet<String> =
         sources.iter().flat_map(|path| words(&read(path), "spillway_", '"')).collect();

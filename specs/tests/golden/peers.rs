@@ -9,9 +9,10 @@ use specs::wire::agent::{DesiredState, LogStream};
 use specs::wire::client;
 use specs::wire::peer::{self, GuestPhase};
 
+use super::health::signed_proof;
 use super::values::{
-    capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, signed_proof,
-    site, site_probed, spec, telling_capacity,
+    capacity, class, country, endpoint, facts, job, link_error, needs, node, outcome, site,
+    site_probed, spec, telling_capacity,
 };
 use super::{Sample, files, images, lending, sample, signals};
 

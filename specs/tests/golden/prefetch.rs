@@ -26,11 +26,11 @@ pub(crate) fn cache() -> CacheReport {
 }
 
 pub(crate) fn host_cache() -> HostCache {
-    HostCache { node: node(), cache: cache() }
+    HostCache { node: node("n01"), cache: cache() }
 }
 
 pub(crate) fn order() -> PrefetchOrder {
-    PrefetchOrder { input: input(), nodes: vec![node()] }
+    PrefetchOrder { input: input(), nodes: vec![node("n01")] }
 }
 
 fn fill() -> FillStatus {

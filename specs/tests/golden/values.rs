@@ -6,9 +6,7 @@ use std::sync::Arc;
 use specs::codec::{Blob, OrDefault};
 use specs::fault::{Fault, FaultCode, Redirect, RefusedCall};
 use specs::gpu::{
-    BoundUnit, BurnInEnd, BurnInPermit, BurnInResult, BurnInTier, EarlierResults, GpuBound,
-    GpuClass, GpuHealth, GpuInfo, GpuReport, GpuState, HealthLimits, HealthProof, InventorySource,
-    ProofNeed, ProofSummary, SignedProof,
+    BurnInTier, GpuClass, GpuInfo, GpuState, InventorySource, ProofNeed, ProofSummary,
 };
 use specs::id::{
     AccountId, ControllerId, Country, Epoch, GpuIndex, GrantId, HeartbeatSeq, Incarnation, JobId,
@@ -27,6 +25,10 @@ use specs::wire::agent::{
 use specs::wire::client::{self, JobState, NodeState};
 use specs::wire::peer;
 
+use super::health::{
+    burn_in_permit, burn_in_result, earlier_results, gpu_health, gpu_report, health_limits,
+    health_proof, signed_proof,
+};
 use super::{
     Sample, controllers, engines, enrolment, files, images, isolation, joins, lending, listing,
     measures, output, peers, sample, settings, signals,
@@ -124,7 +126,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         deadline: Some(JobDeadline { within: Millis(21_600_000), by: Timestamp(0) }),
         retry_on: 0x82,
         secrets: OrDefault(super::secrets::of_job()),
-        repeats: Some(specs::id::JobId(7)),
+        repeats: Some(JobId(7)),
         config_maps: vec![super::pod_objects::config_map()],
         setup: Some(Box::new(super::failures::setup_step())),
         is_priority_default: true,
@@ -306,83 +308,6 @@ pub(crate) fn vocabulary() -> Vec<Sample> {
         sample(&health_limits().retests),
         sample(&health_limits()),
     ]
-}
-
-pub(crate) fn health_proof() -> HealthProof {
-    HealthProof {
-        site: site("berlin"),
-        node: node("n01"),
-        index: GpuIndex(5),
-        uuid: "GPU-1b2d".to_owned(),
-        product: "NVIDIA B200".to_owned(),
-        tier: BurnInTier::T2,
-        kernels: Blob(vec![11; 32]),
-        passed_at: Timestamp(1_790_000_000_123),
-        valid_for: Millis(604_800_000),
-        agent: "0.1.2".to_owned(),
-        baseline: "b200-1".to_owned(),
-    }
-}
-
-pub(crate) fn signed_proof() -> SignedProof {
-    SignedProof {
-        body: Blob(vec![12, 13]),
-        signature: Blob(vec![14, 15]),
-        certificate: Blob(vec![16, 17]).into(),
-    }
-}
-
-pub(crate) fn gpu_health() -> GpuHealth {
-    GpuHealth {
-        index: GpuIndex(6),
-        state: GpuState::Suspect,
-        why: "SM 7 is two percent late".to_owned(),
-    }
-}
-
-pub(crate) fn gpu_report() -> GpuReport {
-    GpuReport {
-        health: gpu_health(),
-        proof: Some(signed_proof()),
-        due: Some(BurnInTier::T1),
-        last: Some(burn_in_result().into()),
-        passed: Some(passed()),
-        earlier: Some(earlier_results()),
-    }
-}
-
-pub(crate) fn earlier_results() -> EarlierResults {
-    EarlierResults { results: vec![burn_in_result()] }
-}
-
-pub(crate) fn burn_in_result() -> BurnInResult {
-    BurnInResult {
-        number: Revision(4_713),
-        tier: BurnInTier::T3,
-        end: BurnInEnd::Unknown,
-        why: "no majority".to_owned(),
-        ended_at: Timestamp(1_780_000_000_007),
-        took: Millis(231_000),
-        numbers: [("memoryBytesPerSecond".to_owned(), 4_300_000_000_000)].into(),
-        make: Some(measures::make()),
-        capped: true,
-        digests: Some(measures::digests()),
-    }
-}
-
-pub(crate) fn burn_in_permit() -> BurnInPermit {
-    BurnInPermit { index: GpuIndex(6), number: Revision(4_714), tier: BurnInTier::T4 }
-}
-
-pub(crate) fn health_limits() -> HealthLimits {
-    let bound = |unit, value| GpuBound { unit, value };
-    HealthLimits {
-        retests: bound(BoundUnit::Gpus, 12),
-        admissions: bound(BoundUnit::Percent, 25),
-        quarantined: bound(BoundUnit::Percent, 10),
-        quarantines: 32,
-        withholds_outliers: true,
-    }
 }
 
 pub(crate) fn outcome() -> Outcome {
