@@ -2,7 +2,7 @@
 
 use federation_core::{
     BeginDataPush, CancelJob, Command, CommitDataPush, EvictFolders, Reply, SetDataSet,
-    SetStorageLimit, WriteOrigin, check_hosted_copies, check_read, inherit_residency,
+    SetStorageLimit, State, WriteOrigin, check_hosted_copies, check_read, inherit_residency,
 };
 use specs::codec::Message;
 use specs::fault::FaultCode;
@@ -190,7 +190,7 @@ fn a_tenant_cannot_fill_the_table() {
     for number in 1..2_048 {
         agreed.pushed_sets.insert(format!("ada/set-{number}").parse().unwrap(), set.clone());
     }
-    site.state = Message::decode(&agreed.encode()).unwrap();
+    site.state = State::decode(&agreed.encode()).unwrap();
     assert_eq!(refusal(begin(&mut site, "ada/more", &upload(1, 10))), FaultCode::Conflict);
     assert_eq!(begin(&mut site, "bob/set", &upload_of_bob(1, 10)), Reply::Done);
 }
