@@ -20,7 +20,7 @@ use super::files::folders;
 use super::{costs, credentials, uid_pool};
 use crate::command::{RemoveAccount, RemoveDataSet, Reply};
 use crate::rules::account::{identities_within, identity_key};
-use crate::rules::data_sets::data_sets_of;
+use crate::rules::data_sets::{data_sets_of, registered_within};
 use crate::state::State;
 
 pub(crate) fn purge(state: &mut State, fx: &mut Effects, command: &RemoveAccount) -> Reply {
@@ -65,18 +65,18 @@ fn revoke_rights(state: &mut State, fx: &mut Effects, account: &AccountId) -> bo
 fn remove_records(state: &mut State, fx: &mut Effects, account: &AccountId) -> bool {
     let usage = state.recent.keys().filter(|it| it.is_within(account));
     let usage: Vec<AccountId> = usage.cloned().collect();
-    let data_sets = data_sets_of(state, account);
+    let data_sets = registered_within(state, account);
     let mut had_records = !usage.is_empty() || !data_sets.is_empty();
     for account in &usage {
         state.agreed.recent.remove(account);
     }
+    had_records |= super::pushed_sets::handle_purge(state, account);
     for name in data_sets {
         costs::remove_data(state, fx, &RemoveDataSet { name });
     }
     super::metering::budgets::handle_purge(state, account);
     had_records |= super::buckets::tasks::remove_of_account(state, account);
     had_records |= state.agreed.quotas.remove(account);
-    had_records |= super::pushed_sets::handle_purge(state, account);
     had_records |= uid_pool::retire(state, account);
     had_records |= credentials::remove_all(state, account);
     had_records |= folders::delete_of_account(state, account);

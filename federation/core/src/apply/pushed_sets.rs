@@ -24,6 +24,7 @@ use crate::rules::data_sets::pushed_within;
 use crate::rules::files::mounts::not_pushed;
 use crate::rules::files::space::FoldersInUse;
 use crate::rules::pushed_sets::{check_push, check_residency, owner_of};
+use crate::rules::residency::{narrow_countries, narrow_sites};
 use crate::state::charge::account_of;
 use crate::state::{PushedSet, State};
 
@@ -202,6 +203,7 @@ pub(super) fn handle_admission(state: &mut State, command: &AdmitJobs) {
 }
 
 /// Removes the account's data sets and its right to read others. Returns true if it had either.
+/// Call this before the operator's entries of the account are removed.
 pub(super) fn handle_purge(state: &mut State, account: &AccountId) -> bool {
     let sets = state.pushed_sets.iter();
     let affected = sets.filter(|(_, set)| set.accounts().any(|it| it.is_within(account)));
@@ -211,7 +213,10 @@ pub(super) fn handle_purge(state: &mut State, account: &AccountId) -> bool {
         if !set.owner.is_within(account) {
             set.readers.retain(|reader| !reader.is_within(account));
             state.agreed.pushed_sets.insert(name.clone(), set);
-        } else if set.has_foreign_jobs && set.is_restricted() {
+            continue;
+        }
+        add_registered_rules(state, name, &mut set);
+        if set.has_foreign_jobs && set.is_restricted() {
             set.clear();
             state.agreed.pushed_sets.insert(name.clone(), PushedSet { is_purged: true, ..set });
         }
@@ -221,4 +226,15 @@ pub(super) fn handle_purge(state: &mut State, account: &AccountId) -> bool {
     }
     folders::recheck_inputs(state);
     true
+}
+
+/// The operator's entry leaves with its account, but its rules still bind the results of readers.
+fn add_registered_rules(state: &State, name: &DataName, set: &mut PushedSet) {
+    let Some(entry) = state.data_sets.get(name) else { return };
+    let has_sites = narrow_sites(&mut set.rules.sites, &entry.sites);
+    let has_countries = narrow_countries(&mut set.rules.countries, &entry.countries);
+    // A list that allows nothing must not become one that allows anything.
+    if !has_sites || !has_countries {
+        set.rules.sites = state.own().cloned().into_iter().collect();
+    }
 }

@@ -26,11 +26,16 @@ pub fn default_data_owner(state: &State, name: &DataName) -> Option<AccountId> {
 
 /// The data sets of the account and its subaccounts.
 pub(crate) fn data_sets_of(state: &State, account: &AccountId) -> Vec<DataName> {
+    let mut names = BTreeSet::from_iter(registered_within(state, account));
+    names.extend(pushed_within(state, account).map(|(name, _)| name.clone()));
+    names.into_iter().collect()
+}
+
+/// The data sets that an operator has registered for the account and its subaccounts.
+pub(crate) fn registered_within(state: &State, account: &AccountId) -> Vec<DataName> {
     let all = state.data_sets.iter();
     let owned = all.filter(|(_, set)| set.account.as_ref().is_some_and(|it| it.is_within(account)));
-    let mut names: BTreeSet<&DataName> = owned.map(|(name, _)| name).collect();
-    names.extend(pushed_within(state, account).map(|(name, _)| name));
-    names.into_iter().cloned().collect()
+    owned.map(|(name, _)| name.clone()).collect()
 }
 
 /// The pushed data sets of the account and its subaccounts.

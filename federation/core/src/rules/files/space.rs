@@ -334,6 +334,8 @@ impl LimitExcess {
 }
 
 fn no_space(message: &str) -> Fault {
-    Fault::new(FaultCode::DiskFull, message)
-        .with_hint("delete the files of ended jobs: `federation job files rm JOB`")
+    Fault::new(FaultCode::DiskFull, message).with_hint(
+        "delete the files of ended jobs: `federation job files rm JOB`; or a data set: \
+         `federation data rm NAME`",
+    )
 }

@@ -67,6 +67,14 @@ fn remove(site: &mut Site, name: &str) {
     assert_eq!(site.apply(Command::DeleteData(delete)), Reply::Done);
 }
 
+/// Binds the name to Germany, as an operator.
+fn register(site: &mut Site, name: &str, account: &str) {
+    let countries = vec!["DE".parse().unwrap()];
+    let account = Some(account.parse().unwrap());
+    let set = DataSet { bytes: 0, held: false, countries, sites: vec![], account };
+    site.apply(Command::SetDataSet(SetDataSet { name: name.parse().unwrap(), set }));
+}
+
 fn mounting(name: &str, folder: &Folder) -> JobSpec {
     let version = Some(DataVersion { number: 1, folders: vec![folder.clone()] });
     let mount = DataMount { name: name.parse().unwrap(), to: "data".into(), version };
@@ -232,6 +240,7 @@ fn the_results_of_a_reader_stay_bound_after_the_purge_of_the_owner() {
         added_readers: vec!["ada".parse().unwrap()],
         removed_readers: vec![],
     }));
+    register(&mut site, "bob/set", "bob");
     site.submit(1, mounting("bob/set", &folder));
     assert_eq!(refusal(site.purge("bob", Revision(0))), FaultCode::Conflict);
     site.apply(Command::CancelJob(CancelJob { job: JobId(1), at: site.wall() }));
@@ -239,5 +248,16 @@ fn the_results_of_a_reader_stay_bound_after_the_purge_of_the_owner() {
     let mut reader = gang(1, 1);
     assert!(inherit_residency(&site.state, &mounting("bob/set", &folder), &mut reader));
     assert_eq!(reader.placement.sites.len(), 1);
+    assert_eq!(reader.placement.residency.len(), 1);
     assert_eq!(refusal(begin(&mut site, "bob/set", &folder)), FaultCode::Conflict);
+}
+
+#[test]
+fn a_purge_keeps_the_entry_of_another_account_with_the_same_name() {
+    let mut site = site();
+    push(&mut site, NAME, &upload(1, 10));
+    register(&mut site, NAME, "bob");
+    assert_eq!(site.purge("ada", Revision(0)), Reply::Done);
+    assert!(site.state.pushed_sets.is_empty());
+    assert_eq!(site.state.data_sets.len(), 1);
 }
