@@ -146,6 +146,9 @@ class OneSite(BucketTest):
         mended.touch()
         self.home.run("job", "rerun", "sweep[1]", "--wait")
         self.assertEqual(self.s3.read("sweep/1/index"), "1\n")
+        reader = self.submit("cat in/*/index", "--after=sweep", "--input=in=s3://lab/sweep")
+        self.assertEqual(self.output_of(reader), "0\n1\n2\n")
+        self.assertNotIn("may be incomplete", self.home.call("job", "logs", reader).stderr)
 
     def test_a_restarted_job_keeps_its_import_and_exports_both_attempts(self) -> None:
         self.s3.rclone("rcat", "s3:lab/moving", stdin="old")

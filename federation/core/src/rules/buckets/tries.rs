@@ -1,7 +1,9 @@
 //! When an import or an export may start a try.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use specs::id::JobId;
 use specs::job::buckets::BucketUrl;
@@ -85,15 +87,21 @@ pub(crate) fn source_problem(state: &State, id: BucketTaskId, task: &BucketTask)
     Some(format!("the export of {job} to that place has failed"))
 }
 
-/// A dependency of an import whose export to that place has ended in this state.
+/// A dependency of an import whose export to that place has ended in this state. An export does not
+/// count if a later one, such as that of a rerun, has completed its URL.
 pub(crate) fn producer_with(
     state: &State,
     task: &BucketTask,
     end: BucketTaskState,
 ) -> Option<JobId> {
     let producers = task.producers.iter();
-    let mut exports = producers.flat_map(|it| state.ended_bucket_tasks.range(export_ids(*it)));
-    let (export, _) = exports.find(|(_, it)| it.state == end && overlap(&it.url, &task.url))?;
+    let ended = producers.flat_map(|it| state.ended_bucket_tasks.range(export_ids(*it)));
+    let exports = Vec::from_iter(ended.filter(|(_, it)| overlap(&it.url, &task.url)));
+    let complete = exports.iter().filter(|(_, it)| it.state == BucketTaskState::Done);
+    let completed_at = BTreeMap::from_iter(complete.map(|(_, it)| (&it.url, it.ended_at)));
+    let (export, _) = exports.iter().find(|(_, it)| {
+        it.state == end && completed_at.get(&it.url).is_none_or(|at| *at <= it.ended_at)
+    })?;
     export.job
 }
 
