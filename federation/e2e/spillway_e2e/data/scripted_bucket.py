@@ -30,6 +30,7 @@ class ScriptedBucket(ThreadingHTTPServer):
         self.listed_sizes: dict[str, int] = {}
         self.redirect = ""
         self.denies = False
+        self.is_truncated = False
         self.read_keys: list[str] = []
         # Each request adds its header, or an empty text.
         self.authorizations: list[str] = []
@@ -46,6 +47,7 @@ class ScriptedBucket(ThreadingHTTPServer):
             for key, content in sorted(self.objects.items())
             if key.startswith(prefix)
         ]
+        rows.append(f"<IsTruncated>{str(self.is_truncated).lower()}</IsTruncated>")
         self.objects.update(self.changes)
         return f"<ListBucketResult>{''.join(rows)}</ListBucketResult>".encode()
 

@@ -209,6 +209,11 @@ class ScriptedServer(ObjectTest):
         self.assertIn("1.0 MiB", self.failure_of("true", "--input=s3://lab", "--account=small"))
         self.assertEqual(self.bucket.read_keys, [])
 
+    def test_a_listing_that_cannot_be_continued_is_refused(self) -> None:
+        self.bucket.objects = {"a": b"x"}
+        self.bucket.is_truncated = True
+        self.assertIn("lists only some objects", self.failure_of("true", "--input=s3://lab"))
+
     def test_a_redirect_is_not_followed(self) -> None:
         self.serve("--unsigned").redirect = self.bucket.url
         self.assertIn("redirects", self.failure_of("true", "--input=s3://lab"))

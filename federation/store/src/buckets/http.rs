@@ -20,10 +20,14 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Clone)]
 pub(super) struct BucketHttp(reqwest::Client);
 
-/// The keys of a page, still escaped for XML. `object_store` drops the slashes at both ends of a key,
-/// which would turn a folder marker into a file, and `/a` into `a`.
+/// The parts of a listing's page that `object_store` does not report.
 #[derive(Clone, Default)]
-pub(super) struct EscapedKeys(pub(super) Vec<String>);
+pub(super) struct RawPage {
+    /// The keys, still escaped for XML. `object_store` drops the slashes at both ends of a key, which
+    /// would turn a folder marker into a file, and `/a` into `a`.
+    pub(super) keys: Vec<String>,
+    pub(super) is_truncated: bool,
+}
 
 impl BucketHttp {
     /// Blocks on the disk, to read the machine's certificates.
@@ -64,8 +68,9 @@ impl BucketHttp {
             content.extend_from_slice(&chunk);
         }
         if is_listing {
-            let keys = elements(&String::from_utf8_lossy(&content), "Key");
-            head.extensions.insert(EscapedKeys(keys));
+            let xml = String::from_utf8_lossy(&content);
+            let is_truncated = xml.contains("<IsTruncated>true<");
+            head.extensions.insert(RawPage { keys: elements(&xml, "Key"), is_truncated });
         }
         Ok(HttpResponse::from_parts(head, content.into()))
     }

@@ -7,7 +7,7 @@ use fabric_files::manifest::{ENTRIES_MAX, Entry, EntryKind};
 use fabric_files::path;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Error::{BadSegment, EmptySegment};
-use object_store::{Error, ListResult, ObjectMeta, ObjectStoreExt};
+use object_store::{Error, ObjectMeta, ObjectStoreExt};
 use reqwest::StatusCode;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -15,7 +15,7 @@ use specs::job::buckets::{COMPLETION_MARKER, check_key};
 use specs::job::files::{Digest, size_text};
 
 use super::client::{BucketClient, has_status, location, refusal, refused_key, request_fault};
-use super::http::EscapedKeys;
+use super::http::RawPage;
 
 /// Most bytes of all paths and entity tags of one import.
 const NAME_BYTES_MAX: usize = 256 << 20;
@@ -60,9 +60,15 @@ impl ObjectListing {
         for _ in 0..PAGES_MAX {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
             let page = client.s3.list_paginated(Some(&listing.prefix), options).await;
-            let page = page.map_err(|error| list_fault(&listing.prefix, &error))?;
-            listing.add_page(page.result)?;
+            let mut page = page.map_err(|error| list_fault(&listing.prefix, &error))?;
+            let RawPage { keys, is_truncated } =
+                page.result.extensions.remove().unwrap_or_default();
+            listing.add_page(&keys, &page.result.objects)?;
             page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() && is_truncated {
+                let message = "the server lists only some objects; it must support ListObjectsV2";
+                return Err(refusal(message.into()));
+            }
             if page_token.is_none() && !listing.has_keys {
                 return Err(refusal("no object has this key or prefix".into()));
             }
@@ -91,12 +97,11 @@ impl ObjectListing {
         entries.collect()
     }
 
-    fn add_page(&mut self, mut page: ListResult) -> Result<(), Fault> {
-        let EscapedKeys(keys) = page.extensions.remove().unwrap_or_default();
-        if keys.len() != page.objects.len() {
+    fn add_page(&mut self, keys: &[String], objects: &[ObjectMeta]) -> Result<(), Fault> {
+        if keys.len() != objects.len() {
             return Err(Fault::new(FaultCode::Internal, "the server's listing is malformed"));
         }
-        for (escaped, object) in keys.iter().zip(&page.objects) {
+        for (escaped, object) in keys.iter().zip(objects) {
             let start = if escaped.starts_with('/') { "/" } else { "" };
             let end = if escaped.len() > 1 && escaped.ends_with('/') { "/" } else { "" };
             self.add(&format!("{start}{}{end}", object.location), object)?;
