@@ -61,7 +61,9 @@ impl CacheCheck {
         for identity in state.identities.values() {
             unknown.remove(&identity.uid);
         }
-        for (guest, uid) in state.guest_uids.iter().filter(|(_, uid)| unknown.remove(*uid)) {
+        // A former peer keeps its ids, but answers no check.
+        let guests = state.guest_uids.iter().filter(|(guest, _)| state.peers.contains(&guest.home));
+        for (guest, uid) in guests.filter(|(_, uid)| unknown.remove(*uid)) {
             self.questions.entry(guest.home.clone()).or_default().accounts.push(HostedAccount {
                 account: guest.account.clone(),
                 generation: guest.generation,

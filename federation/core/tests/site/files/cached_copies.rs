@@ -1,8 +1,9 @@
 //! Which copies the nodes and the stores of a host have to delete.
 
-use federation_core::{CacheCheck, Reply, check_hosted_copies};
+use federation_core::{CacheCheck, Command, RemovePeer, Reply, SetPeering, check_hosted_copies};
 use specs::id::{Revision, SiteId};
 use specs::job::files::FolderId;
+use specs::site::PeeringStage;
 use specs::wire::agent::{Ending, Outcome};
 use specs::wire::cached_copies::{CachedCopies, ObsoleteCopies};
 
@@ -67,4 +68,17 @@ fn the_next_account_of_a_name_keeps_no_cache_of_the_purged_one() {
     assert_eq!(loan.home.purge("ada", Revision(0)), Reply::Done);
     loan.home.run(2, trainer(1));
     assert_eq!(check_at_host(&loan, copies).pool_uids, pool_uids);
+}
+
+#[test]
+fn the_accounts_of_a_former_peer_keep_no_cache() {
+    let mut host = Loan::running(trainer(1)).host;
+    let pool_uids = Vec::from_iter(host.state.guest_uids.values().copied());
+    host.end_guest(1, Outcome::of(Ending::Exited, ""));
+    let leave = SetPeering { peer: name("berlin"), stage: PeeringStage::Forced, deadline: None };
+    assert_eq!(host.apply(Command::SetPeering(leave)), Reply::Done);
+    let removal = RemovePeer { peer: name("berlin"), at: host.wall() };
+    assert_eq!(host.apply(Command::RemovePeer(removal)), Reply::Done);
+    let copies = CachedCopies { folders: Vec::new(), pool_uids };
+    assert_eq!(CacheCheck::new(&host.state, copies).finish(&host.state).pool_uids.len(), 1);
 }
