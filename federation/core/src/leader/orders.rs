@@ -90,10 +90,7 @@ pub(crate) fn node_orders(
         let is_refused = is_barred && isolation::knows_bar(node, report);
         let is_unproven = is_new && has_lost_proof(lease, node);
         let stops = lease.stop.is_some() || is_unsupported || is_refused || is_unproven;
-        // A driver with an image pulls it beside its workers, and its image order makes it wait.
-        let pulls = lease.spec.container.is_some() && !node.is_temporary();
-        let is_deferred = !pulls && gang_driver::awaits_workers(lease, &node.id);
-        let is_ready = is_new && !stops && !is_barred && !is_deferred;
+        let is_ready = is_new && !stops && !is_barred && !is_deferred(lease, node);
         let awaits_image = report.images.iter().any(|status| status.lease == lease.id);
         // An agent never starts an attempt with that validity.
         let may_start = validity.kind != ValidityKind::AsBefore;
@@ -121,6 +118,12 @@ pub(crate) fn node_orders(
         orders.report_after = report_after.min(IDLE_REPORT_INTERVAL_MAX);
     }
     Some(orders)
+}
+
+/// A driver with an image pulls it beside its workers, and its image order makes it wait.
+fn is_deferred(lease: &Lease, node: &Node) -> bool {
+    let pulls = lease.spec.container.is_some() && !node.is_temporary();
+    !pulls && gang_driver::awaits_workers(lease, &node.id)
 }
 
 /// True if a GPU of the lease needs its first burn-in again, which cannot begin while it is leased.
