@@ -62,6 +62,7 @@ def measure(sites: LinkedSites, files: int, size: int, jobs: int) -> dict[str, f
     home = sites.home
     host = sites.host
     host.add_node("n2", "--listen=0.0.0.0:0", "--metrics=127.0.0.1:0")
+    host.run("site", "set", "--lend=all=16")
     home.run("quota", "set", "bench", "--storage=100Gi")
     folder = sites.directory / "data"
     write_files(folder, files, size)
