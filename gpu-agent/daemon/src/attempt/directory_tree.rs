@@ -129,7 +129,7 @@ fn empty(top: Dir, moved: &mut u64) -> io::Result<()> {
             continue;
         };
         let parent = directory.entries.fd()?;
-        match unlinkat(parent, &name, AtFlags::empty()) {
+        match unlink(parent, &name) {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(Errno::ISDIR) if depth < DEPTH_MAX => {
                 let entries = open_directory(parent, &name)?;
@@ -139,6 +139,16 @@ fn empty(top: Dir, moved: &mut u64) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Tools such as Go and Bazel leave read-only directories, which stop an agent that is not root.
+fn unlink(parent: impl AsFd, name: &CStr) -> Result<(), Errno> {
+    let unlinked = unlinkat(&parent, name, AtFlags::empty());
+    if unlinked != Err(Errno::ACCESS) {
+        return unlinked;
+    }
+    rustix::fs::fchmod(&parent, Mode::RWXU)?;
+    unlinkat(&parent, name, AtFlags::empty())
 }
 
 fn move_up(parent: impl AsFd, name: &CStr, top: impl AsFd, moved: &mut u64) -> io::Result<()> {
