@@ -14,7 +14,9 @@ pub(crate) fn exceeded(cause: Cause, detail: String) -> Outcome {
 /// On a temporary node: attributes a failure to the allocation's memory, if the kernel has killed
 /// one of its processes. The cluster says so only after the agent's exit, or never.
 pub(crate) fn name_memory_kill(outcome: Outcome, is_pod: bool) -> Outcome {
-    if !matches!(outcome.cause(), Some(Cause::Exit | Cause::Node)) || !has_memory_kill(is_pod) {
+    if !matches!(outcome.cause(), Some(Cause::Exit | Cause::Setup | Cause::Node))
+        || !has_memory_kill(is_pod)
+    {
         return outcome;
     }
     let what = if is_pod {
@@ -22,7 +24,12 @@ pub(crate) fn name_memory_kill(outcome: Outcome, is_pod: bool) -> Outcome {
     } else {
         "its Slurm job ran out of memory (OUT_OF_MEMORY)"
     };
-    let killed = exceeded(Cause::MemoryLimit, format!("{what}; raise `spec.resources.memory`"));
+    let detail = format!("{what}; raise `spec.resources.memory`");
+    if outcome.cause() == Some(Cause::Setup) {
+        // A gang would start without a worker that ends with another cause.
+        return Outcome { detail: format!("{}: {detail}", outcome.detail), ..outcome };
+    }
+    let killed = exceeded(Cause::MemoryLimit, detail);
     Outcome { saved_at: outcome.saved_at, lacks_output: outcome.lacks_output, ..killed }
 }
 
