@@ -51,6 +51,10 @@ class Accounts(DataTest):
         self.assertEqual(self.run_job(SHOWS, "--env=XDG_CACHE_HOME=/own"), "/own\n")
         self.assertEqual(self.run_job(SHOWS, "--env=HOME=/own"), "unset\n")
 
+    def test_the_lock_of_a_stopped_pytorch_build_does_not_reach_the_next_job(self) -> None:
+        for _ in range(2):
+            self.run_job('cd "$XDG_CACHE_HOME" && mkdir "${TORCH_EXTENSIONS_DIR:-torch_extensions}"', "--no-spill")
+
     def test_a_folder_over_its_limit_stays_until_its_job_ends(self) -> None:
         [node] = self.home.nodes
         flags = [self.account("large"), "--no-spill"]

@@ -27,6 +27,7 @@ use std::thread;
 use std::time::Duration;
 
 use fabric_quic::env::Env;
+use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::process::{Gid, Uid};
 use specs::unit::Timestamp;
 
@@ -197,9 +198,20 @@ impl CacheFolder {
         Ok(HeldCache { lock, files: self.path.join(FILES), since })
     }
 
-    fn is_used(&self) -> bool {
+    /// Deletes the secrets that Hugging Face's `login` stores in its cache. Returns false, and
+    /// deletes nothing, while an attempt has the folder.
+    fn log_out_unless_used(&self) -> bool {
+        let Some(lock) = self.lock_exclusive() else { return false };
+        let folder = Path::new(FILES).join("huggingface");
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        if let Ok(folder) = openat(&lock, folder, flags, Mode::empty()) {
+            for name in ["token", "stored_tokens"] {
+                // Most folders have no token.
+                let _ = unlinkat(&folder, name, AtFlags::empty());
+            }
+        }
         // A child that the agent is starting would keep the lock of a file that is only closed.
-        self.lock_exclusive().is_none_or(|lock| lock.unlock().is_err())
+        lock.unlock().is_ok()
     }
 
     /// None while an attempt has the folder.

@@ -87,7 +87,11 @@ impl CacheLimits {
                 folder.delete_unless_used();
                 continue;
             }
-            let bytes = self.measure(folder, earlier.remove(&folder.name));
+            let bytes = if folder.log_out_unless_used() {
+                self.measure_unused(folder, earlier.remove(&folder.name))
+            } else {
+                size_of_folder(folder)
+            };
             if bytes > self.folder_bytes_max {
                 tracing::info!(
                     pool_uid = folder.pool_uid(),
@@ -108,10 +112,7 @@ impl CacheLimits {
         }
     }
 
-    fn measure(&mut self, folder: &CacheFolder, earlier: Option<MeasuredSize>) -> u64 {
-        if folder.is_used() {
-            return size_of_folder(folder);
-        }
+    fn measure_unused(&mut self, folder: &CacheFolder, earlier: Option<MeasuredSize>) -> u64 {
         let known = earlier.filter(|it| it.used_at == folder.used_at);
         let bytes = known.map_or_else(|| size_of_folder(folder), |it| it.bytes);
         self.sizes.insert(folder.name.clone(), MeasuredSize { bytes, used_at: folder.used_at });

@@ -43,6 +43,22 @@ fn a_folder_over_its_limit_stays_for_its_attempts_and_the_next_attempt_gets_an_e
 }
 
 #[test]
+fn a_stored_token_goes_after_the_last_attempt_and_no_link_leads_to_it() {
+    let root = tempfile::tempdir().unwrap();
+    let caches = AccountCaches { directory: root.path().into() };
+    let held = open(&caches, 1);
+    let folder = held.files.join("huggingface");
+    fs::create_dir_all(folder.join("hub")).unwrap();
+    fs::write(folder.join("token"), "").unwrap();
+    symlink(&folder, release(open(&caches, 2)).join("files/huggingface")).unwrap();
+    sweep(&caches);
+    assert!(folder.join("token").exists());
+    release(held);
+    sweep(&caches);
+    assert!(!folder.join("token").exists() && folder.join("hub").exists());
+}
+
+#[test]
 fn the_least_recently_used_folder_goes_first() {
     let root = tempfile::tempdir().unwrap();
     let caches = AccountCaches { directory: root.path().into() };

@@ -201,9 +201,15 @@ impl Environment<'_> {
         variables.set_path(CACHE_VARIABLE, folder);
         let Some(home) = variables.0.get(OsStr::new("HOME")).map(Path::new) else { return };
         let work = self.attempts.work(self.assignment.lease);
-        if home_cache::is_replaceable(&self.assignment.launch.spec, self.sandbox, home, &work) {
-            variables.set_if_missing("XDG_CACHE_HOME", folder);
+        if !variables.lacks(home_cache::VARIABLE)
+            || !home_cache::is_replaceable(&self.assignment.launch.spec, self.sandbox, home, &work)
+        {
+            return;
         }
+        // A stopped build leaves a lock file, for which PyTorch would wait in all later jobs.
+        let private = self.sandbox.map_or_else(|| home.join(".cache"), |_| "/tmp".into());
+        variables.set_if_missing("TORCH_EXTENSIONS_DIR", private.join("torch_extensions"));
+        variables.set_path(home_cache::VARIABLE, folder);
     }
 
     fn set_prolog(&self, variables: &mut Variables) {

@@ -11,6 +11,7 @@ use specs::job::files::{WORK_FOLDER, is_within};
 
 use crate::attempt::isolation::sandbox::Sandbox;
 
+pub(super) const VARIABLE: &str = "XDG_CACHE_HOME";
 const CACHE: &str = ".cache";
 /// The build of an image leaves these entries behind, and no job depends on them.
 const LEFTOVERS: [&str; 6] = [".", "..", "conda", "fontconfig", "pip", "uv"];
@@ -23,7 +24,7 @@ pub(super) fn is_replaceable(
     home: &Path,
     work: &Path,
 ) -> bool {
-    if spec.env.contains_key("HOME") {
+    if spec.env.contains_key("HOME") || spec.env.contains_key(VARIABLE) {
         return false;
     }
     if home == work || home == Path::new(WORK_FOLDER) {
