@@ -58,7 +58,7 @@ SUITES = {
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
-    "setup": isolated(Kind.UNITTEST, "data.test_setup"),
+    "setup": isolated(Kind.UNITTEST, "data.test_setup", Program("git")),
     "account-caches": isolated(Kind.UNITTEST, "data.test_account_caches", *programs("podman runc busybox")),
     "fine-tuning": Suite(Kind.UNITTEST, "data.test_fine_tuning", [Root(), SEAWEEDFS, TRAINERS]),
     "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),

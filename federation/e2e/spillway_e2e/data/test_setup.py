@@ -1,6 +1,7 @@
 """The setup step: what runs where and in which order, and how it ends."""
 
 import json
+import subprocess
 import time
 from typing import Any
 
@@ -103,6 +104,9 @@ class PlainNode(SetupTest):
         (project / "0/pyvenv.cfg").touch()
         checked = self.home.call("job", "check", f"--upload={project}", "--", "true")
         self.assertIn("`0` is a virtual environment", checked.stderr)
+        (project / "code").touch()
+        subprocess.run("git init --quiet && git add .", shell=True, cwd=project, check=True)
+        self.assertEqual(self.run_job("ls", f"--upload={project}"), "code\n")
         script = 'echo >out/model; echo >ckpt/state; sleep 1; touch "$SPILLWAY_CHECKPOINT_FILE"'
         job = self.submit(script, f"--setup={VENV} out/py ckpt/py named", "--outputs=out,named", "--checkpoint=ckpt")
         self.output_of(job)

@@ -34,7 +34,7 @@ def _walk(folder: Path, above: "Rules", only_tracked: bool) -> Iterator[Path]:
         ignored = only_tracked or (excluded is None and bool(_decide(rules.git + rules.exclude, path, is_folder)))
         if ignored and (rules.repository is None or path not in rules.repository.tracked):
             continue
-        if is_folder and excluded is None and _is_environment(path):
+        if excluded is None and path.is_dir() and _is_environment(path):
             LOG.warning("%s is a virtual environment, and is left out; create it in the job with `setup`", path)
             continue
         yield path

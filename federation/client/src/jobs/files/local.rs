@@ -10,7 +10,7 @@ use fabric_files::directory::Directory;
 use fabric_files::manifest::{Entry, EntryKind, count_files};
 use fabric_files::path;
 use fabric_files::scan::{ENVIRONMENT_MARKERS, Scan, SkipReason};
-use ignore::{DirEntry, WalkBuilder};
+use ignore::WalkBuilder;
 use specs::job::files::size_text;
 
 use super::ignored::{IgnoredEntries, topmost};
@@ -178,7 +178,8 @@ fn walk(
     builder.hidden(false).ignore(false).git_global(false).require_git(is_in_repository);
     let (left_out, environments) = mpsc::channel();
     builder.add_custom_ignore_filename(IGNORE_FILE).filter_entry(move |entry| {
-        if is_environment(entry) && !is_kept(entry.path()) {
+        let is_file = entry.file_type().is_some_and(|kind| kind.is_file());
+        if entry.depth() > 0 && !is_file && is_environment(entry.path()) && !is_kept(entry.path()) {
             // The receiver outlives the walk.
             let _ = left_out.send(entry.path().to_owned());
             return false;
@@ -218,11 +219,9 @@ fn walk(
     Ok(())
 }
 
-/// True for a virtual environment below the top of the upload, and for a link to one.
-fn is_environment(entry: &DirEntry) -> bool {
-    entry.depth() > 0
-        && entry.file_type().is_some_and(|kind| !kind.is_file())
-        && ENVIRONMENT_MARKERS.iter().any(|name| entry.path().join(name).exists())
+/// True for a virtual environment, and for a link to one.
+pub(super) fn is_environment(path: &Path) -> bool {
+    ENVIRONMENT_MARKERS.iter().any(|name| path.join(name).exists())
 }
 
 pub(super) fn check_skipped(from: &Path, scan: &Scan, observer: &dyn Observer) -> ClientResult<()> {

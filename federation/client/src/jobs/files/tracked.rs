@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 
 use ignore::gitignore::Gitignore;
 
-use super::local::IGNORE_FILE;
+use super::local::{IGNORE_FILE, is_environment};
 use crate::Observer;
 
 /// The tracked files in the `ignored` entries of the upload in `root`, except for those that
-/// `.spillwayignore` excludes.
+/// `.spillwayignore` excludes and those of virtual environments.
 pub(super) fn ignored_files(
     root: &Path,
     ignored: &[PathBuf],
@@ -85,7 +85,7 @@ impl UploadRules<'_> {
         let root = self.root;
         path.ancestors()
             .take_while(|it| *it != root)
-            .any(|it| self.excludes_entry(it) == Some(true))
+            .any(|it| self.excludes_entry(it).unwrap_or_else(|| is_environment(it)))
     }
 
     /// The nearest file with a matching line decides.
