@@ -111,8 +111,11 @@ impl BatchRequest<'_> {
         let stem =
             self.options.shared_dir.as_ref().map(|it| it.join(self.names.name(order.request)));
         words.extend(stem.map(|stem| format!("--shared-stem={}", stem.display())));
+        // The next guest could read what the cache of a common user keeps.
+        let has_common_user = order.user.is_none() && self.options.guest_user.is_some();
         if let Some(directory) = &self.options.shared_dir
             && let Some(bytes) = self.options.input_cache_bytes
+            && !has_common_user
         {
             words.extend(InputCacheOptions::arguments(directory, bytes));
         }
