@@ -115,7 +115,7 @@ pub(super) fn add_own(
         counted: shape.disk_mib,
         request: requests.disk_mib,
         // The shape also has the space for the job's data sets.
-        limit: limits.disk_mib.max(shape.disk_mib),
+        limit: if limits.disk_mib > 0 { limits.disk_mib.max(shape.disk_mib) } else { 0 },
         overhead: AGENT_DISK_MIB,
     };
     for amount in [cpu, memory, disk] {
