@@ -290,7 +290,8 @@ pub(crate) fn os(bytes: &[u8]) -> &OsStr {
 }
 
 /// The number of threads that read or write this many files.
-pub(crate) fn threads_for(files: usize) -> usize {
+#[must_use]
+pub fn threads_for(files: usize) -> usize {
     if files < 2 * FILES_PER_THREAD_MIN {
         return 1;
     }

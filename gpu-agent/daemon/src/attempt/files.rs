@@ -66,8 +66,8 @@ const FREE_BYTES_MIN: u64 = 4 << 20;
 /// With less free space than this, a write may fail.
 const FULL_BYTES: u64 = 64 << 10;
 /// The target for free space: the disk's size divided by this, but at most [`FREE_BYTES`].
-const FREE_SHARE: u64 = 10;
-const FREE_BYTES: u64 = 2 << 30;
+pub(crate) const FREE_SHARE: u64 = 10;
+pub(crate) const FREE_BYTES: u64 = 2 << 30;
 
 const PROBE: &str = "probe";
 const SPARE_PREFIX: &str = "spare-";

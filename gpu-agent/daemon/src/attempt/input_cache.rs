@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //! * The complete ids of its folders name an entry, so only a launch with these folders finds it.
-//! * A complete entry is synced, and never changes.
+//! * A complete entry never changes. Until it is synced, it is complete only in this boot.
 //! * The disk has all state that agents share. The list in memory serves only reports.
 
 pub(crate) mod directory;
@@ -132,8 +132,9 @@ impl InputCache {
         Self::spawn(Self {
             env: self.env.clone(),
             stores: self.stores.clone(),
-            evictor: Arc::new(Evictor::new(directory, SizeLimit::OnlyInUse)),
-            donors: self.donors.clone(),
+            evictor: Arc::new(Evictor::new(directory.clone(), SizeLimit::OnlyInUse)),
+            // Shared storage may have refused the data set because it hangs.
+            donors: if self.is_shared { directory } else { self.donors.clone() },
             is_shared: false,
             metrics: self.metrics.clone(),
             index: Mutex::default(),
@@ -201,14 +202,20 @@ impl InputCache {
     }
 
     /// Deletes all entries that nothing uses, if that frees space on the disk of the attempts.
-    /// The unused cache folders of accounts go too.
-    pub(crate) async fn clear(&self, attempts: &Attempts) {
+    /// The unused cache folders of accounts go too. Nothing goes for more bytes than the disk has.
+    pub(crate) async fn clear(&self, attempts: &Attempts, needed_bytes: u64) {
         let evictor = self.evictor.clone();
         let disk = attempts.directory().to_owned();
-        // The caller's next write shows whether there is space.
-        let _ = beside::run("input-cache", move || evictor.clear_for(&disk)).await;
         let accounts = AccountCaches::beside(attempts);
-        let _ = beside::run("account-caches", move || accounts.clear()).await;
+        let cleared = beside::run("input-cache", move || {
+            if needed_bytes > eviction::disk_bytes(&rustix::fs::statvfs(&disk)?) {
+                return Ok(());
+            }
+            accounts.clear();
+            evictor.clear_for(&disk)
+        });
+        // The caller's next write shows whether there is space.
+        let _ = cleared.await;
         self.sweep_due.notify_one();
     }
 
@@ -240,6 +247,7 @@ impl InputCache {
             evictor: self.evictor.clone(),
             donors: self.donors.clone(),
             entry: self.evictor.directory.entry(key),
+            is_shared: self.is_shared,
             folders: folders.to_vec(),
             done_bytes: done_bytes.clone(),
             metrics: self.metrics.clone(),

@@ -5,8 +5,8 @@
 //!   <key>/record     the entry's folders and size; written before any content
 //!        /activity   the time of its last use, and the progress of its fill
 //!        /listing    its files, for later entries that reuse them
-//!        /partial/   its content while it is filled or deleted
-//!        /files/     its complete content
+//!        /files/     its content
+//!        /complete   written after the content; has the boot id until the content is synced
 //! ```
 //!
 //! The locks belong to open files, so they end with their process. Unlike `flock`, byte ranges need
@@ -29,6 +29,7 @@ use specs::job::files::Folder;
 use specs::unit::Timestamp;
 
 use crate::attempt::directory_tree;
+use crate::data_dir::agent_lifetime::boot_id;
 use crate::data_dir::atomic_file;
 
 /// All users may read the content, so only this mode keeps jobs from other entries.
@@ -36,6 +37,8 @@ const PRIVATE_MODE: u32 = 0o700;
 pub(super) const DIRECTORY_MODE: u32 = 0o755;
 const RECORD: &str = "record";
 const ACTIVITY: &str = "activity";
+const COMPLETE: &str = "complete";
+const SYNCED: &str = "synced";
 
 specs::message! {
     #[derive(Default)]
@@ -174,10 +177,6 @@ impl EntryDirectory {
         self.path.join("files")
     }
 
-    pub(super) fn partial(&self) -> PathBuf {
-        self.path.join("partial")
-    }
-
     pub(super) fn listing(&self) -> PathBuf {
         self.path.join("listing")
     }
@@ -217,15 +216,15 @@ impl EntryDirectory {
         !matches!(self.lock(LockPurpose::Removal), Ok(Some(_)))
     }
 
-    /// Creates what a fill writes to. Returns false if an earlier fill has left it.
+    /// Creates what a fill writes to. Returns false if an earlier fill has left content.
     pub(super) fn create_partial(&self, folders: &[Folder]) -> io::Result<bool> {
-        let is_new = !self.partial().exists();
-        DirBuilder::new().mode(PRIVATE_MODE).recursive(true).create(self.partial())?;
-        fs::set_permissions(self.partial(), Permissions::from_mode(DIRECTORY_MODE))?;
+        self.withdraw()?;
+        DirBuilder::new().mode(PRIVATE_MODE).recursive(true).create(self.files())?;
+        fs::set_permissions(self.files(), Permissions::from_mode(DIRECTORY_MODE))?;
         if self.record().is_none() {
             self.write_record(&EntryRecord { folders: folders.to_vec(), bytes: 0 })?;
         }
-        Ok(is_new)
+        Ok(fs::read_dir(self.files())?.next().is_none())
     }
 
     /// The sweep deletes an entry whose record a power loss has taken.
@@ -251,31 +250,46 @@ impl EntryDirectory {
         let _ = file.and_then(|file| file.write_all_at(bytes.as_flattened(), 0));
     }
 
-    /// The caller has synced the content, and has a lock for use.
-    pub(super) fn publish(&self, lock: EntryLock) -> io::Result<HeldEntry> {
-        atomic_file::sync(&self.path.join(RECORD))?;
-        fs::rename(self.partial(), self.files())?;
-        atomic_file::sync(&self.path)?;
-        Ok(HeldEntry { directory: self.clone(), is_hit: false, _lock: lock })
+    /// Makes the entry complete until the machine reboots. The caller has a lock for use.
+    pub(super) fn publish(&self, lock: EntryLock, is_shared: bool) -> io::Result<HeldEntry> {
+        let held = HeldEntry { directory: self.clone(), is_hit: false, _lock: lock };
+        let boot = boot_id();
+        if is_shared || boot.is_empty() {
+            held.sync()?;
+        } else {
+            atomic_file::fill(&self.path.join(COMPLETE), boot.as_bytes())?;
+        }
+        Ok(held)
     }
 
     /// Returns false if the entry is in use. An interrupted removal leaves a partial entry.
     pub(super) fn remove(&self) -> io::Result<bool> {
         let Some(_lock) = self.lock(LockPurpose::Removal)? else { return Ok(false) };
-        if self.files().try_exists()? {
-            directory_tree::remove(&self.partial())?;
-            fs::rename(self.files(), self.partial())?;
-            atomic_file::sync(&self.path)?;
-        }
-        directory_tree::remove(&self.partial())?;
+        self.withdraw()?;
+        directory_tree::remove(&self.files())?;
         directory_tree::remove(&self.path)?;
         Ok(true)
+    }
+
+    /// Makes the entry partial, also after a power loss.
+    fn withdraw(&self) -> io::Result<()> {
+        match fs::remove_file(self.path.join(COMPLETE)) {
+            Ok(()) => atomic_file::sync(&self.path),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Opening a directory makes an NFS client discard the names that it has cached for it.
     fn is_complete(&self) -> bool {
         let parent = self.path.with_file_name(".");
         [&parent, &self.path, &self.files()].iter().all(|path| File::open(path).is_ok())
+            && self.is_published()
+    }
+
+    fn is_published(&self) -> bool {
+        let marker = fs::read_to_string(self.path.join(COMPLETE)).unwrap_or_default();
+        !marker.is_empty() && (marker == SYNCED || marker == boot_id())
     }
 
     fn record(&self) -> Option<EntryRecord> {
@@ -287,9 +301,17 @@ impl EntryDirectory {
         StoredEntry {
             key: self.key,
             record: self.record(),
-            is_complete: self.files().exists(),
+            is_complete: self.is_published(),
             activity: self.activity(),
         }
+    }
+}
+
+impl HeldEntry {
+    /// Makes the entry complete for other machines, and after a reboot.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        rustix::fs::syncfs(File::open(self.directory.files())?)?;
+        atomic_file::fill(&self.directory.path.join(COMPLETE), SYNCED.as_bytes())
     }
 }
 

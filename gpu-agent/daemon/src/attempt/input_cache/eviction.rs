@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use rustix::fs::{StatVfs, statvfs};
 use specs::unit::{Millis, Timestamp};
 
-use super::directory::{CacheDirectory, EntryKey, EntryRecord, StoredEntry};
+use super::directory::{CacheDirectory, EntryActivity, EntryKey, EntryRecord, StoredEntry};
+use crate::attempt::files::{FREE_BYTES, FREE_SHARE};
 
 pub(super) const ENTRIES_MAX: usize = 512;
 /// The least space that a file or a directory counts for.
@@ -27,7 +28,7 @@ const PARTIAL_SPAN: Millis = Millis(3_600_000);
 pub(super) enum SizeLimit {
     Bytes(u64),
     ShareOfDisk,
-    /// Admits all that fits on the disk, and keeps nothing.
+    /// Admits all that does not make the disk nearly full, and keeps nothing.
     OnlyInUse,
 }
 
@@ -50,6 +51,11 @@ impl Evictor {
         Self { directory, limit, turn: Mutex::default() }
     }
 
+    /// A cache that is off has no directory.
+    pub(super) fn create_directory(&self) -> io::Result<()> {
+        if self.limit == SizeLimit::Bytes(0) { Ok(()) } else { self.directory.create() }
+    }
+
     pub(super) fn bytes_max(&self) -> u64 {
         match self.limit {
             SizeLimit::Bytes(bytes) => bytes,
@@ -68,13 +74,23 @@ impl Evictor {
     }
 
     /// Makes room for an entry that the caller is filling. Evicts nothing for one that cannot fit.
-    pub(super) fn admit(&self, record: &EntryRecord, mut need: DiskNeed) -> io::Result<bool> {
+    pub(super) fn admit(
+        &self,
+        now: Timestamp,
+        record: &EntryRecord,
+        mut need: DiskNeed,
+    ) -> io::Result<bool> {
         let _turn = self.turn.lock();
         let key = EntryKey::of(&record.folders);
         let mut used = self.directory.list();
         used.retain(|entry| entry.key != key);
         let idle = used.extract_if(.., |it| !self.directory.entry(it.key).is_in_use());
         let idle = Vec::from_iter(idle);
+        // The data set of a long job would otherwise be the oldest entry when that job ends.
+        for entry in used.iter().filter(|entry| entry.is_complete) {
+            let activity = EntryActivity { at: now, ..entry.activity };
+            self.directory.entry(entry.key).record_activity(activity);
+        }
         for filling in used.iter().filter(|entry| !entry.is_complete) {
             let missing = filling.bytes().saturating_sub(filling.activity.done_bytes);
             need.bytes = need.bytes.saturating_add(missing);
@@ -132,11 +148,14 @@ impl Evictor {
         let bytes_max = self.bytes_max();
         let mut next = 0;
         while let Some(oldest) = entries.get(next) {
-            let fits = entries.len() <= ENTRIES_MAX && total_bytes(&entries) <= bytes_max;
-            if fits && self.shortage(need) == 0 {
+            let bytes = total_bytes(&entries);
+            let has_space = bytes <= bytes_max && self.shortage(need) == 0;
+            if has_space && entries.len() <= ENTRIES_MAX {
                 break;
             }
-            if self.evict(oldest.key) {
+            // Many small uploads do not displace a data set. Less than half the entries are spared.
+            let is_spared = has_space && oldest.bytes() / 2 > bytes / entries.len() as u64;
+            if !is_spared && self.evict(oldest.key) {
                 entries.remove(next);
             } else {
                 next += 1;
@@ -148,14 +167,16 @@ impl Evictor {
     /// The bytes that have to be freed. A missing inode counts as one block.
     fn shortage(&self, need: DiskNeed) -> u64 {
         let Some(disk) = self.disk() else { return 0 };
-        let reserve_max = if self.limit == SizeLimit::OnlyInUse { 0 } else { RESERVE_BYTES_MAX };
-        let bytes = need.bytes.saturating_add((disk_bytes(&disk) / RESERVE_SHARE).min(reserve_max));
+        let is_overflow = self.limit == SizeLimit::OnlyInUse;
+        let share = if is_overflow { FREE_SHARE } else { RESERVE_SHARE };
+        let reserve_max = if is_overflow { FREE_BYTES } else { RESERVE_BYTES_MAX };
+        let bytes = need.bytes.saturating_add((disk_bytes(&disk) / share).min(reserve_max));
         let of_bytes = bytes.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
         // Some file systems do not count their inodes.
         if disk.f_files == 0 || disk.f_favail > disk.f_files {
             return of_bytes;
         }
-        let files = need.files + (disk.f_files / RESERVE_SHARE).min(reserve_max / BLOCK_BYTES);
+        let files = need.files + (disk.f_files / share).min(reserve_max / BLOCK_BYTES);
         of_bytes.max(files.saturating_sub(disk.f_favail) * BLOCK_BYTES)
     }
 
@@ -169,6 +190,44 @@ pub(super) fn total_bytes(entries: &[StoredEntry]) -> u64 {
     entries.iter().map(StoredEntry::bytes).fold(0, u64::saturating_add)
 }
 
-fn disk_bytes(disk: &StatVfs) -> u64 {
+pub(super) fn disk_bytes(disk: &StatVfs) -> u64 {
     disk.f_blocks.saturating_mul(disk.f_frsize)
+}
+
+#[cfg(test)]
+mod tests {
+    use specs::job::files::{Digest, Folder, FolderId};
+
+    use super::*;
+
+    fn add_entry(directory: &CacheDirectory, number: u64, bytes: u64) -> EntryKey {
+        let id = FolderId {
+            home: "berlin".parse().unwrap(),
+            account: "ada".parse().unwrap(),
+            job: None,
+            digest: Digest(blake3::hash(&number.to_le_bytes()).into()),
+        };
+        let folders = vec![Folder { id, bytes, files: 1 }];
+        let entry = directory.entry(EntryKey::of(&folders));
+        entry.create_partial(&folders).unwrap();
+        entry.write_record(&EntryRecord { folders, bytes }).unwrap();
+        entry.record_activity(EntryActivity { at: Timestamp(number), done_bytes: 0 });
+        entry.key
+    }
+
+    #[test]
+    fn too_many_entries_cost_the_oldest_small_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = CacheDirectory::new(folder.path().to_owned());
+        let large = add_entry(&directory, 0, 1 << 30);
+        let numbers = (1..).take(ENTRIES_MAX);
+        let small = Vec::from_iter(numbers.map(|number| add_entry(&directory, number, 1 << 20)));
+        let evictor = Evictor::new(directory, SizeLimit::Bytes(u64::MAX));
+        // A nearly full disk keeps nothing.
+        if evictor.lacks_free_space() {
+            return;
+        }
+        let kept = evictor.sweep(Timestamp(0), &BTreeSet::new());
+        assert_eq!([kept[0].key, kept[1].key], [large, small[1]]);
+    }
 }

@@ -1,13 +1,15 @@
 //! Completes one entry of an input cache, or waits for the agent that does.
 
 use std::convert::Infallible;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_daemon::beside;
+use fabric_files::block::BLOCK_BYTES_MAX;
 use fabric_files::directory::{Directory, io_fault};
 use fabric_files::fetch::{RemoteFolder, Stores};
 use fabric_files::manifest::{Entry, EntryKind, ListingBlock};
@@ -34,8 +36,8 @@ use crate::metrics::inputs::InputMetrics;
 const PROGRESS_INTERVAL: Millis = Millis(200);
 /// How long a fill waits for a silent agent or file system.
 const SILENCE_MAX: Millis = Millis(60_000);
-/// With more files and directories, syncing the whole file system is faster.
-const SINGLE_SYNCS_MAX: usize = 256;
+/// The kernel has written most of an entry by then, so its sync delays no other writer for long.
+const SYNC_DELAY: Millis = Millis(60_000);
 
 #[derive(Clone)]
 pub(super) struct Fill {
@@ -44,6 +46,7 @@ pub(super) struct Fill {
     pub(super) evictor: Arc<Evictor>,
     pub(super) donors: CacheDirectory,
     pub(super) entry: EntryDirectory,
+    pub(super) is_shared: bool,
     pub(super) folders: Vec<Folder>,
     pub(super) done_bytes: Arc<AtomicU64>,
     pub(super) metrics: InputMetrics,
@@ -70,8 +73,6 @@ struct PartialEntry {
 struct FillPlan {
     parts: Vec<RemoteFolder>,
     missing: Vec<SelectedEntry>,
-    /// All files and directories, if they are few enough to be synced one by one.
-    few_entries: Option<Vec<Entry>>,
 }
 
 impl Fill {
@@ -98,10 +99,10 @@ impl Fill {
 
     fn access(&self) -> io::Result<EntryAccess> {
         let entry = &self.entry;
+        self.evictor.create_directory()?;
         if !self.evictor.can_hold(content_bytes(&self.folders)) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.evictor.directory.create()?;
         let use_lock = entry.lock(LockPurpose::Use)?;
         let fill_lock = entry.lock(LockPurpose::Fill)?;
         if let Some(held) = entry.hold()? {
@@ -114,7 +115,7 @@ impl Fill {
         let is_new = entry.create_partial(&self.folders)?;
         self.done_bytes.store(entry.activity().done_bytes, Ordering::Relaxed);
         let locks = [use_lock.clone(), fill_lock];
-        let content = Directory::open(&entry.partial())?;
+        let content = Directory::open(&entry.files())?;
         let content = content.with_rights(Some(Arc::new(move || Ok(Box::new(locks.clone())))));
         Ok(EntryAccess::Writable(PartialEntry { content, use_lock, is_new }))
     }
@@ -139,19 +140,28 @@ impl Fill {
         let fill = self.clone();
         let is_new = partial.is_new;
         let plan = partial.content.run(move |content| fill.plan(parts, content, is_new));
-        let FillPlan { parts, missing, few_entries } = plan.await?;
+        let FillPlan { parts, mut missing } = plan.await?;
         self.sweep_due.notify_one();
-        let selection = Selection { entries: missing, ..Selection::default() };
-        self.fetch(&parts, selection, &partial.content).await?;
-        let published = self.on_disk(move |fill| {
-            sync(&partial.content, few_entries)?;
-            fill.record_activity();
-            fill.entry.publish(partial.use_lock)
-        });
-        let held = published.await?;
+        if is_new {
+            // A temporary name doubles the cost of a small file, and only a large one resumes.
+            let large = missing.extract_if(.., |it| it.entry.bytes > BLOCK_BYTES_MAX as u64);
+            let large = Vec::from_iter(large);
+            self.fetch(&parts, missing, &partial.content, UnpackMode::Fresh).await?;
+            missing = large;
+        }
+        self.fetch(&parts, missing, &partial.content, UnpackMode::Update).await?;
+        let held = self.on_disk(move |fill| fill.publish(partial)).await?;
+        if !self.is_shared {
+            self.env.spawn(sync_later(self.env.clone(), self.entry.clone()));
+        }
         let bytes = content_bytes(&self.folders);
         tracing::info!(bytes, fetched_bytes = fetched_bytes(&parts), "an input is cached");
         Ok(held)
+    }
+
+    fn publish(&self, partial: PartialEntry) -> io::Result<HeldEntry> {
+        self.record_activity();
+        self.entry.publish(partial.use_lock, self.is_shared)
     }
 
     /// Links come before the admission, which may evict the previous version.
@@ -167,44 +177,42 @@ impl Fill {
             return Err(self.fault(&io::ErrorKind::StorageFull.into()));
         }
         let entries = missing.iter().map(|selected| selected.entry.clone()).collect();
-        let listing = ListingBlock { entries };
-        atomic_file::fill(&self.entry.listing(), &listing.encode())
+        atomic_file::fill(&self.entry.listing(), &ListingBlock { entries }.encode())
             .map_err(|it| self.fault(&it))?;
-        let few_entries = Some(listing.entries).filter(|all| all.len() <= SINGLE_SYNCS_MAX);
+        create_directories(content, &mut missing).map_err(|it| self.fault(&it))?;
         let written_bytes = self.done_bytes.load(Ordering::Relaxed);
         // A link would leave the partial copy of an interrupted file behind.
         if is_new {
-            self.link_unchanged(content, &mut missing).map_err(|it| self.fault(&it))?;
+            self.link_unchanged(&mut missing);
         }
         let mut need = need_of(&missing);
         need.bytes = need.bytes.saturating_sub(written_bytes);
         let record = EntryRecord { folders: self.folders.clone(), bytes };
-        if !self.evictor.admit(&record, need).map_err(|it| self.fault(&it))? {
+        let now = self.env.clock.wall();
+        if !self.evictor.admit(now, &record, need).map_err(|it| self.fault(&it))? {
             return Err(self.fault(&io::ErrorKind::StorageFull.into()));
         }
-        Ok(FillPlan { parts, missing, few_entries })
+        Ok(FillPlan { parts, missing })
     }
 
-    fn link_unchanged(&self, to: &Directory, missing: &mut Vec<SelectedEntry>) -> io::Result<()> {
-        for selected in missing.extract_if(.., |it| it.entry.kind == EntryKind::Directory) {
-            to.create_directory(&selected.entry.path.0, DIRECTORY_MODE)?;
-        }
-        reuse::link_unchanged(&self.donors, &self.folders, &self.entry.partial(), missing);
+    fn link_unchanged(&self, missing: &mut Vec<SelectedEntry>) {
+        reuse::link_unchanged(&self.donors, &self.folders, &self.entry.files(), missing);
         let missing_bytes = missing.iter().map(|selected| selected.entry.bytes).sum();
         let linked_bytes = content_bytes(&self.folders).saturating_sub(missing_bytes);
         self.done_bytes.store(linked_bytes, Ordering::Relaxed);
-        Ok(())
     }
 
-    /// Keeps the files of an interrupted fill only if they have their digests.
+    /// An update keeps the files of an interrupted fill only if they have their digests.
     async fn fetch(
         &self,
         parts: &[RemoteFolder],
-        selection: Selection,
+        entries: Vec<SelectedEntry>,
         to: &Directory,
+        mode: UnpackMode,
     ) -> Result<(), Fault> {
+        let selection = Selection { entries, ..Selection::default() };
         let mut counted = fetched_bytes(parts);
-        let mut unpacking = Box::pin(unpack(parts, selection, to, b"", UnpackMode::Update));
+        let mut unpacking = Box::pin(unpack(parts, selection, to, b"", mode));
         loop {
             let unpacked = self.env.timeout(PROGRESS_INTERVAL, &mut unpacking).await;
             let added = fetched_bytes(parts) - counted;
@@ -277,15 +285,21 @@ fn fetched_bytes(parts: &[RemoteFolder]) -> u64 {
     parts.iter().map(RemoteFolder::fetched_bytes).sum()
 }
 
-fn sync(content: &Directory, few_entries: Option<Vec<Entry>>) -> io::Result<()> {
-    let top = File::from(content.open_directory(b"")?);
-    let Some(entries) = few_entries else { return Ok(rustix::fs::syncfs(top)?) };
-    for Entry { path, kind, .. } in entries {
-        match kind {
-            EntryKind::File => content.open_file(&path.0)?.sync_all()?,
-            EntryKind::Directory => rustix::fs::fsync(content.open_directory(&path.0)?)?,
-            EntryKind::Link => {}
-        }
+/// Removes the directories from `missing`.
+fn create_directories(content: &Directory, missing: &mut Vec<SelectedEntry>) -> io::Result<()> {
+    for selected in missing.extract_if(.., |it| it.entry.kind == EntryKind::Directory) {
+        let path = &selected.entry.path.0;
+        content.create_directory(path, DIRECTORY_MODE)?;
+        // A killed agent may have left it with the mode of its umask.
+        let directory = File::from(content.open_directory(path)?);
+        directory.set_permissions(Permissions::from_mode(DIRECTORY_MODE))?;
     }
-    top.sync_all()
+    Ok(())
+}
+
+/// No job waits for a sync, which takes as long as the pending writes of all other jobs.
+async fn sync_later(env: Env, entry: EntryDirectory) {
+    env.sleep(SYNC_DELAY).await;
+    // An entry that is not synced is verified after the next reboot.
+    let _ = beside::run("input-cache", move || entry.hold()?.map_or(Ok(()), |it| it.sync())).await;
 }

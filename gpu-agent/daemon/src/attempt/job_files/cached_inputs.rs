@@ -7,7 +7,7 @@ use fabric_files::manifest::Entry;
 use fabric_files::path;
 use fabric_files::unpack::digest_of;
 use specs::fault::{Fault, FaultCode};
-use specs::job::files::Folder;
+use specs::job::files::{Folder, size_text};
 use specs::wire::parts::InputFiles;
 
 use super::FileContext;
@@ -16,7 +16,7 @@ use crate::attempt::input_cache::{EntryState, HeldEntry};
 use crate::attempt::protocol::DataSetPlan;
 use crate::metrics::inputs::CacheLookup;
 
-/// Fetching a smaller upload takes less time than syncing an entry.
+/// A smaller upload is not worth an entry.
 const UPLOAD_BYTES_MIN: u64 = 1 << 20;
 /// A new entry that is copied needs this many times its size free, so that the copy fills no disk.
 const COPY_SPACE_FACTOR: u64 = 3;
@@ -50,7 +50,10 @@ impl HeldDataSet {
         } else if let Some(entry) = look_up(context, &folders).await? {
             return Ok(Self { to: input.to.clone(), entry });
         }
-        Ok(Self { to: input.to.clone(), entry: context.overflow.fill(&folders).await? })
+        match context.overflow.fill(&folders).await {
+            Err(fault) if fault.code == FaultCode::DiskFull => Err(no_space(context, input)),
+            filled => Ok(Self { to: input.to.clone(), entry: filled? }),
+        }
     }
 
     pub(crate) fn plan(&self) -> DataSetPlan {
@@ -66,14 +69,13 @@ impl CachedFiles {
         is_isolated: bool,
     ) -> Result<Option<Self>, Fault> {
         let folders = folders_of(input);
-        let bytes = folders.iter().map(|folder| folder.bytes).fold(0, u64::saturating_add);
+        let bytes = bytes_of(input);
         let is_result = folders.iter().any(|folder| folder.id.job.is_some());
         if is_result || (bytes < UPLOAD_BYTES_MIN && !input.is_data_set) {
             return Ok(None);
         }
         let cache = &context.inputs;
-        let attempts = context.attempts.clone();
-        let free = run_blocking(move || Ok(attempts.disk_free().unwrap_or(u64::MAX))).await?;
+        let free = free_bytes(context).await?;
         let is_new = cache.state(&folders) == EntryState::Absent;
         if is_new && !cache.is_shared && free / COPY_SPACE_FACTOR < bytes {
             cache.metrics.count(CacheLookup::Bypass);
@@ -130,6 +132,32 @@ pub(super) fn create_mount_point(work: &Directory, to: &[u8]) -> Result<(), Faul
         return Err(Fault::new(FaultCode::Conflict, message));
     }
     Ok(())
+}
+
+/// Refuses a download that would only fill the disk of running jobs.
+pub(super) async fn check_space(context: &FileContext, input: &InputFiles) -> Result<(), Fault> {
+    if free_bytes(context).await? < bytes_of(input) {
+        return Err(no_space(context, input));
+    }
+    Ok(())
+}
+
+pub(super) fn bytes_of(input: &InputFiles) -> u64 {
+    input.all_parts().map(|part| part.folder.bytes).fold(0, u64::saturating_add)
+}
+
+async fn free_bytes(context: &FileContext) -> Result<u64, Fault> {
+    let attempts = context.attempts.clone();
+    run_blocking(move || Ok(attempts.disk_free().unwrap_or(u64::MAX))).await
+}
+
+fn no_space(context: &FileContext, input: &InputFiles) -> Fault {
+    let size = size_text(bytes_of(input));
+    let message = format!(
+        "the disk of {} has no space for its {size}; use a node with more free space",
+        context.node
+    );
+    Fault::new(FaultCode::DiskFull, message)
 }
 
 /// None if the cache cannot take the entry. The error is that of the stores.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fabric_files::directory::{Directory, io_fault, run_blocking};
+use fabric_files::directory::{Directory, io_fault, run_blocking, threads_for};
 use fabric_files::fetch::RemoteFolder;
 use fabric_files::manifest::{Entry, EntryKind};
 use fabric_files::path;
@@ -16,10 +16,10 @@ use specs::job::files::{Folder, shown};
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::parts::{InputFiles, StartFiles};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::cache::EarlierFiles;
-use super::cached_inputs::{CachedFiles, HeldDataSet, create_mount_point};
+use super::cached_inputs::{CachedFiles, HeldDataSet, bytes_of, check_space, create_mount_point};
 use super::copy::create_for;
 use super::outbox::Outbox;
 use super::own_shard;
@@ -113,11 +113,16 @@ impl Download {
             Err(refusal) if refusal.cause() == Some(Cause::Disk) && can_free_space => {
                 retention::give_up(env, &self.retaining).await;
                 cache.clear().await;
-                inputs.clear(attempts).await;
+                inputs.clear(attempts, self.largest_data_set_bytes()).await;
                 self.try_stage(assignment, CopySource::Stores).await
             }
             staged => staged,
         }
+    }
+
+    fn largest_data_set_bytes(&self) -> u64 {
+        let inputs = self.files.iter().flat_map(|files| &files.inputs);
+        inputs.filter(|input| input.is_data_set).map(bytes_of).max().unwrap_or(0)
     }
 
     async fn try_stage(
@@ -206,6 +211,9 @@ impl Download {
             }
             CopySource::Stores => None,
         };
+        if input.is_data_set && cached.is_none() {
+            check_space(&self.context, input).await?;
+        }
         let named = Vec::from_iter(input.all_parts().cloned());
         let parts = self.open_all(named.iter().map(|part| &part.folder)).await?;
         let listings = named.iter().zip(&parts);
@@ -319,11 +327,27 @@ impl Staging {
         let directories = Selection { entries: entries.cloned().collect(), ..Selection::default() };
         let top = if selection.is_file() { path::parent(to) } else { to };
         unpack(&[], directories, &self.directory, top, UnpackMode::Fresh).await?;
+        let all = std::mem::take(&mut selection.entries);
+        let mut copies = Vec::new();
+        for share in all.chunks(all.len().div_ceil(threads_for(all.len())).max(1)) {
+            copies.push(self.copy_share(share.to_vec(), to.to_vec(), cached.clone()));
+        }
+        selection.entries = try_join_all(copies).await?.concat();
+        Ok(selection)
+    }
+
+    /// Returns the entries that it has not copied. Its thread stops when the future is dropped.
+    async fn copy_share(
+        &self,
+        mut entries: Vec<SelectedEntry>,
+        to: Vec<u8>,
+        cached: Option<CachedFiles>,
+    ) -> Result<Vec<SelectedEntry>, Fault> {
         let earlier = self.earlier.clone();
-        let to = to.to_vec();
+        let (caller, _waiting) = oneshot::channel::<()>();
         let copied = self.directory.run(move |directory| {
-            selection.entries.retain(|SelectedEntry { entry, .. }| {
-                if entry.kind != EntryKind::File {
+            entries.retain(|SelectedEntry { entry, .. }| {
+                if entry.kind != EntryKind::File || caller.is_closed() {
                     return true;
                 }
                 let placed = Entry { path: Blob(path::join(&to, &entry.path.0)), ..entry.clone() };
@@ -331,7 +355,7 @@ impl Staging {
                     cached.as_ref().is_some_and(|it| it.copy(&entry.path.0, directory, &placed));
                 !is_cached && !earlier.copy(directory, &placed)
             });
-            Ok(selection)
+            Ok(entries)
         });
         copied.await
     }
