@@ -34,7 +34,7 @@ def metric(node: Daemon, name: str) -> int:
     return int(found[1]) if found else 0
 
 
-def entries(node: Daemon, pattern: str = "files") -> set[Path]:
+def entries(node: Daemon, pattern: str = "complete") -> set[Path]:
     return set(node.directory.glob(f"input-*/*/{pattern}"))
 
 
@@ -55,6 +55,12 @@ class CacheTest(DataTest):
         addresses = ["--listen=127.0.0.1:0", "--address=127.0.0.1", f"--metrics={free_address()}"]
         self.home.add_node(name, *addresses, *flags, wrapper=wrapper)
         return daemon(self.home, name)
+
+    def add_small_node(self) -> Daemon:
+        directory = self.home.directory / "b1"
+        directory.mkdir()
+        script = f'mount -t tmpfs -o size=64m,mode=700 tmpfs {directory} && exec "$@"'
+        return self.add_node("--input-cache-size=1Gi", wrapper=("unshare", "--mount", "sh", "-c", script, "sh"))
 
     def push(self, name: str, files: int, mib: int) -> Path:
         folder = self.new_folder(files, mib * MIB)
@@ -85,6 +91,17 @@ class CacheTest(DataTest):
             copy = self.new_folder()
             self.home.run("job", "cp", *source, str(copy))
             self.assertEqual({path.name for path in copy.rglob("*")} - {"state"}, {"step"})
+
+    def check_a_data_set_that_exceeds_the_disk(self) -> None:
+        node = self.add_small_node()
+        self.push("kept", 2, 2)
+        self.push("huge", 10, 70)
+        self.read("kept")
+        job = self.submit("true", ACCOUNT, "--data=lab/huge:data")
+        self.home.wait_until("it is refused", lambda: "has no space for its" in json.dumps(self.home.job(job)))
+        self.home.call("job", "cancel", job)
+        self.read("kept")
+        self.assertEqual(metric(node, FETCHED) // MIB, 2)
 
     def check_a_data_set_replaces_an_upload(self) -> None:
         self.add_node()
@@ -176,16 +193,16 @@ class IsolatedNodes(CacheTest):
         self.assertEqual(metric(node, HITS), 1)
 
     def test_the_cache_yields_to_the_files_of_jobs_on_a_small_disk(self) -> None:
-        directory = self.home.directory / "b1"
-        directory.mkdir()
-        script = f'mount -t tmpfs -o size=64m,mode=700 tmpfs {directory} && exec "$@"'
-        node = self.add_node("--input-cache-size=1Gi", wrapper=("unshare", "--mount", "sh", "-c", script, "sh"))
+        node = self.add_small_node()
         for name in ["first", "second"]:
             data = self.push(name, 10, 30)
             self.assertEqual(self.read(name), digest_of(data))
         project = self.new_folder(10, 40 * MIB)
         self.assertEqual(self.run_job(DIGEST, f"--upload={project}", "--retries=0"), digest_of(project))
         self.home.wait_until("the cache is empty", lambda: metric(node, "spillway_agent_input_cache_bytes") == 0)
+
+    def test_a_data_set_that_exceeds_the_disk_evicts_nothing(self) -> None:
+        self.check_a_data_set_that_exceeds_the_disk()
 
     def test_the_fill_of_a_killed_agent_resumes_and_no_job_sees_it(self) -> None:
         node = self.add_node()
@@ -194,17 +211,29 @@ class IsolatedNodes(CacheTest):
         data = self.push("set", 4_000, 60)
         job = self.submit(READS, ACCOUNT, "--data=lab/set:data")
         deadline = time.monotonic() + PATIENCE_S
-        while not entries(node, "partial/0/999") and time.monotonic() < deadline:
+        while not entries(node, "files/0/999") and time.monotonic() < deadline:
             time.sleep(0.002)
         node.stop(signal.SIGKILL)
-        [written] = entries(node, "partial/0/999")
+        self.assertEqual(len(entries(node)), 1)
+        [written] = entries(node, "files/0/998")
+        written.parent.chmod(0o700)
         # A power loss can leave a file with its size and without its content.
         written.write_bytes(bytes(written.stat().st_size))
         node.start()
         self.assertEqual(self.output_of(job), digest_of(data))
         self.assertLess(metric(node, FETCHED), 56 * MIB)
-        self.assertEqual(entries(node, "partial"), set())
         self.assertEqual(self.finish_reader(node, running), digest_of(used))
+
+    def test_an_unsynced_entry_is_verified_after_a_reboot(self) -> None:
+        node = self.add_node()
+        data = self.push("set", 3, 15)
+        self.read("set")
+        node.stop()
+        entries(node).pop().write_text("the id of an earlier boot")
+        entries(node, "files/0/1").pop().write_bytes(bytes(5 * MIB))
+        node.start()
+        self.assertEqual(self.read("set"), digest_of(data))
+        self.assertEqual(metric(node, FETCHED) // MIB, 5)
 
     def test_agents_with_a_shared_cache_fetch_once(self) -> None:
         shared = f"--input-cache-dir={self.new_folder()}"
@@ -247,6 +276,9 @@ class PlainNodes(CacheTest):
         cached.write_bytes(bytes(MIB))
         self.assertEqual(self.read("set"), digest_of(data))
         self.home.wait_until("the damaged entry is gone", lambda: not entries(node))
+
+    def test_a_data_set_that_exceeds_the_disk_evicts_nothing(self) -> None:
+        self.check_a_data_set_that_exceeds_the_disk()
 
     def test_a_node_without_a_cache_keeps_nothing(self) -> None:
         node = self.add_node("--input-cache-size=0")

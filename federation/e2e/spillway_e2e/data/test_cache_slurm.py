@@ -51,3 +51,16 @@ class Steps(StepTest):
         self.assertEqual(written[0], written[1])
         [cache] = shared.glob("inputs.*")
         self.assertEqual([cache.stat().st_uid, cache.stat().st_mode & 0o777], [UIDS["ada"], 0o700])
+
+    def test_guests_with_a_common_user_leave_no_cache(self) -> None:
+        shared = self.cluster.lab.new_workdir()
+        shared.chmod(0o1777)
+        host = self.found("--lend=all=16")
+        self.add_engine(host, f"--shared-dir={shared}", "--input-cache-size=1Gi", "--guest-user=guest")
+        home = self.found()
+        home.join(host)
+        self.user = User(home, "ada")
+        self.push()
+        job = self.user.start("test -s data/0/0", DATA)
+        self.assertEqual(self.user.wait(job)["exit_code"], 0)
+        self.assertEqual(list(shared.glob("inputs.*")), [])

@@ -89,9 +89,7 @@ impl Agent {
         let log_index = LogIndex::of(files.records().map_err(error::disk("read", path))?);
 
         let wake = Arc::new(Notify::new());
-        let logs = Logs::new(env, files.clone(), log_index.clone());
-        let sessions = Arc::new(AgentSessions::new(env, config.site.clone(), files.clone()));
-        let services = JobServices { logs, sessions: Some(sessions) };
+        let services = job_services(env, &config, &files, &log_index);
         let Connected { endpoint, link, revocations } =
             connect(env, path, &config, &credentials, options.listen, Some(services), &wake)?;
         let credentials = SharedCredentials::with_renewal(credentials, &endpoint, &link, path);
@@ -157,6 +155,11 @@ async fn serve_metrics(
         return Ok(None);
     }
     metrics.serve(env, options.metrics).await.map(Some)
+}
+
+fn job_services(env: &Env, config: &Config, files: &Attempts, index: &LogIndex) -> JobServices {
+    let sessions = Arc::new(AgentSessions::new(env, config.site.clone(), files.clone()));
+    JobServices { logs: Logs::new(env, files.clone(), index.clone()), sessions: Some(sessions) }
 }
 
 fn input_cache_setup(options: &AgentOptions, metrics: &Metrics) -> InputCacheSetup {
