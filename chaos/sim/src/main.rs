@@ -32,6 +32,23 @@ is, with 2 if this was not understood.
   -o json        end with one line of JSON (default text)
 ";
 
+const WORLDS: &[SingleWorld] = &[
+    SingleWorld { flag: "--access", run: run_access },
+    SingleWorld { flag: "--engines", run: run_engines },
+    SingleWorld { flag: "--repairs", run: run_repairs },
+    SingleWorld { flag: "--copies", run: run_copies },
+    SingleWorld { flag: "--networks", run: run_networks },
+    SingleWorld { flag: "--pods", run: run_pods },
+    SingleWorld { flag: "--data", run: run_data },
+    SingleWorld { flag: "--usage", run: run_usage },
+    SingleWorld { flag: "--overload", run: run_overload },
+];
+
+struct SingleWorld {
+    flag: &'static str,
+    run: fn(u64, bool) -> Run,
+}
+
 #[derive(Default)]
 struct Arguments {
     from: u64,
@@ -41,7 +58,7 @@ struct Arguments {
     json: bool,
     keep_going: bool,
     /// Runs a single world instead of all.
-    only: Option<fn(u64, bool) -> Run>,
+    only: Option<&'static SingleWorld>,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
@@ -61,22 +78,13 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
             }
             "--jobs" => it.jobs = words.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
             "--trace" => it.trace = true,
-            "--access" => it.only = Some(run_access),
-            "--engines" => it.only = Some(run_engines),
-            "--overload" => it.only = Some(run_overload),
-            "--repairs" => it.only = Some(run_repairs),
-            "--copies" => it.only = Some(run_copies),
-            "--networks" => it.only = Some(run_networks),
-            "--pods" => it.only = Some(run_pods),
-            "--data" => it.only = Some(run_data),
-            "--usage" => it.only = Some(run_usage),
             "--keep-going" => it.keep_going = true,
             "-o" => match words.next()?.as_str() {
                 "json" => it.json = true,
                 "text" => it.json = false,
                 _ => return None,
             },
-            _ => return None,
+            flag => it.only = Some(WORLDS.iter().find(|world| world.flag == flag)?),
         }
     }
     (it.from < it.to).then_some(it)
@@ -132,11 +140,12 @@ impl Summary {
     }
 }
 
-fn failure(run: &Run) -> String {
+fn failure(run: &Run, only: Option<&SingleWorld>) -> String {
     let Some(violation) = &run.violation else { return String::new() };
+    let flag = only.map(|world| format!(" {}", world.flag)).unwrap_or_default();
     format!(
         "seed {} violates \"{}\" at {}.{:03} s: {}\n  repeat it: cargo run --release -p chaos-sim \
-         --bin sim -- --seed {} --trace\n",
+         --bin sim -- --seed {}{flag} --trace\n",
         run.seed,
         violation.property,
         violation.at_millis / 1_000,
@@ -170,14 +179,14 @@ fn run_seeds(arguments: &Arguments, next: &AtomicU64, summary: &Mutex<Summary>) 
         if seed >= arguments.to {
             return;
         }
-        let run_seed = arguments.only.unwrap_or(run);
+        let run_seed = arguments.only.map(|world| world.run).unwrap_or(run);
         let run = run_seed(seed, arguments.trace);
         for line in &run.trace {
             print(&format!("{line}\n"));
         }
         let failed = run.violation.is_some();
         if failed {
-            print(&failure(&run));
+            print(&failure(&run, arguments.only));
         }
         summary.lock().add(run);
         if failed && !arguments.keep_going {
