@@ -235,6 +235,7 @@ marks! {
     ImportsDone = "imports_done",
     ImportsReused = "imports_read_by_later_attempts",
     ExportsDone = "exports_done",
+    ExportsQueued = "exports_behind_an_earlier_one",
     BucketTriesFailed = "bucket_tries_failed",
     BucketTasksMoved = "bucket_tasks_moved_to_another_store",
     CrashesWithBucketTries = "crashes_during_bucket_tries",

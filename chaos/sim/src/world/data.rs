@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use federation_core::CacheCheck;
-use specs::id::{CallId, JobId, LeaseId, SiteId};
+use specs::id::{CallId, JobId, LeaseId, Revision, SiteId};
 use specs::job::files::{Digest, Folder, FolderId};
 use specs::job::setup::SetupPhase;
 use specs::random::Rng;
 use specs::unit::Millis;
-use specs::wire::bucket::{BucketOrder, BucketOutcome, BucketTryId};
+use specs::wire::bucket::{BucketOrder, BucketOutcome, BucketTaskId, BucketTryId};
 use specs::wire::client::DataPush;
 use specs::wire::prefetch::{InputKey, LargeInput};
 
@@ -47,6 +47,7 @@ pub(crate) struct DataOracle {
     pub(crate) revoked_jobs: BTreeSet<JobId>,
     /// What the complete imports have read.
     pub(crate) listings: Vec<Vec<Folder>>,
+    pub(crate) exports_opened_in: BTreeMap<BucketTaskId, Revision>,
     /// What the last complete export of each job has written.
     pub(crate) exported: BTreeMap<JobId, BTreeSet<Digest>>,
     /// The number of nodes on which the setup step of each lease has succeeded, by site.

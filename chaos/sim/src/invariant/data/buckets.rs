@@ -1,5 +1,6 @@
-//! Keys reach only the stores of their home, for the tasks of their account. An endpoint is in a country
-//! that the job allows. A job that succeeds exports all its results. Source: decision 0094.
+//! Keys reach only the stores of their home, for the tasks of their account. An endpoint is in a
+//! country that the job allows. A job that succeeds exports all its results, after the account's
+//! earlier exports to that place. Source: decision 0094.
 
 use federation_core::{Job, State};
 use specs::id::{Country, JobId};
@@ -16,6 +17,7 @@ const KEYS_AT_HOME: &str = "buckets: keys reach only the stores of their home";
 const OWN_KEYS: &str = "buckets: a task uses the keys of its job's account";
 const RESIDENCY: &str = "S7: an endpoint is in a country that the job allows";
 const OPENED: &str = "buckets: exactly the jobs that succeed export";
+const IN_ORDER: &str = "buckets: exports to one place run in the order of their jobs' ends";
 const COMPLETE: &str = "buckets: an export has the results of all nodes";
 
 pub(crate) fn on_packet(world: &mut World, packet: &Packet) -> BrokenProperties {
@@ -69,7 +71,11 @@ pub(super) fn on_commit(world: &mut World, before: &State, after: &State) -> Bro
         if after.open_bucket_tasks.contains(&id) != is_due {
             found.push((OPENED, format!("{} is {:?}", job.id, job.phase)));
         }
+        if is_due {
+            world.data.oracle.exports_opened_in.insert(id, after.revision);
+        }
     }
+    found.extend(check_order(world, after));
     for (id, old) in before.open_bucket_tasks.iter() {
         let Some(task) = after.bucket_task(*id) else { continue };
         let tries = old.last_try.as_ref().zip(task.last_try.as_ref());
@@ -79,6 +85,27 @@ pub(super) fn on_commit(world: &mut World, before: &State, after: &State) -> Bro
         world.mark(Mark::ExportsDone);
         if !is_exported(world, after, job) {
             found.push((COMPLETE, format!("{job} has {:?}", after.job_files.get(&job))));
+        }
+    }
+    found
+}
+
+fn check_order(world: &mut World, state: &State) -> BrokenProperties {
+    let opened_in = &world.data.oracle.exports_opened_in;
+    let exports = Vec::from_iter(state.open_bucket_tasks.iter().filter(|(id, _)| id.job.is_some()));
+    let mut found = BrokenProperties::new();
+    for (id, task) in &exports {
+        let earlier = exports.iter().find(|(other_id, other)| {
+            other.account == task.account
+                && other.url == task.url
+                && opened_in.get(*other_id) < opened_in.get(*id)
+        });
+        let Some((earlier, _)) = earlier else { continue };
+        world
+            .coverage
+            .add(Mark::ExportsQueued, u64::from(opened_in.get(*id) == Some(&state.revision)));
+        if task.state == BucketTaskState::Running {
+            found.push((IN_ORDER, format!("{id:?} runs before {earlier:?} has ended")));
         }
     }
     found
