@@ -22,7 +22,7 @@ use specs::wire::method::rpc;
 use self::progress::TransferBar;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
-use crate::options::{Format, FormatArgs};
+use crate::options::{Format, FormatArgs, local_path};
 use crate::output::note;
 
 #[derive(Debug, Subcommand)]
@@ -37,6 +37,7 @@ pub(crate) enum DataSetCommand {
         #[command(flatten)]
         set: DataSetArgs,
         /// The folder; it is created if necessary [default: the last part of NAME]
+        #[arg(value_parser = local_path())]
         dir: Option<PathBuf>,
     },
     /// Replace the residency rules of a data set

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use specs::id::GpuIndex;
+use specs::job::buckets::is_url;
 use specs::jobfile::span_or_hint;
 use specs::unit::{GpuCount, Millis};
 
@@ -52,6 +54,18 @@ pub(crate) struct FormatArgs {
     /// Omit the table's header row
     #[arg(long)]
     pub(crate) no_headers: bool,
+}
+
+/// The destination of a copy. A URL would become a local folder such as `s3:`.
+pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| {
+        if path.to_str().is_some_and(is_url) {
+            return Err(
+                "a URL is not a local path; a job writes to a bucket with --outputs PATH=URL",
+            );
+        }
+        Ok(path)
+    })
 }
 
 /// A span of time: `500ms`, `30s`, `5m`, `2h`, `1h30m`, `1d`.

@@ -12,7 +12,7 @@ use specs::wire::method::rpc;
 
 use crate::app::{App, unless_interrupted};
 use crate::error::{Failure, Outcome};
-use crate::options::FormatArgs;
+use crate::options::{FormatArgs, local_path};
 use crate::output::note;
 
 #[derive(Debug, Subcommand)]
@@ -35,7 +35,7 @@ pub(crate) struct RecoveredCopyArgs {
     /// The job's whole id
     job: JobId,
     /// The local folder that receives them. Existing files with the same names are replaced
-    #[arg(value_name = "DEST", value_hint = ValueHint::DirPath)]
+    #[arg(value_name = "DEST", value_hint = ValueHint::DirPath, value_parser = local_path())]
     destination: PathBuf,
     /// Copy the results of this attempt [default: the latest]
     #[arg(long, value_name = "N")]

@@ -158,6 +158,10 @@ class RealServer(SeaweedTest):
                 self.assertEqual(checked.returncode, 2)
                 self.assertRegex(checked.stderr, f"(?s){flag.partition('=')[0]}.*URL.*hint")
 
+    def test_no_copy_takes_a_url_for_a_folder(self) -> None:
+        for command in (["job", "cp", "train"], ["data", "pull", "admin/set"]):
+            self.assertIn("not a local path", self.home.call(*command, "s3://lab/a").stderr)
+
 
 class ScriptedServer(ObjectTest):
     @classmethod

@@ -17,6 +17,7 @@ use specs::wire::client::JobView;
 
 use crate::app::{App, unless_interrupted};
 use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
+use crate::options::local_path;
 use crate::output::{self, note};
 
 #[derive(Debug, Args)]
@@ -27,7 +28,7 @@ pub(crate) struct CopyArgs {
     source: String,
     /// The local folder that receives a folder's content, or the file to write. Existing files with
     /// the same names are replaced
-    #[arg(value_name = "DEST", value_hint = ValueHint::AnyPath)]
+    #[arg(value_name = "DEST", value_hint = ValueHint::AnyPath, value_parser = local_path())]
     destination: PathBuf,
     /// Copy only the files from this node of a multi-node job
     #[arg(long)]
