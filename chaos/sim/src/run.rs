@@ -86,13 +86,17 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     run
 }
 
-/// Runs the main world with data sets, input caches, buckets and setup steps.
+/// Runs the main world with data sets, input caches, buckets and setup steps. In a third of the
+/// seeds, stores lose their disks.
 #[must_use]
 pub fn run_data(seed: u64, with_trace: bool) -> Run {
     let mut world = World::new(seed, with_trace);
-    world.knobs.enable_data();
+    world.knobs = Knobs::for_data(seed);
     setup::populate(&mut world);
     world.enable_repairs(seed);
+    if seed.is_multiple_of(3) {
+        world.enable_copies();
+    }
     world.enable_data();
     let events = run_events(&mut world);
     finish(seed, world, events)

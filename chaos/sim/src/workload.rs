@@ -203,6 +203,7 @@ impl World {
         if self.knobs.has_many_gangs && self.rng_work.chance(500) {
             spec = repairs::plain_gang(&mut self.rng_work, &spec);
         }
+        self.simplify_for_data(site, &mut spec);
         if self.has_cpu_jobs(site) {
             cpu_jobs::draw(&mut self.rng_cpu_jobs, &mut spec);
             // Plans in flight must be checked against the new limit.

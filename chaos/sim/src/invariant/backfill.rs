@@ -23,7 +23,8 @@ pub(crate) fn check(
         if let Command::CommitPlan(plan) = it { Some(&plan.assignments) } else { None }
     });
     let assignments: Vec<&Assignment> = plans.flatten().collect();
-    if assignments.iter().any(|it| it.job == kept_for) {
+    // A job that waits for its inputs has its GPUs in the plan, and may yield them (decision 0092).
+    if leader.waits_for_inputs(kept_for) || assignments.iter().any(|it| it.job == kept_for) {
         return (beside, found);
     }
     for it in assignments {

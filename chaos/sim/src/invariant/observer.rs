@@ -4,7 +4,7 @@ use federation_core::{Command, JobPhase, Reply, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::{JobId, LeaseId};
 use specs::job::OnPartition;
-use specs::wire::agent::{AttemptReport, Ending, Outcome};
+use specs::wire::agent::{AttemptReport, Cause, Ending, Outcome};
 use specs::wire::client::{JobState, JobSubmit, JobSubmitted};
 
 use super::{
@@ -114,6 +114,7 @@ impl World {
         }
         let truth = self.oracle.truth.entry((known.job, known.epoch)).or_default();
         truth.exits.insert(at, outcome.exit_code);
+        truth.has_failed_setup |= outcome.cause() == Some(Cause::Setup);
     }
 
     pub(crate) fn acknowledged(

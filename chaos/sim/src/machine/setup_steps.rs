@@ -42,10 +42,8 @@ impl World {
         if !is_running || self.now < setup.ends_at {
             return;
         }
-        // The oracle takes the exit code of a gang with a driver only from its first node.
-        let may_fail = !process.spec.ends_with_first() || process.node_rank == 0;
         match setup.phase {
-            SetupPhase::Running if may_fail && self.data.rng.chance(70) => {
+            SetupPhase::Running if self.data.rng.chance(70) => {
                 self.mark(Mark::SetupsFailed);
                 self.end_process(at, lease, Outcome::exited(1, 0).by(Cause::Setup));
             }

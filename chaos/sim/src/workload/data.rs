@@ -27,7 +27,7 @@ use specs::wire::method::Method;
 use specs::wire::prefetch::LARGE_FILES;
 use specs::wire::store::WriteRequest;
 
-use super::accounts;
+use super::{accounts, driver_gangs, repairs};
 use crate::invariant::data::sets;
 use crate::world::data::{DataCall, InputCache, KEY_PREFIX, PendingPush};
 use crate::world::files::{Call, Purpose};
@@ -76,7 +76,7 @@ impl World {
                 }
             }
         }
-        for _ in 0..self.data.rng.range(10, 20) {
+        for _ in 0..self.data.rng.range(20, 30) {
             let rng = &mut self.data.rng;
             let site = if rng.chance(800) { 0 } else { rng.index(self.sites.len()) };
             let at = rng.range(FIRST_JOB_MILLIS, self.knobs.heal_at.0);
@@ -148,7 +148,10 @@ impl World {
                 return !self.files.oracle.uploads.contains_key(&id.digest)
                     && incoming.iter().all(|folder| folder.id != **id);
             };
-            job.has_ended() && job.spec.files().is_some_and(|files| !files.exports.is_empty())
+            // The check of second copies would take an evicted result for a lost one.
+            self.files.oracle.replicating.is_empty()
+                && job.has_ended()
+                && job.spec.files().is_some_and(|files| !files.exports.is_empty())
         });
         Command::EvictFolders(EvictFolders {
             folders: folders.cloned().collect(),
@@ -214,6 +217,20 @@ impl World {
 
 /// Jobs.
 impl World {
+    /// Most jobs fit at each site.
+    pub(super) fn simplify_for_data(&mut self, site: usize, spec: &mut JobSpec) {
+        let rng = &mut self.data.rng;
+        if !self.data.sites.contains(&site) || rng.chance(250) {
+            return;
+        }
+        *spec = repairs::plain_gang(rng, spec);
+        if rng.chance(600) {
+            spec.nodes = 1;
+            spec.array = rng.pick(&[1, 1, 1, 3]);
+        }
+        driver_gangs::draw(rng, spec);
+    }
+
     pub(super) fn draw_account_and_setup(&mut self, site: usize, spec: &mut JobSpec) {
         if !self.data.sites.contains(&site) {
             return;

@@ -345,13 +345,22 @@ impl Knobs {
         }
     }
 
-    /// Most jobs are submitted later, once there are data sets.
-    pub(crate) fn enable_data(&mut self) {
-        self.records_causes = true;
-        self.has_files = true;
-        self.has_many_gangs = true;
-        self.is_spilling = true;
-        self.submits /= 8;
+    /// The knobs for the world with data sets. Its jobs have to finish, so they are short, and
+    /// healthy nodes are not suspected. Most are submitted later, once there are data sets.
+    pub(crate) fn for_data(seed: u64) -> Self {
+        let mut rng = Rng::of(seed, "knobs for data sets");
+        let mut knobs = Self::draw(seed);
+        while knobs.is_hasty {
+            knobs = Self::draw(rng.draw());
+        }
+        Self {
+            records_causes: true,
+            has_files: true,
+            is_spilling: true,
+            job_max: Millis(rng.range(2_000, 10_000)),
+            submits: knobs.submits / 8,
+            ..knobs
+        }
     }
 
     /// The gangs of several accounts compete for the networks of nodes.

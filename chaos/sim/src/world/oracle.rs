@@ -29,6 +29,8 @@ pub(crate) struct Truth {
     pub(crate) has_driver: bool,
     /// True if the first node's exit counts, unless a worker fails earlier.
     pub(crate) has_master: bool,
+    /// True if the setup step has failed. That counts on any node.
+    pub(crate) has_failed_setup: bool,
     /// The first of those exits that the site has recorded while other parts had not ended.
     pub(crate) decided_code: Option<i32>,
     pub(crate) first_node: Option<NodeRef>,
@@ -51,7 +53,7 @@ impl Truth {
             return false;
         }
         let is_from_first = if self.has_master { code == 0 } else { self.has_driver };
-        if is_from_first {
+        if is_from_first && !self.has_failed_setup {
             return self.first_node.and_then(|first| self.exits.get(&first)) == Some(&code);
         }
         if code == 0 {

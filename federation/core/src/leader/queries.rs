@@ -260,6 +260,12 @@ impl Leader {
         Some((hold.job, hold.nodes.as_slice(), hold.starts_at))
     }
 
+    /// True if the last plan has found GPUs for the job, but their nodes still fetch its inputs.
+    #[must_use]
+    pub fn waits_for_inputs(&self, job: JobId) -> bool {
+        self.prefetches().is_waiting(job)
+    }
+
     /// The jobs for which guests are being recalled.
     #[must_use]
     pub fn recalling(&self) -> Vec<JobId> {

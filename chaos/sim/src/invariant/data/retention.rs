@@ -1,5 +1,5 @@
 //! A home keeps the current versions, the inputs of active jobs, and the results that wait for their
-//! export. Only a forced removal takes a version from a job. Source: decisions 0090 and 0094.
+//! export. Only a forced removal or a lost disk takes them. Source: decisions 0090 and 0094.
 
 use federation_core::{Command, State};
 use specs::job::files::FolderId;
@@ -26,7 +26,9 @@ pub(super) fn on_commit(
             world.coverage.add(Mark::ResultsSpared, u64::from(rule == Some(UNEXPORTED)));
         }
     }
-    if matches!(command, Command::DeleteData(it) if it.force) {
+    let is_loss =
+        matches!(command, Command::LoseFolders(_)) && !world.files.oracle.damaged.is_empty();
+    if is_loss || matches!(command, Command::DeleteData(it) if it.force) {
         return Vec::new();
     }
     let gone = before.folders.keys().filter(|id| !after.folders.contains(*id));
