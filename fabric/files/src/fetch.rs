@@ -192,7 +192,7 @@ impl Stores {
 }
 
 impl RemoteFolder {
-    /// The size of the blocks that were requested so far, including those of the listing.
+    /// The size of the blocks that have arrived, including those of the listing.
     pub fn fetched_bytes(&self) -> u64 {
         self.fetched_bytes.load(Ordering::Relaxed)
     }
@@ -206,8 +206,9 @@ impl RemoteFolder {
     /// # Errors
     /// No store provides it within the patience.
     pub async fn block(&self, position: u32, block: BlockRef) -> Result<Bytes, Fault> {
+        let content = self.stores.with_retries(|| self.try_block(position, block)).await?;
         self.fetched_bytes.fetch_add(block.bytes.into(), Ordering::Relaxed);
-        self.stores.with_retries(|| self.try_block(position, block)).await
+        Ok(content)
     }
 
     async fn try_block(&self, position: u32, block: BlockRef) -> Result<Bytes, Fault> {
