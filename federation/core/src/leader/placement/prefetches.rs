@@ -66,6 +66,9 @@ pub(crate) struct JobPrefetch {
     spec: Arc<JobSpec>,
     /// The number of targets on which a copy has begun for it.
     targets: u32,
+    /// Each plan since the first copy has found GPUs for the job. Otherwise it has lost a node
+    /// before, or backfill has drained the target for it.
+    may_yield: bool,
     first_waited_at: Option<Instant>,
     missing_bytes: u64,
     /// When a wait began, or a byte arrived during it.
@@ -173,6 +176,7 @@ impl Prefetches {
             epoch: job.epoch,
             spec: pending.spec.clone(),
             targets: earlier.map_or(1, |it| it.targets + u32::from(needs_copy)),
+            may_yield: earlier.is_none_or(|it| it.may_yield && !needs_copy),
             first_waited_at: earlier.and_then(|it| it.first_waited_at),
             missing_bytes: 0,
             progress_at: now,
@@ -187,6 +191,7 @@ impl Prefetches {
         for (id, prefetch) in &mut jobs {
             let was_waiting = core::mem::replace(&mut prefetch.is_waiting, waiting.contains(id));
             if !prefetch.is_waiting {
+                prefetch.may_yield = false;
                 continue;
             }
             let missing_bytes = self.missing(state, &prefetch.inputs, &prefetch.target).total_bytes;
@@ -204,7 +209,7 @@ impl Prefetches {
         let cheap = self
             .jobs
             .iter()
-            .filter(|(_, it)| it.is_waiting && it.targets == 1 && it.target.nodes.len() == 1);
+            .filter(|(_, it)| it.is_waiting && it.may_yield && it.target.nodes.len() == 1);
         let slow = cheap.filter(move |(_, it)| {
             let remaining = self.missing(state, &it.inputs, &it.target).remaining;
             it.waited(now) >= YIELD_AFTER && remaining.is_none_or(|it| it >= YIELD_REMAINING_MIN)

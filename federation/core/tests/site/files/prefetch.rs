@@ -288,12 +288,16 @@ fn a_job_yields_neither_to_a_lower_priority_nor_shortly_before_its_start() {
 }
 
 #[test]
-fn held_nodes_fetch_while_their_jobs_still_run() {
+fn held_nodes_fetch_while_their_jobs_still_run_and_are_not_yielded() {
     let mut lab = Lab::at_home();
     lab.site.run(1, JobSpec { time_limit: Millis(900_000), ..gang(1, 8) });
     lab.site.run(2, JobSpec { time_limit: Millis(60_000), ..gang(1, 8) });
     lab.submit(3, reader());
     assert_eq!(lab.ordered, ["n2"]);
+    lab.site.finish(2);
+    lab.submit(4, gang(1, 1));
+    lab.pass(6);
+    assert_eq!(lab.site.holding([3, 4]), NO_JOBS);
 }
 
 #[test]
