@@ -309,7 +309,9 @@ impl std::fmt::Display for Skipped {
         match &self.reason {
             SkipReason::Missing => write!(f, "`{path}` does not exist"),
             SkipReason::Special => write!(f, "`{path}` is a socket, a pipe or a device"),
-            SkipReason::Environment => write!(f, "`{path}` is a virtual environment"),
+            SkipReason::Environment => {
+                write!(f, "`{path}` is a virtual environment, and is left out")
+            }
             SkipReason::LeadsOutside(target) => {
                 write!(f, "`{path}` is a symbolic link that leads outside, to `{target}`")
             }

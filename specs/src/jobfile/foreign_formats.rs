@@ -36,7 +36,7 @@ const BATCH_HINT: &str = "write the script below `spec.run.command: |`, with `sp
 const KUBERNETES_HINT: &str = "submit a Kubernetes workload with `federation job run`";
 const SKYPILOT_HINT: &str = "write `num_nodes` as `spec.replicas.nodes`, `accelerators: H100:8` as \
                              `spec.resources.gpus: {model: h100, count: 8}`, `setup` below `spec.run.setup: |`, \
-                             and `run` below `spec.run.command: |`, each after a line `#!/bin/bash`";
+                             and `run` below `spec.run.command: |`, each after a line `#!/bin/bash -e`";
 /// Endings of file names, and the interpreters of such files.
 const INTERPRETERS: &[(&str, &str)] = &[
     (".py", "python3"),

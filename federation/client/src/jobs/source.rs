@@ -204,7 +204,7 @@ fn complete(
 /// Adds the warnings about the job to those about its text.
 fn reading(spec: JobSpec, remark: String, mut warnings: Vec<Problem>) -> JobReading {
     warnings.extend(plain_secrets(&spec));
-    warnings.extend(warnings::of_launchers(&spec));
+    warnings.extend(warnings::of_commands(&spec));
     JobReading { spec, remark, warnings, notes: Vec::new() }
 }
 

@@ -290,7 +290,10 @@ impl Supervisor {
     }
 
     fn final_outcome(&self, attempt: AttemptState, reaper: &Reaper) -> Outcome {
-        let outcome = self.prefer_violation(attempt.into_outcome());
+        let mut outcome = self.prefer_violation(attempt.into_outcome());
+        if reaper.is_in_setup() && outcome.cause() == Some(Cause::TimeLimit) {
+            add_detail(&mut outcome, "its setup step had not ended");
+        }
         let launch = &self.assignment.launch;
         // With any other cause, the job would start without this worker.
         let is_worker = launch.node_rank > 0 && launch.spec.ends_with_first();

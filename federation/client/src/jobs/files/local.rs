@@ -228,9 +228,8 @@ pub(super) fn check_skipped(from: &Path, scan: &Scan, observer: &dyn Observer) -
     for skipped in &scan.skipped {
         match skipped.reason {
             SkipReason::Missing => {}
-            SkipReason::Special | SkipReason::Environment => {
-                observer.note(&format!("note: {skipped}, and is left out"))
-            }
+            SkipReason::Environment => observer.note(&format!("note: {skipped}")),
+            SkipReason::Special => observer.note(&format!("note: {skipped}, and is left out")),
             SkipReason::LeadsOutside(_) | SkipReason::Unreadable(_) => {
                 let failure =
                     ClientError::usage(format!("cannot upload {}: {skipped}", from.display()));

@@ -1,6 +1,8 @@
 //! Warnings about jobs that are valid but probably start their processes wrongly. Each warning
 //! suggests a fix.
 
+mod setup;
+
 use federation_slurm::script::{Problem, Script};
 use specs::job::JobSpec;
 
@@ -35,8 +37,9 @@ enum LauncherKind {
     Mpi,
 }
 
-pub(super) fn of_launchers(spec: &JobSpec) -> impl Iterator<Item = Problem> {
-    find(spec).into_iter().map(|it| Problem { line: None, message: it.problem, hint: it.fix })
+pub(super) fn of_commands(spec: &JobSpec) -> impl Iterator<Item = Problem> {
+    let warnings = setup::find(spec).into_iter().chain(find(spec));
+    warnings.map(|it| Problem { line: None, message: it.problem, hint: it.fix })
 }
 
 /// Suggests `bind: task` where it would change what tasks see.
@@ -56,10 +59,7 @@ fn find(spec: &JobSpec) -> Vec<Warning> {
     if spec.pod.as_ref().is_some_and(|pod| pod.gang.is_some()) {
         return Vec::new();
     }
-    let programs = match Script::from_command(&spec.command) {
-        Some(script) => programs::find(&script.inline_command()),
-        None => programs::find(&spec.command),
-    };
+    let programs = programs_of(spec);
     let command = ParsedCommand {
         spec,
         programs: &programs,
@@ -73,6 +73,13 @@ fn find(spec: &JobSpec) -> Vec<Warning> {
     warnings.extend(command.missing_launcher().filter(|_| spec.script.is_none()));
     warnings.extend(programs.iter().find_map(jupyter_as_root));
     warnings
+}
+
+fn programs_of(spec: &JobSpec) -> Vec<Program> {
+    match Script::from_command(&spec.command) {
+        Some(script) => programs::find(&script.inline_command()),
+        None => programs::find(&spec.command),
+    }
 }
 
 struct ParsedCommand<'a> {
