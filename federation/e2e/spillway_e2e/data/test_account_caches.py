@@ -33,11 +33,11 @@ class Accounts(DataTest):
         self.home.wait_until("the files are gone", lambda: not any(files_with(it, b"weights") for it in folders))
 
     def test_short_jobs_of_two_accounts_keep_their_folders_in_spare_sandboxes(self) -> None:
-        jobs = []
         for name in ["one", "two"]:
             script = f'touch "$XDG_CACHE_HOME/{name}"; [ "$({LISTS})" = {name} ]'
-            jobs += self.submit(script, self.account(name), "--no-spill", "--array=0-39").split()
-        self.assertEqual(self.home.call("job", "wait", *jobs).returncode, 0)
+            self.submit(script, self.account(name), f"--name={name}", "--no-spill", "--array=0-39")
+        for name in ["one", "two"]:
+            self.home.run("job", "wait", name)
 
     def test_each_unix_user_of_an_account_has_a_folder(self) -> None:
         flags = [self.account("team"), "--no-spill"]
@@ -89,7 +89,8 @@ class Containers(DataTest):
             layer = f"add_busybox; mkdir -p root/.cache/{cached}"
             subprocess.run([REPOSITORY / "gpu-agent/daemon/tests/images/build.sh", archive, config, layer], check=True)
             setup = f"--setup=echo >>{FOLDER}/runs; wc -l <{FOLDER}/runs >/bin/installed"
-            output = self.run_job(f"cat /bin/installed; {SHOWS}", setup, f"--image=oci-archive:{archive}", *flags)
+            image = f"--image=oci-archive:{archive}"
+            output = self.run_job(f"cat /bin/installed; {SHOWS}", setup, image, "--gpus=0", *flags)
             self.assertEqual(output.split(), [str(nth + 1), expected])
 
 

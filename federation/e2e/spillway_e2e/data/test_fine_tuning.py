@@ -16,7 +16,7 @@ from pathlib import Path
 
 from spillway_e2e.data.lab import DataTest
 from spillway_e2e.data.seaweed import Seaweed
-from spillway_e2e.harness import REPOSITORY
+from spillway_e2e.harness import NODE_FLAGS, REPOSITORY
 
 TORCH_PACKAGES = {"functorch", "jinja2", "markupsafe", "mpmath", "networkx", "sympy", "torch", "torchgen"}
 PASSED_VARIABLES = ("HF_HUB_", "HF_ENDPOINT", "UV_", "SSL_CERT_", "REQUESTS_CA_BUNDLE")
@@ -56,16 +56,19 @@ class Tunnel(BaseHTTPRequestHandler):
 
 
 class FineTuning(DataTest):
-    host_nodes = 1
-    host_country = "DE"
+    home_nodes = 0
+    host_nodes = 0
     store_flags = ("--max=4Gi",)
 
     def setUp(self) -> None:
         self.proxy = CountingProxy()
         self.addCleanup(self.proxy.server_close)
         self.addCleanup(self.proxy.shutdown)
+        self.host = self.start_peer("giga", 0, "DE")
         for site in [self.home, self.host]:
+            # This suite runs in the machine's network namespace, which its agents must not change.
             site.run("site", "set", "--job-networks=shared")
+            site.add_node(f"{site.name[0]}1", *NODE_FLAGS)
         self.bucket = Seaweed()
         self.addCleanup(self.bucket.close)
         self.bucket.register(self.home)

@@ -19,8 +19,11 @@ class SetupTest(DataTest):
         return job
 
     def logs(self, job: str) -> str:
-        done = self.home.call("job", "logs", job)
+        done = self.home.call("job", "logs", "--task=all", job)
         return done.stdout + done.stderr
+
+    def why(self, job: str) -> str:
+        return self.home.call("job", "why", job).stderr
 
     def await_log(self, job: str, text: str) -> None:
         self.home.wait_until(f"{job} prints {text}", lambda: text in self.logs(job))
@@ -45,7 +48,8 @@ class PlainNode(SetupTest):
         setup = f"echo installs; sleep 1; {VENV} .venv; echo $A $TOKEN >>seen"
         command = [".venv/bin/python", "-c", "print(open('seen').read().split())"]
         job = self.start({"setup": setup, "command": command}, "--tasks-per-node=3", "--env=A=a", "--secret=TOKEN")
-        output = self.output_of(job)
+        self.output_of(job)
+        output = self.logs(job)
         self.assertEqual([output.count("installs"), output.count("['a', 'hidden']")], [1, 3], output)
 
     def test_a_failed_step_ends_the_job_with_its_code_and_spares_the_node(self) -> None:
@@ -55,7 +59,7 @@ class PlainNode(SetupTest):
         shown = self.home.job(job)
         self.assertEqual([shown["cause"], shown["epoch"]], ["setup", 1])
         self.assertNotRegex(self.logs(job), "trains|continues")
-        self.assertRegex(self.home.run("job", "why", job), "(?s)setup step failed.*no such package")
+        self.assertRegex(self.why(job), "(?s)setup step failed.*no such package")
         missing = self.ended(self.start({"setup": ["absent"], "command": "true"}))
         self.assertEqual([missing["cause"], missing["exit_code"]], ["setup", 127])
         self.assertEqual(self.home.node_states(), {"b1": "ready"})
@@ -73,6 +77,7 @@ class PlainNode(SetupTest):
         self.home.run("job", "cancel", cancelled)
         self.assertEqual([self.ended(cancelled)["state"], self.ended(limited)["cause"]], ["cancelled", "time-limit"])
         self.assertNotIn("trains", self.logs(cancelled) + self.logs(limited))
+        self.assertIn("its setup step had not ended", self.why(limited))
 
     def test_output_of_the_step_is_not_the_first_progress(self) -> None:
         spec = {"progress": {"within": "2s", "startWithin": "10s"}, "retry": {"max": 0}}
@@ -134,7 +139,8 @@ class Guests(SetupTest):
         self.await_log(job, "installs")
         self.assertNotIn("trains", self.logs(job))
         self.release(self.host)
-        output = self.output_of(job)
+        self.output_of(job)
+        output = self.logs(job)
         self.assertEqual([output.count("installs"), output.count("trains"), self.home.job(job)["epoch"]], [2, 2, 1])
 
     def test_a_batch_script_finds_the_files_on_all_nodes(self) -> None:
@@ -152,7 +158,7 @@ class Guests(SetupTest):
         self.assertEqual([shown["cause"], shown["exit_code"]], ["setup", 5])
         self.assertNotIn("trains", self.logs(job))
         self.assertIn("no such package", self.logs(job))
-        self.assertIn("no such package", self.home.run("job", "why", job))
+        self.assertIn("no such package", self.why(job))
 
     def test_a_recall_during_the_step_moves_the_job(self) -> None:
         busy = self.submit("sleep 600", "--gpus=8", "--no-spill")
