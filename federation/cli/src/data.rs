@@ -83,10 +83,10 @@ pub(crate) struct DataPushArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ResidencyArgs {
     /// Allow it only in these countries, or in the European Union (`EU`); may be repeated
-    #[arg(long = "country", value_name = "COUNTRY")]
+    #[arg(long = "country", value_delimiter = ',', value_name = "COUNTRY")]
     countries: Vec<Country>,
     /// Allow it only at these sites; may be repeated
-    #[arg(long = "site-only", value_name = "SITE")]
+    #[arg(long = "site-only", value_delimiter = ',', value_name = "SITE")]
     sites: Vec<SiteId>,
     /// Remove its residency rules; those from `site data add` still apply
     #[arg(long, conflicts_with_all = ["countries", "sites"])]
@@ -176,11 +176,15 @@ async fn pull(
     dir: Option<PathBuf>,
 ) -> Outcome<()> {
     let path = dir.unwrap_or_else(|| set.name.as_str().rsplit('/').take(1).collect());
+    if path.to_str().is_some_and(is_url) {
+        return Err(Failure::usage("`data pull` writes to a local folder, not to a URL"));
+    }
     let bar = TransferBar::new(app.terminal());
     let transfer =
         DataTransfer { name: set.name, path: &path, timeout: app.timeout(), observer: &bar };
     let pulled = transfer.pull(client).await?;
     drop(bar);
+    note(&format!("pulled into {}", path.display()));
     print_transfer(app, &pulled, set.format)
 }
 

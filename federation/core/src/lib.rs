@@ -202,7 +202,9 @@ pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overvie
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
 pub use view::usage::{UsageSelection, budget_remark};
 pub use view::user::{principal_view, user_view};
-pub use view::warnings::{account_remark, check_data, cpu_remark, keep_old_limits, quota_remarks};
+pub use view::warnings::{
+    account_remark, check_data, cpu_remark, data_remark, keep_old_limits, quota_remarks,
+};
 pub use view::why::failure::last_failure;
 pub use view::why::queue::queue_why;
 pub use view::why::{could_ever_run, never, why};

@@ -306,6 +306,10 @@ impl JobFlags {
         if !self.outputs.is_empty() {
             spec.outputs = Some(RawOutputs::from_flags(&self.outputs));
         }
+        if self.data.iter().any(|text| is_url(text) || data_entry(text).name.contains(['=', '@'])) {
+            return Err(JobFileError::new(Path::of("spec.data"), "is not `ACCOUNT/NAME[:PATH]`")
+                .with_hint("a job gets the current version; for a bucket, use --input"));
+        }
         spec.data.retain(|entry| !self.names_data_set(&entry.name));
         spec.data.extend(self.data.iter().map(|text| data_entry(text)));
         self.set_checkpoint(spec)

@@ -26,7 +26,7 @@ use crate::rules::files::space::FoldersInUse;
 use crate::rules::pushed_sets::{check_push, check_residency, owner_of};
 use crate::rules::residency::{narrow_countries, narrow_sites};
 use crate::state::charge::account_of;
-use crate::state::{PushedSet, State};
+use crate::state::{Job, PushedSet, State};
 
 /// How long the folders of an unfinished push are protected. The client renews it for each folder.
 const INCOMING_KEPT: Millis = Millis(86_400_000);
@@ -79,7 +79,8 @@ pub(crate) fn commit(state: &mut State, fx: &mut Effects, command: &CommitDataPu
         set.pushed_at = *at;
     }
     if let Some(oldest) = set.versions.iter().rev().nth(VERSIONS_KEPT - 1).map(|it| it.number) {
-        let mounted = mounted_versions(state, &push.name);
+        let jobs = mounting_jobs(state, &push.name);
+        let mounted: BTreeSet<u32> = jobs.into_iter().map(|(_, number)| number).collect();
         set.versions.retain(|it| it.number >= oldest || mounted.contains(&it.number));
     }
     replace(state, fx, &push.name, set);
@@ -106,14 +107,17 @@ fn set_residency(set: &mut PushedSet, residency: Option<&DataResidency>) {
     set.rules.sites.clone_from(sites);
 }
 
-/// The numbers of the versions that active jobs mount.
-fn mounted_versions(state: &State, name: &DataName) -> BTreeSet<u32> {
+/// The active jobs that mount the data set, each with the number of its version.
+fn mounting_jobs<'a>(state: &'a State, name: &DataName) -> Vec<(&'a Job, u32)> {
     // The elements of an array share their spec.
     let mut admissions = BTreeSet::new();
     let jobs = state.job_files.keys().filter_map(|id| state.jobs.get(id));
     let active = jobs.filter(|job| !job.has_ended() && admissions.insert(job.order));
-    let mounts = active.filter_map(|job| job.spec.files()).flat_map(|files| files.data);
-    mounts.filter(|it| it.name == *name).filter_map(|it| Some(it.version?.number)).collect()
+    let mounting = active.filter_map(|job| {
+        let mount = job.spec.files()?.data.into_iter().find(|it| it.name == *name)?;
+        Some((job, mount.version?.number))
+    });
+    mounting.collect()
 }
 
 pub(crate) fn change(state: &mut State, fx: &mut Effects, command: &DataChange) -> Reply {
@@ -151,9 +155,13 @@ pub(crate) fn delete(state: &mut State, fx: &mut Effects, command: &DataDelete) 
     let Some(mut set) = state.pushed_sets.get(name).cloned() else {
         return Reply::Refused(not_pushed(name));
     };
-    let is_mounted = !mounted_versions(state, name).is_empty();
+    let jobs = mounting_jobs(state, name);
+    let is_mounted = !jobs.is_empty();
     if is_mounted && !force {
-        let message = format!("jobs that have not ended use {name}");
+        let message = match jobs.iter().find(|(job, _)| job.account().is_within(&set.owner)) {
+            Some((job, _)) => format!("jobs that have not ended use {name}, such as {}", job.id),
+            None => format!("jobs of other accounts use {name}, and have not ended"),
+        };
         return Reply::Refused(
             Fault::new(FaultCode::Conflict, message)
                 .with_hint("wait for them, or add --force, which ends those that have not started"),

@@ -19,6 +19,7 @@ use super::files::space::FoldersInUse;
 use super::quota::refuses_unknown;
 use super::residency::{allows, may_be_used, rules_of};
 use crate::state::State;
+use crate::state::charge::account_of;
 
 /// Most pushed data sets of a site.
 const SETS_MAX: usize = 32_768;
@@ -36,7 +37,11 @@ pub fn check_owner(
     name: &DataName,
 ) -> Result<AccountId, Fault> {
     state.version.require(ClusterVersion::DATA, "a pushed data set")?;
-    let owner = owner_of(name)?;
+    let owner = owner_of(name).map_err(|fault| {
+        let first = principal.accounts.first().cloned();
+        let own = first.unwrap_or_else(|| account_of(principal.user.as_str()));
+        fault.with_hint(format!("write ACCOUNT/NAME, such as `{own}/{name}`"))
+    })?;
     if let Some(set) = state.pushed_sets.get(name).filter(|set| principal.sees_pushed(set)) {
         if principal.sees_account(&set.owner) {
             return Ok(owner);
@@ -67,10 +72,8 @@ fn check_not_purged(state: &State, name: &DataName) -> Result<(), Fault> {
 }
 
 pub(crate) fn owner_of(name: &DataName) -> Result<AccountId, Fault> {
-    name_prefix(name).ok_or_else(|| {
-        invalid(format!("the name `{name}` does not begin with an account"))
-            .with_hint("write ACCOUNT/NAME; `federation user whoami` shows your accounts")
-    })
+    name_prefix(name)
+        .ok_or_else(|| invalid(format!("the name `{name}` does not begin with an account")))
 }
 
 /// Checks a push, whose folders need not be stored yet.
@@ -149,7 +152,8 @@ fn tenant_of(owner: &AccountId) -> AccountId {
     owner.line().next().unwrap_or_else(|| owner.clone())
 }
 
-/// Current versions are never evicted, so they have to leave room for the files of jobs.
+/// Current versions are never evicted, so they have to leave room for the files of jobs. The fault
+/// is not `disk-full`, which clients retry.
 fn check_size(
     state: &State,
     push: &DataPush,
@@ -185,7 +189,7 @@ fn check_size(
     }
     let max = size_text(max);
     let message = format!("the site's data sets would exceed {max}, three quarters of its stores");
-    Err(Fault::new(FaultCode::DiskFull, message)
+    Err(Fault::new(FaultCode::Conflict, message)
         .with_hint("remove a data set with `federation data rm`, or have an admin add a store"))
 }
 
@@ -203,7 +207,7 @@ fn check_account(
     let needed = size_text(bytes);
     let message =
         format!("the data sets of {account} would take {needed}; {limit} is {}", size_text(max));
-    Err(Fault::new(FaultCode::DiskFull, message).with_hint(format!(
+    Err(Fault::new(FaultCode::Conflict, message).with_hint(format!(
         "remove a data set with `federation data rm`, or have an operator run `federation quota \
          set {account} --storage SIZE`"
     )))

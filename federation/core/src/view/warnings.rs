@@ -61,10 +61,23 @@ pub fn check_data(
     let visible = all.filter(|name| principal.sees_data_set(state, name)).map(DataName::as_str);
     let message = alloc::format!("no site knows the data set {unknown}, nor where it may be used");
     let hint = alloc::format!(
-        "{}see `federation site data ls`; an operator adds data sets with `federation site data add`",
+        "{}see `federation data ls` and `federation site data ls`; an operator adds data sets with \
+         `federation site data add`",
         meant(unknown.as_str(), visible)
     );
     Err(Fault::new(FaultCode::NotFound, message).with_hint(hint))
+}
+
+/// A warning about a pushed data set that the job names without a path.
+#[must_use]
+pub fn data_remark(state: &State, principal: &Principal, spec: &JobSpec) -> String {
+    let mounts = spec.files.as_ref().map_or(&[][..], |files| &files.data);
+    let unmounted = spec.data.iter().map(|need| &need.name).find(|name| {
+        let set = state.pushed_sets.get(*name).filter(|set| !set.is_removed());
+        set.is_some_and(|it| principal.sees_pushed(it)) && mounts.iter().all(|it| it.name != **name)
+    });
+    let Some(name) = unmounted else { return String::new() };
+    alloc::format!("the job gets no files of {name}; for them, use `--data {name}:PATH`")
 }
 
 /// A warning about a possibly misspelt account: it has no quota, but a sibling with a similar name

@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -87,9 +88,17 @@ class DataSets(TenantTest):
         push(self.acme, self.folder_with("alone") / "text", "acme/file")
         self.assertEqual(self.output_of(self.acme.run(*reading("acme/file")).strip()), "alone")
 
+    def test_a_forgotten_account_or_path_and_a_pull_to_a_url_are_reported(self) -> None:
+        source = self.folder_with("plain")
+        self.assertIn("`acme/plain`", self.refusal(self.acme, "data", "push", str(source), "plain"))
+        push(self.acme, source, "acme/plain")
+        self.assertIn("not to a URL", self.refusal(self.acme, "data", "pull", "acme/plain", "s3://lab/x"))
+        self.assertIn("gets no files", self.acme.call("job", "run", "--wait", "--data=acme/plain", "--", "true").stderr)
+
     def test_a_mount_needs_a_path_at_which_nothing_else_is_written(self) -> None:
         mistakes = {
             "--data=a/b:/d": "not a path inside",
+            "--data=d=a/b": "ACCOUNT/NAME[:PATH]",
             "--data=a/b:.": "a folder of its own",
             "--data=a/b:d --data=a/c:d/e": "overlap",
             "--data=a/b:d --outputs=d/e": "read-only",
@@ -123,7 +132,8 @@ class DataSets(TenantTest):
         again = push(user, source, "small/set")
         self.assertEqual((again["version"], again["transferred_bytes"]), (4, 0))
         other = self.new_folder(1, 5 * MIB)
-        self.assertIn("storage quota is 20.0 MiB", self.refusal(user, "data", "push", str(other), "small/other"))
+        refused = self.refusal(user, "data", "push", str(other), "small/other")
+        self.assertRegex(refused, r"error\[conflict\]: the data sets .* storage quota is 20.0 MiB")
         self.assertIn("may store 20.0 MiB", self.refusal(user, "job", "run", f"--upload={other}", "--", "true"))
 
     def test_an_account_that_knows_the_digest_gets_nothing(self) -> None:
@@ -160,7 +170,7 @@ class DataSets(TenantTest):
         push(self.acme, self.folder_with("next"), "acme/gone")
         self.acme.run("data", "unshare", "acme/gone", "beta")
         self.assert_ends_with(foreign, "beta may not read the data set acme/gone")
-        self.assertIn("--force", self.refusal(self.acme, "data", "rm", "acme/gone"))
+        self.assertIn(f"such as {own}", self.refusal(self.acme, "data", "rm", "acme/gone"))
         self.assertTrue(files_with(self.home.directory / "s1", content))
         self.acme.run("data", "rm", "acme/gone", "--force")
         self.assert_ends_with(own, "acme/gone was removed")
@@ -185,6 +195,44 @@ class DataSets(TenantTest):
         self.acme.run("job", "run", "--wait", "--data=acme/bound", "--", "true")
         checked = self.refusal(self.acme, "job", "check", "--data=acme/bound:data", "--", "true")
         self.assertIn("there is no pushed data set acme/bound", checked)
+
+    def test_no_job_gets_a_killed_push_and_its_repetition_keeps_the_rules(self) -> None:
+        source = self.folder_with("whole")
+        store = daemon(self.home, "s1").process
+        command = [*self.acme.program("federation"), "data", "push", str(source), "acme/killed", "--country=DE"]
+        store.send_signal(signal.SIGSTOP)
+        with subprocess.Popen(command, env=self.acme.environment, stderr=subprocess.DEVNULL) as pushing:
+            try:
+                self.home.wait_until("the push has begun", lambda: "acme/killed" in listed(self.acme))
+            finally:
+                pushing.kill()
+                store.send_signal(signal.SIGCONT)
+        self.assertIn("has not finished", self.refusal(self.acme, *reading("acme/killed")))
+        self.assertEqual(push(self.acme, source, "acme/killed")["residency"]["countries"], ["DE"])
+        self.assertEqual(self.output_of(self.acme.run(*reading("acme/killed")).strip()), "whole")
+
+
+class RestoredSite(TenantTest):
+    def test_jobs_get_the_version_of_the_backup_and_a_later_push_can_be_repeated(self) -> None:
+        user = self.tenant("acme")
+        backup = str(self.new_folder() / "backup")
+        push(user, self.folder_with("one"), "acme/text", "--country=DE")
+        self.drain()
+        job = user.run(*reading("acme/text")).strip()
+        before = listed(user)
+        self.home.run("backup", backup)
+        push(user, self.folder_with("two"), "acme/text")
+        address = self.home.items("controller", "ls")[0]["address"]
+        old = self.home.controllers.pop()
+        old.stop()
+        place = [f"--listen={address}", f"--dir={self.home.directory / 'restored'}"]
+        self.home.run("restore", backup, f"--authority={old.directory}", *place, "--no-store")
+        self.home.serve("restored")
+        self.undrain()
+        self.assertEqual(self.output_of(job), "one")
+        self.assertEqual(listed(user), before)
+        self.assertEqual(push(user, self.folder_with("three"), "acme/text")["version"], 2)
+        self.assertEqual(self.output_of(user.run(*reading("acme/text")).strip()), "three")
 
 
 class LostStore(TenantTest):

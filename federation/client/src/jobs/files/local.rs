@@ -233,7 +233,11 @@ pub(super) fn check_skipped(from: &Path, scan: &Scan, observer: &dyn Observer) -
             SkipReason::LeadsOutside(_) | SkipReason::Unreadable(_) => {
                 let failure =
                     ClientError::usage(format!("cannot upload {}: {skipped}", from.display()));
-                return Err(failure.with_hint(format!("name it in {IGNORE_FILE} to leave it out")));
+                let mut hint = format!("name it in {IGNORE_FILE} to leave it out");
+                if matches!(skipped.reason, SkipReason::LeadsOutside(_)) {
+                    hint.push_str(", or send a copy without links: `cp -rL DIR COPY`");
+                }
+                return Err(failure.with_hint(hint));
             }
         }
     }

@@ -174,7 +174,7 @@ fn the_quota_exempts_one_further_version_and_no_other_data_set() {
     site.submit(1, mounting(NAME, &upload(1, 80)));
     push(&mut site, NAME, &upload(2, 80));
     site.upload(&upload(3, 20));
-    assert_eq!(refusal(commit(&mut site, "ada/old", &upload(1, 80))), FaultCode::DiskFull);
+    assert_eq!(refusal(commit(&mut site, "ada/old", &upload(1, 80))), FaultCode::Conflict);
     begin(&mut site, NAME, &upload(4, 80));
     let third = site.record("s1", WriteOrigin::Upload, write_of(&upload(4, 80)));
     assert_eq!(refusal(third), FaultCode::DiskFull);
@@ -184,8 +184,8 @@ fn the_quota_exempts_one_further_version_and_no_other_data_set() {
 fn data_sets_leave_room_for_other_tenants_and_for_jobs() {
     let mut site = site();
     push(&mut site, NAME, &upload(1, 500));
-    assert_eq!(refusal(begin(&mut site, "ada/more", &upload(2, 1))), FaultCode::DiskFull);
-    assert_eq!(refusal(begin(&mut site, "bob/set", &upload_of_bob(3, 251))), FaultCode::DiskFull);
+    assert_eq!(refusal(begin(&mut site, "ada/more", &upload(2, 1))), FaultCode::Conflict);
+    assert_eq!(refusal(begin(&mut site, "bob/set", &upload_of_bob(3, 251))), FaultCode::Conflict);
     push(&mut site, "bob/set", &upload_of_bob(3, 250));
 }
 
