@@ -50,7 +50,8 @@ def push(home: LinkedSite, folder: Path) -> dict[str, float]:
 
 def run_jobs(home: LinkedSite, count: int, script: str) -> list[Any]:
     jobs = [home.run("job", "run", *JOB_FLAGS, "--", "sh", "-c", script).strip() for _ in range(count)]
-    home.run("job", "wait", *jobs)
+    for job in jobs:
+        home.run("job", "wait", job)
     return [home.job(job) for job in jobs]
 
 

@@ -4,15 +4,18 @@ import os
 import re
 import time
 import unittest
+from functools import partial
 from pathlib import Path
 
-from spillway_e2e.data.lab import DataTest, daemon
+from spillway_e2e.data.lab import DataTest, daemon, files_with
 from spillway_e2e.data.slow_store import SlowStore
 from spillway_e2e.harness import NODE_FLAGS, Site
 
 MIB = 1 << 20
 INPUT_BYTES = 64 * MIB
 FILES = 64
+# A job waits this long for a copy that makes no progress.
+STALL_S = 60
 PROGRESS = re.compile(r"its inputs are being copied to (\w+).*?: ([\d.]+) MiB of 64.0 MiB.*about \d+", re.DOTALL)
 COUNT_BYTES = "cat $(find . -type f -path '*/0/*') | wc -c"
 
@@ -40,9 +43,7 @@ class AtHome(DataTest):
         self.store.sent_bytes = 0
 
     def test_a_sweep_waits_without_gpus_and_each_node_fetches_once(self) -> None:
-        self.home.run("data", "push", str(self.folder), "vision/images")
-        flags = ["--account=vision", "--data=vision/images:images", "--gpus=8"]
-        jobs = self.submit(COUNT_BYTES, *flags, "--array=6").split()
+        jobs = self.submit(COUNT_BYTES, *self.push("vision/images"), "--gpus=8", "--array=6").split()
         self.assertNotEqual(self.fetching_node(jobs[0]), self.fetching_node(jobs[1]))
         self.assertEqual([self.home.job(job)["attempts"] for job in jobs], [[]] * 6)
         self.store.bytes_per_second = 0
@@ -81,13 +82,19 @@ class AtHome(DataTest):
         self.home.wait_until("the store is idle", self.is_store_idle)
         self.assertLess(self.store.sent_bytes, 0.75 * INPUT_BYTES)
 
+    def push(self, name: str) -> list[str]:
+        """Returns the flags of a job that reads the data set."""
+        self.home.run("quota", "set", "vision", "--storage=1Gi")
+        self.home.run("data", "push", str(self.folder), name)
+        return ["--account=vision", f"--data={name}:images"]
+
     def submit_reader(self) -> str:
         return self.submit(COUNT_BYTES, f"--upload={self.folder}", "--gpus=8")
 
     def fetching_node(self, job: str) -> str:
         """Waits until `job why` shows bytes and the remaining time."""
         deadline = time.monotonic() + 60
-        while not (progress := PROGRESS.search(why := self.home.run("job", "why", job, "-o", "json"))):
+        while not (progress := PROGRESS.search(why := self.home.run("job", "why", job))):
             self.assertLess(time.monotonic(), deadline, why)
             time.sleep(0.5)
         return progress[1]
@@ -105,6 +112,15 @@ class AtHome(DataTest):
 class AtHost(AtHome):
     home_nodes = 0
     host_nodes = 2
+
+    def test_a_new_residency_ends_the_copies_for_a_gang_and_deletes_them(self) -> None:
+        sample = (self.folder / "0/0").read_bytes()[:64]
+        job = self.submit(COUNT_BYTES, *self.push("vision/bound"), "--nodes=2", "--gpus-per-node=8")
+        for node in self.host.nodes:
+            self.host.wait_until(f"{node.name} has a file", partial(files_with, node.directory, sample))
+        self.home.run("data", "set", "vision/bound", "--country=DE")
+        self.host.wait_until("giga has no copy", lambda: not files_with(self.host.directory, sample))
+        self.assertEqual(self.home.job(job)["attempts"], [])
 
 
 class WithoutCache(DataTest):
@@ -128,5 +144,5 @@ class WithoutCache(DataTest):
         self.home.add_node(node, *NODE_FLAGS, *flags, programs=programs)
         self.addCleanup(self.home.run, "node", "drain", node)
         job = self.submit(COUNT_BYTES, f"--upload={self.new_folder(FILES, INPUT_BYTES)}", "--gpus=8")
-        self.home.wait_until("the job has GPUs", lambda: self.home.job(job)["attempts"], seconds=20)
+        self.home.wait_until("the job has GPUs", lambda: self.home.job(job)["attempts"], seconds=STALL_S - 10)
         self.assertEqual(int(self.output_of(job)), INPUT_BYTES)
