@@ -272,12 +272,29 @@ impl EntryDirectory {
     }
 
     /// Makes the entry partial, also after a power loss.
-    fn withdraw(&self) -> io::Result<()> {
+    pub(super) fn withdraw(&self) -> io::Result<()> {
         match fs::remove_file(self.path.join(COMPLETE)) {
             Ok(()) => atomic_file::sync(&self.path),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// The number of its regular files and links.
+    pub(super) fn count_files(&self) -> io::Result<u64> {
+        let mut unlisted = vec![self.files()];
+        let mut count = 0;
+        while let Some(directory) = unlisted.pop() {
+            for child in fs::read_dir(directory)? {
+                let child = child?;
+                if child.file_type()?.is_dir() {
+                    unlisted.push(child.path());
+                } else {
+                    count += 1;
+                }
+            }
+        }
+        Ok(count)
     }
 
     /// Opening a directory makes an NFS client discard the names that it has cached for it.

@@ -28,7 +28,7 @@ use super::directory::{
     HeldEntry, LockPurpose,
 };
 use super::eviction::{BLOCK_BYTES, DiskNeed, Evictor};
-use super::reuse::{self, content_bytes};
+use super::reuse::{self, content_bytes, file_count};
 use crate::data_dir::atomic_file;
 use crate::metrics::inputs::InputMetrics;
 
@@ -38,6 +38,8 @@ const PROGRESS_INTERVAL: Millis = Millis(200);
 const SILENCE_MAX: Millis = Millis(60_000);
 /// The kernel has written most of an entry by then, so its sync delays no other writer for long.
 const SYNC_DELAY: Millis = Millis(60_000);
+/// An entry's files are counted after this long without use for each, so counting costs little.
+const IDLE_SPAN_PER_FILE: Millis = Millis(1);
 
 #[derive(Clone)]
 pub(super) struct Fill {
@@ -83,7 +85,13 @@ impl Fill {
             let access = self.env.timeout(SILENCE_MAX, self.on_disk(Self::access)).await;
             let Ok(access) = access else { break };
             let activity = match access? {
-                EntryAccess::Complete(held) => return Ok(held),
+                EntryAccess::Complete(held) => {
+                    if self.on_disk(Self::confirm_hit).await? {
+                        return Ok(held);
+                    }
+                    seen_at = self.env.clock.now();
+                    continue;
+                }
                 EntryAccess::Writable(partial) => return self.write_or_discard(partial).await,
                 EntryAccess::Busy(activity) => activity,
             };
@@ -106,7 +114,6 @@ impl Fill {
         let use_lock = entry.lock(LockPurpose::Use)?;
         let fill_lock = entry.lock(LockPurpose::Fill)?;
         if let Some(held) = entry.hold()? {
-            self.record_activity();
             return Ok(EntryAccess::Complete(held));
         }
         let (Some(use_lock), Some(fill_lock)) = (use_lock, fill_lock) else {
@@ -118,6 +125,24 @@ impl Fill {
         let content = Directory::open(&entry.files())?;
         let content = content.with_rights(Some(Arc::new(move || Ok(Box::new(locks.clone())))));
         Ok(EntryAccess::Writable(PartialEntry { content, use_lock, is_new }))
+    }
+
+    /// Makes the entry partial if it has lost files, for example to a cleaner of scratch space.
+    fn confirm_hit(&self) -> io::Result<bool> {
+        let files = file_count(&self.folders);
+        let idle_millis = self.env.clock.wall().0.saturating_sub(self.entry.activity().at.0);
+        let is_due = idle_millis >= files.saturating_mul(IDLE_SPAN_PER_FILE.0);
+        if is_due && self.entry.count_files().is_ok_and(|count| count < files) {
+            tracing::warn!(
+                directory = %self.entry.files().display(),
+                "a cached input has lost files, and is repaired; exempt the cache from cleaners"
+            );
+            self.entry.withdraw()?;
+            return Ok(false);
+        }
+        self.done_bytes.store(content_bytes(&self.folders), Ordering::Relaxed);
+        self.record_activity();
+        Ok(true)
     }
 
     /// A fill that the stores have interrupted keeps its files.

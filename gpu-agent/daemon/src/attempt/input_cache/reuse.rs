@@ -51,16 +51,19 @@ pub(super) fn content_bytes(folders: &[Folder]) -> u64 {
     folders.iter().map(|folder| folder.bytes).fold(0, u64::saturating_add)
 }
 
+pub(super) fn file_count(folders: &[Folder]) -> u64 {
+    folders.iter().map(|folder| folder.files).fold(0, u64::saturating_add)
+}
+
 /// An earlier version usually has a similar size.
 fn choose_donors(donors: &CacheDirectory, folders: &[Folder]) -> Vec<EntryKey> {
     let bytes = content_bytes(folders);
     let complete = donors.list().into_iter().rev().filter(|entry| entry.is_complete);
     let mut candidates = Vec::from_iter(complete.filter_map(|it| Some(it.record?.folders)));
     candidates.retain(|other| {
-        let files = other.iter().map(|folder| folder.files).fold(0, u64::saturating_add);
         let mut ids = folders.iter().chain(other).map(|folder| &folder.id);
         let is_own = ids.next().is_some_and(|first| ids.all(|id| has_same_owner(first, id)));
-        is_own && files <= bytes / LISTED_BYTES
+        is_own && file_count(other) <= bytes / LISTED_BYTES
     });
     candidates.sort_by_key(|other| content_bytes(other).abs_diff(bytes));
     candidates.iter().take(DONORS_MAX).map(|other| EntryKey::of(other)).collect()
