@@ -213,6 +213,11 @@ class DataSets(TenantTest):
 
 
 class RestoredSite(TenantTest):
+    @classmethod
+    def setUpClass(cls) -> None:
+        # A restored site places no job until both terms have passed.
+        cls.home = cls.start_site("berlin", 1, "--country=DE", "--node-lease=15s", "--loan-term=20s")
+
     def test_jobs_get_the_version_of_the_backup_and_a_later_push_can_be_repeated(self) -> None:
         user = self.tenant("acme")
         backup = str(self.new_folder() / "backup")

@@ -37,7 +37,9 @@ pub(super) fn forbids_site(
         allowed.push(format!("at {}", join(&data_set.sites, ", ")));
     }
     let constraint = format!("data: {name} may only be used {}", allowed.join(", "));
-    Some(Reason::new(constraint, format!("federation site data add {name}")))
+    let is_pushed = state.pushed_sets.get(name).is_some_and(|set| set.rules == *data_set);
+    let command = if is_pushed { "data set" } else { "site data add" };
+    Some(Reason::new(constraint, format!("federation {command} {name}")))
 }
 
 /// Like [`forbids_site`], including the policies that apply only to loans.
