@@ -696,9 +696,13 @@ impl JobSpec {
     fn check_files(&self) -> Result<(), JobSpecError> {
         let Some(files) = &self.files else { return Ok(()) };
         if !self.workdir.is_empty() {
-            let reason = "a job with `inputs`, `outputs` or `checkpoint` starts in its work folder; \
-                          leave `workdir` out";
-            return Err(JobSpecError { path: "spec.run.workdir", reason: reason.into() });
+            let remedy =
+                if self.script.is_some() { "add `--upload .`" } else { "leave `workdir` out" };
+            let reason = alloc::format!(
+                "a job with a data set, `inputs`, `outputs` or `checkpoint` starts in its work \
+                 folder; {remedy}"
+            );
+            return Err(JobSpecError { path: "spec.run.workdir", reason });
         }
         files.check().map_err(|error| JobSpecError { path: error.path, reason: error.reason })
     }

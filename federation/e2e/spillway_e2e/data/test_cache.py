@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from spillway_e2e.data.lab import PATIENCE_S, DataTest, daemon
-from spillway_e2e.harness import REPOSITORY, Daemon, free_address
+from spillway_e2e.harness import REPOSITORY, Daemon, free_address, job_file
 
 MIB = 1 << 20
 ACCOUNT = "--account=lab"
@@ -111,7 +111,7 @@ class CacheTest(DataTest):
         output = self.run_job(f"{READS}; ls 0", ACCOUNT, f"--upload={project}", "--data=lab/set:data")
         self.assertEqual(output, f"{digest_of(data)}0\n")
         job = self.submit("true", ACCOUNT, f"--upload={project}", "--data=lab/set:data/below")
-        self.await_state(job, "failed")
+        self.await_state(job, "refused")
         self.assertIn("a file or a link at `data`", json.dumps(self.home.job(job)))
 
 
@@ -169,8 +169,10 @@ class IsolatedNodes(CacheTest):
             config = json.dumps({"Env": ["PATH=/bin"], "WorkingDir": workdir, "Cmd": ["sh", "-c", script]})
             layer = "add_busybox; mkdir -p app data; touch data/old; ln -s /etc app/data"
             subprocess.run([REPOSITORY / "gpu-agent/daemon/tests/images/build.sh", archive, config, layer], check=True)
-            flags = [ACCOUNT, "--data=lab/set:data", f"--image=oci-archive:{archive}"]
-            job = self.home.run("job", "run", "-o", "name", *flags).strip()
+            file = images / "job.json"
+            spec = {"resources": {"gpus": {"count": 0}}, "run": {"image": f"oci-archive:{archive}"}}
+            file.write_text(job_file("reader", spec))
+            job = self.home.run("job", "run", "-o", "name", ACCOUNT, "--data=lab/set:data", str(file)).strip()
             self.assertEqual(self.output_of(job), digest_of(data) * 2, workdir)
 
     def test_outputs_checkpoints_and_the_disk_limit_leave_out_data_sets(self) -> None:
@@ -234,6 +236,14 @@ class IsolatedNodes(CacheTest):
         node.start()
         self.assertEqual(self.read("set"), digest_of(data))
         self.assertEqual(metric(node, FETCHED) // MIB, 5)
+
+    def test_an_entry_that_has_lost_a_file_is_repaired(self) -> None:
+        node = self.add_node()
+        data = self.push("set", 3, 3)
+        job = self.start_reader(node, "set")
+        entries(node, "files/0/1").pop().unlink()
+        self.assertEqual([self.read("set"), self.finish_reader(node, job)], [digest_of(data)] * 2)
+        self.assertEqual(metric(node, FETCHED) // MIB, 4)
 
     def test_agents_with_a_shared_cache_fetch_once(self) -> None:
         shared = f"--input-cache-dir={self.new_folder()}"

@@ -22,7 +22,7 @@ class Steps(StepTest):
             srun {IMAGE} {HERE} {probe} data
             srun {IMAGE} --container-mounts=$PWD/data:/set {probe} /set
         """
-        lines = self.output(script, DATA).splitlines()
+        lines = self.output(script, DATA, "--upload=set").splitlines()
         self.assertEqual([lines.count("1000"), lines.count("Read-only")], [16, 16], lines)
 
     def test_each_node_of_an_allocation_runs_the_setup_step_without_a_cache_folder(self) -> None:
@@ -43,7 +43,7 @@ class Steps(StepTest):
         self.push()
         written = []
         for _ in range(2):
-            lines = self.output("srun wc -c data/0/0", DATA).splitlines()
+            lines = self.output("srun wc -c data/0/0", DATA, "--upload=set").splitlines()
             self.assertEqual(lines.count("1000 data/0/0"), 4, lines)
             self.wait_until_released(site)
             [cached] = shared.glob("inputs.*/*/files/0/0")
