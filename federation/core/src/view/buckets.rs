@@ -32,6 +32,20 @@ pub(super) fn of_job(state: &State, leader: &Leader, job: &Job) -> Vec<BucketTas
     tasks.map(|(id, task)| task_view(state, leader, id, task)).collect()
 }
 
+/// What a list of jobs says about the exports of an ended job; empty unless a try has failed.
+pub(super) fn export_reason(state: &State, job: &Job) -> &'static str {
+    let mut reason = "";
+    for (_, export) in state.bucket_tasks_of(job.order, Some(job.id)) {
+        if export.state == BucketTaskState::Failed {
+            return "its export has failed";
+        }
+        if export.state.is_open() && export.failures > 0 {
+            reason = "its export is being retried";
+        }
+    }
+    reason
+}
+
 fn task_view(
     state: &State,
     leader: &Leader,
@@ -56,9 +70,14 @@ fn task_view(
 
 /// What a waiting task waits for; none for its back-off.
 fn obstacle(state: &State, leader: &Leader, id: BucketTaskId, task: &BucketTask) -> Option<String> {
+    let predecessor = task.predecessor.and_then(|id| state.bucket_task(id));
     let text = match prerequisite(state, id, task) {
         Some(Prerequisite::Dependencies) => "the jobs in `spec.after`",
         Some(Prerequisite::Results) => "the results",
+        Some(Prerequisite::Export(job)) if predecessor.is_some_and(|it| it.failures > 0) => {
+            let cancel = format!("federation job files export --cancel {job}");
+            return Some(format!("an earlier export that is being retried; `{cancel}` ends that"));
+        }
         Some(Prerequisite::Export(job)) => return Some(format!("the export of {job}")),
         None if able_stores(state, &leader.files().stores, id).is_empty() => {
             "a store that is up and supports buckets; see `federation store ls`"

@@ -157,6 +157,9 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
     if let Some(reason) = super::dependency::reason(state, job) {
         return alloc::format!("{reason}{late}");
     }
+    if state.bucket_tasks_of(job.order, None).any(|(_, import)| import.state.is_open()) {
+        return alloc::format!("waits for an import from a bucket{late}");
+    }
     match PlannedUse::default().closed(state, job, spec) {
         Ok(_) if let Some(name) = &spec.reservation => {
             alloc::format!("waits for reservation {name}{late}")
@@ -209,7 +212,9 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
             "its output may be incomplete: a disk was full, or an output file could not be written"
                 .into()
         }
-        JobPhase::Ended(ended) if ended.state == JobState::Finished => String::new(),
+        JobPhase::Ended(ended) if ended.state == JobState::Finished => {
+            super::buckets::export_reason(state, job).into()
+        }
         JobPhase::Ended(ended) => in_words(&ended.outcome),
         JobPhase::Leased(leased) => {
             if let Some(by) = preempted {

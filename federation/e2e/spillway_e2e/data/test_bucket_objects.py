@@ -133,7 +133,7 @@ class RealServer(SeaweedTest):
 
     def test_the_parts_of_a_gang_are_joined_from_two_stores(self) -> None:
         add_store(self.home, "s2", "--max=1Gi")
-        self.addCleanup(self.home.run, "store", "rm", "--force", "--yes", "s2")
+        self.addCleanup(self.home.run, "store", "rm", "--force", "s2")
         self.addCleanup(daemon(self.home, "s2").stop)
         self.run_job("mkdir o && echo $RANK >o/$RANK", "--nodes=2", "--outputs=o=s3://lab/gang")
         self.assertEqual([self.s3.read("gang/0"), self.s3.read("gang/1")], ["0\n", "1\n"])

@@ -178,6 +178,7 @@ class OneSite(BucketTest):
         self.assertEqual(done.returncode, NOT_THE_JOB, done.stderr)
         self.assertIn("job files export", done.stderr)
         self.assertIn("403", user.call("job", "why", "typo").stderr)
+        self.assertEqual(user.job("typo")["reason"], "its export has failed")
         self.s3.set_keys(user)
         user.run("job", "files", "export", "typo")
         self.assertEqual(self.s3.read("typo"), "kept\n")
@@ -190,6 +191,8 @@ class OneSite(BucketTest):
             second = self.submit("cat in", f"--after={first}", "--input=in=s3://lab/stage")
             self.home.wait_until("a try has failed", lambda: self.transfer(first, "exports").get("failures"))
             self.assertEqual(self.retried_exports(), 1)
+            self.assertEqual(self.home.job(first)["reason"], "its export is being retried")
+            self.assertEqual(self.home.job(second)["reason"], "waits for an import from a bucket")
             self.assertEqual(self.transfer(second, "imports")["note"], f"the export of {first}")
             self.assert_refused("--cancel", "job", "files", "rm", first)
         finally:

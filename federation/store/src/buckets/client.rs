@@ -34,6 +34,7 @@ const RETRY: RetryConfig = RetryConfig {
 /// Servers send these codes with a status that otherwise means a permanent failure.
 const TRANSIENT_CODES: [&str; 5] =
     ["RequestTimeout", "RequestTimeTooSkewed", "IncompleteBody", "NoSuchUpload", "InvalidPart"];
+const KEYS_HINT: &str = " (check the secrets that `federation store endpoint ls` names)";
 /// Most characters of a key in a message, so that the reason fits too.
 const SHOWN_CHARS_MAX: usize = 100;
 
@@ -115,7 +116,8 @@ pub(super) fn request_fault(action: &str, key: &str, error: &object_store::Error
     let message = format!("{attempt}: the server answers {} {reason}", status.as_u16());
     let busy = [StatusCode::REQUEST_TIMEOUT, StatusCode::CONFLICT, StatusCode::TOO_MANY_REQUESTS];
     if status.is_client_error() && !busy.contains(&status) && !TRANSIENT_CODES.contains(&reason) {
-        return refusal(message);
+        let hint = if status == StatusCode::FORBIDDEN { KEYS_HINT } else { "" };
+        return refusal(message + hint);
     }
     Fault::new(FaultCode::Unreachable, message)
 }

@@ -64,6 +64,7 @@ pub(super) async fn ended(
 pub(super) fn failures(view: &JobFilesView) -> impl Iterator<Item = String> {
     let failed = view.exports().filter(|export| export.state == BucketTaskState::Failed);
     failed.map(|export| {
-        format!("{export}; repeat it with `federation job files export {}`", view.job)
+        let repeat = format!("federation job files export {}", view.job);
+        format!("{export}; copy the results with `job cp`, or fix the cause and run `{repeat}`")
     })
 }

@@ -98,6 +98,8 @@ pub(crate) async fn wait_for(
                 Ok(parts.select("", OnConflict::Fail)?)
             });
             let conflict = selected.await.err().filter(|it| it.code() == FaultCode::Conflict);
+            let conflict =
+                conflict.filter(|it| view.exports().all(|export| export.note != it.message()));
             problems
                 .extend(conflict.map(|it| format!("in the results of {name}, {}", it.message())));
         }

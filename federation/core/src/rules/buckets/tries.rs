@@ -109,10 +109,10 @@ fn result_problem(state: &State, job: JobId, task: &BucketTask) -> Option<&'stat
     match result_state(state, job) {
         ResultState::Absent => Some("the job has no results"),
         ResultState::Gone => Some("the results are not stored any more"),
-        ResultState::Lost
-        | ResultState::Expected
-        | ResultState::InTransit
-        | ResultState::WaitsForSpace => Some("some of the results have not arrived"),
+        ResultState::Lost => Some("some of the results are lost"),
+        ResultState::Expected | ResultState::InTransit | ResultState::WaitsForSpace => {
+            Some("some of the results have not arrived")
+        }
         ResultState::AtHome => {
             let is_incomplete = lacks_earlier_outputs(state, job, state.job_files.get(&job)?);
             (is_incomplete && !task.is_forced)

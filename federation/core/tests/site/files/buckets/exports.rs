@@ -66,6 +66,7 @@ fn exports_to_one_place_run_in_the_order_in_which_they_were_opened() {
     fail(&mut site, false);
     site.apply(Command::ChangeExports(ChangeExports { cancels: true, ..repetition(&site, 2) }));
     assert_eq!(orders(&mut site), []);
+    assert!(task_of(&site, 3).note.contains(&format!("--cancel {}", JobId(1))));
     for job in [2, 1] {
         site.apply(Command::ChangeExports(repetition(&site, job)));
     }
