@@ -115,7 +115,7 @@ pub use rules::files::access::{FolderCaller, check_list, check_read, check_write
 pub use rules::files::cached_copies::{CacheCheck, check_hosted_copies};
 pub use rules::files::copies::select_dropped_copies;
 pub use rules::files::imports::imported_folders;
-pub use rules::files::incomplete::needs_rerun;
+pub use rules::files::incomplete::{is_replaceable, needs_rerun};
 pub use rules::files::inputs::{
     check_home, check_source_jobs, inherit_residency, upload_placement,
 };

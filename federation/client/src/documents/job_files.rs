@@ -188,6 +188,8 @@ document! {
         earlier_output_bytes: u64 = view.earlier.as_ref().map_or(0, |it| bytes(&it.parts)),
         /// What the results wait for, or what is missing from them.
         result_note: String = view.result_note.clone(),
+        /// In the document of an array, the successful rerun that replaces this element.
+        rerun: Option<String> = view.rerun.map(|job| job.to_string()),
         /// Complete checkpoints, the newest last.
         checkpoints: Vec<CheckpointDocument> = each(&view.checkpoints),
         /// Why the newest checkpoint was discarded or is not at home; usually empty.

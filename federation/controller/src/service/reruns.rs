@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use federation_core::{Job, JobQuery, State, needs_rerun};
+use federation_core::{Job, JobQuery, State, is_replaceable, needs_rerun};
 use specs::fault::Fault;
 use specs::id::JobId;
 use specs::job::dependency::rerun_name;
@@ -33,7 +33,8 @@ impl<'a> ElementReruns<'a> {
         if found.len() == 1 && !JobQuery::parse(text).has_elements() {
             return Ok(reruns);
         }
-        let failed = found.iter().map(|it| it.job.as_ref()).filter(|job| needs_rerun(state, job));
+        let failed =
+            found.iter().map(|it| it.job.as_ref()).filter(|job| is_replaceable(state, job));
         let failed: BTreeMap<JobId, &Job> = failed.map(|job| (job.id, job)).collect();
         if failed.is_empty() {
             return Ok(reruns);

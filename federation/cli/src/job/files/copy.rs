@@ -8,12 +8,12 @@ use federation_client::documents::job_file::EnvValues;
 use federation_client::jobs::files::copy::{Copier, CopyRequest};
 use federation_client::jobs::files::{self, FEATURE};
 use federation_client::jobs::show::{Extent, read};
-use federation_client::{Client, display};
+use federation_client::{Client, display, documents};
 use specs::fault::FaultCode;
 use specs::id::{JobId, NodeId};
 use specs::job::files::normalize;
 use specs::version::ClusterVersion;
-use specs::wire::client::JobView;
+use specs::wire::client::{JobState, JobView};
 
 use crate::app::{App, unless_interrupted};
 use crate::error::{EXIT_TIMED_OUT, Failure, Outcome};
@@ -82,6 +82,11 @@ async fn copy_all(app: &App, args: &CopyArgs) -> Outcome<()> {
             destination.push(format!("{}/", job.array_index));
         }
         let job = reruns.get(&job.id).unwrap_or(job);
+        let has_succeeded = job.state == JobState::Finished && job.exit_code == Some(0);
+        if !args.checkpoint && job.state.is_terminal() && !has_succeeded {
+            let name = documents::job::name(job);
+            note(&format!("warning: {name} did not succeed, so its results may be incomplete"));
+        }
         if let Err(failure) =
             copier.copy(&mut client, job, &destination).await.map_err(Failure::from)
         {

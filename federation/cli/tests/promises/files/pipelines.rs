@@ -13,6 +13,7 @@ fn a_pipeline_reads_its_own_complete_results() {
     a_bad_file_prevents_all(&site);
     two_runs_are_separate(&site);
     a_rerun_replaces_its_element(&site);
+    a_rerun_replaces_a_success_without_outputs(&site);
 }
 
 #[track_caller]
@@ -69,6 +70,8 @@ fn a_rerun_replaces_its_element(site: &Site<'_>) {
     let partial = submit(site, "partial", "true", &format!("after: ['sweep:any'], {reads}"));
     let warning = output_of(site, &partial);
     assert!(warning.contains("incomplete: element 1 of `sweep` did not succeed"), "{warning}");
+    let copied = site.run(&["job", "cp", "sweep", &site.world.text("half")]);
+    assert!(copied.err.contains("sweep[1] did not succeed"), "{copied:?}");
 
     assert_eq!(site.run(&["job", "rerun", "--wait", "sweep[1]"]).code, 1);
     site.run(&["job", "rerun", "--env", "FIX=yes", "sweep-1"]).success();
@@ -78,4 +81,13 @@ fn a_rerun_replaces_its_element(site: &Site<'_>) {
     let copy = site.world.text("copy");
     site.run(&["job", "cp", "sweep", &copy]).success();
     assert_eq!(fs::read_to_string(format!("{copy}/1/part")).unwrap(), "whole\n");
+}
+
+fn a_rerun_replaces_a_success_without_outputs(site: &Site<'_>) {
+    let script = r#"[ "$SPILLWAY_ARRAY_INDEX$FIX" = 1 ] || echo whole >part"#;
+    let sweep = job_file(site.world, "silent", script, "outputs: [part]");
+    site.run(&["job", "run", "--wait", "--array", "2", &sweep]).success();
+    site.run(&["job", "rerun", "--env", "FIX=yes", "silent[1]"]).success();
+    let reader = submit(site, "reader", "cat part/1", "inputs: [{job: silent, from: part}]");
+    assert!(output_of(site, &reader).contains("whole"));
 }

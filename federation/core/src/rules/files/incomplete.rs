@@ -25,6 +25,12 @@ pub fn needs_rerun(state: &State, job: &Job) -> bool {
     has_outputs && matches!(result_state(state, job.id), ResultState::Lost | ResultState::Gone)
 }
 
+/// True if a rerun takes the job's place. That includes a success that lacks outputs.
+#[must_use]
+pub fn is_replaceable(state: &State, job: &Job) -> bool {
+    needs_rerun(state, job) || (job.has_ended() && problem(state, job.id).is_some())
+}
+
 /// What an attempt is told about incomplete results among its inputs.
 pub(crate) fn notice(state: &State, files: &FileSpec) -> Option<String> {
     let mut seen = BTreeSet::new();
@@ -53,7 +59,8 @@ fn problem(state: &State, job: JobId) -> Option<&'static str> {
     if lacks_earlier_outputs(state, job, record) {
         return Some("has lost outputs of earlier attempts");
     }
-    let has_notes = record.results.iter().all(|part| !part.note.is_empty());
+    let has_notes =
+        !record.results.is_empty() && record.results.iter().all(|part| !part.note.is_empty());
     has_notes.then_some("did not send all its outputs")
 }
 
