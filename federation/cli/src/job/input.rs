@@ -174,7 +174,8 @@ fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
         return Err(failure.with_hint("set variables with `--env NAME=VALUE` before `--`"));
     }
     let input = from_words(program.into(), &command, flags)?;
-    if let Some(missing) = local_file_among(&command[1..]).filter(|_| flags.starts_in_empty_dir()) {
+    let missing = local_file_among(&command[1..], &input.spec);
+    if let Some(missing) = missing.filter(|_| flags.starts_in_empty_dir()) {
         note(&format!(
             "note: {missing} is not sent with the job, which starts in an empty directory; add `--upload .`"
         ));
@@ -182,9 +183,16 @@ fn from_command(operands: &[OsString], flags: &JobFlags) -> Outcome<Input> {
     Ok(input)
 }
 
-/// The first argument that names a file relative to the current directory.
-fn local_file_among(arguments: &[String]) -> Option<&String> {
-    arguments.iter().find(|it| Path::new(it).is_relative() && Path::new(it).is_file())
+/// The first argument that names a file relative to the current directory, and that no bucket or
+/// data set provides.
+fn local_file_among<'a>(arguments: &'a [String], spec: &JobSpec) -> Option<&'a String> {
+    let imported = spec.files.iter().flat_map(|files| &files.imports).map(|it| &it.to);
+    let mounted = spec.files.iter().flat_map(|files| &files.data).map(|it| &it.to);
+    let provided = Vec::from_iter(imported.chain(mounted));
+    arguments.iter().find(|argument| {
+        let path = Path::new(argument.trim_start_matches("./"));
+        path.is_relative() && path.is_file() && !provided.iter().any(|to| path.starts_with(to))
+    })
 }
 
 /// Converts the operands to text. `receiver` is what they are passed to.
