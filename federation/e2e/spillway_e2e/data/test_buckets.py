@@ -86,6 +86,7 @@ class OneSite(BucketTest):
         self.assert_refused("already serves `*`", *add, "twin", url)
         self.assert_refused("HOST[:PORT]", *add, "twin", f"{url}/lab")
         self.assert_refused("a final `*`", *add, "twin", url, "--bucket=*-data")
+        self.assert_refused("needs a host name", *add, "twin", url, "--virtual-hosted")
         self.assert_refused("not a PEM file", *add, "twin", url, f"--ca={os.devnull}")
         self.assert_refused("no endpoint twin", "store", "endpoint", "rm", "twin")
 

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::net::Ipv4Addr;
 
 use crate::address;
 use crate::id::{AccountId, Country, DataName, EndpointName, Revision, SecretName};
@@ -106,8 +107,13 @@ impl BucketEndpoint {
     /// # Errors
     /// The first rule that is broken.
     pub fn check(&self) -> Result<(), String> {
-        let BucketServer { url, region, ca, .. } = &self.server;
+        let BucketServer { url, region, ca, is_virtual_hosted } = &self.server;
         check_url(url)?;
+        let has_ip =
+            url.contains('[') || url.split(['/', ':']).any(|it| it.parse::<Ipv4Addr>().is_ok());
+        if *is_virtual_hosted && has_ip {
+            return Err("`--virtual-hosted` needs a host name, not an IP address".into());
+        }
         let is_plain = region.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
         if !is_plain || !(1..=63).contains(&region.len()) {
             return Err("a region has 1 to 63 letters, digits, `.`, `-` or `_`".into());
