@@ -95,7 +95,8 @@ class FineTuning(DataTest):
         self.addCleanup(temporary.cleanup)
         folder = Path(temporary.name)
         folder.chmod(0o755)
-        subprocess.run([trainers / "bin/pip", "install", "--quiet", f"--target={folder}", "uv"], check=True)
+        install = [str(trainers / "bin/pip"), "install", "--quiet", "--root-user-action=ignore"]
+        subprocess.run([*install, f"--target={folder}", "uv"], check=True)
         (folder / "excluded.txt").write_text("torch")
         for package in next(trainers.glob("lib/python3*/site-packages")).iterdir():
             if package.name.partition("-")[0] in TORCH_PACKAGES:

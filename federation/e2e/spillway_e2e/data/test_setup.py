@@ -51,6 +51,9 @@ class PlainNode(SetupTest):
         self.output_of(job)
         output = self.logs(job)
         self.assertEqual([output.count("installs"), output.count("['a', 'hidden']")], [1, 3], output)
+        [seen] = self.home.directory.glob("b1/attempts/*/work/seen")
+        self.home.wait_until("the environment is deleted", lambda: not (seen.parents[1] / "private").exists())
+        self.assertFalse(seen.with_name(".venv").exists())
 
     def test_a_failed_step_ends_the_job_with_its_code_and_spares_the_node(self) -> None:
         for _ in range(4):

@@ -74,7 +74,7 @@ use output_copy::{COPY_STALL_MAX, OutputCopy};
 use output_limit::OutputLimit;
 use output_pipes::OutputPipes;
 use reaper::Reaper;
-use setup_step::{PendingSetup, setup_failure};
+use setup_step::{PendingSetup, discard_environments, setup_failure};
 use socket::SupervisorSocket;
 use task_usage::TaskUsage;
 
@@ -237,6 +237,8 @@ impl Supervisor {
             ..self.final_outcome(attempt, &reaper)
         };
         reaper.sessions.close(&outcome);
+        // After an error, they are deleted with the attempt's output.
+        let _ = discard_environments(&attempts, &self.assignment);
         self.finish(&attempts, outcome, started_at, reaper.notes());
     }
 

@@ -1,9 +1,10 @@
 //! The setup step of an attempt, which holds back the tasks (decision 0095).
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use fabric_files::scan::ENVIRONMENT_MARKERS;
 use specs::job::setup::SetupPhase;
 use specs::unit::Instant;
 use specs::wire::agent::{Cause, Outcome};
@@ -112,6 +113,25 @@ pub(super) fn setup_failure(exit: Outcome) -> Outcome {
         reason => format!("{FAILED}: {reason}"),
     };
     Outcome { detail, ..exit }.by(Cause::Setup)
+}
+
+/// Moves the virtual environments at the top of the work folder to the ended attempt's temporary
+/// files. The work folder of a job without files stays for days, and PyTorch alone has gigabytes.
+pub(super) fn discard_environments(attempts: &Attempts, assignment: &Assignment) -> io::Result<()> {
+    let spec = &assignment.launch.spec;
+    if spec.setup.is_none() || spec.files.is_some() {
+        return Ok(());
+    }
+    let discarded = attempts.private(assignment.lease).join("environments");
+    for entry in fs::read_dir(attempts.work(assignment.lease))? {
+        let entry = entry?;
+        let markers = ENVIRONMENT_MARKERS.map(|name| entry.path().join(name));
+        if entry.file_type()?.is_dir() && markers.iter().any(|it| it.symlink_metadata().is_ok()) {
+            fs::create_dir_all(&discarded)?;
+            fs::rename(entry.path(), discarded.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
 }
 
 fn write_note(mut log: &File, text: &str) {
