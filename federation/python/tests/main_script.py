@@ -7,7 +7,7 @@ import multiprocessing
 import pickle
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
-from typing import NamedTuple, NewType
+from typing import Literal, NamedTuple, NewType, get_type_hints
 
 import spillway
 
@@ -41,6 +41,25 @@ class Settings:
         return factorial(self.schedule.half) + offset
 
 
+class Optimizer:
+    pass
+
+
+class Arguments:
+    precision: "Literal['half']"
+    optimizers: list["Optimizer"]
+
+
+@functools.singledispatch
+def count(value: object) -> int:
+    return 1
+
+
+@count.register(list)
+def _(values: list[object]) -> int:
+    return sum(map(count, values))
+
+
 class Diverged(Exception):
     pass
 
@@ -61,10 +80,12 @@ def diverge() -> None:
 
 def train(settings: object) -> object:
     Path("saved").write_bytes(pickle.dumps(settings))
+    assert len(get_type_hints(Arguments)) == 2
     for method in ["fork", "spawn", "forkserver"]:
         with ProcessPoolExecutor(1, multiprocessing.get_context(method), set_offset, (10,)) as workers:
             assert workers.submit(settings.shifted).result() == 16  # type: ignore[attr-defined]
             assert workers.submit(factorial, 4).result() == 24
+            assert workers.submit(count, [0, [0, 0]]).result() == 3
             assert isinstance(workers.submit(diverge).exception(), Diverged)
     return pickle.loads(Path("saved").read_bytes())
 

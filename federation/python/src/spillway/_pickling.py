@@ -6,10 +6,11 @@ The runner uses this module too, so it imports nothing from this package.
 
 import functools
 import marshal
+import re
 import struct
 import sys
-from types import CodeType, FunctionType
-from typing import IO, Any, NewType
+from types import CodeType, FunctionType, ModuleType
+from typing import IO, Any, NewType, cast
 
 import cloudpickle
 
@@ -17,6 +18,7 @@ import cloudpickle
 RESULT_TRAILER = struct.Struct("<QBB")
 
 _CACHED_FUNCTION: type = type(functools.cache(len))
+_DISPATCH_CODE: CodeType = cast(FunctionType, functools.singledispatch(len)).__code__
 _DEFINITION_TYPES: tuple[Any, ...] = (type, FunctionType, _CACHED_FUNCTION, NewType)
 
 
@@ -36,6 +38,8 @@ class ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is _CACHED_FUNCTION and value.__module__ == "__main__":
             decorator = functools.lru_cache(**value.cache_parameters())
             return decorator, (value.__wrapped__,), vars(value)
+        if kind is FunctionType and value.__code__ is _DISPATCH_CODE and value.__module__ == "__main__":
+            return _reduce_dispatcher(value)
         if kind is NewType and value.__module__ == "__main__":
             return NewType, (value.__name__, value.__supertype__), vars(value)
         # It has a lock before Python 3.12.
@@ -61,6 +65,8 @@ class ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return False
         name = qualified_name.partition(".")[0]
         self.definitions[name] = getattr(script, name)
+        if isinstance(value, type):
+            self.definitions.update(_annotation_types(value, script))
         return True
 
 
@@ -106,6 +112,31 @@ def find(namespace: object, qualified_name: str) -> object:
     for name in qualified_name.split("."):
         namespace = getattr(namespace, name, None)
     return namespace
+
+
+def _reduce_dispatcher(function: Any) -> tuple[object, ...]:
+    # A local function is pickled by value, so the job does not import this package.
+    def register(dispatcher: Any, registry: dict[type, object]) -> None:
+        for kind, implementation in registry.items():
+            dispatcher.register(kind, implementation)
+
+    return functools.singledispatch, (function.__wrapped__,), dict(function.registry), None, None, register
+
+
+def _annotation_types(owner: type, script: ModuleType) -> dict[str, object]:
+    """The globals that `get_type_hints` needs, except those of packages that the node may lack."""
+    types: dict[str, object] = {}
+    for name in re.findall(r"(?<![\w.])\w+", repr(list(vars(owner).get("__annotations__", {}).values()))):
+        value = vars(script).get(name)
+        if isinstance(value, ModuleType):
+            module = value.__name__
+        elif isinstance(value, type) or type(value).__module__ == "typing":
+            module = value.__module__
+        else:
+            continue
+        if module == "__main__" or module.partition(".")[0] in sys.stdlib_module_names:
+            types[name] = value
+    return types
 
 
 class _MainNamespace:
