@@ -61,17 +61,17 @@ class Executor(concurrent.futures.Executor):
         spec: Mapping[str, Any] | None = None,
         client: Client | None = None,
     ) -> None:
-        outputs = (spec or {}).get("outputs", [])
+        spec = spec or {}
         fields = {
             "resources": {"gpus": {"count": gpus, "model": model}, "cpus": cpus, "memory": memory},
             "time": {"limit": time},
             "progress": {"within": progress_within},
             "run": {"command": [python, RUNNER], "image": image, "setup": setup, "env": env},
-            "secrets": [secrets] if isinstance(secrets, str) else list(secrets) or None,
-            "data": _data_entries(data) or None,
-            "outputs": [RESULT, *([outputs] if isinstance(outputs, str | Mapping) else outputs)],
+            "secrets": [*_as_list(spec.get("secrets", [])), *_as_list(secrets)] or None,
+            "data": [*_as_list(spec.get("data", [])), *_data_entries(data)] or None,
+            "outputs": [RESULT, *_as_list(spec.get("outputs", []))],
         }
-        self._spec = _merged(spec or {}, fields)
+        self._spec = _merged(spec, fields)
         self._upload = None if upload is None else upload_root(upload)
         self._name = name
         self._job_ids: list[str] = []
@@ -160,10 +160,15 @@ def _results(futures: list[JobFuture[T]], deadline: float | None) -> Iterator[T]
             future.cancel()
 
 
+def _as_list(value: Iterable[Any]) -> list[Any]:
+    """As in a job file, a single entry needs no list."""
+    return [value] if isinstance(value, str | Mapping) else list(value)
+
+
 def _data_entries(data: str | Sequence[str | Mapping[str, str]]) -> list[Document]:
     if isinstance(data, Mapping):
         raise TypeError('`data` takes a list, such as ["acme/images:data"] or [{"name": "acme/images", "to": "data"}]')
-    return [_data_entry(entry) for entry in ([data] if isinstance(data, str) else data)]
+    return [_data_entry(entry) for entry in _as_list(data)]
 
 
 def _data_entry(entry: str | Mapping[str, str]) -> Document:
