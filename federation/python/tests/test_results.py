@@ -66,3 +66,17 @@ def test_a_missing_result_is_explained(home: Site, client: spillway.Client) -> N
     home.run("job", "files", "rm", job.id)
     with pytest.raises(spillway.JobError, match="removed|deleted"):
         job.result()
+
+
+def test_a_rerun_replaces_its_element(client: spillway.Client, gate: Path) -> None:
+    with spillway.Executor(client=client) as pool:
+        pool.map(Path.read_text, [Path("/dev/null"), gate])
+        first, failed = pool.detach()
+    array = client.job(f"{first.id}[*]").wait()
+    with pytest.warns(UserWarning, match="incomplete"):
+        array.download(dest="partial")
+    gate.write_text("whole")
+    failed.rerun().wait()
+    assert list(array.results()) == ["", "whole"]
+    files = (array.download(dest="complete") / "1").rglob("*")
+    assert any(file.is_file() and b"whole" in file.read_bytes() for file in files)

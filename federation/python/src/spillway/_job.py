@@ -1,6 +1,7 @@
 """Handles of jobs and arrays."""
 
 import time
+import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
@@ -96,8 +97,11 @@ class Job:
         """Yields the `result` of each element in order. Unlike `Executor.map`, it never cancels a job."""
         deadline = time.monotonic() + (FOREVER if timeout is None else timeout)
         user = self._connection.json("GET", "/whoami")["user"]
-        check_loadable(self.document, {user, *([trust] if isinstance(trust, str) else trust)})
-        return (element._result(deadline) for element in self.elements)
+        trusted_users = {user, *([trust] if isinstance(trust, str) else trust)}
+        sources = self._result_sources()
+        for source in sources:
+            check_loadable(source.document, trusted_users)
+        return (source._result(deadline) for source in sources)
 
     def restart(self) -> None:
         """Stops the attempt with notice; the next starts from its checkpoint. Of an array, those that run."""
@@ -158,7 +162,15 @@ class Job:
 
     def download(self, path: str = ".", dest: StrPath = ".") -> Path:
         """Copies a file, or the content of a folder, from the outputs or the checkpoint. Returns where it is."""
-        return download(self._connection, self.id, path, dest)
+        copy = download(self._connection, self.id, path, dest)
+        if not self.ended:
+            self.refresh()
+        if self.ended and (self.state != "finished" or self.exit_code != 0):
+            warnings.warn(f"the files may be incomplete, because {outcome(self.document)}", stacklevel=2)
+        return copy
+
+    def _result_sources(self) -> Sequence["Job"]:
+        return [self]
 
     def _result(self, deadline: float) -> object:
         self.wait(max(0, round(deadline - time.monotonic(), 1)))
@@ -198,10 +210,17 @@ class JobArray(Job):
         return [file for file in super().files() if file["job"] in ids or file["role"] == "upload"]
 
     def download(self, path: str = ".", dest: StrPath = ".") -> Path:
-        """Copies from each element into the folder `dest/INDEX`."""
-        for element in self.refresh().elements:
-            element.download(path, f"{Path(dest, str(element.document['array_index']))}/")
+        """Copies from each element, or from the rerun that replaces it, into the folder `dest/INDEX`."""
+        for element, source in zip(self._elements, self._result_sources(), strict=True):
+            source.download(path, f"{Path(dest, str(element.document['array_index']))}/")
         return Path(dest)
+
+    def _result_sources(self) -> Sequence[Job]:
+        sources = []
+        for element in self.refresh().elements:
+            replacement = (element.document.get("files") or {}).get("rerun")
+            sources.append(Job(self._connection, replacement) if replacement else element)
+        return sources
 
     def _read(self, retry_seconds: float | None) -> None:
         answer = self._connection.json("GET", job_path(self.id), retry_seconds=retry_seconds)
