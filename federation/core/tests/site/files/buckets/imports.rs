@@ -141,6 +141,20 @@ fn a_failed_export_ends_only_the_dependents_that_read_it() {
 }
 
 #[test]
+fn a_later_export_of_another_dependency_replaces_a_failed_one() {
+    let mut site = site();
+    produce(&mut site, 1, exporting(1));
+    fail(&mut site, true);
+    pass(&mut site, 1);
+    produce(&mut site, 2, exporting(1));
+    complete(&mut site, &[]);
+    let after = vec![ResolvedDependency::of(Condition::Ok, site.state.jobs.values())];
+    let admit = admission(&site, &[3], &importing("s3://out/model"));
+    site.apply(Command::AdmitDependentJobs(AdmitDependentJobs { admit, after }));
+    assert_eq!(only_order(&mut site).export, None);
+}
+
+#[test]
 fn an_import_that_advances_keeps_its_tries() {
     let mut site = site();
     site.submit(1, importing("s3://data"));
