@@ -176,9 +176,6 @@ async fn pull(
     dir: Option<PathBuf>,
 ) -> Outcome<()> {
     let path = dir.unwrap_or_else(|| set.name.as_str().rsplit('/').take(1).collect());
-    if path.to_str().is_some_and(is_url) {
-        return Err(Failure::usage("`data pull` writes to a local folder, not to a URL"));
-    }
     let bar = TransferBar::new(app.terminal());
     let transfer =
         DataTransfer { name: set.name, path: &path, timeout: app.timeout(), observer: &bar };

@@ -92,7 +92,7 @@ class DataSets(TenantTest):
         source = self.folder_with("plain")
         self.assertIn("`acme/plain`", self.refusal(self.acme, "data", "push", str(source), "plain"))
         push(self.acme, source, "acme/plain")
-        self.assertIn("not to a URL", self.refusal(self.acme, "data", "pull", "acme/plain", "s3://lab/x"))
+        self.assertIn("not a local path", self.refusal(self.acme, "data", "pull", "acme/plain", "s3://lab/x"))
         self.assertIn("gets no files", self.acme.call("job", "run", "--wait", "--data=acme/plain", "--", "true").stderr)
 
     def test_a_mount_needs_a_path_at_which_nothing_else_is_written(self) -> None:
