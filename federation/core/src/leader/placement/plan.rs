@@ -207,7 +207,7 @@ fn skips_group(
 }
 
 /// True if only capacity can keep the job from starting.
-fn is_due(state: &State, job: &Job, at: Timestamp) -> bool {
+pub(crate) fn is_due(state: &State, job: &Job, at: Timestamp) -> bool {
     job.is_queued() && !state.is_blocked(job) && job.rests(at) == Millis::ZERO
 }
 

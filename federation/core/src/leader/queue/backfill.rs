@@ -29,9 +29,10 @@ use specs::unit::{Instant, Millis, Timestamp};
 use super::held_nodes::{BackfillHold, PendingPreemption};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, PendingJobs};
+use crate::leader::placement::plan::is_due;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{self, fits};
-use crate::state::{Job, State};
+use crate::state::State;
 use node_scan::NodeScan;
 
 /// The default for how long a job may be skipped.
@@ -219,10 +220,11 @@ fn first_candidates<'a>(
         .collect()
 }
 
-/// True if the holder still waits for capacity, rather than for its quota or its next attempt.
+/// True if the holder still waits for capacity, rather than for its quota, its files or its next
+/// attempt. A plan holds nodes only for jobs that it visits.
 fn is_needed(hold: &BackfillHold, at: Timestamp, state: &State) -> bool {
     state.jobs.get(&hold.job).is_some_and(|job| {
-        is_schedulable(job, at) && PlannedUse::default().closed(state, job, &job.spec()).is_ok()
+        is_due(state, job, at) && PlannedUse::default().closed(state, job, &job.spec()).is_ok()
     })
 }
 
@@ -232,11 +234,6 @@ fn may_start(hold: &BackfillHold, at: Timestamp, state: &State, barred: &BarredN
     let Some(job) = state.jobs.get(&hold.job) else { return false };
     NodeScan::new(state, job, barred.of(job.id))
         .is_some_and(|scan| scan.fits_on(state, at, &hold.nodes))
-}
-
-/// True if the job is queued and not backing off. A plan holds nodes only for jobs that it visits.
-fn is_schedulable(job: &Job, at: Timestamp) -> bool {
-    job.is_queued() && job.rests(at) == Millis::ZERO
 }
 
 /// A job that might hold nodes.
@@ -267,7 +264,7 @@ impl NodeChoice {
     ) -> Poll<Option<BackfillHold>> {
         while let Some(Candidate { job: id, is_overdue }) = self.candidates.front().copied() {
             // The state may have changed since the last plan.
-            let job = state.jobs.get(&id).filter(|job| is_schedulable(job, self.at));
+            let job = state.jobs.get(&id).filter(|job| is_due(state, job, self.at));
             let scan = self.scan.take().or_else(|| NodeScan::new(state, job?, barred.of(id)));
             if let (Some(job), Some(mut scan)) = (job, scan) {
                 if !scan.resume(state, self.at, &mut budget) {

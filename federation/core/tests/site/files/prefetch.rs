@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use federation_core::{Leader, why};
+use federation_core::{Command, Leader, LoseFolders, why};
 use specs::id::JobId;
 use specs::job::files::Folder;
 use specs::job::{JobFeature, JobSpec};
@@ -298,6 +298,22 @@ fn held_nodes_fetch_while_their_jobs_still_run_and_are_not_yielded() {
     lab.submit(4, gang(1, 1));
     lab.pass(6);
     assert_eq!(lab.site.holding([3, 4]), NO_JOBS);
+}
+
+#[test]
+fn no_nodes_are_held_for_a_job_that_has_lost_its_inputs() {
+    let mut lab = Lab::at_home();
+    lab.site.run(1, gang(2, 8));
+    lab.submit(2, reader());
+    assert!(lab.site.leader.kept().is_some());
+    let store = "s1".parse().unwrap();
+    let loss = LoseFolders { store, folders: vec![data().id], as_of: lab.site.state.revision };
+    let site = &mut lab.site;
+    site.apply(Command::LoseFolders(loss));
+    site.advance(Millis(250));
+    // The commands would end the job, so they are not applied.
+    drop(site.leader.poll_commands(site.instant(), site.wall(), &site.state));
+    assert!(site.leader.kept().is_none());
 }
 
 #[test]
