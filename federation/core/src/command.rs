@@ -97,6 +97,9 @@ specs::message! {
         3 => succeeded: Option<JobId>,
         /// One job that had ended in another way, if there is one.
         4 => failed: Option<JobId>,
+        /// The admissions of all those jobs: each rerun of an element has its own. Empty unless the
+        /// dependent job has imports.
+        980 => admissions: Vec<Revision>,
     }
 
     pub struct CancelJob {

@@ -69,7 +69,7 @@ impl World {
                 let job = state.jobs.get(&id).or(archived);
                 jobs.push(job.ok_or_else(|| Fault::new(FaultCode::Busy, "the state is behind"))?);
             }
-            after.push(ResolvedDependency::of(dependency.condition, jobs.into_iter()));
+            after.push(ResolvedDependency::for_spec(spec, dependency.condition, &jobs));
         }
         Ok(Command::AdmitDependentJobs(AdmitDependentJobs { admit, after }))
     }

@@ -1,6 +1,6 @@
 //! Resolves the references in `spec.after` to job ids, in the state and in the archive.
 
-use federation_core::{ResolvedDependency, State};
+use federation_core::{Job, ResolvedDependency, State};
 use specs::fault::{Fault, FaultCode};
 use specs::job::JobSpec;
 use specs::job::dependency::Condition;
@@ -25,7 +25,7 @@ pub(crate) async fn resolve(
     let mut awaited = 0;
     for dependency in &spec.after.all {
         let text = spec.after.bound(&dependency.job);
-        let resolved = resolve_one(shared, request, state, &text, dependency.condition);
+        let resolved = resolve_one(shared, request, state, spec, &text, dependency.condition);
         let resolved = resolved.await.map_err(|fault| Fault {
             message: format!("spec.after: {}", fault.message),
             ..fault
@@ -46,6 +46,7 @@ async fn resolve_one(
     shared: &Shared,
     request: &ClientRequest,
     state: &State,
+    spec: &JobSpec,
     text: &str,
     condition: Condition,
 ) -> Result<ResolvedDependency, Fault> {
@@ -56,6 +57,6 @@ async fn resolve_one(
             Box::pin(ElementReruns::find(shared, request, state, text, &found)).await?
         }
     };
-    let jobs = found.iter().map(|it| reruns.of(it.job.id).unwrap_or(&it.job));
-    Ok(ResolvedDependency::of(condition, jobs))
+    let jobs: Vec<&Job> = found.iter().map(|it| reruns.of(it.job.id).unwrap_or(&it.job)).collect();
+    Ok(ResolvedDependency::for_spec(spec, condition, &jobs))
 }

@@ -420,6 +420,7 @@ async fn command_of(
                 jobs,
                 succeeded: None,
                 failed: None,
+                admissions: Vec::new(),
             }]
         }
         Err(fault) => return Err(fault),

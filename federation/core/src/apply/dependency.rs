@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{JobId, Revision};
+use specs::job::JobSpec;
 use specs::job::dependency::Condition;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
@@ -35,7 +36,13 @@ struct Unsatisfiable {
 impl ResolvedDependency {
     /// The dependency on these jobs, as they are at present.
     pub fn of<'a>(condition: Condition, jobs: impl Iterator<Item = &'a Job>) -> Self {
-        let mut resolved = Self { condition, jobs: Vec::new(), succeeded: None, failed: None };
+        let mut resolved = Self {
+            condition,
+            jobs: Vec::new(),
+            succeeded: None,
+            failed: None,
+            admissions: Vec::new(),
+        };
         for job in jobs {
             if !job.has_ended() {
                 resolved.jobs.push(job.id);
@@ -44,6 +51,18 @@ impl ResolvedDependency {
             } else {
                 resolved.failed = Some(job.id);
             }
+        }
+        resolved
+    }
+
+    /// Like [`Self::of`], with what the imports of `spec` need to wait for the exports of the jobs.
+    #[must_use]
+    pub fn for_spec(spec: &JobSpec, condition: Condition, jobs: &[&Job]) -> Self {
+        let mut resolved = Self::of(condition, jobs.iter().copied());
+        if spec.files.as_ref().is_some_and(|files| !files.imports.is_empty()) {
+            resolved.admissions = jobs.iter().map(|job| job.order).collect();
+            resolved.admissions.sort_unstable();
+            resolved.admissions.dedup();
         }
         resolved
     }

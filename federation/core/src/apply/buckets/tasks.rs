@@ -53,23 +53,14 @@ pub(crate) fn handle_dependencies(state: &mut State, after: &[ResolvedDependency
 
 /// The admissions of the dependencies, and of the jobs for which those still wait.
 fn producers(state: &State, after: &[ResolvedDependency]) -> Vec<Revision> {
-    let direct = after.iter().flat_map(|it| it.jobs.iter().chain(&it.succeeded).chain(&it.failed));
-    let mut found: BTreeSet<Revision> = direct.filter_map(|id| admission_of(state, *id)).collect();
+    let direct = after.iter().flat_map(|it| &it.admissions);
+    let mut found: BTreeSet<Revision> = direct.copied().collect();
     let mut unvisited = Vec::from_iter(found.iter().copied());
     while let Some(admission) = unvisited.pop().filter(|_| found.len() < FOLLOWED_MAX) {
         let awaited = state.awaited_by(admission).filter_map(|(key, _)| state.jobs.get(&key.job));
         unvisited.extend(awaited.map(|job| job.order).filter(|order| found.insert(*order)));
     }
     found.into_iter().collect()
-}
-
-/// None for an archived job without exports.
-fn admission_of(state: &State, id: JobId) -> Option<Revision> {
-    if let Some(job) = state.jobs.get(&id) {
-        return Some(job.order);
-    }
-    let mut tasks = state.open_bucket_tasks.keys().chain(state.ended_bucket_tasks.keys());
-    tasks.find(|task| task.job == Some(id)).map(|task| task.admission)
 }
 
 /// Opens the exports of a job that has just ended. Those of a job that has not succeeded are skipped,

@@ -19,9 +19,9 @@ fn admission(site: &Site, ids: &[u128], spec: &JobSpec) -> AdmitJobs {
     }
 }
 
-fn submit_after(site: &mut Site, id: u128, spec: &JobSpec, awaited: u128) {
-    let awaited = site.state.jobs.get(&JobId(awaited)).into_iter();
-    let after = vec![ResolvedDependency::of(Condition::Ok, awaited)];
+fn submit_after(site: &mut Site, id: u128, spec: &JobSpec, awaited: &[u128]) {
+    let awaited = Vec::from_iter(awaited.iter().filter_map(|id| site.state.jobs.get(&JobId(*id))));
+    let after = vec![ResolvedDependency::for_spec(spec, Condition::Ok, &awaited)];
     let admit = admission(site, &[id], spec);
     site.apply(Command::AdmitDependentJobs(AdmitDependentJobs { admit, after }));
 }
@@ -115,8 +115,8 @@ fn a_restored_site_accepts_no_folder_that_its_log_lacks() {
 fn an_import_waits_for_the_export_of_an_indirect_dependency() {
     let mut site = site();
     site.run(1, exporting(1));
-    submit_after(&mut site, 2, &trainer(1), 1);
-    submit_after(&mut site, 3, &importing("s3://out/model/weights"), 2);
+    submit_after(&mut site, 2, &trainer(1), &[1]);
+    submit_after(&mut site, 3, &importing("s3://out/model/weights"), &[2]);
     assert_eq!(orders(&mut site), []);
     site.finish(1);
     site.poll();
@@ -133,11 +133,20 @@ fn a_failed_export_ends_only_the_dependents_that_read_it() {
     let mut site = site();
     produce(&mut site, 1, exporting(1));
     fail(&mut site, true);
-    submit_after(&mut site, 2, &importing("s3://out"), 1);
-    submit_after(&mut site, 3, &importing("s3://out/model-2"), 1);
+    submit_after(&mut site, 2, &importing("s3://out"), &[1]);
+    submit_after(&mut site, 3, &importing("s3://out/model-2"), &[1]);
     assert_eq!(only_order(&mut site).key, "model-2");
     pass(&mut site, 1);
     assert_eq!(site.state_of(2), JobState::Refused);
+}
+
+#[test]
+fn an_import_waits_for_the_exports_of_all_ended_jobs_of_a_dependency() {
+    let mut site = site();
+    produce(&mut site, 1, exporting(1));
+    produce(&mut site, 2, trainer(1));
+    submit_after(&mut site, 3, &importing("s3://out/model"), &[1, 2]);
+    assert!(only_order(&mut site).export.is_some());
 }
 
 #[test]
@@ -148,9 +157,7 @@ fn a_later_export_of_another_dependency_replaces_a_failed_one() {
     pass(&mut site, 1);
     produce(&mut site, 2, exporting(1));
     complete(&mut site, &[]);
-    let after = vec![ResolvedDependency::of(Condition::Ok, site.state.jobs.values())];
-    let admit = admission(&site, &[3], &importing("s3://out/model"));
-    site.apply(Command::AdmitDependentJobs(AdmitDependentJobs { admit, after }));
+    submit_after(&mut site, 3, &importing("s3://out/model"), &[1, 2]);
     assert_eq!(only_order(&mut site).export, None);
 }
 
