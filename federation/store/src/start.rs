@@ -113,11 +113,7 @@ pub async fn serve(
                 return Err(fault);
             }
             if let Err(fault) = enrol().await {
-                tracing::warn!(
-                    %fault,
-                    "the site does not know this store, and enrolling again failed; its files are \
-                     unavailable until a retry succeeds"
-                );
+                warn_of_enrolment(&fault);
             }
             env.sleep(ENROLMENT_PAUSE).await;
         }
@@ -134,6 +130,14 @@ pub async fn serve(
     };
     endpoint.shutdown("the store stops").await;
     outcome
+}
+
+fn warn_of_enrolment(fault: &Fault) {
+    tracing::warn!(
+        %fault,
+        "the site does not know this store, and enrolling again failed; its files are \
+         unavailable until a retry succeeds"
+    );
 }
 
 async fn serve_metrics(
