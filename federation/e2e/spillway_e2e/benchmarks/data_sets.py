@@ -101,7 +101,8 @@ def run_round(files: int, arguments: argparse.Namespace) -> dict[str, float]:
     ):
         sites.start(link=Link(delay_ms=arguments.delay_ms), controllers=1)
         figures = measure(sites, files, arguments.mib * MIB, arguments.jobs)
-    print(f"files={files}", *(f"{name}={value:.2f}" for name, value in figures.items()), flush=True)
+        # Removing the files can take minutes.
+        print(f"files={files}", *(f"{name}={value:.2f}" for name, value in figures.items()), flush=True)
     return figures
 
 
