@@ -5,12 +5,12 @@ import random
 import re
 import signal
 import subprocess
-import time
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from spillway_e2e.data.lab import PATIENCE_S, DataTest, daemon
+from spillway_e2e.data.lab import DataTest, daemon
+from spillway_e2e.data.slow_store import SlowStore
 from spillway_e2e.harness import REPOSITORY, Daemon, free_address, job_file
 
 MIB = 1 << 20
@@ -207,17 +207,19 @@ class IsolatedNodes(CacheTest):
         self.check_a_data_set_that_exceeds_the_disk()
 
     def test_the_fill_of_a_killed_agent_resumes_and_no_job_sees_it(self) -> None:
-        node = self.add_node()
         used = self.push("used", 10, 1)
+        data = self.push("set", 1_000, 60)
+        store = SlowStore(self.home)
+        self.addCleanup(store.close)
+        node = self.add_node()
         running = self.start_reader(node, "used")
-        data = self.push("set", 4_000, 60)
+        store.bytes_per_second = 8 * MIB
         job = self.submit(READS, ACCOUNT, "--data=lab/set:data")
-        deadline = time.monotonic() + PATIENCE_S
-        while not entries(node, "files/0/999") and time.monotonic() < deadline:
-            time.sleep(0.002)
+        self.home.wait_until("a fifth is written", lambda: entries(node, "files/0/300"), pause=0.02)
         node.stop(signal.SIGKILL)
+        store.bytes_per_second = 0
         self.assertEqual(len(entries(node)), 1)
-        [written] = entries(node, "files/0/998")
+        [written] = entries(node, "files/0/100")
         written.parent.chmod(0o700)
         # A power loss can leave a file with its size and without its content.
         written.write_bytes(bytes(written.stat().st_size))
