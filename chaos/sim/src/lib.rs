@@ -19,7 +19,8 @@
 //! Each seed then runs a smaller world with users, revocation lists and restores: `access`. Every
 //! tenth seed then runs the first world again with engines and their clusters, another tenth
 //! with usage records, and a third with overloaded leaders. One seed in twenty runs it with data
-//! sets, input caches, buckets and setup steps.
+//! sets, input caches, buckets and setup steps. Its caches never fill up, its endpoints and keys
+//! never change, and a bucket has no objects: an import draws its folders.
 //!
 //! # Invariants
 //! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
