@@ -49,6 +49,7 @@ mod workflows;
 /// The sources that define messages; what they define must be among the values.
 const SOURCES: &[&str] = &[
     "job/batch_script",
+    "job/buckets",
     "job/cluster_options",
     "job/container",
     "job/data_sets",
@@ -72,6 +73,7 @@ const SOURCES: &[&str] = &[
     "job/secrets",
     "job/script_number",
     "job/script_resources",
+    "job/setup",
     "job/user_signal",
     "quota",
     "signals",
@@ -86,6 +88,7 @@ const SOURCES: &[&str] = &[
     "usage/record",
     "wire/agent",
     "wire/bucket",
+    "wire/cached_copies",
     "wire/cause",
     "wire/client",
     "wire/client/audit",
