@@ -303,7 +303,7 @@ fn held_nodes_fetch_while_their_jobs_still_run_and_are_not_yielded() {
 #[test]
 fn no_nodes_are_held_for_a_job_that_has_lost_its_inputs() {
     let mut lab = Lab::at_home();
-    lab.site.run(1, gang(2, 8));
+    lab.site.run(1, JobSpec { time_limit: Millis(60_000), ..gang(2, 8) });
     lab.submit(2, reader());
     assert!(lab.site.leader.kept().is_some());
     let store = "s1".parse().unwrap();
