@@ -9,7 +9,7 @@ use crate::promises::harness::cluster::{Site, SitePlan, World};
 fn a_pipeline_reads_its_own_complete_results() {
     let world = World::new();
     let site = world.site(SitePlan::small("berlin"));
-    let _store = start_store(&site, "s1", "1GiB");
+    let _store = start_store(&site, "s1", "1Gi");
     a_bad_file_prevents_all(&site);
     two_runs_are_separate(&site);
     a_rerun_replaces_its_element(&site);
