@@ -20,9 +20,16 @@ fn sharded(nodes: usize, restore: &str) -> String {
 
 /// What the agent has fetched for its latest attempt that began with a checkpoint.
 fn fetched_bytes(agent: &Daemon) -> u64 {
-    let log = agent.log_text();
-    let (_, rest) = log.rsplit_once("fetched_bytes").unwrap();
-    rest.split(|it: char| !it.is_ascii_digit()).find(|it| !it.is_empty()).unwrap().parse().unwrap()
+    first_number(agent.log_text().rsplit_once("fetched_bytes").unwrap().1)
+}
+
+/// What the agent has fetched for its input cache, and for all attempts with a checkpoint.
+fn total_fetched_bytes(agent: &Daemon) -> u64 {
+    agent.log_text().split("fetched_bytes").skip(1).map(first_number).sum()
+}
+
+fn first_number(text: &str) -> u64 {
+    text.split(|it: char| !it.is_ascii_digit()).find(|it| !it.is_empty()).unwrap().parse().unwrap()
 }
 
 /// The positions of the job's agents, by rank.
@@ -88,12 +95,14 @@ fn fetched_in_repair(restore: &str) -> Vec<u64> {
     let inputs = "inputs: [{from: src}, {from: src/data, to: a/b}]";
     submit(&site, "train", &attempts(&steps), &format!("{}, {inputs}", sharded(2, restore)));
     await_output(&site, &["job", "show", "train"], "Last checkpoint");
+    let before: Vec<u64> = site.agents.iter().map(total_fetched_bytes).collect();
     let position = agents_of(&site, "train")[1];
     let tasks = descendants(site.agents[position].pid());
     site.agents[position].kill();
     send_all(&tasks, Signal::KILL);
     site.run(&["job", "wait", "train", "--timeout=2m"]).success();
-    agents_of(&site, "train").iter().map(|it| fetched_bytes(&site.agents[*it]) / MIB).collect()
+    let positions = agents_of(&site, "train").into_iter();
+    positions.map(|it| (total_fetched_bytes(&site.agents[it]) - before[it]) / MIB).collect()
 }
 
 #[test]
