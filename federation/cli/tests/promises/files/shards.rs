@@ -82,7 +82,7 @@ fn an_own_shard_is_independent_of_the_others_except_for_common_files() {
     assert_eq!(fetch(&site, "train:ckpt/old/1"), "1\n");
 }
 
-/// The MiB that the survivor and the replacement fetch. The inputs have 2 MiB.
+/// The MiB that the survivor and the replacement fetch. Both inputs have the same file of 1 MiB.
 fn fetched_in_repair(restore: &str) -> Vec<u64> {
     let world = World::new();
     let plan = SitePlan { has_store: true, nodes: 3, ..SitePlan::small("berlin") };
@@ -107,12 +107,12 @@ fn fetched_in_repair(restore: &str) -> Vec<u64> {
 
 #[test]
 fn a_survivor_with_its_own_shard_fetches_no_file() {
-    assert_eq!(fetched_in_repair("own"), [0, 3]);
+    assert_eq!(fetched_in_repair("own"), [0, 2]);
 }
 
 #[test]
 fn a_survivor_that_restores_all_shards_fetches_only_the_missing_shard() {
-    assert_eq!(fetched_in_repair("all"), [1, 4]);
+    assert_eq!(fetched_in_repair("all"), [1, 3]);
 }
 
 #[test]
