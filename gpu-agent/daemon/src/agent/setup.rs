@@ -62,11 +62,9 @@ impl Agent {
         let path = data_dir.path.as_path();
         let credentials = certificate_renewal::at_start(env, path, &config).await?;
         let gpus = find_gpus(path, &config, options)?;
-        let facts = facts::of_machine(&config.topology, &config.attributes)
-            .map_err(error::invalid_argument)?;
+        let facts = machine_facts(&config)?;
 
-        let files = Attempts::below(path);
-        files.create_all().map_err(error::disk("create", path))?;
+        let files = create_attempt_directories(path)?;
         let adopted = takeover.adopted.iter().map(|supervisor| supervisor.lease).collect();
         let cleaner = Cleaner::start(&files, &adopted).map_err(error::disk("read", path))?;
         let left_behind =
@@ -164,6 +162,16 @@ fn job_services(env: &Env, config: &Config, files: &Attempts, index: &LogIndex) 
 
 fn input_cache_setup(options: &AgentOptions, metrics: &Metrics) -> InputCacheSetup {
     InputCacheSetup { options: options.input_cache.clone(), metrics: metrics.inputs.clone() }
+}
+
+fn machine_facts(config: &Config) -> Result<NodeFacts, Fault> {
+    facts::of_machine(&config.topology, &config.attributes).map_err(error::invalid_argument)
+}
+
+fn create_attempt_directories(data_dir: &Path) -> Result<Attempts, Fault> {
+    let files = Attempts::below(data_dir);
+    files.create_all().map_err(error::disk("create", data_dir))?;
+    Ok(files)
 }
 
 fn find_gpus(data_dir: &Path, config: &Config, options: &AgentOptions) -> Result<Gpus, Fault> {
