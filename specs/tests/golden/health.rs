@@ -78,11 +78,10 @@ pub(crate) fn burn_in_permit() -> BurnInPermit {
 }
 
 pub(crate) fn health_limits() -> HealthLimits {
-    let bound = |unit, value| GpuBound { unit, value };
     HealthLimits {
-        retests: bound(BoundUnit::Gpus, 12),
-        admissions: bound(BoundUnit::Percent, 25),
-        quarantined: bound(BoundUnit::Percent, 10),
+        retests: GpuBound { unit: BoundUnit::Gpus, value: 12 },
+        admissions: GpuBound { unit: BoundUnit::Percent, value: 25 },
+        quarantined: GpuBound { unit: BoundUnit::Percent, value: 10 },
         quarantines: 32,
         withholds_outliers: true,
     }
