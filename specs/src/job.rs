@@ -9,6 +9,7 @@ pub mod container;
 mod cpu_only;
 pub mod data_sets;
 pub mod dependency;
+pub mod elastic;
 mod feature;
 pub mod files;
 pub mod host_list;
@@ -305,6 +306,8 @@ crate::message! {
         1030 => setup: Option<Box<setup::SetupStep>>,
         /// The element of an array that this job repeats. Only the home reads this.
         1050 => repeats: Option<crate::id::JobId>,
+        /// None for a job of a fixed size.
+        1100 => elastic: Option<elastic::ElasticSize>,
     }
 }
 
@@ -496,6 +499,7 @@ impl JobSpec {
             repeats: None,
             config_maps: Vec::new(),
             setup: None,
+            elastic: None,
             launch: OrDefault::default(),
             full_name: None,
             after: OrDefault::default(),

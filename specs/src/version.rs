@@ -86,6 +86,9 @@ impl ClusterVersion {
     pub const WORKLOADS: Self = Self(29);
     /// Data sets with content, buckets and setup steps: `specs/decisions/0090-data-sets.md`.
     pub const DATA: Self = Self(30);
+    /// Elastic gangs, network checks and the failure history of nodes:
+    /// `specs/decisions/0096-elastic-size.md`.
+    pub const ELASTIC: Self = Self(31);
 
     #[must_use]
     pub fn next(self) -> Self {

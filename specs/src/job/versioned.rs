@@ -424,6 +424,13 @@ pub const VERSIONED_FIELDS: &[VersionedField] = &[
         is_set: |spec| spec.files.as_ref().is_some_and(|files| !files.data.is_empty()),
         reset: |spec| spec.files.iter_mut().for_each(|files| files.data.clear()),
     },
+    VersionedField {
+        name: "`spec.replicas.min`",
+        since: ClusterVersion::ELASTIC,
+        kind: FieldKind::Required,
+        is_set: |spec| spec.elastic.is_some(),
+        reset: |spec| spec.elastic = None,
+    },
 ];
 
 impl JobSpec {

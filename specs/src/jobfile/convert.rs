@@ -103,6 +103,7 @@ fn spec(
         secrets: OrDefault(super::secrets::secrets(&raw.secrets)?),
         workdir: workdir(&raw.run)?,
         command: command(raw.run.command, container.is_some())?,
+        elastic: None,
         setup: raw.run.setup.map(setup).transpose()?.map(Box::new),
         container,
         files,

@@ -128,6 +128,7 @@ pub(crate) fn spec() -> Arc<JobSpec> {
         secrets: OrDefault(super::secrets::of_job()),
         repeats: Some(JobId(7)),
         config_maps: vec![super::pod_objects::config_map()],
+        elastic: Some(specs::job::elastic::ElasticSize { max: 16, min: 8, step: 4 }),
         setup: Some(Box::new(super::failures::setup_step())),
         is_priority_default: true,
         signal: Some(LimitSignal { number: 10, before: Millis(300_000) }),
