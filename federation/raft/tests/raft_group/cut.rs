@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use federation_core::{Command, IssueToken, TokenKind};
 use federation_raft::{CutLog, RaftConfig};
-use federation_wal::{Disk, has_torn_tail};
+use federation_wal::has_torn_tail;
 use specs::codec::Blob;
 use specs::id::TokenId;
 use specs::unit::Timestamp;
@@ -17,6 +17,10 @@ const NO_LEADER_SPAN: Duration = Duration::from_millis(2_500);
 
 fn small(config: &mut RaftConfig) {
     quick_elections(config);
+    small_segments(config);
+}
+
+fn small_segments(config: &mut RaftConfig) {
     config.segment_bytes = 1 << 20;
 }
 
@@ -153,21 +157,18 @@ fn an_operator_can_end_the_wait_for_a_member_that_is_gone() {
 
 #[test]
 fn a_site_that_lost_its_power_comes_back_by_itself() {
-    let (mut cluster, disks) = three(small);
+    // With quick elections, a busy machine could change the leader before the proposal.
+    let (mut cluster, disks) = three(small_segments);
+    cluster.retweak(small);
     let leader = cluster.leader();
     for disk in &disks {
-        disk.set(Gate::Syncs);
+        disk.set(Gate::SyncsFrom(vec![0x5a; 256]));
     }
     let group = cluster.group(leader);
     let running = &cluster.members[&leader].runtime;
     let unanswered = running.spawn(async move { group.propose(striking(2)).await });
     cluster.until("entries that are written and not synced", |_| {
-        let holds = |disk: &GatedDisk| {
-            let names = disk.0.disk.list().unwrap();
-            let bytes = names.iter().flat_map(|name| disk.0.disk.read(name));
-            bytes.filter(|byte| *byte == 0x5a).count() >= 4_096
-        };
-        disks.iter().all(holds).then_some(())
+        disks.iter().all(|disk| disk.gate() == Gate::Syncs).then_some(())
     });
     assert!(!unanswered.is_finished());
     for (id, disk) in (1..).zip(&disks) {

@@ -18,6 +18,9 @@ pub(crate) enum Gate {
     Writes,
     /// Writes pass, and syncs wait.
     Syncs,
+    /// As [`Gate::Syncs`], once these bytes are written. A blocked earlier sync would prevent that
+    /// write.
+    SyncsFrom(Vec<u8>),
     /// As [`Gate::Writes`], once a write with these bytes in it is durable.
     After(Vec<u8>),
     /// The power has failed: blocked operations never complete.
@@ -93,10 +96,15 @@ impl DiskHook for Lock {
     fn write(&self, bytes: &[u8], call: Call<'_>) -> io::Result<()> {
         let mut state = self.pass(&Gate::Writes)?;
         if let Gate::After(pattern) = &state.gate {
-            state.is_met |= bytes.windows(pattern.len()).any(|window| window == pattern);
+            state.is_met |= contains(bytes, pattern);
         }
         drop(state);
-        call()
+        call()?;
+        let mut state = self.state.lock().unwrap();
+        if matches!(&state.gate, Gate::SyncsFrom(pattern) if contains(bytes, pattern)) {
+            state.gate = Gate::Syncs;
+        }
+        Ok(())
     }
     fn sync(&self, call: Call<'_>) -> io::Result<()> {
         drop(self.pass(&Gate::Syncs)?);
@@ -107,4 +115,8 @@ impl DiskHook for Lock {
         }
         Ok(())
     }
+}
+
+fn contains(bytes: &[u8], pattern: &[u8]) -> bool {
+    bytes.windows(pattern.len()).any(|window| window == pattern)
 }
