@@ -30,6 +30,7 @@ mod lending;
 mod listing;
 mod measures;
 mod network;
+mod network_checks;
 mod nodes;
 mod output;
 mod page;
@@ -121,6 +122,7 @@ const SOURCES: &[&str] = &[
     "wire/join",
     "wire/listing",
     "wire/method",
+    "wire/network_check",
     "wire/node",
     "wire/output",
     "wire/parts",

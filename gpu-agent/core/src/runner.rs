@@ -474,6 +474,7 @@ impl Runner {
             engine: None,
             has_left: false,
             is_delivery: false,
+            network_check: None,
             readings: self.meter.readings(now),
             gpu_faults: self.gpu_faults.reports(),
             activity: self.activity.clone(),

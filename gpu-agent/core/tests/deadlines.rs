@@ -65,6 +65,7 @@ fn orders_for(report: NodeReport, lease_term: u64, validity: &LeaseValidity) -> 
         node: report.node,
         engine: None,
         is_released: false,
+        pair: None,
         incarnation: report.incarnation,
         question: report.question,
         revision: Revision(1),

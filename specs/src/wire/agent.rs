@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 pub use super::cause::Cause;
 use super::engine::{EngineOrders, EngineReport};
+use super::network_check::{NetworkCheckReport, PairOrder};
 use super::parts::{FileOrders, PendingFiles, StartFiles};
 use super::prefetch::CacheReport;
 use crate::codec::{Blob, OrDefault};
@@ -222,6 +223,8 @@ crate::message! {
         550 => is_delivery: bool,
         /// It obeys [`LeaseOrder::signals`].
         700 => supports_signals: bool,
+        /// None from an agent that takes no part in network checks.
+        1160 => network_check: Option<NetworkCheckReport>,
     }
 
     /// How long an attempt may go on.
@@ -355,6 +358,8 @@ crate::message! {
         69 => defers_results: bool,
         /// Present while the node or one of its leases separates networks.
         400 => network: Option<NetworkOrders>,
+        /// Present while the node is in a pair of a network check.
+        1160 => pair: Option<PairOrder>,
     }
 
     /// A controller that does not answer an agent.
@@ -450,6 +455,7 @@ impl NodeReport {
             engine: None,
             has_left: false,
             is_delivery: false,
+            network_check: None,
             readings: Vec::new(),
             gpu_faults: Vec::new(),
             activity: Vec::new(),

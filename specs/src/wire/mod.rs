@@ -13,6 +13,7 @@ pub mod join;
 pub mod listing;
 pub mod method;
 mod method_types;
+pub mod network_check;
 pub mod node;
 pub mod output;
 pub mod parts;

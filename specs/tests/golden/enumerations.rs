@@ -20,6 +20,7 @@ use specs::wire::client::{
 };
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::method::Method;
+use specs::wire::network_check::PairEnd;
 use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
@@ -53,6 +54,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         InventorySource,
         JobClass,
         JobFeature,
+        PairEnd,
         PeeringStage,
         JobState,
         OutlierSeverity,

@@ -54,6 +54,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(super::data_sets::all());
     all.extend(super::secrets::all());
     all.extend(super::prefetch::all());
+    all.extend(super::network_checks::all());
     all.extend(lending::all());
     all.extend(files::all());
     all.extend(controllers::all());
@@ -444,6 +445,7 @@ fn node_orders() -> agent::NodeOrders {
         files: Some(files::file_orders()),
         engine: Some(engines::orders()),
         is_released: true,
+        pair: Some(super::network_checks::order()),
     }
 }
 
@@ -485,6 +487,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             engine: Some(Box::new(engines::report())),
             has_left: true,
             is_delivery: true,
+            network_check: Some(super::network_checks::report()),
             gpu_faults: vec![super::failures::gpu_fault()],
             activity: vec![super::failures::ACTIVITY],
             readings: vec![super::usage::READING],

@@ -75,6 +75,7 @@ pub(crate) fn node_orders(
         spread: Millis::ZERO,
         engine: None,
         is_released: false,
+        pair: None,
     };
     if orders.hold {
         return Some(orders);

@@ -266,6 +266,7 @@ impl ControllerState {
             leases: leases.collect(),
             engine: None,
             is_released: false,
+            pair: None,
             hold: false,
             prove: self.prove,
             withheld: Vec::new(),
