@@ -58,5 +58,6 @@ pub use node::check::command::{CheckReport, check_machine};
 pub use node::facts::{Attribute, Topology};
 pub use node::leave::{PACKAGE_CONFIG, PACKAGE_DIRECTORY, configured_directory, leave};
 pub use node::network::host_name;
+pub use node::operator_command::supervise_command;
 pub use node::reboot::RebootOptions;
 pub use start::{AgentEnd, AgentOptions, Departure, check, is_enrolled, run};

@@ -142,6 +142,12 @@ enum Command {
         /// Ids of the GPUs.
         gpus: Vec<String>,
     },
+    /// Internal: runs an operator's command for an agent.
+    #[command(hide = true)]
+    RunShell {
+        /// A shell command.
+        line: String,
+    },
     /// Internal: runs one attempt of a job for an agent.
     #[command(hide = true)]
     Supervise {
@@ -324,6 +330,7 @@ fn main() -> ExitCode {
         Command::GpuCheck => burn_in::answer_stdin(),
         Command::Probe(args) => return probe::run(&args),
         Command::Listen { gpus } => burn_in::listen(&gpus, &mut io::stdout().lock()),
+        Command::RunShell { line } => return gpu_agent_daemon::supervise_command(&line).into(),
         Command::Supervise { probe, of: _ } => supervise(probe),
     };
     match outcome {

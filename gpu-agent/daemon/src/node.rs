@@ -4,6 +4,7 @@ pub(crate) mod check;
 pub(crate) mod facts;
 pub(crate) mod leave;
 pub(crate) mod network;
+pub(crate) mod operator_command;
 pub(crate) mod reboot;
 pub(crate) mod self_test;
 
