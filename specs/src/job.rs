@@ -457,10 +457,11 @@ impl JobDeadline {
 }
 
 impl JobSpec {
-    /// True if the job keeps its nodes' networks where other jobs have their own.
+    /// True if the job keeps its nodes' networks where other jobs have their own. An elastic gang
+    /// does so at every size, because its settings may name their interfaces.
     #[must_use]
     pub fn uses_host_network(&self) -> bool {
-        self.nodes > 1 || self.launch.has_host_network
+        self.max_nodes() > 1 || self.launch.has_host_network
     }
 
     /// A job that runs `true` on one GPU, with no optional field set. The base for specs that come from no job file.
@@ -672,6 +673,7 @@ impl JobSpec {
         self.check_files()?;
         self.check_output_files()?;
         self.check_reservation()?;
+        self.check_elastic()?;
         self.check_resume()?;
         self.check_config_maps()?;
         self.secrets.check(self)?;

@@ -18,6 +18,7 @@ use specs::version::ClusterVersion;
 
 mod buckets;
 mod edited;
+mod elastic;
 mod files;
 mod isolation;
 
@@ -275,7 +276,7 @@ fn error_shows_the_line_a_caret_and_a_hint() {
   |
 9 |     node: 2
   |     ^
-  hint: did you mean `nodes`? Known here: nodes, tasksPerNode";
+  hint: did you mean `nodes`? Known here: nodes, min, step, tasksPerNode";
     assert_eq!(error.to_string(), text);
 }
 

@@ -1,6 +1,13 @@
 //! The sizes at which an elastic gang can run.
 
-use super::JobSpec;
+use alloc::format;
+
+use super::pod::gang::GangKind;
+use super::{JobSpec, JobSpecError, NODES_MAX};
+
+const NODES_PATH: &str = "spec.replicas.nodes";
+const MIN_PATH: &str = "spec.replicas.min";
+const STEP_PATH: &str = "spec.replicas.step";
 
 crate::message! {
     /// The allowed numbers of nodes: `min`, `min + step`, and so on up to `max`.
@@ -27,6 +34,26 @@ impl ElasticSize {
     pub fn allows(self, nodes: u32) -> bool {
         self.largest_within(nodes) == Some(nodes)
     }
+
+    fn check(self, group: u32) -> Result<(), JobSpecError> {
+        let Self { max, min, step } = self;
+        super::within(NODES_PATH, max, 1, NODES_MAX)?;
+        if !(1..max).contains(&min) {
+            let reason = format!("{min} is not between 1 and the number of nodes, {max}");
+            return Err(JobSpecError { path: MIN_PATH, reason });
+        }
+        for (path, nodes) in [(MIN_PATH, min), (STEP_PATH, step)] {
+            if !nodes.is_multiple_of(group) {
+                let reason = format!("{nodes} nodes do not make groups of {group} (`groupSize`)");
+                return Err(JobSpecError { path, reason });
+            }
+        }
+        if !self.allows(max) {
+            let reason = format!("steps of {step} do not lead from {min} to {max} nodes");
+            return Err(JobSpecError { path: STEP_PATH, reason });
+        }
+        Ok(())
+    }
 }
 
 impl JobSpec {
@@ -46,5 +73,48 @@ impl JobSpec {
     #[must_use]
     pub fn with_nodes(&self, nodes: u32) -> Self {
         Self { nodes, ..self.clone() }
+    }
+
+    /// Every size of the gang is a multiple of this.
+    pub(crate) fn group_size(&self) -> u32 {
+        self.needs.together.as_ref().map_or(1, |together| together.group_nodes.max(1))
+    }
+
+    pub(super) fn check_elastic(&self) -> Result<(), JobSpecError> {
+        let Some(size) = self.elastic else { return Ok(()) };
+        size.check(self.group_size())?;
+        if !size.allows(self.nodes) {
+            let reason = format!("{} is not one of the gang's sizes", self.nodes);
+            return Err(JobSpecError { path: NODES_PATH, reason });
+        }
+        let Some(reason) = self.why_size_is_fixed() else { return Ok(()) };
+        Err(JobSpecError { path: MIN_PATH, reason: reason.into() })
+    }
+
+    fn why_size_is_fixed(&self) -> Option<&'static str> {
+        let pods = self.pod.as_ref().and_then(|pod| pod.gang.as_ref());
+        if self.script.is_some() {
+            Some("the directives of a Slurm script fix its size; submit its command without them")
+        } else if pods.is_some_and(|gang| gang.kind != GangKind::PyTorch) {
+            Some(
+                "a PyTorchJob is the only distributed Kubernetes workload that can change its size",
+            )
+        } else if self.launch.is_interactive {
+            Some("an interactive job cannot restart at another size")
+        } else if !self.is_preemptible() {
+            Some("needs `spec.preemptible: true`, because each change of size stops the job")
+        } else if self.files.as_ref().is_some_and(|files| files.restores_own()) {
+            Some(
+                "`restore: own` needs the same number of nodes in each attempt; use `restore: all` \
+                 (--checkpoint-restore all)",
+            )
+        } else if self.resume.is_none() {
+            Some(
+                "needs a job that can resume; add `spec.checkpoint` (--checkpoint), or `spec.resume` \
+                 (--resume-scope) if it saves to shared storage",
+            )
+        } else {
+            None
+        }
     }
 }

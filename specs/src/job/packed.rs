@@ -47,6 +47,8 @@ const SECRETS_TAG: u32 = 420;
 const CONFIG_MAPS_TAG: u32 = 860;
 /// The number of [`JobSpec::setup`] on the wire.
 const SETUP_TAG: u32 = 1030;
+/// The number of [`JobSpec::elastic`] on the wire.
+const ELASTIC_TAG: u32 = 1100;
 /// The numbers of [`JobSpec::command`], [`JobSpec::env`] and [`JobSpec::workdir`]: up to 132 KiB that
 /// only the tasks read.
 const FOR_TASKS: [u32; 3] = [9, 10, 11];
@@ -281,10 +283,29 @@ impl PackedSpec {
         self.field(NODES_TAG).unwrap_or_default()
     }
 
-    /// True for `spec.network: host`. Decodes only the launch options.
+    /// Decodes only this field.
+    #[must_use]
+    pub fn elastic(&self) -> Option<super::elastic::ElasticSize> {
+        self.field(ELASTIC_TAG)
+    }
+
+    /// The same job at another of its sizes.
+    ///
+    /// # Panics
+    /// As [`Self::whole`].
+    #[must_use]
+    pub fn with_nodes(&self, nodes: u32) -> Self {
+        if self.nodes() == nodes {
+            return self.clone();
+        }
+        Self::from(&self.whole().with_nodes(nodes))
+    }
+
+    /// True if the job keeps the host's network even on one node.
     #[must_use]
     pub fn has_host_network(&self) -> bool {
         self.field::<super::LaunchOptions>(LAUNCH_TAG).is_some_and(|it| it.has_host_network)
+            || self.elastic().is_some()
     }
 
     /// False if the job runs the entry point of its image.

@@ -60,7 +60,9 @@ impl TryFrom<RawJobFile> for JobSpec {
         super::urls::check_run(&raw.spec.run)?;
         let RawMetadata { name, labels } = raw.metadata;
         let resources = raw.spec.complete_resources()?;
+        let replicas = raw.spec.replicas.clone();
         let mut spec = spec(raw.spec, &name, labels)?;
+        super::replicas::set_sizes(&mut spec, &replicas)?;
         let resources = resources.matching(&spec);
         if let Some(pod) = &mut spec.pod {
             pod.resources = resources;
@@ -103,7 +105,6 @@ fn spec(
         secrets: OrDefault(super::secrets::secrets(&raw.secrets)?),
         workdir: workdir(&raw.run)?,
         command: command(raw.run.command, container.is_some())?,
-        elastic: None,
         setup: raw.run.setup.map(setup).transpose()?.map(Box::new),
         container,
         files,

@@ -17,6 +17,7 @@ const TASKS: &str = "this counts the tasks of all nodes: write `spec.replicas: {
                      is that number";
 const ARRAY: &str = "for independent runs write `spec.array: {count: COMPLETIONS, maxRunning: PARALLELISM}`; processes \
                      that must start together are a gang of `spec.replicas.nodes`";
+const ELASTIC: &str = "write `spec.replicas: {nodes: MOST, min: FEWEST}`";
 const ARGUMENTS: &str = "write them behind the program: `spec.run.command: [program, argument]`";
 const CONTAINER: &str = "write `spec.run.image`";
 const MOUNTS: &str = "write `spec.run.mounts: [\"/path/on/node:/path/in/container\"]`";
@@ -27,6 +28,7 @@ const SECTIONS: &[Section] = &[
         hints: &[
             (&["name", "jobname"], "write `metadata.name`"),
             (&["nodes", "numnodes"], "write `spec.replicas.nodes`"),
+            (&["elastic", "elasticpolicy", "minnodes", "maxnodes"], ELASTIC),
             (&["ntasks", "tasks"], TASKS),
             (&["ntaskspernode", "taskspernode"], "write `spec.replicas.tasksPerNode`"),
             (&["completions", "parallelism"], ARRAY),
@@ -74,7 +76,11 @@ const SECTIONS: &[Section] = &[
     },
     Section {
         fields: ["nodes", "tasksPerNode"],
-        hints: &[(&["ntasks", "tasks"], TASKS), (&["completions", "parallelism"], ARRAY)],
+        hints: &[
+            (&["ntasks", "tasks"], TASKS),
+            (&["completions", "parallelism"], ARRAY),
+            (&["max", "maxnodes", "maxreplicas", "minnodes", "minreplicas"], ELASTIC),
+        ],
     },
     Section {
         fields: ["max", "on"],

@@ -39,6 +39,7 @@ mod pod_resources;
 mod pod_roles;
 mod quantity;
 mod raw;
+mod replicas;
 mod script;
 mod secrets;
 pub mod shell_syntax;
@@ -73,8 +74,8 @@ pub use pod::{RawPod, RawPodVariable, RawPodVolume};
 pub use quantity::{number_or_text, parse_mib, parse_span, span_or_hint};
 pub use raw::{
     OneOrMany, RawArray, RawCheckpoint, RawData, RawGpus, RawHealth, RawInput, RawJobFile,
-    RawMetadata, RawPlacement, RawReplicas, RawResources, RawRetry, RawRun, RawSpec, RawTime,
-    RawTopology,
+    RawMetadata, RawPlacement, RawReplicas, RawResources, RawResume, RawRetry, RawRun, RawSpec,
+    RawTime, RawTopology,
 };
 pub use secrets::{RawSecret, RawSecretUse, secret_name};
 pub use slurm::{RawBatchScript, RawScriptResources, RawSlurm};

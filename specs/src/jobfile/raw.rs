@@ -219,6 +219,12 @@ pub struct RawReplicas {
     /// How many nodes; 1 if absent.
     #[cfg_attr(test, schemars(range(min = 1, max = job::NODES_MAX)))]
     pub nodes: Option<u64>,
+    /// The fewest nodes of an elastic gang, which restarts on fewer nodes instead of waiting; `nodes` if absent. Needs `spec.checkpoint` or `spec.resume`.
+    #[cfg_attr(test, schemars(range(min = 1, max = job::NODES_MAX)))]
+    pub min: Option<u64>,
+    /// The sizes of an elastic gang are `min`, `min + step`, and so on up to `nodes`; the topology's `groupSize`, or 1, if absent.
+    #[cfg_attr(test, schemars(range(min = 1, max = job::NODES_MAX)))]
+    pub step: Option<u64>,
     /// How many tasks on each node; 1 if absent.
     #[cfg_attr(test, schemars(range(min = 1, max = job::TASKS_PER_NODE_MAX)))]
     pub tasks_per_node: Option<u64>,

@@ -11,7 +11,7 @@ use specs::job::JobSpec;
 use specs::job::buckets::{is_url, split_path_and_url};
 use specs::jobfile::{
     JobFileError, OneOrMany, Path, RawCheckpoint, RawData, RawInput, RawJobFile, RawOutputs,
-    RawSpec, parse_span,
+    RawResume, RawSpec, parse_span,
 };
 
 use super::args::parse_label;
@@ -40,6 +40,12 @@ pub(crate) struct JobFlags {
     /// Number of nodes [default: 1]
     #[arg(long, short = 'N', value_name = "N")]
     nodes: Option<u64>,
+    /// Run on as few as this many nodes instead of waiting; needs --checkpoint or --resume-scope
+    #[arg(long, value_name = "N")]
+    min_nodes: Option<u64>,
+    /// With --min-nodes, change the size only by multiples of this many nodes [default: 1]
+    #[arg(long, value_name = "N")]
+    node_step: Option<u64>,
     /// Copies of the command on each node [default: 1]
     #[arg(long, alias = "ntasks-per-node", value_name = "N")]
     tasks_per_node: Option<u64>,
@@ -138,6 +144,9 @@ pub(crate) struct JobFlags {
     /// The shards that each node of the next attempt gets [default: all]
     #[arg(long, value_name = "SHARDS", value_parser = ["all", "own"])]
     checkpoint_restore: Option<String>,
+    /// The job saves when it is stopped, and can resume at the same `site`, or anywhere in the `federation`
+    #[arg(long, value_name = "SCOPE", value_parser = ["site", "federation"])]
+    resume_scope: Option<String>,
     /// Copy the standard output to this file on the node, or on a mount of the container; `%j` is the job's id, `%x` its name, `%a` the array index
     #[arg(long, value_name = "FILE")]
     stdout: Option<String>,
@@ -232,6 +241,8 @@ impl JobFlags {
         } else if overrides != ResourceOverrides::default() {
             overrides.apply(spec)?;
         }
+        set(&mut spec.replicas.min, self.min_nodes);
+        set(&mut spec.replicas.step, self.node_step);
         set(&mut spec.resources.disk, self.disk.clone());
         if let Some(own) = spec.kubernetes.as_mut().and_then(|pod| pod.resources.as_mut()) {
             // A flag is both a request and a limit, even if it repeats the file's amount.
@@ -269,6 +280,10 @@ impl JobFlags {
         set(&mut spec.retry.max, self.retries);
         if let Some(within) = &self.progress_within {
             spec.progress.get_or_insert_default().within = Some(within.clone());
+        }
+        if let Some(scope) = self.resume_scope.clone() {
+            let min_run = spec.resume.take().and_then(|resume| resume.min_run);
+            spec.resume = Some(RawResume { scope, min_run });
         }
         set(&mut spec.account, self.account.clone());
         set(&mut spec.priority, self.priority);
@@ -388,6 +403,9 @@ impl JobFlags {
             }
             "spec.resources.disk" => ("--disk", self.disk.is_some()),
             "spec.replicas.nodes" => ("--nodes", self.nodes.is_some()),
+            "spec.replicas.min" => ("--min-nodes", self.min_nodes.is_some()),
+            "spec.replicas.step" => ("--node-step", self.node_step.is_some()),
+            "spec.resume" => ("--resume-scope", self.resume_scope.is_some()),
             "spec.replicas.tasksPerNode" => ("--tasks-per-node", self.tasks_per_node.is_some()),
             "spec.time.limit" => ("--time", self.time.is_some()),
             "spec.time.grace" => ("--grace", self.grace.is_some()),

@@ -127,10 +127,7 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
             "resume": spec.resume.map(resume),
             "after": display::texts(&spec.after.all),
             "reservation": spec.reservation.as_ref().map(ToString::to_string),
-            "replicas": {
-                "nodes": spec.nodes,
-                "tasksPerNode": (!spec.launch.spawns_ranks).then_some(spec.tasks_per_node),
-            },
+            "replicas": replicas(spec, (!spec.launch.spawns_ranks).then_some(spec.tasks_per_node)),
             "resources": node_resources(spec),
             "array": {
                 "count": (spec.array > 1).then_some(spec.array),
@@ -172,6 +169,16 @@ pub fn as_file(spec: &JobSpec, values: EnvValues) -> Value {
     file
 }
 
+/// The file has the requested size, whatever the size of the latest attempt.
+fn replicas(spec: &JobSpec, tasks_per_node: Option<u32>) -> Value {
+    pruned(json!({
+        "nodes": spec.max_nodes(),
+        "min": spec.elastic.map(|size| size.min),
+        "step": spec.elastic.map(|size| size.step),
+        "tasksPerNode": tasks_per_node,
+    }))
+}
+
 fn node_resources(spec: &JobSpec) -> Value {
     let needs = &spec.needs;
     json!({
@@ -207,7 +214,7 @@ fn progress(policy: ProgressPolicy) -> Value {
 pub fn editable_file(spec: &JobSpec, values: EnvValues) -> Value {
     let mut file = as_file(spec, values);
     if spec.tasks_per_node == 1 && spec.gpus_per_node.0 <= 1 {
-        file["spec"]["replicas"] = json!({ "nodes": spec.nodes });
+        file["spec"]["replicas"] = replicas(spec, None);
     }
     file
 }

@@ -43,6 +43,7 @@ pub(crate) fn make_interactive(spec: &mut JobSpec) -> Outcome<()> {
     // A further attempt would have no user.
     spec.retries = 0;
     spec.resume = None;
+    spec.elastic = None;
     spec.require_features();
     Ok(())
 }
