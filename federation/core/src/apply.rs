@@ -13,6 +13,7 @@ mod costs;
 pub(crate) mod credentials;
 mod dependency;
 pub(crate) mod effect;
+mod elastic;
 mod engine;
 mod engine_hooks;
 pub(crate) mod era;
@@ -107,6 +108,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::AdmitDependentJobs(it) => dependency::admit(state, fx, it),
         Command::CancelJob(it) => job::cancel(state, fx, it.job, it.at),
         Command::CancelJobs(it) => job::cancel_all(state, fx, it),
+        Command::GrowJob(it) => restart::grow(state, fx, it),
         Command::RestartJob(it) => restart::restart(state, fx, it),
         Command::RequeueJob(it) => restart::requeue(state, fx, it),
         Command::ReshapeJobs(it) => reshape::apply(state, fx, it),

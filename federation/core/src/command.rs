@@ -886,6 +886,7 @@ specs::choice! {
         218 => StopStalledLease(StopStalledLease),
         220 => RestartJob(RestartJob),
         730 => RequeueJob(RequeueJob),
+        1101 => GrowJob(GrowJob),
         230 => SetRepairPolicy(SetRepairPolicy),
         231 => PreemptLoans(PreemptJobs),
         700 => SignalJob(SignalJob),

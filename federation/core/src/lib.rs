@@ -66,7 +66,7 @@ pub use command::{
     RetireNodeKeys, RevokeController, RevokeNode, RevokeUserKey, UpdateUser,
 };
 pub use command::{
-    AdvanceReboots, CallBackJobs, EndReboot, OrderReboot, RecordImage, RecordIsolation,
+    AdvanceReboots, CallBackJobs, EndReboot, GrowJob, OrderReboot, RecordImage, RecordIsolation,
     RecoverFromRollback, RemoveAccount, RemoveSecret, RenameNode, RequestReboots, RequeueJob,
     RestartJob, SetCpuQuota, SetIsolation, SetRegistryLogin, SetSecret,
 };

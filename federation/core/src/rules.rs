@@ -7,6 +7,7 @@ pub(crate) mod capacity;
 pub(crate) mod cpu_jobs;
 pub(crate) mod credentials;
 pub(crate) mod data_sets;
+pub(crate) mod elastic;
 pub(crate) mod engine_limits;
 pub(crate) mod engines;
 pub(crate) mod files;

@@ -13,7 +13,8 @@ crate::message! {
     /// The allowed numbers of nodes: `min`, `min + step`, and so on up to `max`.
     ///
     /// Invariant: `0 < min < max`, and `step` divides their difference. [`JobSpec::nodes`] is one
-    /// of the sizes: `max` in a submission, and the size of the attempt in a lease or loan.
+    /// of the sizes: `max` in a submission, `min` in the queue, and otherwise the size of the
+    /// attempt.
     #[derive(Copy, PartialOrd, Ord)]
     pub struct ElasticSize {
         1 => max: u32,
@@ -28,6 +29,22 @@ impl ElasticSize {
     pub fn largest_within(self, nodes: u32) -> Option<u32> {
         let above_min = nodes.min(self.max).checked_sub(self.min)?;
         Some(self.min + above_min - above_min.checked_rem(self.step)?)
+    }
+
+    /// The largest size that `fits` accepts, which must accept all smaller ones too. The number of
+    /// calls is logarithmic in the number of sizes, and one if none fits.
+    pub fn largest_fitting(self, mut fits: impl FnMut(u32) -> bool) -> Option<u32> {
+        let mut high = self.max.checked_sub(self.min)?.checked_div(self.step)?;
+        let mut low = fits(self.min).then_some(0)?;
+        while low < high {
+            let middle = high - (high - low) / 2;
+            if fits(self.min + middle * self.step) {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
+        }
+        Some(self.min + low * self.step)
     }
 
     #[must_use]

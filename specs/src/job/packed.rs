@@ -375,6 +375,12 @@ impl PackedSpec {
         Self::from(&JobSpec { time_limit, ..spec })
     }
 
+    /// The same at the smallest of its sizes, which is that of a queued job.
+    #[must_use]
+    pub fn at_min_size(&self) -> Self {
+        self.elastic().map_or_else(|| self.clone(), |size| self.with_nodes(size.min))
+    }
+
     /// True for a batch script. Does not decode it.
     #[must_use]
     pub fn has_script(&self) -> bool {

@@ -382,6 +382,7 @@ impl World {
             | Command::HoldJobs(_)
             | Command::ReachStartTime(_)
             | Command::CallBackJobs(_)
+            | Command::GrowJob(_)
             | Command::AdmitJobs(_)
             | Command::AdmitDependentJobs(_)
             | Command::CancelJob(_)

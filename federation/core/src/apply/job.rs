@@ -62,7 +62,7 @@ pub(crate) fn admit(state: &mut State, fx: &mut Effects, command: &AdmitJobs) ->
     }
     let user = UserId::new(&command.submitter).ok().and_then(|name| state.users.get(&name));
     let unix_name = user.and_then(|user| user.unix_name.clone()).map(Box::new);
-    let spec = script_number::assign(state, &command.spec, command.jobs.len());
+    let spec = script_number::assign(state, &command.spec.at_min_size(), command.jobs.len());
     for (array_index, &id) in (0..).zip(&command.jobs) {
         let new = Job::queued(id, spec.clone(), &command.submitter, command.at, state.revision);
         let job = Job { array_index, unix_name: unix_name.clone(), ..new };
@@ -231,6 +231,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         is_restarted: false,
         is_requeued: false,
         has_cancelled_itself: false,
+        grows_to: 0,
     });
 }
 
@@ -295,6 +296,7 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     if is_requeued {
         retry::delay_requeue(job, end, at);
     }
+    super::elastic::handle_retry(job, at);
     job.phase = JobPhase::Queued(Queued {});
     state.queue.insert(job.queue_key(), job.queue_entry());
     waits::handle_retry(state, end);

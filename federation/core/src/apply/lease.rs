@@ -48,7 +48,7 @@ fn assign(state: &mut State, fx: &mut Effects, assignment: &Assignment, at: Time
     if state.is_blocked(job) {
         return false;
     }
-    let job = job.clone();
+    let job = super::elastic::sized_for(job, &assignment.place);
     match &assignment.place {
         AssignmentPlace::Here(plan) => assign_here(state, fx, job, plan, at),
         AssignmentPlace::There(plan) => peering::home::assign_there(state, fx, job, plan, at),

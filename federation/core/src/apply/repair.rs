@@ -6,7 +6,9 @@ use specs::wire::agent::{Cause, Ending};
 
 use super::attempt_end::AttemptEnd;
 use crate::command::{Reply, SetRepairPolicy};
-use crate::rules::repair::{SINCE, can_claim, is_retried_gang, is_stopped_for_repair};
+use crate::rules::repair::{
+    SINCE, can_claim, is_retried_gang, is_shrinking, is_stopped_for_repair,
+};
 use crate::state::{Job, JobPhase, Lease, Repair, State};
 
 pub(super) fn set_policy(state: &mut State, command: &SetRepairPolicy) -> Reply {
@@ -36,6 +38,9 @@ fn needs_repair(job: &Job, end: &AttemptEnd) -> bool {
         return false;
     }
     let spec = job.spec();
+    if is_shrinking(job) {
+        return can_claim(&spec);
+    }
     let has_yielded = job.attempt(end.epoch).is_none_or(|it| it.is_preempted() || it.is_recalled);
     if has_yielded || !can_claim(&spec) {
         return false;

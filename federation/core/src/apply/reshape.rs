@@ -44,10 +44,11 @@ fn reshaped(spec: &PackedSpec, command: &ReshapeJobs) -> Option<PackedSpec> {
     shapes::differ(spec.shape(), changed.shape()).then(|| PackedSpec::from(&changed))
 }
 
-/// A repeated submission with the shape that its job has by now.
+/// A repeated submission with the shape that its job has by now. An elastic job gets its smallest
+/// size.
 pub(super) fn like(requested: &PackedSpec, admitted: &PackedSpec) -> PackedSpec {
     if !requested.has_script() {
-        return requested.clone();
+        return requested.at_min_size();
     }
     PackedSpec::from(&requested.whole().with_shape(admitted.outline().shape()))
 }

@@ -1,4 +1,4 @@
-//! Restarts and requeues jobs at the request of a user.
+//! Restarts and requeues jobs at the request of a user, and restarts elastic jobs to grow them.
 //!
 //! # Invariants
 //! * A restart is an ordinary stop. The job is queued again only once its attempt has ended.
@@ -10,9 +10,12 @@ use alloc::format;
 use specs::fault::{Fault, FaultCode};
 use specs::version::ClusterVersion;
 
-use super::effect::Effects;
+use super::effect::{Effect, Effects};
 use super::job::stop_current;
-use crate::command::{Reply, RequeueJob, RestartJob};
+use super::repair::placed_class;
+use crate::command::{GrowJob, Reply, RequeueJob, RestartJob};
+use crate::rules::elastic::{growth_charge, may_grow};
+use crate::rules::quota;
 use crate::rules::restart::{check_requeue, check_restart};
 use crate::state::{State, StopReason};
 
@@ -58,4 +61,36 @@ pub(super) fn requeue(state: &mut State, fx: &mut Effects, command: &RequeueJob)
     }
     stop_current(state, fx, id, StopReason::Restart);
     Reply::Done
+}
+
+pub(super) fn grow(state: &mut State, fx: &mut Effects, command: &GrowJob) -> Reply {
+    let nodes = u32::try_from(command.nodes.len()).unwrap_or(u32::MAX);
+    if let Err(why) = recheck_growth(state, command, nodes) {
+        return Reply::NoOp(why);
+    }
+    if let Some(job) = state.agreed.jobs.get_mut(&command.job)
+        && let Some(attempt) = job.attempts.last_mut()
+    {
+        attempt.is_restarted = true;
+        attempt.grows_to = nodes;
+        let service = job.service.get_or_insert_default();
+        service.growths = service.growths.saturating_add(1);
+        service.growth_nodes.clone_from(&command.nodes);
+    }
+    stop_current(state, fx, command.job, StopReason::Restart);
+    fx.insert(Effect::Plan);
+    Reply::Done
+}
+
+fn recheck_growth(state: &State, command: &GrowJob, nodes: u32) -> Result<(), &'static str> {
+    let job = state.jobs.get(&command.job).filter(|job| job.epoch == command.epoch);
+    let job = job.ok_or("the attempt has ended")?;
+    let class = placed_class(job).ok_or("the attempt has no GPUs")?;
+    let spec = job.spec();
+    let is_larger = nodes > spec.nodes && spec.elastic.is_some_and(|size| size.allows(nodes));
+    if !is_larger || !may_grow(state, job, &spec, command.at) {
+        return Err("the job may not grow to that size");
+    }
+    quota::check(state, &growth_charge(job, &spec, class, nodes))
+        .map_err(|_| "the job's quota does not allow that size")
 }

@@ -317,6 +317,7 @@ fn reset_jobs(
             (JobState::Lost, unknown())
         } else {
             done.again += 1;
+            job.spec = job.spec.at_min_size();
             job.phase = JobPhase::Queued(Queued {});
             continue;
         };

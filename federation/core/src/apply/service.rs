@@ -1,5 +1,7 @@
 //! Records the service of jobs with `spec.resume`: their GPU-seconds and their yields.
 
+use alloc::vec::Vec;
+
 use specs::unit::{Millis, Timestamp};
 
 use super::attempt_end::AttemptEnd;
@@ -9,7 +11,9 @@ use crate::state::{Job, State};
 /// Starts the minimum run time of a job with `spec.resume`.
 pub(super) fn record_placement(state: &State, job: &mut Job, at: Timestamp) {
     if state.version >= SINCE && job.spec.resume().is_some() {
-        job.service.get_or_insert_default().placed_at = at;
+        let service = job.service.get_or_insert_default();
+        service.placed_at = at;
+        service.growth_nodes = Vec::new();
     }
 }
 

@@ -85,6 +85,7 @@ impl Command {
             Self::PreemptLoans(_) | Self::SetRepairPolicy(_) | Self::RestartJob(_) => {
                 ClusterVersion::REPAIRS
             }
+            Self::GrowJob(_) => ClusterVersion::ELASTIC,
             Self::CallBackJobs(_) => ClusterVersion::USERS,
             Self::RequestBurnIns(_)
             | Self::PermitBurnIns(_)

@@ -1,12 +1,25 @@
 //! The commands that restart a job. Since `ClusterVersion::REPAIRS`.
 
-use specs::id::{Epoch, JobId};
+use alloc::vec::Vec;
+
+use specs::id::{Epoch, JobId, NodeId};
+use specs::unit::Timestamp;
 
 specs::message! {
     /// Stops exactly this attempt, so that the job's next one follows.
     pub struct RestartJob {
         1 => job: JobId,
         2 => epoch: Epoch,
+    }
+
+    /// Stops exactly this attempt of an elastic job, so that a larger one follows at the same site.
+    /// Since `ClusterVersion::ELASTIC`.
+    pub struct GrowJob {
+        1 => job: JobId,
+        2 => epoch: Epoch,
+        /// The nodes that the job claims for its next attempt, by rank.
+        3 => nodes: Vec<NodeId>,
+        4 => at: Timestamp,
     }
 
     /// Stops exactly this attempt, and queues the job again however the attempt ends. Since

@@ -136,6 +136,9 @@ fn cause_name(attempt: &Attempt) -> &'static str {
     if attempt.is_preempted() {
         return "preempted";
     }
+    if attempt.grows_to > 0 {
+        return "resized";
+    }
     if attempt.is_recalled {
         return Cause::Recalled.as_str();
     }

@@ -12,7 +12,7 @@ use crate::state::{BorrowedGrantKey, Lease, State};
 /// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::RECALLS;
 /// The time that a job needs to resume from its checkpoint.
-const RESTART: Millis = Millis(60_000);
+pub(crate) const RESTART: Millis = Millis(60_000);
 
 /// The time from which the guest may be recalled; none if it has no notice. Until it starts, its
 /// minimum run counts from its admission.

@@ -54,10 +54,18 @@ pub(crate) fn is_failing(state: &State, lease: &Lease) -> bool {
     is_retried_gang(lease) && nodes.any(|node| node.suspicion.is_some())
 }
 
+/// True if a preemption or a recall has stopped the job's last attempt, and a smaller one may follow.
+pub(crate) fn is_shrinking(job: &Job) -> bool {
+    let Some(size) = job.spec.elastic() else { return false };
+    let attempt = job.attempts.last().filter(|attempt| attempt.nodes.len() > size.min as usize);
+    attempt.is_some_and(|it| it.preempted.is_some() || (it.is_recalled && it.yielded.is_none()))
+}
+
 /// True if the job may preempt jobs of its own priority, at the site of its last attempt.
 pub(crate) fn preempts_equal_priority(state: &State, job: &Job) -> bool {
     state.repairs_preempt_equal_priority
         && state.repairs.contains(&job.id)
+        && !is_shrinking(job)
         && job.attempts.last().is_some_and(|attempt| attempt.nodes.len() > 1)
 }
 

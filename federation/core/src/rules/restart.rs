@@ -8,6 +8,9 @@ use specs::wire::agent::{Cause, Ending, Outcome};
 
 use crate::state::{Job, JobPhase, State, StopReason};
 
+/// Outcomes store this text, so it must not change.
+pub(crate) const REQUESTED: &str = "a user requested a restart";
+
 /// Checks that this attempt of the job can be restarted.
 ///
 /// # Errors
@@ -95,5 +98,5 @@ pub(crate) fn name_cause(nodes: usize, outcome: &mut Outcome) {
     }
     let separator = if outcome.detail.is_empty() { "" } else { "; " };
     outcome.cause_number = Cause::Restarted.number();
-    outcome.detail = format!("a user requested a restart{separator}{}", outcome.detail);
+    outcome.detail = format!("{REQUESTED}{separator}{}", outcome.detail);
 }

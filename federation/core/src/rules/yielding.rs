@@ -27,7 +27,7 @@ const STARVED_AFTER: Millis = Millis(3 * 86_400_000);
 
 /// The time since the current attempt was placed; zero before it has started. Its start is stamped
 /// by a node's clock, which cannot be compared with a leader's.
-fn run_time(job: &Job, at: Timestamp) -> Millis {
+pub(crate) fn run_time(job: &Job, at: Timestamp) -> Millis {
     let has_started = job.attempt(job.epoch).is_some_and(|it| it.started_at != Timestamp(0));
     let service = job.service.as_ref().filter(|_| has_started);
     service.map_or(Millis::ZERO, |service| Millis(at.0.saturating_sub(service.placed_at.0)))

@@ -149,13 +149,16 @@ specs::message! {
         /// The job has files, and the path of its work folder is one that no other attempt has.
         /// Never below [`ClusterVersion::STORES`].
         130 => has_own_work_folder: bool,
-        /// A user has requested its restart. Never below [`ClusterVersion::REPAIRS`].
+        /// A user has restarted it, or it grows. Never below [`ClusterVersion::REPAIRS`].
         220 => is_restarted: bool,
         /// The job runs again, however this attempt ends. This field and the next are never set
         /// below [`ClusterVersion::SLURM_COMMANDS`].
         730 => is_requeued: bool,
         /// The job ends as cancelled, however this attempt ends.
         731 => has_cancelled_itself: bool,
+        /// The number of nodes for which it was stopped in order to grow; otherwise zero, as always
+        /// below [`ClusterVersion::ELASTIC`].
+        1101 => grows_to: u32,
     }
 
     /// The record that an attempt was preempted.

@@ -1,5 +1,8 @@
 //! The service that a job with `spec.resume` has received, and the stops that followed from it.
 
+use alloc::vec::Vec;
+
+use specs::id::NodeId;
 use specs::unit::{Millis, Timestamp};
 
 use super::job::Job;
@@ -37,6 +40,10 @@ specs::message! {
         5 => is_requeued: bool,
         /// When the last attempt was placed, by the clock of leaders.
         6 => placed_at: Timestamp,
+        /// How often an elastic job has grown since a size last proved stable.
+        1101 => growths: u32,
+        /// The nodes onto which it is growing, by rank. Empty from its next placement on.
+        1102 => growth_nodes: Vec<NodeId>,
     }
 }
 

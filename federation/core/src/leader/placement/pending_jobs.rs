@@ -87,7 +87,16 @@ impl PendingJob {
 
     /// The entry that the job would have with another shape.
     pub(crate) fn with_shape(&self, job: &Job, shape: ScriptShape) -> Self {
-        let spec = Arc::new(self.spec.with_shape(shape));
+        self.with_spec(job, self.spec.with_shape(shape))
+    }
+
+    /// The entry that an elastic job would have at another size.
+    pub(crate) fn with_nodes(&self, job: &Job, nodes: u32) -> Self {
+        self.with_spec(job, self.spec.with_nodes(nodes))
+    }
+
+    fn with_spec(&self, job: &Job, spec: JobSpec) -> Self {
+        let spec = Arc::new(spec);
         Self {
             ask: ask_of(job, &spec).into(),
             charge: Charge::new(job, &spec, None),

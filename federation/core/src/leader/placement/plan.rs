@@ -376,7 +376,11 @@ impl<'a, 'view> Planner<'a, 'view> {
     }
 
     fn start(&mut self, request: Request<'_>, class: GpuClass, place: AssignmentPlace) -> Decision {
-        let charge = request.pending.charge.of(class);
+        let Request { job, pending } = request;
+        let charge = match pending.spec.elastic {
+            Some(_) => Charge::new(job, &pending.spec.with_nodes(place.nodes()), None).of(class),
+            None => pending.charge.of(class),
+        };
         self.quota_taken.take(&charge);
         Decision::Start { place, charge, shape: None }
     }
@@ -398,7 +402,7 @@ impl Plan {
 
     fn assign(&mut self, request: Request<'_>, shape: Option<ScriptShape>, place: AssignmentPlace) {
         let job = request.job;
-        let nodes = shape.map_or(request.pending.spec.nodes, |shape| shape.nodes);
+        let nodes = place.nodes();
         if let Some(shape) = shape {
             self.reshapes.add(job.id, shape);
         }

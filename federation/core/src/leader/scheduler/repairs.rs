@@ -25,6 +25,7 @@ use crate::leader::peers::Peers;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
 use crate::rules::credentials;
+use crate::rules::elastic::claimed_nodes;
 use crate::rules::files::inputs::start_files;
 use crate::rules::quota;
 use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing};
@@ -235,13 +236,18 @@ fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -
     if is_in_transit { Preparation::Ongoing } else { Preparation::Done }
 }
 
-/// A claim on all nodes of the job's last attempt. None if the job could not use them.
+/// A claim on all nodes of the job's last attempt, or of the larger one that is to follow. None if
+/// the job could not use them.
 fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
-    let spec = job.placement_spec();
+    let mut spec = job.placement_spec();
     let attempt = job.attempts.last().filter(|_| !job.cancel && can_claim(&spec))?;
     let class = placed_class(job).or_else(|| Some(&state.repairs.get(&job.id)?.class))?.clone();
     if job.is_queued() {
         quota::check(state, &Charge::new(job, &spec, Some(class.clone()))).ok()?;
+    }
+    let nodes = claimed_nodes(job);
+    if spec.elastic.is_some() {
+        Arc::make_mut(&mut spec).nodes = u32::try_from(nodes.len()).ok()?;
     }
     Some(RepairClaim {
         job: job.id,
@@ -249,9 +255,9 @@ fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
         peer: (!state.is_own(&attempt.host)).then(|| attempt.host.clone()),
         class,
         lease: matches!(job.phase, JobPhase::Leased(_)).then_some(attempt.lease),
-        nodes: attempt.nodes.clone(),
+        nodes: nodes.to_vec(),
         missing: Vec::new(),
-        held: attempt.nodes.iter().cloned().collect(),
+        held: nodes.iter().cloned().collect(),
         wait_max: Millis::ZERO,
         remaining: Millis::ZERO,
     })

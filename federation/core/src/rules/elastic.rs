@@ -1,0 +1,88 @@
+//! When an elastic job grows, and which nodes it claims between two attempts (decision 0096).
+//!
+//! # Invariants
+//! * A queued job has its smallest size. A placed one has the size of its attempt.
+//! * Each growth doubles the run time before the next one. Only an attempt that has run that long,
+//!   and has then ended for another reason, resets it.
+
+use specs::id::{GpuClass, NodeId};
+use specs::job::JobSpec;
+use specs::unit::{Millis, Timestamp};
+use specs::wire::agent::Ending;
+
+use super::recall::RESTART;
+use super::repair::{can_claim, remaining_run};
+use super::restart::check_restart;
+use super::yielding::run_time;
+use crate::state::charge::Charge;
+use crate::state::{Job, State};
+
+/// True if the job's current attempt may be stopped for a larger one. `spec` is the job's.
+pub(crate) fn may_grow(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> bool {
+    spec.nodes < spec.max_nodes()
+        && can_claim(spec)
+        && growth_delay(job).is_some_and(|delay| run_time(job, at) >= delay)
+        && state.recovering.is_none()
+        && !job.is_held()
+        && check_restart(state, job, job.epoch).is_ok()
+}
+
+/// The run time of an attempt before the job grows. None if it cannot resume.
+pub(crate) fn growth_delay(job: &Job) -> Option<Millis> {
+    let factor = 2u64.saturating_pow(job.service.as_ref()?.growths);
+    Some(Millis(job.spec.resume()?.min_run.0.saturating_mul(factor)))
+}
+
+/// The quota that a running job needs in addition to its own in order to have that many nodes.
+pub(crate) fn growth_charge(job: &Job, spec: &JobSpec, class: &GpuClass, nodes: u32) -> Charge {
+    let added = spec.with_nodes(nodes.saturating_sub(spec.nodes));
+    Charge { array: None, ..Charge::new(job, &added, Some(class.clone())) }
+}
+
+/// True if a running job is expected to end sooner after a restart on that many nodes, given that
+/// its speed is proportional to its size. `saved_at` is the attempt's last known checkpoint.
+pub(crate) fn is_worth_growing(
+    job: &Job,
+    spec: &JobSpec,
+    nodes: u32,
+    saved_at: Option<Timestamp>,
+    at: Timestamp,
+) -> bool {
+    let ran = run_time(job, at);
+    let unsaved = if saves_when_stopped(job, spec) {
+        Millis::ZERO
+    } else {
+        saved_at.map_or(ran, |saved_at| at.since(saved_at).min(ran))
+    };
+    let gain = node_millis(nodes.saturating_sub(spec.nodes), remaining_run(spec, ran));
+    gain > node_millis(nodes, restart_time(job)) + node_millis(spec.nodes, unsaved)
+}
+
+/// The nodes that the job claims for its next attempt, by rank.
+pub(crate) fn claimed_nodes(job: &Job) -> &[NodeId] {
+    match job.service.as_ref().filter(|service| !service.growth_nodes.is_empty()) {
+        Some(service) => &service.growth_nodes,
+        None => job.attempts.last().map_or(&[], |attempt| &attempt.nodes),
+    }
+}
+
+fn node_millis(nodes: u32, span: Millis) -> u128 {
+    u128::from(nodes) * u128::from(span.0)
+}
+
+/// `spec.resume` promises a save within the grace period. The job's last stop may have disproved it.
+fn saves_when_stopped(job: &Job, spec: &JobSpec) -> bool {
+    let started = job.attempts.iter().rev().filter(|it| it.started_at != Timestamp::ZERO);
+    for attempt in started {
+        if let Some(outcome) = attempt.outcome.as_ref().filter(|it| it.ending == Ending::Stopped) {
+            return attempt.ended_at.since(outcome.saved_at) <= spec.grace;
+        }
+    }
+    true
+}
+
+/// The pause between two attempts when the job last grew, and the time to load a checkpoint.
+fn restart_time(job: &Job) -> Millis {
+    let growth = job.attempts.windows(2).rfind(|pair| pair[0].grows_to > 0);
+    growth.map_or(Millis::ZERO, |pair| pair[1].started_at.since(pair[0].ended_at)).plus(RESTART)
+}
