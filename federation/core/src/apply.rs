@@ -31,6 +31,7 @@ mod metering;
 #[cfg(feature = "next")]
 mod next_release;
 pub(crate) mod node;
+pub(crate) mod node_failures;
 pub(crate) mod peering;
 pub(crate) mod ports;
 pub(crate) mod preemption;
@@ -149,6 +150,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetIsolation(it) => isolation::set(state, fx, it),
         Command::RecordIsolation(it) => isolation::record(state, fx, it),
         Command::RecordGpuFault(it) => blame::record_gpu_fault(state, it),
+        Command::ReviewFailures(it) => node_failures::review::apply(state, it.at),
+        Command::ClearNodeFailures(it) => node_failures::clear(state, it),
         Command::RecordCheckpoint(it) => blame::record_checkpoint(state, it),
         Command::StopStalledLease(it) => stall::stop(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),

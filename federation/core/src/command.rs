@@ -882,6 +882,8 @@ specs::choice! {
         214 => SetBudget(SetBudget),
         215 => SetSpentBudgets(SetSpentBudgets),
         216 => RecordGpuFault(RecordGpuFault),
+        1220 => ReviewFailures(ReviewFailures),
+        1221 => ClearNodeFailures(specs::wire::failure::ClearNodeFailures),
         217 => RecordCheckpoint(RecordCheckpoint),
         218 => StopStalledLease(StopStalledLease),
         220 => RestartJob(RestartJob),

@@ -228,6 +228,8 @@ specs::message! {
         231 => repairs_preempt_equal_priority: bool,
         /// The last silent node with jobs was fenced before its lease expired.
         232 => uses_fencing: bool,
+        /// Invariant: present if a node has an incident.
+        1220 => failure_review: Option<maintenance::FailureReview>,
         /// Empty below [`ClusterVersion::COPIES`], like the next field.
         320 => logs: Table<LogKey, NodeLog>,
         /// The jobs whose output a user has deleted, and the revision of that.
@@ -413,6 +415,7 @@ impl Default for State {
             repairs: Table::default(),
             repairs_preempt_equal_priority: false,
             uses_fencing: false,
+            failure_review: None,
             #[cfg(feature = "next")]
             notes: 0,
         })

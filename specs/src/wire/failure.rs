@@ -1,18 +1,54 @@
 //! Signs that an attempt fails: faults of its GPUs, a lack of progress, and silent nodes.
+//! The failures for which a node was blamed stay in its history.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::id::{Epoch, GpuIndex, LeaseId, NodeId, SiteId};
+use crate::id::{Epoch, GpuIndex, JobId, LeaseId, NodeId, SiteId};
 use crate::job::setup::SetupPhase;
-use crate::unit::Millis;
+use crate::unit::{Millis, Timestamp};
 
 /// Most silent nodes that an [`AttemptCondition`] lists.
 pub const SILENT_NODES_MAX: usize = 8;
 /// Longest description of a fault.
 const DESCRIPTION_BYTES_MAX: usize = 384;
+/// A failure is deleted after this many days.
+pub const FAILURE_DAYS: u64 = 30;
+/// Most failures in the history of a node.
+pub const NODE_FAILURES_MAX: usize = 16;
+
+crate::enumeration! {
+    /// The evidence against a node. It is encoded as a plain number, so that a kind from a later
+    /// release does not make a view undecodable.
+    pub enum NodeFailureKind {
+        /// An attempt ended because the node was silent, or its agent started again.
+        1 => Lost = "lost",
+        /// A GPU of an attempt had a hardware fault.
+        2 => Gpu = "gpu",
+        /// A network check has named the node, or one of its ports has failed.
+        3 => Network = "network",
+        /// The operator's check has failed.
+        4 => HealthCheck = "health-check",
+    }
+}
 
 crate::message! {
+    /// One incident on a node.
+    pub struct NodeFailure {
+        /// By the leader's clock.
+        1 => at: Timestamp,
+        /// The number of a [`NodeFailureKind`].
+        2 => kind_number: u32,
+        3 => detail: String,
+        /// The first job that it hit. A view omits a job that the user may not see.
+        4 => job: Option<JobId>,
+    }
+
+    /// Deletes the failure history of a node.
+    pub struct ClearNodeFailures {
+        1 => node: NodeId,
+    }
+
     /// The first hardware fault on the GPUs of an attempt on one node.
     pub struct GpuFault {
         1 => lease: LeaseId,
@@ -66,6 +102,14 @@ crate::message! {
         6 => task: Option<u32>,
         /// The last lines of that task's standard error; empty if they cannot be read.
         7 => stderr: String,
+    }
+}
+
+impl NodeFailure {
+    /// The name of its kind.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        NodeFailureKind::from_number(self.kind_number).map_or("other", NodeFailureKind::as_str)
     }
 }
 

@@ -19,6 +19,7 @@ use specs::wire::client::{
     KeyKind, NodeState, RecordLog, ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::{AllocationPhase, Obstacle};
+use specs::wire::failure::NodeFailureKind;
 use specs::wire::method::Method;
 use specs::wire::network_check::PairEnd;
 use specs::wire::node::{NodeCheck, RebootPhase};
@@ -61,6 +62,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         LogStream,
         Method,
         NodeCheck,
+        NodeFailureKind,
         NodeState,
         OnPartition,
         RebootPhase,

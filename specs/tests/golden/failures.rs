@@ -1,9 +1,9 @@
 //! Faults of GPUs, stalls, and their explanations.
 
-use specs::id::{Epoch, GpuIndex, LeaseId};
+use specs::id::{Epoch, GpuIndex, JobId, LeaseId};
 use specs::job::progress::ProgressPolicy;
 use specs::job::setup::{SetupPhase, SetupStep};
-use specs::unit::Millis;
+use specs::unit::{Millis, Timestamp};
 use specs::wire::failure::*;
 
 use super::{Sample, sample};
@@ -52,6 +52,10 @@ pub(crate) fn job_failure() -> JobFailure {
     }
 }
 
+pub(crate) fn node_failure() -> NodeFailure {
+    NodeFailure { at: Timestamp(9), kind_number: 2, detail: "Xid 79".into(), job: Some(JobId(7)) }
+}
+
 pub(crate) fn all() -> Vec<Sample> {
     vec![
         sample(&setup_step()),
@@ -61,5 +65,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&silent_node()),
         sample(&condition()),
         sample(&job_failure()),
+        sample(&node_failure()),
+        sample(&ClearNodeFailures { node: "g2".parse().unwrap() }),
     ]
 }

@@ -343,6 +343,8 @@ impl World {
             | Command::RecordIsolation(_)
             | Command::RecordImage(_)
             | Command::RecordGpuFault(_)
+            | Command::ReviewFailures(_)
+            | Command::ClearNodeFailures(_)
             | Command::RecordCheckpoint(_)
             | Command::StopStalledLease(_)
             | Command::SetRegistryLogin(_)

@@ -37,6 +37,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("site link rm", Method::LinkSet),
     ("node drain", Method::NodeDrain),
     ("node resume", Method::NodeDrain),
+    ("node clear-failures", Method::NodeClearFailures),
     ("node rename", Method::NodeRename),
     ("node fence", Method::NodeFence),
     ("node burn-in start", Method::BurnInStart),

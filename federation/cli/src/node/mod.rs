@@ -5,6 +5,7 @@ mod containers;
 mod drain;
 mod engine;
 mod enrol;
+mod failures;
 mod fence;
 mod findings;
 mod isolation;
@@ -16,7 +17,7 @@ pub(crate) mod wait;
 use clap::Subcommand;
 use federation_client::display::{self, heard, joined};
 use federation_client::documents::capacity::{cpus, memory};
-use federation_client::documents::node::state_text;
+use federation_client::documents::node::{failure_rows, state_text};
 use federation_client::{Stale, pages};
 use federation_controller::{Finding, Findings};
 use specs::id::{NodeId, Revision};
@@ -78,6 +79,7 @@ pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
         }
         NodeCommand::Fence(args) => fence::run(app, args).await,
         NodeCommand::Rm { node, force } => remove(app, node, force).await,
+        NodeCommand::ClearFailures { node } => failures::clear(app, node).await,
         NodeCommand::Rename { node, name } => rename::run(app, node, name).await,
         NodeCommand::BurnIn(command) => burn_in::run(app, command).await,
         NodeCommand::Enroll { node, count, engine, ttl, format } => {
@@ -129,6 +131,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
         rows.extend(isolation::rows(view));
         rows.extend(containers::rows(view.containers.as_ref()));
         rows.extend(findings::rows(view));
+        rows.extend(failure_rows(view));
         rows
     })
 }
@@ -199,6 +202,7 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
             it is permanently gone";
         to.warn("silent nodes", format!("{count} not heard: {some}{more}"), advice);
     }
+    failures::examine(&mut to, &views.nodes);
     reboot::examine(&mut to, &views.nodes, app.env().clock.wall());
     if let Ok(settings) = site_settings(app).await {
         isolation::examine(&mut to, &views.nodes, &settings);
@@ -276,6 +280,8 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Delete a repaired node's failure history, so that gangs stop avoiding it
+    ClearFailures { node: NodeId },
     /// Rename an idle node; it keeps its drain, its reservations and its GPUs' health
     Rename {
         node: NodeId,

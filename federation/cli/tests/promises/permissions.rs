@@ -99,6 +99,7 @@ gpu.withhold | gpu quarantine b1 0
 node.drain | node drain b1
 node.reboot | node drain {node} --reboot
 node.rename | node rename {node} {n} | node drain {node}
+node.clear-failures | node clear-failures b1
 node.fence | node fence {node} --is-off
 node.remove | node rm {node}
 controller.remove | controller remove {} | controller add --dir {n} --listen {address}

@@ -4,6 +4,7 @@ use serde_json::Value;
 use specs::unit::Timestamp;
 use specs::wire::client::{NodeIsolationView, NodeState, NodeView};
 use specs::wire::engine::{EngineDescription, EngineView, ExcludedMachine};
+use specs::wire::failure::NodeFailure;
 use specs::wire::image::ContainerSupport;
 use specs::wire::node::{NodeFinding, NodeOutage, RebootPhase, RebootView};
 
@@ -117,6 +118,10 @@ document! {
         containers: Option<ContainersDocument> = view.containers.as_ref().map(Into::into),
         /// The problems that its agent has reported to this leader.
         findings: Vec<FindingDocument> = each(&view.findings),
+        /// The failures for which it was blamed in the last 30 days, the oldest first.
+        failures: Vec<NodeFailureDocument> = each(&view.failures),
+        /// It fails much more often than its fleet, so gangs avoid it.
+        repeat_offender: bool = view.is_offender,
         /// The end of its last requested reboot, in milliseconds since 1970.
         rebooted_ms: Option<u64> = moment_ms(view.rebooted_at),
         /// Null unless the node is an engine.
@@ -124,6 +129,34 @@ document! {
         /// The engine that has requested it; null unless the node is temporary.
         requested_by: Option<String> = view.requested_by.as_ref().map(ToString::to_string),
     }
+}
+
+document! {
+    /// An incident for which a node was blamed.
+    pub struct NodeFailureDocument(failure: &NodeFailure) {
+        /// In milliseconds since 1970.
+        at_ms: u64 = failure.at.0,
+        /// `lost`, `gpu`, `network` or `health-check`.
+        kind: &'static str = failure.kind(),
+        detail: String = failure.detail.clone(),
+        /// The first job that it hit; null if there was none, or if the caller may not see it.
+        job: Option<String> = failure.job.as_ref().map(ToString::to_string),
+    }
+}
+
+/// The labelled lines of a node's failure history.
+pub fn failure_rows(view: &NodeView) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    if view.is_offender {
+        let text = "it fails much more often than its fleet, so gangs avoid it";
+        rows.push(("Repeat offender", text.into()));
+    }
+    for failure in &view.failures {
+        let at = display::moment(failure.at);
+        let job = failure.job.map(|job| format!("; hit {job}")).unwrap_or_default();
+        rows.push(("Failure", format!("{at}, {}: {}{job}", failure.kind(), failure.detail)));
+    }
+    rows
 }
 
 impl Listed for NodeView {

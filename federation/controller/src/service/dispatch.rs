@@ -108,6 +108,7 @@ pub(super) async fn dispatch(
         NodeRemove(body) => site::remove_node(shared, request, body).await,
         NodeFence(body) => site::fence(shared, request, body).await,
         NodeReboot(body) => maintenance::reboot(shared, request, body).await,
+        NodeClearFailures(body) => maintenance::clear_failures(shared, request, body).await,
         NodeRename(body) => maintenance::rename(shared, request, body).await,
         NodeName(body) => maintenance::new_name(shared, request, body).await,
         GpuWithhold(body) => site::withhold(shared, request, body).await,

@@ -1,4 +1,4 @@
-//! Requests to reboot and to rename nodes.
+//! Requests to reboot and to rename nodes, and to clear their failures.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{Incarnation, NodeId};
 use specs::version::ClusterVersion;
 use specs::wire::client::Empty;
+use specs::wire::failure::ClearNodeFailures;
 use specs::wire::node::{NameQuery, NewName, NodeReboot, NodeRename};
 
 use crate::access::audited;
@@ -50,6 +51,20 @@ fn check_agents(leader: &Leader, nodes: &[NodeId]) -> Result<(), Fault> {
     }
     let message = format!("cannot reboot {}: {obstacle}", names.join(", "));
     Err(Fault::new(FaultCode::Conflict, message).with_hint("no node was changed"))
+}
+
+pub(crate) async fn clear_failures(
+    shared: &Arc<Shared>,
+    request: &ClientRequest,
+    args: ClearNodeFailures,
+) -> Result<Empty, Fault> {
+    let state = shared.confirm().await?;
+    state.version.require(ClusterVersion::ELASTIC, "the failure history of nodes")?;
+    if !state.nodes.contains(&args.node) {
+        return Err(no_node(&args.node));
+    }
+    audited::propose(shared, request, Command::ClearNodeFailures(args)).await?;
+    Ok(Empty {})
 }
 
 pub(crate) async fn rename(

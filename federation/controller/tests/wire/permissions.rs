@@ -25,6 +25,7 @@ const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login reg
     import.start import.show files.export \
     upload.prepare files.snapshot files.remove job.exec job.port-forward job.restart";
 const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fence node.reboot \
+    node.clear-failures \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \
     reservation.end site.pause loan.recall";

@@ -12,10 +12,11 @@ use specs::id::NodeId;
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
-use specs::wire::failure::GpuFault;
+use specs::wire::failure::{GpuFault, NodeFailureKind};
 
 use super::attempt_end::AttemptEnd;
 use super::gang_driver;
+use super::node_failures::{self, FailureEvidence};
 use crate::command::{RecordCheckpoint, RecordGpuFault, Reply};
 use crate::state::{FaultyGpu, Lease, Stall, State, StopReason};
 
@@ -30,7 +31,7 @@ pub(crate) fn is_new_fault(state: &State, node: &NodeId, fault: &GpuFault) -> bo
 }
 
 pub(crate) fn record_gpu_fault(state: &mut State, command: &RecordGpuFault) -> Reply {
-    let RecordGpuFault { node, fault } = command;
+    let RecordGpuFault { node, fault, at } = command;
     if !is_new_fault(state, node, fault) {
         return Reply::NoOp("the lease has a fault already, or does not have the GPU");
     }
@@ -39,6 +40,12 @@ pub(crate) fn record_gpu_fault(state: &mut State, command: &RecordGpuFault) -> R
     let Some(lease) = leases.get_mut(&fault.lease) else { return NO_LEASE };
     let gpu = FaultyGpu { node: node.clone(), index: fault.gpu, why: fault.why.clone() };
     lease.events.get_or_insert_default().gpu_fault = Some(gpu);
+    if let Some(at) = *at {
+        let detail = &format!("GPU {}: {}", fault.gpu, fault.why);
+        let kind = NodeFailureKind::Gpu;
+        let evidence = FailureEvidence { kind, detail, lease: Some(fault.lease), at };
+        node_failures::record(state, node, evidence);
+    }
     Reply::Done
 }
 

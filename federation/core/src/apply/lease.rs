@@ -509,6 +509,7 @@ pub(crate) fn lose_parts(
         })
         .collect();
     for report in &lost {
+        super::node_failures::handle_loss(state, node, report.lease, at);
         end_part(state, fx, node, report, at);
     }
 }

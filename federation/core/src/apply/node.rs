@@ -13,7 +13,9 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::AttemptPhase;
 
 use super::effect::{Effect, Effects, sync_homes};
-use super::{burn_in, engine_hooks, health, isolation, lease, peering, reboot, rename_node};
+use super::{
+    burn_in, engine_hooks, health, isolation, lease, node_failures, peering, reboot, rename_node,
+};
 use crate::command::{
     ClearNodeSuspicion, DrainNode, FenceNode, MarkNode, ReclaimJobs, ReclaimNode, RecordParts,
     RegisterNode, Reply, SuspectNode,
@@ -21,16 +23,18 @@ use crate::command::{
 use crate::state::index::count_gpus;
 use crate::state::{Gpu, Lease, Node, State};
 
+const NOT_ENROLLED: Reply = Reply::NoOp("the node is not enrolled");
+
 /// Registers a new incarnation of an agent. The attempts of earlier incarnations are lost, because
 /// an agent ends orphans before its first report.
 pub(crate) fn register(state: &mut State, fx: &mut Effects, command: &RegisterNode) -> Reply {
     let facts = engine_hooks::facts(state, &command.node, &command.inventory.facts);
-    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
-        return Reply::NoOp("the node is not enrolled");
-    };
+    let Some(node) = state.nodes.get(&command.node) else { return NOT_ENROLLED };
     if command.incarnation <= node.incarnation || command.incarnation <= node.before {
         return Reply::NoOp("a later life of the agent is known");
     }
+    node_failures::handle_interruption(state, &command.node, Some(command.at));
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else { return NOT_ENROLLED };
     node.incarnation = command.incarnation;
     node.suspicion = None;
     node.address.clone_from(&command.inventory.address);
@@ -103,7 +107,7 @@ fn replace_gpus(state: &mut State, fx: &mut Effects, command: &RegisterNode) {
 pub(crate) fn suspect(state: &mut State, command: &SuspectNode) -> Reply {
     let revision = state.revision;
     let since = recorded_time(state, command.at);
-    let Some(node) = state.agreed.nodes.get_mut(&command.node) else {
+    let Some(node) = state.nodes.get(&command.node) else {
         return Reply::NoOp("there is no such node");
     };
     if node.incarnation != command.incarnation
@@ -112,6 +116,8 @@ pub(crate) fn suspect(state: &mut State, command: &SuspectNode) -> Reply {
     {
         return Reply::NoOp("the suspicion is not about the present");
     }
+    node_failures::handle_interruption(state, &command.node, command.at);
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else { return NOT_ENROLLED };
     node.suspicion = Some(revision);
     node.history.0.silent_since = since;
     Reply::Done
@@ -238,6 +244,7 @@ pub(crate) fn record_parts(state: &mut State, fx: &mut Effects, command: &Record
         let Some(part) = lease.and_then(|lease| lease.part(&command.node)) else { continue };
         match report.phase {
             AttemptPhase::Ended if command.incarnation >= part.incarnation => {
+                node_failures::handle_end(state, command, report);
                 lease::end_part(state, fx, &command.node, report, command.at);
             }
             AttemptPhase::Running if command.incarnation == part.incarnation => {

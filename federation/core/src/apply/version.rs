@@ -132,6 +132,7 @@ impl Command {
             }
             Self::RecoverFromRollback(_) => ClusterVersion::USERS,
             Self::SetIsolation(_) | Self::RecordIsolation(_) => ClusterVersion::ISOLATION,
+            Self::ReviewFailures(_) | Self::ClearNodeFailures(_) => ClusterVersion::ELASTIC,
             Self::RecordGpuFault(_) | Self::RecordCheckpoint(_) | Self::StopStalledLease(_) => {
                 ClusterVersion::REPAIRS
             }

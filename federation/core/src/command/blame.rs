@@ -9,6 +9,13 @@ specs::message! {
     pub struct RecordGpuFault {
         1 => node: NodeId,
         2 => fault: GpuFault,
+        /// Absent below `ClusterVersion::ELASTIC`.
+        1220 => at: Option<Timestamp>,
+    }
+
+    /// Ages and compares the failures of all nodes. Since `ClusterVersion::ELASTIC`.
+    pub struct ReviewFailures {
+        1 => at: Timestamp,
     }
 
     /// Records a checkpoint, so that it counts even if its node never reports the attempt's end.

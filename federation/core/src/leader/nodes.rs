@@ -37,7 +37,7 @@ use super::clock::LeaderClock;
 use super::heartbeat::NodeLiveness;
 use super::metering::readings::LatestReadings;
 use super::outliers::watch::OutlierWatch;
-use crate::apply::{breaker, remove_node};
+use crate::apply::{breaker, node_failures, remove_node};
 use crate::command::{
     ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
 };
@@ -388,6 +388,7 @@ impl Nodes {
         };
         commands.extend(silent.iter().flat_map(|node| self.checkpoints.record_last(state, node)));
         commands.extend(self.suspicions(clock, state, &silent));
+        commands.extend(node_failures::review::due(state, at));
         let mut reclaims = Vec::new();
         for (node, suspicion) in self.liveness.suspected() {
             commands.extend(self.readings.flush(state, node, at));
@@ -559,6 +560,6 @@ fn before_attempts(
     commands.extend(trouble.map(Command::MarkNode));
     // One report may have the image, a GPU's fault and the end of a short job.
     commands.extend(images::updates(state, report).into_iter().map(Command::RecordImage));
-    commands.extend(health::gpu_faults(state, report).into_iter().map(Command::RecordGpuFault));
+    commands.extend(health::gpu_faults(state, report, at).into_iter().map(Command::RecordGpuFault));
     commands
 }

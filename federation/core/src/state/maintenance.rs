@@ -1,9 +1,11 @@
 //! Records of the maintenance of nodes: drains, reboots, and the times of outages.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
-use specs::id::{Incarnation, Revision};
+use specs::id::{Incarnation, LeaseId, Revision};
 use specs::unit::{Millis, Timestamp};
+use specs::wire::failure::NodeFailure;
 use specs::wire::node::RebootPhase;
 
 specs::message! {
@@ -30,6 +32,28 @@ specs::message! {
         4 => rebooted_at: Timestamp,
         /// The revision at which it was renamed to its current name.
         5 => renamed_in: Revision,
+        /// The oldest first. Empty below `ClusterVersion::ELASTIC`, like the next two fields.
+        1220 => incidents: Vec<Incident>,
+        /// The last review found that it fails much more often than its fleet.
+        1221 => is_offender: bool,
+        /// When it last fell silent or restarted without a drain, even if it had no jobs.
+        1222 => interrupted_at: Option<Timestamp>,
+    }
+
+    /// A failure in the history of a node.
+    pub struct Incident {
+        1 => failure: NodeFailure,
+        /// The site's newest lease at that time. The failure of a later one is another incident.
+        2 => last_lease: LeaseId,
+        /// Many nodes failed together, so this one is not blamed.
+        3 => is_shared: bool,
+    }
+
+    /// The last comparison of the nodes' failures.
+    #[derive(Copy, Default)]
+    pub struct FailureReview {
+        1 => at: Timestamp,
+        2 => is_outdated: bool,
     }
 
     /// A pending reboot. Invariant: the node exists, and is drained unless the phase is `queued`.
@@ -52,5 +76,12 @@ specs::message! {
         10 => failure: String,
         /// An operator drained the node for another reason after the request.
         11 => stays_drained: bool,
+    }
+}
+
+impl NodeHistory {
+    /// The failures for which the node is blamed, the oldest first.
+    pub fn failures(&self) -> impl Iterator<Item = &NodeFailure> {
+        self.incidents.iter().filter(|it| !it.is_shared).map(|it| &it.failure)
     }
 }

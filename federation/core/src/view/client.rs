@@ -382,6 +382,8 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
         containers: leader.and_then(|(leader, _)| leader.container_support(&node.id)).cloned(),
         findings: leader
             .map_or_else(Vec::new, |(leader, _)| leader.node_findings(&node.id).to_vec()),
+        failures: node.history.failures().cloned().collect(),
+        is_offender: node.history.is_offender,
         state: node_state(node),
         incarnation: node.incarnation,
         class: node.gpus.first().map(|gpu| gpu.info.class.clone()),

@@ -78,6 +78,10 @@ impl<'a> Redaction<'a> {
     #[must_use]
     pub fn node(self, mut view: NodeView) -> NodeView {
         view.hidden_jobs = self.remove_hidden(&mut view.jobs);
+        for failure in view.failures.iter_mut().filter(|_| !self.principal.sees_all_accounts) {
+            failure.job.take_if(|id| !self.sees_job(*id));
+            self.text(&mut failure.detail);
+        }
         view.reservations.retain(|name| self.sees_reservation(name));
         view
     }

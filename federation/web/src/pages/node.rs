@@ -197,6 +197,7 @@ fn facts(details: &NodeDetails) -> Vec<(&'static str, String)> {
         ),
         ("Reservations", federation_client::display::joined(&node.reservations)),
     ]);
+    facts.extend(federation_client::documents::node::failure_rows(node));
     facts.retain(|(_, value)| !value.is_empty());
     facts
 }

@@ -7,6 +7,7 @@ use crate::codec::Blob;
 use crate::id::{GpuClass, Incarnation, JobId, NodeId, ReservationName, Revision};
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::wire::engine::EngineView;
+use crate::wire::failure::NodeFailure;
 use crate::wire::node::{NodeFinding, NodeOutage, NodeState, RebootView};
 
 /// Removes the deadline of a drain when used in [`NodeDrain`].
@@ -63,6 +64,10 @@ crate::message! {
         102 => pending_files: u32,
         /// The problems that its agent has reported to this leader.
         103 => findings: Vec<NodeFinding>,
+        /// The recent failures for which it was blamed, the oldest first.
+        1220 => failures: Vec<NodeFailure>,
+        /// It fails much more often than its fleet, so gangs avoid it.
+        1221 => is_offender: bool,
         /// Present if the node is an engine.
         110 => engine: Option<EngineView>,
         /// Present for a temporary node: the engine that has requested it.

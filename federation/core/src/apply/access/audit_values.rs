@@ -157,6 +157,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         }
         Command::DrainNode(it) => Subject::Node(&it.node),
         Command::RemoveNode(it) => Subject::Node(&it.node),
+        Command::ClearNodeFailures(it) => Subject::Node(&it.node),
         Command::FenceNode(it) => Subject::Node(&it.node),
         Command::AcceptNode(it) => Subject::Node(&it.node),
         Command::EnrolTemporaryNode(it) => Subject::Node(&it.node),

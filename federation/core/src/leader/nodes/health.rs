@@ -51,7 +51,8 @@ pub(super) fn gpu_update(
 
 /// The faults of attempts' GPUs that the log does not have yet. A quarantine counts too: it may come
 /// from counters, or from an agent that attributes no faults.
-pub(super) fn gpu_faults(state: &State, report: &NodeReport) -> Vec<RecordGpuFault> {
+pub(super) fn gpu_faults(state: &State, report: &NodeReport, at: Timestamp) -> Vec<RecordGpuFault> {
+    let at = (state.version >= ClusterVersion::ELASTIC).then_some(at);
     let health = report.health.iter().map(|gpu| &gpu.health);
     let quarantined =
         health.filter(|gpu| apply::health::ends_attempts(gpu.state)).flat_map(|gpu| {
@@ -66,7 +67,7 @@ pub(super) fn gpu_faults(state: &State, report: &NodeReport) -> Vec<RecordGpuFau
         let is_first = commands.iter().all(|it| it.fault.lease != fault.lease);
         if is_first && apply::blame::is_new_fault(state, &report.node, &fault) {
             fault.why = truncate_description(&fault.why);
-            commands.push(RecordGpuFault { node: report.node.clone(), fault });
+            commands.push(RecordGpuFault { node: report.node.clone(), fault, at });
         }
     }
     commands

@@ -153,6 +153,7 @@ impl Capacity {
             let class = &self.classes[usize::from(shape.class.0)];
             NodeLoad::of(state, node, class, self.is_for_cpu_jobs).set(&mut self.index, *at);
             self.index.set_usable(*at, usable);
+            self.index.set_avoided(*at, node.history.is_offender);
         }
         let is_whole = usable && node.gpus.iter().all(Gpu::is_fit);
         self.degraded += usize::from(!is_whole);
@@ -465,9 +466,9 @@ fn place(index: &mut CapacityIndex, ask: &Ask) -> Option<Placement> {
 /// A job without GPUs prefers nodes without GPUs.
 fn place_by_gpus(index: &mut CapacityIndex, ask: &Ask) -> Option<Placement> {
     if ask.gpus == GpuAsk::Whole(0)
-        && let Some(placement) = index.place(&on_unmixed_nodes(ask))
+        && let Some(placement) = index.place_avoiding(&on_unmixed_nodes(ask))
     {
         return Some(placement);
     }
-    index.place(ask)
+    index.place_avoiding(ask)
 }

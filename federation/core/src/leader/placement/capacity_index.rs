@@ -22,6 +22,7 @@
 //! Deliberately absent: names of nodes, jobs, time. The index's owner knows what its numbers stand
 //! for.
 
+mod avoidance;
 mod bitset;
 mod choose;
 mod colocation;
@@ -33,7 +34,7 @@ mod shape;
 mod topology_groups;
 mod types;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -76,6 +77,8 @@ pub struct CapacityIndex {
     unusable: u32,
     restrictions: Restrictions,
     networks: NodeNetworks,
+    /// The nodes that gangs use last.
+    avoided: BTreeSet<NodeIndex>,
 }
 
 impl CapacityIndex {
@@ -126,6 +129,7 @@ impl CapacityIndex {
         self.set_usable(node, false);
         self.restrict(node, Restriction::default());
         self.set_network_users(node, None);
+        self.set_avoided(node, false);
         self.unusable -= 1;
         let record = &mut self.records[at(node.0)];
         record.status.remove();

@@ -18,6 +18,8 @@ pub(crate) struct RankCandidate<'a> {
     pub delay: u64,
     /// The GPUs that are not available yet. Decides between equal delays.
     pub lacking_gpus: u32,
+    /// The node is known to fail much more often than its fleet.
+    pub is_offender: bool,
 }
 
 /// A hall, and a rack or domain in it.
@@ -29,33 +31,51 @@ impl<'a> RankCandidate<'a> {
     }
 }
 
-/// Fills the empty ranks with the best spares. A rank stays empty if no spare suits it.
+/// Fills the empty ranks with the best spares. A rank stays empty if no spare suits it. The
+/// remaining free spares replace repeat offenders.
 pub(crate) fn fill<'a>(
     ranks: &mut [Option<RankCandidate<'a>>],
     mut spares: Vec<RankCandidate<'a>>,
     together: Option<&Colocation>,
 ) {
-    spares.sort_by_key(|spare| (spare.delay, spare.lacking_gpus, spare.node));
+    spares.sort_by_key(|spare| (spare.delay, spare.lacking_gpus, spare.is_offender, spare.node));
+    fill_groups(ranks, &mut spares, together);
+    spares.retain(|spare| spare.delay == 0 && spare.lacking_gpus == 0 && !spare.is_offender);
+    for rank in ranks.iter_mut().flatten().filter(|rank| rank.is_offender) {
+        let nearby = spares.iter().position(|spare| {
+            together.is_none_or(|it| spare.place(it.level) == rank.place(it.level))
+        });
+        if let Some(position) = nearby {
+            *rank = spares.remove(position);
+        }
+    }
+}
+
+fn fill_groups<'a>(
+    ranks: &mut [Option<RankCandidate<'a>>],
+    spares: &mut Vec<RankCandidate<'a>>,
+    together: Option<&Colocation>,
+) {
     let size = together.map_or(0, |together| together.group_nodes as usize);
     let size = if size == 0 { ranks.len() } else { size };
     let Some(together) = together.filter(|_| size > 1) else {
-        return fill_in_order(ranks, &mut spares, |_| true);
+        return fill_in_order(ranks, spares, |_| true);
     };
     let level = together.level;
     for group in ranks.chunks_mut(size).filter(|group| group.iter().any(Option::is_none)) {
         let current = group.iter().flatten().find_map(|survivor| survivor.place(level));
         if !together.required {
             spares.sort_by_key(|spare| (spare.delay, spare.place(level) != current));
-            fill_in_order(group, &mut spares, |_| true);
+            fill_in_order(group, spares, |_| true);
             continue;
         }
-        let Some(place) = soonest_place(group, &spares, level, current).or(current) else {
+        let Some(place) = soonest_place(group, spares, level, current).or(current) else {
             continue;
         };
         if Some(place) != current {
             group.fill(None);
         }
-        fill_in_order(group, &mut spares, |spare| spare.place(level) == Some(place));
+        fill_in_order(group, spares, |spare| spare.place(level) == Some(place));
     }
 }
 

@@ -149,6 +149,7 @@ impl PlanView<'_> {
                     let class = &classes[usize::from(shape.class.0)];
                     NodeLoad::of(state, node, class, *is_for_cpu_jobs)
                         .set(&mut target.index, added);
+                    target.index.set_avoided(added, node.history.is_offender);
                     // A held network stays held.
                     target.index.set_network_users(added, index.network_users(*number).cloned());
                 }

@@ -43,7 +43,13 @@ impl<'a> ReplacementSearch<'a> {
         let mut ranks = Vec::new();
         for kept in repair.ranks() {
             let facts = kept.and_then(|id| self.state.nodes.get(id)).map(|node| &*node.facts);
-            ranks.push(kept.map(|node| RankCandidate { node, facts, delay: 0, lacking_gpus: 0 }));
+            ranks.push(kept.map(|node| RankCandidate {
+                node,
+                facts,
+                delay: 0,
+                lacking_gpus: 0,
+                is_offender: false,
+            }));
         }
         let others = self.state.nodes.values().filter(|node| !taken.contains(&node.id));
         let spares = others.filter_map(|node| self.candidate(node, capacity));
@@ -70,6 +76,7 @@ impl<'a> ReplacementSearch<'a> {
             facts: Some(&node.facts),
             delay: wanted.minus(free).0.into(),
             lacking_gpus: wanted.min(free).0,
+            is_offender: node.history.is_offender,
         })
     }
 

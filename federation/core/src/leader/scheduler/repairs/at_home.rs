@@ -47,7 +47,8 @@ pub(super) fn complete(
 
     let preemptions = round.preemptions.iter().filter(|it| it.job != job.id);
     let promised: BTreeSet<&NodeId> = preemptions.flat_map(|it| &it.nodes).collect();
-    let mut nodes = search.nodes_to_check(round, claim, ranks.len() - survivors.len());
+    let failed_nodes = ranks.iter().filter(|rank| rank.is_none_or(|it| it.is_offender)).count();
+    let mut nodes = search.nodes_to_check(round, claim, failed_nodes);
     nodes.retain(|node| {
         // A gang lies within one set of reservations.
         let reservations = reservation::of_node(state, &node.id).map(|(name, _)| name);
@@ -119,6 +120,7 @@ impl<'a> NodeCheck<'a> {
             facts: Some(&node.facts),
             delay: ready_at.saturating_sub(at.0),
             lacking_gpus: claim.spec.gpus_per_node.minus(count(node.free().count())).0,
+            is_offender: node.history.is_offender,
         })
     }
 }

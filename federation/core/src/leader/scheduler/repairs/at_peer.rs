@@ -148,7 +148,13 @@ impl<'a> GrantedNodes<'a> {
         let blocking = self.blocking(claim, node, |it| Some(it.remaining().0))?;
         let delay = blocking.last().map_or(0, |last| last.remaining().0.max(1));
         let lacking_gpus = blocking.iter().map(|it| it.spec.gpus_per_node.0).sum();
-        Some(RankCandidate { node, facts: self.borrowed.facts(node), delay, lacking_gpus })
+        Some(RankCandidate {
+            node,
+            facts: self.borrowed.facts(node),
+            delay,
+            lacking_gpus,
+            is_offender: false,
+        })
     }
 
     /// The node, with the work that its victims lose.
@@ -160,7 +166,13 @@ impl<'a> GrantedNodes<'a> {
     ) -> Option<RankCandidate<'a>> {
         let victims = self.victims(claim, node, case)?;
         let delay = victims.iter().map(|it| it.lost_gpu_millis).fold(0, u64::saturating_add);
-        Some(RankCandidate { node, facts: self.borrowed.facts(node), delay, lacking_gpus: 0 })
+        Some(RankCandidate {
+            node,
+            facts: self.borrowed.facts(node),
+            delay,
+            lacking_gpus: 0,
+            is_offender: false,
+        })
     }
 
     fn victims(
