@@ -331,6 +331,7 @@ impl Leader {
         let mut report = self.peers.begin_report(state, home, capacity)?;
         report.signals = self.own_signals(state);
         report.lending_pauses = lend::pauses(state, self.at);
+        report.offers = lend::offers(state, home, &report.capacity, self.at);
         report.files = self.peer_files(now, state, home);
         report.engine_capacity = engines::offers::capacity(state, home);
         let classes = report.capacity.iter().chain(&report.engine_capacity).map(|it| &it.class);

@@ -16,6 +16,7 @@ use crate::id::{
     Revision, SiteId,
 };
 use crate::job::NodeRequirements;
+use crate::job::elastic::ElasticSize;
 use crate::job::packed::PackedSpec;
 use crate::signals::{ClassForecast, SiteCosts};
 use crate::site::{Notice, PeeringStage};
@@ -250,10 +251,22 @@ crate::message! {
         130 => allows_sessions: Option<bool>,
         /// None from a host below `ClusterVersion::USAGE`.
         140 => usage: Option<HostUsage>,
-        /// The guests that have a silent node, or are being stopped after a failure.
+        /// The guests that have a silent node, or are being stopped after a failure or to shrink.
         230 => failing: Vec<JobId>,
         /// It obeys [`LoanOrder::signals`].
         700 => supports_signals: bool,
+        /// One for each class of its own nodes. Only these classes take an elastic gang below its
+        /// full size. Empty from a host below `ClusterVersion::ELASTIC`.
+        1120 => offers: Vec<LendOffer>,
+    }
+
+    /// The GPUs of a class that a home could use now.
+    pub struct LendOffer {
+        1 => class: GpuClass,
+        /// Granted to the home, and without a guest.
+        2 => idle: GpuCount,
+        /// The free GPUs that the lend rules allow in addition.
+        3 => lendable: GpuCount,
     }
 
     /// GPUs that a host does not lend for a while after a recall.
@@ -329,6 +342,16 @@ crate::message! {
         /// The largest input of each of the first gangs with large inputs. The host prefers nodes
         /// that have it.
         940 => inputs: Vec<InputKey>,
+        /// Present if fewer nodes are of use too. It is sent only for a class with a [`LendOffer`].
+        1120 => elastic: Option<Box<ElasticDemand>>,
+    }
+
+    /// The host grants the GPUs for the largest of these sizes that it can complete, or none.
+    pub struct ElasticDemand {
+        /// For a gang that runs, `min` is the first size that is worth a restart, and may be `max`.
+        1 => sizes: ElasticSize,
+        /// The nodes on which the gang runs, by rank. Empty if it waits.
+        2 => running: Vec<NodeId>,
     }
 
     /// The nodes of a gang that is being repaired.
@@ -409,6 +432,14 @@ crate::message! {
         8 => wait: Millis,
         /// As in [`NodeLogs`](crate::wire::agent::NodeLogs).
         9 => tail_lines: u32,
+    }
+}
+
+impl Demand {
+    /// True if the demand is for further nodes of a gang that runs.
+    #[must_use]
+    pub fn is_for_growth(&self) -> bool {
+        self.elastic.as_ref().is_some_and(|elastic| !elastic.running.is_empty())
     }
 }
 

@@ -75,6 +75,7 @@ fn needy_demand() -> peer::Demand {
         needs: Some(Box::new(needs())),
         attempts: vec![super::engines::demanded_attempt()],
         repair: Some(Box::new(repair_demand())),
+        elastic: Some(Box::new(elastic_demand())),
         knows_networks: true,
         has_fixed_ports: true,
         inputs: vec![super::prefetch::input().key()],
@@ -85,6 +86,15 @@ fn needy_demand() -> peer::Demand {
 
 fn repair_demand() -> peer::RepairDemand {
     peer::RepairDemand { nodes: vec![slot().node], missing: vec![0] }
+}
+
+fn elastic_demand() -> peer::ElasticDemand {
+    let sizes = specs::job::elastic::ElasticSize { max: 4, min: 2, step: 1 };
+    peer::ElasticDemand { sizes, running: vec![slot().node] }
+}
+
+fn lend_offer() -> peer::LendOffer {
+    peer::LendOffer { class: class("b200"), idle: GpuCount(8), lendable: GpuCount(16) }
 }
 
 fn grant_report() -> peer::GrantReport {
@@ -147,6 +157,7 @@ fn demand() -> peer::Demand {
         needs: None,
         attempts: Vec::new(),
         repair: None,
+        elastic: None,
         knows_networks: false,
         has_fixed_ports: false,
         inputs: Vec::new(),
@@ -178,6 +189,7 @@ fn peer_report() -> peer::PeerReport {
         reads_shared: true,
         supports_limits: true,
         supports_signals: true,
+        offers: vec![lend_offer()],
         addresses: vec!["g1.giga:7000".to_owned()],
         sized: Some(sized_classes()),
         runs_images: true,
@@ -211,6 +223,8 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&loan_order()),
         sample(&needy_demand()),
         sample(&repair_demand()),
+        sample(&elastic_demand()),
+        sample(&lend_offer()),
         sample(&peer::PeerOrders {
             home: site("berlin"),
             question: HeartbeatSeq(904),

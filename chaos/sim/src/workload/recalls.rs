@@ -48,8 +48,14 @@ impl World {
         let leader = CtlRef { site, ctl };
         let at = self.wall(self.machine_of(leader));
         let reason = RecallReason::Operator;
-        let recall =
-            RecallGuests { reason, stopped: vec![lease], ending: Vec::new(), job: None, at };
+        let recall = RecallGuests {
+            reason,
+            stopped: vec![lease],
+            ending: Vec::new(),
+            nodes: Vec::new(),
+            job: None,
+            at,
+        };
         self.propose(leader, Command::RecallGuests(recall));
     }
 
@@ -128,7 +134,14 @@ fn draw_recall(rng: &mut Rng, state: &State, at: Timestamp) -> Command {
     let stopped = state.leases.keys().copied().filter(|_| rng.chance(500)).collect();
     let reason = if rng.chance(200) { RecallReason::Drain } else { RecallReason::OwnJob };
     let reason = if rng.chance(400) { RecallReason::Operator } else { reason };
-    Command::RecallGuests(RecallGuests { reason, stopped, ending: Vec::new(), job: None, at })
+    Command::RecallGuests(RecallGuests {
+        reason,
+        stopped,
+        ending: Vec::new(),
+        nodes: Vec::new(),
+        job: None,
+        at,
+    })
 }
 
 fn draw_stage(

@@ -42,6 +42,7 @@ pub(crate) async fn recall(
         reason: RecallReason::Operator,
         stopped: find_guests(&state, &recall)?,
         ending: Vec::new(),
+        nodes: Vec::new(),
         job: None,
         at: shared.env.clock.wall(),
     });

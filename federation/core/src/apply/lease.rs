@@ -316,10 +316,15 @@ fn free_gpus(state: &mut State, lease: LeaseId, node: &NodeId) {
 /// its nodes.
 pub(crate) fn vacate(view: &mut State, lease: &Lease) {
     for part in &lease.parts {
-        free_gpus(view, lease.id, &part.node);
-        view.node_leases.remove(&(part.node.clone(), lease.id));
-        peering::reclaim::on_node(view, &mut Effects::default(), &part.node, |_| true);
+        vacate_node(view, lease.id, &part.node);
     }
+}
+
+/// The same for one of its nodes.
+pub(crate) fn vacate_node(view: &mut State, lease: LeaseId, node: &NodeId) {
+    free_gpus(view, lease, node);
+    view.node_leases.remove(&(node.clone(), lease));
+    peering::reclaim::on_node(view, &mut Effects::default(), node, |_| true);
 }
 
 /// The outcome of the whole lease, and the node of the part that decided it.

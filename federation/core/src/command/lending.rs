@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use specs::id::{GpuClass, JobId, LeaseId, SiteId};
+use specs::id::{GpuClass, JobId, LeaseId, NodeId, SiteId};
 use specs::site::{LendRule, PeeringStage};
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Checkpoint;
@@ -19,6 +19,9 @@ specs::message! {
         /// The job that waits for the GPUs.
         4 => job: Option<JobId>,
         5 => at: Timestamp,
+        /// The nodes that the job needs. An elastic guest keeps its others. Empty without such a
+        /// guest, and so below `ClusterVersion::ELASTIC`.
+        1120 => nodes: Vec<NodeId>,
     }
 
     /// Sets or removes one lend rule, and recalls the guests beyond the new limits.

@@ -345,6 +345,7 @@ impl Scheduler {
         let may_request = peers.has_demand() && !state.engines.is_empty();
         let mut homes =
             if has_spare || may_request { self.home_shares.in_order(state) } else { Vec::new() };
+        homes.sort_by_key(|home| peers.demand_of(home).iter().all(Demand::is_for_growth));
         homes.sort_by_key(|home| peers.demand_of(home).iter().all(|it| it.repair.is_none()));
         for home in homes {
             let demand = peers.demand_of(home);

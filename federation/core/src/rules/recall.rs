@@ -1,5 +1,8 @@
 //! When a guest may be recalled, what that costs, and whose GPUs leave their grants.
 
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
 use specs::id::{GpuClass, NodeId, SiteId};
 use specs::site::Notice;
 use specs::unit::{GpuCount, Millis, Timestamp};
@@ -7,7 +10,7 @@ use specs::version::ClusterVersion;
 
 use super::reservation;
 use crate::command::LoanPlan;
-use crate::state::{BorrowedGrantKey, Lease, State};
+use crate::state::{BorrowedGrantKey, Lease, Node, State};
 
 /// The site version that introduces this feature.
 pub(crate) const SINCE: ClusterVersion = ClusterVersion::RECALLS;
@@ -60,6 +63,45 @@ pub(crate) fn class_of<'a>(state: &'a State, lease: &Lease) -> Option<&'a GpuCla
 pub(crate) fn is_closed(state: &State, home: &SiteId, node: &NodeId) -> bool {
     state.version >= SINCE
         && (state.peering(home).is_paused() || reservation::is_reserved(state, node))
+}
+
+/// The nodes that no recall has taken from the guest, by rank.
+pub(crate) fn remaining_nodes<'a>(state: &'a State, lease: &'a Lease) -> Vec<&'a NodeId> {
+    match state.recalls.get(&lease.id) {
+        Some(recall) => recall.kept.iter().collect(),
+        None => lease.parts.iter().map(|part| &part.node).collect(),
+    }
+}
+
+/// The nodes on which the guest can restart without the needed ones. Empty if they are too few.
+pub(crate) fn kept_without(state: &State, lease: &Lease, needed: &[NodeId]) -> Vec<NodeId> {
+    let Some(sizes) = lease.spec.elastic else { return Vec::new() };
+    let needed: BTreeSet<&NodeId> = needed.iter().collect();
+    let together = lease.spec.needs.together.as_ref().filter(|together| together.required);
+    let group_nodes = together.map_or(1, |together| together.group_nodes.max(1));
+    let remaining = remaining_nodes(state, lease);
+    let groups = remaining.chunks(group_nodes as usize).filter(|group| {
+        group.iter().all(|id| {
+            !needed.contains(id)
+                && state.nodes.get(*id).is_some_and(Node::is_offered)
+                && !is_closed(state, &lease.home, id)
+        })
+    });
+    let mut kept: Vec<NodeId> = groups.flatten().copied().cloned().collect();
+    let size = sizes.largest_within(u32::try_from(kept.len()).unwrap_or(u32::MAX));
+    kept.truncate(size.unwrap_or(0) as usize);
+    kept
+}
+
+/// The nodes beyond the guest's smallest size, the last rank first.
+pub(crate) fn spare_nodes(state: &State, lease: &Lease) -> Vec<NodeId> {
+    let kept = kept_without(state, lease, &[]);
+    kept.into_iter().skip(lease.spec.min_nodes() as usize).rev().collect()
+}
+
+/// True if the guest is being stopped, and a recall has left it some of its nodes.
+pub(crate) fn is_shrinking(state: &State, lease: &Lease) -> bool {
+    lease.stop.is_some() && state.recalls.get(&lease.id).is_some_and(|it| !it.kept.is_empty())
 }
 
 /// At the home: the shortest notice of the slots that the loan draws on.

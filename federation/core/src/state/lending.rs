@@ -1,8 +1,10 @@
 //! The records of recalls, and of what a site has decided about its peers. All are absent below
 //! `ClusterVersion::RECALLS`.
 
+use alloc::vec::Vec;
+
 use specs::codec::Blob;
-use specs::id::{JobId, Revision, SiteId};
+use specs::id::{JobId, NodeId, Revision, SiteId};
 use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Millis, Timestamp};
 
@@ -18,13 +20,15 @@ specs::message! {
     }
 
     /// A guest whose GPUs leave their grant when it ends.
-    #[derive(Copy)]
     pub struct Recall {
         1 => reason: RecallReason,
         /// The job of this site that waits for the GPUs.
         2 => job: Option<JobId>,
         /// None while it is left running.
         3 => stopped_at: Option<Timestamp>,
+        /// The nodes of an elastic guest whose GPUs stay granted, by rank. Invariant: there are none,
+        /// or as many as one of its sizes.
+        1120 => kept: Vec<NodeId>,
     }
 
     /// GPUs of a class that are not lent again for a while after a recall.

@@ -170,7 +170,9 @@ fn lent_to(state: &State, home: &SiteId) -> LoanCounts {
     for lease in state.guest_leases_of(home) {
         let gpus = saturating_u32(lease.parts.iter().map(|part| part.gpus.len()).sum());
         counts.gpus += gpus;
-        counts.recalled += if state.recalls.contains(&lease.id) { gpus } else { 0 };
+        let Some(recall) = state.recalls.get(&lease.id) else { continue };
+        let kept = lease.spec.gpus_per_node.times(saturating_u32(recall.kept.len()));
+        counts.recalled += gpus.saturating_sub(kept.0);
     }
     counts
 }

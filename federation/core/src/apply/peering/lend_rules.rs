@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{GpuClass, LeaseId, SiteId};
+use specs::id::{GpuClass, LeaseId, NodeId, SiteId};
 use specs::site::LendRule;
 use specs::unit::{GpuCount, Timestamp};
 
@@ -14,12 +14,15 @@ use crate::apply::effect::{Effect, Effects};
 use crate::apply::terms;
 use crate::command::{GrantPart, ReclaimGpus, Reply, SetDefaultNotice, SetLendRule};
 use crate::rules::lend::{count, counts_against, rule_for};
-use crate::rules::recall::{SINCE, class_of, is_recallable, lost_work, protected_until};
-use crate::state::{Recall, RecallReason, State};
+use crate::rules::recall::{
+    SINCE, class_of, is_recallable, is_shrinking, kept_without, lost_work, protected_until,
+    remaining_nodes, spare_nodes,
+};
+use crate::state::{Lease, Recall, RecallReason, State};
 
 const RULES_MAX: usize = 1_024;
 
-/// One idle granted GPU, or all GPUs of one guest.
+/// One idle granted GPU, one step of an elastic guest's size, or all other GPUs of one guest.
 struct LentGpus<'a> {
     home: &'a SiteId,
     class: &'a GpuClass,
@@ -30,7 +33,7 @@ struct LentGpus<'a> {
 
 enum LentTo {
     Nobody(GrantPart),
-    Guest(LeaseId),
+    Guest { lease: LeaseId, nodes: Vec<NodeId> },
 }
 
 pub(crate) fn set_default_notice(state: &mut State, command: &SetDefaultNotice) -> Reply {
@@ -100,21 +103,27 @@ fn enforce(state: &mut State, fx: &mut Effects, command: &SetLendRule) {
         state.agreed.recalls.remove(&id);
     }
     let mut idle = Vec::new();
+    let mut guests: BTreeMap<LeaseId, Vec<NodeId>> = BTreeMap::new();
     for user in beyond_limits(state, command) {
         match user {
             LentTo::Nobody(part) => idle.push(part),
-            LentTo::Guest(id) => recall_guest(state, fx, id, command.at),
+            LentTo::Guest { lease, nodes } => guests.entry(lease).or_default().extend(nodes),
         }
+    }
+    for (id, nodes) in guests {
+        recall_guest(state, fx, id, &nodes, command.at);
     }
     reclaim::reclaim(state, fx, &ReclaimGpus { parts: idle });
 }
 
-fn recall_guest(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
-    let reason = RecallReason::Rules;
-    if state.leases.get(&id).is_some_and(|it| it.stop.is_none() && is_recallable(it, at)) {
-        return recall::stop(state, fx, id, Recall { reason, job: None, stopped_at: Some(at) });
+fn recall_guest(state: &mut State, fx: &mut Effects, id: LeaseId, nodes: &[NodeId], at: Timestamp) {
+    let Some(lease) = state.leases.get(&id) else { return };
+    let kept = kept_without(state, lease, nodes);
+    let marked = Recall { reason: RecallReason::Rules, job: None, stopped_at: None, kept };
+    if lease.stop.is_none() && is_recallable(lease, at) {
+        return recall::stop(state, fx, id, Recall { stopped_at: Some(at), ..marked });
     }
-    recall::mark(state, id, reason, None);
+    recall::mark(state, fx, id, marked);
 }
 
 fn beyond_limits(state: &State, command: &SetLendRule) -> Vec<LentTo> {
@@ -135,7 +144,7 @@ fn beyond_limits(state: &State, command: &SetLendRule) -> Vec<LentTo> {
 }
 
 /// All that is lent and not about to return: idle GPUs first, then guests by the end of their
-/// protection and by the work that they would lose.
+/// protection and by the work that they would lose. Shrinking a guest precedes stopping one.
 fn all_lent<'a>(state: &'a State, command: &SetLendRule) -> Vec<LentGpus<'a>> {
     let mut lent = Vec::new();
     for part in reclaim::idle(state, |_, _, _| true).parts {
@@ -153,24 +162,32 @@ fn all_lent<'a>(state: &'a State, command: &SetLendRule) -> Vec<LentGpus<'a>> {
     }
     let at = command.at;
     let saved: BTreeMap<_, _> = command.checkpoints.iter().map(|it| (it.lease, it.at)).collect();
-    let mut guests: Vec<_> =
-        state.guest_leases().filter(|lease| !state.recalls.contains(&lease.id)).collect();
-    guests.sort_by_cached_key(|lease| {
+    let mut shares = Vec::new();
+    for lease in state.guest_leases() {
         let stops_at = protected_until(lease).map_or(Timestamp(u64::MAX), |until| until.max(at));
-        (lease.stop.is_none(), stops_at, lost_work(lease, at, saved.get(&lease.id).copied()))
-    });
-    for lease in guests {
-        let Some(class) = class_of(state, lease) else { continue };
-        let user = LentTo::Guest(lease.id);
-        lent.push(LentGpus {
-            home: &lease.home,
-            class,
-            gpus: lease.spec.gpus(),
-            user,
-            is_taken: false,
-        });
+        let lost = lost_work(lease, at, saved.get(&lease.id).copied());
+        let spare = spare_nodes(state, lease);
+        let step = lease.spec.elastic.map_or(1, |sizes| sizes.step.max(1));
+        for nodes in spare.chunks(step as usize) {
+            shares.push(((lease.stop.is_none(), stops_at, false, lost), lease, nodes.to_vec()));
+        }
+        let rest = remaining_nodes(state, lease).into_iter().filter(|id| !spare.contains(id));
+        let is_running = lease.stop.is_none() || is_shrinking(state, lease);
+        shares.push(((is_running, stops_at, true, lost), lease, rest.cloned().collect()));
     }
+    shares.sort_by_key(|(order, ..)| *order);
+    lent.extend(shares.into_iter().filter_map(|(_, lease, nodes)| on_nodes(state, lease, nodes)));
     lent
+}
+
+fn on_nodes<'a>(state: &'a State, lease: &'a Lease, nodes: Vec<NodeId>) -> Option<LentGpus<'a>> {
+    Some(LentGpus {
+        home: &lease.home,
+        class: class_of(state, lease).filter(|_| !nodes.is_empty())?,
+        gpus: lease.spec.gpus_per_node.times(count(nodes.len()).0),
+        user: LentTo::Guest { lease: lease.id, nodes },
+        is_taken: false,
+    })
 }
 
 /// The usable GPUs of each class.

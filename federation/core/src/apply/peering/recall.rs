@@ -4,14 +4,15 @@
 //! # Invariants
 //! * The host decides alone. No step waits for the home.
 //! * The GPUs of a recalled guest leave their grant in the command that records its end, so no
-//!   further loan starts on them.
+//!   further loan starts on them. An elastic guest keeps those of the nodes that are not needed.
 //! * Only an operator, the deadline of a drain and a reservation that has begun stop a protected
 //!   guest.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use specs::id::{GpuClass, JobId, LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
@@ -25,7 +26,9 @@ use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::{job, repair};
 use crate::command::{RecallGuests, Reply};
-use crate::rules::recall::{SINCE, class_of, is_closed, is_recallable};
+use crate::rules::recall::{
+    SINCE, class_of, is_closed, is_recallable, is_shrinking, kept_without, remaining_nodes,
+};
 use crate::rules::{lend, reservation};
 use crate::state::{
     GuestKey, GuestTerms, Lease, Recall, RecallHold, RecallReason, State, StopReason,
@@ -59,16 +62,19 @@ pub(crate) fn recall(state: &mut State, fx: &mut Effects, command: &RecallGuests
         let Some(lease) = state.leases.get(id).filter(|it| is_due(state, it, reason, at)) else {
             continue;
         };
-        if let Some(class) = class_of(state, lease) {
-            let sum = stopped.entry(class.clone()).or_default();
-            sum.gpus = sum.gpus.plus(lease.spec.gpus());
-            sum.longest_grace = sum.longest_grace.max(lease.spec.grace);
-        }
-        stop(state, fx, *id, Recall { reason, job, stopped_at: Some(at) });
+        let kept = kept_by(state, lease, command);
+        add_stopped(&mut stopped, state, lease, lease.parts.len().saturating_sub(kept.len()));
+        stop(state, fx, *id, Recall { reason, job, stopped_at: Some(at), kept });
         reply = Reply::Done;
     }
     for id in &command.ending {
-        if mark(state, *id, reason, job) {
+        let Some(lease) = state.leases.get(id) else { continue };
+        let kept = kept_by(state, lease, command);
+        let taken = remaining_nodes(state, lease).len().saturating_sub(kept.len());
+        if taken > 0 && is_shrinking(state, lease) {
+            add_stopped(&mut stopped, state, lease, taken);
+        }
+        if mark(state, fx, *id, Recall { reason, job, stopped_at: None, kept }) {
             reply = Reply::Done;
         }
     }
@@ -78,6 +84,27 @@ pub(crate) fn recall(state: &mut State, fx: &mut Effects, command: &RecallGuests
         }
     }
     reply
+}
+
+fn kept_by(state: &State, lease: &Lease, command: &RecallGuests) -> Vec<NodeId> {
+    match command.reason {
+        RecallReason::Operator | RecallReason::Drain => Vec::new(),
+        RecallReason::OwnJob | RecallReason::Rules | RecallReason::Reservation => {
+            kept_without(state, lease, &command.nodes)
+        }
+    }
+}
+
+fn add_stopped(
+    stopped: &mut BTreeMap<GpuClass, StoppedGpus>,
+    state: &State,
+    lease: &Lease,
+    nodes: usize,
+) {
+    let Some(class) = class_of(state, lease) else { return };
+    let sum = stopped.entry(class.clone()).or_default();
+    sum.gpus = sum.gpus.plus(lease.spec.gpus_per_node.times(lend::count(nodes).0));
+    sum.longest_grace = sum.longest_grace.max(lease.spec.grace);
 }
 
 /// True if the lease is that of a running guest, and the reason allows its stop at that time.
@@ -109,18 +136,26 @@ pub(crate) fn is_due(state: &State, lease: &Lease, reason: RecallReason, at: Tim
     }
 }
 
-/// Makes the guest's GPUs return when it ends. False if they already do.
-pub(super) fn mark(
-    state: &mut State,
-    id: LeaseId,
-    reason: RecallReason,
-    job: Option<JobId>,
-) -> bool {
-    let is_guest = state.leases.get(&id).is_some_and(|lease| !state.is_own(&lease.home));
-    if !is_guest || state.recalls.contains(&id) {
+/// Makes the guest's GPUs return when it ends, except on the kept nodes. False if they already do.
+pub(crate) fn mark(state: &mut State, fx: &mut Effects, id: LeaseId, recall: Recall) -> bool {
+    let Some(lease) = state.leases.get(&id).filter(|lease| !state.is_own(&lease.home)) else {
+        return false;
+    };
+    let earlier = state.recalls.get(&id);
+    if earlier.is_some_and(|earlier| earlier.kept.len() <= recall.kept.len()) {
         return false;
     }
-    state.agreed.recalls.insert(id, Recall { reason, job, stopped_at: None });
+    let mut ended: BTreeSet<NodeId> = BTreeSet::new();
+    if lease.spec.elastic.is_some() {
+        ended
+            .extend(lease.parts.iter().filter(|it| it.outcome.is_some()).map(|it| it.node.clone()));
+    }
+    let first = earlier.unwrap_or(&recall);
+    let recall = Recall { kept: recall.kept.clone(), ..*first };
+    state.agreed.recalls.insert(id, recall);
+    for node in &ended {
+        handle_part_end(state, fx, id, node);
+    }
     true
 }
 
@@ -181,6 +216,10 @@ pub(crate) fn handle_part_end(state: &mut State, fx: &mut Effects, id: LeaseId, 
     let Some(lease) = state.leases.get(&id).filter(|lease| !state.is_own(&lease.home)) else {
         return;
     };
+    let is_kept = state.recalls.get(&id).is_some_and(|recall| recall.kept.contains(node));
+    if is_kept && lease.stop.is_some() && !is_closed(state, &lease.home, node) {
+        return;
+    }
     let returns = state.recalls.contains(&id)
         || (state.peering(&lease.home).is_yielding && !repair::keeps_grant(state, lease, node))
         || is_closed(state, &lease.home, node);
@@ -226,7 +265,12 @@ pub(crate) fn name_cause(state: &State, lease: &Lease, outcome: &mut Outcome) {
         None | Some(0) => "its last checkpoint is from the recall".into(),
         Some(seconds) => format!("its last checkpoint is from {seconds} s before"),
     };
-    let detail = format!("{host} recalled it {phrase}; {saved}{remark}");
+    let nodes = lease.parts.len();
+    let taken = match state.recalls.get(&lease.id).map_or(0, |recall| recall.kept.len()) {
+        0 => "it".into(),
+        kept => format!("{} of its {nodes} nodes", nodes.saturating_sub(kept)),
+    };
+    let detail = format!("{host} recalled {taken} {phrase}; {saved}{remark}");
     let evicted = Outcome::of(Ending::Stopped, detail).by(Cause::Evicted);
     *outcome =
         Outcome { saved_at: outcome.saved_at, lacks_output: outcome.lacks_output, ..evicted };

@@ -6,7 +6,7 @@
 //! * Only a GPU without a lease is reclaimed.
 //! * CPU and memory that guests use stay with their home's grants until they end.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use specs::id::{GpuIndex, GrantId, NodeId};
@@ -131,16 +131,19 @@ pub(crate) fn without_idle(state: &State) -> State {
     view
 }
 
-/// The command that reclaims the idle granted GPUs that `is_wanted` selects.
+/// The command that reclaims the idle granted GPUs that `is_wanted` selects, except those that a
+/// shrinking guest keeps.
 pub(crate) fn idle(
     state: &State,
     is_wanted: impl Fn(&Grant, &NodeId, &Gpu) -> bool,
 ) -> ReclaimGpus {
+    let kept = kept_gpus(state);
     let mut parts = Vec::new();
     for grant in state.grants.values() {
         for slot in &grant.slots {
             let Some(node) = state.nodes.get(&slot.node) else { continue };
             let idle = idle_gpus(node, grant.id, &slot.gpus);
+            let idle = idle.filter(|gpu| !kept.contains(&(&slot.node, gpu.info.index)));
             let chosen = idle.filter(|gpu| is_wanted(grant, &slot.node, gpu));
             let gpus: Vec<GpuIndex> = chosen.map(|gpu| gpu.info.index).collect();
             if !gpus.is_empty() {
@@ -149,4 +152,19 @@ pub(crate) fn idle(
         }
     }
     ReclaimGpus { parts }
+}
+
+/// The parts of a gang end in any order. If the owner took the first ones, the guest would lose these
+/// and the recalled ones.
+fn kept_gpus(state: &State) -> BTreeSet<(&NodeId, GpuIndex)> {
+    let mut gpus = BTreeSet::new();
+    for (id, recall) in state.recalls.iter().filter(|(_, recall)| !recall.kept.is_empty()) {
+        let Some(lease) = state.leases.get(id).filter(|it| it.stop.is_some()) else { continue };
+        let kept: BTreeSet<&NodeId> = recall.kept.iter().collect();
+        for part in lease.parts.iter().filter(|it| it.outcome.is_some() && kept.contains(&it.node))
+        {
+            gpus.extend(part.gpus.iter().map(|gpu| (&part.node, *gpu)));
+        }
+    }
+    gpus
 }

@@ -147,6 +147,7 @@ mod tests {
             needs: None,
             attempts: Vec::new(),
             repair: None,
+            elastic: None,
             knows_networks: true,
             network_account: None,
             has_fixed_ports: false,

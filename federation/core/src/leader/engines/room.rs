@@ -162,6 +162,7 @@ impl<'a> EngineRoom<'a> {
                 reason: RecallReason::OwnJob,
                 stopped: guests,
                 ending: Vec::new(),
+                nodes: Vec::new(),
                 job: Some(job.id),
                 at,
             }));

@@ -41,6 +41,7 @@ fn recall<'a>(
     let due: BTreeSet<LeaseId> =
         leases.filter(|lease| is_due(state, lease, reason, at)).map(|lease| lease.id).collect();
     let stopped: Vec<LeaseId> = due.into_iter().collect();
-    let command = RecallGuests { reason, stopped, ending: Vec::new(), job: None, at };
+    let command =
+        RecallGuests { reason, stopped, ending: Vec::new(), nodes: Vec::new(), job: None, at };
     (!command.stopped.is_empty()).then_some(Command::RecallGuests(command))
 }

@@ -71,7 +71,9 @@ pub(super) fn report(
         has_fixed_work_folder: has_fixed_work_folder(state, &guest.nodes, guest.image.is_some()),
     });
     let grants = state.grants.values().filter(|grant| grant.home == *home);
-    let failing = state.guest_leases_of(home).filter(|lease| repair::is_failing(state, lease));
+    let failing = state
+        .guest_leases_of(home)
+        .filter(|lease| repair::is_failing(state, lease) || recall::is_shrinking(state, lease));
     Some(PeerReport {
         host: site.site.clone(),
         revision: state.revision,
@@ -100,6 +102,7 @@ pub(super) fn report(
         engine_capacity: Vec::new(),
         obstacles: Vec::new(),
         unlent_classes: Vec::new(),
+        offers: Vec::new(),
         requests: Vec::new(),
         supports_signals: state.version >= ClusterVersion::SLURM_COMMANDS,
         allows_sessions: sessions::allows_guests(state),

@@ -12,8 +12,8 @@ use specs::unit::{GpuCount, Timestamp};
 use specs::wire::peer::Demand;
 use specs::wire::prefetch::InputKey;
 
-use self::replacements::ReplacementSearch;
 pub(crate) use self::replacements::kept_nodes;
+use self::replacements::{ReplacementSearch, lacking_gpus};
 use super::capacity::plan_view::{PlanView, Pool};
 use super::grant_slots::{Counts, Gang, SlotNode, Slots};
 use super::interner;
@@ -25,6 +25,9 @@ use crate::rules::lend::{LendBudget, count};
 use crate::rules::repair::CLAIMS_MAX;
 use crate::rules::{self, fits, resources};
 use crate::state::{GrantSlot, State, index};
+
+/// Most elastic gangs of a home that one round sizes. Each search visits all nodes.
+const SEARCHES_MAX: usize = 32;
 
 /// The proposal for a home's demand.
 #[derive(Debug, Default)]
@@ -49,6 +52,17 @@ struct RepairGrants<'a> {
     exhausted: BTreeSet<&'a GpuClass>,
 }
 
+/// The last step, which combines idle and free GPUs for elastic gangs.
+struct ElasticGrants<'a> {
+    state: &'a State,
+    home: &'a SiteId,
+    at: Timestamp,
+    /// The nodes whose idle GPUs count for another gang.
+    taken: BTreeSet<NodeId>,
+    granted: GrantedGpus,
+    searches: usize,
+}
+
 /// Proposes one grant for the demand that earlier grants do not cover, as far as the lend rules and
 /// the free GPUs allow. Classes in `wanted_here` are not granted. The granted GPUs are allocated in
 /// `capacity`. With `caches`, nodes that have the inputs of the home's jobs come first.
@@ -65,19 +79,14 @@ pub(crate) fn cover(
     let mut idle_by_need: BTreeMap<Option<ProofNeed>, Slots> = BTreeMap::new();
     let free: BTreeMap<GpuClass, GpuCount> =
         capacity.classes().map(|class| (class.clone(), capacity.free(class))).collect();
-    let mut budget =
-        LendBudget::of(state, home, |class| free.get(class).copied().unwrap_or_default());
-    for (class, free) in &free {
-        if let Some(left) = rules::lend::left_after_recall(state, class, *free, at) {
-            budget.limit(class, left);
-        }
-    }
+    let mut budget = budget_for(state, home, &free, wanted_here, at);
     let no_needs = NodeRequirements::default();
     // Free GPUs of these nodes count among the GPUs that the lend rules keep free.
     capacity.move_barred_nodes(state);
     let RepairGrants { mut granted, nodes: claimed, mut unmet, exhausted } =
         cover_repairs(state, home, demands, wanted_here, capacity, &mut budget, at);
-    for demand in demands.iter().filter(|demand| demand.repair.is_none()) {
+    let mut taken: BTreeSet<NodeId> = claimed.iter().copied().cloned().collect();
+    for demand in demands.iter().filter(|it| it.repair.is_none() && !it.is_for_growth()) {
         let needs = demand.needs.as_deref().unwrap_or(&no_needs);
         if !fits::loans_carry(state, needs) {
             continue;
@@ -100,6 +109,7 @@ pub(crate) fn cover(
         for covered in 0..demand.count {
             if let Some((_, nodes)) = idle.take(&gang) {
                 user.iter().for_each(|user| capacity.hold_networks(&nodes, user));
+                taken.extend(nodes);
                 continue;
             }
             let mut lendable: Vec<GpuClass> = if demand.class.is_some() {
@@ -126,9 +136,73 @@ pub(crate) fn cover(
         }
     }
     capacity.clear_proof_filter();
+    unmet.extend(demands.iter().filter(|demand| demand.is_for_growth()).cloned());
+    let mut elastic = ElasticGrants { state, home, at, taken, granted, searches: 0 };
+    unmet.iter_mut().for_each(|demand| elastic.cover(demand, capacity, &mut budget));
+    // A gang that runs takes no GPUs from other homes.
+    unmet.retain(|demand| demand.count > 0 && !demand.is_for_growth());
     capacity.dissolve(&Pool::BarsGuests);
     let reclaim = idle_of_classes(state, home, &exhausted, &claimed);
-    GrantProposal { grant: create_grant(home, granted), unmet, reclaim }
+    GrantProposal { grant: create_grant(home, elastic.granted), unmet, reclaim }
+}
+
+fn budget_for<'a>(
+    state: &'a State,
+    home: &'a SiteId,
+    free: &'a BTreeMap<GpuClass, GpuCount>,
+    wanted_here: &BTreeSet<GpuClass>,
+    at: Timestamp,
+) -> LendBudget<'a, impl Fn(&GpuClass) -> GpuCount> {
+    let mut budget = LendBudget::of(state, home, move |class: &GpuClass| {
+        free.get(class).copied().unwrap_or_default()
+    });
+    for (class, free) in free {
+        if wanted_here.contains(class) {
+            budget.limit(class, GpuCount::ZERO);
+        } else if let Some(left) = rules::lend::left_after_recall(state, class, *free, at) {
+            budget.limit(class, left);
+        }
+    }
+    budget
+}
+
+impl ElasticGrants<'_> {
+    /// Gives each gang of an elastic demand its largest possible size, and removes it from the demand.
+    fn cover(
+        &mut self,
+        demand: &mut Demand,
+        capacity: &mut PlanView<'_>,
+        budget: &mut LendBudget<'_, impl Fn(&GpuClass) -> GpuCount>,
+    ) {
+        while demand.count > 0 && self.cover_one(demand, capacity, budget).is_some() {
+            demand.count -= 1;
+            if !demand.attempts.is_empty() {
+                demand.attempts.remove(0);
+            }
+        }
+    }
+
+    fn cover_one(
+        &mut self,
+        demand: &Demand,
+        capacity: &mut PlanView<'_>,
+        budget: &mut LendBudget<'_, impl Fn(&GpuClass) -> GpuCount>,
+    ) -> Option<()> {
+        let elastic = demand.elastic.as_deref().filter(|_| self.searches < SEARCHES_MAX)?;
+        self.searches += 1;
+        let search = ReplacementSearch::new(self.state, self.home, demand, self.at)?;
+        let class = search.class;
+        let gang = search.largest_gang(elastic, &self.taken, capacity, budget.left(class))?;
+        budget.take(class, lacking_gpus(&gang));
+        let lacking = gang.iter().filter(|rank| rank.lacking_gpus > 0);
+        for part in lacking.filter_map(|it| capacity.take_on(it.node, class, it.lacking_gpus)) {
+            self.granted.entry((class.clone(), part.node)).or_default().extend(part.gpus);
+        }
+        let nodes: Vec<NodeId> = gang.iter().map(|rank| rank.node.clone()).collect();
+        search.user.iter().for_each(|user| capacity.hold_networks(&nodes, user));
+        self.taken.extend(nodes);
+        Some(())
+    }
 }
 
 /// Allocates the gang, if possible on nodes that have the input or are fetching it.
@@ -189,13 +263,10 @@ fn cover_repairs<'a>(
         let Some(class) = demand.class.as_ref().filter(|it| !wanted_here.contains(it)) else {
             continue;
         };
-        let needs = demand.needs.as_deref().cloned().unwrap_or_default();
-        let user = NetworkUser::of_demand(home, demand);
-        let search =
-            ReplacementSearch { state, home, class, gpus: demand.gpus_per_node, needs, user, at };
+        let Some(search) = ReplacementSearch::new(state, home, demand, at) else { continue };
         let chosen = search.choose(repair, &result.nodes, capacity);
         result.nodes.extend(chosen.iter().map(|it| it.node));
-        let gpus = GpuCount(chosen.iter().map(|it| it.lacking_gpus).sum());
+        let gpus = lacking_gpus(&chosen);
         let is_exhausted = budget.left(class) < gpus;
         if is_exhausted || chosen.iter().filter(|it| it.delay == 0).count() < repair.missing.len() {
             result.unmet.push(demand.clone());

@@ -17,7 +17,7 @@ use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
-use crate::rules::recall::{SINCE, is_recallable};
+use crate::rules::recall::{SINCE, is_recallable, is_shrinking};
 use crate::rules::{fits, host_network};
 use crate::state::State;
 use search::{RecallSearch, SearchIndexes};
@@ -78,9 +78,10 @@ impl RecallPlanner {
         self.claims.clear();
         self.cpu_claims.clear();
         let may_stop = now.since(reign) >= CHECKPOINTS_KNOWN_AFTER;
-        let guests = state
-            .guest_leases()
-            .filter(|lease| lease.stop.is_none() && may_stop && is_recallable(lease, at));
+        let guests = state.guest_leases().filter(|lease| {
+            is_shrinking(state, lease)
+                || (lease.stop.is_none() && may_stop && is_recallable(lease, at))
+        });
         let guests: Vec<_> = guests.collect();
         // Other guests leave jobs without GPUs as much room as idle GPUs do (decision 0060).
         let uses_networks = host_network::applies(state)

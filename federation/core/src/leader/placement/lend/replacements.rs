@@ -1,4 +1,5 @@
-//! As a host: chooses the nodes that replace the failed ones of a guest.
+//! As a host: chooses the nodes that replace the failed ones of a guest, or that complete a size
+//! of an elastic one.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -6,7 +7,7 @@ use alloc::vec::Vec;
 use specs::id::{GpuClass, NodeId, SiteId};
 use specs::job::NodeRequirements;
 use specs::unit::{GpuCount, Timestamp};
-use specs::wire::peer::{Demand, RepairDemand};
+use specs::wire::peer::{Demand, ElasticDemand, RepairDemand};
 
 use crate::leader::placement::capacity::plan_view::PlanView;
 use crate::leader::placement::replacements::{RankCandidate, fill};
@@ -22,16 +23,33 @@ pub(crate) fn kept_nodes(demands: &[Demand]) -> impl Iterator<Item = &NodeId> {
 }
 
 pub(super) struct ReplacementSearch<'a> {
-    pub state: &'a State,
-    pub home: &'a SiteId,
+    state: &'a State,
+    home: &'a SiteId,
     pub class: &'a GpuClass,
-    pub gpus: GpuCount,
-    pub needs: NodeRequirements,
+    gpus: GpuCount,
+    needs: NodeRequirements,
     pub user: Option<NetworkUser>,
-    pub at: Timestamp,
+    at: Timestamp,
 }
 
 impl<'a> ReplacementSearch<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        home: &'a SiteId,
+        demand: &'a Demand,
+        at: Timestamp,
+    ) -> Option<Self> {
+        Some(Self {
+            state,
+            home,
+            class: demand.class.as_ref()?,
+            gpus: demand.gpus_per_node,
+            needs: demand.needs.as_deref().cloned().unwrap_or_default(),
+            user: NetworkUser::of_demand(home, demand),
+            at,
+        })
+    }
+
     /// The new nodes, each with the GPUs that the home has yet to be granted there. The delay of a
     /// node is the number of GPUs that the home's other guests have to leave.
     pub(super) fn choose(
@@ -40,21 +58,55 @@ impl<'a> ReplacementSearch<'a> {
         taken: &BTreeSet<&NodeId>,
         capacity: &PlanView<'_>,
     ) -> Vec<RankCandidate<'a>> {
-        let mut ranks = Vec::new();
-        for kept in repair.ranks() {
-            let facts = kept.and_then(|id| self.state.nodes.get(id)).map(|node| &*node.facts);
-            ranks.push(kept.map(|node| RankCandidate {
-                node,
-                facts,
-                delay: 0,
-                lacking_gpus: 0,
-                is_offender: false,
-            }));
-        }
+        let mut ranks: Vec<_> = repair.ranks().map(|kept| Some(self.present(kept?))).collect();
         let others = self.state.nodes.values().filter(|node| !taken.contains(&node.id));
         let spares = others.filter_map(|node| self.candidate(node, capacity));
         fill(&mut ranks, spares.collect(), self.needs.together.as_ref());
         ranks.into_iter().flatten().filter(|it| !taken.contains(it.node)).collect()
+    }
+
+    /// The nodes of the largest size that needs no more than `limit` further GPUs.
+    pub(super) fn largest_gang(
+        &self,
+        elastic: &'a ElasticDemand,
+        taken: &BTreeSet<NodeId>,
+        capacity: &PlanView<'_>,
+        limit: GpuCount,
+    ) -> Option<Vec<RankCandidate<'a>>> {
+        let running: BTreeSet<&NodeId> = elastic.running.iter().collect();
+        let others = self
+            .state
+            .nodes
+            .values()
+            .filter(|it| !taken.contains(&it.id) && !running.contains(&it.id));
+        let mut spares: Vec<_> = others.filter_map(|node| self.candidate(node, capacity)).collect();
+        spares.retain(|spare| spare.delay == 0);
+        let most = count(running.len() + spares.len()).0;
+        let size = elastic.sizes.largest_fitting(|nodes| {
+            nodes <= most
+                && self
+                    .gang(elastic, &spares, nodes)
+                    .is_some_and(|gang| lacking_gpus(&gang) <= limit)
+        });
+        self.gang(elastic, &spares, size?)
+    }
+
+    fn gang(
+        &self,
+        elastic: &'a ElasticDemand,
+        spares: &[RankCandidate<'a>],
+        nodes: u32,
+    ) -> Option<Vec<RankCandidate<'a>>> {
+        let mut ranks: Vec<_> = elastic.running.iter().map(|id| Some(self.present(id))).collect();
+        ranks.resize(nodes as usize, None);
+        fill(&mut ranks, spares.to_vec(), self.needs.together.as_ref());
+        ranks.into_iter().collect()
+    }
+
+    /// A node that the gang already has.
+    fn present(&self, node: &'a NodeId) -> RankCandidate<'a> {
+        let facts = self.state.nodes.get(node).map(|node| &*node.facts);
+        RankCandidate { node, facts, delay: 0, lacking_gpus: 0, is_offender: false }
     }
 
     fn candidate(&self, node: &'a Node, capacity: &PlanView<'_>) -> Option<RankCandidate<'a>> {
@@ -91,4 +143,9 @@ impl<'a> ReplacementSearch<'a> {
             && resources::share(node).times(self.gpus.0 as usize).covers(asked)
             && granted.plus(resources::left(self.state, node)).covers(asked)
     }
+}
+
+/// The GPUs that have yet to be granted on these nodes.
+pub(super) fn lacking_gpus(nodes: &[RankCandidate<'_>]) -> GpuCount {
+    GpuCount(nodes.iter().map(|node| node.lacking_gpus).sum())
 }

@@ -8,8 +8,8 @@ use specs::unit::{Millis, Timestamp};
 
 use super::victims::{self, GuestSet, RecallCandidate};
 use crate::apply::effect::Effects;
-use crate::apply::lease::{commit_plan, start_here, vacate};
-use crate::apply::peering::reclaim;
+use crate::apply::lease::{commit_plan, start_here, vacate, vacate_node};
+use crate::apply::peering::{recall, reclaim};
 use crate::apply::preemption::{PreemptionCase, StopsUnderWay, still_there};
 use crate::command::{
     Command, CommitPlan, GrantPart, LeasePlan, PartPlan, RecallGuests, ReclaimGpus,
@@ -22,8 +22,10 @@ use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::leader::queue::preemption::{PlanResult, supports_preemption};
 use crate::rules::quota::PlannedUse;
-use crate::rules::recall::{class_of, ends_by, lost_work};
-use crate::state::{Lease, RecallReason, State};
+use crate::rules::recall::{
+    class_of, ends_by, is_shrinking, kept_without, lost_work, remaining_nodes, spare_nodes,
+};
+use crate::state::{Lease, Recall, RecallReason, State};
 
 /// Most jobs of one search for which victims are chosen.
 const CHOICES_MAX: usize = 64;
@@ -65,6 +67,8 @@ pub(super) struct RecallSearch<'a> {
     guests: Vec<RecallCandidate<'a>>,
     /// The nodes that guests are leaving.
     vacated: BTreeSet<NodeId>,
+    /// The guests that this search has stopped.
+    stopped: BTreeSet<LeaseId>,
     /// Earlier jobs that still wait, and for which nodes are held.
     holders: Vec<JobId>,
     /// Requests that no recall helps.
@@ -82,6 +86,12 @@ struct Place {
 struct Clearance<'a> {
     place: Place,
     leases: Vec<&'a Lease>,
+}
+
+/// One node of an elastic guest.
+struct GuestNode<'a> {
+    lease: &'a Lease,
+    node: NodeId,
 }
 
 impl<'a> RecallSearch<'a> {
@@ -104,12 +114,15 @@ impl<'a> RecallSearch<'a> {
         let mut vacated = BTreeSet::new();
         let recalled = state.recalls.keys().filter_map(|id| state.leases.get(id));
         for lease in recalled.filter(|lease| lease.stop.is_some()) {
-            vacate(&mut view, lease);
-            vacated.extend(lease.parts.iter().map(|part| part.node.clone()));
+            vacated.extend(vacate_recalled(&mut view, lease));
         }
         let guests = guests.into_iter().map(|lease| RecallCandidate {
             lease,
-            lost_work: lost_work(lease, at, plan.checkpoints.of(lease)),
+            lost_work: if lease.stop.is_some() {
+                0
+            } else {
+                lost_work(lease, at, plan.checkpoints.of(lease))
+            },
         });
         Self {
             state,
@@ -119,6 +132,7 @@ impl<'a> RecallSearch<'a> {
             without_guests: None,
             guests: guests.collect(),
             vacated,
+            stopped: BTreeSet::new(),
             holders: Vec::new(),
             hopeless: BTreeSet::new(),
             choices: 0,
@@ -218,9 +232,75 @@ impl<'a> RecallSearch<'a> {
         self.cheapest(&self.view.clone(), request)
     }
 
+    /// Shrinks elastic guests if that suffices, and otherwise stops guests.
+    fn cheapest(&mut self, view: &State, request: Request<'_>) -> Option<Clearance<'a>> {
+        let mut elastic = self.guests.clone();
+        elastic.retain(|guest| guest.lease.spec.elastic.is_some());
+        elastic.sort_by_key(|guest| guest.lost_work);
+        let mut spare = Vec::new();
+        for RecallCandidate { lease, .. } in elastic {
+            spare
+                .extend(spare_nodes(view, lease).into_iter().map(|node| GuestNode { lease, node }));
+        }
+        if let Some(clearance) = self.fewest_nodes(view, request, &spare) {
+            return Some(clearance);
+        }
+        let clearance = self.cheapest_sets(view, request)?;
+        Some(self.narrow(view, request, clearance))
+    }
+
+    /// The place that needs the shortest prefix of these nodes.
+    fn fewest_nodes(
+        &mut self,
+        view: &State,
+        request: Request<'_>,
+        nodes: &[GuestNode<'a>],
+    ) -> Option<Clearance<'a>> {
+        let counts: Vec<usize> = (1..=nodes.len()).collect();
+        let too_few = counts.partition_point(|count| {
+            self.place(&without_nodes(view, &nodes[..*count]), request).is_none()
+        });
+        let enough = nodes.get(..=too_few)?;
+        let place = self.place(&without_nodes(view, enough), request)?;
+        let used: BTreeSet<&NodeId> = place.parts.iter().map(|part| &part.node).collect();
+        let needed = enough.iter().filter(|it| used.contains(&it.node));
+        let leases: BTreeMap<LeaseId, &Lease> = needed.map(|it| (it.lease.id, it.lease)).collect();
+        Some(Clearance { place, leases: leases.into_values().collect() })
+    }
+
+    /// Moves the job off the nodes of elastic guests, as far as other nodes become free.
+    fn narrow(
+        &mut self,
+        view: &State,
+        request: Request<'_>,
+        clearance: Clearance<'a>,
+    ) -> Clearance<'a> {
+        let mut rigid = Vec::new();
+        let mut nodes = Vec::new();
+        for &lease in &clearance.leases {
+            let ranks = kept_without(view, lease, &[]);
+            rigid.extend(ranks.is_empty().then_some(lease));
+            let ranked = ranks.into_iter().enumerate().rev();
+            let min = lease.spec.min_nodes() as usize;
+            nodes.extend(ranked.map(|(rank, node)| (rank < min, GuestNode { lease, node })));
+        }
+        if nodes.is_empty() {
+            return clearance;
+        }
+        nodes.sort_by_key(|(is_essential, _)| *is_essential);
+        let nodes: Vec<GuestNode<'a>> = nodes.into_iter().map(|(_, node)| node).collect();
+        let view = without(view, rigid.iter().copied());
+        let Some(mut narrowed) = self.fewest_nodes(&view, request, &nodes) else {
+            return clearance;
+        };
+        narrowed.leases.extend(rigid);
+        narrowed.keep_relevant();
+        narrowed
+    }
+
     /// Recalls the cheapest sets until the job fits, and then spares the guests that it does not
     /// need.
-    fn cheapest(&mut self, view: &State, request: Request<'_>) -> Option<Clearance<'a>> {
+    fn cheapest_sets(&mut self, view: &State, request: Request<'_>) -> Option<Clearance<'a>> {
         let sets = victims::sets(view, &request.pending.spec, &self.guests);
         let mut too_few = 0;
         let mut enough = 1;
@@ -286,7 +366,11 @@ impl<'a> RecallSearch<'a> {
         let ending = self.state.leases.values().filter(|lease| {
             let is_stopping = lease.stop.is_some() && lease.spec.grace <= grace;
             let is_in_time = is_stopping || ends_by(lease).is_some_and(|end| end <= latest);
-            is_in_time && self.is_present(lease) && self.is_reachable(lease)
+            // The nodes that a shrinking guest keeps do not become free.
+            is_in_time
+                && !is_shrinking(&self.view, lease)
+                && self.is_present(lease)
+                && self.is_reachable(lease)
         });
         let leases: Vec<&Lease> = ending.collect();
         if leases.is_empty() {
@@ -295,7 +379,7 @@ impl<'a> RecallSearch<'a> {
         let place = self.place(&without(&self.view, leases.iter().copied()), request)?;
         let mut clearance = Clearance { place, leases };
         clearance.keep_relevant();
-        Some(clearance)
+        Some(self.narrow(&self.view.clone(), request, clearance))
     }
 
     fn is_present(&self, lease: &Lease) -> bool {
@@ -310,30 +394,40 @@ impl<'a> RecallSearch<'a> {
     /// Proposes the recall, and reclaims the idle GPUs that the job needs beside the guests' own.
     fn propose(&mut self, request: Request<'_>, clearance: &Clearance<'a>, stops: bool) {
         let state = self.state;
-        let guests = clearance.leases.iter().filter(|lease| !state.is_own(&lease.home));
-        let mut ids: Vec<LeaseId> = guests.map(|lease| lease.id).collect();
-        self.guests.retain(|guest| !ids.contains(&guest.lease.id));
-        for lease in &clearance.leases {
-            vacate(&mut self.view, lease);
-            if !state.is_own(&lease.home) {
-                self.vacated.extend(lease.parts.iter().map(|part| part.node.clone()));
-            }
-        }
-        self.without_guests.take_if(|_| !stops);
-        ids.retain(|id| stops || !state.recalls.contains(id));
-        if ids.is_empty() {
-            return;
-        }
         let mut command = RecallGuests {
             reason: RecallReason::OwnJob,
             stopped: Vec::new(),
             ending: Vec::new(),
             job: Some(request.job.id),
             at: self.inputs.at,
+            nodes: Vec::new(),
         };
-        let list = if stops { &mut command.stopped } else { &mut command.ending };
-        *list = ids;
-        self.result.commands.push(Command::RecallGuests(command));
+        if clearance.leases.iter().any(|lease| lease.spec.elastic.is_some()) {
+            command.nodes.extend(clearance.place.parts.iter().map(|part| part.node.clone()));
+        }
+        for &lease in &clearance.leases {
+            if state.is_own(&lease.home) {
+                vacate(&mut self.view, lease);
+                continue;
+            }
+            let kept = kept_without(&self.view, lease, &command.nodes);
+            self.guests.retain(|guest| guest.lease.id != lease.id);
+            self.guests
+                .extend((!kept.is_empty()).then_some(RecallCandidate { lease, lost_work: 0 }));
+            let recall =
+                Recall { reason: command.reason, job: command.job, stopped_at: None, kept };
+            let is_new = recall::mark(&mut self.view, &mut Effects::default(), lease.id, recall);
+            self.vacated.extend(vacate_recalled(&mut self.view, lease));
+            if stops && lease.stop.is_none() && self.stopped.insert(lease.id) {
+                command.stopped.push(lease.id);
+            } else if is_new {
+                command.ending.push(lease.id);
+            }
+        }
+        self.without_guests.take_if(|_| !stops);
+        if !command.stopped.is_empty() || !command.ending.is_empty() {
+            self.result.commands.push(Command::RecallGuests(command));
+        }
     }
 
     /// Starts the job in the views. If guests are leaving its nodes, claims their GPUs.
@@ -406,6 +500,25 @@ impl Clearance<'_> {
         let nodes: BTreeSet<&NodeId> = self.place.parts.iter().map(|part| &part.node).collect();
         self.leases.retain(|lease| lease.parts.iter().any(|part| nodes.contains(&part.node)));
     }
+}
+
+/// Frees the nodes that the guest's recall takes, and returns them.
+fn vacate_recalled(view: &mut State, lease: &Lease) -> Vec<NodeId> {
+    let kept: BTreeSet<&NodeId> = remaining_nodes(view, lease).into_iter().collect();
+    let nodes = lease.parts.iter().map(|part| &part.node);
+    let taken: Vec<NodeId> = nodes.filter(|node| !kept.contains(node)).cloned().collect();
+    for node in &taken {
+        vacate_node(view, lease.id, node);
+    }
+    taken
+}
+
+fn without_nodes(view: &State, nodes: &[GuestNode<'_>]) -> State {
+    let mut view = view.clone();
+    for GuestNode { lease, node } in nodes {
+        vacate_node(&mut view, lease.id, node);
+    }
+    view
 }
 
 fn without<'a>(view: &State, leases: impl Iterator<Item = &'a Lease>) -> State {

@@ -41,7 +41,9 @@ pub(super) fn sets<'a>(
 ) -> Vec<GuestSet<'a>> {
     let mut by_node: BTreeMap<&NodeId, GuestSet<'a>> = BTreeMap::new();
     for guest in guests {
-        for part in guest.lease.parts.iter().filter(|part| part.outcome.is_none()) {
+        // A shrinking guest also keeps the GPUs of the parts that have ended.
+        let is_shrinking = guest.lease.stop.is_some();
+        for part in guest.lease.parts.iter().filter(|part| is_shrinking || part.outcome.is_none()) {
             let set = by_node.entry(&part.node).or_default();
             *set = core::mem::take(set).with(*guest);
         }
