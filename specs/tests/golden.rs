@@ -118,6 +118,7 @@ const SOURCES: &[&str] = &[
     "wire/engine",
     "wire/failure",
     "wire/image",
+    "wire/infiniband",
     "wire/job_call",
     "wire/join",
     "wire/listing",

@@ -32,6 +32,7 @@ fn every_metric_is_described() {
         "gpu-agent/daemon/src/metrics.rs",
         "gpu-agent/daemon/src/metrics/gpu_exporter.rs",
         "gpu-agent/daemon/src/metrics/inputs.rs",
+        "gpu-agent/daemon/src/metrics/node_health.rs",
     ];
     let defined: BTreeSet<String> =
         sources.iter().flat_map(|path| words(&read(path), "spillway_", '"')).collect();

@@ -25,6 +25,8 @@ pub mod allocations;
 pub mod burn_in;
 mod gpu_faults;
 pub mod health;
+pub mod health_check;
+pub mod infiniband;
 mod probe_schedule;
 mod reboot;
 mod report_filter;

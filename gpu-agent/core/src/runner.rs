@@ -19,11 +19,14 @@ use specs::wire::agent::{
 };
 use specs::wire::failure::AttemptActivity;
 use specs::wire::image::{ContainerSupport, ImageOrder, ImageStatus};
+use specs::wire::infiniband::PortStatus;
 use specs::wire::node::NodeFinding;
 use specs::wire::parts::PendingFiles;
 use specs::wire::prefetch::CacheReport;
 
 use crate::gpu_faults::GpuFaults;
+use crate::health_check::HealthCheck;
+use crate::infiniband;
 use crate::reboot::Rebooter;
 use crate::report_filter::ReportFilter;
 use crate::usage_meter::{MeteredGpus, UsageMeter};
@@ -169,6 +172,9 @@ pub struct Runner {
     isolation: Option<NodeIsolation>,
     containers: Option<ContainerSupport>,
     findings: Vec<NodeFinding>,
+    ports: Vec<PortStatus>,
+    /// The shell passes it the ends of attempts, and runs its checks.
+    pub health_check: HealthCheck,
     awaiting_output: Vec<SiteId>,
     pending_files: Vec<PendingFiles>,
     retains_files: bool,
@@ -234,6 +240,8 @@ impl Runner {
             isolation: None,
             containers: None,
             findings: Vec::new(),
+            ports: Vec::new(),
+            health_check: HealthCheck::default(),
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),
             retains_files: false,
@@ -466,6 +474,9 @@ impl Runner {
             isolation: self.isolation.clone(),
             containers: self.containers.clone(),
             findings: self.findings.clone(),
+            cleared_through: self.cleared_through(),
+            ports: self.ports.clone(),
+            port_fault: infiniband::describe_fault(&self.ports),
             awaiting_output: self.awaiting_output.clone(),
             pending_files: self.pending_files.clone(),
             retains_files: self.retains_files,
@@ -479,6 +490,11 @@ impl Runner {
             gpu_faults: self.gpu_faults.reports(),
             activity: self.activity.clone(),
         }
+    }
+
+    /// An attempt that has begun here must not be held back on the other nodes of its gang.
+    fn cleared_through(&self) -> Option<LeaseId> {
+        Some(self.running().fold(self.health_check.cleared_through()?, Ord::max))
     }
 
     fn features(&self) -> Vec<String> {
@@ -523,6 +539,11 @@ impl Runner {
     /// Sets the problems that the last check of the machine found.
     pub fn set_findings(&mut self, findings: Vec<NodeFinding>) {
         self.findings = findings;
+    }
+
+    /// Sets the state of the node's InfiniBand ports.
+    pub fn set_ports(&mut self, ports: Vec<PortStatus>) {
+        self.ports = ports;
     }
 
     /// Records how far an attempt is with its image.
@@ -585,6 +606,7 @@ impl Runner {
         let mut named = BTreeSet::new();
         for order in orders.leases {
             named.insert(order.lease);
+            self.health_check.handle_order(order.lease);
             self.obey(now, at, &asked, covered_until, order);
         }
         self.revoke_unnamed(&named, &asked);
@@ -670,6 +692,16 @@ impl Runner {
             // It is remembered as ended, so that delayed orders cannot start it.
             attempt.end(Outcome::of(Ending::Stopped, "stopped before it started"), at);
             self.attempts.insert(order.lease, attempt);
+            return;
+        }
+        if self.health_check.is_failing() {
+            let outcome = Outcome::of(Ending::Refused, "its node has failed a health check");
+            attempt.end(outcome.by(Cause::Start), at);
+            self.attempts.insert(order.lease, attempt);
+            return;
+        }
+        // Later orders repeat the launch.
+        if self.health_check.cleared_through().is_some_and(|last| last < order.lease) {
             return;
         }
         let Some(launch) = order.launch else { return };

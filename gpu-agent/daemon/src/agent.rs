@@ -23,8 +23,9 @@ use specs::job::progress::PROGRESS_RESOLUTION;
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Launch, NodeOrders, NodeReport, NodeTrouble, Outcome};
 use specs::wire::image::ContainerSupport;
+use specs::wire::infiniband::PortStatus;
 use specs::wire::node::NodeCheck;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::attempt::account_cache::sweeper::CacheSweeper;
 use crate::attempt::engine::AttemptProgress;
@@ -41,6 +42,7 @@ use crate::link::REPORT_DEADLINE;
 use crate::link::spread::Spread;
 use crate::metrics::Metrics;
 use crate::node::check::finding::{CheckLevel, CheckResult};
+use crate::node::health_command::HealthCommand;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
 use crate::node::{self, leave};
@@ -67,6 +69,9 @@ pub(crate) struct Agent {
     node: LocalNode,
     runner: Runner,
     self_test: SelfTest,
+    health_command: HealthCommand,
+    /// None if the InfiniBand ports are not watched.
+    ports: Option<watch::Receiver<Vec<PortStatus>>>,
     cache_sweeper: CacheSweeper,
     checks: MachineChecks,
     store: AttemptStore,
@@ -100,6 +105,7 @@ impl Agent {
         let env = self.env.clone();
         let mut driver = std::pin::pin!(inventory::wait_for_driver(&env));
         *self.runner.rebooter() = self.reboot.load();
+        self.runner.health_check = self.health_command.schedule();
         self.await_driver_events().await;
         loop {
             let now = self.env.clock.now();
@@ -130,6 +136,7 @@ impl Agent {
                         return Ok(AgentEnd::Restart);
                     }
                 }
+                Some(result) = self.health_command.next_result() => self.handle_health(result),
                 Some(result) = self.self_test.next_result() => self.handle_probe_result(result),
                 Some(results) = self.checks.next_results() => self.handle_check_results(&results),
                 () = &mut driver, if self.node.driver_failure().is_some() && !self.is_leaving() => {
@@ -214,6 +221,7 @@ impl Agent {
         }
         self.self_test.handle_timeout(now, self.env.clock.wall());
         self.start_checks(now);
+        self.start_health_check(now);
         self.update_metrics();
         if self.gpu_health.handle_timeout(now, &mut self.runner, self.running.busy_gpus()) {
             self.reporter.report_soon();
@@ -234,6 +242,37 @@ impl Agent {
             let indexes = self.node.gpus().gpus.iter().map(|gpu| gpu.index);
             let out: Vec<_> = indexes.filter(|it| self.gpu_health.is_out_of_service(*it)).collect();
             self.checks.start(&self.env, &self.node, self.running.probe_planner(&self.node), &out);
+        }
+    }
+
+    fn start_health_check(&mut self, now: Instant) {
+        // A check that opens the GPUs would make a reset fail.
+        if self.is_leaving() || self.gpu_health.is_resetting() {
+            return;
+        }
+        let Some(reason) = self.runner.health_check.poll_run(now) else { return };
+        let variables = vec![
+            ("SPILLWAY_NODE", self.node.name().to_string()),
+            ("SPILLWAY_CHECK_REASON", reason.as_str().to_owned()),
+            ("SPILLWAY_RUNNING_JOBS", self.running.len().to_string()),
+        ];
+        self.health_command.start(&self.env, variables);
+    }
+
+    fn handle_health(&mut self, result: Result<(), String>) {
+        self.metrics.node_health.count_check(result.is_ok());
+        let check = &mut self.runner.health_check;
+        if result.is_ok() && check.cleared_through().is_some() {
+            self.reporter.report_soon();
+        }
+        if !check.handle_result(self.env.clock.now(), result.err()) {
+            return;
+        }
+        self.reporter.report_soon();
+        if let Some(why) = check.trouble() {
+            tracing::error!(why, "the health check failed; the node takes no jobs until it passes");
+        } else {
+            tracing::info!("the health check passes again");
         }
     }
 
@@ -266,6 +305,7 @@ impl Agent {
             self.exits_at().filter(|at| *at > now),
             (!self.running.is_empty()).then(|| now.after(PROGRESS_RESOLUTION)),
             self.self_test.schedule.poll_timeout(),
+            self.runner.health_check.poll_timeout().filter(|at| *at > now),
         ];
         due.into_iter().flatten().fold(self.reporter.poll_timeout(now), Instant::min)
     }
@@ -275,6 +315,7 @@ impl Agent {
         let count = i64::try_from(self.runner.running().count()).unwrap_or(i64::MAX);
         self.metrics.attempts_running.set(count);
         let is_unsound = self.self_test.trouble(self.env.clock.now()).is_some()
+            || self.runner.health_check.trouble().is_some()
             || self.node.driver_failure().is_some();
         self.metrics.unsound.set(i64::from(is_unsound));
     }
@@ -289,7 +330,9 @@ impl Agent {
             return;
         };
         let rebooter = self.runner.rebooter().clone();
+        let health_check = self.runner.health_check.clone();
         self.runner = self.node.new_runner(&lifetime, Vec::new());
+        self.runner.health_check = health_check;
         *self.runner.rebooter() = rebooter;
     }
 
@@ -299,6 +342,7 @@ impl Agent {
         let of_pod = self.is_pod().then(ContainerSupport::of_pod);
         self.runner.set_containers(of_pod.unwrap_or_else(|| self.running.containers().support()));
         self.runner.set_isolation(self.running.isolation(now));
+        self.runner.set_ports(self.ports.as_ref().map_or_else(Vec::new, |it| it.borrow().clone()));
         self.runner.set_findings(self.checks.findings().to_vec());
         self.runner.set_awaiting_output(self.store.awaiting_homes());
         self.runner.set_pending_files(self.store.job_files.pending());
@@ -316,7 +360,8 @@ impl Agent {
             let trouble = node::trouble(Cause::Node, "its agent is shutting down");
             return Some(NodeTrouble { leaves: true, ..trouble });
         }
-        self.self_test.trouble(now).or_else(|| self.node.trouble(self.is_idle()))
+        let own = self.self_test.trouble(now).or_else(|| self.node.trouble(self.is_idle()));
+        own.or_else(|| Some(node::trouble(Cause::Start, self.runner.health_check.trouble()?)))
     }
 
     /// True if nothing runs here and every outcome is reported.
@@ -550,6 +595,14 @@ impl Agent {
                 self.self_test.handle_end(self.env.clock.now(), &exit.outcome, Millis(ran), used);
                 if has_started {
                     self.runner.handle_started(lease, exit.started_at);
+                }
+                if exit.outcome.ending != Ending::Refused {
+                    let now = self.env.clock.now();
+                    self.runner.health_check.handle_end(
+                        now,
+                        Millis(ran),
+                        exit.outcome.is_success(),
+                    );
                 }
                 let outcome = match self.temporary {
                     Some(_) => name_memory_kill(exit.outcome, self.is_pod()),

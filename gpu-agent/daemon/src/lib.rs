@@ -56,6 +56,8 @@ pub use gpu::inventory;
 pub use link::enrol::parse_token;
 pub use node::check::command::{CheckReport, check_machine};
 pub use node::facts::{Attribute, Topology};
+pub use node::health_command::HealthCheckOptions;
+pub use node::infiniband::InfinibandOptions;
 pub use node::leave::{PACKAGE_CONFIG, PACKAGE_DIRECTORY, configured_directory, leave};
 pub use node::network::host_name;
 pub use node::operator_command::supervise_command;

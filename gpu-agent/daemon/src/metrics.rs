@@ -2,6 +2,7 @@
 
 pub(crate) mod gpu_exporter;
 pub(crate) mod inputs;
+pub(crate) mod node_health;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +29,7 @@ use crate::gpu::inventory::Gpus;
 use crate::link::certificate_renewal::SharedCredentials;
 use crate::metrics::gpu_exporter::Exporter;
 use crate::metrics::inputs::InputMetrics;
+use crate::metrics::node_health::NodeHealthMetrics;
 
 /// Histogram buckets, from a read of a GPU's counters to a soak of hours.
 const BURN_IN_SECONDS: [f64; 10] =
@@ -58,6 +60,7 @@ pub(crate) struct Metrics {
     measured_in: Arc<AtomicU64>,
     pub(crate) exporter: Exporter,
     pub(crate) inputs: InputMetrics,
+    pub(crate) node_health: NodeHealthMetrics,
 }
 
 impl Metrics {
@@ -122,6 +125,7 @@ impl Metrics {
             measured_in: Arc::default(),
             exporter: Exporter::default(),
             inputs: InputMetrics::register(&registry)?,
+            node_health: NodeHealthMetrics::register(&registry)?,
             registry,
         };
         metrics.register()?;

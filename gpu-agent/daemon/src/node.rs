@@ -2,6 +2,8 @@
 
 pub(crate) mod check;
 pub(crate) mod facts;
+pub(crate) mod health_command;
+pub(crate) mod infiniband;
 pub(crate) mod leave;
 pub(crate) mod network;
 pub(crate) mod operator_command;

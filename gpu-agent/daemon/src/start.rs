@@ -30,6 +30,8 @@ use crate::gpu::inventory;
 use crate::link::enrol;
 use crate::link::node_rename;
 use crate::node::facts::{self, Attribute, Topology};
+use crate::node::health_command::HealthCheckOptions;
+use crate::node::infiniband::InfinibandOptions;
 use crate::node::leave;
 use crate::node::network::host_name;
 use crate::node::reboot::RebootOptions;
@@ -62,6 +64,9 @@ pub struct AgentOptions {
     pub account_cache_bytes: Option<u64>,
     pub metrics: SocketAddr,
     pub listen: SocketAddr,
+    pub health_check: Option<HealthCheckOptions>,
+    /// None to watch no ports.
+    pub infiniband: Option<InfinibandOptions>,
     pub health: HealthOptions,
     pub reboot: RebootOptions,
     pub containers: ContainerOptions,

@@ -26,6 +26,7 @@ use crate::usage::MeterReading;
 use crate::version::ClusterVersion;
 use crate::wire::failure::{AttemptActivity, GpuFault};
 use crate::wire::image::{ContainerSupport, ImageOrder, ImageStatus, RegistryCredential};
+use crate::wire::infiniband::PortStatus;
 use crate::wire::node::{NodeFinding, RebootOrder, RebootReport};
 
 /// Longest reason for which a node accepts no new jobs.
@@ -209,6 +210,12 @@ crate::message! {
         940 => input_cache: Option<CacheReport>,
         /// The problems that the agent's last check of its machine found.
         32 => findings: Vec<NodeFinding>,
+        /// Leases after this one must not start yet: the operator's health check has to pass first.
+        1200 => cleared_through: Option<LeaseId>,
+        1201 => ports: Vec<PortStatus>,
+        /// Why the node's InfiniBand ports are unfit for jobs; usually empty. The site decides
+        /// whether to withdraw the node.
+        1202 => port_fault: String,
         /// Present in the reports of an engine.
         33 => engine: Option<Box<EngineReport>>,
         /// The last report of a temporary node: its agent has nothing more to deliver, and exits.
@@ -447,6 +454,9 @@ impl NodeReport {
             features: Vec::new(),
             containers: None,
             findings: Vec::new(),
+            cleared_through: None,
+            ports: Vec::new(),
+            port_fault: String::new(),
             images: Vec::new(),
             awaiting_output: Vec::new(),
             pending_files: Vec::new(),

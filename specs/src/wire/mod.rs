@@ -8,6 +8,7 @@ pub mod client;
 pub mod engine;
 pub mod failure;
 pub mod image;
+pub mod infiniband;
 pub mod job_call;
 pub mod join;
 pub mod listing;

@@ -3,6 +3,7 @@
 use specs::codec::Blob;
 use specs::id::{Incarnation, Revision, TokenId};
 use specs::unit::{Millis, Timestamp};
+use specs::wire::infiniband::PortStatus;
 use specs::wire::join::EnrolRequest;
 use specs::wire::node;
 
@@ -33,6 +34,7 @@ pub(crate) fn all() -> Vec<Sample> {
             incarnation: Incarnation(1_000_092),
         }),
         sample(&finding()),
+        sample(&port()),
         sample(&node::RoutesQuery {
             enrolment: Some(EnrolRequest {
                 token: TokenId(7),
@@ -85,4 +87,18 @@ pub(crate) fn reboot_report() -> node::RebootReport {
 
 pub(crate) fn reboot_order() -> node::RebootOrder {
     node::RebootOrder { request: Revision(93), boot_id: "7f3a".to_owned() }
+}
+
+pub(crate) fn port() -> PortStatus {
+    PortStatus {
+        name: "mlx5_0:1".into(),
+        state: "active".into(),
+        rate_mbps: 100_000,
+        best_rate_mbps: 400_000,
+        is_required: true,
+        errors: 65_535,
+        link_downs: 2,
+        is_saturated: true,
+        fault: "runs at 100 of 400 Gb/s".into(),
+    }
 }

@@ -10,6 +10,7 @@ mod fence;
 mod findings;
 mod isolation;
 mod outages;
+mod ports;
 mod reboot;
 mod rename;
 pub(crate) mod wait;
@@ -129,6 +130,7 @@ async fn show(app: &App, name: &NodeId, output: Output) -> Outcome<()> {
             rows.push(("Attempts with unsent files", view.pending_files.to_string()));
         }
         rows.extend(isolation::rows(view));
+        rows.extend(ports::rows(view));
         rows.extend(containers::rows(view.containers.as_ref()));
         rows.extend(findings::rows(view));
         rows.extend(failure_rows(view));

@@ -6,6 +6,7 @@ use specs::wire::client::{NodeIsolationView, NodeState, NodeView};
 use specs::wire::engine::{EngineDescription, EngineView, ExcludedMachine};
 use specs::wire::failure::NodeFailure;
 use specs::wire::image::ContainerSupport;
+use specs::wire::infiniband::PortStatus;
 use specs::wire::node::{NodeFinding, NodeOutage, RebootPhase, RebootView};
 
 use super::capacity::{cpus, memory};
@@ -116,6 +117,8 @@ document! {
         isolation: Option<IsolationDocument> = view.isolation.as_ref().map(Into::into),
         /// Null until the agent has reported it to this leader.
         containers: Option<ContainersDocument> = view.containers.as_ref().map(Into::into),
+        /// Its InfiniBand and RoCE ports, as reported to this leader.
+        ports: Vec<PortDocument> = each(&view.ports),
         /// The problems that its agent has reported to this leader.
         findings: Vec<FindingDocument> = each(&view.findings),
         /// The failures for which it was blamed in the last 30 days, the oldest first.
@@ -381,5 +384,26 @@ document! {
         fails_jobs: bool = finding.fails_jobs,
         detail: String = finding.detail.clone(),
         advice: String = finding.advice.clone(),
+    }
+}
+
+document! {
+    /// An InfiniBand or RoCE port.
+    pub struct PortDocument(port: &PortStatus) {
+        /// The device and the port's number, such as `mlx5_0:1`.
+        name: String = port.name.clone(),
+        /// Such as `active`, `down`, `init` or `missing`.
+        state: String = port.state.clone(),
+        /// Zero unless the port is active.
+        rate_mbps: u32 = port.rate_mbps,
+        /// Whether the node needs the port.
+        required: bool = port.is_required,
+        /// The sum of its error counters.
+        errors: u64 = port.errors,
+        link_downs: u64 = port.link_downs,
+        /// Whether a counter has reached its maximum.
+        saturated: bool = port.is_saturated,
+        /// Empty for a healthy or unused port.
+        fault: String = port.fault.clone(),
     }
 }

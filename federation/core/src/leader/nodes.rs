@@ -9,6 +9,7 @@ mod drain_deadlines;
 mod failed_gangs;
 pub(crate) mod features;
 mod health;
+mod health_barrier;
 mod images;
 pub(crate) mod isolation;
 pub(crate) mod maintenance;
@@ -196,13 +197,14 @@ impl Nodes {
         has_begun
     }
 
-    /// Tells the node which of its gangs have finished their setup step.
+    /// Tells the node which of its gangs have finished their setup step, and holds back launches.
     pub(crate) fn release_gangs(
         &self,
         state: &State,
         report: &NodeReport,
         orders: &mut NodeOrders,
     ) {
+        health_barrier::hold(state, &self.tracked, orders);
         setup_barrier::release(state, &self.tracked, report, orders);
     }
 

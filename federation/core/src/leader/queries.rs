@@ -14,6 +14,7 @@ use specs::usage::{BilledAttempt, Budget, TaggedRecord, UsageTags};
 use specs::wire::agent::Checkpoint;
 use specs::wire::failure::AttemptCondition;
 use specs::wire::image::{ContainerSupport, PullProgress};
+use specs::wire::infiniband::PortStatus;
 use specs::wire::node::NodeFinding;
 use specs::wire::peer::{ClassCapacity, PeerReport, ShownProof};
 
@@ -63,6 +64,10 @@ impl Leader {
     /// The problems of the node's machine, according to its last report.
     pub(crate) fn node_findings(&self, node: &NodeId) -> &[NodeFinding] {
         self.nodes.get(node).map_or(&[], |node| &node.findings)
+    }
+
+    pub(crate) fn node_ports(&self, node: &NodeId) -> &[PortStatus] {
+        self.nodes.get(node).map_or(&[], |node| &node.ports)
     }
 
     /// Why the node's agent cannot reboot it. None if it can, or has not reported to this leader.

@@ -380,6 +380,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
         hidden_jobs: 0,
         pending_files: leader.map_or(0, |(leader, _)| leader.pending_files(&node.id)),
         containers: leader.and_then(|(leader, _)| leader.container_support(&node.id)).cloned(),
+        ports: leader.map_or_else(Vec::new, |(leader, _)| leader.node_ports(&node.id).to_vec()),
         findings: leader
             .map_or_else(Vec::new, |(leader, _)| leader.node_findings(&node.id).to_vec()),
         failures: node.history.failures().cloned().collect(),

@@ -12,7 +12,8 @@ use specs::fault::Fault;
 use specs::gpu::BurnInTier;
 use specs::id::{HeartbeatSeq, Incarnation};
 use specs::wire::agent::NodeFacts;
-use tokio::sync::Notify;
+use specs::wire::infiniband::PortStatus;
+use tokio::sync::{Notify, watch};
 
 use super::Agent;
 use super::attempt_store::AttemptStore;
@@ -43,6 +44,8 @@ use crate::link::service::JobServices;
 use crate::link::{cache_check, job_calls};
 use crate::metrics::Metrics;
 use crate::node::facts;
+use crate::node::health_command::HealthCommand;
+use crate::node::infiniband::PortReader;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
 use crate::output::logs::{LogIndex, Logs};
@@ -71,8 +74,7 @@ impl Agent {
             files.left_behind(env.clock.wall(), &adopted).map_err(error::disk("read", path))?;
 
         let incarnation = Incarnation(takeover.lifetime.incarnation);
-        let metrics = Metrics::new().map_err(error::internal)?;
-        metrics.set_node(&config.node, incarnation, &gpus);
+        let metrics = new_metrics(&config, incarnation, &gpus)?;
         let metrics_at = serve_metrics(env, &metrics, options).await?;
 
         let node_mark = other_agents::mark(env, data_dir, &config)?;
@@ -112,14 +114,15 @@ impl Agent {
         adopt(takeover.adopted, &log_index, &mut running);
 
         let now = env.clock.now();
-        let mut self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
-        probe_fixed_user(&mut self_test, has_fixed_user);
+        let self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
         let ended = runner.ended();
         let agent = Self {
             env: env.clone(),
             checks: MachineChecks::new(env, &node, credentials),
             node,
-            self_test,
+            self_test: with_first_probe(self_test, has_fixed_user),
+            health_command: HealthCommand::new(options.health_check.clone()),
+            ports: watch_ports(options, &metrics, &wake)?,
             cache_sweeper: CacheSweeper::start(env, &files, options.account_cache_bytes)
                 .map_err(error::disk("read", path))?,
             store: AttemptStore::new(now, files, log_index, uploads, cleaner, job_files, ended),
@@ -141,6 +144,12 @@ impl Agent {
 fn for_allocation(health: GpuHealthTask, options: &AgentOptions) -> GpuHealthTask {
     let tier = options.allocation.as_ref().and_then(|allocation| allocation.burn_in);
     if tier == Some(BurnInTier::T1) { health.without_proofs() } else { health }
+}
+
+fn new_metrics(config: &Config, incarnation: Incarnation, gpus: &Gpus) -> Result<Metrics, Fault> {
+    let metrics = Metrics::new().map_err(error::internal)?;
+    metrics.set_node(&config.node, incarnation, gpus);
+    Ok(metrics)
 }
 
 /// A temporary node serves none: it shares its machine with the jobs of others.
@@ -231,10 +240,26 @@ fn resume(
     runner.resumed(sequence, adopted.iter().map(AdoptedSupervisor::attempt))
 }
 
-fn probe_fixed_user(self_test: &mut SelfTest, has_fixed_user: bool) {
+fn with_first_probe(mut self_test: SelfTest, has_fixed_user: bool) -> SelfTest {
     if has_fixed_user {
         self_test.schedule.request(ProbeTarget { is_isolated: true, ..ProbeTarget::default() });
     }
+    self_test
+}
+
+fn watch_ports(
+    options: &AgentOptions,
+    metrics: &Metrics,
+    wake: &Arc<Notify>,
+) -> Result<Option<watch::Receiver<Vec<PortStatus>>>, Fault> {
+    let Some(infiniband) = options.infiniband.clone() else { return Ok(None) };
+    let reader = PortReader {
+        options: infiniband,
+        data_dir: options.directory.clone(),
+        metrics: metrics.node_health.clone(),
+        wake: wake.clone(),
+    };
+    reader.start().map(Some).map_err(error::internal)
 }
 
 /// Continues to attribute GPU faults to the attempts of earlier processes.

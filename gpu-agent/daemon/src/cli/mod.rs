@@ -2,5 +2,6 @@
 
 pub(crate) mod engine;
 pub(crate) mod faults;
+mod node_health;
 pub(crate) mod probe;
 pub(crate) mod settings;

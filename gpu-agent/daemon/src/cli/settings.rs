@@ -18,6 +18,7 @@ use specs::jobfile::parse_mib;
 use specs::unit::Millis;
 
 use super::faults::file_fault;
+use super::node_health::NodeHealthArgs;
 
 /// Environment variable with the enrolment token.
 const TOKEN_VARIABLE: &str = "SPILLWAY_ENROL_TOKEN";
@@ -86,6 +87,8 @@ pub(crate) struct AgentSettings {
     /// The local UDP address for the agent's connections.
     #[arg(long, value_name = "ADDR", default_value_t = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))]
     listen: SocketAddr,
+    #[command(flatten)]
+    node_health: NodeHealthArgs,
     /// The kernel log to watch for GPU driver errors (Xids).
     #[arg(long, value_name = "FILE", default_value = "/dev/kmsg")]
     kernel_log: PathBuf,
@@ -220,6 +223,8 @@ impl AgentSettings {
             input_cache,
             metrics: self.metrics,
             listen: self.listen,
+            health_check: self.node_health.health_check(),
+            infiniband: self.node_health.infiniband(),
             health: HealthOptions {
                 kernel_log: self.kernel_log,
                 burn_in_seconds: self.burn_in_seconds,

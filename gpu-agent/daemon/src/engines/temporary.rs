@@ -171,6 +171,8 @@ fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
         run_as: Some(RunAs::Agent),
         metrics: any,
         listen: any,
+        health_check: None,
+        infiniband: None,
         health: HealthOptions {
             kernel_log: "/dev/null".into(),
             burn_in_seconds: BURN_IN_SECONDS,

@@ -8,6 +8,7 @@ use crate::id::{GpuClass, Incarnation, JobId, NodeId, ReservationName, Revision}
 use crate::unit::{GpuCount, Millis, Timestamp};
 use crate::wire::engine::EngineView;
 use crate::wire::failure::NodeFailure;
+use crate::wire::infiniband::PortStatus;
 use crate::wire::node::{NodeFinding, NodeOutage, NodeState, RebootView};
 
 /// Removes the deadline of a drain when used in [`NodeDrain`].
@@ -62,6 +63,8 @@ crate::message! {
         101 => containers: Option<ContainerSupport>,
         /// The number of attempts whose files wait on the node.
         102 => pending_files: u32,
+        /// Its InfiniBand and RoCE ports, as reported to this leader.
+        1200 => ports: Vec<PortStatus>,
         /// The problems that its agent has reported to this leader.
         103 => findings: Vec<NodeFinding>,
         /// The recent failures for which it was blamed, the oldest first.

@@ -14,6 +14,7 @@ use specs::unit::Instant;
 use specs::wire::agent::NodeReport;
 use specs::wire::failure::AttemptActivity;
 use specs::wire::image::ContainerSupport;
+use specs::wire::infiniband::{PORTS_MAX, PortStatus};
 use specs::wire::node::{FINDINGS_MAX, NodeFinding};
 
 use super::maintenance::AgentAbilities;
@@ -86,6 +87,9 @@ pub(crate) struct TrackedNode {
     pub abilities: Option<AgentAbilities>,
     pub containers: Option<ContainerSupport>,
     pub findings: Vec<NodeFinding>,
+    pub ports: Vec<PortStatus>,
+    /// See [`NodeReport::cleared_through`].
+    pub cleared_through: Option<LeaseId>,
     /// The homes that wait for output from the node.
     pub awaiting_output: Vec<SiteId>,
     /// The progress of the pulls on the node.
@@ -133,6 +137,11 @@ impl TrackedNode {
             let findings = report.findings.iter().take(FINDINGS_MAX);
             self.findings = findings.map(NodeFinding::truncated).collect();
         }
+        if self.ports != report.ports {
+            let ports = report.ports.iter().filter(|port| port.is_within_limits());
+            self.ports = ports.take(PORTS_MAX).cloned().collect();
+        }
+        self.cleared_through = report.cleared_through;
         self.downloaded_bytes =
             report.images.iter().map(|status| (status.lease, status.downloaded_bytes)).collect();
         self.supports_permits = report.supports_permits;
