@@ -3,6 +3,7 @@
 mod at_home;
 mod at_peer;
 mod lab;
+mod offenders;
 
 use federation_core::{CancelJob, Command, Leader, SetRepairPolicy};
 use specs::id::JobId;

@@ -367,6 +367,7 @@ impl AuditAttributes {
         self.set("drained", node.draining);
         self.set_some("reason", node.drained.as_ref().map(|note| &note.why));
         self.set_some("deadline_ms", node.drained.as_ref().map(|note| note.evicts_at));
+        self.set_some("failures", Some(node.history.failures().count()).filter(|it| *it > 0));
         self.set("reboot", state.reboots.contains(id));
         self.set("leases", state.leases_of(id).count());
         self.set_keys(state, &KeyHolder::Node(id.clone()));
