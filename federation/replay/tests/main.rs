@@ -1,5 +1,6 @@
 //! The integration tests of the replay of traces, as one program.
 
+mod elastic;
 mod everyday_inputs;
 mod failures;
 mod published;

@@ -75,16 +75,22 @@ pub(super) struct GoodputLine {
     home: String,
     gang: String,
     shares: GoodputShares,
+    gpu_hours_done: f64,
 }
 
-/// No lines for a simulation without failures. `case` names it among several.
+/// No lines for a simulation without interruptions. `case` names it among several.
 pub(super) fn goodput_lines(case: Option<&str>, report: &Report) -> Vec<GoodputLine> {
     let mut lines = Vec::new();
-    for site in report.sites.iter().filter(|_| report.node_failures.is_some()) {
+    for site in report.sites.iter().filter(|_| report.has_interruptions) {
         let home = case.map_or(site.site.clone(), |case| format!("{} ({case})", site.site));
         for gang in &site.wait_by_gang {
             let Some(shares) = gang.goodput else { continue };
-            lines.push(GoodputLine { home: home.clone(), gang: gang.of.clone(), shares });
+            lines.push(GoodputLine {
+                home: home.clone(),
+                gang: gang.of.clone(),
+                shares,
+                gpu_hours_done: gang.gpu_hours_done,
+            });
         }
     }
     lines
@@ -114,15 +120,28 @@ impl Listed for GoodputLine {
         "UNSAVED",
         "RECOVERY",
         "PREEMPTED",
+        "SHRUNK",
+        "GPU-H DONE",
     ];
 
     fn row(&self, _: Timestamp) -> Vec<Item> {
-        let GoodputShares { failures, kept, saving, start_up, unsaved, recovery, preempted } =
-            self.shares;
+        let GoodputShares {
+            failures,
+            kept,
+            saving,
+            start_up,
+            unsaved,
+            recovery,
+            preempted,
+            shrunk,
+        } = self.shares;
         let mut row = vec![Item::of(&self.home), Item::of(&self.gang), Item::of(failures)];
         row.extend(
-            [kept, saving, start_up, unsaved, recovery, preempted].map(percent).map(Item::of),
+            [kept, saving, start_up, unsaved, recovery, preempted, shrunk]
+                .map(percent)
+                .map(Item::of),
         );
+        row.push(Item::of(format!("{:.0}", self.gpu_hours_done)));
         row
     }
 

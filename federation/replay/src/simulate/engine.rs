@@ -28,7 +28,7 @@ use crate::simulate::scenario::{Jobs, Scenario, SimulatedJob};
 use crate::simulate::site::{AttemptChange, AttemptEvent, Site};
 use crate::simulate::tenants::Tenants;
 use crate::simulate::time::Time;
-use crate::simulate::work::{AttemptTiming, SpentTime};
+use crate::simulate::work::{AttemptTiming, SpentTime, scale};
 
 /// How often all nodes are sampled until the last submission.
 const SAMPLES: u64 = 200;
@@ -44,9 +44,9 @@ const BACKOFF_MAX: Time = 6 * 3_600_000;
 const PRIORITY: u32 = 50;
 /// More rounds of exchanges within one instant indicate a livelock.
 const ROUNDS_MAX: u32 = 10_000;
-/// Leaders are also polled this long after each step of an outage, because they search for victims
-/// at most once a second.
-const OUTAGE_POLLS: [Time; 2] = [1_000, 2_000];
+/// Leaders are also polled this long after each step of an outage and each stop of an elastic job,
+/// because they search for victims and free nodes at most once a second.
+const FOLLOW_UP_POLLS: [Time; 2] = [1_000, 2_000];
 
 /// The events of one instant are handled in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +60,7 @@ enum Event {
         node: usize,
         step: OutageStep,
     },
-    OutagePoll,
+    FollowUpPoll,
     /// The processes of a job exit, unless this attempt was stopped.
     Exit {
         job: usize,
@@ -86,6 +86,8 @@ struct Run {
     /// The site and the lease of the current attempt.
     lease: Option<(usize, LeaseId)>,
     nodes: Vec<usize>,
+    /// The number of nodes of the current attempt.
+    size: u32,
     timing: AttemptTiming,
     since: Time,
     is_running: bool,
@@ -129,6 +131,8 @@ pub(super) struct SimulatedWorld<'a> {
     running: u64,
     /// Running jobs that may be called back.
     movable: u64,
+    /// Jobs that run below their full size.
+    shrunk: BTreeSet<usize>,
     unsubmitted: u64,
     /// Jobs that started at a peer in the last step.
     just_spilled: Vec<usize>,
@@ -186,6 +190,7 @@ impl<'a> SimulatedWorld<'a> {
             changed_at: 0,
             running: 0,
             movable: 0,
+            shrunk: BTreeSet::new(),
             unsubmitted: jobs.jobs.len() as u64,
             just_spilled: Vec::new(),
             idle_polls: 0,
@@ -299,7 +304,7 @@ impl<'a> SimulatedWorld<'a> {
         match event {
             Event::Failure { site } => self.fail_node(site)?,
             Event::Outage { site, node, step } => self.advance_outage(site, node, step)?,
-            Event::OutagePoll => self.poll_all(),
+            Event::FollowUpPoll => self.poll_all(),
             Event::Submit { job } => self.submit(job)?,
             Event::Exit { job, attempt } => self.exit(job, attempt),
             Event::SpillDue { job } => {
@@ -361,10 +366,15 @@ impl<'a> SimulatedWorld<'a> {
         let skips_hosts = self.skips_idle_polls && self.demands.is_empty();
         for home in 0..self.sites.len() {
             self.sites[home].needs_poll |= self.is_home[home] || !skips_hosts;
-            if self.recorder.has_queued_jobs(home) && !skips_hosts {
+            if self.wants_gpus(home) && !skips_hosts {
                 self.request_reports(home);
             }
         }
+    }
+
+    fn wants_gpus(&self, home: usize) -> bool {
+        self.recorder.has_queued_jobs(home)
+            || self.shrunk.iter().any(|nth| self.jobs[*nth].home == home)
     }
 
     /// Makes all other sites report to `home`.
@@ -430,9 +440,8 @@ impl<'a> SimulatedWorld<'a> {
             self.changed_at = self.now;
         }
         let may_idle = self.quiet_polls < GRANT_POLLS;
-        let is_needed = (0..self.sites.len()).any(|nth| {
-            self.recorder.has_queued_jobs(nth) || (may_idle && self.sites[nth].has_grants())
-        });
+        let is_needed = (0..self.sites.len())
+            .any(|nth| self.wants_gpus(nth) || (may_idle && self.sites[nth].has_grants()));
         let backoff = if self.skips_idle_polls { self.now - self.changed_at } else { 0 };
         let at = self.now + self.poll_interval.0.max(backoff.min(BACKOFF_MAX));
         if (is_needed || self.movable > 0) && self.next_poll.is_none_or(|next| at < next) {
@@ -445,13 +454,13 @@ impl<'a> SimulatedWorld<'a> {
         let nth = usize::try_from(event.job.0 - 1).ok();
         let Some(nth) = nth.filter(|&nth| nth < self.jobs.len()) else { return };
         match event.change {
-            AttemptChange::Started => self.started(site, nth, event),
+            AttemptChange::Started { nodes } => self.started(site, nth, event, nodes),
             AttemptChange::Stopped => self.stopped(site, nth, event.lease),
         }
     }
 
     /// An attempt has started on one node. The job runs once it has started on all.
-    fn started(&mut self, site: usize, nth: usize, event: AttemptEvent) {
+    fn started(&mut self, site: usize, nth: usize, event: AttemptEvent, size: u32) {
         let job = &self.jobs[nth];
         let run = &mut self.runs[nth];
         if run.lease != Some((site, event.lease)) {
@@ -459,9 +468,10 @@ impl<'a> SimulatedWorld<'a> {
             run.nodes.clear();
         }
         run.nodes.push(event.node);
-        if run.nodes.len() < job.nodes as usize {
+        if run.nodes.len() < size as usize {
             return;
         }
+        run.size = size;
         run.attempt += 1;
         run.is_running = true;
         run.since = self.now;
@@ -469,10 +479,12 @@ impl<'a> SimulatedWorld<'a> {
         let start_up = job.options.start_up.map_or(restart + run.unfinished_start_up, |it| it.0);
         run.timing = AttemptTiming { start_up, cycle: job.options.checkpoints };
         let attempt = run.attempt;
-        let ends = self.now.saturating_add(run.timing.duration(run.remaining));
+        let ends =
+            self.now.saturating_add(run.timing.duration(scale(run.remaining, job.nodes, size)));
+        self.shrunk.extend((size < job.nodes).then_some(nth));
         self.idle_polls = 0;
         self.movable += u64::from(is_movable(job, site));
-        self.recorder.attempt_started(nth, site, self.now);
+        self.recorder.attempt_started(nth, site, scale(job.held(), size, job.nodes), self.now);
         if !job.is_background {
             self.running += 1;
             self.schedule(ends, Event::Exit { job: nth, attempt });
@@ -495,10 +507,18 @@ impl<'a> SimulatedWorld<'a> {
         run.unfinished_start_up = run.timing.start_up - spent.start_up;
         self.end_attempt(site, nth, spent);
         self.recorder.job_requeued(nth, site, self.now);
+        if self.jobs[nth].options.elastic.is_some() {
+            self.schedule_follow_ups();
+        }
     }
 
     fn end_attempt(&mut self, site: usize, nth: usize, spent: SpentTime) {
         let run = &mut self.runs[nth];
+        let full = self.jobs[nth].nodes;
+        let counted = run.timing.until_stop(self.recorder.last_submit.saturating_sub(run.since));
+        self.recorder.jobs[nth].done += scale(counted.kept.min(spent.kept), run.size, full);
+        let spent = spent.at_size(run.size, full);
+        self.shrunk.remove(&nth);
         run.is_running = false;
         run.lease = None;
         run.nodes.clear();
@@ -571,10 +591,14 @@ impl SimulatedWorld<'_> {
             OutageStep::Return => self.sites[site].boot(node, self.now)?,
         }
         self.poll_all();
-        for delay in OUTAGE_POLLS {
-            self.schedule(self.now + delay, Event::OutagePoll);
-        }
+        self.schedule_follow_ups();
         Ok(())
+    }
+
+    fn schedule_follow_ups(&mut self) {
+        for delay in FOLLOW_UP_POLLS {
+            self.schedule(self.now + delay, Event::FollowUpPoll);
+        }
     }
 
     fn poll_all(&mut self) {
@@ -623,6 +647,7 @@ fn spec(job: &SimulatedJob, may_spill: bool) -> Result<JobSpec, SimulateError> {
         needs: OrDefault(needs),
         preemptible: job.options.preemptible,
         resume: job.options.resume,
+        elastic: job.sizes(),
         ..JobSpec::named(&"job".parse().map_err(|_| SimulateError::Internal("a job's name"))?)
     };
     spec.check().map_err(|error| SimulateError::Refused(error.to_string()))?;

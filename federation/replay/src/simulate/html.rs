@@ -194,7 +194,7 @@ fn summary(report: &Report) -> String {
         ("GPU-h out", |site| number(site.spilled_gpu_hours_out.round())),
         ("GPU-h in", |site| number(site.spilled_gpu_hours_in.round())),
     ];
-    columns.extend(report.node_failures.map(|_| GOODPUT_COLUMN));
+    columns.extend(report.has_interruptions.then_some(GOODPUT_COLUMN));
     if report.sites.iter().any(|site| site.energy.is_some()) {
         columns.extend(ENERGY_COLUMNS);
     }

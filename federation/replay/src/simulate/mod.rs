@@ -44,7 +44,7 @@ pub use crate::simulate::failures::{FAILURE_RATE_MAX, FAILURE_SPAN_MAX, NodeFail
 pub(crate) use crate::simulate::protocol_run::{ProtocolSites, run_planner};
 pub use crate::simulate::report::{Energy, Report, Series, SiteReport, Spill, Waits};
 pub use crate::simulate::scenario::{
-    JobFilter, JobOptions, PlannerPolicy, SITES_MAX, Scenario, SiteSetting, Source,
+    Elasticity, JobFilter, JobOptions, PlannerPolicy, SITES_MAX, Scenario, SiteSetting, Source,
 };
 pub use crate::simulate::site_setup::{Amount, Lending, NodeLayout, SITE_NODES_MAX, SiteSetup};
 pub use crate::simulate::work::{CheckpointCycle, GoodputShares};

@@ -64,6 +64,8 @@ impl SiteHistory {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct JobRecord {
     home: usize,
+    requested: u64,
+    /// By its last attempt.
     held: u64,
     is_background: bool,
     waiting_since: Option<Time>,
@@ -82,6 +84,8 @@ pub(super) struct JobRecord {
     /// Usage at other sites, in thousandths of GPU-milliseconds.
     pub(super) remote_usage: u128,
     pub(super) spent: SpentTime,
+    /// The part of its kept work that it did before the last submission.
+    pub(super) done: Time,
     /// A node's failure has ended its last attempt.
     has_failed: bool,
 }
@@ -121,7 +125,7 @@ impl Recorder {
     pub(super) fn new(sites: usize, jobs: &[SimulatedJob], last_submit: Time) -> Self {
         let records = jobs.iter().map(|job| JobRecord {
             home: job.home,
-            held: job.held(),
+            requested: job.held(),
             is_background: job.is_background,
             ..JobRecord::default()
         });
@@ -154,12 +158,13 @@ impl Recorder {
         job.waiting_since = Some(now);
         let load = self.sites[job.home].load_mut(now);
         load.queued += 1;
-        load.queued_gpus += job.held;
+        load.queued_gpus += job.requested;
     }
 
-    pub(super) fn attempt_started(&mut self, nth: usize, site: usize, now: Time) {
+    pub(super) fn attempt_started(&mut self, nth: usize, site: usize, held: u64, now: Time) {
         let job = &mut self.jobs[nth];
         job.started_at = Some(now);
+        job.held = held;
         job.returns += u32::from(job.was_stopped_remotely && site == job.home);
         if let Some(since) = job.waiting_since.take() {
             job.add_wait(now - since);
@@ -167,7 +172,7 @@ impl Recorder {
             job.longest_wait = job.longest_wait.max(now - since);
             let load = self.sites[job.home].load_mut(now);
             load.queued -= 1;
-            load.queued_gpus -= job.held;
+            load.queued_gpus -= job.requested;
         }
         let load = self.sites[site].load_mut(now);
         load.busy += job.held;

@@ -34,6 +34,8 @@ pub struct Waits {
     pub p95_s: Option<u64>,
     pub max_s: Option<u64>,
     pub gpu_hours: f64,
+    /// The part of `gpu_hours` that was done, and kept, before the last submission.
+    pub gpu_hours_done: f64,
     /// `None` if none of them ran.
     pub goodput: Option<GoodputShares>,
 }
@@ -134,6 +136,9 @@ pub struct Report {
     pub commands: u64,
     /// At all sites. `None` if the scenario has no failures.
     pub node_failures: Option<u64>,
+    /// True if tables include the goodput.
+    #[serde(skip)]
+    pub has_interruptions: bool,
     pub sites: Vec<SiteReport>,
     pub spills: Vec<Spill>,
 }
@@ -163,6 +168,7 @@ impl Report {
             end_s: seconds(recorder.end),
             commands: outcome.commands,
             node_failures: scenario.failures.map(|_| outcome.node_failures),
+            has_interruptions: scenario.has_interruptions(),
             sites: sites.collect(),
             spills: spills.collect(),
         }
@@ -195,6 +201,10 @@ impl RecordedJob<'_> {
     /// Thousandths of GPU-milliseconds.
     fn work(self) -> u128 {
         u128::from(self.job.held()) * u128::from(self.job.duration)
+    }
+
+    fn work_done(self) -> u128 {
+        u128::from(self.job.held()) * u128::from(self.record.done)
     }
 }
 
@@ -270,6 +280,7 @@ fn waits(name: &str, jobs: &[RecordedJob<'_>]) -> Waits {
         p95_s: percentile_seconds(&waits, 95),
         max_s,
         gpu_hours: gpu_hours(jobs.iter().map(|job| job.work()).sum()),
+        gpu_hours_done: gpu_hours(jobs.iter().map(|job| job.work_done()).sum()),
         goodput: goodput(jobs),
     }
 }

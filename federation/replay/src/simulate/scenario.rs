@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use specs::gpu::usual_class;
 use specs::id::{GpuClass, SiteId};
+use specs::job::elastic::ElasticSize;
 use specs::job::{Colocation, NODES_MAX, ResumePolicy};
 use specs::quota::Limit;
 use specs::unit::Millis;
@@ -45,13 +46,21 @@ pub struct JobOptions {
     pub priority: Option<u32>,
     /// `None` for the default of a training job.
     pub preemptible: Option<bool>,
-    /// Only the published protocols set this.
+    /// Only the published protocols and elastic workloads set this.
     pub resume: Option<ResumePolicy>,
     /// Applies only to gangs of more than one node.
     pub together: Option<Colocation>,
     /// How long each attempt takes before it works. With `None`, only restarts take time.
     pub start_up: Option<Millis>,
     pub checkpoints: Option<CheckpointCycle>,
+    pub elastic: Option<Elasticity>,
+}
+
+/// How far the gangs of a file shrink, in nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Elasticity {
+    pub min: u32,
+    pub step: u32,
 }
 
 /// Selects the jobs of a file, and copies and shifts them.
@@ -128,13 +137,21 @@ pub struct PlannerPolicy {
     pub patience: Option<Millis>,
     /// True if jobs may be preempted.
     pub preempts: bool,
+    /// False keeps elastic gangs at their full size.
+    pub resizes: bool,
     /// By the name of a tenant.
     pub quotas: Vec<(String, Limit)>,
 }
 
 impl Default for PlannerPolicy {
     fn default() -> Self {
-        Self { spill_after: Some(Millis(0)), patience: None, preempts: true, quotas: Vec::new() }
+        Self {
+            spill_after: Some(Millis(0)),
+            patience: None,
+            preempts: true,
+            resizes: true,
+            quotas: Vec::new(),
+        }
     }
 }
 
@@ -186,7 +203,14 @@ impl SimulatedJob {
         self.nodes.saturating_mul(self.per_node)
     }
 
-    /// Thousandths of GPUs that it holds.
+    /// The sizes in steps down from the full one. None if that is the only one.
+    pub(super) fn sizes(&self) -> Option<ElasticSize> {
+        let Elasticity { min, step } = self.options.elastic?;
+        let steps = self.nodes.checked_sub(min)?.checked_div(step)?;
+        (steps > 0).then_some(ElasticSize { max: self.nodes, min: self.nodes - steps * step, step })
+    }
+
+    /// Thousandths of GPUs that it holds at its full size.
     pub(super) fn held(&self) -> u64 {
         if self.milli > 0 {
             u64::from(self.milli)
@@ -235,6 +259,13 @@ impl Scenario {
     pub(super) fn site(&self, name: &SiteId) -> Result<usize, SimulateError> {
         let found = self.sites.iter().position(|site| site.name == *name);
         found.ok_or_else(|| self.no_site(name.as_str()))
+    }
+
+    /// True if failures, recalls or changes of size can cost jobs time.
+    pub(super) fn has_interruptions(&self) -> bool {
+        self.failures.is_some()
+            || self.sites.iter().any(|site| site.recalls)
+            || self.sources.iter().any(|source| source.options.elastic.is_some())
     }
 
     fn no_site(&self, name: &str) -> SimulateError {
@@ -366,7 +397,9 @@ impl Scenario {
         options.together = options.together.filter(|_| nodes > 1);
         if !self.policy.preempts {
             options.preemptible = Some(false);
+            options.resume = None;
         }
+        options.elastic = options.elastic.filter(|_| self.policy.preempts && self.policy.resizes);
         options
     }
 
@@ -381,10 +414,12 @@ impl Scenario {
     fn could_run(&self, job: &SimulatedJob) -> bool {
         let may_spill = self.policy.spill_after.is_some() && job.milli == 0;
         let home = &self.sites[job.home].name;
+        let nodes = job.sizes().map_or(job.nodes, |sizes| sizes.min);
+        let gpus = nodes.saturating_mul(job.per_node);
         self.sites.iter().enumerate().any(|(nth, site)| {
             let has_class = site.has_one_of(&job.classes);
-            let is_allowed = nth == job.home || (may_spill && site.lent_to(home) >= job.gpus());
-            has_class && is_allowed && site.nodes_with(job.per_node) >= job.nodes
+            let is_allowed = nth == job.home || (may_spill && site.lent_to(home) >= gpus);
+            has_class && is_allowed && site.nodes_with(job.per_node) >= nodes
         })
     }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use federation_core::{
     AcceptNode, AddPeer, AdmitJobs, Command, Effect, FenceNode, FoundSite, Gpu, IssueToken, KNOWN,
-    Leader, PackedSpec, PeerRecord, Reply, Retention, SetQuota, SetRepairPolicy, SetVersion,
-    SetWeights, State, StopReason, SuspectNode, TokenKind, Violation, apply, check,
+    Leader, PackedSpec, PeerRecord, Reply, Retention, SetDefaultNotice, SetQuota, SetRepairPolicy,
+    SetVersion, SetWeights, State, StopReason, SuspectNode, TokenKind, Violation, apply, check,
 };
 use specs::codec::{Blob, OrDefault};
 use specs::gpu::{GpuInfo, InventorySource};
@@ -39,6 +39,8 @@ const EPOCH: u64 = 1_767_225_600_000;
 const ENDED_KEPT: usize = 1_024;
 /// A term that never expires, so that no heartbeat has to be simulated.
 const NEVER: Millis = Millis(u64::MAX / 4);
+/// The notice of a site that recalls guests. Simulated jobs stop at once.
+const NOTICE: Millis = Millis(120_000);
 /// More rounds of report and orders for one change on a node indicate a livelock.
 const ROUNDS_MAX: u32 = 64;
 
@@ -53,7 +55,9 @@ pub(super) struct AttemptEvent {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AttemptChange {
-    Started,
+    Started {
+        nodes: u32,
+    },
     /// Stopped by orders, before its end.
     Stopped,
 }
@@ -139,6 +143,9 @@ impl Site {
         }
         let repairs = SetRepairPolicy { preempts_equal_priority: true };
         site.apply(0, &Command::SetRepairPolicy(repairs))?;
+        if setup.recalls {
+            site.apply(0, &Command::SetDefaultNotice(SetDefaultNotice { notice: Some(NOTICE) }))?;
+        }
         for (account, limit) in quotas {
             let account = account.clone();
             let limit = Some(limit.clone());
@@ -501,11 +508,12 @@ fn execute_orders(
                         if order.launch.as_ref().is_some_and(|it| it.spec.resume.is_some()) {
                             report.checkpoints.push(Checkpoint { lease, at: wall });
                         }
+                        let nodes = state.leases.get(&lease).map_or(1, |it| it.spec.nodes);
                         events.push(AttemptEvent {
                             node,
                             lease,
                             job,
-                            change: AttemptChange::Started,
+                            change: AttemptChange::Started { nodes },
                         });
                     }
                     DesiredState::Stop => end(&mut attempt, Outcome::of(Ending::Stopped, ""), wall),

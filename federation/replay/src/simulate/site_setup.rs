@@ -107,6 +107,8 @@ pub struct SiteSetup {
     pub gpus_per_node: u32,
     /// The first rule that matches a home applies. Without rules the site lends nothing.
     pub lend: Vec<Lending>,
+    /// True if guests are stopped for the site's own jobs.
+    pub recalls: bool,
     pub layout: NodeLayout,
     /// GPUs that the site's own jobs occupy permanently.
     pub busy: Amount,
@@ -130,6 +132,7 @@ impl SiteSetup {
             nodes,
             gpus_per_node: gpus_per_node.max(1),
             lend: vec![Lending { to: None, gpus: Amount::Percent(100), keep_free: 0 }],
+            recalls: false,
             layout: NodeLayout::default(),
             busy: Amount::Percent(0),
             class: class.unwrap_or_else(|| ANY_CLASS.parse().expect("the name of a class")),

@@ -29,6 +29,8 @@ pub struct GoodputShares {
     pub recovery: f64,
     /// From a stop for another job to the next start.
     pub preempted: f64,
+    /// The GPUs that elastic jobs lacked while they ran.
+    pub shrunk: f64,
 }
 
 /// The time of one attempt or job, divided as in [`GoodputShares`].
@@ -41,6 +43,7 @@ pub(super) struct SpentTime {
     pub(super) unsaved: Time,
     pub(super) recovery: Time,
     pub(super) preempted: Time,
+    pub(super) shrunk: Time,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -92,16 +95,26 @@ impl AttemptTiming {
 }
 
 impl SpentTime {
+    /// The time of an attempt on `nodes`, as the time of a job whose full size is `full`.
+    pub(super) fn at_size(self, nodes: u32, full: u32) -> Self {
+        let [kept, saving, start_up, unsaved] =
+            [self.kept, self.saving, self.start_up, self.unsaved].map(|it| scale(it, nodes, full));
+        let scaled = Self { kept, saving, start_up, unsaved, ..self };
+        Self { shrunk: self.total() - scaled.total(), ..scaled }
+    }
+
     pub(super) fn add_attempt(&mut self, attempt: Self) {
         self.failures += attempt.failures;
         self.kept += attempt.kept;
         self.saving += attempt.saving;
         self.start_up += attempt.start_up;
         self.unsaved += attempt.unsaved;
+        self.shrunk += attempt.shrunk;
     }
 
     pub(super) fn total(self) -> Time {
-        self.kept + self.saving + self.start_up + self.unsaved + self.recovery + self.preempted
+        let running = self.kept + self.saving + self.start_up + self.unsaved + self.shrunk;
+        running + self.recovery + self.preempted
     }
 }
 
@@ -115,5 +128,11 @@ impl GoodputShares {
         self.unsaved += weight * spent.unsaved as f64;
         self.recovery += weight * spent.recovery as f64;
         self.preempted += weight * spent.preempted as f64;
+        self.shrunk += weight * spent.shrunk as f64;
     }
+}
+
+pub(super) fn scale(time: Time, numerator: u32, denominator: u32) -> Time {
+    let scaled = u128::from(time) * u128::from(numerator) / u128::from(denominator);
+    Time::try_from(scaled).unwrap_or(Time::MAX)
 }

@@ -6,7 +6,9 @@ use std::path::{Path as FilePath, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use specs::job::{Colocation, GPUS_PER_NODE_MAX, PRIORITY_MAX, TopologyLevel};
+use specs::job::{
+    Colocation, GPUS_PER_NODE_MAX, MIN_RUN_DEFAULT, PRIORITY_MAX, ResumePolicy, TopologyLevel,
+};
 use specs::jobfile::shell_syntax::refuse_in_path;
 use specs::jobfile::{API_VERSION, JobFileError, Path, span_or_hint};
 use specs::quota::Limit;
@@ -22,7 +24,9 @@ use crate::read::{Progress, ReadError};
 use crate::simulate::error::LOAD_MAX;
 use crate::simulate::failures::{FAILURE_RATE_MAX, FAILURE_SPAN_MAX, NodeFailures};
 use crate::simulate::prices::{Prices, read_prices};
-use crate::simulate::scenario::{JobFilter, JobOptions, PlannerPolicy, Scenario, Source};
+use crate::simulate::scenario::{
+    Elasticity, JobFilter, JobOptions, PlannerPolicy, Scenario, Source,
+};
 use crate::simulate::site_setup::{Lending, NodeLayout, SITE_NODES_MAX, SiteSetup, class};
 use crate::simulate::sweep::Knob;
 use crate::simulate::work::CheckpointCycle;
@@ -198,6 +202,7 @@ fn site(path: &Path, raw: &RawSite) -> Converted<SiteSetup> {
     if let Some(busy) = &raw.busy {
         site.busy = parse(field(path, "busy"), &busy.0)?;
     }
+    site.recalls = raw.recalls.unwrap_or(false);
     site.layout = layout(&field(path, "layout"), &raw.layout)?;
     Ok(site)
 }
@@ -347,14 +352,28 @@ fn options(path: &Path, raw: &RawWorkload) -> Converted<JobOptions> {
     let priority =
         raw.priority.map(|priority| count(field(path, "priority"), priority, 0, PRIORITY_MAX));
     let together = raw.together.as_ref().map(|raw| together(&field(path, "together"), raw));
+    let elastic = elasticity(&field(path, "elastic"), raw)?;
     Ok(JobOptions {
         priority: priority.transpose()?,
         preemptible: raw.preemptible,
-        resume: None,
+        resume: elastic.map(|_| ResumePolicy { at_any_site: true, min_run: MIN_RUN_DEFAULT }),
+        elastic,
         together: together.transpose()?,
         start_up: delay(field(path, "startUp"), raw.start_up.as_deref())?,
         checkpoints: checkpoints(&field(path, "checkpoint"), raw.checkpoint.as_ref())?,
     })
+}
+
+fn elasticity(path: &Path, workload: &RawWorkload) -> Converted<Option<Elasticity>> {
+    let Some(raw) = &workload.elastic else { return Ok(None) };
+    if workload.preemptible == Some(false) {
+        return Err(invalid(path.clone(), "each change of size stops a job")
+            .with_hint("remove `preemptible: false`"));
+    }
+    Ok(Some(Elasticity {
+        min: count(field(path, "min"), raw.min, 1, SITE_NODES_MAX)?,
+        step: count(field(path, "step"), raw.step.unwrap_or(1), 1, SITE_NODES_MAX)?,
+    }))
 }
 
 fn failures(path: &Path, raw: Option<&RawFailures>) -> Converted<Option<NodeFailures>> {
@@ -421,6 +440,7 @@ fn policy(path: &Path, raw: &RawPolicy, mut policy: PlannerPolicy) -> Converted<
         policy.patience = Some(span(field(path, "patience"), text)?);
     }
     policy.preempts = raw.preemption.unwrap_or(policy.preempts);
+    policy.resizes = raw.resizing.unwrap_or(policy.resizes);
     if let Some(quota) = &raw.quota {
         policy.quotas.clear();
         for (name, raw) in quota {

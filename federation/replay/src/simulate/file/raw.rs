@@ -1,5 +1,5 @@
 //! A scenario file as it is parsed, before validation. The doc comments are the descriptions in the
-//! JSON Schema. `specs/examples/{what-if.yaml,failures}` show every field.
+//! JSON Schema. `specs/examples/{what-if.yaml,failures,elastic}` show every field.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -95,6 +95,8 @@ pub(super) struct RawSite {
     pub(super) gpu_class: Option<String>,
     /// Rules of lending; all GPUs to everybody if absent, nothing if empty.
     pub(super) lend: Option<Vec<RawLending>>,
+    /// True if guests are stopped for the site's own jobs; false if absent.
+    pub(super) recalls: Option<bool>,
     /// GPUs that are taken for good: a number, or a part such as `12%`, which is rounded up.
     pub(super) busy: Option<RawValue>,
     #[serde(default)]
@@ -190,6 +192,21 @@ pub(super) struct RawWorkload {
     pub(super) start_up: Option<String>,
     /// If absent, a failure loses all work of its attempt.
     pub(super) checkpoint: Option<RawCheckpoint>,
+    /// If absent, each gang has one size.
+    pub(super) elastic: Option<RawElastic>,
+}
+
+/// The smaller sizes at which gangs run. Their speed is proportional to their size.
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct RawElastic {
+    /// The fewest nodes.
+    #[cfg_attr(test, schemars(range(min = 1, max = SITE_NODES_MAX)))]
+    pub(super) min: u64,
+    /// A gang shrinks by multiples of so many nodes; 1 if absent.
+    #[cfg_attr(test, schemars(range(min = 1, max = SITE_NODES_MAX)))]
+    pub(super) step: Option<u64>,
 }
 
 /// Failures of nodes, at all sites.
@@ -254,6 +271,8 @@ pub(super) struct RawPolicy {
     pub(super) patience: Option<String>,
     /// True if jobs are stopped for others; true if absent.
     pub(super) preemption: Option<bool>,
+    /// False keeps elastic gangs at their full size; true if absent.
+    pub(super) resizing: Option<bool>,
     /// By account: a tenant's name.
     pub(super) quota: Option<BTreeMap<String, RawQuota>>,
 }

@@ -70,7 +70,7 @@ fn cases_table(comparison: &Comparison) -> String {
     if sites.iter().any(|site| site.energy.is_some()) {
         columns.extend(ENERGY_COLUMNS);
     }
-    if comparison.cases.iter().any(|case| case.report.node_failures.is_some()) {
+    if comparison.cases.iter().any(|case| case.report.has_interruptions) {
         columns.push(GOODPUT_COLUMN);
     }
     let mut headers = vec!["case", "site"];
