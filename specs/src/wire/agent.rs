@@ -31,6 +31,8 @@ use crate::wire::node::{NodeFinding, RebootOrder, RebootReport};
 
 /// Longest reason for which a node accepts no new jobs.
 pub const TROUBLE_BYTES_MAX: usize = 256;
+/// The beginning of that reason if the operator's check has failed. The log depends on this text.
+pub const HEALTH_CHECK_PREFIX: &str = "its health check";
 
 crate::enumeration! {
     /// How an attempt, or a node's part of it, ended.

@@ -221,8 +221,12 @@ pub(crate) fn mark(state: &mut State, fx: &mut Effects, command: &MarkNode) -> R
     else {
         return Reply::NoOp("there is no such node, or a later life of its agent is known");
     };
+    let was_sound = node.trouble.is_none();
     node.trouble = command.trouble.clone().map(Box::new);
     node.history.0.trouble_since = since;
+    if let Some(trouble) = command.trouble.as_ref().filter(|_| was_sound) {
+        node_failures::handle_trouble(state, &command.node, &trouble.why, since);
+    }
     fx.insert(Effect::Plan);
     sync_homes(state, fx, &command.node);
     Reply::Done

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use specs::id::{LeaseId, NodeId};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
-use specs::wire::agent::{AttemptReport, Cause, Ending};
+use specs::wire::agent::{AttemptReport, Cause, Ending, HEALTH_CHECK_PREFIX};
 use specs::wire::failure::{
     ClearNodeFailures, NODE_FAILURES_MAX, NodeFailure, NodeFailureKind, truncate_description,
 };
@@ -62,6 +62,14 @@ pub(crate) fn record(state: &mut State, id: &NodeId, evidence: FailureEvidence<'
     }
     incidents.push(incident);
     state.agreed.failure_review.get_or_insert_default().is_outdated = true;
+}
+
+/// Blames a node that was in service until the operator's health check failed.
+pub(super) fn handle_trouble(state: &mut State, id: &NodeId, detail: &str, at: Timestamp) {
+    if detail.starts_with(HEALTH_CHECK_PREFIX) {
+        let kind = NodeFailureKind::HealthCheck;
+        record(state, id, FailureEvidence { kind, detail, lease: None, at });
+    }
 }
 
 /// Notes the start of a silence or a restart, before the node's record changes.

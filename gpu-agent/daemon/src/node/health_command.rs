@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fabric_quic::env::Env;
 use gpu_agent_core::health_check::{AfterJobs, HealthCheck};
 use specs::unit::Millis;
-use specs::wire::agent::TROUBLE_BYTES_MAX;
+use specs::wire::agent::{HEALTH_CHECK_PREFIX, TROUBLE_BYTES_MAX};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::node::operator_command::{CommandResult, OperatorCommand};
@@ -67,10 +67,10 @@ async fn run(
     variables: &[(&'static str, String)],
 ) -> Result<(), String> {
     let Ok(guard) = env.timeout(options.time_limit, turn.lock_owned()).await else {
-        return Err("its health check has left a process that cannot be killed".into());
+        return Err(format!("{HEALTH_CHECK_PREFIX} has left a process that cannot be killed"));
     };
     let mut command = OperatorCommand::start(&options.command, variables)
-        .map_err(|error| format!("its health check cannot start: {error}"))?;
+        .map_err(|error| format!("{HEALTH_CHECK_PREFIX} cannot start: {error}"))?;
     let result = command.finish(env, options.time_limit).await;
     env.spawn(async move {
         command.kill().await;
@@ -82,8 +82,8 @@ async fn run(
 fn judge(result: &CommandResult, limit: Millis) -> Result<(), String> {
     let mut why = match result.exit_code {
         Some(0) => return Ok(()),
-        Some(code) => format!("its health check failed with exit code {code}"),
-        None => format!("its health check did not end within {} s", limit.0 / 1_000),
+        Some(code) => format!("{HEALTH_CHECK_PREFIX} failed with exit code {code}"),
+        None => format!("{HEALTH_CHECK_PREFIX} did not end within {} s", limit.0 / 1_000),
     };
     if let Some(message) = message(&result.output) {
         why = format!("{why}: {message}");
