@@ -7,6 +7,7 @@ pub(crate) mod copies;
 pub(crate) mod credentials;
 mod deadline;
 mod dependency;
+mod elastic;
 mod engine;
 pub(crate) mod files;
 pub(crate) mod isolation;

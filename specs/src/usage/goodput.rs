@@ -54,6 +54,9 @@ impl Goodput {
 }
 
 impl GoodputLoss {
+    /// The cause for attempts below the job's full size. Their missing nodes count as waiting.
+    pub const SHRUNK: &str = "shrunk";
+
     #[must_use]
     pub fn total(&self) -> Millis {
         self.unsaved.plus(self.waiting)

@@ -9,7 +9,7 @@ use super::{assert_error, with};
 
 const CHECKPOINT: &str = "checkpoint: {path: ckpt}";
 const GROUPS: &str =
-    "resume: {scope: site}\n  placement: {topology: {sameDomain: required, groupSize: 4}}";
+    "resume: {scope: site}\n  placement: {topology: {sameDomain: require, groupSize: 4}}";
 
 fn gang(replicas: &str, more: &str) -> Result<JobSpec, JobFileError> {
     with(&format!("  replicas: {{nodes: 16, {replicas}}}\n  {more}"))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use federation_client::display::{joined, moment};
+use federation_client::documents::job::sizes_text;
 use federation_client::documents::job_file::{
     EnvValues, mebibytes, own_attributes, retry_causes, script, span,
 };
@@ -20,6 +21,11 @@ const COMMAND_CHARS_MAX: usize = 2_000;
 const NAMES_MAX: usize = 50;
 
 pub(crate) fn gang(spec: &JobSpec) -> String {
+    let sizes = spec.elastic.map(|size| format!("; elastic, {}", sizes_text(size)));
+    current_size(spec) + &sizes.unwrap_or_default()
+}
+
+fn current_size(spec: &JobSpec) -> String {
     if spec.is_cpu_only() {
         let nodes = if spec.nodes == 1 { "node" } else { "nodes" };
         return format!("no GPUs, on {} {nodes}", spec.nodes);

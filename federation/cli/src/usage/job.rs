@@ -69,6 +69,9 @@ fn goodput_text(goodput: &Goodput) -> String {
 fn loss_text(loss: &GoodputLoss) -> String {
     let GoodputLoss { cause, attempts, unsaved, waiting } = loss;
     let noun = if *attempts == 1 { "attempt" } else { "attempts" };
+    if cause == GoodputLoss::SHRUNK {
+        return format!("{cause}: {} for the missing nodes ({attempts} {noun})", span(*waiting));
+    }
     format!("{cause}: {} unsaved, {} waiting ({attempts} {noun})", span(*unsaved), span(*waiting))
 }
 

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use specs::id::RequestId;
+use specs::job::elastic::ElasticSize;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::{Cause, JobEndpoint};
 use specs::wire::client::{AttemptView, JobState, JobSubmitted, JobView};
@@ -92,6 +93,12 @@ pub fn name(job: &JobView) -> String {
     }
 }
 
+/// The sizes at which an elastic job can run.
+pub fn sizes_text(size: ElasticSize) -> String {
+    let steps = if size.step > 1 { format!(", in steps of {}", size.step) } else { String::new() };
+    format!("{} to {} nodes{steps}", size.min, size.max)
+}
+
 /// The ports on which the job may listen.
 pub fn ports(endpoint: &JobEndpoint) -> Range<u32> {
     endpoint.first_port..endpoint.first_port.saturating_add(endpoint.ports)
@@ -114,6 +121,10 @@ document! {
         /// The GPUs on all of its nodes.
         gpus: u32 = job.spec.gpus().0,
         gpus_per_node: u32 = job.spec.gpus_per_node.0,
+        /// The requested number of nodes. An elastic job may have fewer `nodes`.
+        max_nodes: u32 = job.spec.max_nodes(),
+        /// The fewest nodes on which it runs.
+        min_nodes: u32 = job.spec.min_nodes(),
         labels: BTreeMap<String, String> = job.spec.labels.clone(),
         /// The site to which it was submitted.
         home: String = job.home.to_string(),

@@ -582,6 +582,16 @@ mod tests {
     }
 
     #[test]
+    fn a_shrunk_job_is_exported_at_its_full_size() {
+        let text = "{apiVersion: spillway/v1, kind: Job, metadata: {name: a}, spec: {priority: 1, \
+            replicas: {nodes: 8, min: 2, step: 3}, checkpoint: {path: c}, run: {command: [a]}}}";
+        let spec = read(text, Format::Yaml, "a.yaml").unwrap();
+        again(&spec);
+        let exported = job_file_text(&spec.with_nodes(5), EnvValues::Shown);
+        assert_eq!(read(&exported, Format::Yaml, "a.yaml"), Ok(spec));
+    }
+
+    #[test]
     fn every_example_round_trips() {
         let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../specs/examples");
         let mut read_back = 0;

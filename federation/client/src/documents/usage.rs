@@ -74,7 +74,7 @@ document! {
         attempts: u32 = loss.attempts,
         /// From their last checkpoints to their ends.
         unsaved_ms: u64 = loss.unsaved.0,
-        /// From their ends to the next starts.
+        /// From their ends to the next starts; for the cause `shrunk`, the share of the missing nodes.
         waiting_ms: u64 = loss.waiting.0,
     }
 }

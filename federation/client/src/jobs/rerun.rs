@@ -52,7 +52,6 @@ pub async fn plan(
         let is_singleton = script.start.is_singleton;
         script.start.0 = StartConditions { is_singleton, ..StartConditions::default() };
     }
-    spec.nodes = spec.max_nodes();
     spec.repeats = shown.spec.repeats.filter(|_| spec.array == 1);
     spec.after.0.bindings.clear();
     let originals = &shown.views.jobs;

@@ -259,10 +259,12 @@ fn found_view(
     }
 }
 
-/// The job's whole spec. The values of its environment and its ConfigMaps may be secrets, so they
-/// are included only on request.
+/// The job's whole spec, at the requested size. The values of its environment and its ConfigMaps
+/// may be secrets, so they are included only on request.
 fn visible_spec(redaction: Redaction<'_>, job: &Job, with_values: bool) -> Arc<JobSpec> {
     let mut spec = job.whole_spec();
+    let nodes = spec.max_nodes();
+    Arc::make_mut(&mut spec).nodes = nodes;
     redaction.spec(job, &mut spec);
     if !with_values {
         let spec = Arc::make_mut(&mut spec);

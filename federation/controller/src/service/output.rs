@@ -156,7 +156,8 @@ async fn admit(
     }
     let spec = job.spec();
     tail.additions.retain(|piece| piece.task < spec.tasks_per_node && !piece.data.0.is_empty());
-    tail.tail_bytes = tail_bytes(spec.nodes, spec.tasks_per_node);
+    let nodes = job.attempt_size(tail.epoch).unwrap_or(spec.nodes);
+    tail.tail_bytes = tail_bytes(nodes, spec.tasks_per_node);
     tail.is_last =
         tail.pieces.last().is_some_and(|it| it.stream_index() + 1 == 2 * spec.tasks_per_node);
     Ok(check_keeps_output(&state, job).ok().map(|()| tail))

@@ -27,9 +27,9 @@ pub fn job_goodput(state: &State, job: &Job, at: Timestamp) -> Goodput {
     let recorded = record.epoch;
     for attempt in job.attempts.iter().filter(|attempt| attempt.epoch > recorded) {
         if attempt.outcome.is_none() {
-            record.add_kept(attempt, at);
+            record.add_kept(job, attempt, at);
         } else if has_succeeded(attempt) || was_cancelled(job, attempt) {
-            record.add_kept(attempt, attempt.ended_at);
+            record.add_kept(job, attempt, attempt.ended_at);
             return record.sums;
         } else {
             let stored = stored_checkpoint(state, job, attempt).unwrap_or_default();
@@ -70,20 +70,29 @@ impl GoodputRecord {
         }
     }
 
-    fn add_kept(&mut self, attempt: &Attempt, until: Timestamp) {
+    /// An elastic job keeps only its attempt's share of the full size.
+    fn add_kept(&mut self, job: &Job, attempt: &Attempt, until: Timestamp) {
         if attempt.started_at == Timestamp::ZERO {
             return;
         }
         self.wait_until(attempt.started_at);
-        let kept = self.advance(until);
+        let ran = self.advance(until);
+        let kept = job.spec.elastic().map_or(ran, |size| {
+            Millis(ran.0.saturating_mul(attempt.nodes.len() as u64) / u64::from(size.max.max(1)))
+        });
         self.sums.kept = self.sums.kept.plus(kept);
+        if kept < ran {
+            let cause = GoodputLoss::SHRUNK.into();
+            let waiting = ran.minus(kept);
+            self.sums.add_loss(GoodputLoss { cause, attempts: 1, unsaved: Millis::ZERO, waiting });
+        }
     }
 
     fn add_interrupted(&mut self, job: &Job, attempt: &Attempt, saved_at: Timestamp) {
         if attempt.started_at == Timestamp::ZERO {
             return;
         }
-        self.add_kept(attempt, saved_at.min(end_of_work(job, attempt)));
+        self.add_kept(job, attempt, saved_at.min(end_of_work(job, attempt)));
         let unsaved = self.advance(attempt.ended_at);
         let cause = cause_name(attempt).into();
         self.sums.add_loss(GoodputLoss { cause, attempts: 1, unsaved, waiting: Millis::ZERO });

@@ -213,6 +213,12 @@ impl Attempt {
 }
 
 impl Job {
+    /// The number of nodes of an attempt. None if the attempt is not listed, or never had nodes.
+    #[must_use]
+    pub fn attempt_size(&self, epoch: Epoch) -> Option<u32> {
+        u32::try_from(self.attempt(epoch)?.nodes.len()).ok().filter(|nodes| *nodes > 0)
+    }
+
     /// A new job that waits for its first attempt.
     pub(crate) fn queued(
         id: JobId,

@@ -26,8 +26,8 @@ use specs::wire::client::{
 use specs::wire::listing::JobStatus;
 use specs::wire::peer::{ClassCapacity, GuestPhase};
 
-use super::next_step;
 use super::why::node_shortage::out_of_service;
+use super::{elastic, next_step};
 use crate::apply::address::own_addresses;
 use crate::apply::breaker::{limits, spared};
 use crate::apply::burn_in::permitted;
@@ -113,22 +113,26 @@ fn cause_number(outcome: &Outcome) -> u32 {
 }
 
 /// How the attempt ended. A displacement is shown through the job that caused it.
-fn outcome_text(attempt: &Attempt) -> String {
+fn outcome_text(job: &Job, attempt: &Attempt) -> String {
     let Some(outcome) = &attempt.outcome else { return String::new() };
-    match super::yielding::in_words(attempt).filter(|_| attempt.preempted.is_none()) {
-        Some(call_back) => alloc::format!("{}; {call_back}", in_words(outcome)),
-        None => in_words(outcome),
+    let growth =
+        elastic::growth_text(attempt).filter(|_| outcome.cause() == Some(Cause::Restarted));
+    let mut text = growth.unwrap_or_else(|| in_words(outcome));
+    let call_back = super::yielding::in_words(attempt).filter(|_| attempt.preempted.is_none());
+    for addition in call_back.into_iter().chain(elastic::change_text(job, attempt)) {
+        text.extend(["; ", &addition]);
     }
+    text
 }
 
-fn attempt_view(attempt: &Attempt) -> AttemptView {
+fn attempt_view(job: &Job, attempt: &Attempt) -> AttemptView {
     AttemptView {
         epoch: attempt.epoch,
         host: attempt.host.clone(),
         nodes: attempt.nodes.clone(),
         started_at: attempt.started_at,
         ended_at: attempt.ended_at,
-        outcome: outcome_text(attempt),
+        outcome: outcome_text(job, attempt),
         preempted_by: attempt.preempted.as_ref().map(|it| it.by),
         preempted_at: attempt.preempted.as_ref().map(|it| it.at).unwrap_or_default(),
         cause_number: attempt.outcome.as_ref().map_or(0, cause_number),
@@ -139,7 +143,7 @@ fn attempt_view(attempt: &Attempt) -> AttemptView {
 
 /// The attempts of a job. Earlier attempts omit their nodes if there are too many.
 fn attempt_views(job: &Job) -> Vec<AttemptView> {
-    let mut views: Vec<AttemptView> = job.attempts.iter().map(attempt_view).collect();
+    let mut views: Vec<AttemptView> = job.attempts.iter().map(|it| attempt_view(job, it)).collect();
     let mut budget = EARLIER_NODES_MAX;
     for earlier in views.iter_mut().rev().skip(1) {
         match budget.checked_sub(earlier.nodes.len()) {
@@ -176,7 +180,8 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
 fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     let last = job.attempts.last();
     let preempted = last.and_then(|it| it.preempted.as_ref()).map(|it| it.by);
-    let yielded = last.and_then(super::yielding::in_words);
+    let yielded =
+        last.and_then(|it| super::yielding::in_words(it).or_else(|| elastic::growth_text(it)));
     match &job.phase {
         JobPhase::Queued(_) if job.is_held() => "is held".into(),
         JobPhase::Queued(_) if job.start_wait.is_some() => "waits for its start time".into(),
@@ -203,7 +208,11 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
         }
         JobPhase::Loaned(loan) => {
             let silent = state.peers.get(&loan.peer).is_some_and(|peer| peer.suspicion.is_some());
-            if silent { alloc::format!("{} is unreachable", loan.peer) } else { String::new() }
+            if silent {
+                alloc::format!("{} is unreachable", loan.peer)
+            } else {
+                elastic::size_text(spec)
+            }
         }
         JobPhase::Ended(ended) if ended.outcome.cause().is_some_and(explains_exit) => {
             in_words(&ended.outcome)
@@ -221,7 +230,8 @@ fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
                 return alloc::format!("is being stopped for {by}");
             }
             let lease = state.leases.get(&leased.lease).filter(|lease| lease.stop.is_none());
-            lease.and_then(|lease| next_step::notice(state, lease, at)).unwrap_or_default()
+            let notice = lease.and_then(|lease| next_step::notice(state, lease, at));
+            notice.unwrap_or_else(|| elastic::size_text(spec))
         }
     }
 }
@@ -334,7 +344,7 @@ pub fn job_view_of(
             .or_else(|| saved_before(job)),
         cause_number: last_outcome(job).map_or(0, cause_number),
         next: next_step::next_in_words(job, at),
-        spec,
+        spec: elastic::shown_spec(job, spec),
     }
 }
 

@@ -179,7 +179,9 @@ impl<'a> JobPage<'a> {
             headline: String::new(),
             badge: None,
             remarks: Vec::new(),
-            size: if spec.nodes > 1 {
+            size: if let Some(size) = spec.elastic {
+                format!("{} × {per_node} (elastic, {})", number(spec.nodes), job::sizes_text(size))
+            } else if spec.nodes > 1 {
                 format!("{} × {per_node}", number(spec.nodes))
             } else {
                 per_node
@@ -200,7 +202,7 @@ impl<'a> JobPage<'a> {
     }
 
     fn tasks(&self) -> u32 {
-        self.job.spec.nodes.max(1) * self.job.spec.tasks_per_node.max(1)
+        self.job.spec.max_nodes().max(1) * self.job.spec.tasks_per_node.max(1)
     }
 }
 

@@ -119,7 +119,7 @@ impl Follower {
         view: &JobView,
         epoch: Epoch,
     ) -> Result<JobView, W::Error> {
-        let mut idle: VecDeque<LogReader> = self.selection.readers(view)?.into();
+        let mut idle = VecDeque::from(self.readers(client, view, epoch)?);
         let wait = if idle.len() <= IN_FLIGHT_MAX { FOLLOW_SPAN } else { Millis::ZERO };
         let mut clients = vec![client.clone().within(TRY_SPAN); idle.len().min(IN_FLIGHT_MAX)];
         let mut in_flight = FuturesUnordered::new();
@@ -183,6 +183,20 @@ impl Follower {
             outage.report_missing(self.job);
         }
         Ok(view)
+    }
+
+    /// Returns no readers if the attempt is too small to have the task. A later one may have it.
+    fn readers(
+        &self,
+        client: &Client,
+        view: &JobView,
+        epoch: Epoch,
+    ) -> ClientResult<Vec<LogReader>> {
+        self.selection.check(view)?;
+        Ok(self.selection.readers(view, epoch).unwrap_or_else(|_| {
+            client.note(&format!("attempt {epoch} has fewer nodes, and does not have this task"));
+            Vec::new()
+        }))
     }
 
     /// Shows why a gang ended, if that was a task whose output has not been printed.

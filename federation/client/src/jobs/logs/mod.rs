@@ -96,14 +96,14 @@ impl Selection {
     pub const FIRST: Self =
         Self { tasks: Tasks::One(0), node: None, streams: LogStreams::Both, offset: 0, tail: None };
 
-    /// Refuses a task that the job does not have.
+    /// Refuses a task that the job does not have at its full size.
     pub fn check(&self, job: &JobView) -> ClientResult<()> {
-        self.positions(job).map(|_| ())
+        self.positions(job, job.spec.max_nodes()).map(|_| ())
     }
 
-    /// The node and the local rank of each chosen task.
-    fn positions(&self, job: &JobView) -> ClientResult<Vec<(u32, u32)>> {
-        let nodes = job.spec.nodes.max(1);
+    /// The node and the local rank of each chosen task, in an attempt with that many nodes.
+    fn positions(&self, job: &JobView, nodes: u32) -> ClientResult<Vec<(u32, u32)>> {
+        let nodes = nodes.max(1);
         let per_node = job.spec.tasks_per_node.max(1);
         let on_nodes = match self.node {
             Some(node) => node..=node,
@@ -120,11 +120,12 @@ impl Selection {
             return Ok(positions);
         }
         let message = format!("{} has no such task", job.spec.name());
-        let hint = format!("it has {nodes} × {per_node} tasks, counted from 0");
+        let subject = if nodes < job.spec.max_nodes() { "this attempt" } else { "it" };
+        let hint = format!("{subject} has {nodes} × {per_node} tasks, counted from 0");
         Err(ClientError::new(FaultCode::NotFound, message).with_hint(hint))
     }
 
-    pub(crate) fn readers(&self, job: &JobView) -> ClientResult<Vec<LogReader>> {
+    pub(crate) fn readers(&self, job: &JobView, epoch: Epoch) -> ClientResult<Vec<LogReader>> {
         let streams: &[(LogStream, Sink)] = match self.streams {
             LogStreams::Only(stream) => &[(stream, Sink::Stdout)],
             LogStreams::Both => {
@@ -132,7 +133,7 @@ impl Selection {
             }
         };
         let mut readers = Vec::new();
-        for (node_rank, task) in self.positions(job)? {
+        for (node_rank, task) in self.positions(job, attempt_size(job, epoch))? {
             let rank = node_rank.saturating_mul(job.spec.tasks_per_node).saturating_add(task);
             let prefix = (self.tasks == Tasks::All).then_some(rank);
             for &(stream, sink) in streams {
@@ -145,6 +146,12 @@ impl Selection {
     }
 }
 
+/// The full size stands in if the view does not list the attempt's nodes.
+fn attempt_size(job: &JobView, epoch: Epoch) -> u32 {
+    let attempt = job.attempts.iter().find(|it| it.epoch == epoch && !it.nodes.is_empty());
+    attempt.and_then(|it| u32::try_from(it.nodes.len()).ok()).unwrap_or(job.spec.max_nodes())
+}
+
 /// Writes the output that an attempt has so far; by default the last attempt.
 pub async fn read<W: LogWriter>(
     client: &mut Client,
@@ -154,7 +161,7 @@ pub async fn read<W: LogWriter>(
     epoch: Option<Epoch>,
 ) -> Result<(), W::Error> {
     let epoch = epoch.unwrap_or(view.epoch);
-    let readers = selection.readers(view)?;
+    let readers = selection.readers(view, epoch)?;
     if epoch == Epoch(0) {
         client.note(&format!("{} has not started: it is {}", job::name(view), view.state));
         return Ok(());
@@ -215,7 +222,7 @@ async fn write_last_errors(
     lines: u32,
 ) {
     let selection = Selection { tasks: Tasks::One(rank), ..Selection::FIRST };
-    let Ok(positions) = selection.positions(job) else { return };
+    let Ok(positions) = selection.positions(job, attempt_size(job, job.epoch)) else { return };
     for (node_rank, task) in positions {
         let source = Source { job: job.id, node_rank, task, stream: LogStream::Stderr };
         let reader = LogReader::new(source, Sink::Stderr, Some(rank), Some(lines));

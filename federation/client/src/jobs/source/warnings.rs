@@ -120,9 +120,10 @@ impl ParsedCommand<'_> {
             return None;
         }
         match launcher_kind(program)? {
-            LauncherKind::Torchrun => {
-                self.standalone_torchrun(program).or_else(|| self.wrong_rendezvous(program))
-            }
+            LauncherKind::Torchrun => self
+                .standalone_torchrun(program)
+                .or_else(|| self.fixed_node_count(program))
+                .or_else(|| self.wrong_rendezvous(program)),
             LauncherKind::Accelerate => self.accelerate_without_port(),
             LauncherKind::DeepSpeed => self.deepspeed_on_every_node(program),
             LauncherKind::Mpi => self.mpirun_on_every_node(program),
@@ -143,6 +144,18 @@ impl ParsedCommand<'_> {
                 "`torchrun --standalone` waits for the gang's other nodes, which cannot reach it"
                     .into(),
             fix: torchrun_without("--standalone"),
+        })
+    }
+
+    /// Each attempt of an elastic gang has one size, which `torchrun` reads from `PET_NNODES`.
+    fn fixed_node_count(&self, program: &Program) -> Option<Warning> {
+        let nodes = program.option("--nnodes").filter(|_| self.spec.elastic.is_some())?;
+        let is_fixed = nodes.split(':').all(|count| count.parse::<u32>().is_ok());
+        (is_fixed && program.option("--standalone").is_none()).then(|| Warning {
+            problem: format!(
+                "`--nnodes` is {nodes}, but each attempt of the gang has its own size"
+            ),
+            fix: torchrun_without("--nnodes"),
         })
     }
 

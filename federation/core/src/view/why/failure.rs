@@ -2,6 +2,7 @@
 
 use alloc::string::String;
 
+use specs::id::Epoch;
 use specs::released::first_exit::first_in;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::failure::JobFailure;
@@ -19,7 +20,7 @@ pub fn last_failure(job: &Job) -> Option<JobFailure> {
     if !is_own && !matches!(cause, Cause::Node | Cause::Lease | Cause::Gpu | Cause::Stalled) {
         return None;
     }
-    let task = failed_task(job, outcome).filter(|_| is_own);
+    let task = failed_task(job, attempt.epoch, outcome).filter(|_| is_own);
     let rank = outcome.failed_rank.or_else(|| task?.checked_div(job.spec().tasks_per_node));
     Some(JobFailure {
         epoch: attempt.epoch,
@@ -32,9 +33,10 @@ pub fn last_failure(job: &Job) -> Option<JobFailure> {
     })
 }
 
-fn failed_task(job: &Job, outcome: &Outcome) -> Option<u32> {
+fn failed_task(job: &Job, epoch: Epoch, outcome: &Outcome) -> Option<u32> {
     let spec = job.spec();
-    let has_one_task = spec.nodes == 1 && spec.tasks_per_node == 1;
+    let nodes = job.attempt_size(epoch).unwrap_or(spec.nodes);
+    let has_one_task = nodes == 1 && spec.tasks_per_node == 1;
     let is_driver = spec.launch.starts_on_first && outcome.cause() != Some(Cause::Setup);
     if has_one_task || is_driver {
         return Some(0);

@@ -19,14 +19,14 @@ use crate::rules::quota::PlannedUse;
 use crate::state::{Job, JobPhase, State};
 use crate::view::{self, deadline, next_step};
 
-/// Empty for a job that is neither queued nor stopping. Held nodes are as of the last plan.
+/// Empty for a job that has ended, or runs at its full size. Held nodes are as of the last plan.
 #[must_use]
 pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Vec<QueueWhy> {
     let spec = job.spec();
     let JobPhase::Queued(_) = job.phase else {
         let is_stopping = view::client::job_state(state, job) == JobState::Stopping;
         if !is_stopping {
-            return Vec::new();
+            return Vec::from_iter(view::elastic::why(job, &spec, at));
         }
         return [stopping(state, job, &spec)].into_iter().chain(last_yield(job)).collect();
     };
@@ -45,6 +45,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         found.extend(held_nodes(state, leader.backfill_for(job), at, job));
         found.extend(super::lending::protected_guests(state, at, &spec));
     }
+    found.extend(view::elastic::why(job, &spec, at));
     found.extend(super::prefetch::meanwhile(state, leader, job));
     found.extend(leader.repair_of(job.id).map(claimed_nodes));
     let reserved = view::reservation::why(state, at, job);

@@ -65,7 +65,9 @@ pub(super) fn fixed_size(spec: &Field<'_>, replicas: u64, findings: &mut Finding
         findings.error(&spec.at("elasticPolicy.minReplicas"), "is more than `maxReplicas`", "");
     }
     if least.into_iter().chain(most).any(|bound| bound != replicas) {
-        findings.note("the elastic job runs at a fixed size, which `--nodes` sets");
+        findings.note(
+            "the elastic job has a fixed size, which `--nodes` sets, unless you pass `--min-nodes`",
+        );
     }
     replicas.max(least.unwrap_or(0))
 }

@@ -7,6 +7,7 @@ use super::*;
 
 const ONE_NODE: &str = "replicas: {nodes: 1}, run: {";
 const GANG: &str = "replicas: {nodes: 2}, run: {";
+const ELASTIC: &str = "replicas: {nodes: 4, min: 2}, resume: {scope: site}, run: {";
 const TASKS: &str = "replicas: {nodes: 2, tasksPerNode: 4}, run: {";
 const DRIVER: &str = "replicas: {nodes: 2}, run: {startsOn: first,";
 
@@ -32,6 +33,7 @@ fn correct_jobs_get_no_warning() {
         (ONE_NODE, "jupyter nbconvert --execute a.ipynb"),
         (ONE_NODE, "pip install jupyter notebook; jupyter lab --version"),
         (GANG, "torchrun train.py"),
+        (ELASTIC, "torchrun --nnodes $SPILLWAY_NNODES train.py"),
         (GANG, "python prepare.py && /opt/venv/bin/torchrun train.py 2>&1 | tee log"),
         (GANG, "OMP_NUM_THREADS=8 exec python -u -m torch.distributed.run train.py"),
         (GANG, "torchrun --standalone --nnodes 1 train.py"),
@@ -86,6 +88,8 @@ fn wrong_jobs_get_a_suggested_fix() {
         (GANG, "cat <<END >in\n1\nEND\nenv A=1 mpiexec.hydra ./solver", "startsOn: first"),
         (GANG, "torchrun --standalone train.py", "--nnodes=1"),
         (GANG, "torchrun --nnodes=2 --standalone train.py", "--nnodes=1"),
+        (ELASTIC, "torchrun --nnodes=4 train.py", "without `--nnodes`"),
+        (ELASTIC, "torchrun --nnodes 2:4 train.py", "without `--nnodes`"),
         (GANG, "torchrun --nnodes=1 train.py", "without `--nnodes`"),
         (GANG, "torchrun --rdzv_backend c10d train.py", "--rdzv-endpoint"),
         (ONE_NODE, "deepspeed --num_gpus 2 train.py", "without `--num_gpus`"),
