@@ -86,6 +86,12 @@ impl JobSpec {
         self.elastic.map_or(self.nodes, |size| size.min)
     }
 
+    /// The size of the attempt for [`Part::nodes`](crate::wire::parts::Part::nodes).
+    #[must_use]
+    pub fn elastic_nodes(&self) -> u32 {
+        self.elastic.map_or(0, |_| self.nodes)
+    }
+
     /// The same job at another of its sizes.
     #[must_use]
     pub fn with_nodes(&self, nodes: u32) -> Self {

@@ -69,6 +69,9 @@ crate::message! {
         201 => is_unchanged: bool,
         /// Present for a log.
         320 => segment: Option<LogSegment>,
+        /// The size of the attempt if the job is elastic, and otherwise zero. A home needs it only
+        /// after a restore, for attempts that its backup lacks.
+        1140 => nodes: u32,
     }
 
     /// Files of an attempt that a node or a store holds, and that are not at their home yet.
@@ -202,6 +205,12 @@ impl InputFiles {
 }
 
 impl StartFiles {
+    /// Adds to the text at the beginning of the attempt's standard error.
+    pub fn add_notice(&mut self, notice: &str) {
+        let separator = if self.loss_notice.is_empty() { "" } else { "; " };
+        self.loss_notice.extend([separator, notice]);
+    }
+
     /// The same files with only the first shard and, last, the shard of `rank`.
     #[must_use]
     pub fn with_own_shard(&self, rank: usize) -> Self {
@@ -250,6 +259,7 @@ impl Part {
             kept_names: None,
             is_unchanged: false,
             segment: None,
+            nodes: 0,
         }
     }
 

@@ -289,6 +289,7 @@ fn part() -> Part {
         has_exited: true,
         kept_names: Some(Digest([9; 32])),
         is_unchanged: true,
+        nodes: 12,
         segment: Some(super::output::segment()),
         request: Revision(93),
     }

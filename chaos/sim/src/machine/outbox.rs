@@ -198,6 +198,7 @@ impl World {
         let KnownAttempt { home, job, epoch } = attempt.known.clone();
         let mut part = Part::empty(kind, home.clone(), job, epoch, self.node(at).id.clone());
         part.rank = attempt.launch.as_ref().map_or(0, |launch| launch.node_rank);
+        part.nodes = attempt.launch.as_ref().map_or(0, |launch| launch.spec.elastic_nodes());
         part.saved_at = attempt.saved_at;
         let step = attempt.step;
         let files = attempt.launch.as_ref().and_then(|launch| launch.files.as_ref());

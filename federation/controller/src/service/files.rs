@@ -105,16 +105,17 @@ fn check_continued(
             .with_hint(format!("wait for it, or use `federation job restart {id}`")));
     }
     let saved = source.spec.files().and_then(|files| files.checkpoint);
-    let has_shard_per_node =
-        saved.as_ref().is_some_and(|it| it.is_sharded) && source.spec().nodes == spec.nodes;
+    let has_shard_per_node = saved.as_ref().is_some_and(|it| it.is_sharded)
+        && source.spec.elastic().is_none()
+        && source.spec.nodes() == spec.nodes;
     if saved.zip(files.checkpoint.as_ref()).is_none_or(|(old, new)| old.path != new.path) {
         let message = format!("a job that continues {id} needs the same `spec.checkpoint.path`");
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     if files.restores_own() && !has_shard_per_node {
         let message = format!(
-            "`restore: own` needs a shard for each node, but {id} is not sharded or has \
-             another number of nodes"
+            "`restore: own` needs a shard for each node, but {id} is not sharded, is elastic, \
+             or has another number of nodes"
         );
         return Err(Fault::new(FaultCode::InvalidArgument, message)
             .with_hint("add `--checkpoint-restore all`"));

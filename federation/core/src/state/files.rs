@@ -99,7 +99,7 @@ specs::message! {
         5 => ended_nodes: Vec<NodeId>,
         /// The attempt whose end counts; zero if there is none yet, or the job has no outputs.
         6 => result_epoch: Epoch,
-        /// The number of nodes of each attempt.
+        /// The number of nodes of the latest attempt.
         7 => nodes: u32,
         8 => results: Vec<StoredPart>,
         9 => snapshot_request: Revision,
@@ -122,6 +122,8 @@ specs::message! {
         300 => lost: Option<Box<LostCheckpoint>>,
         /// The job has ended without success. Never below `ClusterVersion::DATA`.
         1050 => has_failed: bool,
+        /// The number of nodes of the attempt whose end counts. Present only for an elastic job.
+        1140 => result_nodes: Option<u32>,
     }
 
     /// A checkpoint that was the job's newest when its last copy was lost.
@@ -166,6 +168,7 @@ impl JobFiles {
             snapshot: Vec::new(),
             is_deleted: false,
             has_failed: false,
+            result_nodes: None,
             provisional: Vec::new(),
             last_discard: None,
             interrupted_path: None,
@@ -175,7 +178,7 @@ impl JobFiles {
         }
     }
 
-    /// True if `count` parts are one from each node.
+    /// True if `count` parts are one from each node of the latest attempt.
     pub(crate) fn is_all_nodes(&self, count: usize) -> bool {
         count as u64 >= u64::from(self.nodes)
     }
@@ -187,7 +190,8 @@ impl JobFiles {
 
     /// True if each node of the attempt whose end counts has sent its result, or no end counts.
     pub(crate) fn has_last_results(&self) -> bool {
-        self.result_epoch == Epoch(0) || self.is_all_nodes(self.results.len())
+        let nodes = self.result_nodes.unwrap_or(self.nodes);
+        self.result_epoch == Epoch(0) || self.results.len() >= nodes as usize
     }
 
     pub(crate) fn earlier_parts(&self) -> impl Iterator<Item = &StoredPart> {

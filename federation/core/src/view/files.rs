@@ -113,7 +113,7 @@ fn result_note(
         ResultState::InTransit | ResultState::WaitsForSpace => {
             holder_text(job, record.result_epoch, pending)
         }
-        ResultState::Lost if !record.is_all_nodes(record.results.len()) => {
+        ResultState::Lost if !record.has_last_results() => {
             if let Some(host) = former_host(state, job.id, record.result_epoch) {
                 return format!("the peering with {host} ended before they arrived");
             }

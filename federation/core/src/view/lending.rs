@@ -194,9 +194,7 @@ pub(crate) fn peering_view(
 /// the jobs with files.
 fn awaited_files<'a>(state: &'a State, peer: &'a SiteId) -> impl Iterator<Item = JobId> {
     state.job_files.iter().filter_map(move |(id, record)| {
-        let lacks_results = record.result_epoch != Epoch(0)
-            && !record.is_deleted
-            && !record.is_all_nodes(record.results.len());
+        let lacks_results = !record.is_deleted && !record.has_last_results();
         let waited_for = state.file_waits.get(id).map(|wait| wait.epoch);
         let epoch = lacks_results.then_some(record.result_epoch).or(waited_for)?;
         (state.jobs.get(id)?.attempt(epoch)?.host == *peer).then_some(*id)

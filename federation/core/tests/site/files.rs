@@ -8,6 +8,7 @@ mod copies;
 mod data_sets;
 mod dead_nodes;
 mod earlier_outputs;
+mod elastic;
 mod goodput;
 mod guests;
 pub(crate) mod lab;

@@ -132,7 +132,7 @@ impl<'a> PodHosts<'a> {
             POD_SUFFIX => Some(self.suffix(rank)),
             _ => None,
         });
-        if self.assignment.launch.spec.nodes > 1 { format!("{name}-{rank}") } else { name }
+        if self.assignment.launch.spec.max_nodes() > 1 { format!("{name}-{rank}") } else { name }
     }
 
     fn full_name(&self, rank: u32) -> String {

@@ -117,7 +117,7 @@ fn is_exported(world: &World, state: &State, job: JobId) -> bool {
     else {
         return false;
     };
-    record.results.len() == record.nodes as usize
+    record.results.len() == record.result_nodes.unwrap_or(record.nodes) as usize
         && record.results.iter().filter_map(|part| part.digest).all(|it| exported.contains(&it))
 }
 

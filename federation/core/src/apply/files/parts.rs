@@ -15,7 +15,9 @@ use crate::command::{RecordFolder, Reply, RequestSnapshots, WriteOrigin};
 use crate::rules::files::copies::wanted_copies;
 use crate::rules::files::earlier_outputs::is_kept;
 use crate::rules::files::imports;
-use crate::rules::files::parts::{check, check_restored, is_covered, may_become_final};
+use crate::rules::files::parts::{
+    check, check_restored, is_covered, may_become_final, shard_count,
+};
 use crate::rules::files::space::{self, RESULT_KEPT, UPLOAD_KEPT};
 use crate::state::{
     ATTEMPTS_MAX, JobFiles, JobPhase, ProvisionalResults, State, StoredCheckpoint, StoredPart,
@@ -111,11 +113,12 @@ fn add_part(state: &mut State, part: &Part) {
     let files = job.spec.files().unwrap_or_default();
     let is_kept = is_kept(state, job, record, part);
     let may_become_final = may_become_final(state, job, record, part);
+    let shards = shard_count(job, record, part);
     let version = state.version;
     let checkpoints = record.checkpoints.len();
     let Some(record) = state.agreed.job_files.get_mut(&part.job) else { return };
     match part.kind {
-        PartKind::Checkpoint => add_checkpoint(record, part),
+        PartKind::Checkpoint => add_checkpoint(record, part, shards),
         PartKind::Discarded => add_discard(record, part, version),
         PartKind::End if record.ended_nodes.contains(&part.node) => {}
         PartKind::End => record.ended_nodes.push(part.node.clone()),
@@ -160,7 +163,7 @@ fn add_provisional(record: &mut JobFiles, part: &Part) {
     }
 }
 
-fn add_checkpoint(record: &mut JobFiles, part: &Part) {
+fn add_checkpoint(record: &mut JobFiles, part: &Part, shards: u32) {
     if is_covered(record, part) {
         return;
     }
@@ -173,7 +176,7 @@ fn add_checkpoint(record: &mut JobFiles, part: &Part) {
         }
     };
     put(&mut checkpoint.parts, part);
-    if !part.label.is_empty() && !record.is_all_nodes(checkpoint.parts.len()) {
+    if !part.label.is_empty() && checkpoint.parts.len() < shards as usize {
         record.partial.push(checkpoint);
         if record.partial.len() > PARTIAL_MAX {
             record.partial.remove(0);

@@ -56,12 +56,14 @@ pub(crate) fn handle_placement(state: &mut State, job: &Job) -> Option<Box<Start
     if state.version >= ClusterVersion::DATA {
         let of_results = incomplete::notice(state, &job.spec.files()?);
         for notice in of_results.into_iter().chain(imports::notice(state, job)) {
-            let separator = if files.loss_notice.is_empty() { "" } else { "; " };
-            files.loss_notice.extend([separator, &notice]);
+            files.add_notice(&notice);
         }
     }
     let record = state.agreed.job_files.get_mut(&job.id)?;
     record.lost.iter_mut().for_each(|lost| lost.is_final = true);
+    if job.spec.elastic().is_some() {
+        record.nodes = job.spec.nodes();
+    }
     record.partial.clear();
     record.ended_nodes.clear();
     record.snapshot.clear();
@@ -121,12 +123,15 @@ pub(crate) fn choose_results(state: &mut State, end: &AttemptEnd, at: Timestamp)
     if !state.job_files.contains(&end.job) || end.started_at == Timestamp(0) {
         return;
     }
-    let files = state.jobs.get(&end.job).and_then(|job| job.spec.files());
+    let Some(job) = state.jobs.get(&end.job) else { return };
+    let files = job.spec.files();
+    let nodes = job.spec.elastic().map(|size| job.attempt_size(end.epoch).unwrap_or(size.max));
     if files.is_some_and(|files| !files.outputs.is_empty())
         && let Some(record) = state.agreed.job_files.get_mut(&end.job)
         && record.result_epoch == Epoch(0)
     {
         record.result_epoch = end.epoch;
+        record.result_nodes = nodes;
         if let Some(kept) = &mut record.earlier {
             kept.parts.retain(|it| it.epoch < end.epoch);
             collect_garbage(state, end.job);
@@ -219,14 +224,14 @@ pub(super) fn handle_part(state: &mut State, fx: &mut Effects, id: JobId) {
     let Some((wait, record)) = state.file_waits.get(&id).zip(state.job_files.get(&id)) else {
         return;
     };
-    let arrived = match wait.kind {
+    let has_arrived = match wait.kind {
         FileWaitKind::Inputs => return,
-        FileWaitKind::Checkpoint => record.ended_nodes.len(),
+        FileWaitKind::Checkpoint => record.is_all_nodes(record.ended_nodes.len()),
         // Only the leader knows whether outputs of earlier attempts are in transit.
         FileWaitKind::Results if are_possible(state, id, record) => return,
-        FileWaitKind::Results => record.results.len(),
+        FileWaitKind::Results => record.result_epoch != Epoch(0) && record.has_last_results(),
     };
-    if record.is_all_nodes(arrived) {
+    if has_arrived {
         release(state, fx, id);
     }
 }

@@ -99,6 +99,14 @@ fn check_checkpoint(job: &Job, record: &JobFiles, part: &Part) -> Result<(), Fau
     Ok(())
 }
 
+/// The number of shards of the part's checkpoint. If the size of its attempt is unknown, only the
+/// largest size proves that no shard is missing.
+pub(crate) fn shard_count(job: &Job, record: &JobFiles, part: &Part) -> u32 {
+    let Some(size) = job.spec.elastic() else { return record.nodes };
+    let reported = Some(part.nodes).filter(|nodes| size.allows(*nodes));
+    job.attempt_size(part.epoch).or(reported).unwrap_or(size.max)
+}
+
 /// True if a complete checkpoint is at least as new as the part.
 pub(crate) fn is_covered(record: &JobFiles, part: &Part) -> bool {
     record.checkpoints.last().is_some_and(|it| it.covers(part.epoch, part.rank, part.saved_at))
@@ -186,8 +194,8 @@ pub(crate) fn result_state(state: &State, job: JobId) -> ResultState {
     if record.is_deleted || stored.any(|part| folder_of(state, job, record, part).is_none()) {
         return ResultState::Gone;
     }
-    let is_complete = record.is_all_nodes(record.results.len())
-        && record.results.iter().all(|part| !part.is_incomplete);
+    let is_complete =
+        record.has_last_results() && record.results.iter().all(|part| !part.is_incomplete);
     if is_complete { ResultState::AtHome } else { ResultState::Lost }
 }
 

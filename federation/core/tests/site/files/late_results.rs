@@ -16,7 +16,7 @@ use specs::wire::peer::GuestPhase;
 use super::lab::{Loan, part, refusal, site, site_of_version, store_report, trainer};
 use crate::common::{Site, ended};
 
-fn end_on(site: &mut Site, node: &str, outcome: Outcome) {
+pub(super) fn end_on(site: &mut Site, node: &str, outcome: Outcome) {
     site.apply(Command::RecordParts(RecordParts {
         node: node.parse().unwrap(),
         incarnation: Incarnation(1),

@@ -12,7 +12,7 @@ use fabric_files::unpack::{UnpackMode, unpack};
 use futures::future::try_join_all;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
-use specs::job::files::{Folder, shown};
+use specs::job::files::{CheckpointSpec, Folder, shown};
 use specs::unit::Millis;
 use specs::wire::agent::{Cause, Outcome};
 use specs::wire::parts::{InputFiles, StartFiles};
@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::cache::EarlierFiles;
 use super::cached_inputs::{CachedFiles, HeldDataSet, bytes_of, check_space, create_mount_point};
+use super::checkpoint::is_log;
 use super::copy::create_for;
 use super::outbox::Outbox;
 use super::own_shard;
@@ -51,6 +52,13 @@ struct Staging {
     copies: CopySource,
 }
 
+/// The result of filling a staging directory.
+struct StagedFiles {
+    held: Vec<HeldDataSet>,
+    /// For the job's standard error.
+    warning: Option<String>,
+}
+
 /// Where the inputs that an attempt gets as copies come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopySource {
@@ -79,7 +87,10 @@ impl Download {
         assignment: &mut Assignment,
         orders: &watch::Receiver<SupervisorOrders>,
     ) -> Result<Vec<HeldDataSet>, Outcome> {
-        let held = self.stage_until_stopped(assignment, orders).await?;
+        let StagedFiles { held, warning } = self.stage_until_stopped(assignment, orders).await?;
+        if let Some((files, warning)) = assignment.launch.files.as_mut().zip(warning) {
+            files.add_notice(&warning);
+        }
         if let Some(plan) = &mut assignment.isolation {
             plan.data_sets = held.iter().map(HeldDataSet::plan).collect();
         }
@@ -90,7 +101,7 @@ impl Download {
         &self,
         assignment: &Assignment,
         orders: &watch::Receiver<SupervisorOrders>,
-    ) -> Result<Vec<HeldDataSet>, Outcome> {
+    ) -> Result<StagedFiles, Outcome> {
         let env = &self.context.env;
         let mut staging = Box::pin(self.stage(assignment));
         loop {
@@ -105,7 +116,7 @@ impl Download {
     }
 
     /// Cached and retained files never take the space that an attempt needs.
-    async fn stage(&self, assignment: &Assignment) -> Result<Vec<HeldDataSet>, Refusal> {
+    async fn stage(&self, assignment: &Assignment) -> Result<StagedFiles, Refusal> {
         let FileContext { env, attempts, cache, inputs, .. } = &self.context;
         let can_free_space =
             !cache.is_empty() || !self.retaining.is_empty() || inputs.bytes_max() > 0;
@@ -129,7 +140,7 @@ impl Download {
         &self,
         assignment: &Assignment,
         copies: CopySource,
-    ) -> Result<Vec<HeldDataSet>, Refusal> {
+    ) -> Result<StagedFiles, Refusal> {
         let files = self.files.as_deref();
         let files = files.ok_or_else(|| Refusal::new(Cause::Store, "its lease names no files"))?;
         self.outbox.save().await.map_err(|error| {
@@ -154,7 +165,7 @@ impl Download {
         let position =
             GangPosition { rank: launch.node_rank as usize, nodes: launch.spec.nodes as usize };
         let unpacked = self.unpack_checkpoint(&files.checkpoint, position, &mut staging).await;
-        unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
+        let warning = unpacked.map_err(|fault| refusal("the checkpoint", &fault))?;
         let mut held = Vec::new();
         for input in files.inputs.iter().filter(|it| it.is_data_set) {
             let added = self.add_data_set(input, &mut staging).await;
@@ -167,7 +178,7 @@ impl Download {
         }
         self.context.cache.release(&self.context.env, earlier);
         self.outbox.watch_checkpoints(Some(directory), is_isolated).await;
-        Ok(held)
+        Ok(StagedFiles { held, warning })
     }
 
     /// Returns none for an attempt without a mount namespace, which gets a copy.
@@ -252,17 +263,18 @@ impl Download {
         unpacked
     }
 
-    /// A node gets its own version of a file that several nodes have written.
+    /// A node gets its own version of a file that several nodes have written. Returns a warning if
+    /// the number of nodes has changed since.
     async fn unpack_checkpoint(
         &self,
         folders: &[Folder],
         position: GangPosition,
         staging: &mut Staging,
-    ) -> Result<(), Fault> {
-        let Some(spec) = self.outbox.record().checkpoint.clone() else { return Ok(()) };
+    ) -> Result<Option<String>, Fault> {
+        let Some(spec) = self.outbox.record().checkpoint.clone() else { return Ok(None) };
         // In a gang, an input at the checkpoint's path counts as restored too.
         if folders.is_empty() && position.nodes == 1 {
-            return Ok(());
+            return Ok(None);
         }
         let mut parts = self.open_all(folders.iter()).await?;
         let listings: Vec<PartListing<'_>> =
@@ -273,13 +285,16 @@ impl Download {
         };
         staging.leave_out_data_paths(&mut selection, b"");
         infer_times(&mut selection.entries);
+        let is_resized = spec.own_restore.is_none() && folders.len() != position.nodes;
+        let warning = if is_resized { private_file_warning(&spec, &selection) } else { None };
         let unpacked = selection.entries.clone();
         begin_at(position.rank, &mut parts, &mut selection);
         staging.unpack(&parts, selection, b"", None).await?;
         let restored =
             staging.directory.run(move |it| RestoredFiles::scan(it, spec, &unpacked, position));
         let saved = self.outbox.save_restored(restored.await?).await;
-        saved.map_err(|error| io_fault("record the files of", b"", &error))
+        saved.map_err(|error| io_fault("record the files of", b"", &error))?;
+        Ok(warning)
     }
 
     async fn open_all(
@@ -368,6 +383,18 @@ fn begin_at(rank: usize, parts: &mut [RemoteFolder], selection: &mut Selection) 
     for selected in &mut selection.entries {
         selected.part = (selected.part + parts.len() - first) % parts.len();
     }
+}
+
+/// Shards with one path cannot be divided among another number of nodes. They may be equivalent
+/// copies, which several trainers write, so the attempt starts.
+fn private_file_warning(spec: &CheckpointSpec, selection: &Selection) -> Option<String> {
+    let mut private = selection.entries.iter().filter(|it| it.is_private);
+    let file = private.find(|it| !is_log(spec, &it.entry.path.0))?;
+    Some(format!(
+        "warning: the number of nodes has changed, and the checkpoint has a different `{}` for each \
+         earlier node; this node gets only one of them, so put the rank in the name of a shard",
+        path::display(&file.entry.path.0)
+    ))
 }
 
 /// Agents of earlier releases send no times of directories. Each gets that of its newest entry.

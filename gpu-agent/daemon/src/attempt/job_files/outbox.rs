@@ -80,6 +80,8 @@ specs::message! {
         360 => is_gang: bool,
         /// The paths of its data sets, which no part includes.
         930 => data_paths: Vec<String>,
+        /// See [`Part::nodes`].
+        1140 => elastic_nodes: u32,
     }
 
     pub struct WaitingPart {
@@ -101,7 +103,8 @@ impl OutboxRecord {
             job: known.job,
             epoch: known.epoch,
             rank: launch.map_or(0, |launch| launch.node_rank),
-            is_gang: launch.is_some_and(|launch| launch.spec.nodes > 1),
+            is_gang: launch.is_some_and(|launch| launch.spec.max_nodes() > 1),
+            elastic_nodes: launch.map_or(0, |launch| launch.spec.elastic_nodes()),
             account: launch.and_then(|it| it.files.as_ref()).map(|files| files.account.clone()),
             outputs: files.map(|files| files.outputs.clone()).unwrap_or_default(),
             checkpoint: files.and_then(|files| files.checkpoint.clone()),
@@ -139,7 +142,7 @@ impl OutboxRecord {
     /// A part of this attempt without files.
     pub(super) fn part(&self, kind: PartKind, node: &NodeId) -> Part {
         let part = Part::empty(kind, self.home.clone(), self.job, self.epoch, node.clone());
-        Part { rank: self.rank, ..part }
+        Part { rank: self.rank, nodes: self.elastic_nodes, ..part }
     }
 
     /// True unless the job is known to have neither outputs nor checkpoints.

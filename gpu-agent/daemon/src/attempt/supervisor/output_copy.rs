@@ -251,7 +251,8 @@ fn has_one_writer(spec: &JobSpec, pattern: &str) -> bool {
     if let Some(script) = &spec.script {
         return !script.appends && (spec.array == 1 || is_per_element(pattern));
     }
-    let is_per_node = spec.nodes == 1 || placeholders(pattern).any(|c| matches!(c, 'N' | 't'));
+    let is_per_node =
+        spec.max_nodes() == 1 || placeholders(pattern).any(|c| matches!(c, 'N' | 't'));
     let is_per_element = spec.array == 1 || placeholders(pattern).any(|c| matches!(c, 'j' | 'a'));
     is_per_node && is_per_element
 }
