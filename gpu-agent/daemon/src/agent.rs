@@ -24,6 +24,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{Cause, Ending, Launch, NodeOrders, NodeReport, NodeTrouble, Outcome};
 use specs::wire::image::ContainerSupport;
 use specs::wire::infiniband::PortStatus;
+use specs::wire::network_check::PairOrder;
 use specs::wire::node::NodeCheck;
 use tokio::sync::{Notify, watch};
 
@@ -43,6 +44,7 @@ use crate::link::spread::Spread;
 use crate::metrics::Metrics;
 use crate::node::check::finding::{CheckLevel, CheckResult};
 use crate::node::health_command::HealthCommand;
+use crate::node::network_check::NetworkChecker;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
 use crate::node::{self, leave};
@@ -79,6 +81,7 @@ pub(crate) struct Agent {
     gpu_health: GpuHealthTask,
     running: RunningAttempts,
     reporter: Reporter,
+    network_check: NetworkChecker,
     /// Requests a report: after a nudge, a new connection, or a change of the disk's state.
     wake: Arc<Notify>,
     reboot: RebootCommand,
@@ -223,7 +226,10 @@ impl Agent {
         self.start_checks(now);
         self.start_health_check(now);
         self.update_metrics();
-        if self.gpu_health.handle_timeout(now, &mut self.runner, self.running.busy_gpus()) {
+        self.gpu_health.stop_burn_ins(self.network_check.busy_gpus()).await;
+        let mut busy_gpus = self.running.busy_gpus();
+        busy_gpus.extend(self.network_check.busy_gpus());
+        if self.gpu_health.handle_timeout(now, &mut self.runner, busy_gpus) {
             self.reporter.report_soon();
         }
         self.store.sweep(now, self.env.clock.wall(), &self.metrics);
@@ -349,7 +355,9 @@ impl Agent {
         self.runner.set_retains_files(self.store.job_files.retains_files());
         self.runner.set_input_cache(self.store.job_files.cache_report());
         self.runner.set_trouble(self.trouble(now));
-        let report = self.runner.ask(now).encode();
+        // A cluster maintains the network of its own nodes.
+        let network_check = self.temporary.is_none().then(|| self.network_check.report());
+        let report = NodeReport { network_check, ..self.runner.ask(now) }.encode();
         self.reporter.send(&self.env, now, report);
     }
 
@@ -394,6 +402,7 @@ impl Agent {
         }
         if self.runner.would_obey(&orders) {
             self.running.handle_network_orders(orders.network.take());
+            self.handle_pair_order(orders.pair.take());
         }
         let file_orders = FileOrdersOfNode::of(&orders);
         // Also while leaving: attempts have their grace period only while their leases are renewed.
@@ -402,6 +411,13 @@ impl Agent {
         if self.node.handle_response(self.env.clock.now(), self.is_idle()) {
             self.reporter.report_soon();
         }
+    }
+
+    fn handle_pair_order(&mut self, order: Option<PairOrder>) {
+        let mut gpus: Vec<_> = self.node.gpus().gpus.iter().collect();
+        gpus.retain(|gpu| !self.gpu_health.is_out_of_service(gpu.index));
+        let is_idle = self.running.is_empty() && !self.gpu_health.is_resetting();
+        self.network_check.handle_order(order, is_idle.then_some(gpus.as_slice()));
     }
 
     /// True if the site has renamed this node, and the data directory has the new identity.
@@ -432,6 +448,7 @@ impl Agent {
     async fn act(&mut self, action: Action) {
         match action {
             Action::Start { lease, known, launch, deadline } => {
+                self.network_check.stop_command().await;
                 self.gpu_health.stop_burn_ins(&launch.gpus).await;
                 if self.gpu_health.is_monitoring() {
                     self.runner.gpu_faults().add(lease, &launch.gpus, None);

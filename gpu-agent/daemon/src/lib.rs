@@ -60,6 +60,7 @@ pub use node::health_command::HealthCheckOptions;
 pub use node::infiniband::InfinibandOptions;
 pub use node::leave::{PACKAGE_CONFIG, PACKAGE_DIRECTORY, configured_directory, leave};
 pub use node::network::host_name;
+pub use node::network_check::NetworkCommand;
 pub use node::operator_command::supervise_command;
 pub use node::reboot::RebootOptions;
 pub use start::{AgentEnd, AgentOptions, Departure, check, is_enrolled, run};

@@ -6,6 +6,7 @@ pub(crate) mod health_command;
 pub(crate) mod infiniband;
 pub(crate) mod leave;
 pub(crate) mod network;
+pub(crate) mod network_check;
 pub(crate) mod operator_command;
 pub(crate) mod reboot;
 pub(crate) mod self_test;

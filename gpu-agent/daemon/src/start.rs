@@ -34,6 +34,7 @@ use crate::node::health_command::HealthCheckOptions;
 use crate::node::infiniband::InfinibandOptions;
 use crate::node::leave;
 use crate::node::network::host_name;
+use crate::node::network_check::NetworkCommand;
 use crate::node::reboot::RebootOptions;
 
 /// How an agent is started.
@@ -69,6 +70,7 @@ pub struct AgentOptions {
     pub infiniband: Option<InfinibandOptions>,
     pub health: HealthOptions,
     pub reboot: RebootOptions,
+    pub network_command: Option<NetworkCommand>,
     pub containers: ContainerOptions,
     pub input_cache: InputCacheOptions,
     /// Present for a temporary node.

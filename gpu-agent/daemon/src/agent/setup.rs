@@ -46,6 +46,7 @@ use crate::metrics::Metrics;
 use crate::node::facts;
 use crate::node::health_command::HealthCommand;
 use crate::node::infiniband::PortReader;
+use crate::node::network_check::NetworkChecker;
 use crate::node::reboot::RebootCommand;
 use crate::node::self_test::SelfTest;
 use crate::output::logs::{LogIndex, Logs};
@@ -131,6 +132,7 @@ impl Agent {
             gpu_health: for_allocation(gpu_health, options),
             running,
             reporter: Reporter::new(link, revocations, now),
+            network_check: NetworkChecker::new(env, options.network_command.clone(), &wake),
             wake,
             reboot: RebootCommand::new(&options.reboot, path),
             leaving_since: None,

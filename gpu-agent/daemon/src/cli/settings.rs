@@ -9,7 +9,7 @@ use fabric_daemon::flag_file;
 use fabric_quic::token::Token;
 use gpu_agent_daemon::{
     AgentOptions, AllowedMount, Attribute, ContainerOptions, Declared, HealthOptions,
-    InputCacheOptions, RebootOptions, Topology,
+    InputCacheOptions, NetworkCommand, RebootOptions, Topology,
 };
 use specs::fault::Fault;
 use specs::id::NodeId;
@@ -126,6 +126,18 @@ pub(crate) struct AgentSettings {
     /// Where the boot id is read that shows whether a reboot has happened.
     #[arg(long, value_name = "FILE", default_value = "/proc/sys/kernel/random/boot_id")]
     boot_id_file: PathBuf,
+    /// A shell command that checks the network between two idle nodes in place of the built-in TCP
+    /// exchange, such as `/usr/libexec/spillway/nccl-pair-check`. It runs on both nodes.
+    #[arg(long, value_name = "COMMAND")]
+    network_check_command: Option<String>,
+    /// The time limit of that command, in seconds. A pair that exceeds it has failed.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 120,
+        value_parser = clap::value_parser!(u64).range(1..=600)
+    )]
+    network_check_timeout_seconds: u64,
     /// Set by an agent that restarts itself: its token has been read already.
     #[arg(long, hide = true)]
     renamed: bool,
@@ -203,6 +215,8 @@ impl AgentSettings {
     pub(crate) fn into_options(self) -> Result<AgentOptions, Fault> {
         let token_file = self.token_file.filter(|file| !is_spent(file, &self.dir));
         let reboot_command = self.reboot_command.or(self.default_reboot_command);
+        let network_command = self.network_check_command.filter(|line| !line.trim().is_empty());
+        let network_limit = Millis(self.network_check_timeout_seconds * 1_000);
         let input_cache =
             InputCacheOptions { directory: self.input_cache_dir, bytes_max: self.input_cache_size };
         input_cache.check()?;
@@ -237,6 +251,8 @@ impl AgentSettings {
                 command: reboot_command.filter(|command| !command.trim().is_empty()),
                 boot_id_file: self.boot_id_file,
             },
+            network_command: network_command
+                .map(|line| NetworkCommand { line, limit: network_limit }),
             allocation: None,
         })
     }

@@ -181,6 +181,7 @@ fn agent_options(options: TemporaryOptions, directory: &Path) -> AgentOptions {
             reset_command: None,
             events: None,
         },
+        network_command: None,
         reboot: RebootOptions { command: None, boot_id_file: "/dev/null".into() },
         containers: ContainerOptions {
             mounts: Vec::new(),

@@ -1,7 +1,7 @@
 //! The node's addresses and network interfaces. The functions may block on the name service.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, ToSocketAddrs, UdpSocket};
 
 use nix::ifaddrs::getifaddrs;
 
@@ -18,6 +18,16 @@ pub fn host_name() -> String {
 pub(crate) fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
     let found = (host.trim_matches(['[', ']']), PORT).to_socket_addrs()?;
     Ok(found.map(|address| address.ip()).collect())
+}
+
+/// Listens on the node's address if that is an IP address of this machine, and otherwise on all
+/// addresses: a host name may resolve to another address here than on the other nodes.
+pub(crate) fn listen(address: &str, port: u16) -> io::Result<TcpListener> {
+    let any = IpAddr::from(Ipv6Addr::UNSPECIFIED);
+    let listener = TcpListener::bind((address.parse().unwrap_or(any), port))
+        .or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
 }
 
 /// The interface of this machine that has the address.

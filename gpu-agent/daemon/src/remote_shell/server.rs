@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Weak};
@@ -27,6 +27,7 @@ use super::step_scheduler::StepScheduler;
 use crate::attempt::process_table;
 use crate::attempt::protocol::frame;
 use crate::attempt::session_children::SessionChildren;
+use crate::node::network;
 
 /// The most connections that have not authenticated yet. A further one replaces the oldest.
 const UNAUTHENTICATED_MAX: usize = 64;
@@ -233,8 +234,6 @@ fn disconnect(stream: &Weak<TcpStream>) {
     }
 }
 
-/// Listens on the node's address if that is an IP address of this machine, and otherwise on all
-/// addresses: a host name may resolve to another address here than on the other nodes.
 fn listen(access: &GangAccess) -> io::Result<Option<TcpListener>> {
     let hosts = host_list::expand(&access.hosts);
     let rank = access.own_rank as usize;
@@ -242,9 +241,5 @@ fn listen(access: &GangAccess) -> io::Result<Option<TcpListener>> {
         return Ok(None);
     };
     let port = u16::try_from(access.port).map_err(io::Error::other)?;
-    let any = IpAddr::from(Ipv6Addr::UNSPECIFIED);
-    let listener = TcpListener::bind((address.parse().unwrap_or(any), port))
-        .or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
-    listener.set_nonblocking(true)?;
-    Ok(Some(listener))
+    network::listen(address, port).map(Some)
 }
