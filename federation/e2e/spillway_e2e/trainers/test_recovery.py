@@ -36,6 +36,13 @@ def send(pids: list[int], how: signal.Signals) -> None:
             os.kill(pid, how)
 
 
+def kill_machine(node: Daemon) -> None:
+    tree = process_tree(node.process.pid)
+    send(tree, signal.SIGSTOP)
+    send(tree[1:], signal.SIGKILL)
+    node.stop()
+
+
 class Recovery(unittest.TestCase):
     def setUp(self) -> None:
         self.home = self.found("home")
@@ -81,10 +88,7 @@ class Recovery(unittest.TestCase):
         return self.home.submit(job_file("train", spec))[0]
 
     def kill_node(self, node: Daemon) -> None:
-        tree = process_tree(node.process.pid)
-        send(tree, signal.SIGSTOP)
-        send(tree[1:], signal.SIGKILL)
-        node.stop()
+        kill_machine(node)
         self.add_node()
 
     def break_gpu(self, node: Daemon) -> None:
