@@ -98,8 +98,15 @@ impl JobSpec {
         Self { nodes, ..self.clone() }
     }
 
+    /// The job as engines and older peers run it.
+    #[must_use]
+    pub fn at_full_size(&self) -> Self {
+        self.with_nodes(self.max_nodes())
+    }
+
     /// Every size of the gang is a multiple of this.
-    pub(crate) fn group_size(&self) -> u32 {
+    #[must_use]
+    pub fn group_size(&self) -> u32 {
         self.needs.together.as_ref().map_or(1, |together| together.group_nodes.max(1))
     }
 

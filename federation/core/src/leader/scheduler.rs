@@ -5,6 +5,7 @@ mod call_backs;
 mod home_shares;
 mod idle_grants;
 mod last_plan;
+mod loan_growth;
 mod prefetching;
 mod recalls;
 mod repairs;
@@ -53,6 +54,7 @@ use home_shares::HomeShares;
 use idle_grants::for_homes::HomeReclaimer;
 use idle_grants::for_own_jobs::OwnJobReclaimer;
 use last_plan::LastPlan;
+use loan_growth::LoanGrowthPlanner;
 use recalls::RecallPlanner;
 use unplaced_jobs::UnplacedJobs;
 
@@ -74,6 +76,7 @@ pub(crate) struct Scheduler {
     recalls: RecallPlanner,
     repairs: RepairPlanner,
     home_shares: HomeShares,
+    loan_growth: LoanGrowthPlanner,
     files: Arc<FileLocations>,
     shapes_reviewed_at: Option<Instant>,
     pub(super) engines: Engines,
@@ -84,7 +87,7 @@ pub(crate) struct Scheduler {
 
 specs::collections! {
     Scheduler: pending_jobs, unplaced, preemption, call_backs, own_job_reclaimer, home_reclaimer,
-    home_shares, engines, repairs, prefetches
+    home_shares, loan_growth, engines, repairs, prefetches
 }
 
 impl Scheduler {
@@ -300,6 +303,9 @@ impl Scheduler {
         let result = PlanResult { recalling: &self.recalls.jobs(), ..result };
         let preemptions = self.preemption.propose(inputs.now, inputs.at, state, &result);
         let reclaim = self.own_job_reclaimer.poll(state, inputs, &result);
+        commands.extend(
+            self.loan_growth.propose(state, inputs, &result).into_iter().map(Command::GrowJob),
+        );
         // A job with `spec.health` may need new proofs for the GPUs that it has claimed.
         let needs_proofs = inputs.repairs_at_home().any(|claim| claim.spec.needs.proof.is_some());
         if needs_proofs {
@@ -445,21 +451,23 @@ impl Scheduler {
             .into_owned()
     }
 
-    /// The capacity to request from a peer for the unplaced jobs.
+    /// The capacity to request from a peer for the unplaced jobs, and for elastic jobs to grow.
     pub(crate) fn demand_for(
         &self,
         state: &State,
         sites: &Sites<'_>,
         peer: &SiteId,
     ) -> Vec<Demand> {
-        self.unplaced.demand_for(
+        let mut demand = self.unplaced.demand_for(
             state,
             &self.pending_jobs,
             sites,
             &self.files,
             self.repairs(),
             peer,
-        )
+        );
+        demand.extend(self.loan_growth.demand_for(peer));
+        demand
     }
 
     /// The jobs for which guests are leaving.

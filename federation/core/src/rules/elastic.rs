@@ -10,6 +10,7 @@ use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::agent::Ending;
 
+use super::quota::PlannedUse;
 use super::recall::RESTART;
 use super::repair::{can_claim, remaining_run};
 use super::restart::check_restart;
@@ -56,6 +57,19 @@ pub(crate) fn is_worth_growing(
     };
     let gain = node_millis(nodes.saturating_sub(spec.nodes), remaining_run(spec, ran));
     gain > node_millis(nodes, restart_time(job)) + node_millis(spec.nodes, unsaved)
+}
+
+/// The largest size of a queued job that its quota allows on that class.
+pub(crate) fn size_within_quota(
+    state: &State,
+    taken: &PlannedUse,
+    job: &Job,
+    spec: &JobSpec,
+    class: &GpuClass,
+) -> Option<u32> {
+    spec.elastic?.largest_fitting(|nodes| {
+        taken.check(state, &Charge::new(job, &spec.with_nodes(nodes), Some(class.clone()))).is_ok()
+    })
 }
 
 /// The nodes that the job claims for its next attempt, by rank.

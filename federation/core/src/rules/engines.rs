@@ -105,13 +105,13 @@ impl KnownEngine<'_> {
         if spec.gpus_per_node > engine.gpus_per_node || leaves_gpus {
             return Some(Mismatch::Gpus);
         }
-        if spec.nodes > engine.nodes_max {
+        if spec.max_nodes() > engine.nodes_max {
             return Some(Mismatch::Nodes);
         }
         if needs.gpu_milli > 0 {
             return Some(Mismatch::Fraction);
         }
-        if spec.nodes > 1 && needs.together.as_ref().is_some_and(|it| it.required) {
+        if spec.max_nodes() > 1 && needs.together.as_ref().is_some_and(|it| it.required) {
             return Some(Mismatch::Topology);
         }
         if needs.proof.is_some_and(|need| need.tier != BurnInTier::T2 || !tests_gpus(state)) {

@@ -77,10 +77,8 @@ pub(crate) fn remaining_nodes<'a>(state: &'a State, lease: &'a Lease) -> Vec<&'a
 pub(crate) fn kept_without(state: &State, lease: &Lease, needed: &[NodeId]) -> Vec<NodeId> {
     let Some(sizes) = lease.spec.elastic else { return Vec::new() };
     let needed: BTreeSet<&NodeId> = needed.iter().collect();
-    let together = lease.spec.needs.together.as_ref().filter(|together| together.required);
-    let group_nodes = together.map_or(1, |together| together.group_nodes.max(1));
     let remaining = remaining_nodes(state, lease);
-    let groups = remaining.chunks(group_nodes as usize).filter(|group| {
+    let groups = remaining.chunks(lease.spec.group_size() as usize).filter(|group| {
         group.iter().all(|id| {
             !needed.contains(id)
                 && state.nodes.get(*id).is_some_and(Node::is_offered)

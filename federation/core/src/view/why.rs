@@ -80,6 +80,7 @@ fn never_at_peer(state: &State, leader: &Leader, spec: &JobSpec, peer: &Peer) ->
         return Some(reason);
     }
     let capacity = leader.peer_capacity(&peer.site);
+    let spec = &peer_capacity::smallest_at(leader.host_status(&peer.site), spec);
     let may_hold = capacity.is_empty() || capacity.iter().any(|class| could_hold(class, spec));
     (!may_hold).then(|| peer_capacity::why(capacity, spec))
 }

@@ -72,7 +72,7 @@ fn request(
         engine: engine.node.id.clone(),
         attempt: RequestedAttempt { home: owner.home.clone(), job: owner.job, epoch: owner.epoch },
         shape: AllocationShape {
-            nodes: job.nodes,
+            nodes: job.max_nodes(),
             gpus_per_node: job.gpus_per_node,
             cpu_milli: job.needs.cpu_milli,
             memory_mib: job.needs.memory_mib,

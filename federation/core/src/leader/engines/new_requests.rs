@@ -19,7 +19,7 @@ use crate::command::{Command, CreateRequests};
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::capacity::Capacity;
-use crate::leader::placement::pending_jobs::Request;
+use crate::leader::placement::pending_jobs::{PendingJob, Request};
 use crate::rules::engine_limits::{self, LimitUnit};
 use crate::rules::lend::{self, LendBudget};
 use crate::rules::{engines, isolation};
@@ -75,6 +75,17 @@ impl Engines {
         reviewed: ReviewedRequests,
     ) -> Vec<Command> {
         let state = round.state;
+        // An elastic job gets an allocation only at its full size.
+        let elastic = round.waiting.iter().filter(|it| it.pending.spec.elastic.is_some());
+        let full: BTreeMap<JobId, PendingJob> = elastic
+            .map(|it| (it.job.id, it.pending.with_nodes(it.job, it.pending.spec.max_nodes())))
+            .collect();
+        let waiting: Vec<Request<'_>> = round
+            .waiting
+            .iter()
+            .map(|it| Request { job: it.job, pending: full.get(&it.job.id).unwrap_or(it.pending) })
+            .collect();
+        let round = &EngineRound { waiting: &waiting, ..*round };
         let mut requests = NewRequests {
             round,
             engines: self,
@@ -278,7 +289,7 @@ impl<'a> NewRequests<'a> {
         state.version >= ClusterVersion::SHARED_ENGINES
             && self.engines.failures.may_claim(clock.now, spec)
             && !claiming.contains(&own.job.id)
-            && (has_waited || !capacity.could_hold(&own.pending.spec))
+            && (has_waited || !capacity.could_hold(&own.job.placement_spec()))
     }
 
     /// Checks the quota or the lend rules. Requests with an obstacle count only against jobs that

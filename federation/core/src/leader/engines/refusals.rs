@@ -123,8 +123,12 @@ impl Engines {
                 let Some(job) = candidates::demanded_job(demand, demanded) else { continue };
                 let specs = candidates::for_guest(state, home, demanded, &job);
                 let Some(detail) = self.obstacle(&specs) else { continue };
-                let is_final =
-                    self.has_given_up(&specs) && indexes.unmet_rule(state, &job).is_some();
+                let nodes = demand
+                    .elastic
+                    .as_ref()
+                    .map_or(job.nodes, |it| it.sizes.min.clamp(1, job.nodes));
+                let is_final = self.has_given_up(&specs)
+                    && indexes.unmet_rule(state, &job.with_nodes(nodes)).is_some();
                 obstacles.push(GuestObstacle {
                     job: demanded.job,
                     epoch: demanded.epoch,
@@ -180,7 +184,10 @@ fn could_host(state: &State, sites: &Sites<'_>, request: Request<'_>, peer: &Pee
         && credentials::unshared(state, request.job, spec, &peer.site).is_none()
         && sites.status(&peer.site).filter(|status| status.at != Instant(0)).is_none_or(|status| {
             let mut classes = status.capacity.iter();
-            classes.any(|it| could_hold(it, spec) && !status.unlent_classes.contains(&it.class))
+            classes.any(|it| {
+                could_hold(it, &status.smallest(spec, &it.class))
+                    && !status.unlent_classes.contains(&it.class)
+            })
         })
 }
 

@@ -220,7 +220,7 @@ impl Review<'_> {
 
     /// False if the job has changed, or if its quota has no room for the request.
     fn take_quota(&mut self, request: &NodeRequest, job: &Job) -> bool {
-        let spec = job.spec();
+        let spec = job.spec().at_full_size();
         let shape = request.spec.shape;
         let is_resized = spec.nodes != shape.nodes || spec.gpus_per_node != shape.gpus_per_node;
         if is_resized || spec.time_limit != shape.time_limit || self.state.is_blocked(job) {
@@ -323,7 +323,7 @@ impl Review<'_> {
         // The names end in the ranks that the cluster has given.
         parts.sort_by_key(|part| (part.node.as_str().len(), part.node.clone()));
         let plan = LeasePlan { parts };
-        if !fits::lease_fits(self.state, &job.placement_spec(), &plan, at) {
+        if !fits::lease_fits(self.state, &job.placement_spec().at_full_size(), &plan, at) {
             let why = "its nodes do not meet the job's requirements".into();
             return RequestStep::Fail(RequestFailure::new(FailureKind::Stall, why));
         }

@@ -203,6 +203,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         conditions: conditions.collect(),
         has_engines: uses_engines && (offered > 0 || !report.requests.is_empty()),
         obstacles: report.obstacles.iter().map(|it| (it.job, it.clone())).collect(),
+        offers: report.offers.iter().take(CLASSES_MAX).cloned().collect(),
         unlent_classes: report.unlent_classes.clone(),
         requests: requests.map(|request| (request.job, request.clone())).collect(),
         at: now,

@@ -117,6 +117,11 @@ impl<'a> BorrowedGpus<'a> {
         self.take_among(spec, class, &PreferredNodes::Any)
     }
 
+    /// True if [`Self::take`] would succeed. Linear in the granted GPUs.
+    pub(crate) fn fits(&self, spec: &JobSpec, class: &GpuClass) -> bool {
+        self.grants.len() >= spec.nodes as usize && self.clone().take(spec, class).is_some()
+    }
+
     /// Draws them only on these nodes.
     pub(crate) fn take_among(
         &mut self,
@@ -283,7 +288,11 @@ impl<'a> BorrowedGpus<'a> {
                 || node.facts.is_some_and(|facts| fits::has_attributes(needs, facts)))
     }
 
-    fn place_of(&self, node: &NodeId, level: TopologyLevel) -> Option<(&'a str, &'a str)> {
+    pub(crate) fn place_of(
+        &self,
+        node: &NodeId,
+        level: TopologyLevel,
+    ) -> Option<(&'a str, &'a str)> {
         fits::place_of(self.nodes.get(node)?.facts?, level)
     }
 

@@ -11,7 +11,7 @@ use specs::id::{Epoch, GpuClass, JobId, NodeId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::job::script_resources::ScriptShape;
-use specs::unit::{Instant, Timestamp};
+use specs::unit::{Instant, Millis, Timestamp};
 
 use super::capacity::plan_view::AskKey;
 use super::node_caches::KeyedInput;
@@ -51,8 +51,34 @@ pub(crate) struct PendingJob {
     pub excluded: Vec<NodeId>,
     /// The largest first. Empty in a dry run.
     pub large_inputs: Vec<KeyedInput>,
+    pub available: AvailableSize,
     /// The number of the last plan that visited it.
     last_plan: u64,
+}
+
+/// The most nodes that an elastic job could have had, since it last could have had none.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct AvailableSize {
+    nodes: u32,
+    since: Instant,
+}
+
+impl AvailableSize {
+    /// Nodes become free, are granted and are proven one after the other. A size is used once no
+    /// larger one has followed for this long.
+    pub(crate) const SETTLES_AFTER: Millis = Millis(2_000);
+
+    pub(crate) fn record(&mut self, nodes: u32, now: Instant) {
+        if nodes == 0 || nodes > self.nodes {
+            *self = Self { nodes, since: now };
+        }
+    }
+
+    /// The time since the size last rose, given that it is `nodes` now.
+    pub(crate) fn age(mut self, nodes: u32, now: Instant) -> Millis {
+        self.record(nodes, now);
+        now.since(self.since)
+    }
 }
 
 impl PendingJob {
@@ -73,6 +99,7 @@ impl PendingJob {
             packed: job.spec.clone(),
             excluded: Vec::new(),
             large_inputs: Vec::new(),
+            available: AvailableSize::default(),
             last_plan: 0,
         }
     }
@@ -177,9 +204,17 @@ impl PendingJobs {
             .collect()
     }
 
-    pub(crate) fn set_excluded(&mut self, job: JobId, nodes: Vec<NodeId>) {
+    /// Records the nodes that a plan has excluded for a job, and the number that it has kept for it.
+    pub(crate) fn record_wait(
+        &mut self,
+        job: JobId,
+        excluded: Vec<NodeId>,
+        available: u32,
+        now: Instant,
+    ) {
         if let Some(pending) = self.jobs.get_mut(&job) {
-            pending.excluded = nodes;
+            pending.excluded = excluded;
+            pending.available.record(available, now);
         }
     }
 
@@ -215,6 +250,9 @@ pub(crate) fn ask(spec: &JobSpec) -> Vec<u8> {
     }
     if spec.takes_all_gpus() {
         put_present(&true, 600, &mut bytes);
+    }
+    if let Some(sizes) = &spec.elastic {
+        put_present(sizes, 1100, &mut bytes);
     }
     if spec.has_fixed_ports() {
         put_present(&true, 830, &mut bytes);

@@ -179,9 +179,9 @@ pub(crate) fn plan(
                 }
                 if job.avoided().is_empty() {
                     plan.waiting_groups.extend(groups.group_of(job.id));
-                } else {
-                    pending_jobs.set_excluded(job.id, excluded);
                 }
+                let available = spill.map_or(0, |timer| timer.available_nodes);
+                pending_jobs.record_wait(job.id, excluded, available, inputs.now);
             }
         }
     }
@@ -334,12 +334,12 @@ impl<'a, 'view> Planner<'a, 'view> {
             }
         };
         if let Some((class, loan)) =
-            self.peers.as_ref().and_then(|it| it.draw_claimed(request, &key))
+            self.peers.as_ref().and_then(|it| it.draw_claimed(request, &key, &self.quota_taken))
         {
             return self.start(request, class, AssignmentPlace::There(loan));
         }
         if let Some((class, parts)) = self.place_near_inputs(request, &key) {
-            return self.start(request, class, AssignmentPlace::Here(LeasePlan { parts }));
+            return self.start_at_home(request, key, class, LeasePlan { parts });
         }
         if let Some(start) = self.place_with_other_shape(request) {
             return start;
@@ -348,7 +348,8 @@ impl<'a, 'view> Planner<'a, 'view> {
             return Decision::Wait(WaitReason::NoCapacityInReservation { closed: key.closed });
         }
         let peers = self.peers.as_mut().filter(|_| !self.inputs.recalling.contains(&job.id));
-        let at_peer = peers.map(|peers| peers.place(request, &key, self.capacity));
+        let at_peer =
+            peers.map(|peers| peers.place(request, &key, self.capacity, &self.quota_taken));
         let spill = match at_peer {
             Some(PeerDecision::Loan(class, loan)) => {
                 return self.start(request, class, AssignmentPlace::There(loan));
@@ -361,6 +362,33 @@ impl<'a, 'view> Planner<'a, 'view> {
                 .to_vec();
         self.hold_nodes(job.id);
         Decision::Wait(WaitReason::NoCapacity { closed: key.closed, excluded, spill })
+    }
+
+    /// An elastic job starts at a peer instead, or waits briefly, if it can be larger there. The
+    /// plan keeps its nodes at home either way.
+    fn start_at_home(
+        &mut self,
+        request: Request<'_>,
+        key: AskKey,
+        class: GpuClass,
+        lease: LeasePlan,
+    ) -> Decision {
+        let place = AssignmentPlace::Here(lease);
+        match self
+            .peers
+            .as_mut()
+            .map(|it| it.place_larger(request, &self.quota_taken, place.nodes()))
+        {
+            Some(PeerDecision::Loan(class, loan)) => {
+                self.start(request, class, AssignmentPlace::There(loan))
+            }
+            Some(PeerDecision::Wait(timer)) => Decision::Wait(WaitReason::NoCapacity {
+                closed: key.closed,
+                excluded: Vec::new(),
+                spill: Some(timer),
+            }),
+            Some(PeerDecision::StayHome) | None => self.start(request, class, place),
+        }
     }
 
     /// Allocates GPUs for a job that is still stopping at a peer, so that later jobs leave room.

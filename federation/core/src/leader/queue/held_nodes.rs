@@ -108,6 +108,11 @@ impl RepairClaim {
         }
     }
 
+    /// The number of ranks that could start now.
+    pub(crate) fn ready_nodes(&self) -> u32 {
+        u32::try_from(self.nodes.len().saturating_sub(self.missing.len())).unwrap_or(u32::MAX)
+    }
+
     pub(crate) fn still_runs_on(&self, state: &State, node: &NodeId) -> bool {
         self.lease.is_some_and(|lease| state.node_leases.contains(&(node.clone(), lease)))
     }

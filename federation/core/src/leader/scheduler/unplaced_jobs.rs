@@ -8,11 +8,12 @@ use alloc::vec::Vec;
 use specs::codec::Message;
 use specs::gpu::{BurnInTier, ProofNeed};
 use specs::id::{GpuClass, JobId, SiteId};
+use specs::job::elastic::ElasticSize;
 use specs::job::{JobSpec, NodeRequirements};
 use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::engine::{DemandedAttempt, PodRequest};
-use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, RepairDemand};
+use specs::wire::peer::{DEMANDED_ATTEMPTS_MAX, Demand, ElasticDemand, RepairDemand};
 use specs::wire::prefetch::LISTED_INPUTS_MAX;
 
 use crate::command::{AssignmentPlace, LoanPlan};
@@ -23,6 +24,7 @@ use crate::leader::placement::plan::Plan;
 use crate::leader::placement::sites::Sites;
 use crate::leader::placement::sites::forecast::{WaitHistory, WaitingAges, outlook};
 use crate::leader::queue::held_nodes::RepairClaim;
+use crate::rules::elastic::size_within_quota;
 use crate::rules::files::inputs::start_files;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{engines, host_network, peer_proofs};
@@ -131,44 +133,15 @@ impl UnplacedJobs {
             let Some(class) = demanded_class(state, sites, files, request, unplaced, peer) else {
                 continue;
             };
-            let nodes = pending.spec.nodes;
-            let gpus_per_node = pending.spec.gpus_per_node;
-            let needs = requirements_at(state, peer, &pending.spec.needs);
-            let network_account =
-                host_network::recorded_account(state, &pending.spec, &pending.charge.account);
-            let same = demand.iter().position(|it| {
-                it.class.as_ref() == Some(&class)
-                    && it.nodes == nodes
-                    && it.gpus_per_node == gpus_per_node
-                    && it.needs == needs
-                    && it.repair.is_none()
-                    && it.network_account == network_account
-                    && it.has_fixed_ports == pending.spec.has_fixed_ports()
-            });
+            let Some(new) = sized_demand(state, sites, request, peer, class) else { continue };
+            let same = demand.iter().position(|it| is_alike(it, &new));
             let position = same.unwrap_or(demand.len());
-            if same.is_none() {
-                let class = Some(class);
-                let attempts = Vec::new();
-                demand.push(Demand {
-                    class,
-                    nodes,
-                    gpus_per_node,
-                    count: 0,
-                    needs,
-                    attempts,
-                    repair: None,
-                    elastic: None,
-                    knows_networks: state.version >= host_network::SINCE,
-                    network_account,
-                    has_fixed_ports: pending.spec.has_fixed_ports(),
-                    inputs: Vec::new(),
-                });
-            }
+            demand.extend(same.is_none().then_some(new));
             let same = &mut demand[position];
             same.count += 1;
             let input = pending.large_inputs.first().map(|input| input.key);
             same.inputs.extend(input.filter(|_| same.inputs.len() < LISTED_INPUTS_MAX));
-            if has_engines && has_room_for(same, job) {
+            if has_engines && same.nodes == pending.spec.max_nodes() && has_room_for(same, job) {
                 same.attempts.push(demanded_attempt(state, job, &pending.spec));
             }
         }
@@ -233,24 +206,67 @@ impl UnplacedJobs {
     }
 }
 
-fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
-    let repair = RepairDemand { nodes: claim.nodes.clone(), missing: claim.missing.clone() };
-    let account = claim.spec.account.as_ref();
+/// A demand for no gang yet. `spec` is that of [`Job::placement_spec`].
+pub(super) fn empty_demand(
+    state: &State,
+    peer: &SiteId,
+    spec: &JobSpec,
+    class: GpuClass,
+) -> Demand {
+    let account = spec.account.as_ref();
     Demand {
-        class: Some(claim.class.clone()),
-        nodes: 1,
-        gpus_per_node: claim.spec.gpus_per_node,
-        count: claim.spec.nodes,
-        needs: requirements_at(state, peer, &claim.spec.needs),
+        class: Some(class),
+        nodes: spec.nodes,
+        gpus_per_node: spec.gpus_per_node,
+        count: 0,
+        needs: requirements_at(state, peer, &spec.needs),
         attempts: Vec::new(),
-        repair: Some(Box::new(repair)),
+        repair: None,
         elastic: None,
         knows_networks: state.version >= host_network::SINCE,
-        has_fixed_ports: claim.spec.has_fixed_ports(),
+        has_fixed_ports: spec.has_fixed_ports(),
         inputs: Vec::new(),
-        network_account: account
-            .and_then(|it| host_network::recorded_account(state, &claim.spec, it)),
+        network_account: account.and_then(|it| host_network::recorded_account(state, spec, it)),
     }
+}
+
+fn repair_demand(state: &State, peer: &SiteId, claim: &RepairClaim) -> Demand {
+    let repair = RepairDemand { nodes: claim.nodes.clone(), missing: claim.missing.clone() };
+    Demand {
+        nodes: 1,
+        count: claim.spec.nodes,
+        repair: Some(Box::new(repair)),
+        ..empty_demand(state, peer, &claim.spec, claim.class.clone())
+    }
+}
+
+/// An elastic job asks for as many nodes as its quota allows. None if the host needs more.
+fn sized_demand(
+    state: &State,
+    sites: &Sites<'_>,
+    request: Request<'_>,
+    peer: &SiteId,
+    class: GpuClass,
+) -> Option<Demand> {
+    let spec = &*request.pending.spec;
+    let Some(sizes) = spec.elastic else { return Some(empty_demand(state, peer, spec, class)) };
+    let nodes = size_within_quota(state, &PlannedUse::default(), request.job, spec, &class)?;
+    let takes_any_size = sites.status(peer)?.takes_any_size(&class);
+    let elastic = ElasticDemand { sizes: ElasticSize { max: nodes, ..sizes }, running: Vec::new() };
+    let elastic = takes_any_size.then(|| Box::new(elastic));
+    let demand = Demand { nodes, elastic, ..empty_demand(state, peer, spec, class) };
+    (takes_any_size || nodes == sizes.max).then_some(demand)
+}
+
+fn is_alike(one: &Demand, other: &Demand) -> bool {
+    one.class == other.class
+        && one.nodes == other.nodes
+        && one.gpus_per_node == other.gpus_per_node
+        && one.needs == other.needs
+        && one.repair == other.repair
+        && one.elastic == other.elastic
+        && one.network_account == other.network_account
+        && one.has_fixed_ports == other.has_fixed_ports
 }
 
 /// The class that the job asks of the peer; none if it currently chooses another host or none.

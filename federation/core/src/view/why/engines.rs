@@ -86,7 +86,7 @@ fn missing_attribute(engine: KnownEngine<'_>, spec: &JobSpec) -> String {
 
 /// None if no engine could serve the job.
 pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Option<Reason> {
-    let spec = job.placement_spec();
+    let spec = job.placement_spec().at_full_size();
     let specs = candidates::for_own_job(state, job, &spec);
     let attempt = specs.first()?.attempt.clone();
     let failures = &leader.engines().failures;
@@ -164,7 +164,11 @@ fn exceeded_quota(
     let mut taken = PlannedUse::default();
     for request in state.open_requests() {
         if let Some(other) = engines::waiting_job(state, &request.spec.attempt) {
-            taken.take(&Charge::new(other, &other.spec(), request.spec.class.clone()));
+            taken.take(&Charge::new(
+                other,
+                &other.spec().at_full_size(),
+                request.spec.class.clone(),
+            ));
         }
     }
     let charge = Charge::new(job, spec, engine.class_for(spec));

@@ -8,6 +8,7 @@ use specs::job::{JobSpec, NodeRequirements};
 use specs::wire::peer::ClassCapacity;
 
 use super::messages::{self, Reason, cores};
+use crate::leader::placement::sites::PeerStatus;
 use crate::rules::capacity::{could_carry, may_have_attributes};
 use crate::rules::fits;
 
@@ -42,6 +43,15 @@ pub(super) fn why(capacity: &[ClassCapacity], spec: &JobSpec) -> Reason {
         missing => format!("{missing} more free GPUs"),
     };
     Reason::new(format!("{free} of {total} GPUs free, the job asks {ask}"), change)
+}
+
+/// The job at the smallest size that any suitable class of the peer takes.
+pub(super) fn smallest_at(status: Option<&PeerStatus>, spec: &JobSpec) -> JobSpec {
+    let Some(status) = status else { return spec.clone() };
+    let classes = status.capacity.iter().filter(|it| fits::class_will_do(spec, &it.class));
+    spec.with_nodes(
+        classes.map(|it| status.smallest(spec, &it.class).nodes).min().unwrap_or(spec.nodes),
+    )
 }
 
 /// True if a new grant could meet the job's requirements other than GPUs.

@@ -42,7 +42,10 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
         let mut candidates = timer.scores.candidates.iter().filter(|it| it.site == peer.site);
         let open = candidates.clone().find(|it| !closed.contains(&it.class));
         let candidate = open.or_else(|| candidates.next());
-        let reason = not_considered(state, leader, now, spec, peer)
+        let sized = peer_capacity::smallest_at(sites.status(&peer.site), spec);
+        let is_enlarged = sized.nodes > spec.nodes;
+        let spec = &sized;
+        let mut reason = not_considered(state, leader, now, spec, peer)
             .or_else(|| super::prefetch::wait(state, leader, job, Some(&peer.site)))
             .or_else(|| super::lending::paused(state, &sites, peer))
             .or_else(|| super::engines::at_peer(leader, job, peer))
@@ -66,6 +69,11 @@ pub(super) fn why(state: &State, leader: &mut Leader, now: Instant, job: &Job) -
                 // Existing grants may carry the job, but no new grant will.
                 Some(_) | None => peer_capacity::why(capacity, spec),
             });
+        if is_enlarged {
+            reason
+                .constraint
+                .push_str("; engines and older sites take the job only at its full size");
+        }
         let cost = candidate.map(|candidate| cost(&timer, candidate));
         answers.push(SiteWhy { cost, ..reason.at(&peer.site) });
     }

@@ -100,7 +100,10 @@ impl<'a> ReplacementSearch<'a> {
         let mut ranks: Vec<_> = elastic.running.iter().map(|id| Some(self.present(id))).collect();
         ranks.resize(nodes as usize, None);
         fill(&mut ranks, spares.to_vec(), self.needs.together.as_ref());
-        ranks.into_iter().collect()
+        // A colocated group that runs does not move.
+        let is_in_place =
+            ranks.iter().flatten().zip(&elastic.running).all(|(it, id)| it.node == id);
+        ranks.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_in_place)
     }
 
     /// A node that the gang already has.

@@ -1,5 +1,7 @@
 //! Placement at peers: when a job may spill, and from which peer's grants it draws its loan.
 
+mod sizes;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
@@ -15,10 +17,13 @@ use crate::leader::placement::borrowed_gpus::BorrowedGpus;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
-use crate::leader::placement::sites::{GRANT_AWAITED, REFUSAL_AVOIDED, SiteScores, Sites};
+use crate::leader::placement::sites::{
+    GRANT_AWAITED, REFUSAL_AVOIDED, SiteCandidate, SiteScores, Sites,
+};
 use crate::leader::queue::backfill::PATIENCE;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::lease_ends::{FreeSoon, SPILL_DELAY};
+use crate::rules::quota::PlannedUse;
 use crate::rules::{engines, fits};
 use crate::state::{Job, State};
 
@@ -35,11 +40,19 @@ pub(crate) struct SpillTimer {
     pub patience: Millis,
     /// The job may soon get nodes from an engine of its home.
     awaits_engine: bool,
+    /// The nodes that the plan keeps for an elastic job while it waits for more.
+    pub(super) available_nodes: u32,
 }
 
 impl SpillTimer {
     pub(crate) fn new(scores: Arc<SiteScores>, waited: Millis, could_run_at_home: bool) -> Self {
-        Self { patience: scores.patience(could_run_at_home), scores, waited, awaits_engine: false }
+        Self {
+            patience: scores.patience(could_run_at_home),
+            scores,
+            waited,
+            awaits_engine: false,
+            available_nodes: 0,
+        }
     }
 
     /// Gives the engines of the job's home their time.
@@ -61,7 +74,7 @@ impl SpillTimer {
 
     /// True if the job is about to start at a peer or on an engine.
     pub(super) fn starts_soon(&self, job: &Job, at: Timestamp) -> bool {
-        if self.awaits_engine {
+        if self.awaits_engine || self.available_nodes > 0 {
             return true;
         }
         let is_near_expiry = match self.expired_for() {
@@ -136,6 +149,7 @@ impl<'a> PeerPlanner<'a> {
         request: Request<'_>,
         key: &AskKey,
         home: &Capacity,
+        quota: &PlannedUse,
     ) -> PeerDecision {
         let Request { job, pending } = request;
         if let Some((class, loan)) = self.draw_requested(request, key) {
@@ -153,13 +167,18 @@ impl<'a> PeerPlanner<'a> {
             timer.patience = timer.patience.max(SPILL_DELAY);
         }
         let Some(expired_for) = timer.expired_for() else { return PeerDecision::Wait(timer) };
-        if let Some((class, loan)) = self.draw_loan(request, key, &timer.scores, expired_for) {
+        let drawn = match pending.spec.elastic {
+            Some(_) => self.draw_largest(request, quota, &mut timer, 0),
+            None => self.draw_loan(request, key, &timer.scores, expired_for),
+        };
+        if let Some((class, loan)) = drawn {
             return PeerDecision::Loan(class, loan);
         }
         // The nodes of a claim that has ended go to other jobs first.
         let hold_after = if self.state.repairs.contains(&job.id) { PATIENCE } else { HOLD_AFTER };
         // Once per distinct request: this walks all borrowed GPUs.
         if expired_for >= hold_after
+            && timer.available_nodes == 0
             && self.inputs.repair_of(job.id).is_none()
             && self.hold_tried.insert(AskKey { network: None, ..key.clone() })
         {
@@ -173,22 +192,26 @@ impl<'a> PeerPlanner<'a> {
         &self,
         request: Request<'_>,
         key: &AskKey,
+        quota: &PlannedUse,
     ) -> Option<(GpuClass, LoanPlan)> {
         let Request { job, pending } = request;
-        let claim = self.inputs.repair_of(job.id).filter(|claim| claim.missing.is_empty())?;
+        let claim = self.inputs.repair_of(job.id)?;
         let peer = claim.peer.as_ref()?;
         let scores = self.sites.scores(job, pending);
-        if !scores.candidates.iter().any(|it| it.site == *peer && it.class == claim.class)
-            || key.closed.contains(&claim.class)
-            || job.avoids(peer, self.inputs.at) > Millis::ZERO
-            || !self.inputs.files.are_at_peer(self.state, job, peer)
+        let candidate =
+            scores.candidates.iter().find(|it| it.site == *peer && it.class == claim.class)?;
+        if key.closed.contains(&claim.class)
+            || !self.is_ready_for(job, candidate)
+            || claim.ready_nodes() < candidate.min_nodes
         {
             return None;
         }
-        let ranks: BTreeMap<&NodeId, usize> = claim.nodes.iter().zip(0..).collect();
+        let ranks: BTreeMap<&NodeId, u32> =
+            claim.nodes.iter().zip(0..).filter(|(_, rank)| !claim.missing.contains(rank)).collect();
         let mut borrowed = BorrowedGpus::of(self.state, peer, None, self.inputs.at);
         borrowed.retain_nodes(|node| ranks.contains_key(node));
-        let (class, mut slots) = borrowed.take(&pending.spec, &claim.class)?;
+        let nodes = self.size_on_claim(request, quota, claim, candidate, &borrowed)?;
+        let (class, mut slots) = borrowed.take(&pending.spec.with_nodes(nodes), &claim.class)?;
         slots.sort_by_key(|slot| ranks.get(&slot.node).copied());
         Some((class, LoanPlan { peer: peer.clone(), slots }))
     }
@@ -204,9 +227,10 @@ impl<'a> PeerPlanner<'a> {
             return None;
         }
         let mut borrowed = BorrowedGpus::of(self.state, peer, Some(&attempt), self.inputs.at);
-        let (class, slots) = borrowed.take(&request.pending.spec, class)?;
+        let spec = request.pending.spec.at_full_size();
+        let (class, slots) = borrowed.take(&spec, class)?;
         let loan = LoanPlan { peer: (*peer).clone(), slots };
-        let fits = fits::loan_fits(self.state, &request.pending.spec, &loan, self.inputs.at);
+        let fits = fits::loan_fits(self.state, &spec, &loan, self.inputs.at);
         fits.then_some((class, loan))
     }
 
@@ -225,9 +249,10 @@ impl<'a> PeerPlanner<'a> {
         let mut best_with_room = None;
         let mut avoids_a_site = false;
         for candidate in scores.candidates.iter().filter(|it| !key.closed.contains(&it.class)) {
-            if request.job.avoids(&candidate.site, self.inputs.at) > Millis::ZERO
-                || !self.inputs.files.are_at_peer(self.state, request.job, &candidate.site)
-            {
+            if request.pending.spec.nodes < candidate.min_nodes {
+                continue;
+            }
+            if !self.is_ready_for(request.job, candidate) {
                 avoids_a_site = true;
                 continue;
             }
@@ -262,14 +287,21 @@ impl<'a> PeerPlanner<'a> {
             let site = &candidate.site;
             if !closed.contains(&candidate.class)
                 && !self.holding.contains(site)
-                && request.job.avoids(site, self.inputs.at) == Millis::ZERO
-                && self.inputs.files.are_at_peer(self.state, request.job, site)
-                && self.borrowed_at(site).hold(&request.pending.spec, &candidate.class)
+                && self.is_ready_for(request.job, candidate)
+                && self
+                    .borrowed_at(site)
+                    .hold(&request.pending.spec.with_nodes(candidate.min_nodes), &candidate.class)
             {
                 self.holding.insert(site.clone());
                 return;
             }
         }
+    }
+
+    /// True if the site has the job's files, and has not just refused it.
+    fn is_ready_for(&self, job: &Job, candidate: &SiteCandidate) -> bool {
+        job.avoids(&candidate.site, self.inputs.at) == Millis::ZERO
+            && self.inputs.files.are_at_peer(self.state, job, &candidate.site)
     }
 
     fn borrowed_at(&mut self, site: &SiteId) -> &mut BorrowedGpus<'a> {

@@ -14,12 +14,14 @@
 //! # Invariants
 //! * Scores are not in the log. A wrong or late signal costs only money or time.
 //! * A site that has refused the job before comes after all others.
+//! * For an elastic job, a larger size comes before a lower cost.
 //! * Equal inputs have equal scores. Ties are broken by the job's preferred class, then by existing
 //!   grants, then by the most free GPUs, then by name.
 
 pub(crate) mod cost;
 pub(crate) mod forecast;
 
+use alloc::borrow::Cow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -37,7 +39,7 @@ use specs::wire::agent::Ending;
 use specs::wire::engine::{GuestObstacle, GuestRequest};
 use specs::wire::failure::AttemptCondition;
 use specs::wire::image::PullProgress;
-use specs::wire::peer::{ClassCapacity, LendingPause};
+use specs::wire::peer::{ClassCapacity, LendOffer, LendingPause};
 
 use super::file_locations::{FileLocations, data_folders};
 use super::pending_jobs::PendingJob;
@@ -80,11 +82,44 @@ pub(crate) struct PeerStatus {
     pub requests: BTreeMap<JobId, GuestRequest>,
     pub obstacles: BTreeMap<JobId, GuestObstacle>,
     pub unlent_classes: Vec<GpuClass>,
+    pub offers: Vec<LendOffer>,
     /// When the report arrived.
     pub at: Instant,
 }
 
 impl PeerStatus {
+    /// False for an older host, and for a class that only its engines have.
+    pub(crate) fn takes_any_size(&self, class: &GpuClass) -> bool {
+        self.offers.iter().any(|offer| offer.class == *class)
+    }
+
+    /// A queued job at the smallest size that the host takes.
+    pub(crate) fn smallest<'a>(&self, spec: &'a JobSpec, class: &GpuClass) -> Cow<'a, JobSpec> {
+        if spec.elastic.is_none() || self.takes_any_size(class) {
+            return Cow::Borrowed(spec);
+        }
+        Cow::Owned(spec.at_full_size())
+    }
+
+    /// An estimate of the nodes with that many GPUs which this site could use now.
+    pub(crate) fn offered_nodes(&self, class: &GpuClass, gpus: GpuCount) -> u32 {
+        let outlook = self.outlook_of(class).filter(|_| !self.unlent_classes.contains(class));
+        let Some(outlook) = outlook.filter(|_| gpus > GpuCount::ZERO) else { return 0 };
+        let free = forecast::nodes_with(outlook, gpus);
+        match self.offers.iter().find(|offer| offer.class == *class) {
+            Some(offer) => {
+                free.min(offer.lendable.0 / gpus.0).saturating_add(offer.idle.0 / gpus.0)
+            }
+            None => free.saturating_add(outlook.reclaimable.0 / gpus.0),
+        }
+    }
+
+    /// `spec` is that of [`Self::smallest`].
+    fn offered_size(&self, spec: &JobSpec, class: &GpuClass) -> Option<u32> {
+        let size = spec.elastic?.largest_within(self.offered_nodes(class, spec.gpus_per_node));
+        size.filter(|size| *size >= spec.nodes)
+    }
+
     /// The host's request for the job's next attempt.
     pub(crate) fn request_for(&self, job: &Job) -> Option<&GuestRequest> {
         self.requests.get(&job.id).filter(|request| request.epoch == engines::next_epoch(job))
@@ -106,6 +141,10 @@ pub(crate) struct SiteCandidate {
     is_held: bool,
     /// True if the site's last report shows room for the gang.
     pub has_room: bool,
+    /// The smallest size at which the site takes the job.
+    pub min_nodes: u32,
+    /// The size that the site's last report promises an elastic job; otherwise zero.
+    pub offered_size: u32,
     /// The forecast wait for room.
     pub wait: Millis,
     /// The time to transfer the `missing` bytes of data.
@@ -333,6 +372,7 @@ impl<'a> Sites<'a> {
             .saturating_add(self.files.missing_bytes(data_folders(spec), &peer.site));
         let transfer = residency::time_to_bring(missing, self.state.links.get(&peer.site));
         for class in classes.into_iter().filter(|class| fits::may_take(self.state, spec, class)) {
+            let spec = &*status.smallest(spec, class);
             let capacity = status.capacity.iter().find(|it| it.class == *class);
             let could_hold = capacity.is_some_and(|it| {
                 could_hold(it, spec) && (!asks_for_proofs || it.proven >= spec.gpus())
@@ -356,6 +396,8 @@ impl<'a> Sites<'a> {
                 could_hold,
                 is_held,
                 has_room,
+                min_nodes: spec.nodes,
+                offered_size: status.offered_size(spec, class).unwrap_or(0),
                 wait,
                 transfer,
                 missing,
@@ -428,6 +470,7 @@ fn order_of(candidate: &SiteCandidate) -> impl Ord + '_ {
     (
         candidate.has_refused,
         candidate.is_late,
+        Reverse(candidate.offered_size),
         candidate.total,
         candidate.preference,
         !candidate.is_held,

@@ -76,6 +76,11 @@ pub(crate) fn preempt_loans(
 ) -> Option<PreemptJobs> {
     let peer = claim.peer.as_ref().filter(|_| !claim.missing.is_empty())?;
     let job = state.jobs.get(&claim.job)?;
+    // An elastic gang preempts only for its smallest size.
+    let nodes = sites.status(peer)?.smallest(&job.spec(), &claim.class).nodes;
+    if claim.ready_nodes() >= nodes {
+        return None;
+    }
     // The host may be about to grant a free node.
     let mut capacity = sites.status(peer)?.capacity.iter();
     let has_room =
@@ -89,7 +94,8 @@ pub(crate) fn preempt_loans(
         claim.held.contains(id)
             || !claims.iter().any(|it| it.peer == claim.peer && it.held.contains(id))
     });
-    let ranks = choose(claim, available.filter_map(|id| granted.by_cost(claim, id, &case)));
+    let mut ranks = choose(claim, available.filter_map(|id| granted.by_cost(claim, id, &case)));
+    keep_cheapest(&mut ranks, &claim.spec, nodes);
 
     let mut balance = PreemptionBalance::default();
     let mut chosen = BTreeSet::new();
@@ -113,6 +119,19 @@ pub(crate) fn preempt_loans(
     let class = claim.class.clone();
     let times = job.room_made();
     is_useful.then_some(PreemptJobs { job: job.id, after: job.epoch, times, class, victims, at })
+}
+
+/// Reduces the ranks to that many, in whole groups.
+fn keep_cheapest(ranks: &mut Vec<Option<RankCandidate<'_>>>, spec: &JobSpec, nodes: u32) {
+    if ranks.len() <= nodes as usize {
+        return;
+    }
+    let mut groups: Vec<_> = ranks.chunks(spec.group_size() as usize).collect();
+    groups.sort_by_cached_key(|group| {
+        group.iter().map(|rank| rank.map_or(u64::MAX, |it| it.delay)).fold(0, u64::saturating_add)
+    });
+    *ranks = groups.concat();
+    ranks.truncate(nodes as usize);
 }
 
 /// The claim's nodes that are ready keep their ranks. The best other candidates take the rest.

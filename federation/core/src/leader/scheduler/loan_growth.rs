@@ -1,0 +1,246 @@
+//! Grows the elastic jobs that run at peers below their full size.
+//!
+//! # Invariants
+//! * A job asks its host for nodes only while a restart on them is allowed and pays.
+//! * It is stopped only after they are granted.
+//! * It does not grow while a waiting job of this site could use the same GPUs.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::id::{GpuClass, JobId, NodeId, SiteId};
+use specs::job::JobSpec;
+use specs::job::elastic::ElasticSize;
+use specs::unit::{Instant, Millis};
+use specs::wire::peer::{Demand, ElasticDemand, GuestPhase};
+
+use super::unplaced_jobs::empty_demand;
+use crate::command::{AssignmentPlace, GrowJob};
+use crate::leader::placement::borrowed_gpus::BorrowedGpus;
+use crate::leader::placement::pending_jobs::AvailableSize;
+use crate::leader::placement::sites::Sites;
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::preemption::PlanResult;
+use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
+use crate::rules::quota::PlannedUse;
+use crate::state::cpu_memory::loan_nodes;
+use crate::state::table::Index;
+use crate::state::{Job, JobPhase, State};
+
+const SEARCH_INTERVAL: Millis = Millis(1_000);
+/// Most jobs that ask for nodes at a time.
+const JOBS_MAX: usize = 16;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct LoanGrowthPlanner {
+    /// The loans as of the last search.
+    seen: Index<(SiteId, JobId), ()>,
+    /// The elastic ones among them.
+    elastic: BTreeSet<(SiteId, JobId)>,
+    wanted: BTreeMap<JobId, WantedNodes>,
+    searched_at: Option<Instant>,
+}
+
+specs::collections!(LoanGrowthPlanner: elastic, wanted);
+
+#[derive(Debug, Clone)]
+struct WantedNodes {
+    peer: SiteId,
+    demand: Demand,
+    granted: AvailableSize,
+}
+
+/// A job that would gain from more nodes at its host.
+struct GrowingLoan<'a> {
+    spec: Arc<JobSpec>,
+    peer: &'a SiteId,
+    class: &'a GpuClass,
+    running: &'a [NodeId],
+    /// The sizes that are worth a restart, and that its quota allows.
+    sizes: ElasticSize,
+}
+
+impl LoanGrowthPlanner {
+    pub(super) fn demand_for(&self, peer: &SiteId) -> impl Iterator<Item = Demand> {
+        self.wanted.values().filter(move |it| it.peer == *peer).map(|it| it.demand.clone())
+    }
+
+    /// After a plan, replaces the demands, and proposes a restart on the nodes that are granted.
+    pub(super) fn propose(
+        &mut self,
+        state: &State,
+        inputs: &FairShareInputs,
+        plan: &PlanResult<'_>,
+    ) -> Vec<GrowJob> {
+        let FairShareInputs { now, at, .. } = *inputs;
+        if self.searched_at.is_some_and(|last| now.since(last) < SEARCH_INTERVAL) {
+            return Vec::new();
+        }
+        self.searched_at = Some(now);
+        self.follow(state);
+        let before = core::mem::take(&mut self.wanted);
+        if self.elastic.is_empty() {
+            return Vec::new();
+        }
+        let mut jobs: Vec<&Job> =
+            self.elastic.iter().filter_map(|(_, id)| state.jobs.get(id)).collect();
+        jobs.sort_by_cached_key(|job| job.queue_key());
+        let awaited = awaited_classes(state, plan);
+        let mut taken = taken_nodes(plan);
+        let mut quota = PlannedUse::default();
+        let mut commands = Vec::new();
+        for job in jobs {
+            let Some(loan) = GrowingLoan::of(state, inputs, plan.sites, &quota, job) else {
+                continue;
+            };
+            if self.wanted.len() >= JOBS_MAX
+                || awaited.contains(&(loan.peer.clone(), loan.class.clone()))
+            {
+                continue;
+            }
+            let taken = taken.entry(loan.peer).or_default();
+            let added = loan
+                .added_nodes(BorrowedGpus::of(state, loan.peer, None, at), taken)
+                .unwrap_or_default();
+            let count = u32::try_from(added.len()).unwrap_or(0);
+            let mut granted = before.get(&job.id).map(|it| it.granted).unwrap_or_default();
+            granted.record(count, now);
+            if granted.age(count, now) >= AvailableSize::SETTLES_AFTER
+                || loan.spec.nodes + count == loan.sizes.max
+            {
+                quota.take(&growth_charge(job, &loan.spec, loan.class, loan.spec.nodes + count));
+                let nodes = [loan.running, &added].concat();
+                commands.push(GrowJob { job: job.id, epoch: job.epoch, nodes, at });
+            }
+            taken.extend(added);
+            self.wanted.insert(
+                job.id,
+                WantedNodes { peer: loan.peer.clone(), demand: loan.demand(state), granted },
+            );
+        }
+        // Their claims replace their demands.
+        self.wanted.retain(|id, _| commands.iter().all(|command| command.job != *id));
+        commands
+    }
+
+    fn follow(&mut self, state: &State) {
+        for key in state.peer_loans.changes(&mut self.seen).keys {
+            self.elastic.remove(&key);
+            let job = state.jobs.get(&key.1).filter(|_| state.peer_loans.contains(&key));
+            if job.is_some_and(|job| job.spec.elastic().is_some()) {
+                self.elastic.insert(key);
+            }
+        }
+    }
+}
+
+impl<'a> GrowingLoan<'a> {
+    fn of(
+        state: &State,
+        inputs: &FairShareInputs,
+        sites: &Sites<'_>,
+        quota: &PlannedUse,
+        job: &'a Job,
+    ) -> Option<Self> {
+        let JobPhase::Loaned(loan) = &job.phase else { return None };
+        let attempt = job.attempts.last().filter(|attempt| !attempt.is_recalled)?;
+        let class = &loan.slots.first()?.class;
+        let spec = job.placement_spec();
+        // A stopped loan is not renewed, so the job has to save within the rest of its term.
+        let can_save = spec.grace.times(2) <= state.terms().loan_term;
+        let is_running = loan.phase == GuestPhase::Running && inputs.repair_of(job.id).is_none();
+        if !is_running || !can_save || !may_grow(state, job, &spec, inputs.at) {
+            return None;
+        }
+        let all = spec.elastic?;
+        let checkpoint = state.job_files.get(&job.id).and_then(|files| files.checkpoints.last());
+        let saved_at = checkpoint.and_then(|it| it.parts.first()).map(|part| part.saved_at);
+        let min = all.step
+            + all.largest_fitting(|nodes| {
+                !is_worth_growing(job, &spec, nodes, saved_at, inputs.at)
+            })?;
+        let max = ElasticSize { min, ..all }.largest_fitting(|nodes| {
+            quota.check(state, &growth_charge(job, &spec, class, nodes)).is_ok()
+        })?;
+        let offered = sites.status(&loan.peer)?.offered_nodes(class, spec.gpus_per_node);
+        if spec.nodes.saturating_add(offered) < min {
+            return None;
+        }
+        // The host must still take the job after the stop.
+        let scores = sites.compute_scores(job, &spec);
+        scores.candidates.iter().find(|it| it.site == loan.peer && it.class == *class)?;
+        let sizes = ElasticSize { min, max, ..all };
+        Some(Self { spec, peer: &loan.peer, class, running: &attempt.nodes, sizes })
+    }
+
+    fn demand(&self, state: &State) -> Demand {
+        let elastic = ElasticDemand { sizes: self.sizes, running: self.running.to_vec() };
+        Demand {
+            count: 1,
+            elastic: Some(Box::new(elastic)),
+            ..empty_demand(state, self.peer, &self.spec, self.class.clone())
+        }
+    }
+
+    /// The granted nodes that complete the largest of its sizes.
+    fn added_nodes(
+        &self,
+        mut borrowed: BorrowedGpus<'_>,
+        taken: &BTreeSet<NodeId>,
+    ) -> Option<Vec<NodeId>> {
+        let first = self.running.first()?;
+        let together =
+            self.spec.needs.together.as_ref().filter(|it| it.required && it.group_nodes == 0);
+        let mut usable: BTreeSet<&NodeId> = borrowed.node_ids().collect();
+        usable.retain(|node| {
+            !taken.contains(*node)
+                && !self.running.contains(*node)
+                && together.is_none_or(|it| {
+                    borrowed.place_of(node, it.level) == borrowed.place_of(first, it.level)
+                })
+        });
+        borrowed.retain_nodes(|node| usable.contains(node));
+        let nodes =
+            self.sizes.largest_fitting(|nodes| borrowed.fits(&self.addition(nodes), self.class))?;
+        let (_, slots) = borrowed.take(&self.addition(nodes), self.class)?;
+        Some(loan_nodes(&slots).map(|(node, _)| node.clone()).collect())
+    }
+
+    /// The ranks that the job lacks at that size, as a gang of their own.
+    fn addition(&self, nodes: u32) -> JobSpec {
+        self.spec.with_nodes(nodes.saturating_sub(self.spec.nodes))
+    }
+}
+
+/// The hosts and classes for which jobs of this site wait.
+fn awaited_classes(state: &State, plan: &PlanResult<'_>) -> BTreeSet<(SiteId, GpuClass)> {
+    let mut awaited = BTreeSet::new();
+    for (id, _) in plan.may_spill {
+        let Some((job, pending)) = state.jobs.get(id).zip(plan.pending_jobs.get(*id)) else {
+            continue;
+        };
+        let scores = plan.sites.scores(job, pending);
+        let hosts = scores.candidates.iter().filter(|it| it.could_hold);
+        awaited.extend(hosts.map(|it| (it.site.clone(), it.class.clone())));
+    }
+    awaited
+}
+
+/// The nodes of each host that are claimed, or that the plan uses.
+fn taken_nodes<'a>(plan: &'a PlanResult<'_>) -> BTreeMap<&'a SiteId, BTreeSet<NodeId>> {
+    let mut taken: BTreeMap<&SiteId, BTreeSet<NodeId>> = BTreeMap::new();
+    for claim in plan.repairs {
+        let Some(peer) = &claim.peer else { continue };
+        taken.entry(peer).or_default().extend(claim.held.iter().cloned());
+    }
+    for assignment in plan.assignments {
+        let AssignmentPlace::There(loan) = &assignment.place else { continue };
+        taken
+            .entry(&loan.peer)
+            .or_default()
+            .extend(loan.slots.iter().map(|slot| slot.node.clone()));
+    }
+    taken
+}
