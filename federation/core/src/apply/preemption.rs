@@ -102,6 +102,7 @@ impl StopsUnderWay {
 pub(crate) struct PreemptionCase<'a> {
     state: &'a State,
     priority: u32,
+    nodes: u32,
     /// The job may displace jobs above this level of service.
     level: u32,
     class: GpuClass,
@@ -183,6 +184,7 @@ impl<'a> PreemptionCase<'a> {
         Some(Self {
             state,
             priority: spec.priority,
+            nodes: spec.nodes,
             level,
             class,
             line,
@@ -241,7 +243,7 @@ impl<'a> PreemptionCase<'a> {
             && self.line.last() == Some(&victim.account())
     }
 
-    /// True if the whole lease exceeds the guarantees of the victim's accounts, and the job's
+    /// True if the victim's whole loss exceeds the guarantees of its accounts, and the job's
     /// account is entitled to it.
     fn is_borrowed(&self, victim: &Job, lease: &Lease) -> bool {
         let line: Vec<AccountId> = victim.account().line().collect();
@@ -256,12 +258,13 @@ impl<'a> PreemptionCase<'a> {
         is_due && !others.any(|account| self.would_lack(account, &lease.spec))
     }
 
-    /// True if the account would be below its guarantee without the victim.
+    /// True if the account would be below its guarantee without the GPUs that the victim loses.
     fn would_lack(&self, account: &AccountId, victim: &JobSpec) -> bool {
+        let taken = victim.gpus().minus(rules::elastic::gpus_kept(victim, self.nodes));
         let is_due = rules::quota::is_due(self.state, account, Some(&self.class), |limit| {
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
             let lost = sum_under(self.state, &self.pending.lost, &key);
-            held(self.state, &key) < limit.guaranteed.plus(lost).plus(victim.gpus())
+            held(self.state, &key) < limit.guaranteed.plus(lost).plus(taken)
         });
         is_due.unwrap_or(false)
     }

@@ -23,7 +23,7 @@ use specs::signals::{ClassForecast, FreeNodes};
 use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::peer::Demand;
 
-use self::repairs::RepairPlanner;
+use self::repairs::{HomeGrowthPlanner, RepairPlanner};
 pub(crate) use self::unplaced_jobs::Staging;
 use super::clock::LeaderClock;
 use super::engines::Engines;
@@ -75,6 +75,7 @@ pub(crate) struct Scheduler {
     home_reclaimer: HomeReclaimer,
     recalls: RecallPlanner,
     repairs: RepairPlanner,
+    home_growth: HomeGrowthPlanner,
     home_shares: HomeShares,
     loan_growth: LoanGrowthPlanner,
     files: Arc<FileLocations>,
@@ -87,7 +88,7 @@ pub(crate) struct Scheduler {
 
 specs::collections! {
     Scheduler: pending_jobs, unplaced, preemption, call_backs, own_job_reclaimer, home_reclaimer,
-    home_shares, loan_growth, engines, repairs, prefetches
+    home_shares, loan_growth, engines, repairs, home_growth, prefetches
 }
 
 impl Scheduler {
@@ -113,7 +114,7 @@ impl Scheduler {
     /// 1. The indexes are updated to the state, and failing jobs claim their nodes.
     /// 2. One pass over the queue places each job here or at a peer, or leaves it waiting.
     /// 3. For the waiting jobs, guests are recalled, granted GPUs are reclaimed, jobs are preempted
-    ///    and GPUs are tested.
+    ///    and GPUs are tested. Elastic jobs grow onto the nodes that none of them waits for.
     /// 4. Jobs are called back from peers.
     /// 5. GPUs that no job of this site waits for are lent.
     /// 6. Engines are asked for nodes, first for the waiting jobs and then for those of peers.
@@ -275,7 +276,7 @@ impl Scheduler {
         }
     }
 
-    /// The commands that make GPUs available to the jobs that the plan left waiting.
+    /// The commands that make GPUs available to the jobs that the plan left waiting, or that grow.
     fn unblock<'a>(
         &mut self,
         state: &State,
@@ -323,6 +324,8 @@ impl Scheduler {
         commands.extend(reclaim.map(Command::ReclaimGpus));
         commands.extend(preemptions.into_iter().map(Command::PreemptJobs));
         commands.extend(burn_ins.into_iter().map(Command::RequestBurnIns));
+        let growth = self.home_growth.propose(state, inputs, &result, &plan.set_aside, capacity);
+        commands.extend(growth.map(Command::GrowJob));
         commands
     }
 

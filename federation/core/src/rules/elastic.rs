@@ -5,9 +5,11 @@
 //! * Each growth doubles the run time before the next one. Only an attempt that has run that long,
 //!   and has then ended for another reason, resets it.
 
+use alloc::sync::Arc;
+
 use specs::id::{GpuClass, NodeId};
 use specs::job::JobSpec;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::Ending;
 
 use super::quota::PlannedUse;
@@ -78,6 +80,23 @@ pub(crate) fn claimed_nodes(job: &Job) -> &[NodeId] {
         Some(service) => &service.growth_nodes,
         None => job.attempts.last().map_or(&[], |attempt| &attempt.nodes),
     }
+}
+
+/// The job's placement spec at the size of [`claimed_nodes`].
+pub(crate) fn claimed_spec(job: &Job) -> Arc<JobSpec> {
+    let mut spec = job.placement_spec();
+    let claimed = u32::try_from(claimed_nodes(job).len()).unwrap_or(u32::MAX);
+    if spec.elastic.is_some_and(|sizes| sizes.allows(claimed)) {
+        Arc::make_mut(&mut spec).nodes = claimed;
+    }
+    spec
+}
+
+/// The GPUs with which a running job continues after it has lost that many nodes.
+pub(crate) fn gpus_kept(spec: &JobSpec, lost_nodes: u32) -> GpuCount {
+    let remaining = spec.nodes.saturating_sub(lost_nodes);
+    let nodes = spec.elastic.and_then(|sizes| sizes.largest_within(remaining)).unwrap_or(0);
+    GpuCount(spec.gpus_per_node.0.saturating_mul(nodes))
 }
 
 fn node_millis(nodes: u32, span: Millis) -> u128 {

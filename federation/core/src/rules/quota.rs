@@ -138,7 +138,7 @@ pub fn check_cpu_quota(state: &State, spec: &JobSpec, submitter: &str) -> Result
         return Ok(());
     }
     let account = spec.account.clone().unwrap_or_else(|| account_of(submitter));
-    let asked = (u64::from(spec.needs.cpu_milli) * u64::from(spec.nodes)).div_ceil(1_000);
+    let asked = (u64::from(spec.needs.cpu_milli) * u64::from(spec.min_nodes())).div_ceil(1_000);
     let limits =
         account.line().filter_map(|above| Some((state.quotas.get(&above)?.cpus_max?, above)));
     let Some((max, above)) = limits.min().filter(|(max, _)| u64::from(*max) < asked) else {
@@ -258,6 +258,21 @@ pub(crate) struct PlannedUse {
 }
 
 impl PlannedUse {
+    /// True if the account's guarantee covers that many further GPUs.
+    pub(crate) fn is_guaranteed(
+        &self,
+        state: &State,
+        account: &AccountId,
+        class: &GpuClass,
+        gpus: GpuCount,
+    ) -> bool {
+        let is_due = is_due(state, account, Some(class), |limit| {
+            let key = UseKey { account: account.clone(), class: limit.class.clone() };
+            held_beside(state, &key, &self.gpus).plus(gpus) <= limit.guaranteed
+        });
+        is_due.unwrap_or(false)
+    }
+
     /// The classes that quota currently closes to the job.
     ///
     /// # Errors

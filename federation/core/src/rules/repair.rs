@@ -44,8 +44,12 @@ pub(crate) fn is_retried_gang(lease: &Lease) -> bool {
     lease.parts.len() > 1 && lease.spec.retries > 0
 }
 
-/// True from the first sign of a failure until the lease ends. Linear in its nodes.
+/// True from the first sign of a failure, or from a stop that shrinks the job, until the lease ends.
+/// Linear in its nodes.
 pub(crate) fn is_failing(state: &State, lease: &Lease) -> bool {
+    if matches!(lease.stop, Some(StopReason::Preempted | StopReason::Reserved)) {
+        return lease.spec.nodes > lease.spec.min_nodes();
+    }
     if lease.stop.is_some() {
         return is_stopped_for_repair(lease);
     }

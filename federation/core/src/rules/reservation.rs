@@ -303,7 +303,7 @@ pub fn check_named(state: &State, spec: &PackedSpec, submitter: &str) -> Result<
         let hint = alloc::format!("set `spec.account: {owner}`");
         return Err(Fault::new(FaultCode::Forbidden, message).with_hint(hint));
     }
-    let spec = spec.outline();
+    let spec = spec.at_min_size().outline();
     let nodes = reservation.nodes.iter().filter_map(|id| state.nodes.get(id));
     let fitting = nodes.filter(|node| could_hold_part(node, &spec)).count();
     if (fitting as u64) < u64::from(spec.nodes) {

@@ -46,6 +46,9 @@ pub fn could_ever_run(state: &State, leader: &mut Leader, spec: &JobSpec) -> boo
 /// could run the job or is not known to be unable to.
 #[must_use]
 pub fn never(state: &State, leader: &mut Leader, spec: &JobSpec) -> Vec<SiteWhy> {
+    if spec.nodes != spec.min_nodes() {
+        return never(state, leader, &spec.with_nodes(spec.min_nodes()));
+    }
     let Some(site) = &state.site else { return Vec::new() };
     let at_home = policy::forbids_site(state, spec, &site.site, site.country)
         .or_else(|| never_at_home(state, leader, spec));

@@ -2,6 +2,7 @@
 
 mod at_home;
 mod at_peer;
+mod elastic_at_home;
 mod lab;
 mod offenders;
 

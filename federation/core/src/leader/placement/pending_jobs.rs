@@ -74,6 +74,11 @@ impl AvailableSize {
         }
     }
 
+    /// True if an earlier size was recorded, and this one has not settled.
+    pub(crate) fn is_rising(self, nodes: u32, now: Instant) -> bool {
+        self.since != Instant::default() && self.age(nodes, now) < Self::SETTLES_AFTER
+    }
+
     /// The time since the size last rose, given that it is `nodes` now.
     pub(crate) fn age(mut self, nodes: u32, now: Instant) -> Millis {
         self.record(nodes, now);

@@ -15,6 +15,7 @@ pub(crate) mod home_site;
 pub(crate) mod large_inputs;
 mod other_shapes;
 pub(crate) mod peer_sites;
+mod sizes;
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
@@ -33,6 +34,7 @@ use crate::leader::queue::fair_share::{FairShareInputs, FairShareQueue};
 use crate::leader::queue::held_networks;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
+use crate::rules::elastic::claimed_spec;
 use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
@@ -338,7 +340,7 @@ impl<'a, 'view> Planner<'a, 'view> {
         {
             return self.start(request, class, AssignmentPlace::There(loan));
         }
-        if let Some((class, parts)) = self.place_near_inputs(request, &key) {
+        if let Some((class, parts)) = self.place_at_largest_size(request, &key) {
             return self.start_at_home(request, key, class, LeasePlan { parts });
         }
         if let Some(start) = self.place_with_other_shape(request) {
@@ -394,7 +396,7 @@ impl<'a, 'view> Planner<'a, 'view> {
     /// Allocates GPUs for a job that is still stopping at a peer, so that later jobs leave room.
     fn set_aside(&mut self, job: &Job) -> Vec<NodeId> {
         let filter = NodeFilter { closed: &[], excluded: &[] };
-        let place = self.capacity.take(&job.placement_spec(), filter, self.inputs.at);
+        let place = self.capacity.take(&claimed_spec(job), filter, self.inputs.at);
         place.into_iter().flat_map(|(_, parts)| parts).map(|part| part.node).collect()
     }
 

@@ -197,9 +197,10 @@ impl<'a> FairShareQueue<'a> {
         groups: &'a JobGroups,
         cursor: Option<QueueKey>,
     ) -> Self {
-        let mut holders: Vec<JobId> = inputs.repairs.iter().map(|claim| claim.job).collect();
+        let repairs = inputs.repairs.iter().filter(|claim| claim.preemptor.is_none());
+        let mut holders: Vec<JobId> = repairs.clone().map(|claim| claim.job).collect();
         let preempting = inputs.claims.iter().map(|claim| claim.job);
-        holders.extend(preempting.filter(|id| inputs.repair_of(*id).is_none()));
+        holders.extend(preempting.filter(|id| repairs.clone().all(|claim| claim.job != *id)));
         holders
             .extend(inputs.hold.as_ref().map(|hold| hold.job).filter(|id| !holders.contains(id)));
         holders.extend(inputs.cpu_hold.as_ref().map(|hold| hold.job));

@@ -10,7 +10,8 @@ use specs::unit::{Millis, Timestamp};
 
 use crate::leader::placement::replacements::RankCandidate;
 use crate::rules;
-use crate::state::{Gpu, Node, State};
+use crate::rules::quota::PlannedUse;
+use crate::state::{Gpu, Job, Node, State};
 
 /// A claim on nodes for a job while other jobs are being preempted there.
 #[derive(Debug, Clone)]
@@ -82,6 +83,9 @@ pub(crate) struct RepairClaim {
     pub class: GpuClass,
     /// The failing attempt, while it has a lease here.
     pub lease: Option<LeaseId>,
+    /// The job for which the claimant shrinks at its home. Such a claim gets no replacements, and no
+    /// precedence in the queue.
+    pub preemptor: Option<JobId>,
     /// By rank. A rank without a replacement has its failed node.
     pub nodes: Vec<NodeId>,
     /// The ranks that cannot start yet, in ascending order.
@@ -111,6 +115,26 @@ impl RepairClaim {
     /// The number of ranks that could start now.
     pub(crate) fn ready_nodes(&self) -> u32 {
         u32::try_from(self.nodes.len().saturating_sub(self.missing.len())).unwrap_or(u32::MAX)
+    }
+
+    /// True if the claimant shrinks for the other job, or would have to shrink for it next.
+    pub(crate) fn is_open_to(
+        &self,
+        state: &State,
+        other: &Job,
+        spec: &JobSpec,
+        planned: &PlannedUse,
+    ) -> bool {
+        let Some(preemptor) = self.preemptor else { return false };
+        if preemptor == other.id || self.yields_to(spec) {
+            return true;
+        }
+        let Some(claimant) = state.jobs.get(&self.job).map(Job::account) else { return false };
+        spec.priority == self.spec.priority
+            && other.account().line().any(|account| {
+                claimant.line().all(|own| own != account)
+                    && planned.is_guaranteed(state, &account, &self.class, spec.gpus())
+            })
     }
 
     pub(crate) fn still_runs_on(&self, state: &State, node: &NodeId) -> bool {

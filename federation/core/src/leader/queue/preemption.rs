@@ -27,7 +27,9 @@ use crate::command::{Assignment, AssignmentPlace, AttemptKey, PreemptJobs};
 use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::pending_jobs::{PendingJobs, Request};
 use crate::leader::placement::sites::Sites;
+use crate::rules::elastic::gpus_kept;
 use crate::rules::fits;
+use crate::rules::quota::PlannedUse;
 use crate::rules::repair::{PreemptionBalance, preempts_equal_priority};
 use crate::state::table::Table;
 use crate::state::{Job, Lease, State, StopReason};
@@ -273,6 +275,8 @@ struct PreemptionRound<'a> {
 /// The running jobs among which a search chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Eligible {
+    /// The preemptible jobs that continue on fewer nodes.
+    Shrinkable,
     Preemptible,
     PreemptibleOrDisplaceable,
     /// Also the jobs of equal priority, for a repair.
@@ -317,6 +321,11 @@ impl<'a> PreemptionRound<'a> {
         request: Request<'_>,
         plan: &PlanResult<'_>,
     ) -> Option<(&'a GpuClass, VictimSet)> {
+        if self.search.victims().iter().any(|victim| can_shrink(victim.lease, 1))
+            && let Some(found) = self.find(request, Eligible::Shrinkable)
+        {
+            return Some(found);
+        }
         let mut found = self.find(request, Eligible::Preemptible);
         if found.is_none() && self.displaceable.may_help(request, plan, self.at) {
             found = self.find(request, Eligible::PreemptibleOrDisplaceable);
@@ -354,6 +363,14 @@ impl<'a> PreemptionRound<'a> {
         at_home
             .filter(|claim| {
                 among != Eligible::PreemptibleOrClaimed || !claim.yields_to(&request.pending.spec)
+            })
+            .filter(|claim| {
+                !claim.is_open_to(
+                    self.state,
+                    request.job,
+                    &request.pending.spec,
+                    &PlannedUse::default(),
+                )
             })
             .flat_map(|claim| &claim.held)
             .filter(|node| own.is_none_or(|own| !own.held.contains(node)))
@@ -403,7 +420,9 @@ impl<'a> PreemptionRound<'a> {
             let mut case = case.clone();
             let refused = victims.members.iter().find(|victim| {
                 let lease = all[**victim].lease;
-                let may_stop = self.may_stop(&case, lease, among);
+                let may_stop = self.may_stop(&case, lease, among)
+                    && (among != Eligible::Shrinkable
+                        || can_shrink(lease, self.search.nodes_taken(&victims, **victim)));
                 case.stop(lease);
                 !may_stop
             });
@@ -417,6 +436,9 @@ impl<'a> PreemptionRound<'a> {
     }
 
     fn may_stop(&self, case: &PreemptionCase<'_>, lease: &Lease, among: Eligible) -> bool {
+        if among == Eligible::Shrinkable && !can_shrink(lease, 1) {
+            return false;
+        }
         case.may_stop(lease)
             || (among == Eligible::PreemptibleOrEqual && case.may_stop_for_repair(lease))
             || (among == Eligible::PreemptibleOrDisplaceable
@@ -453,6 +475,10 @@ impl<'a> PreemptionRound<'a> {
         self.search.claim(victims, spec);
         attempts
     }
+}
+
+fn can_shrink(lease: &Lease, lost_nodes: u32) -> bool {
+    gpus_kept(&lease.spec, lost_nodes) > GpuCount::ZERO
 }
 
 /// The job for which a lease is being preempted.

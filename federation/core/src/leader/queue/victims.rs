@@ -272,6 +272,12 @@ impl<'a> VictimSearch<'a> {
         victims.nodes.iter().map(|node| self.nodes[*node].record.id.clone()).collect()
     }
 
+    /// The number of the victim's nodes that the set needs.
+    pub(crate) fn nodes_taken(&self, victims: &VictimSet, victim: usize) -> u32 {
+        let own = &self.victims[victim].nodes;
+        victims.nodes.iter().map(|node| u32::from(own.binary_search(node).is_ok())).sum()
+    }
+
     /// The leases that are already being stopped on the set's nodes.
     pub(crate) fn stopping(&self, victims: &VictimSet) -> impl Iterator<Item = LeaseId> {
         victims.nodes.iter().flat_map(|node| self.nodes[*node].stopping.iter().copied())

@@ -8,6 +8,7 @@
 
 mod at_home;
 mod at_peer;
+mod growth_at_home;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -19,16 +20,17 @@ use specs::unit::{Instant, Millis, Timestamp};
 
 use self::at_home::SpareSearch;
 pub(super) use self::at_peer::preempt_loans;
+pub(super) use self::growth_at_home::HomeGrowthPlanner;
 use crate::apply::repair::placed_class;
 use crate::leader::clock::LeaderClock;
 use crate::leader::peers::Peers;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
 use crate::rules::credentials;
-use crate::rules::elastic::claimed_nodes;
+use crate::rules::elastic::{claimed_nodes, claimed_spec};
 use crate::rules::files::inputs::start_files;
 use crate::rules::quota;
-use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing};
+use crate::rules::repair::{CLAIMS_MAX, SINCE, can_claim, is_failing, is_shrinking};
 use crate::state::charge::Charge;
 use crate::state::table::Table;
 use crate::state::{Job, JobPhase, Lease, Node, State};
@@ -239,22 +241,21 @@ fn preparation(state: &State, files: &FileLocations, job: &Job, at: Timestamp) -
 /// A claim on all nodes of the job's last attempt, or of the larger one that is to follow. None if
 /// the job could not use them.
 fn initial_claim(state: &State, job: &Job) -> Option<RepairClaim> {
-    let mut spec = job.placement_spec();
+    let spec = claimed_spec(job);
     let attempt = job.attempts.last().filter(|_| !job.cancel && can_claim(&spec))?;
     let class = placed_class(job).or_else(|| Some(&state.repairs.get(&job.id)?.class))?.clone();
     if job.is_queued() {
-        quota::check(state, &Charge::new(job, &spec, Some(class.clone()))).ok()?;
+        quota::check(state, &Charge::new(job, &job.spec(), Some(class.clone()))).ok()?;
     }
     let nodes = claimed_nodes(job);
-    if spec.elastic.is_some() {
-        Arc::make_mut(&mut spec).nodes = u32::try_from(nodes.len()).ok()?;
-    }
+    let preemption = attempt.preempted.as_ref().filter(|_| state.is_own(&attempt.host));
     Some(RepairClaim {
         job: job.id,
         spec,
         peer: (!state.is_own(&attempt.host)).then(|| attempt.host.clone()),
         class,
         lease: matches!(job.phase, JobPhase::Leased(_)).then_some(attempt.lease),
+        preemptor: preemption.filter(|_| is_shrinking(job)).map(|preemption| preemption.by),
         nodes: nodes.to_vec(),
         missing: Vec::new(),
         held: nodes.iter().cloned().collect(),

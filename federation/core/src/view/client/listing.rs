@@ -163,6 +163,7 @@ pub fn if_submitted(
     at: Timestamp,
 ) -> (Job, Option<Fault>) {
     let order = Revision(state.revision.0.saturating_add(1));
-    let job = Job::queued(JobId(u128::MAX), PackedSpec::from(spec), submitter, at, order);
+    let job =
+        Job::queued(JobId(u128::MAX), PackedSpec::from(spec).at_min_size(), submitter, at, order);
     (job, refuses(state, spec.account.as_ref(), submitter, spec.priority))
 }

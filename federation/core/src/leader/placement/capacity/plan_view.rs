@@ -43,6 +43,8 @@ pub(crate) struct PlanView<'a> {
     /// The only nodes that allocations may use, in any pool.
     limit: Option<NodeLimit>,
     limits: NodeLimits,
+    /// While this is set, each allocation is undone at once.
+    pub is_probing: bool,
 }
 
 #[derive(Debug)]
@@ -105,6 +107,7 @@ impl Capacity {
             proof_filter: ProofFilter::default(),
             limit: None,
             limits: NodeLimits::default(),
+            is_probing: false,
         }
     }
 
@@ -221,7 +224,7 @@ impl PlanView<'_> {
             }
             let filter = NodeFilter { closed: &key.closed, excluded };
             nodes.set_limit(self.limit.as_ref());
-            if let Some(place) = nodes.take(self.capacity, spec, filter) {
+            if let Some(place) = nodes.take(self.capacity, spec, filter, self.is_probing) {
                 return Some(place);
             }
             if excluded.is_empty() && self.limit.is_none() && matches!(pool, Pool::Reserved(_)) {
@@ -306,6 +309,14 @@ impl PlanView<'_> {
         could_hold
     }
 
+    /// Runs `query` as if all nodes were shared. Linear in the nodes of the pools.
+    pub(crate) fn with_all_pools<T>(&mut self, query: impl FnOnce(&Capacity) -> T) -> T {
+        self.set_pools_usable(true);
+        let result = query(self.capacity);
+        self.set_pools_usable(false);
+        result
+    }
+
     /// Runs `query` on the shared pool without `nodes`.
     fn excluding<T>(&mut self, nodes: &[NodeId], query: impl FnOnce(&mut Self) -> T) -> T {
         let shared: Vec<NodeIndex> =
@@ -334,6 +345,10 @@ impl PlanView<'_> {
         };
         capacity.index.set_limit(None);
         let placement = placement?;
+        if self.is_probing {
+            capacity.index.free(&placement);
+            return self.resolve(&placement.parts);
+        }
         let nodes = capacity.index.join_networks(ask, &placement);
         self.joined.extend(ask.network.clone().map(|user| JoinedNetworks { user, nodes }));
         let place = self.resolve(&placement.parts);
@@ -371,6 +386,7 @@ impl PoolNodes {
         site: &Capacity,
         spec: &JobSpec,
         filter: NodeFilter<'_>,
+        is_probing: bool,
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
         let ask = site.ask_except(spec, filter.closed)?;
         let excluded: Vec<NodeIndex> =
@@ -379,7 +395,11 @@ impl PoolNodes {
         let placement = place(&mut self.index, &ask);
         set_usable(&mut self.index, &excluded, true);
         let placement = placement?;
-        self.index.join_networks(&ask, &placement);
+        if is_probing {
+            self.index.free(&placement);
+        } else {
+            self.index.join_networks(&ask, &placement);
+        }
         let taken: Vec<TakenPart> =
             placement.parts.iter().filter_map(|part| self.to_site(part)).collect();
         let (class, mut parts) = site.resolve(&taken)?;

@@ -10,6 +10,7 @@ use crate::leader::placement::capacity::plan_view::AskKey;
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::replacements::keep_ranks;
 use crate::leader::queue::held_nodes::RepairClaim;
+use crate::rules::elastic::growth_charge;
 use crate::state::Job;
 use crate::state::charge::Charge;
 
@@ -35,22 +36,33 @@ impl Planner<'_, '_> {
                 self.place_in_pools(request, key)
             }
         };
-        self.repairs.retain(|claim| claim.job != id || place.is_none());
+        if place.is_some() && !self.capacity.is_probing {
+            self.repairs.retain(|claim| claim.job != id);
+        }
         self.hold_claims_except(&[]);
         place
     }
 
     /// Keeps later jobs of its account from using the quota of a job that waits with a claim.
     pub(super) fn hold_quota(&mut self, job: &Job) {
-        if let Some(claim) = self.inputs.repair_of(job.id).filter(|_| job.is_queued()) {
+        let Some(claim) = self.inputs.repair_of(job.id) else { return };
+        if job.is_queued() {
             self.quota_taken.take(&Charge::new(job, &claim.spec, Some(claim.class.clone())));
+        } else if claim.spec.nodes > job.spec.nodes() {
+            self.quota_taken.take(&growth_charge(job, &job.spec(), &claim.class, claim.spec.nodes));
         }
     }
 
     fn may_use(&self, request: Request<'_>, claim: &RepairClaim) -> bool {
+        if claim.job == request.job.id {
+            return true;
+        }
+        if self.is_optional_size(request) {
+            return false;
+        }
         let preemptions = self.inputs.claims.iter().filter(|it| it.job == request.job.id);
         let mut nodes = preemptions.flat_map(|preemption| &preemption.nodes);
-        claim.job == request.job.id
+        claim.is_open_to(self.state, request.job, &request.pending.spec, &self.quota_taken)
             || (claim.yields_to(&request.pending.spec) && nodes.any(|id| claim.held.contains(id)))
     }
 
@@ -62,13 +74,15 @@ impl Planner<'_, '_> {
         claim: &RepairClaim,
         usable: &[JobId],
     ) -> Option<(GpuClass, Vec<PartPlan>)> {
-        if claim.missing.is_empty() {
+        let nodes = request.pending.spec.nodes;
+        let ranks = if nodes == claim.spec.nodes { claim.nodes.as_slice() } else { &[] };
+        if claim.ready_nodes() >= nodes {
             // Two claims can share a node that has room for only one. The first complete one gets it.
             self.full.clear();
             self.capacity.release_claims();
             self.capacity.hide(self.state.nodes.keys().filter(|id| !claim.held.contains(id)));
             if let Some((class, parts)) = self.place_in_pools(request, key) {
-                return Some((class, keep_ranks(parts, &claim.nodes, |part| &part.node)));
+                return Some((class, keep_ranks(parts, ranks, |part| &part.node)));
             }
         }
         self.hold_claims_except(usable);
@@ -80,7 +94,7 @@ impl Planner<'_, '_> {
         if claim.spec.needs.together.as_ref().is_some_and(|together| together.group_nodes > 0) {
             return Some((class, parts));
         }
-        Some((class, keep_ranks(parts, &claim.nodes, |part| &part.node)))
+        Some((class, keep_ranks(parts, ranks, |part| &part.node)))
     }
 
     fn hold_claims_except(&mut self, jobs: &[JobId]) {

@@ -53,9 +53,10 @@ impl Planner<'_, '_> {
         }
         let excluded =
             excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
+        let with_held = self.with_held_nodes(request, excluded);
         self.take_backfill(spec, key, excluded)
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Active))
-            .or_else(|| self.take_shared(spec, key, excluded))
+            .or_else(|| self.take_shared(spec, key, &with_held))
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Any))
     }
 
@@ -142,18 +143,23 @@ pub(crate) fn hold_nodes(
         return;
     };
     let is_shared_with_short_jobs = !capacity.is_for_cpu_jobs() && pool == Pool::Backfill;
+    let mut nodes = nodes.clone();
     // The index of a new pool would not have the allocations of claims.
     for repair in inputs.repairs_at_home().filter(|_| is_shared_with_short_jobs) {
+        // The plan has yet to visit a preempted job.
+        if repair.preemptor.is_some() {
+            nodes.retain(|id| !repair.held.contains(id));
+            continue;
+        }
         let claimed: Vec<NodeId> =
             nodes.iter().filter(|id| repair.held.contains(id)).cloned().collect();
         capacity.move_to(state, Pool::Withheld, &claimed);
     }
     if !capacity.is_for_cpu_jobs() || pool == Pool::CpuBackfill {
-        return capacity.move_to(state, pool, nodes);
+        return capacity.move_to(state, pool, &nodes);
     }
     // Jobs without GPUs may use the nodes on which they cannot delay the holder.
     let Some(spec) = state.jobs.get(&job).map(Job::spec) else { return };
-    let mut nodes = nodes.clone();
     nodes.retain(|id| state.nodes.get(id).is_some_and(|node| cpu_jobs::can_delay(node, &spec)));
     capacity.move_to(state, pool, &nodes);
 }

@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::id::{AccountId, NodeId};
-use specs::unit::{Instant, Millis};
+use specs::unit::{Instant, Millis, Timestamp};
 
 use super::ClaimRound;
 use crate::leader::placement::replacements::{RankCandidate, fill};
@@ -12,7 +12,7 @@ use crate::leader::queue::backfill::node_scan::{NodeScan, UntestedGpus};
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::lend::count;
 use crate::rules::reservation;
-use crate::state::{Job, Node};
+use crate::state::{Job, Node, State};
 
 /// The interval between two scans of all nodes, while the same ranks need a replacement.
 const SCAN_INTERVAL: Millis = Millis(2_000);
@@ -25,8 +25,9 @@ pub(super) struct SpareSearch {
     chosen: Vec<NodeId>,
 }
 
-struct NodeCheck<'a> {
-    round: &'a ClaimRound<'a>,
+pub(super) struct NodeCheck<'a> {
+    state: &'a State,
+    at: Timestamp,
     job: &'a Job,
     account: AccountId,
     scan: NodeScan,
@@ -39,29 +40,39 @@ pub(super) fn complete(
     search: &mut SpareSearch,
 ) {
     let state = round.state;
-    let scan = NodeScan::for_repair(claim, round.clock.at);
-    let mut check = NodeCheck { round, job, account: job.account(), scan };
+    let mut check = NodeCheck::new(state, job, claim, round.clock.at);
     let mut ranks: Vec<_> = claim.nodes.iter().map(|id| check.survivor(claim, id)).collect();
     let survivors: BTreeSet<&NodeId> = ranks.iter().flatten().map(|it| it.node).collect();
     let Some(first) = survivors.first() else { return claim.held.clear() };
+    if claim.preemptor.is_some() {
+        claim.held.clear();
+        if survivors.len() >= claim.spec.min_nodes() as usize {
+            claim.assign(&ranks);
+        }
+        return;
+    }
 
     let preemptions = round.preemptions.iter().filter(|it| it.job != job.id);
     let promised: BTreeSet<&NodeId> = preemptions.flat_map(|it| &it.nodes).collect();
     let failed_nodes = ranks.iter().filter(|rank| rank.is_none_or(|it| it.is_offender)).count();
     let mut nodes = search.nodes_to_check(round, claim, failed_nodes);
     nodes.retain(|node| {
-        // A gang lies within one set of reservations.
-        let reservations = reservation::of_node(state, &node.id).map(|(name, _)| name);
         !survivors.contains(&node.id)
             && !promised.contains(&node.id)
             && round.is_unclaimed(claim, &node.id)
-            && reservations.eq(reservation::of_node(state, first).map(|(name, _)| name))
+            && have_same_reservations(state, &node.id, first)
     });
     let spares = nodes.into_iter().filter_map(|it| check.candidate(claim, it, UntestedGpus::Unfit));
     fill(&mut ranks, spares.collect(), claim.spec.needs.together.as_ref());
     claim.held.clear();
     claim.assign(&ranks);
     search.chosen = claim.held.iter().filter(|id| !survivors.contains(id)).cloned().collect();
+}
+
+/// A gang lies within one set of reservations.
+pub(super) fn have_same_reservations(state: &State, node: &NodeId, other: &NodeId) -> bool {
+    let names = reservation::of_node(state, node).map(|(name, _)| name);
+    names.eq(reservation::of_node(state, other).map(|(name, _)| name))
 }
 
 impl SpareSearch {
@@ -94,20 +105,24 @@ impl SpareSearch {
 }
 
 impl<'a> NodeCheck<'a> {
+    pub(super) fn new(state: &'a State, job: &'a Job, claim: &RepairClaim, at: Timestamp) -> Self {
+        Self { state, at, job, account: job.account(), scan: NodeScan::for_repair(claim, at) }
+    }
+
     /// Proofs expire during a long run, so a node survives although its GPUs need a burn-in.
     fn survivor(&mut self, claim: &RepairClaim, id: &NodeId) -> Option<RankCandidate<'a>> {
-        let node = self.round.state.nodes.get(id)?;
+        let node = self.state.nodes.get(id)?;
         self.candidate(claim, node, UntestedGpus::Fit).filter(|it| it.delay == 0)
     }
 
-    fn candidate(
+    pub(super) fn candidate(
         &mut self,
         claim: &RepairClaim,
         node: &'a Node,
         untested: UntestedGpus,
     ) -> Option<RankCandidate<'a>> {
-        let state = self.round.state;
-        let at = self.round.clock.at;
+        let state = self.state;
+        let at = self.at;
         let mut reservations = reservation::of_node(state, &node.id);
         if self.job.avoided().contains(&node.id)
             || reservations.any(|(_, it)| it.bars(&self.account, &claim.spec, at))

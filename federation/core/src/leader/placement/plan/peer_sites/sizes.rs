@@ -33,15 +33,18 @@ impl PeerPlanner<'_> {
         home_nodes: u32,
     ) -> PeerDecision {
         let Request { job, pending } = request;
-        if home_nodes >= pending.spec.max_nodes() || self.is_expected_at_home(job) {
+        if home_nodes >= pending.spec.max_nodes() {
             return PeerDecision::StayHome;
+        }
+        if self.is_expected_at_home(job) {
+            return self.settle_at_home(request, home_nodes);
         }
         let waited = self.inputs.now.since(pending.since);
         let mut timer = SpillTimer::new(self.sites.scores(job, pending), waited, true);
         let claimed = self.claimed_size(request, quota, &timer.scores);
         let offered = self.peer_sizes(request, quota, &timer.scores).offered;
         if claimed <= home_nodes && (offered <= home_nodes || timer.remaining() > STARTS_SOON) {
-            return PeerDecision::StayHome;
+            return self.settle_at_home(request, home_nodes);
         }
         if let Some((class, loan)) = self.draw_largest(request, quota, &mut timer, home_nodes) {
             return PeerDecision::Loan(class, loan);
@@ -99,6 +102,20 @@ impl PeerPlanner<'_> {
         let waited = self.inputs.now.since(pending.since).max(failed_for);
         let awaits_grant = candidate.offered_size.min(allowed) > nodes && waited < GRANT_AWAITED;
         (nodes >= candidate.min_nodes && !awaits_grant).then_some(nodes)
+    }
+
+    /// A job that has waited does not start on the first nodes of a gang that is ending. One for
+    /// which nodes were cleared does, because a wait would end its claim.
+    fn settle_at_home(&self, request: Request<'_>, home_nodes: u32) -> PeerDecision {
+        let Request { job, pending } = request;
+        if !pending.available.is_rising(home_nodes, self.inputs.now)
+            || self.inputs.claims.iter().any(|claim| claim.job == job.id)
+        {
+            return PeerDecision::StayHome;
+        }
+        let timer = SpillTimer::new(self.sites.scores(job, pending), Millis::ZERO, true);
+        let patience = AvailableSize::SETTLES_AFTER;
+        PeerDecision::Wait(SpillTimer { patience, available_nodes: home_nodes, ..timer })
     }
 
     fn draw_sized(

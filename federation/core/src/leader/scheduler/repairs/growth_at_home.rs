@@ -1,0 +1,224 @@
+//! Proposes which elastic job grows on this site's own nodes. The new ranks are filled as a repair
+//! fills those of failed nodes.
+//!
+//! # Invariants
+//! * A job grows only onto free nodes, and only while no queued job waits for such nodes.
+//! * One job grows per search. Its claim follows from the log before the next plan.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use specs::id::{LeaseId, NodeId};
+use specs::unit::{Instant, Millis, Timestamp};
+
+use super::at_home::{NodeCheck, have_same_reservations};
+use super::initial_claim;
+use crate::command::{AssignmentPlace, GrowJob};
+use crate::leader::placement::capacity::Capacity;
+use crate::leader::placement::capacity::plan_view::{PlanView, Pool};
+use crate::leader::placement::replacements::{RankCandidate, fill};
+use crate::leader::queue::backfill::node_scan::UntestedGpus;
+use crate::leader::queue::fair_share::FairShareInputs;
+use crate::leader::queue::held_nodes::RepairClaim;
+use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
+use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
+use crate::rules::repair::CLAIMS_MAX;
+use crate::rules::{fits, quota, reservation};
+use crate::state::table::Table;
+use crate::state::{Job, Lease, Node, State};
+
+const SEARCH_INTERVAL: Millis = Millis(2_000);
+/// Most jobs for which one search walks the free nodes. The next search continues with the others.
+const JOBS_MAX: usize = 16;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct HomeGrowthPlanner {
+    /// The leases as of the last search.
+    seen: Table<LeaseId, Lease>,
+    /// This site's own leases that are below their job's full size, and the size that the last
+    /// search found for each.
+    reduced: BTreeMap<LeaseId, usize>,
+    searched_at: Option<Instant>,
+    /// The number of candidates that the next search skips.
+    cursor: usize,
+}
+
+specs::collections!(HomeGrowthPlanner: reduced);
+
+struct HomeGrowthSearch<'a> {
+    state: &'a State,
+    at: Timestamp,
+    plan: &'a PlanResult<'a>,
+    capacity: &'a Capacity,
+    /// The nodes with free GPUs on which nothing is planned, held or claimed.
+    free: Vec<&'a Node>,
+}
+
+impl HomeGrowthPlanner {
+    /// After a plan, proposes a growth, and withholds its nodes in `capacity`. `set_aside` are the
+    /// nodes of the jobs that return from peers.
+    pub(crate) fn propose(
+        &mut self,
+        state: &State,
+        inputs: &FairShareInputs,
+        plan: &PlanResult<'_>,
+        set_aside: &[NodeId],
+        capacity: &mut PlanView<'_>,
+    ) -> Option<GrowJob> {
+        let FairShareInputs { now, at, .. } = *inputs;
+        let is_early = self.searched_at.is_some_and(|last| now.since(last) < SEARCH_INTERVAL)
+            || now.since(inputs.reign) < CHECKPOINTS_KNOWN_AFTER;
+        if is_early || inputs.repairs.len() >= CLAIMS_MAX {
+            return None;
+        }
+        self.searched_at = Some(now);
+        self.follow(state);
+        let candidates = self.next_candidates(state, inputs);
+        if candidates.is_empty() {
+            return None;
+        }
+        let free = free_nodes(state, inputs, plan, set_aside);
+        let command = capacity.with_all_pools(|capacity| {
+            let search = HomeGrowthSearch { state, at, plan, capacity, free };
+            candidates.into_iter().find_map(|job| search.grow(job))
+        })?;
+        capacity.move_to(state, Pool::Withheld, &command.nodes);
+        self.has_settled(state, &command).then_some(command)
+    }
+
+    /// Nodes become free one after the other, so two searches must agree on any but the full size.
+    fn has_settled(&mut self, state: &State, command: &GrowJob) -> bool {
+        let Some(job) = state.jobs.get(&command.job) else { return false };
+        let Some(attempt) = job.attempts.last() else { return false };
+        let size = command.nodes.len();
+        self.reduced.insert(attempt.lease, size) == Some(size)
+            || size == job.spec().max_nodes() as usize
+    }
+
+    fn follow(&mut self, state: &State) {
+        for id in state.leases.changes(&mut self.seen).keys {
+            let own = state.leases.get(&id).filter(|lease| state.is_own(&lease.home));
+            if own.is_some_and(|lease| lease.spec.nodes < lease.spec.max_nodes()) {
+                self.reduced.insert(id, 0);
+            } else {
+                self.reduced.remove(&id);
+            }
+        }
+    }
+
+    /// The highest priority comes first, then the oldest job.
+    fn next_candidates<'a>(&mut self, state: &'a State, inputs: &FairShareInputs) -> Vec<&'a Job> {
+        let mut jobs = Vec::new();
+        for lease in self.reduced.keys().filter_map(|id| state.leases.get(id)) {
+            let Some(job) = state.jobs.get(&lease.job) else { continue };
+            // The next attempt needs the job's files.
+            let has_files = lease.spec.files.is_none() || inputs.files.are_at_home(state, job);
+            jobs.extend((has_files && may_grow(state, job, &lease.spec, inputs.at)).then_some(job));
+        }
+        jobs.sort_by_key(|job| (Reverse(job.spec.priority()), job.order));
+        let skipped = if self.cursor < jobs.len() { self.cursor } else { 0 };
+        self.cursor = skipped + JOBS_MAX;
+        jobs.into_iter().skip(skipped).take(JOBS_MAX).collect()
+    }
+}
+
+fn free_nodes<'a>(
+    state: &'a State,
+    inputs: &FairShareInputs,
+    plan: &PlanResult<'_>,
+    set_aside: &[NodeId],
+) -> Vec<&'a Node> {
+    let mut taken: BTreeSet<&NodeId> = set_aside.iter().collect();
+    taken.extend(inputs.repairs_at_home().flat_map(|claim| &claim.held));
+    taken.extend(inputs.claims.iter().chain(&inputs.cpu_claims).flat_map(|claim| &claim.nodes));
+    taken.extend(inputs.hold.iter().flat_map(|hold| &hold.nodes));
+    for assignment in plan.assignments {
+        if let AssignmentPlace::Here(lease) = &assignment.place {
+            taken.extend(lease.parts.iter().map(|part| &part.node));
+        }
+    }
+    let nodes = state.nodes.values().filter(|node| node.free().next().is_some());
+    nodes.filter(|node| !taken.contains(&node.id)).collect()
+}
+
+impl HomeGrowthSearch<'_> {
+    fn grow(&self, job: &Job) -> Option<GrowJob> {
+        let claim = initial_claim(self.state, job)?;
+        if !fits::may_be_here(self.state, &claim.spec) || self.has_competitor(&claim) {
+            return None;
+        }
+        let nodes = self.largest_gang(job, &claim)?;
+        let size = u32::try_from(nodes.len()).ok()?;
+        let saved_at = self.plan.checkpoints.of(self.state.leases.get(&claim.lease?)?);
+        let command = GrowJob { job: job.id, epoch: job.epoch, nodes, at: self.at };
+        is_worth_growing(job, &claim.spec, size, saved_at, self.at).then_some(command)
+    }
+
+    /// True if a queued job waits for nodes like those of the claim.
+    fn has_competitor(&self, claim: &RepairClaim) -> bool {
+        let state = self.state;
+        let Some(first) = claim.nodes.first() else { return true };
+        let mut named = self.plan.pending_jobs.specs().filter_map(|spec| spec.reservation.as_ref());
+        if named.any(|name| reservation::of_node(state, first).any(|(own, _)| own == name)) {
+            return true;
+        }
+        self.plan.waiting.iter().filter_map(|id| self.plan.pending_jobs.get(*id)).any(|other| {
+            let mut reservations = reservation::of_node(state, first);
+            !reservations.any(|(_, it)| it.bars(&other.charge.account, &other.spec, self.at))
+                && fits::may_be_here(state, &other.spec)
+                && self.capacity.could_hold_on(&other.spec, &claim.class)
+        })
+    }
+
+    /// The nodes of the largest size that could start now, by rank. None if the job could not start
+    /// again on its own nodes.
+    fn largest_gang(&self, job: &Job, claim: &RepairClaim) -> Option<Vec<NodeId>> {
+        let state = self.state;
+        let spec = &*claim.spec;
+        let first = claim.nodes.first()?;
+        if spec.reservation.as_ref().is_some_and(|name| !state.reservations.contains(name)) {
+            return None;
+        }
+        let mut check = NodeCheck::new(state, job, claim, self.at);
+        // A node renews the site's proofs by itself, but not those of `spec.health`.
+        let untested =
+            if spec.needs.proof.is_some() { UntestedGpus::Unfit } else { UntestedGpus::Fit };
+        let mut own = Vec::new();
+        for id in &claim.nodes {
+            own.push(
+                check
+                    .candidate(claim, state.nodes.get(id)?, untested)
+                    .filter(|it| it.delay == 0)?,
+            );
+        }
+        let mut spares = Vec::new();
+        for &node in &self.free {
+            if !claim.held.contains(&node.id) && have_same_reservations(state, &node.id, first) {
+                spares.extend(check.candidate(claim, node, UntestedGpus::Unfit));
+            }
+        }
+        spares.retain(|spare| spare.delay == 0 && spare.lacking_gpus == 0);
+        let size = spec.elastic?.largest_fitting(|size| {
+            quota::check(state, &growth_charge(job, spec, &claim.class, size)).is_ok()
+                && gang_of(claim, &own, &spares, size).is_some()
+        })?;
+        gang_of(claim, &own, &spares, size)
+    }
+}
+
+/// None if a rank stays empty.
+fn gang_of<'a>(
+    claim: &RepairClaim,
+    own: &[RankCandidate<'a>],
+    spares: &[RankCandidate<'a>],
+    size: u32,
+) -> Option<Vec<NodeId>> {
+    if size as usize > own.len() + spares.len() {
+        return None;
+    }
+    let mut ranks: Vec<_> = own.iter().copied().map(Some).collect();
+    ranks.resize(size as usize, None);
+    fill(&mut ranks, spares.to_vec(), claim.spec.needs.together.as_ref());
+    ranks.into_iter().map(|rank| Some(rank?.node.clone())).collect()
+}
