@@ -159,8 +159,8 @@ async fn plan_loop(shared: &Arc<Shared>) {
                 wake_peer(shared, peer.clone());
             }
         }
-        let fetching = shared.with_leader(|leader, _| leader.take_prefetch_wakeups());
-        for node in fetching.unwrap_or_default() {
+        let woken = shared.with_leader(|leader, _| leader.take_wakeups());
+        for node in woken.unwrap_or_default() {
             // These orders are not in the log, so no revision shows that the node has them.
             shared.wakeups.push(node, Revision(u64::MAX));
         }

@@ -12,6 +12,7 @@ use prometheus::{
 use specs::gpu::GpuState;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::{BucketTaskState, JobState, NodeState, StoreView};
+use specs::wire::network_check::NetworkVerdict;
 use specs::wire::node::RebootPhase;
 
 use crate::backup::recovery;
@@ -78,6 +79,7 @@ pub(crate) fn gather(shared: &Shared) -> prometheus::Result<String> {
     reserved(shared, &state, &gauges)?;
     health(&state, &gauges)?;
     compared(shared, &gauges)?;
+    network_faults(shared, &state, &gauges)?;
     nodes(shared, &state, &gauges)?;
     peers(shared, &state, &gauges)?;
     stores(shared, &state, &gauges)?;
@@ -249,6 +251,19 @@ fn compared(shared: &Shared, gauges: &Gauges) -> prometheus::Result<()> {
                 majority says so, or else a warning; on the leader only.";
     let (warnings, faults) = counts.differing;
     gauges.many("spillway_gpus_differing", help, ["lag"], by_lag(warnings, faults))
+}
+
+fn network_faults(shared: &Shared, state: &State, gauges: &Gauges) -> prometheus::Result<()> {
+    let faulty = state.nodes.values().filter(|node| node.network_fault.is_some());
+    let values = faulty.map(|node| ([node.id.to_string(), node.is_withdrawn().to_string()], 1));
+    let help = "1 for each node with a failed network check or a faulty InfiniBand port.";
+    gauges.many("spillway_node_network_fault", help, ["node", "withdrawn"], values)?;
+    let values = NetworkVerdict::ALL.iter().filter_map(|verdict| {
+        let count = shared.with_view(|leader| Some(leader?.0.network_verdicts(*verdict)))?;
+        Some(([verdict.to_string()], count))
+    });
+    let help = "Results of network checks for nodes since the last election; on the leader only.";
+    gauges.many("spillway_network_check_results", help, ["result"], values)
 }
 
 fn by_lag(warnings: usize, faults: usize) -> [([String; 1], u64); 2] {

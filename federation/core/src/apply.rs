@@ -28,6 +28,7 @@ mod isolation;
 pub(crate) mod job;
 pub(crate) mod lease;
 mod metering;
+mod network_faults;
 #[cfg(feature = "next")]
 mod next_release;
 pub(crate) mod node;
@@ -154,6 +155,10 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::ClearNodeFailures(it) => node_failures::clear(state, it),
         Command::RecordCheckpoint(it) => blame::record_checkpoint(state, it),
         Command::StopStalledLease(it) => stall::stop(state, fx, it),
+        Command::SetNetworkChecks(it) => network_faults::set_checks(state, it),
+        Command::RecordNetworkCheck(it) => network_faults::record_check(state, fx, it),
+        Command::RecordPortFault(it) => network_faults::record_port(state, fx, it),
+        Command::StopUnstartedGang(it) => network_faults::stop_gang(state, fx, it),
         Command::RecordImage(it) => image::record(state, fx, it),
         Command::AddEndpoint(it) => buckets::endpoints::add(state, it),
         Command::RemoveEndpoint(it) => buckets::endpoints::remove(state, it),

@@ -9,6 +9,7 @@ mod files;
 mod image;
 mod isolation;
 mod lending;
+mod network_faults;
 mod pushed_sets;
 mod repair;
 mod reshape;
@@ -54,6 +55,7 @@ pub use files::*;
 pub use image::*;
 pub use isolation::*;
 pub use lending::*;
+pub use network_faults::*;
 pub use pushed_sets::*;
 pub use repair::*;
 pub use reshape::ReshapeJobs;
@@ -890,6 +892,10 @@ specs::choice! {
         730 => RequeueJob(RequeueJob),
         1101 => GrowJob(GrowJob),
         230 => SetRepairPolicy(SetRepairPolicy),
+        1160 => SetNetworkChecks(SetNetworkChecks),
+        1161 => RecordNetworkCheck(RecordNetworkCheck),
+        1162 => RecordPortFault(RecordPortFault),
+        1163 => StopUnstartedGang(StopUnstartedGang),
         231 => PreemptLoans(PreemptJobs),
         700 => SignalJob(SignalJob),
         701 => HoldJobs(HoldJobs),

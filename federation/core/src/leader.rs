@@ -26,6 +26,7 @@ mod heartbeat;
 mod indexes;
 mod metering;
 mod network_access;
+mod network_checks;
 pub(crate) mod nodes;
 mod old_terms;
 pub(crate) mod orders;
@@ -61,6 +62,7 @@ use metering::allocations::AllocationTimers;
 use metering::provisional::ProvisionalUsage;
 use metering::review::UsageReview;
 use network_access::NetworkIndex;
+use network_checks::NetworkChecks;
 use nodes::{Nodes, maintenance};
 use old_terms::OldTermsTimer;
 use peers::Peers;
@@ -93,6 +95,7 @@ pub struct Leader {
     peers: Peers,
     indexes: Indexes,
     network: NetworkIndex,
+    network_checks: NetworkChecks,
     files: files::Files,
     scheduler: Scheduler,
     archivist: Archivist,
@@ -104,7 +107,8 @@ pub struct Leader {
 }
 
 specs::collections! {
-    Leader: nodes, peers, indexes, files, scheduler, rollback, usage, exits, allocations
+    Leader: nodes, peers, indexes, files, scheduler, rollback, usage, exits, allocations,
+    network_checks
 }
 
 impl Leader {
@@ -121,6 +125,7 @@ impl Leader {
             peers: Peers::new(reign),
             indexes: Indexes::default(),
             network: NetworkIndex::default(),
+            network_checks: NetworkChecks::new(reign),
             files: files::Files::default(),
             scheduler: Scheduler::default(),
             archivist: Archivist::default(),
@@ -199,6 +204,9 @@ impl Leader {
         commands.extend(self.scheduler.engines.handle_report(now, state, report));
         self.files.in_transit.handle_node_report(now, state, report);
         self.network.handle_report(state, report);
+        if !self.nodes.is_late(report) {
+            self.network_checks.handle_report(now, state, report);
+        }
         self.scheduler.prefetches.handle_node_report(state, report);
         self.exits.handle_report(now, state, report, &mut commands);
         self.allocations.handle_report(now, state, report);
@@ -224,6 +232,7 @@ impl Leader {
             engines::orders::complete(state, self.at, &mut orders);
             self.scheduler.engines.add_deliveries(&mut orders);
             orders.network = self.network.orders(state, &report.node);
+            self.network_checks.complete_orders(state, &mut orders);
             self.nodes.release_gangs(state, report, &mut orders);
         }
         orders.send_history = self.nodes.outliers().requests_history(&report.node);
@@ -407,6 +416,7 @@ impl Leader {
             }
             return (commands, alarms);
         }
+        self.poll_network_checks(clock, state, is_check_due, &mut commands);
         let Self { nodes, peers, indexes, scheduler, files, .. } = self;
         self.usage.poll(&ProvisionalUsage { clock, state, nodes, peers }, &mut commands);
         scheduler.poll(clock, state, indexes, nodes, peers, &mut commands);
@@ -438,7 +448,6 @@ impl Leader {
             nodes.poll_outliers(clock, state, &mut commands, &mut alarms);
             commands.extend(reservation::over(state, at).map(Command::DeleteReservation));
             commands.extend(nodes.poll_evictions(at, state).into_iter().map(Command::EvictJobs));
-            commands.extend(nodes.poll_stalls(now, state));
             commands.extend(maintenance::advance_reboots(state, at));
             commands.extend(start_wait::poll(state, at));
         }
@@ -456,6 +465,23 @@ impl Leader {
     /// peers, so that they report.
     pub fn take_new_demand(&mut self) -> bool {
         self.scheduler.take_new_demand()
+    }
+
+    /// A stalled gang is stopped after its check, so that its end can name the cause.
+    fn poll_network_checks(
+        &mut self,
+        clock: LeaderClock,
+        state: &State,
+        is_check_due: bool,
+        commands: &mut Vec<Command>,
+    ) {
+        if is_check_due {
+            for stall in self.nodes.poll_stalls(clock.now, state) {
+                commands.extend(self.network_checks.handle_stall(clock.now, state, stall));
+            }
+            self.network_checks.review(clock.now, state);
+        }
+        self.network_checks.poll(clock, state, commands);
     }
 
     fn is_check_due(&self, now: Instant, state: &State) -> bool {

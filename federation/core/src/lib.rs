@@ -85,7 +85,7 @@ pub use command::{
 };
 pub use command::{EndAllocation, RecordStartup, RefuseJobs, RefusedJob, ReshapeJobs};
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
-pub use command::{HoldJobs, SignalJob};
+pub use command::{HoldJobs, SetNetworkChecks, SignalJob};
 pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
     WithdrawJobs,
@@ -129,6 +129,7 @@ pub use rules::host_network::NetworkUser;
 pub use rules::job_calls::{calling_lease, principal_of_attempt};
 pub use rules::metering::batches::current_batch;
 pub use rules::metering::gaps::{BatchFetch, BatchId, awaited_peers, is_batch_with, lacks_batches};
+pub use rules::network_faults::checked_gang_nodes;
 pub use rules::pod_fields::check_pod_fields;
 pub use rules::pod_secrets::{secrets_remark, with_account_secrets};
 pub use rules::pushed_sets::{check_owner, check_push, may_be_at};

@@ -20,6 +20,7 @@ pub(crate) mod job_calls;
 pub(crate) mod lend;
 pub(crate) mod metering;
 pub(crate) mod network;
+pub(crate) mod network_faults;
 pub(crate) mod peer_proofs;
 pub(crate) mod pod_fields;
 pub(crate) mod pod_secrets;

@@ -18,6 +18,7 @@ mod lending;
 pub(crate) mod logs;
 pub(crate) mod maintenance;
 pub(crate) mod metering;
+pub(crate) mod network_fault;
 mod node;
 mod peer;
 mod pushed_sets;
@@ -228,6 +229,8 @@ specs::message! {
         231 => repairs_preempt_equal_priority: bool,
         /// The last silent node with jobs was fenced before its lease expired.
         232 => uses_fencing: bool,
+        /// The smallest gang whose network is checked; zero for none. Absent for the default.
+        1160 => network_check_nodes: Option<u32>,
         /// Invariant: present if a node has an incident.
         1220 => failure_review: Option<maintenance::FailureReview>,
         /// Empty below [`ClusterVersion::COPIES`], like the next field.
@@ -415,6 +418,7 @@ impl Default for State {
             repairs: Table::default(),
             repairs_preempt_equal_priority: false,
             uses_fencing: false,
+            network_check_nodes: None,
             failure_review: None,
             #[cfg(feature = "next")]
             notes: 0,

@@ -101,6 +101,8 @@ crate::message! {
         100 => isolation: OrDefault<IsolationChange>,
         /// Whether a repair may preempt jobs of its own priority.
         230 => repair_preemption: Option<bool>,
+        /// See [`SiteSettings::network_check_nodes`].
+        1160 => network_check_nodes: Option<u32>,
     }
 
     pub struct LendRules {
@@ -123,6 +125,9 @@ crate::message! {
         /// The nodes of the largest running gang that would wait a node lease for a dead node. Zero
         /// if the site has fenced the last one.
         231 => unfenced_gang_nodes: u32,
+        /// The smallest gang whose network is checked before it starts. Zero turns the automatic
+        /// checks off.
+        1160 => network_check_nodes: u32,
     }
 
     /// A site as its operator set it up.

@@ -285,6 +285,8 @@ methods! {
         Client Operate Changes Leader 4_096 10_000 FIRST;
     1220 NodeClearFailures "node.clear-failures" (ClearNodeFailures -> Empty)
         Client Operate Changes Leader 4_096 10_000 ELASTIC;
+    1160 NodeCheckNetwork "node.check-network" (NodeCheckNetwork -> CheckedNodes)
+        Client Operate Changes Leader 0x10_0000 10_000 ELASTIC;
     185 AccountRemove "account.remove" (PurgeRequest -> AccountContents)
         Client Operate Changes Leader 4_096 10_000 FIRST;
     186 SiteShow "site.show" (Empty -> SiteSettings) Client Read Reads Leader 4_096 10_000 FIRST;

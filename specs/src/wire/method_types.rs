@@ -9,8 +9,8 @@ use crate::wire::method::{Method, Rpc, for_each_method, rpc};
 use crate::wire::parts::StoreAddress;
 use crate::wire::revocation::HeldList;
 use crate::wire::{
-    agent::*, cached_copies::*, client::*, join::*, listing::*, node::*, output::*, peer::*,
-    script_jobs::*, secret::*, session::*, store::*,
+    agent::*, cached_copies::*, client::*, join::*, listing::*, network_check::*, node::*,
+    output::*, peer::*, script_jobs::*, secret::*, session::*, store::*,
 };
 
 macro_rules! implement_rpc {

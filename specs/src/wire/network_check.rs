@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::codec::Blob;
+use crate::id::{NodeId, RequestId};
 use crate::unit::Millis;
 
 /// The built-in exchange has its result this long after rank 1 has received the port.
@@ -17,6 +18,19 @@ crate::enumeration! {
         2 => Failed = "failed",
         /// The check shows nothing about the network, for example after a local error.
         3 => Inconclusive = "inconclusive",
+    }
+
+    /// The result of a check for one node.
+    pub enum NetworkVerdict {
+        1 => Passed = "passed",
+        /// It failed with partners that pass.
+        2 => Failed = "failed",
+        /// It was slow with partners that pass.
+        3 => Slow = "slow",
+        /// It did not pass, but the fault may be another's.
+        4 => Undecided = "undecided",
+        /// It took no part.
+        5 => Skipped = "skipped",
     }
 }
 
@@ -47,7 +61,8 @@ crate::message! {
     /// What a node has measured.
     pub struct PairResult {
         1 => end: PairEnd,
-        /// The rate of the slower direction. Zero if it is unknown, which never counts as slow.
+        /// Zero if it is unknown, which never counts as slow. A failure has a rate only if the data
+        /// arrived, but with too many lost packets.
         2 => bytes_per_second: u64,
         /// Empty for a pass.
         3 => why: String,
@@ -58,7 +73,7 @@ crate::message! {
         1 => id: PairId,
         /// The port on which rank 0 listens. Zero from rank 1.
         2 => port: u32,
-        /// Rank 1 reports the exchange in both directions. Both ranks report a command.
+        /// Each rank reports the direction in which it sends.
         3 => result: Option<PairResult>,
     }
 
@@ -72,4 +87,38 @@ crate::message! {
         2 => link_megabits: u32,
         3 => pair: Option<PairStatus>,
     }
+
+    /// Begins a check, or waits for the one with this id. A new leader begins it again.
+    pub struct NodeCheckNetwork {
+        1 => id: RequestId,
+        2 => nodes: Vec<NodeId>,
+    }
+
+    pub struct CheckedNodes {
+        /// Empty while the check runs.
+        1 => nodes: Vec<CheckedNode>,
+    }
+
+    /// A node's verdict, with the pair that decided it.
+    pub struct CheckedNode {
+        1 => node: NodeId,
+        2 => verdict: NetworkVerdict,
+        3 => partner: Option<NodeId>,
+        /// Zero if it is unknown.
+        4 => bytes_per_second: u64,
+        5 => detail: String,
+        /// The node is out of service for its network.
+        6 => is_withdrawn: bool,
+        7 => used_command: bool,
+    }
+}
+
+/// A rate in the unit of network links.
+#[must_use]
+pub fn rate_text(bytes_per_second: u64) -> String {
+    let tenths = bytes_per_second / 12_500;
+    if tenths < 10_000 {
+        return alloc::format!("{}.{} Mbit/s", tenths / 10, tenths % 10);
+    }
+    alloc::format!("{}.{} Gbit/s", tenths / 10_000, tenths / 1_000 % 10)
 }

@@ -33,6 +33,7 @@ crate::enumeration! {
         12 => Controllers = "controllers",
         13 => Stores = "stores",
         20 => JobNetworks = "job-networks",
+        1160 => Network = "network",
     }
 
     /// The state of a node as people see it.

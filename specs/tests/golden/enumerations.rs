@@ -21,7 +21,7 @@ use specs::wire::client::{
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::failure::NodeFailureKind;
 use specs::wire::method::Method;
-use specs::wire::network_check::PairEnd;
+use specs::wire::network_check::{NetworkVerdict, PairEnd};
 use specs::wire::node::{NodeCheck, RebootPhase};
 use specs::wire::parts::PartKind;
 use specs::wire::peer::GuestPhase;
@@ -55,6 +55,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         InventorySource,
         JobClass,
         JobFeature,
+        NetworkVerdict,
         PairEnd,
         PeeringStage,
         JobState,

@@ -3,15 +3,26 @@
 use specs::codec::Blob;
 use specs::unit::Millis;
 use specs::wire::network_check::{
-    NetworkCheckReport, PairEnd, PairId, PairOrder, PairResult, PairStatus,
+    CheckedNode, CheckedNodes, NetworkCheckReport, NetworkVerdict, NodeCheckNetwork, PairEnd,
+    PairId, PairOrder, PairResult, PairStatus,
 };
 
+use super::values::node;
 use super::{Sample, sample};
 
 const PAIR: PairId = PairId { reign: 7, number: 12 };
 
 pub(crate) fn all() -> Vec<Sample> {
-    vec![sample(&PAIR), sample(&order()), sample(&result()), sample(&status()), sample(&report())]
+    vec![
+        sample(&PAIR),
+        sample(&order()),
+        sample(&result()),
+        sample(&status()),
+        sample(&report()),
+        sample(&NodeCheckNetwork { id: "check-1".parse().unwrap(), nodes: vec![node("n01")] }),
+        sample(&checked()),
+        sample(&CheckedNodes { nodes: vec![checked()] }),
+    ]
 }
 
 pub(crate) fn order() -> PairOrder {
@@ -39,4 +50,16 @@ fn status() -> PairStatus {
 
 fn result() -> PairResult {
     PairResult { end: PairEnd::Failed, bytes_per_second: 1 << 27, why: "no data".to_owned() }
+}
+
+fn checked() -> CheckedNode {
+    CheckedNode {
+        node: node("n01"),
+        verdict: NetworkVerdict::Slow,
+        partner: Some(node("n02")),
+        bytes_per_second: 1 << 20,
+        detail: "slow with n02".to_owned(),
+        is_withdrawn: true,
+        used_command: true,
+    }
 }

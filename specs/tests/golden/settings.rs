@@ -31,6 +31,7 @@ pub(crate) fn all() -> Vec<Sample> {
             lend: Some(LendRules { rules: vec![lend_rule()] }),
             isolation: OrDefault(isolation::change()),
             repair_preemption: Some(true),
+            network_check_nodes: Some(8),
         }),
         sample(&SiteSettings {
             terms: terms(),
@@ -39,6 +40,7 @@ pub(crate) fn all() -> Vec<Sample> {
             isolation: Some(isolation::settings()),
             default_notice: super::lending::SPAN,
             repair_preemption: true,
+            network_check_nodes: 8,
             unfenced_gang_nodes: 64,
         }),
     ]

@@ -89,8 +89,8 @@ impl World {
         let tickets: Vec<Ticket> = commands.into_iter().map(|it| self.propose(at, it)).collect();
         let Some(leadership) = &mut self.controller_mut(at).leadership else { return };
         leadership.proposed = tickets;
-        let fetching = leadership.leader.take_prefetch_wakeups();
-        self.run_effects(at, fetching.into_iter().map(Effect::SyncNode).collect());
+        let woken = leadership.leader.take_wakeups();
+        self.run_effects(at, woken.into_iter().map(Effect::SyncNode).collect());
     }
 
     pub(crate) fn ask_peers(&mut self, at: CtlRef, generation: u64) {

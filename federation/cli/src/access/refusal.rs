@@ -38,6 +38,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("node drain", Method::NodeDrain),
     ("node resume", Method::NodeDrain),
     ("node clear-failures", Method::NodeClearFailures),
+    ("node check-network", Method::NodeCheckNetwork),
     ("node rename", Method::NodeRename),
     ("node fence", Method::NodeFence),
     ("node burn-in start", Method::BurnInStart),

@@ -1,6 +1,7 @@
 //! `federation node …`.
 
 pub(crate) mod burn_in;
+mod check_network;
 mod containers;
 mod drain;
 mod engine;
@@ -78,6 +79,7 @@ pub(crate) async fn run(app: &App, command: NodeCommand) -> Outcome<()> {
             });
             drain::run(app, requests.collect(), false).await
         }
+        NodeCommand::CheckNetwork(args) => check_network::run(app, args).await,
         NodeCommand::Fence(args) => fence::run(app, args).await,
         NodeCommand::Rm { node, force } => remove(app, node, force).await,
         NodeCommand::ClearFailures { node } => failures::clear(app, node).await,
@@ -183,6 +185,8 @@ pub(crate) async fn examine(app: &App) -> Vec<Finding> {
     let name = "nodes";
     // A drained node accepts no new jobs anyway.
     let unsound = views.nodes.iter().filter(|view| !view.unsound.is_empty() && !view.draining);
+    // A finding has more specific advice.
+    let unsound = unsound.filter(|view| view.findings.iter().all(|it| it.detail != view.unsound));
     let unsound: Vec<String> =
         unsound.map(|view| format!("{}: {}", view.node, view.unsound)).collect();
     if unsound.is_empty() {
@@ -264,7 +268,8 @@ pub(crate) enum NodeCommand {
         #[arg(long, value_name = "N", requires = "reboot", value_parser = clap::value_parser!(u32).range(1..))]
         parallel: Option<u32>,
     },
-    /// Return drained nodes to service and cancel their reboots, as `drain --undo` does
+    /// Return nodes to service after a drain or a failed network check, and cancel their reboots,
+    /// as `drain --undo` does
     #[command(visible_alias = "uncordon")]
     Resume {
         #[arg(required = true, value_name = "NODE")]
@@ -290,6 +295,9 @@ pub(crate) enum NodeCommand {
         #[arg(value_name = "NEW_NAME")]
         name: NodeId,
     },
+    /// Check the network between nodes in pairs, and withdraw the bad ones; exits with 1 unless all
+    /// pass
+    CheckNetwork(check_network::CheckNetworkArgs),
     /// Stress-test GPUs, and show the results
     #[command(subcommand)]
     BurnIn(BurnInCommand),

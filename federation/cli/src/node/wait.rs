@@ -11,13 +11,13 @@ use crate::output::note;
 pub(super) const POLL_INTERVAL: Millis = Millis(1_000);
 
 /// Waits for `work` until Ctrl-C, or until `--timeout` has passed since `begun`.
-pub(crate) async fn wait_for(
+pub(crate) async fn wait_for<T>(
     app: &App,
     begun: Instant,
-    work: impl Future<Output = Outcome<()>>,
+    work: impl Future<Output = Outcome<T>>,
     problem: &str,
     advice: &str,
-) -> Outcome<()> {
+) -> Outcome<T> {
     let work = unless_interrupted(work, || advice.to_owned());
     let Some(span) = app.timeout() else { return work.await };
     let left = begun.after(span).since(app.env().clock.now());

@@ -38,6 +38,10 @@ pub(crate) struct SiteSetArgs {
     /// site
     #[arg(long, value_parser = ["on", "off"], value_name = "POLICY")]
     repair_preemption: Option<String>,
+    /// Check the network before a gang of at least N nodes starts; `off` ends all automatic
+    /// checks; initially 4
+    #[arg(long, value_parser = parse_gang_nodes, value_name = "N")]
+    network_check_nodes: Option<u32>,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -45,14 +49,18 @@ pub(crate) struct SiteSetArgs {
 }
 
 pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
-    let SiteSetArgs { terms, lend: mut rules, no_lend, repair_preemption, format, isolation } =
-        args;
+    let SiteSetArgs {
+        terms, lend: mut rules, no_lend, repair_preemption, format, isolation, ..
+    } = args;
     let isolation = isolation.changes();
     let mut client = app.client()?;
     check_supported(&mut client, &isolation).await?;
     let repair_preemption = repair_preemption.map(|policy| policy == "on");
     if repair_preemption.is_some() {
         client.require_version(ClusterVersion::REPAIRS, "--repair-preemption").await?;
+    }
+    if args.network_check_nodes.is_some() {
+        client.require_version(ClusterVersion::ELASTIC, "--network-check-nodes").await?;
     }
     if rules.iter().any(|rule| rule.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
@@ -67,6 +75,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         lend,
         isolation: OrDefault(isolation),
         repair_preemption,
+        network_check_nodes: args.network_check_nodes,
     };
     let settings = client.call(rpc::SiteSet, &request).await?;
     client.close().await;
@@ -113,8 +122,16 @@ pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
         lend: None,
         isolation: OrDefault::default(),
         repair_preemption: None,
+        network_check_nodes: None,
     };
     Ok(client.query(rpc::SiteSet, &request).await?)
+}
+
+fn parse_gang_nodes(text: &str) -> Result<u32, &'static str> {
+    if text == "off" {
+        return Ok(0);
+    }
+    text.parse().ok().filter(|nodes| *nodes >= 2).ok_or("expected a number from 2, or `off`")
 }
 
 fn note_network_change(change: &NetworkChange) {
@@ -169,6 +186,10 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         spill_after,
     } = &settings.terms;
     let lends: Vec<String> = settings.lend.iter().map(lend_text).collect();
+    let network_check = match settings.network_check_nodes {
+        0 => "off".to_owned(),
+        nodes => format!("gangs of {nodes} or more nodes"),
+    };
     let mut rows = vec![
         ("Node lease", display::span(*node_lease)),
         ("Loan term", display::span(*loan_term)),
@@ -179,6 +200,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         ("Heard percent min", heard_percent_min.to_string()),
         ("Spill after", display::span(*spill_after)),
         ("Repair preemption", if settings.repair_preemption { "on" } else { "off" }.into()),
+        ("Network check", network_check),
         ("Lends", if lends.is_empty() { "nothing".into() } else { lends.join(", ") }),
     ];
     rows.extend(settings.isolation.iter().flat_map(isolation_rows));
@@ -226,6 +248,7 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
         "heard_percent_min": terms.heard_percent_min,
         "spill_after_ms": terms.spill_after.0,
         "repair_preemption": settings.repair_preemption,
+        "network_check_nodes": settings.network_check_nodes,
         "lend": settings.lend.iter().map(lend_text).collect::<Vec<_>>(),
         "old_terms_count": settings.before.is_some(),
         "run_as": isolation.map(|it| it.policy.run_as.to_string()),

@@ -94,6 +94,7 @@ token.list | node token ls
 token.remove | node token rm {} | node enroll {n}-[1-2] | node token ls -o name
 node.enroll | node enroll {n}
 node.list | node ls
+node.check-network | node check-network b1 h1
 burn-in.start | node burn-in start h1
 gpu.withhold | gpu quarantine b1 0
 node.drain | node drain b1

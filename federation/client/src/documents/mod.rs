@@ -38,6 +38,7 @@ pub mod job_file;
 pub mod job_files;
 pub mod lending;
 pub mod link;
+pub mod network_check;
 pub mod node;
 pub mod probe;
 pub mod pushed_set;

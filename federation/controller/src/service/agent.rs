@@ -102,6 +102,9 @@ fn handle_report(
         gpus.retain(|gpu| !has_result(leader, node, gpu));
         let commands = leader.handle_node_report(now, at, state, report);
         gpus.retain(|gpu| has_result(leader, node, gpu));
+        if leader.take_network_news() {
+            shared.plan.notify_one();
+        }
         commands
     })??;
     for gpu in gpus {
@@ -155,8 +158,7 @@ async fn record_key(
     }
 }
 
-/// Adds the key with which the nodes of a gang authenticate each other. It is derived from the
-/// site's private key, so every leader computes the same key and none stores it.
+/// Adds the key with which the nodes of a gang, or of a pair, authenticate each other.
 fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
     for order in &mut orders.leases {
         let Some(launch) = order.launch.as_mut().filter(|it| !it.hosts.is_empty()) else {
@@ -164,8 +166,18 @@ fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
         };
         let attempt =
             format!("gang key of {} {} {} {}", order.lease, order.home, order.job, order.epoch);
-        let crypto = &shared.env.crypto;
-        let site_key = crypto.sha256(shared.authority.private_key());
-        launch.gang_key = Blob(crypto.hmac(&site_key, attempt.as_bytes()).to_vec());
+        launch.gang_key = derive_key(shared, &attempt);
     }
+    if let Some(pair) = &mut orders.pair {
+        let purpose =
+            format!("pair key of {} {} {}", pair.id.reign, pair.id.number, pair.hosts.join(" "));
+        pair.key = derive_key(shared, &purpose);
+    }
+}
+
+/// The key follows from the site's private key, so every leader computes it and none stores it.
+fn derive_key(shared: &Shared, purpose: &str) -> Blob {
+    let crypto = &shared.env.crypto;
+    let site_key = crypto.sha256(shared.authority.private_key());
+    Blob(crypto.hmac(&site_key, purpose.as_bytes()).to_vec())
 }

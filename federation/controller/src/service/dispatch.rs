@@ -14,9 +14,9 @@ use specs::wire::method::{Method, Rpc, rpc};
 use super::{
     agent, audit, backup, buckets, burn_in, cached_copies, controller, credentials, data_sets,
     enrol, events, files, invitation, job, job_check, job_status, lending, listing, login, logs,
-    maintenance, output, output_copies, overview, peer, peer_probe, quota, recovered, renew,
-    reserve, restart, script_change, script_list, sessions, settings, signals, site, sso,
-    store_requests, stores, submit, upgrade, usage, user,
+    maintenance, network_check, output, output_copies, overview, peer, peer_probe, quota,
+    recovered, renew, reserve, restart, script_change, script_list, sessions, settings, signals,
+    site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -109,6 +109,7 @@ pub(super) async fn dispatch(
         NodeFence(body) => site::fence(shared, request, body).await,
         NodeReboot(body) => maintenance::reboot(shared, request, body).await,
         NodeClearFailures(body) => maintenance::clear_failures(shared, request, body).await,
+        NodeCheckNetwork(body) => network_check::run(shared, request, body).await,
         NodeRename(body) => maintenance::rename(shared, request, body).await,
         NodeName(body) => maintenance::new_name(shared, request, body).await,
         GpuWithhold(body) => site::withhold(shared, request, body).await,

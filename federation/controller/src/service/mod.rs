@@ -53,6 +53,7 @@ mod login;
 mod logs;
 mod lookup;
 mod maintenance;
+mod network_check;
 mod node_proofs;
 pub(crate) mod output;
 pub(crate) mod output_copies;
@@ -261,11 +262,13 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
 fn is_read_of_settings(request: &ClientRequest) -> bool {
     request.method == Method::SiteSet
         && SiteSetRequest::decode(&request.body).is_ok_and(|it| {
-            let SiteSetRequest { terms, lend, isolation, repair_preemption } = it;
+            let SiteSetRequest { terms, lend, isolation, repair_preemption, network_check_nodes } =
+                it;
             terms == TermsChange::default()
                 && lend.is_none()
                 && isolation.is_empty()
                 && repair_preemption.is_none()
+                && network_check_nodes.is_none()
         })
 }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Command, Reply, SetIsolation, SetRepairPolicy, SetSite, State, isolation_settings,
+    Command, Reply, SetIsolation, SetNetworkChecks, SetRepairPolicy, SetSite, State,
+    checked_gang_nodes, isolation_settings,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::site::{SiteSetRequest, SiteSettings};
@@ -21,7 +22,7 @@ pub(crate) async fn show(shared: &Shared) -> Result<SiteSettings, Fault> {
 pub(crate) async fn change(
     shared: &Arc<Shared>,
     request: &ClientRequest,
-    SiteSetRequest { terms, mut lend, isolation, repair_preemption }: SiteSetRequest,
+    SiteSetRequest { terms, mut lend, isolation, repair_preemption, network_check_nodes }: SiteSetRequest,
 ) -> Result<SiteSettings, Fault> {
     // Terms are set with the rule's own method, which checks them.
     lend.iter_mut().flat_map(|lend| &mut lend.rules).for_each(|rule| rule.terms = None);
@@ -51,6 +52,10 @@ pub(crate) async fn change(
         state.version.require(ClusterVersion::REPAIRS, "--repair-preemption")?;
         commands.push(Command::SetRepairPolicy(SetRepairPolicy { preempts_equal_priority }));
     }
+    if let Some(gang_nodes_min) = network_check_nodes {
+        state.version.require(ClusterVersion::ELASTIC, "--network-check-nodes")?;
+        commands.push(Command::SetNetworkChecks(SetNetworkChecks { gang_nodes_min }));
+    }
     commands.push(Command::SetSite(SetSite { terms, lend }));
     for committed in audited::agree(shared, request, commands).await? {
         if let Reply::Refused(fault) = committed.reply {
@@ -74,6 +79,7 @@ fn settings(state: &State) -> SiteSettings {
         default_notice: state.default_notice,
         repair_preemption: state.repairs_preempt_equal_priority,
         unfenced_gang_nodes: unfenced_gang_nodes(state),
+        network_check_nodes: checked_gang_nodes(state).unwrap_or(0),
     }
 }
 

@@ -28,7 +28,7 @@ const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fenc
     node.clear-failures \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \
-    reservation.end site.pause loan.recall";
+    reservation.end site.pause loan.recall node.check-network";
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
     upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \

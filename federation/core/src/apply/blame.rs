@@ -18,6 +18,7 @@ use super::attempt_end::AttemptEnd;
 use super::gang_driver;
 use super::node_failures::{self, FailureEvidence};
 use crate::command::{RecordCheckpoint, RecordGpuFault, Reply};
+use crate::rules::network_faults::withdrawn_member;
 use crate::state::{FaultyGpu, Lease, Stall, State, StopReason};
 
 const NO_LEASE: Reply = Reply::NoOp("there is no such lease");
@@ -87,13 +88,30 @@ pub(super) fn name_cause(state: &State, lease: &Lease, end: &mut AttemptEnd) {
     }
 }
 
+/// A stop for a node's network counts as an eviction, which homes of all releases repair without
+/// using a retry.
+pub(super) fn name_network_fault(state: &State, lease: &Lease, outcome: &mut Outcome) {
+    let cause = outcome.cause();
+    let is_stopped = cause.map_or(outcome.ending == Ending::Stopped, |it| it == Cause::Stalled);
+    if lease.stop != Some(StopReason::Network) || !is_stopped {
+        return;
+    }
+    let node = withdrawn_member(state, lease).map_or("a node", |node| node.id.as_str());
+    let stall = if lease.stall().is_some() { "it stalled, and " } else { "" };
+    outcome.cause_number = Cause::Evicted.number();
+    outcome.detail = format!("{stall}{node} was withdrawn for a fault of its network");
+}
+
 /// True for the error of a task, and for a stop that a failure has caused.
 fn is_unexplained(lease: &Lease, outcome: &Outcome) -> bool {
     if let Some(cause) = outcome.cause() {
         return cause == Cause::Exit || (cause.is_exceeded_limit() && lease.gpu_fault().is_some());
     }
     outcome.ending == Ending::Stopped
-        && matches!(lease.stop, Some(StopReason::Unsound | StopReason::Stalled))
+        && matches!(
+            lease.stop,
+            Some(StopReason::Unsound | StopReason::Stalled | StopReason::Network)
+        )
 }
 
 /// One task's error makes the others fail, and their reports arrive in any order. The nodes' clocks

@@ -107,6 +107,7 @@ pub(crate) fn name_cause(lease: &Lease, outcome: &mut Outcome) {
             | StopReason::FirstEnded
             | StopReason::Recalled
             | StopReason::Stalled
+            | StopReason::Network
             | StopReason::Restart,
         )
         | None => return,

@@ -372,6 +372,7 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
         retry::imply_limit(state.version, lease.spec.time_limit, &mut end);
     }
     blame::name_cause(state, lease, &mut end);
+    blame::name_network_fault(state, lease, &mut end.outcome);
     if lease.stop == Some(StopReason::Restart) {
         rules::restart::name_cause(lease.parts.len(), &mut end.outcome);
     }

@@ -202,6 +202,7 @@ pub(crate) fn drain(state: &mut State, fx: &mut Effects, command: &DrainNode) ->
     node.drained = note.map(Box::new);
     if !command.drain {
         engine_hooks::handle_resume(state, &command.node);
+        super::network_faults::handle_resume(state, fx, &command.node);
     }
     fx.insert(Effect::Plan);
     sync_homes(state, fx, &command.node);
@@ -285,6 +286,7 @@ impl Node {
             guests_barred_in: None,
             is_engine: false,
             request: None,
+            network_fault: None,
         }
     }
 }

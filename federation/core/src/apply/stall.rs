@@ -5,6 +5,7 @@ use specs::unit::Timestamp;
 use super::effect::{Effect, Effects};
 use super::job;
 use crate::command::{Reply, StopStalledLease};
+use crate::rules::network_faults::withdrawn_member;
 use crate::state::{Stall, State, StopReason};
 
 pub(crate) fn stop(state: &mut State, fx: &mut Effects, command: &StopStalledLease) -> Reply {
@@ -16,7 +17,9 @@ pub(crate) fn stop(state: &mut State, fx: &mut Effects, command: &StopStalledLea
     }
     let stall = Stall { limit: command.limit, had_checkpoint: lease.saved_at() > Timestamp::ZERO };
     lease.events.get_or_insert_default().stall = Some(stall);
-    job::stop_lease(state, fx, command.lease, StopReason::Stalled);
+    let withdrawn = state.leases.get(&command.lease).and_then(|it| withdrawn_member(state, it));
+    let reason = if withdrawn.is_some() { StopReason::Network } else { StopReason::Stalled };
+    job::stop_lease(state, fx, command.lease, reason);
     fx.insert(Effect::Plan);
     Reply::Done
 }

@@ -80,6 +80,10 @@ impl Command {
             Self::SetTrust(_) | Self::RecordHealth(_) | Self::CordonGpu(_) => {
                 ClusterVersion::HEALTH
             }
+            Self::SetNetworkChecks(_)
+            | Self::RecordNetworkCheck(_)
+            | Self::RecordPortFault(_)
+            | Self::StopUnstartedGang(_) => ClusterVersion::ELASTIC,
             Self::RequeueJob(_) => ClusterVersion::SLURM_COMMANDS,
             Self::PreemptJobs(_) => ClusterVersion::PREEMPTION,
             Self::PreemptLoans(_) | Self::SetRepairPolicy(_) | Self::RestartJob(_) => {

@@ -41,6 +41,7 @@ use super::outliers::watch::OutlierWatch;
 use crate::apply::{breaker, node_failures, remove_node};
 use crate::command::{
     ClearNodeSuspicion, Command, EndPermits, EvictJobs, PermitBurnIns, RecordParts, RegisterNode,
+    StopStalledLease,
 };
 use crate::state::{Lease, Node, State};
 use burn_in_permits::PendingBurnIns;
@@ -354,10 +355,9 @@ impl Nodes {
         node: &Node,
         report: &NodeReport,
     ) -> Vec<AttemptReport> {
-        let is_late = self.get(&node.id).is_some_and(|it| it.heartbeat.is_late(report.question));
         // A report that was in flight while the node was cut off omits the attempts that began
         // later.
-        let is_current = !is_late && node.suspicion.is_none();
+        let is_current = !self.is_late(report) && node.suspicion.is_none();
         let mut updates = attempt_updates::of(state, report, is_current);
         for attempt in &mut updates {
             isolation::name_refusal(state, report, attempt);
@@ -462,12 +462,8 @@ impl Nodes {
     }
 
     /// Stops the attempts that have made no progress for as long as their jobs allow.
-    pub(crate) fn poll_stalls(&mut self, now: Instant, state: &State) -> Vec<Command> {
-        self.stalls
-            .poll(now, state, &self.tracked)
-            .into_iter()
-            .map(Command::StopStalledLease)
-            .collect()
+    pub(crate) fn poll_stalls(&mut self, now: Instant, state: &State) -> Vec<StopStalledLease> {
+        self.stalls.poll(now, state, &self.tracked)
     }
 
     /// The nodes from which jobs must be evicted now.
@@ -487,6 +483,11 @@ impl Nodes {
         }
         let is_large_site = self.is_large_site(state);
         self.burn_ins.poll(now, state, is_check_due, is_large_site, self.has_arrivals(now))
+    }
+
+    /// True if a later report of the node has arrived.
+    pub(crate) fn is_late(&self, report: &NodeReport) -> bool {
+        self.get(&report.node).is_some_and(|it| it.heartbeat.is_late(report.question))
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&TrackedNode> {
@@ -560,6 +561,8 @@ fn before_attempts(
     // The jobs that the node has refused must not be placed there again.
     let trouble = health::trouble_update(state, report, at).filter(|_| !is_late);
     commands.extend(trouble.map(Command::MarkNode));
+    let port_fault = health::port_update(state, report, at).filter(|_| !is_late);
+    commands.extend(port_fault.map(Command::RecordPortFault));
     // One report may have the image, a GPU's fault and the end of a short job.
     commands.extend(images::updates(state, report).into_iter().map(Command::RecordImage));
     commands.extend(health::gpu_faults(state, report, at).into_iter().map(Command::RecordGpuFault));

@@ -139,6 +139,7 @@ impl Leader {
         self.checked_at = None;
         self.nodes = self.nodes.restarted();
         self.peers = self.peers.restarted(next.first_reign - last.first_reign);
+        self.network_checks = self.network_checks.restarted();
         self.indexes = Indexes::default();
         self.files = super::files::Files::default();
         self.scheduler = self.scheduler.restarted();

@@ -23,7 +23,7 @@ pub(crate) fn can_claim(spec: &JobSpec) -> bool {
 /// True if the lease is being stopped in order to run again at once.
 pub(crate) fn is_stopped_for_repair(lease: &Lease) -> bool {
     match lease.stop {
-        Some(StopReason::Stalled | StopReason::Restart) => true,
+        Some(StopReason::Stalled | StopReason::Restart | StopReason::Network) => true,
         Some(StopReason::Gang | StopReason::Unsound | StopReason::Drained | StopReason::Left) => {
             is_retried_gang(lease)
         }

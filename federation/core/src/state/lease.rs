@@ -138,6 +138,9 @@ specs::enumeration! {
         12 => Stalled = "stalled",
         /// A user has restarted the job.
         13 => Restart = "restart",
+        /// It has not started, or has stalled, and one of its nodes is withdrawn for its network.
+        /// Never below [`ClusterVersion::ELASTIC`].
+        1160 => Network = "network",
     }
 }
 

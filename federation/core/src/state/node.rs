@@ -15,6 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeFacts, NodeTrouble};
 
 use super::maintenance::{DrainNote, NodeHistory};
+use super::network_fault::{FailedCheck, NetworkFault};
 
 specs::message! {
     /// A machine with an agent.
@@ -59,6 +60,8 @@ specs::message! {
         110 => is_engine: bool,
         /// Present for a temporary node. Invariant: the request exists, and lists the node.
         111 => request: Option<NodeRequestId>,
+        /// Absent below [`ClusterVersion::ELASTIC`].
+        1160 => network_fault: Option<Box<NetworkFault>>,
     }
 
     /// A GPU and its allocations.
@@ -170,7 +173,27 @@ impl Node {
         self.incarnation != Incarnation(0)
             && self.suspicion.is_none()
             && !self.draining
-            && self.trouble.is_none()
+            && self.why_unsound().is_none()
+    }
+
+    /// True if the node is out of service for a fault of its network.
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.withdrawal().is_some()
+    }
+
+    pub(crate) fn withdrawal(&self) -> Option<&NetworkFault> {
+        self.network_fault.as_deref().filter(|fault| fault.is_withdrawn)
+    }
+
+    pub(crate) fn failed_check(&self) -> Option<&FailedCheck> {
+        self.network_fault.as_ref()?.check.as_ref()
+    }
+
+    /// The fault for which the node takes no new jobs.
+    pub(crate) fn why_unsound(&self) -> Option<&str> {
+        let trouble = self.trouble.as_ref().map(|trouble| trouble.why.as_str());
+        trouble.or_else(|| self.withdrawal().map(NetworkFault::why))
     }
 
     /// True if the node's GPUs may be granted, and a new guest may start here.

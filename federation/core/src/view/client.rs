@@ -366,7 +366,7 @@ pub(super) fn node_state(node: &Node) -> NodeState {
         NodeState::Awaited
     } else if node.suspicion.is_some() {
         NodeState::Suspected
-    } else if node.draining || node.trouble.is_some() {
+    } else if node.draining || node.why_unsound().is_some() {
         NodeState::Draining
     } else {
         NodeState::Ready
@@ -391,8 +391,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
         pending_files: leader.map_or(0, |(leader, _)| leader.pending_files(&node.id)),
         containers: leader.and_then(|(leader, _)| leader.container_support(&node.id)).cloned(),
         ports: leader.map_or_else(Vec::new, |(leader, _)| leader.node_ports(&node.id).to_vec()),
-        findings: leader
-            .map_or_else(Vec::new, |(leader, _)| leader.node_findings(&node.id).to_vec()),
+        findings: super::outage::findings(node, leader.map(|(leader, _)| leader)),
         failures: node.history.failures().cloned().collect(),
         is_offender: node.history.is_offender,
         state: node_state(node),
@@ -415,7 +414,7 @@ pub fn node_view(state: &State, node: &Node, leader: Option<(&Leader, Instant)>)
         reservations: rules::reservation::of_node(state, &node.id)
             .map(|(name, _)| name.clone())
             .collect(),
-        unsound: node.trouble.as_ref().map(|it| it.why.clone()).unwrap_or_default(),
+        unsound: node.why_unsound().unwrap_or_default().into(),
         drained: node.describe_drain(),
         evicts_at: node.drained.as_ref().map_or(Timestamp(0), |note| note.evicts_at),
         trouble: String::new(),

@@ -5,8 +5,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{Incarnation, NodeId};
-use specs::wire::node::{NodeOutage, RebootPhase, RebootView};
+use specs::wire::node::{NodeCheck, NodeFinding, NodeOutage, RebootPhase, RebootView};
 
+use crate::leader::Leader;
 use crate::state::maintenance::Reboot;
 use crate::state::{Node, State};
 
@@ -18,13 +19,47 @@ pub(crate) fn reboot_view(state: &State, node: &NodeId) -> Option<RebootView> {
 /// All reasons of the node's outage, with the author and the time of the first. A drain comes
 /// first.
 pub(crate) fn outage(state: &State, node: &Node) -> Option<NodeOutage> {
-    let causes = [drain(state, node), trouble(node), silence(node)];
+    let causes = [drain(state, node), trouble(node), withdrawal(node), silence(node)];
     let mut causes = causes.into_iter().flatten();
     let mut outage = causes.next()?;
     for cause in causes {
         outage.reason = format!("{}; {}", outage.reason, cause.reason);
     }
     Some(outage)
+}
+
+/// The problems that the node's agent reports, and those of its network.
+pub(crate) fn findings(node: &Node, leader: Option<&Leader>) -> Vec<NodeFinding> {
+    let reported = leader.into_iter().flat_map(|leader| leader.node_findings(&node.id));
+    reported.cloned().chain(network_finding(node, leader)).collect()
+}
+
+fn network_finding(node: &Node, leader: Option<&Leader>) -> Option<NodeFinding> {
+    let fault = node.network_fault.as_deref();
+    let detail = fault.map(|it| it.why()).or_else(|| leader?.undecided_network_check(&node.id))?;
+    let advice = match fault {
+        None => {
+            "no node could be blamed, so gangs start regardless; look for a firewall between the \
+             nodes or a broken check command, and run `federation node check-network`"
+        }
+        Some(fault) if !fault.is_withdrawn => {
+            "the limit of withdrawn nodes was reached, so jobs still start here; look for a \
+             failed switch, or use `federation node drain`"
+        }
+        Some(fault) if fault.check.is_none() => "repair the port; the node then returns by itself",
+        Some(_) => "repair the link; a pass of `federation node check-network` returns the node",
+    };
+    Some(NodeFinding {
+        check_number: NodeCheck::Network.number(),
+        fails_jobs: fault.is_some(),
+        detail: detail.into(),
+        advice: advice.into(),
+    })
+}
+
+fn withdrawal(node: &Node) -> Option<NodeOutage> {
+    let fault = node.withdrawal()?;
+    Some(NodeOutage { reason: fault.why().into(), by: "controller".into(), since: fault.since })
 }
 
 fn drain(state: &State, node: &Node) -> Option<NodeOutage> {

@@ -15,6 +15,7 @@ mod jobs;
 mod loans;
 mod lowered_rights;
 mod maintenance;
+mod network_checks;
 mod progress;
 mod quiet_nodes;
 mod recalls;

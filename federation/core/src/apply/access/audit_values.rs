@@ -365,6 +365,7 @@ impl AuditAttributes {
     fn of_node(&mut self, state: &State, id: &NodeId) -> Option<()> {
         let node = state.nodes.get(id)?;
         self.set("drained", node.draining);
+        self.set_some("failed_network_check", node.failed_check().map(|it| it.why.as_str()));
         self.set_some("reason", node.drained.as_ref().map(|note| &note.why));
         self.set_some("deadline_ms", node.drained.as_ref().map(|note| note.evicts_at));
         self.set_some("failures", Some(node.history.failures().count()).filter(|it| *it > 0));
@@ -515,6 +516,7 @@ impl AuditAttributes {
         if state.version >= ClusterVersion::REPAIRS {
             self.set("repair_preemption", state.repairs_preempt_equal_priority);
         }
+        self.set_some("network_check_nodes", state.network_check_nodes);
         for rule in &site.lend {
             let peer = rule.to.as_ref().map_or("all", SiteId::as_str);
             let class = rule.class.as_ref().map_or("all", |class| class.as_str());

@@ -86,9 +86,11 @@ impl Leader {
         inputs.flat_map(|input| &input.folders).any(|folder| folder.id == *id)
     }
 
-    /// The nodes that have got an order to fetch inputs since the last call. The shell wakes them.
-    pub fn take_prefetch_wakeups(&mut self) -> BTreeSet<NodeId> {
-        core::mem::take(&mut self.files.prefetch_orders.wakeups)
+    /// The nodes with new orders for a prefetch or a network check. The shell wakes them.
+    pub fn take_wakeups(&mut self) -> BTreeSet<NodeId> {
+        let mut nodes = self.network_checks.take_wakeups();
+        nodes.append(&mut self.files.prefetch_orders.wakeups);
+        nodes
     }
 
     pub(crate) fn prefetches(&self) -> &Prefetches {

@@ -144,6 +144,7 @@ fn is_evicted_gang(lease: &Lease) -> bool {
             | StopReason::Left
             | StopReason::Recalled
             | StopReason::Stalled
+            | StopReason::Network
             | StopReason::Restart,
         ) => lease.parts.len() > 1,
     }

@@ -13,7 +13,7 @@ use specs::wire::failure::{GpuFault, truncate_description};
 use super::burn_in_permits;
 use crate::apply;
 use crate::apply::health::condition;
-use crate::command::{MarkNode, RecordGpuFault, RecordHealth};
+use crate::command::{MarkNode, RecordGpuFault, RecordHealth, RecordPortFault};
 use crate::rules::health::{SINCE, trust};
 use crate::state::{Gpu, GpuCondition, State};
 
@@ -112,4 +112,18 @@ pub(super) fn trouble_update(
     }
     let at = (state.version >= ClusterVersion::WORKFLOWS).then_some(at);
     Some(MarkNode { node: report.node.clone(), incarnation: report.incarnation, trouble, at })
+}
+
+/// The change in the fault of the node's InfiniBand ports, if there is one.
+pub(super) fn port_update(
+    state: &State,
+    report: &NodeReport,
+    at: Timestamp,
+) -> Option<RecordPortFault> {
+    // A tenant controls the agent of a temporary node, and must not use up the site's limit.
+    let node = state.nodes.get(&report.node).filter(|node| node.is_permanent())?;
+    let why = &report.port_fault[..report.port_fault.floor_char_boundary(TROUBLE_BYTES_MAX)];
+    let recorded = node.network_fault.as_ref().map_or("", |fault| fault.port.as_str());
+    let is_new = why != recorded && state.version >= ClusterVersion::ELASTIC;
+    is_new.then(|| RecordPortFault { node: node.id.clone(), why: why.into(), at })
 }

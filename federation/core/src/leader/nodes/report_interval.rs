@@ -115,6 +115,7 @@ impl QuietPeriod {
 pub(super) fn is_settled(report: &NodeReport, orders: &NodeOrders, interval: Millis) -> bool {
     let has_other_work = orders.hold
         || orders.send_history
+        || orders.pair.is_some()
         || orders.reboot.is_some()
         || !report.images.is_empty()
         || report.input_cache.iter().flat_map(|it| &it.fills).any(|fill| !fill.has_failed)

@@ -97,8 +97,8 @@ pub(crate) fn out_of_service(node: &Node) -> String {
     let Some(cause) = DegradedBy::of(node).filter(|_| !node.is_usable()) else {
         return String::new();
     };
-    match node.trouble.as_ref().filter(|_| !node.draining) {
-        Some(trouble) => format!("its node is {}: {}", cause.as_str(), trouble.why),
+    match node.why_unsound().filter(|_| !node.draining) {
+        Some(why) => format!("its node is {}: {why}", cause.as_str()),
         None => format!("its node is {}", cause.as_str()),
     }
 }
@@ -282,6 +282,7 @@ fn restore(node: &mut Node) {
     node.draining = false;
     node.suspicion = None;
     node.trouble = None;
+    node.network_fault = None;
     for gpu in &mut node.gpus {
         gpu.condition = None;
         gpu.withheld = None;
@@ -346,7 +347,7 @@ impl DegradedBy {
         if node.suspicion.is_some() {
             return Some(Self::Silence);
         }
-        if node.trouble.is_some() {
+        if node.why_unsound().is_some() {
             return Some(Self::Trouble);
         }
         let mut unfit = node.gpus.iter().filter(|gpu| !gpu.is_fit()).peekable();

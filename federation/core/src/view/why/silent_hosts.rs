@@ -34,7 +34,15 @@ pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Ve
             let reason = Reason::new(describe("the site", silence), remedy(job, silence, timeout));
             alloc::vec![reason.at(&loan.peer)]
         }
-        JobPhase::Leased(_) => problems(state, leader, now, job),
+        JobPhase::Leased(leased) => {
+            let mut reasons = problems(state, leader, now, job);
+            if let Some(own) = state.own().filter(|_| leader.checks_network_of(leased.lease)) {
+                reasons.push(
+                    Reason::new("the network between its nodes is being checked", TIME).at(own),
+                );
+            }
+            reasons
+        }
         JobPhase::Queued(_) | JobPhase::Ended(_) => Vec::new(),
     }
 }

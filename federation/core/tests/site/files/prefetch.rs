@@ -143,7 +143,7 @@ fn a_job_gets_gpus_after_its_inputs_and_why_shows_the_progress() {
     for mut lab in Lab::both() {
         lab.submit(1, reader());
         assert_eq!(lab.ordered, ["n1"]);
-        assert_eq!(lab.site.leader.take_prefetch_wakeups().len(), 1);
+        assert_eq!(lab.site.leader.take_wakeups().len(), 1);
         assert!(lab.may_read("n1", &data()));
         assert!(!lab.may_read("n2", &data()));
         assert!(!lab.may_read("n1", &upload(2, 100 * MIB)));
@@ -168,7 +168,7 @@ fn a_job_starts_on_the_node_that_has_its_inputs_without_an_order() {
         lab.complete("n2");
         lab.submit(1, reader());
         assert_eq!(lab.nodes_of(1), ["n2"]);
-        assert!(lab.site.leader.take_prefetch_wakeups().is_empty());
+        assert!(lab.site.leader.take_wakeups().is_empty());
     }
 }
 

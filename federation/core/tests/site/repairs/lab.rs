@@ -20,8 +20,8 @@ pub(super) struct Lab {
     pub host: Site,
     /// They have no nodes. Without one, jobs are submitted at the host.
     homes: Vec<Site>,
-/// The nodes whose tasks do not end yet when they are stopped.
-pub saving: Vec<&'static str>,
+    /// The nodes whose tasks do not end yet when they are stopped.
+    pub saving: Vec<&'static str>,
 }
 
 impl Lab {
