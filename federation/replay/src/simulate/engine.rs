@@ -44,9 +44,11 @@ const BACKOFF_MAX: Time = 6 * 3_600_000;
 const PRIORITY: u32 = 50;
 /// More rounds of exchanges within one instant indicate a livelock.
 const ROUNDS_MAX: u32 = 10_000;
-/// Leaders are also polled this long after each step of an outage and each stop of an elastic job,
-/// because they search for victims and free nodes at most once a second.
-const FOLLOW_UP_POLLS: [Time; 2] = [1_000, 2_000];
+/// Leaders are also polled this long after each step of an outage, because they search for victims
+/// at most once a second.
+const OUTAGE_POLLS: [Time; 2] = [1_000, 2_000];
+/// The same when an elastic job begins to wait. It starts below its full size only after a delay.
+const RESIZE_POLLS: [Time; 4] = [1_000, 3_000, 6_000, 15_000];
 
 /// The events of one instant are handled in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +110,7 @@ pub(super) struct SimulatedWorld<'a> {
     tenants: &'a Tenants,
     poll_interval: Millis,
     may_spill: bool,
+    has_elastic_jobs: bool,
     sites: Vec<Site>,
     events: BinaryHeap<Reverse<(Time, Event)>>,
     events_handled: u64,
@@ -174,6 +177,7 @@ impl<'a> SimulatedWorld<'a> {
             jobs: &jobs.jobs,
             tenants: &jobs.tenants,
             poll_interval: Millis(scenario.poll_interval.0.max(1_000)),
+            has_elastic_jobs: jobs.jobs.iter().any(|job| job.sizes().is_some()),
             may_spill: scenario.policy.spill_after.is_some(),
             index: names.into_iter().enumerate().map(|(nth, name)| (name, nth)).collect(),
             recorder: Recorder::new(sites.len(), &jobs.jobs, last),
@@ -333,6 +337,9 @@ impl<'a> SimulatedWorld<'a> {
             self.tenants.get(job.tenant).map_or("tenant", |tenant| tenant.account.as_str())
         };
         let spec = spec(job, self.may_spill)?;
+        if spec.elastic.is_some() {
+            self.poll_after(&RESIZE_POLLS);
+        }
         self.unsubmitted -= 1;
         self.active_at = self.now;
         self.idle_polls = 0;
@@ -508,7 +515,7 @@ impl<'a> SimulatedWorld<'a> {
         self.end_attempt(site, nth, spent);
         self.recorder.job_requeued(nth, site, self.now);
         if self.jobs[nth].options.elastic.is_some() {
-            self.schedule_follow_ups();
+            self.poll_after(&RESIZE_POLLS);
         }
     }
 
@@ -591,12 +598,12 @@ impl SimulatedWorld<'_> {
             OutageStep::Return => self.sites[site].boot(node, self.now)?,
         }
         self.poll_all();
-        self.schedule_follow_ups();
+        self.poll_after(if self.has_elastic_jobs { &RESIZE_POLLS } else { &OUTAGE_POLLS });
         Ok(())
     }
 
-    fn schedule_follow_ups(&mut self) {
-        for delay in FOLLOW_UP_POLLS {
+    fn poll_after(&mut self, delays: &[Time]) {
+        for delay in delays {
             self.schedule(self.now + delay, Event::FollowUpPoll);
         }
     }
