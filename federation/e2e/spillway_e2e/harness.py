@@ -80,6 +80,21 @@ def write_cdi_file(directory: Path, gpus: int) -> None:
     (directory / "nvidia.json").write_text(json.dumps({"kind": "nvidia.com/gpu", "devices": devices}))
 
 
+def process_tree(pid: int) -> list[int]:
+    tree = [pid]
+    with suppress(OSError):
+        for thread in list(Path(f"/proc/{pid}/task").iterdir()):
+            with suppress(OSError):
+                tree += [it for child in (thread / "children").read_text().split() for it in process_tree(int(child))]
+    return tree
+
+
+def send(pids: list[int], how: signal.Signals) -> None:
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, how)
+
+
 class Daemon:
     """A running controller, agent or store."""
 
@@ -123,6 +138,13 @@ class Daemon:
         before = self.log.read_text().count(ready_message)
         self.start()
         self.site.wait_until(f"{self.name} restarts", lambda: self.log.read_text().count(ready_message) > before)
+
+
+def kill_machine(node: Daemon) -> None:
+    tree = process_tree(node.process.pid)
+    send(tree, signal.SIGSTOP)
+    send(tree[1:], signal.SIGKILL)
+    node.stop()
 
 
 @dataclass(kw_only=True)
@@ -247,6 +269,16 @@ class Site(Client):
         command.append(f"--declare=b200:{gpus}" if gpus else "--no-gpus")
         self.nodes.append(Daemon(self, name, command))
         self.wait_until(f"{name} is ready", lambda: self.node_states().get(name) == "ready")
+
+    def add_emulated_node(self, name: str) -> None:
+        """Starts a node with one GPU of the emulator in `lib`. Its kernel log is `NAME.kernel`."""
+        base = self.directory / name
+        base.with_suffix(".token").write_text(self.run("node", "enroll", name))
+        base.with_suffix(".toml").write_text(f'[[gpu]]\nuuid = "{name}"\nmemory_kib = 128\nsms = 3\n')
+        base.with_suffix(".kernel").touch()
+        emulator = ["env", f"LD_LIBRARY_PATH={self.directory}/lib", f"SPILLWAY_EMULATOR={base}.toml"]
+        flags = [f"--dir={base}", f"--token-file={base}.token", f"--kernel-log={base}.kernel", "--burn-in-seconds=0"]
+        self.nodes.append(Daemon(self, name, [*emulator, "gpu-agent", "run", *flags, *NODE_FLAGS]))
 
     def node_states(self) -> dict[str, str]:
         return {node["node"]: node["state"] for node in self.items("node", "ls")}

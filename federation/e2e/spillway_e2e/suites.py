@@ -64,6 +64,7 @@ SUITES = {
     "data-cache": isolated(Kind.UNITTEST, "data.test_cache", *programs("podman runc busybox")),
     "data-cache-slurm": isolated(Kind.UNITTEST, "data.test_cache_slurm", *SLURM, *REGISTRY),
     "data-cache-pods": isolated(Kind.UNITTEST, "data.test_cache_pods", *KUBERNETES),
+    "offenders": Suite(Kind.UNITTEST, "nodes.test_offenders"),
     "data-sets": Suite(Kind.UNITTEST, "data.test_sets"),
     "data-copies": isolated(Kind.UNITTEST, "data.test_copies"),
     "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),

@@ -5,9 +5,8 @@ import re
 import unittest
 from dataclasses import dataclass
 
-from spillway_e2e.harness import REPOSITORY, Site, job_file
+from spillway_e2e.harness import REPOSITORY, Site, job_file, kill_machine
 from spillway_e2e.trainers.lab import Lab
-from spillway_e2e.trainers.test_recovery import kill_machine
 
 EXAMPLE = REPOSITORY / "specs/examples/checkpoints/elastic.yaml"
 NODES = 4

@@ -5,10 +5,9 @@ import signal
 import subprocess
 import time
 import unittest
-from contextlib import suppress
 from pathlib import Path
 
-from spillway_e2e.harness import NODE_FLAGS, Daemon, Site, free_addresses, job_file
+from spillway_e2e.harness import Daemon, Site, free_addresses, job_file, kill_machine, process_tree, send
 
 NODES = 4
 FAULTS = 15
@@ -17,30 +16,8 @@ XIDS = [79, 94, 48, 74]
 PROGRAM = Path(__file__).parent / "programs/sharded.py"
 
 
-def process_tree(pid: int) -> list[int]:
-    tree = [pid]
-    with suppress(OSError):
-        for thread in list(Path(f"/proc/{pid}/task").iterdir()):
-            with suppress(OSError):
-                tree += [it for child in (thread / "children").read_text().split() for it in process_tree(int(child))]
-    return tree
-
-
 def trainers(node: Daemon) -> list[int]:
     return [pid for pid in process_tree(node.process.pid) if PROGRAM.name in Path(f"/proc/{pid}/cmdline").read_text()]
-
-
-def send(pids: list[int], how: signal.Signals) -> None:
-    for pid in pids:
-        with suppress(ProcessLookupError):
-            os.kill(pid, how)
-
-
-def kill_machine(node: Daemon) -> None:
-    tree = process_tree(node.process.pid)
-    send(tree, signal.SIGSTOP)
-    send(tree[1:], signal.SIGKILL)
-    node.stop()
 
 
 class Recovery(unittest.TestCase):
@@ -63,15 +40,7 @@ class Recovery(unittest.TestCase):
         return site
 
     def add_node(self) -> None:
-        """Adds a node with one emulated GPU."""
-        name = f"n{len(self.host.nodes) + 1}"
-        base = self.host.directory / name
-        base.with_suffix(".token").write_text(self.host.run("node", "enroll", name))
-        base.with_suffix(".toml").write_text(f'[[gpu]]\nuuid = "{name}"\nmemory_kib = 128\nsms = 3\n')
-        base.with_suffix(".kernel").touch()
-        emulator = ["env", f"LD_LIBRARY_PATH={self.host.directory}/lib", f"SPILLWAY_EMULATOR={base}.toml"]
-        flags = [f"--dir={base}", f"--token-file={base}.token", f"--kernel-log={base}.kernel", "--burn-in-seconds=0"]
-        self.host.nodes.append(Daemon(self.host, name, [*emulator, "gpu-agent", "run", *flags, *NODE_FLAGS]))
+        self.host.add_emulated_node(f"n{len(self.host.nodes) + 1}")
 
     def submit(self, **variables: str) -> str:
         # PyTorch must not load the emulated driver.
