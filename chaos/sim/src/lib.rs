@@ -20,7 +20,8 @@
 //! tenth seed then runs the first world again with engines and their clusters, another tenth
 //! with usage records, and a third with overloaded leaders. One seed in twenty runs it with data
 //! sets, input caches, buckets and setup steps. Its caches never fill up, its endpoints and keys
-//! never change, and a bucket has no objects: an import draws its folders.
+//! never change, and a bucket has no objects: an import draws its folders. One seed in ten runs
+//! it with elastic jobs and network checks. Their agents have no health checks, and no gang stalls.
 //!
 //! # Invariants
 //! * Equal seeds produce equal runs and hashes. There is no real clock and no unordered map, and
@@ -41,8 +42,8 @@ mod world;
 
 pub use access::run_access;
 pub use run::{
-    Run, run, run_copies, run_data, run_engines, run_networks, run_overload, run_pods, run_repairs,
-    run_scenario, run_usage,
+    Run, run, run_copies, run_data, run_elastic, run_engines, run_networks, run_overload, run_pods,
+    run_repairs, run_scenario, run_usage,
 };
 pub use world::Violation;
 pub use world::coverage::{Coverage, Mark};

@@ -15,6 +15,7 @@ mod member;
 mod node;
 mod outbox;
 mod overload;
+mod pair_checks;
 mod proofs;
 mod setup_steps;
 mod short_reports;

@@ -17,8 +17,8 @@ use crate::world::{Duty, Event, Violation, World, setup};
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
-/// stores, Kubernetes workloads. Twice as many run the one with repairs, and the one with separate
-/// networks. Half as many run the one with data sets.
+/// stores, Kubernetes workloads, elastic jobs. Twice as many run the one with repairs, and the one
+/// with separate networks. Half as many run the one with data sets.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -83,7 +83,23 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     if run.violation.is_none() && seed % (2 * VARIANT_EVERY) == 9 {
         run.append(run_data(seed, with_trace));
     }
+    if run.violation.is_none() && seed % VARIANT_EVERY == 9 {
+        run.append(run_elastic(seed, with_trace));
+    }
     run
+}
+
+/// Runs the main world with elastic jobs, network checks and faulty links.
+#[must_use]
+pub fn run_elastic(seed: u64, with_trace: bool) -> Run {
+    let mut world = World::new(seed, with_trace);
+    world.knobs = Knobs::for_elastic_jobs(seed);
+    world.note(|world| format!("{:?}", world.knobs));
+    setup::populate(&mut world);
+    world.enable_repairs(seed);
+    world.enable_elastic_jobs(seed);
+    let events = run_events(&mut world);
+    finish(seed, world, events)
 }
 
 /// Runs the main world with data sets, input caches, buckets and setup steps. In a third of the
@@ -285,6 +301,7 @@ impl World {
             | Event::Move
             | Event::Reboot(_)
             | Event::Files(_)
+            | Event::Link(_)
             | Event::Engine { .. }
             | Event::ProposeAddress { .. }
             | Event::FailGpu
@@ -326,6 +343,7 @@ impl World {
             Event::Reboot(event) => self.handle_reboot(event),
             Event::Files(event) => self.handle_file_event(event),
             Event::Engine { site, event } => self.handle_engine_event(site, event),
+            Event::Link(event) => self.handle_link_event(event),
             Event::Move => self.some_site_moves(),
             Event::ProposeAddress { site } => self.propose_address(site),
             Event::FailGpu => self.fail_gpu(),

@@ -6,11 +6,13 @@ pub(crate) mod costs;
 pub(crate) mod cpu_jobs;
 pub(crate) mod data;
 pub(crate) mod driver_gangs;
+mod elastic_jobs;
 pub(crate) mod engines;
 mod files;
 mod images;
 pub(crate) mod isolation;
 mod job_calls;
+mod links;
 mod manual_fencing;
 pub(crate) mod node_attributes;
 mod node_removal;
@@ -55,7 +57,7 @@ impl World {
         for _ in 0..self.knobs.submits {
             let any = self.rng_work.index(self.sites.len());
             let site = if self.rng_work.chance(self.knobs.busy_permille) { 0 } else { any };
-            let at = if self.knobs.is_spilling {
+            let at = if self.knobs.is_spilling && !self.knobs.has_elastic_jobs {
                 self.rng_work.skewed(500, until)
             } else {
                 self.rng_work.range(500, until)
@@ -198,7 +200,7 @@ impl World {
             && self.sites[site].log.latest().version >= ClusterVersion::ISOLATION
     }
 
-    pub(crate) fn client_submits(&mut self, site: usize) {
+    fn draw_with_features(&mut self, site: usize) -> JobSpec {
         let mut spec = self.draw_spec(site);
         if self.knobs.has_many_gangs && self.rng_work.chance(500) {
             spec = repairs::plain_gang(&mut self.rng_work, &spec);
@@ -219,6 +221,15 @@ impl World {
         self.draw_image(site, &mut spec);
         self.draw_pod(site, &mut spec);
         self.draw_account_and_setup(site, &mut spec);
+        spec
+    }
+
+    pub(crate) fn client_submits(&mut self, site: usize) {
+        let mut spec = if self.knobs.has_elastic_jobs {
+            self.draw_in_elastic_world(site)
+        } else {
+            self.draw_with_features(site)
+        };
         self.schedule_lending();
         if self.draw_files(site, &mut spec) {
             self.submit_spec(site, Arc::new(spec));

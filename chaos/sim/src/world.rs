@@ -10,10 +10,12 @@ pub(crate) mod coverage;
 mod ctl_ref;
 pub(crate) mod data;
 mod data_events;
+pub(crate) mod elastic;
 mod faults;
 pub(crate) mod files;
 pub(crate) mod knobs;
 mod lease_deadlines;
+pub(crate) mod links;
 pub(crate) mod names;
 pub(crate) mod network;
 pub(crate) mod node;
@@ -47,6 +49,7 @@ pub(crate) use ctl_ref::CtlRef;
 use data::DataWorld;
 use files::{FileEvent, Files};
 use knobs::{FaultKind, Knobs};
+use links::{LinkEvent, NodeLinks};
 use network::{MachineId, Network, Packet};
 use node::Node;
 pub(crate) use node_ref::NodeRef;
@@ -146,6 +149,7 @@ pub(crate) enum Event {
     },
     Reboot(RebootEvent),
     Files(FileEvent),
+    Link(LinkEvent),
     Engine {
         site: usize,
         event: EngineEvent,
@@ -278,6 +282,7 @@ pub(crate) struct World {
     scheduled: u64,
     pub(crate) knobs: Knobs,
     pub(crate) network: Network,
+    pub(crate) links: NodeLinks,
     pub(crate) moves: Moves,
     pub(crate) reboots: Reboots,
     pub(crate) files: Files,
@@ -345,6 +350,7 @@ impl World {
             scheduled: 0,
             knobs: Knobs::draw(seed),
             network: Network::new(seed),
+            links: NodeLinks::default(),
             moves: Moves::new(seed),
             reboots: Reboots::new(seed),
             files: Files::new(seed),

@@ -26,6 +26,7 @@ impl World {
     pub(crate) fn heal(&mut self) {
         self.note(|_| "faults stop".into());
         self.end_faults();
+        self.choose_watched_job();
         for site in 0..self.sites.len() {
             let permanent = self.sites[site].nodes.iter().filter(|it| !it.role.is_temporary());
             for node in 0..permanent.count() {
@@ -68,6 +69,8 @@ impl World {
             let is_hopeless = self.knobs.is_hasty || !is_feasible(self, site, &spec);
             if spec.class == JobClass::Service || (is_late && is_hopeless) {
                 self.cancel_job(site, id);
+            } else if self.knobs.has_elastic_jobs {
+                self.inspect_growth(site, id);
             }
         }
         self.schedule_in(INSPECT_EVERY.0, Event::Inspect);
@@ -199,35 +202,48 @@ fn unfit(world: &World) -> Vec<String> {
 
 /// True if some site could run the job if nothing else ran.
 fn is_feasible(world: &World, home: usize, spec: &JobSpec) -> bool {
-    let own = &world.sites[home].name;
     let needs_data_version =
         spec.setup.is_some() || spec.files.as_ref().is_some_and(|files| !files.data.is_empty());
+    let full = spec.at_full_size();
     (0..world.sites.len()).any(|at| {
         let site = &world.sites[at];
         let state = site.log.latest();
         // A job with proof requirements stays at home.
         let leaves = spec.placement.spill && spec.needs.proof.is_none();
         let has_login = images::is_shared(world.sites[home].log.latest(), spec, &site.name);
-        let reachable = at == home || (leaves && has_login && is_peer(world, home, at));
+        let reachable = at == home || (leaves && has_login);
         let is_allowed = s7_residency::allows(spec, &site.name, site.country)
             && s7_residency::allows_data(world, home, at, &spec.data);
         if spec.is_cpu_only() {
             return at == home && is_allowed && cpu_jobs::is_feasible(state, spec);
         }
-        if at == home && is_allowed && engines::is_feasible(world, home, spec) {
+        if at == home && is_allowed && engines::is_feasible(world, home, &full) {
             return true;
         }
+        let smallest = if state.version < ClusterVersion::ELASTIC { &full } else { spec };
         reachable
             && (!needs_data_version || state.version >= ClusterVersion::DATA)
             && (spec.files.is_none() || world.files.stores_of(at).next().is_some())
             && is_allowed
-            && classes(state).into_iter().any(|class| {
-                holds(state, spec, &class, at == home)
-                    && (at == home || carries(world, [home, at], spec))
-                    && (at == home || lends(state, own, spec, &class))
-                    && s6_quota::allows(world.sites[home].log.latest(), spec, &class)
-            })
+            && classes(state).iter().any(|class| could_run_at(world, [home, at], smallest, class))
     })
+}
+
+/// True if the host's nodes, its lend rules and the home's quotas suffice for the job.
+pub(super) fn could_run_at(
+    world: &World,
+    [home, host]: [usize; 2],
+    spec: &JobSpec,
+    class: &GpuClass,
+) -> bool {
+    let state = world.sites[host].log.latest();
+    let is_open = host == home
+        || (is_peer(world, home, host)
+            && carries(world, [home, host], spec)
+            && lends(state, &world.sites[home].name, spec, class));
+    is_open
+        && holds(state, spec, class, host == home)
+        && s6_quota::allows(world.sites[home].log.latest(), spec, class)
 }
 
 fn is_peer(world: &World, one: usize, other: usize) -> bool {
@@ -262,6 +278,7 @@ fn holds(state: &State, spec: &JobSpec, class: &GpuClass, is_home: bool) -> bool
     let fitting = state.nodes.values().filter(|node| {
         let gpus = node.gpus.iter().filter(|gpu| gpu.info.class == *class).count();
         gpus as u64 >= u64::from(spec.gpus_per_node.0)
+            && !node.is_withdrawn()
             && node_attributes::has(&spec.needs, &node.facts)
             && (is_home || node_attributes::are_carried(spec, node))
     });
@@ -272,7 +289,7 @@ fn holds(state: &State, spec: &JobSpec, class: &GpuClass, is_home: bool) -> bool
 fn lends(state: &State, home: &SiteId, spec: &JobSpec, class: &GpuClass) -> bool {
     let Some(site) = &state.site else { return false };
     let rule = site.lend.iter().find(|rule| rule.to.as_ref().is_none_or(|to| to == home));
-    let gpus = state.nodes.values().flat_map(|node| &node.gpus);
+    let gpus = state.nodes.values().filter(|node| !node.is_withdrawn()).flat_map(|node| &node.gpus);
     let total = gpus.filter(|gpu| gpu.info.class == *class).count();
     rule.is_some_and(|rule| {
         let spare = (total as u64).saturating_sub(u64::from(rule.keep_free.0));

@@ -64,7 +64,10 @@ pub(crate) fn on_poll(
             continue;
         };
         let nodes = nodes_at_host(state, attempt, own);
-        for (node, before) in nodes.iter().zip(&attempt.nodes) {
+        // Another size has other ranks.
+        let keeps_size = job.spec.elastic().is_none()
+            || (nodes.len() == attempt.nodes.len() && attempt.grows_to == 0);
+        for (node, before) in nodes.iter().zip(&attempt.nodes).filter(|_| keeps_size) {
             if *node != before && attempt.nodes.contains(node) && is_same_class(state, job, own) {
                 found.push((
                     RANKS,
@@ -113,11 +116,19 @@ fn could_start(state: &State, job: &Job, attempt: &Attempt, at: Timestamp) -> bo
         state.nodes.values().filter(|it| free_gpus(state, job, it) >= gpus).collect();
     let is_contested = state.repairs.len() > 1
         || state.leases.values().any(|lease| lease.stop.is_some() || lease.parts.len() > 1);
+    // An elastic gang waits for the burn-ins of its nodes, but not for a replacement.
+    let are_fit = state.nodes.values().flat_map(|node| &node.gpus).all(|gpu| gpu.is_fit());
+    let needed = job
+        .spec
+        .elastic()
+        .filter(|_| are_fit)
+        .map_or(attempt.nodes.len(), |sizes| sizes.min as usize);
     state.is_own(&attempt.host)
         && !is_contested
         && job.spec().data.is_empty()
         && job.rests(at) == Millis::ZERO
-        && free.len() >= attempt.nodes.len()
+        && !state.file_waits.contains(&job.id)
+        && free.len() >= needed
         && free.iter().any(|node| attempt.nodes.contains(&node.id))
 }
 

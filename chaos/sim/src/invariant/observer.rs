@@ -4,14 +4,17 @@ use federation_core::{Command, JobPhase, Reply, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::{JobId, LeaseId};
 use specs::job::OnPartition;
+use specs::version::ClusterVersion;
 use specs::wire::agent::{AttemptReport, Cause, Ending, Outcome};
 use specs::wire::client::{JobState, JobSubmit, JobSubmitted};
 
 use super::{
-    agreed_state, burn_ins, engines, enrolment, evictions, images, l3_cancel, monotonic_counters,
-    no_unrequested_stop, node_constraints, preemption, reserved_nodes, s1_one_copy,
-    s2_nothing_lost, s3_finished_kept, s4_one_owner, s5_escrow, s6_quota, s7_residency, time_limit,
+    BrokenProperties, agreed_state, burn_ins, elastic_sizes, engines, enrolment, evictions, images,
+    l3_cancel, monotonic_counters, no_unrequested_stop, node_constraints, preemption,
+    reserved_nodes, s1_one_copy, s2_nothing_lost, s3_finished_kept, s4_one_owner, s5_escrow,
+    s6_quota, s7_residency, time_limit,
 };
+use crate::machine::log::Entry;
 use crate::world::coverage::Mark;
 use crate::world::oracle::Executing;
 use crate::world::process::{Next, Process};
@@ -181,6 +184,9 @@ impl World {
         found.extend(super::job_calls::on_commit(self, &entry.command, &before, &after));
         found.extend(evictions::on_commit(&entry.command, &before, &after));
         found.extend(super::recalls::on_commit(&entry.command, &before, &after));
+        if after.version >= ClusterVersion::ELASTIC {
+            found.extend(self.check_gangs(site, &entry, &before, &after));
+        }
         found.extend(super::files::on_commit(self, site, &entry, &before));
         found.extend(super::data::on_commit(self, site, &entry, &before));
         self.count_recalls(site, &before, &after);
@@ -197,6 +203,26 @@ impl World {
         self.violate_all(found);
         self.note_ends(site, &after);
         self.note_cancels(site, &entry.command, &before, &after);
+    }
+
+    fn check_gangs(
+        &mut self,
+        site: usize,
+        entry: &Entry,
+        before: &State,
+        after: &State,
+    ) -> BrokenProperties {
+        let mut found = elastic_sizes::on_commit(self, before, after);
+        if let Command::GrowJob(growth) = &*entry.command
+            && entry.reply == Reply::Done
+            && let Some(job) = before.jobs.get(&growth.job)
+        {
+            found.extend(elastic_sizes::on_growth(self, job, growth.at));
+        }
+        found.extend(super::network_checks::on_commit(self, site, entry, before));
+        found.extend(super::free_stops::on_commit(self, before, after));
+        found.extend(super::node_blame::on_commit(self, site, before, after));
+        found
     }
 
     fn note_cancels(&mut self, site: usize, command: &Command, before: &State, after: &State) {

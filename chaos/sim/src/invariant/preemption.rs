@@ -134,7 +134,7 @@ fn is_allowed(
             let detail = format!("{} was stopped {} times", victim.id, victim.preemptions);
             found.push((BOUND, detail));
         }
-        lost.push((accounts::of(&theirs), theirs.gpus()));
+        lost.push((accounts::of(&theirs), lost_gpus(&theirs, spec.nodes)));
         // `yielding` checks displacements.
         if theirs.resume.is_some() && super::yielding::are_in_one_group(&spec, &theirs) {
             continue;
@@ -159,9 +159,18 @@ fn is_allowed(
     found
 }
 
+/// The GPUs that a victim loses to a job with that many nodes.
+fn lost_gpus(victim: &JobSpec, nodes: u32) -> GpuCount {
+    let remaining = victim.nodes.saturating_sub(nodes);
+    let kept = victim.elastic.and_then(|sizes| sizes.largest_within(remaining)).unwrap_or(0);
+    victim.with_nodes(victim.nodes - kept).gpus()
+}
+
 /// True if the job is a gang that may preempt its equals.
 pub(super) fn is_repair(state: &State, job: &Job) -> bool {
-    state.repairs_preempt_equal_priority && state.repairs.contains(&job.id) && job.spec().nodes > 1
+    state.repairs_preempt_equal_priority
+        && state.repairs.contains(&job.id)
+        && job.attempts.last().is_some_and(|attempt| attempt.nodes.len() > 1)
 }
 
 /// The GPUs of the class that accounts lose through stops already in progress. A site of an earlier

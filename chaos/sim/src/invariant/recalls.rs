@@ -83,7 +83,12 @@ fn check_end(lease: &Lease, before: &State, after: &State) -> Option<&'static st
     {
         return Some("recall: a recalled guest ends as evicted");
     }
-    let open = lease.parts.iter().filter(|part| part.outcome.is_none());
+    let kept = &before.recalls.get(&lease.id)?.kept;
+    if !kept.is_empty() && kept.len() < lease.spec.min_nodes() as usize {
+        return Some("recall: a guest keeps only nodes on which it can continue");
+    }
+    let open =
+        lease.parts.iter().filter(|part| part.outcome.is_none() && !kept.contains(&part.node));
     // Other guests may use the CPU and memory that the GPUs carry.
     let mut plain = open.filter(|it| {
         before.leases_of(&it.node).all(|it| it.id == lease.id || !it.spec.needs.ask_beside_gpus())

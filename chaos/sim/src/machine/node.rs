@@ -9,7 +9,9 @@ use specs::wire::agent::{AttemptReport, NodeOrders};
 use specs::wire::image::{ContainerSupport, ImageStatus};
 
 use super::gpu_health;
-use crate::invariant::{images, isolation, launches, s8_proven, sessions};
+use crate::invariant::{
+    elastic_sizes, images, isolation, launches, network_checks, s8_proven, sessions,
+};
 use crate::workload::{driver_gangs, resumable_jobs};
 use crate::world::coverage::Mark;
 use crate::world::network::{self, Frames, Packet};
@@ -147,6 +149,7 @@ impl World {
         let from = node.machine;
         let target = node.target;
         let to = self.sites[at.site].controllers[target].machine;
+        report.network_check = self.pair_report(at);
         self.complete_report(at, &mut report);
         let bytes = self.encode_report(at, call, &report);
         self.note(|world| {
@@ -242,6 +245,7 @@ impl World {
         if orders.permits_only {
             self.poll_at_expiry(at, orders.lease_term);
         }
+        self.follow_pair_order(at, &orders);
         let received = orders.clone();
         let node = self.node_mut(at);
         node.misses = 0;
@@ -296,6 +300,8 @@ impl World {
                     self.violate_all(found);
                     self.violate_all(launches::on_launch(self, at, lease, &launch));
                     self.violate_all(images::on_launch(self, &known, &launch));
+                    self.violate_all(network_checks::on_launch(self, at, &launch));
+                    elastic_sizes::on_launch(self, at, &known, &launch);
                     let mut found = isolation::on_launch(self, at, &known, &launch);
                     found.extend(sessions::on_launch(self, at, &known));
                     self.violate_all(found);
@@ -345,6 +351,7 @@ impl World {
     pub(crate) fn crash_agent(&mut self, at: NodeRef, down: Millis) {
         self.note(|world| format!("{} loses its agent", world.node_name(at)));
         self.interrupt_transfers(at);
+        self.forget_pair(at);
         let node = self.node_mut(at);
         node.generation += 1;
         node.runner = None;

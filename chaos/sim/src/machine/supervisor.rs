@@ -11,6 +11,7 @@ use specs::wire::agent::{AttemptPhase, AttemptReport, Cause, Ending, Launch, Out
 use crate::invariant::no_early_fence;
 use crate::workload::time_limits;
 use crate::world::coverage::Mark;
+use crate::world::elastic::is_endless;
 use crate::world::process::{Next, Process, Pull};
 use crate::world::scenario_script;
 use crate::world::{Event, NodeRef, Notice, World};
@@ -36,7 +37,11 @@ impl World {
             }
         };
         let scripted = self.script.as_ref().and_then(|_| scenario_script::runs_for(&launch.spec));
-        let runs_for = if launch.has_tasks() { scripted.unwrap_or(runs_for) } else { FOR_EVER };
+        let runs_for = if launch.has_tasks() && !is_endless(&launch.spec) {
+            scripted.unwrap_or(runs_for)
+        } else {
+            FOR_EVER
+        };
         let exit_code = if scripted.is_some() || self.rng.chance(700) {
             0
         } else {

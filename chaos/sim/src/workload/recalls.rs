@@ -25,7 +25,8 @@ impl World {
 
     /// Schedules operations and own jobs at a host that has a new guest.
     pub(crate) fn on_new_guest(&mut self, site: usize) {
-        if self.healing {
+        // Most elastic guests should last until they can grow.
+        if self.healing || (self.knobs.has_elastic_jobs && self.rng_recalls.chance(750)) {
             return;
         }
         for _ in 0..3 {
@@ -134,11 +135,13 @@ fn draw_recall(rng: &mut Rng, state: &State, at: Timestamp) -> Command {
     let stopped = state.leases.keys().copied().filter(|_| rng.chance(500)).collect();
     let reason = if rng.chance(200) { RecallReason::Drain } else { RecallReason::OwnJob };
     let reason = if rng.chance(400) { RecallReason::Operator } else { reason };
+    let is_partial = state.version >= ClusterVersion::ELASTIC;
+    let nodes = state.nodes.keys().filter(|_| is_partial && rng.chance(300)).cloned().collect();
     Command::RecallGuests(RecallGuests {
         reason,
         stopped,
         ending: Vec::new(),
-        nodes: Vec::new(),
+        nodes,
         job: None,
         at,
     })

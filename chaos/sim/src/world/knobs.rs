@@ -138,6 +138,8 @@ pub(crate) struct Knobs {
     pub(crate) has_engines: bool,
     /// Half of the jobs are gangs that fit on most nodes.
     pub(crate) has_many_gangs: bool,
+    /// Sites have many small nodes, elastic jobs and network checks.
+    pub(crate) has_elastic_jobs: bool,
     /// Most sites separate the networks of jobs.
     pub(crate) separates_networks: bool,
     /// The interval between the checkpoints of a job with files.
@@ -246,6 +248,7 @@ impl Knobs {
             has_files: draw_files(seed),
             has_engines: false,
             has_many_gangs: false,
+            has_elastic_jobs: false,
             separates_networks: false,
             save_every: Millis(Rng::of(seed, "checkpoints").range(500, 4_000)),
             patience: Millis(Rng::of(seed, "patience").range(1_000, 40_000)),
@@ -361,6 +364,40 @@ impl Knobs {
             submits: knobs.submits / 8,
             ..knobs
         }
+    }
+
+    /// The knobs for the world with elastic jobs. Its runs are short and have few reports. Half of
+    /// them have files, and some others have engines.
+    pub(crate) fn for_elastic_jobs(seed: u64) -> Self {
+        let mut rng = Rng::of(seed, "knobs for elastic jobs");
+        let mut drawn = Self::draw(seed);
+        while drawn.is_hasty || drawn.report_every < Millis(1_100) {
+            drawn = Self::draw(rng.draw());
+        }
+        let mut knobs = Self {
+            sites: rng.pick(&[2, 2, 2, 2, 3]),
+            has_elastic_jobs: true,
+            has_resumable_jobs: true,
+            has_recalls: true,
+            has_cpu_jobs: false,
+            has_files: rng.chance(500),
+            records_causes: true,
+            is_spilling: true,
+            busy_permille: 200,
+            submits: rng.range(5, 12),
+            job_max: Millis(rng.range(3_000, 8_000)),
+            heal_at: Time(rng.range(30_000, 45_000)),
+            save_every: Millis(rng.range(2_000, 6_000)),
+            faults: drawn.faults.iter().map(|every| every * 2).collect(),
+            ..drawn
+        };
+        if rng.chance(400) {
+            knobs.faults[place_of(FaultKind::Reboot)] = 12_000;
+        }
+        if !knobs.has_files && rng.chance(350) {
+            knobs.enable_engines();
+        }
+        knobs
     }
 
     /// The gangs of several accounts compete for the networks of nodes.

@@ -11,6 +11,7 @@ use specs::unit::{Instant, Millis, Timestamp};
 use specs::wire::agent::{AttemptReport, Ending, Outcome};
 
 use super::NodeRef;
+use super::elastic::SizeOracle;
 use crate::machine::clock::Time;
 
 /// A part of an attempt whose processes execute.
@@ -100,6 +101,7 @@ pub(crate) struct Oracle {
     pub(crate) init_failures: BTreeMap<JobId, bool>,
     /// The GPU time that each attempt's init containers take if they run to their ends.
     pub(crate) init_times: BTreeMap<(JobId, Epoch), u64>,
+    pub(crate) sizes: SizeOracle,
     /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,
     /// The GPUs with a pending burn-in request, and the time of the request.

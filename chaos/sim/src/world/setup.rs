@@ -140,10 +140,15 @@ fn add_site(world: &mut World, index: usize) {
     let home = draw_country(world, index);
     let controllers = add_controllers(world, index, CONTROLLERS);
     let per_node = [2, 4, 8][world.rng.index(3)];
-    let per_node = if world.knobs.is_spilling && index == 0 { 2 } else { per_node };
+    let is_small = world.knobs.is_spilling && index == 0;
+    let per_node = if is_small || world.knobs.has_elastic_jobs { 2 } else { per_node };
     let mixed = world.rng.chance(300);
-    let most = if world.knobs.is_spilling && index == 0 { 2 } else { 5 };
-    let count = usize::try_from(world.rng.range(2, most)).unwrap_or(2);
+    let count = if world.knobs.has_elastic_jobs {
+        world.rng.range(4, 6)
+    } else {
+        world.rng.range(2, if is_small { 2 } else { 5 })
+    };
+    let count = usize::try_from(count).unwrap_or(2);
     let nodes = (0..count).map(|node| {
         add_node(world, NodeRef { site: index, node }, per_node, |world| {
             classes()[usize::from(mixed && world.rng.chance(400))].clone()

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use federation_core::{Command, Job, State};
 use gpu_agent_core::KnownAttempt;
 use specs::id::Epoch;
-use specs::job::files::Digest;
+use specs::job::files::{CheckpointSpec, Digest};
 use specs::site::CLOCK_DRIFT_PERMILLE_MAX;
 use specs::unit::Millis;
 use specs::wire::agent::{Ending, Launch};
@@ -18,6 +18,7 @@ use super::{AttemptTruth, attempt_of};
 use crate::invariant::BrokenProperties;
 use crate::machine::clock::Time;
 use crate::world::coverage::Mark;
+use crate::world::elastic::SizeOracle;
 use crate::world::{CtlRef, World};
 
 const LATEST: &str = "files: only the latest attempt's checkpoints are recorded";
@@ -91,13 +92,19 @@ fn note_silence(truth: &mut AttemptTruth, now: Time, loan_term: Millis) {
 
 pub(super) fn on_placement(world: &mut World, state: &State, job: &Job) -> BrokenProperties {
     let Some(spec) = job.spec.files().and_then(|files| files.checkpoint) else { return Vec::new() };
-    let parts = if spec.is_sharded { job.spec().nodes as usize } else { 1 };
-    let oracle = &mut world.files.oracle;
-    let recorded = oracle.recorded.get(&job.id).into_iter().flat_map(|it| it.values());
-    let last = recorded.rev().find(|shards| shards.len() == parts);
-    let last: Vec<Digest> = last.into_iter().flat_map(|shards| shards.values().copied()).collect();
-    oracle.attempts.entry((job.id, job.epoch)).or_default().starts_from.clone_from(&last);
+    let sizes = &world.oracle.sizes;
     let previous = Epoch(job.epoch.0 - 1);
+    let parts = part_count(sizes, job, &spec, previous);
+    let oracle = &mut world.files.oracle;
+    let recorded = oracle.recorded.get(&job.id).into_iter().flatten();
+    let last = recorded
+        .rev()
+        .find(|(origin, shards)| shards.len() == part_count(sizes, job, &spec, origin.epoch));
+    let last: Vec<Digest> =
+        last.into_iter().flat_map(|(_, shards)| shards.values().copied()).collect();
+    oracle.attempts.entry((job.id, job.epoch)).or_default().starts_from.clone_from(&last);
+    let is_resized = !last.is_empty() && last.len() != part_count(sizes, job, &spec, job.epoch);
+    world.coverage.add(Mark::ResumedAtAnotherSize, u64::from(is_resized));
     let outcome = attempt_of(job, previous).and_then(|attempt| attempt.outcome.as_ref());
     let truth = oracle.attempts.entry((job.id, previous)).or_default();
     note_silence(truth, world.now, state.terms().loan_term);
@@ -113,6 +120,15 @@ pub(super) fn on_placement(world: &mut World, state: &State, job: &Job) -> Broke
         return Vec::new();
     }
     vec![(SAVED_AT_STOP, format!("{} epoch {} after {outcome:?}", job.id, job.epoch))]
+}
+
+/// The number of parts in a checkpoint of that attempt.
+fn part_count(sizes: &SizeOracle, job: &Job, spec: &CheckpointSpec, epoch: Epoch) -> usize {
+    if spec.is_sharded {
+        sizes.nodes(job.id, epoch).unwrap_or(job.spec.nodes()) as usize
+    } else {
+        1
+    }
 }
 
 pub(crate) fn on_launch(world: &World, known: &KnownAttempt, launch: &Launch) -> BrokenProperties {

@@ -1,0 +1,52 @@
+//! A node's history has only failures of that node. A program's exit blames none. Source: decision
+//! 0100.
+
+use federation_core::State;
+use specs::wire::failure::NodeFailureKind;
+
+use super::BrokenProperties;
+use crate::world::World;
+use crate::world::coverage::Mark;
+
+const RULE: &str = "a node is blamed only for its own failures";
+
+pub(super) fn on_commit(
+    world: &mut World,
+    site: usize,
+    before: &State,
+    after: &State,
+) -> BrokenProperties {
+    let mut found = BrokenProperties::new();
+    for node in &world.sites[site].nodes {
+        let Some((earlier, record)) = before.nodes.get(&node.id).zip(after.nodes.get(&node.id))
+        else {
+            continue;
+        };
+        let Some(failure) = record.history.incidents.last().map(|incident| &incident.failure)
+        else {
+            continue;
+        };
+        if earlier.history.incidents.iter().any(|incident| incident.failure == *failure) {
+            continue;
+        }
+        world.coverage.mark(Mark::NodesBlamed);
+        let evidence = [
+            (
+                NodeFailureKind::Lost,
+                earlier.suspicion.is_some() || node.incarnation > earlier.incarnation,
+            ),
+            (
+                NodeFailureKind::Gpu,
+                !node.gpu_faults.is_empty() || record.gpus.iter().any(|gpu| !gpu.is_fit()),
+            ),
+            (NodeFailureKind::Network, record.network_fault.is_some()),
+        ];
+        if !evidence
+            .iter()
+            .any(|(kind, has_failed)| *has_failed && kind.number() == failure.kind_number)
+        {
+            found.push((RULE, format!("{}/{}: {failure:?}", world.sites[site].name, node.id)));
+        }
+    }
+    found
+}
