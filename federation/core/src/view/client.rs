@@ -115,9 +115,7 @@ fn cause_number(outcome: &Outcome) -> u32 {
 /// How the attempt ended. A displacement is shown through the job that caused it.
 fn outcome_text(job: &Job, attempt: &Attempt) -> String {
     let Some(outcome) = &attempt.outcome else { return String::new() };
-    let growth =
-        elastic::growth_text(attempt).filter(|_| outcome.cause() == Some(Cause::Restarted));
-    let mut text = growth.unwrap_or_else(|| in_words(outcome));
+    let mut text = in_words(outcome);
     let call_back = super::yielding::in_words(attempt).filter(|_| attempt.preempted.is_none());
     for addition in call_back.into_iter().chain(elastic::change_text(job, attempt)) {
         text.extend(["; ", &addition]);
