@@ -11,6 +11,8 @@ use specs::unit::{Instant, Millis};
 
 /// The longest interval while the check fails.
 const INTERVAL_WHILE_FAILING: Millis = Millis(30_000);
+/// How long a failure keeps its text while only the numbers in it change.
+const TEXT_SPAN: Millis = Millis(600_000);
 /// Checks after short jobs take one part in this many of a node's time.
 const TIME_PARTS: u64 = 10;
 /// The period whose unused share of time is available at once.
@@ -58,6 +60,7 @@ pub struct HealthCheck {
     /// Until then, checks after jobs have used their share of time.
     spent_until: Instant,
     failure: Option<String>,
+    changed_at: Instant,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -120,7 +123,7 @@ impl HealthCheck {
     }
 
     /// Returns true if the failure has changed. One that differs only in numbers counts as the
-    /// same, because the site writes each change to its log.
+    /// same for a while, because the site writes each change to its log.
     pub fn handle_result(&mut self, now: Instant, failure: Option<String>) -> bool {
         let Some(run) = self.running.take() else { return false };
         if failure.is_some() {
@@ -129,9 +132,12 @@ impl HealthCheck {
             self.next = Some(self.schedule(now.after(self.interval)));
             self.charge(now, run);
         }
-        let has_changed =
+        let has_other_words =
             failure.as_deref().map(without_digits) != self.failure.as_deref().map(without_digits);
+        let is_stale = failure != self.failure && now.since(self.changed_at) >= TEXT_SPAN;
+        let has_changed = has_other_words || is_stale;
         if has_changed {
+            self.changed_at = now;
             self.failure = failure;
         }
         has_changed

@@ -3,6 +3,7 @@
 
 mod causes;
 mod guests;
+mod health_checks;
 mod host_network;
 mod images;
 mod network_orders;

@@ -124,8 +124,7 @@ impl Agent {
             self_test: with_first_probe(self_test, has_fixed_user),
             health_command: HealthCommand::new(options.health_check.clone()),
             ports: watch_ports(options, &metrics, &wake)?,
-            cache_sweeper: CacheSweeper::start(env, &files, options.account_cache_bytes)
-                .map_err(error::disk("read", path))?,
+            cache_sweeper: start_sweeper(env, &files, options)?,
             store: AttemptStore::new(now, files, log_index, uploads, cleaner, job_files, ended),
             runner,
             metrics,
@@ -169,6 +168,15 @@ async fn serve_metrics(
 fn job_services(env: &Env, config: &Config, files: &Attempts, index: &LogIndex) -> JobServices {
     let sessions = Arc::new(AgentSessions::new(env, config.site.clone(), files.clone()));
     JobServices { logs: Logs::new(env, files.clone(), index.clone()), sessions: Some(sessions) }
+}
+
+fn start_sweeper(
+    env: &Env,
+    files: &Attempts,
+    options: &AgentOptions,
+) -> Result<CacheSweeper, Fault> {
+    CacheSweeper::start(env, files, options.account_cache_bytes)
+        .map_err(error::disk("read", &options.directory))
 }
 
 fn input_cache_setup(options: &AgentOptions, metrics: &Metrics) -> InputCacheSetup {
