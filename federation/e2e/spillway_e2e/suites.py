@@ -56,6 +56,7 @@ BROWSER: list[Need] = [Venv(), Program(CHROMIUM)]
 SUITES = {
     "sessions": Suite(Kind.UNITTEST, "sessions", programs("setsid")),
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
+    "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
     "memory": Suite(Kind.UNITTEST, "memory"),
     "setup": isolated(Kind.UNITTEST, "data.test_setup", Program("git")),
