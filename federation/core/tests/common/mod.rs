@@ -14,7 +14,8 @@ use federation_core::{
 use specs::codec::{Blob, Message};
 use specs::gpu::GpuReport;
 use specs::id::JobId;
-use specs::job::JobSpec;
+use specs::job::elastic::ElasticSize;
+use specs::job::{JobSpec, ResumePolicy};
 use specs::quota::Limit;
 use specs::site::{LendRule, SiteSpec, Terms, Trust};
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
@@ -305,4 +306,11 @@ pub(crate) fn gang(nodes: u32, gpus: u32) -> JobSpec {
 /// Like [`gang`], in the given account.
 pub(crate) fn job(account: &str, nodes: u32, gpus: u32) -> JobSpec {
     JobSpec { account: Some(account.parse().unwrap()), ..gang(nodes, gpus) }
+}
+
+/// A gang of whole nodes that runs at every size in the range, and may grow after 20 s.
+pub(crate) fn elastic_gang(min: u32, max: u32) -> JobSpec {
+    let elastic = Some(ElasticSize { max, min, step: 1 });
+    let resume = Some(ResumePolicy { at_any_site: true, min_run: Millis(20_000) });
+    JobSpec { elastic, resume, ..gang(max, 8) }
 }

@@ -1,6 +1,7 @@
 //! Engines, their requests and their temporary nodes. The simulator covers the faults of clusters.
 
 mod deliveries;
+mod elastic;
 mod entry_points;
 mod exits;
 mod obstacles;

@@ -3,6 +3,7 @@
 mod at_home;
 mod at_peer;
 mod elastic_at_home;
+mod elastic_at_peer;
 mod lab;
 mod offenders;
 

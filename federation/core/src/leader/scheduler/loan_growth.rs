@@ -154,7 +154,10 @@ impl<'a> GrowingLoan<'a> {
         if !is_running || !can_save || !may_grow(state, job, &spec, inputs.at) {
             return None;
         }
-        let all = spec.elastic?;
+        // The next attempt needs the job's files.
+        let all = spec
+            .elastic
+            .filter(|_| spec.files.is_none() || inputs.files.are_at_home(state, job))?;
         let checkpoint = state.job_files.get(&job.id).and_then(|files| files.checkpoints.last());
         let saved_at = checkpoint.and_then(|it| it.parts.first()).map(|part| part.saved_at);
         let min = all.step

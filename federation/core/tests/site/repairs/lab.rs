@@ -26,7 +26,7 @@ pub(super) struct Lab {
 
 impl Lab {
     pub(super) fn at_home(nodes: usize) -> Self {
-        let mut lab = Self { host: new_site("giga"), homes: Vec::new() };
+        let mut lab = Self { host: new_site("giga"), homes: Vec::new(), saving: Vec::new() };
         for number in 0..nodes {
             lab.add_node(&format!("n{number}"), "");
         }
@@ -137,7 +137,7 @@ impl Lab {
             return;
         }
         let at = self.host.wall();
-        if lease.stop.is_some() {
+        if lease.stop.is_some() && !self.saving.contains(&part.node.as_str()) {
             let report = ended(lease.id.0, Outcome::of(Ending::Stopped, ""));
             self.record(
                 part.node.clone(),
