@@ -34,6 +34,7 @@ check_files() { # format, directory with the package's files, its units
     check "$1: the web server stays on loopback" lacks '^WEB_FLAGS=' "$2/etc/spillway/web.env"
     check "$1: the backup timer is included" test -f "$3/spillway-backup.timer"
     check "$1: backups are not configured" lacks '^BACKUP_DIR=' "$2/etc/spillway/backup.env"
+    check "$1: the NCCL check is executable" test -x "$2/usr/libexec/spillway/nccl-pair-check"
     check "$1: the removal script is executable" test -x "$2/usr/libexec/spillway/stop-services"
     # The package's account does not exist here.
     grep -v '^ *su ' "$2/etc/logrotate.d/spillway" >"$scratch/logrotate.conf"

@@ -38,7 +38,7 @@ stage() {
     install -D -m 644 -t "$tree/etc/spillway" deploy/{agent.toml,engine.toml,controller.env,store.env,web.env,backup.env}
     install -D -m 644 deploy/logrotate.conf "$tree/etc/logrotate.d/spillway"
     install -D -m 644 deploy/needrestart.conf "$tree/etc/needrestart/conf.d/spillway.conf"
-    install -D -m 755 -t "$tree/usr/libexec/spillway" deploy/stop-services
+    install -D -m 755 -t "$tree/usr/libexec/spillway" deploy/{stop-services,nccl-pair-check}
     local doc="$tree/usr/share/doc/spillway"
     install -D -m 644 -t "$doc/prometheus" deploy/prometheus/{prometheus,spillway.rules}.yml
     install -D -m 644 -t "$doc/grafana" deploy/grafana/*.json
@@ -110,6 +110,7 @@ archive() {
     mkdir -p "$folder"
     cp -a "$tree/usr/bin" "$tree/usr/share" "$tree/etc" "$folder/"
     install -D -m 644 -t "$folder/lib/systemd/system" deploy/systemd/*
+    install -D -m 755 -t "$folder/libexec/spillway" deploy/nccl-pair-check
     cp README.md LICENSE "$folder/"
     tar -C "$out" --owner=0 --group=0 -cJf "$out/$name.tar.xz" "$name"
     tar -C "$out" --owner=0 --group=0 -cJf "$out/$name-symbols.tar.xz" symbols

@@ -9,7 +9,7 @@
 # Needs the NVIDIA driver (CUDA 12.8 or newer) and coreutils. The burn-ins use GPU 0, or $GPU. The rows about jobs need root,
 # `federation` beside AGENT, two GPUs, and a `python3` with PyTorch that all users can run, or $PYTHON. nvidia-smi and
 # compute-sanitizer are used if they are installed. Without a driver, the script runs on the emulator, and marks the rows
-# about jobs as skipped.
+# about jobs as skipped. The network check needs Open MPI, and `all_reduce_perf` built with it, or $ALL_REDUCE_PERF.
 set -uo pipefail
 
 readonly agent=${1:?usage: on-gpu.sh AGENT REPORT} report=${2:?usage: on-gpu.sh AGENT REPORT}
@@ -108,22 +108,24 @@ time_cuda_start() {
     row "time that CUDA adds to a start" "$level" "$((($(date +%s%N) - began) / runs / 1000000)) ms"
 }
 
-all_reduce() {
-    local backend=nccl level=bad
-    [[ -e /proc/driver/nvidia ]] || backend=gloo
-    timeout --kill-after=20 120 "$(dirname "$0")/on-gpu-all-reduce.sh" "$agent" "$scratch" "$backend" >"$out/all-reduce.out" 2>&1 &
+row_of_part() { # name, part, seconds at most, arguments…
+    local level=bad
+    timeout --kill-after=20 "$3" "$(dirname "$0")/on-gpu-$2.sh" "$agent" "${@:4}" >"$out/$2.out" 2>&1 &
     running=$!
     wait "$running"
     case $? in 0) level=ok ;; 3) level=skipped ;; esac
     running=
-    row "NCCL all-reduce in an isolated job" "$level" "$(tail -n 1 "$out/all-reduce.out")"
+    row "$1" "$level" "$(tail -n 1 "$out/$2.out")"
 }
 
 test_jobs() {
+    local backend=nccl
+    [[ -e /proc/driver/nvidia ]] || backend=gloo
     timeout 100 "$agent" check --dir "$scratch/node" >"$out/machine.out" 2>&1
     row_of_check "CUDA finds the GPU in a partial /dev" sandbox
     row_of_check "container with the real CDI file" containers
-    all_reduce
+    row_of_part "NCCL all-reduce in an isolated job" all-reduce 120 "$scratch" "$backend"
+    row_of_part "network check with all_reduce_perf" pair-check 40
     time_cuda_start
 }
 
