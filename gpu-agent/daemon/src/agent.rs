@@ -257,10 +257,12 @@ impl Agent {
             return;
         }
         let Some(reason) = self.runner.health_check.poll_run(now) else { return };
+        // The check must not take the GPUs of a network check for idle.
+        let jobs = self.running.len() + usize::from(!self.network_check.busy_gpus().is_empty());
         let variables = vec![
             ("SPILLWAY_NODE", self.node.name().to_string()),
             ("SPILLWAY_CHECK_REASON", reason.as_str().to_owned()),
-            ("SPILLWAY_RUNNING_JOBS", self.running.len().to_string()),
+            ("SPILLWAY_RUNNING_JOBS", jobs.to_string()),
         ];
         self.health_command.start(&self.env, variables);
     }
@@ -416,7 +418,9 @@ impl Agent {
     fn handle_pair_order(&mut self, order: Option<PairOrder>) {
         let mut gpus: Vec<_> = self.node.gpus().gpus.iter().collect();
         gpus.retain(|gpu| !self.gpu_health.is_out_of_service(gpu.index));
-        let is_idle = self.running.is_empty() && !self.gpu_health.is_resetting();
+        let is_idle = self.running.busy_gpus().is_empty()
+            && !self.gpu_health.is_resetting()
+            && self.runner.health_check.cleared_through().is_none();
         self.network_check.handle_order(order, is_idle.then_some(gpus.as_slice()));
     }
 
@@ -448,7 +452,9 @@ impl Agent {
     async fn act(&mut self, action: Action) {
         match action {
             Action::Start { lease, known, launch, deadline } => {
-                self.network_check.stop_command().await;
+                if !launch.gpus.is_empty() {
+                    self.network_check.stop_command().await;
+                }
                 self.gpu_health.stop_burn_ins(&launch.gpus).await;
                 if self.gpu_health.is_monitoring() {
                     self.runner.gpu_faults().add(lease, &launch.gpus, None);

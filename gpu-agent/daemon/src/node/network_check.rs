@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! * The node listens only while its orders name a pair.
-//! * The operator's command never runs beside a job: it needs an idle node, and a start kills it.
+//! * The operator's command never runs beside a job with GPUs. The start of one kills it.
 
 mod command;
 mod exchange;
@@ -28,6 +28,8 @@ use exchange::PairExchange;
 
 /// How long a job waits for the processes of a killed command.
 const KILL_SPAN: Millis = Millis(1_000);
+/// How long a waiting node leaves to its partner's report of a failure, which says more.
+const LATE_REPORT_SPAN: Millis = Millis(7_000);
 const LOOKUP_SPAN: Millis = Millis(1_000);
 
 pub(crate) struct NetworkChecker {
@@ -72,7 +74,7 @@ impl NetworkChecker {
         Self { env: env.clone(), command, wake: wake.clone(), processes, pair: None }
     }
 
-    /// `idle_gpus` are the GPUs that a command may use; none if the node is not idle.
+    /// `idle_gpus` are the GPUs that a command may use; none while any GPU is in use.
     pub(crate) fn handle_order(
         &mut self,
         order: Option<PairOrder>,
@@ -88,6 +90,11 @@ impl NetworkChecker {
             }
             return;
         }
+        // The leader repeats the order for a while.
+        if order.uses_command && order.port == 0 && idle_gpus.is_none() {
+            self.pair = None;
+            return;
+        }
         let mut pair = OrderedPair {
             id: order.id,
             own_port: 0,
@@ -96,7 +103,7 @@ impl NetworkChecker {
             task: None,
             findings: Arc::default(),
         };
-        if let Err(why) = self.start(&mut pair, order, idle_gpus) {
+        if let Err(why) = self.start(&mut pair, order, idle_gpus.unwrap_or_default()) {
             pair.findings.result.get_or_init(|| inconclusive(why));
         }
         self.pair = Some(pair);
@@ -107,9 +114,9 @@ impl NetworkChecker {
         &self,
         pair: &mut OrderedPair,
         order: PairOrder,
-        idle_gpus: Option<&[&GpuInfo]>,
+        gpus: &[&GpuInfo],
     ) -> Result<(), String> {
-        if order.hosts.len() != 2 || order.rank > 1 {
+        if order.hosts.len() != 2 || order.rank > 1 || order.key.0.is_empty() {
             return Err("the order does not describe a pair".into());
         }
         if order.port != 0 {
@@ -135,7 +142,6 @@ impl NetworkChecker {
             return Ok(());
         }
         let command = self.command.clone().ok_or("the agent has no `network_check_command`")?;
-        let gpus = idle_gpus.ok_or("the command needs an idle node")?;
         pair.gpus = gpus.iter().map(|gpu| gpu.index).collect();
         let devices: Vec<String> = gpus.iter().copied().map(cuda_name).collect();
         self.env.spawn(task.run_command(listener, command, devices.join(",")));
@@ -185,7 +191,7 @@ impl PairTask {
         };
         let limit = async {
             self.ordered_port().await;
-            self.env.sleep(EXCHANGE_LIMIT).await;
+            self.env.sleep(EXCHANGE_LIMIT.plus(LATE_REPORT_SPAN)).await;
         };
         tokio::select! {
             biased;
@@ -316,10 +322,19 @@ mod tests {
     #[tokio::test]
     async fn an_order_that_the_node_cannot_follow_blames_no_node() {
         let of_earlier_process = PairOrder { port: 1, ..order(0) };
-        let beside_a_job = PairOrder { uses_command: true, ..order(0) };
-        for order in [of_earlier_process, beside_a_job, order(2)] {
+        let without_key = PairOrder { key: Blob::default(), ..order(0) };
+        for order in [of_earlier_process, without_key, order(2)] {
             assert_eq!(result(&checker_with(order, None)).unwrap().end, PairEnd::Inconclusive);
         }
+    }
+
+    #[tokio::test]
+    async fn the_command_waits_for_idle_gpus() {
+        let order = PairOrder { uses_command: true, ..order(0) };
+        let mut checker = checker_with(order.clone(), None);
+        assert_eq!(checker.report().pair, None);
+        checker.handle_order(Some(order), Some(&[]));
+        assert_eq!(result(&checker), None);
     }
 
     #[tokio::test]

@@ -64,6 +64,9 @@ struct BurstMeasurement {
 enum ExchangeError {
     #[error("{0}")]
     Network(String),
+    /// Other traffic can cause this too. The rate tells the leader so.
+    #[error("{why}")]
+    Degraded { why: String, bytes_per_second: u64 },
     /// A local error, or the partner's agent has ended.
     #[error("the exchange was interrupted")]
     Interrupted(#[from] io::Error),
@@ -84,6 +87,9 @@ impl<'a> PairExchange<'a> {
         match self.take_turns(port).await {
             Ok(bytes_per_second) => passed(bytes_per_second),
             Err(ExchangeError::Network(why)) => failed(why),
+            Err(ExchangeError::Degraded { why, bytes_per_second }) => {
+                PairResult { bytes_per_second: bytes_per_second.max(1), ..failed(why) }
+            }
             Err(error @ ExchangeError::Interrupted(_)) => {
                 inconclusive(specs::text::error_chain(&error))
             }
@@ -115,7 +121,7 @@ impl<'a> PairExchange<'a> {
         tokio::select! {
             biased;
             sent = sender.run(own_port, &path) => sent,
-            why = await_stall(self.env, stream, &path) => Err(ExchangeError::Network(why?)),
+            error = await_stall(self.env, stream, &path) => Err(error?),
         }
     }
 
@@ -176,7 +182,7 @@ impl BlockSender<'_> {
         }
         if burst.loss_percent >= LOSS_PERCENT_MAX {
             let why = format!("{} % of the packets {path} were lost", burst.loss_percent);
-            return Err(ExchangeError::Network(why));
+            return Err(ExchangeError::Degraded { why, bytes_per_second: burst.bytes_per_second });
         }
         self.write(self.pattern.block(END_MARK_OFFSET)).await?;
         self.await_token(path).await?;
@@ -233,7 +239,7 @@ fn sustained_rate(mut samples: Vec<u64>) -> u64 {
 }
 
 /// Waits until the network has held the data for too long, and describes that.
-async fn await_stall(env: &Env, stream: &TcpStream, path: &str) -> io::Result<String> {
+async fn await_stall(env: &Env, stream: &TcpStream, path: &str) -> io::Result<ExchangeError> {
     let mut counters = TcpCounters::of(stream)?;
     while counters.network_time < NETWORK_SPAN {
         env.sleep(POLL_INTERVAL).await;
@@ -241,9 +247,12 @@ async fn await_stall(env: &Env, stream: &TcpStream, path: &str) -> io::Result<St
     }
     let TcpCounters { acknowledged_bytes, segment_bytes, path_mtu, .. } = counters;
     if (TOKEN_BYTES as u64..segment_bytes).contains(&acknowledged_bytes) {
-        return Ok(format!("small packets {path} arrive, but none of the MTU of {path_mtu} bytes"));
+        let why = format!("small packets {path} arrive, but none of the MTU of {path_mtu} bytes");
+        return Ok(ExchangeError::Network(why));
     }
-    Ok(format!("only {} KiB arrived {path} in {} ms", acknowledged_bytes >> 10, NETWORK_SPAN.0))
+    let millis = NETWORK_SPAN.0;
+    let why = format!("only {} KiB arrived {path} in {millis} ms", acknowledged_bytes >> 10);
+    Ok(ExchangeError::Degraded { why, bytes_per_second: acknowledged_bytes * 1_000 / millis })
 }
 
 fn path_from(order: &PairOrder, rank: u32) -> String {
