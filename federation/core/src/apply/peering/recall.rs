@@ -222,11 +222,22 @@ pub(crate) fn handle_part_end(state: &mut State, fx: &mut Effects, id: LeaseId, 
     }
     let returns = state.recalls.contains(&id)
         || (state.peering(&lease.home).is_yielding && !repair::keeps_grant(state, lease, node))
+        || is_left_behind(state, lease, node)
         || is_closed(state, &lease.home, node);
     let Some(gpus) = lease.part(node).filter(|_| returns).map(|part| part.gpus.clone()) else {
         return;
     };
     reclaim::on_node(state, fx, node, |gpu| gpus.contains(&gpu.info.index));
+}
+
+/// True if an elastic guest restarts without this node. In the grant, its GPUs would use up the limit
+/// under which the guest grows.
+fn is_left_behind(state: &State, lease: &Lease, id: &NodeId) -> bool {
+    let node =
+        state.nodes.get(id).filter(|node| lease.spec.elastic.is_some() && node.is_permanent());
+    node.is_some_and(|node| {
+        !node.is_ready() || node.gpus.iter().any(|gpu| gpu.grant.is_some() && gpu.has_failed())
+    })
 }
 
 /// Charges a guest's GPU time to its home, and removes its recall.

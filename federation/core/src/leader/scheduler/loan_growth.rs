@@ -27,7 +27,7 @@ use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
 use crate::rules::quota::PlannedUse;
 use crate::state::cpu_memory::loan_nodes;
 use crate::state::table::Index;
-use crate::state::{Job, JobPhase, State};
+use crate::state::{BorrowedGrantKey, Job, JobPhase, Loan, State};
 
 const SEARCH_INTERVAL: Millis = Millis(1_000);
 /// Most jobs that ask for nodes at a time.
@@ -168,7 +168,7 @@ impl<'a> GrowingLoan<'a> {
             quota.check(state, &growth_charge(job, &spec, class, nodes)).is_ok()
         })?;
         let offered = sites.status(&loan.peer)?.offered_nodes(class, spec.gpus_per_node);
-        if spec.nodes.saturating_add(offered) < min {
+        if spec.nodes.saturating_add(offered) < min || !is_still_granted(state, loan) {
             return None;
         }
         // The host must still take the job after the stop.
@@ -215,6 +215,17 @@ impl<'a> GrowingLoan<'a> {
     fn addition(&self, nodes: u32) -> JobSpec {
         self.spec.with_nodes(nodes.saturating_sub(self.spec.nodes))
     }
+}
+
+/// False if another attempt could not use one of the loan's nodes, for example a drained one.
+fn is_still_granted(state: &State, loan: &Loan) -> bool {
+    loan.slots.iter().all(|drawn| {
+        let key = BorrowedGrantKey { host: loan.peer.clone(), grant: drawn.grant };
+        let grant = state.held.get(&key).filter(|grant| !grant.recalled);
+        grant.is_some_and(|it| {
+            it.slots.iter().any(|slot| slot.node == drawn.node && slot.gpus >= drawn.gpus)
+        })
+    })
 }
 
 /// The hosts and classes for which jobs of this site wait.
