@@ -117,6 +117,7 @@ SUITES = {
     "checkpoints": isolated(Kind.UNITTEST, "trainers.test_checkpoints", TRAINERS),
     "recalls": isolated(Kind.UNITTEST, "trainers.test_recalls", TRAINERS),
     "recovery": isolated(Kind.UNITTEST, "trainers.test_recovery", TRAINERS),
+    "elastic-peers": isolated(Kind.UNITTEST, "elastic.test_peers"),
     "elastic-training": isolated(Kind.UNITTEST, "trainers.test_elastic", TRAINERS),
     "workflows": isolated(Kind.UNITTEST, "workflows", Variable("WORKFLOWS", "bin/snakemake")),
     "buckets": isolated(Kind.UNITTEST, "data.test_buckets", SEAWEEDFS),

@@ -117,6 +117,20 @@ class Engines(EngineTest):
         self.wait_until_released(site)
         self.assertTrue(has_long_log(ada, killed))
 
+    def test_an_elastic_job_and_an_elastic_guest_get_their_full_size_or_nothing(self) -> None:
+        site = self.found("--lend=all=8", "--guests=isolated")
+        self.add_engine(site, "--guest-user=guest", "--max-nodes=3")
+        home = self.found()
+        home.join(site)
+        elastic = ["--min-nodes=1", f"--gpus-per-node={GPUS // 2}", "--checkpoint=ckpt"]
+        command = ["--", "printenv", "SPILLWAY_NNODES"]
+        for user in [User(site, "ada"), User(home, "ada")]:
+            self.assertNotEqual(user.call("job", "check", "--nodes=7", *elastic, *command).returncode, 0)
+            job = user.run("job", "run", "-o", "name", "--nodes=3", *elastic, *command).strip()
+            self.assertEqual(user.wait(job)["exit_code"], 0)
+            self.assertEqual(user.logs(job, "--task=0"), "3\n")
+        self.wait_until_released(site)
+
     def test_sessions_reach_temporary_nodes(self) -> None:
         site = self.found()
         self.add_engine(site)
