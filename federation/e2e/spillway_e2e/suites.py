@@ -69,6 +69,7 @@ SUITES = {
     "data-sets": Suite(Kind.UNITTEST, "data.test_sets"),
     "data-copies": isolated(Kind.UNITTEST, "data.test_copies"),
     "networks": isolated(Kind.UNITTEST, "networks", Program("nft"), *REGISTRY),
+    "network-checks": isolated(Kind.UNITTEST, "network_checks.test_links", *programs("nft tc")),
     "python": Suite(Kind.CLIENT_TESTS, "test.sh", [Venv(), Program("git")]),
     "released": Suite(Kind.UNITTEST, "released.test_c7cc52e", [Variable("RELEASED", "gpu-agent")]),
     "released-ec198d7": Suite(
@@ -132,6 +133,7 @@ SUITES = {
     "bench-file-transfer": Suite(Kind.SCRIPT, "benchmarks.file_transfer", SLOW_LINK),
     "bench-job-state": Suite(Kind.SCRIPT, "benchmarks.job_state"),
     "bench-kubernetes-files": isolated(Kind.SCRIPT, "benchmarks.kubernetes_files", *KUBERNETES),
+    "bench-network-checks": isolated(Kind.SCRIPT, "benchmarks.network_checks", *programs("nft tc")),
     "bench-page": Suite(Kind.BROWSER_SCRIPT, "benchmarks.page", BROWSER),
     "bench-sessions": Suite(Kind.SCRIPT, "benchmarks.sessions", [*SLOW_LINK, Program("curl")]),
     "bench-shutdown": isolated(Kind.SCRIPT, "benchmarks.shutdown", TRAINERS),
