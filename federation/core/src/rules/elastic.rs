@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 use specs::id::{GpuClass, NodeId};
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
-use specs::wire::agent::Ending;
 
+use super::goodput::{reported_checkpoint, stored_checkpoint};
 use super::quota::PlannedUse;
 use super::recall::RESTART;
 use super::repair::{can_claim, remaining_run};
@@ -19,6 +19,11 @@ use super::restart::check_restart;
 use super::yielding::run_time;
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
+
+/// The time that killing a gang's tasks may add to its grace period.
+const STOP_MARGIN: Millis = Millis(10_000);
+/// A longer pause between two attempts has included a wait in the queue.
+const PAUSE_MAX: Millis = Millis(900_000);
 
 /// True if the job's current attempt may be stopped for a larger one. `spec` is the job's.
 pub(crate) fn may_grow(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> bool {
@@ -43,8 +48,10 @@ pub(crate) fn growth_charge(job: &Job, spec: &JobSpec, class: &GpuClass, nodes: 
 }
 
 /// True if a running job is expected to end sooner after a restart on that many nodes, given that
-/// its speed is proportional to its size. `saved_at` is the attempt's last known checkpoint.
+/// its speed is proportional to its size. `saved_at` is the attempt's last reported checkpoint. With
+/// `spec.checkpoint`, only a stored one counts.
 pub(crate) fn is_worth_growing(
+    state: &State,
     job: &Job,
     spec: &JobSpec,
     nodes: u32,
@@ -52,10 +59,11 @@ pub(crate) fn is_worth_growing(
     at: Timestamp,
 ) -> bool {
     let ran = run_time(job, at);
-    let unsaved = if saves_when_stopped(job, spec) {
+    let unsaved = if saves_when_stopped(state, job, spec) {
         Millis::ZERO
     } else {
-        saved_at.map_or(ran, |saved_at| at.since(saved_at).min(ran))
+        let stored = job.attempts.last().and_then(|attempt| stored_checkpoint(state, job, attempt));
+        stored.or(saved_at).map_or(ran, |saved_at| at.since(saved_at).min(ran))
     };
     let gain = node_millis(nodes.saturating_sub(spec.nodes), remaining_run(spec, ran));
     gain > node_millis(nodes, restart_time(job)) + node_millis(spec.nodes, unsaved)
@@ -103,19 +111,21 @@ fn node_millis(nodes: u32, span: Millis) -> u128 {
     u128::from(nodes) * u128::from(span.0)
 }
 
-/// `spec.resume` promises a save within the grace period. The job's last stop may have disproved it.
-fn saves_when_stopped(job: &Job, spec: &JobSpec) -> bool {
-    let started = job.attempts.iter().rev().filter(|it| it.started_at != Timestamp::ZERO);
-    for attempt in started {
-        if let Some(outcome) = attempt.outcome.as_ref().filter(|it| it.ending == Ending::Stopped) {
-            return attempt.ended_at.since(outcome.saved_at) <= spec.grace;
-        }
-    }
-    true
+/// True if the job has saved at its last orderly stop, and no checkpoint was discarded since.
+fn saves_when_stopped(state: &State, job: &Job, spec: &JobSpec) -> bool {
+    let stopped = job.attempts.iter().rfind(|it| {
+        let is_orderly = it.is_preempted() || it.is_recalled || it.is_restarted;
+        is_orderly && it.started_at != Timestamp::ZERO && it.outcome.is_some()
+    });
+    let Some(attempt) = stopped else { return false };
+    let saved_at = stored_checkpoint(state, job, attempt).unwrap_or(reported_checkpoint(attempt));
+    attempt.ended_at.since(saved_at) <= spec.grace.plus(STOP_MARGIN)
+        && state.job_files.get(&job.id).is_none_or(|files| files.discarded.is_empty())
 }
 
 /// The pause between two attempts when the job last grew, and the time to load a checkpoint.
 fn restart_time(job: &Job) -> Millis {
     let growth = job.attempts.windows(2).rfind(|pair| pair[0].grows_to > 0);
-    growth.map_or(Millis::ZERO, |pair| pair[1].started_at.since(pair[0].ended_at)).plus(RESTART)
+    let pause = growth.map_or(Millis::ZERO, |pair| pair[1].started_at.since(pair[0].ended_at));
+    pause.min(PAUSE_MAX).plus(RESTART)
 }

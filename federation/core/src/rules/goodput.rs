@@ -128,12 +128,12 @@ fn was_cancelled(job: &Job, attempt: &Attempt) -> bool {
         && attempt.outcome.as_ref() == Some(&ended.outcome)
 }
 
-fn reported_checkpoint(attempt: &Attempt) -> Timestamp {
+pub(super) fn reported_checkpoint(attempt: &Attempt) -> Timestamp {
     attempt.outcome.as_ref().map(|outcome| outcome.saved_at).unwrap_or_default()
 }
 
 /// The time of the attempt's last checkpoint in a store, or zero. None without `spec.checkpoint`.
-fn stored_checkpoint(state: &State, job: &Job, attempt: &Attempt) -> Option<Timestamp> {
+pub(super) fn stored_checkpoint(state: &State, job: &Job, attempt: &Attempt) -> Option<Timestamp> {
     let files = state.job_files.get(&job.id)?;
     job.spec.files()?.checkpoint?;
     let checkpoints = files.checkpoints.iter().filter(|it| it.epoch == attempt.epoch);

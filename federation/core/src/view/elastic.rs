@@ -11,6 +11,7 @@ use specs::wire::client::QueueWhy;
 
 use super::why::messages::span;
 use crate::rules::elastic::growth_delay;
+use crate::rules::repair::can_claim;
 use crate::rules::yielding::run_time;
 use crate::state::{Attempt, Job};
 
@@ -51,6 +52,9 @@ pub(super) fn why(job: &Job, spec: &JobSpec, at: Timestamp) -> Option<QueueWhy> 
         return Some(QueueWhy { constraint, change: String::new() });
     }
     let growth = match growth_delay(job)?.minus(run_time(job, at)) {
+        _ if !can_claim(spec) => {
+            "only jobs with whole GPUs grow; `federation job restart` chooses a new size".into()
+        }
         Millis::ZERO => format!(
             "it grows when at least {} more fit its site and its quota, no waiting job needs them, \
              and the gain exceeds the cost of a restart",

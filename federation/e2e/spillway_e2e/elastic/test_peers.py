@@ -1,4 +1,4 @@
-"""Elastic shell jobs at peers: their first size, recalls of some nodes, failures and growth."""
+"""Elastic shell jobs at home and at peers: their first size, recalls of some nodes, failures and growth."""
 
 import os
 import re
@@ -48,6 +48,36 @@ class Peers(unittest.TestCase):
         self.assertEqual([len(it["nodes"]) for it in attempts], sizes, self.home.run("job", "show", job))
         self.assertEqual(attempts[-1]["host"], site.name)
         return [int(size) for size in re.findall(r"\d+", self.home.run(*logs).partition("sizes:")[2])]
+
+    def test_at_home_a_job_grows_yields_one_node_and_grows_again_under_a_new_leader(self) -> None:
+        home = self.home
+        for _ in range(3):
+            add_node(home)
+        job = self.submit("--priority=10", "--retries=0")
+        self.expect(job, home, [3])
+        add_node(home)
+        self.expect(job, home, [3, 4])
+        urgent = start_owner(home, nodes=1)
+        self.expect(job, home, [3, 4, 3])
+        home.run("job", "cancel", urgent)
+        home.controllers[0].stop()
+        home.controllers[0].start()
+        self.assertEqual(self.expect(job, home, [3, 4, 3, 4]), [3, 4, 3, 4])
+
+    def test_at_home_a_job_uses_its_spare_and_then_shrinks_while_others_wait(self) -> None:
+        home = self.home
+        for _ in range(4):
+            add_node(home)
+        job = self.submit()
+        self.expect(job, home, [4])
+        add_node(home)
+        home.run("node", "drain", "n0", "--deadline=1s")
+        self.expect(job, home, [4, 4])
+        home.submit(job_file("other", {"run": {"command": "sleep 1h"}}), "--priority=10")
+        home.run("node", "drain", "n1", "--deadline=1s")
+        self.assertEqual(self.expect(job, home, [4, 4, 3]), [4, 4, 3])
+        home.nodes[2].stop()
+        self.expect(job, home, [4, 4, 3, 2])
 
     def test_the_owner_takes_two_nodes_while_the_home_is_down_and_returns_them(self) -> None:
         host = self.add_host("giga", nodes=4)

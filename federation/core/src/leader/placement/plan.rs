@@ -349,7 +349,9 @@ impl<'a, 'view> Planner<'a, 'view> {
         if pending.spec.reservation.is_some() {
             return Decision::Wait(WaitReason::NoCapacityInReservation { closed: key.closed });
         }
-        let peers = self.peers.as_mut().filter(|_| !self.inputs.recalling.contains(&job.id));
+        let stays =
+            self.inputs.recalling.contains(&job.id) || self.size_after_burn_ins(request).is_some();
+        let peers = self.peers.as_mut().filter(|_| !stays);
         let at_peer =
             peers.map(|peers| peers.place(request, &key, self.capacity, &self.quota_taken));
         let spill = match at_peer {

@@ -158,11 +158,9 @@ impl<'a> GrowingLoan<'a> {
         let all = spec
             .elastic
             .filter(|_| spec.files.is_none() || inputs.files.are_at_home(state, job))?;
-        let checkpoint = state.job_files.get(&job.id).and_then(|files| files.checkpoints.last());
-        let saved_at = checkpoint.and_then(|it| it.parts.first()).map(|part| part.saved_at);
         let min = all.step
             + all.largest_fitting(|nodes| {
-                !is_worth_growing(job, &spec, nodes, saved_at, inputs.at)
+                !is_worth_growing(state, job, &spec, nodes, None, inputs.at)
             })?;
         let max = ElasticSize { min, ..all }.largest_fitting(|nodes| {
             quota.check(state, &growth_charge(job, &spec, class, nodes)).is_ok()

@@ -258,7 +258,7 @@ fn each_growth_doubles_the_wait_and_one_node_restarts_one_gang() {
 
 #[test]
 fn a_gang_does_not_grow_near_its_time_limit() {
-    for (limit, size) in [(190_000, 2), (220_000, 3)] {
+    for (limit, size) in [(190_000, 2), (270_000, 3)] {
         let mut lab = site(2);
         lab.start(GANG, JobSpec { time_limit: Millis(limit), ..elastic(2, 4, 1) });
         lab.add_node("n2", "");
@@ -275,4 +275,17 @@ fn a_gang_does_not_grow_onto_a_node_that_a_queued_job_needs() {
     lab.add_node("n2", "");
     lab.run(MIN_RUN);
     assert_eq!(lab.attempts(GANG), 1);
+}
+
+#[test]
+fn a_gang_with_hours_of_unsaved_work_grows_after_its_next_checkpoint() {
+    let mut lab = site(2);
+    lab.start(GANG, elastic(2, 3, 1));
+    lab.host.advance(Millis(7_200_000));
+    lab.add_node("n2", "");
+    lab.run(SOON);
+    assert_eq!(lab.attempts(GANG), 1);
+    lab.host.save(GANG, lab.host.wall().0);
+    lab.run(SOON);
+    assert_eq!(lab.nodes(GANG).len(), 3);
 }

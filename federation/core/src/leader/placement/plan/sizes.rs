@@ -77,11 +77,12 @@ impl Planner<'_, '_> {
 
     /// The size of the job's claim, while some of its GPUs renew proofs that expired during the last
     /// attempt. Without this wait, the job would start as soon as its minimum had passed.
-    fn size_after_burn_ins(&self, request: Request<'_>) -> Option<u32> {
+    pub(super) fn size_after_burn_ins(&self, request: Request<'_>) -> Option<u32> {
+        let sizes = request.pending.spec.elastic?;
         let claim = self.inputs.repairs_at_home().find(|claim| claim.job == request.job.id)?;
         let nodes = claim.held.iter().filter_map(|id| self.state.nodes.get(id));
         let mut gpus = nodes.flat_map(|node| &node.gpus);
         gpus.find(|gpu| !gpu.is_fit() && !gpu.has_failed() && gpu.withheld.is_none())?;
-        claim.spec.elastic?.largest_within(claim.ready_nodes())
+        sizes.largest_within(claim.ready_nodes())
     }
 }

@@ -152,7 +152,7 @@ impl HomeGrowthSearch<'_> {
         let size = u32::try_from(nodes.len()).ok()?;
         let saved_at = self.plan.checkpoints.of(self.state.leases.get(&claim.lease?)?);
         let command = GrowJob { job: job.id, epoch: job.epoch, nodes, at: self.at };
-        is_worth_growing(job, &claim.spec, size, saved_at, self.at).then_some(command)
+        is_worth_growing(self.state, job, &claim.spec, size, saved_at, self.at).then_some(command)
     }
 
     /// True if a queued job waits for nodes like those of the claim.
