@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{Epoch, GpuClass, JobId, LeaseId, SiteId};
+use specs::id::{GpuClass, JobId, LeaseId, SiteId};
 use specs::site::{LendRule, LendTerms, NOTICE_MAX, PeeringStage};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{LendRuleRequest, LoanView, PeeringView, RecallRequest, RecallView};
