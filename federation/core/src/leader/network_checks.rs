@@ -34,6 +34,7 @@ use crate::state::{Lease, State};
 
 /// The interval between two checks of the idle nodes that have failed one.
 const RETEST_INTERVAL: Millis = Millis(300_000);
+const HEALTH_CHECK_WAIT_MAX: Millis = Millis(120_000);
 /// Bounds the delay after a lost wakeup.
 const SHORT_REPORT_INTERVAL: Millis = Millis(250);
 
@@ -208,15 +209,12 @@ impl NetworkChecks {
     }
 
     fn needs_check(&self, now: Instant, state: &State, lease: &Lease) -> bool {
-        let mut nodes = lease.parts.iter().filter_map(|part| state.nodes.get(&part.node));
-        is_large(state, lease)
-            && is_unstarted(lease)
-            && self.can_check(lease)
-            && nodes.any(|node| {
-                self.is_unchecked(now, node)
-                    || node.is_withdrawn()
-                    || self.members.contains_key(&node.id)
-            })
+        if !is_large(state, lease) || !is_unstarted(lease) || !self.can_check(lease) {
+            return false;
+        }
+        withdrawn_member(state, lease).is_some()
+            || lease.parts.iter().any(|part| self.members.contains_key(&part.node))
+            || !self.unchecked(now, state, &nodes_of(lease)).is_empty()
     }
 
     fn enqueue(&mut self, now: Instant, purpose: CheckPurpose, nodes: Vec<NodeId>) {
@@ -300,11 +298,14 @@ impl NetworkChecks {
     }
 
     fn can_begin(&self, now: Instant, state: &State, check: &NetworkCheck) -> bool {
-        let waits_for_reports = now.since(check.since) < RESPONSE_LIMIT;
-        !check.nodes.iter().any(|id| {
-            let is_expected = !self.agents.by_node.contains_key(id)
-                && state.nodes.get(id).is_some_and(|node| node.suspicion.is_none());
-            self.members.contains_key(id) || (waits_for_reports && is_expected)
+        let waited = now.since(check.since);
+        check.nodes.iter().all(|id| {
+            let is_ready = match self.agents.by_node.get(id) {
+                Some(agent) => !agent.awaits_health_check || waited >= HEALTH_CHECK_WAIT_MAX,
+                None => waited >= RESPONSE_LIMIT,
+            };
+            !self.members.contains_key(id)
+                && (is_ready || state.nodes.get(id).is_none_or(|node| node.suspicion.is_some()))
         })
     }
 

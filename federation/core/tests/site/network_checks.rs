@@ -202,3 +202,26 @@ fn a_node_that_falls_silent_is_not_blamed() {
         assert!(lab.withdrawn().is_empty(), "{step}");
     }
 }
+
+#[test]
+fn a_gang_repeats_a_check_that_lacked_partners() {
+    let mut lab = NetworkLab::new("x.ooo");
+    assert_eq!(lab.check(0..2), "uu");
+    lab.agents[2..].iter_mut().for_each(|agent| agent.link = '.');
+    lab.run(1);
+    assert_eq!(lab.check(1..5), "pppp");
+    lab.host.submit(GANG, gang(4, 1));
+    lab.run(50);
+    assert_eq!(lab.launches(), "01111");
+}
+
+#[test]
+fn a_node_beyond_the_limit_is_withdrawn_before_a_gang_once_there_is_room() {
+    let mut lab = NetworkLab::new("xxx.....");
+    assert_eq!(lab.check(0..8), "fffppppp");
+    lab.agents[0].link = '.';
+    assert_eq!(lab.check(0..1), "p");
+    lab.host.submit(GANG, gang(6, 1));
+    lab.run(50);
+    assert_eq!(lab.launches(), "10011111");
+}

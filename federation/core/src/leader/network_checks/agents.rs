@@ -40,6 +40,8 @@ pub(super) struct CheckAgent {
     reports: u64,
     /// It pulls an image, or transfers files.
     pub(super) has_transfers: bool,
+    /// Its command has to wait for the health check between two jobs.
+    pub(super) awaits_health_check: bool,
     pub(super) order: Option<PairOrder>,
     /// When a check last ended without blaming it.
     pub(super) checked_at: Option<Instant>,
@@ -87,6 +89,9 @@ impl CheckAgents {
         let is_permanent = state.nodes.get(&report.node).is_some_and(|node| node.is_permanent());
         agent.report = report.network_check.clone().filter(|_| is_permanent);
         agent.reports += 1;
+        agent.awaits_health_check = report.cleared_through.is_some()
+            && agent.report.as_ref().is_some_and(|it| it.command_limit.is_some())
+            && report.activity.is_empty();
         agent.has_transfers = !report.images.is_empty()
             || !report.pending_files.is_empty()
             || report.input_cache.iter().flat_map(|it| &it.fills).any(|fill| !fill.has_failed);

@@ -14,6 +14,8 @@ use specs::wire::network_check::{CheckedNode, NetworkVerdict, PairEnd, PairResul
 use crate::state::Node;
 
 pub(super) const SILENT: &str = "its agent does not respond";
+/// This many members have a good pair beside a bad one.
+pub(super) const MEMBERS_MIN: usize = 4;
 /// The number of good partners can double in each round.
 const ROUNDS_MAX: usize = 8;
 /// Three rounds find a good pair among four nodes, if there is one.

@@ -7,7 +7,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::network_check::{CheckedNode, NetworkVerdict, PairResult};
 
 use super::agents::{CheckAgents, OpenPair, PairProgress};
-use super::diagnosis::{Diagnosis, MeasuredPair};
+use super::diagnosis::{Diagnosis, MEMBERS_MIN, MeasuredPair};
 use crate::command::RecordedVerdict;
 use crate::leader::clock::LeaderClock;
 use crate::rules::network_faults::is_unstarted;
@@ -110,6 +110,8 @@ impl CheckRounds {
         agents: &mut CheckAgents,
     ) -> CheckVerdicts {
         let used_command = self.command_limit.is_some();
+        // Behind a firewall, each gang would otherwise wait for the same undecided check.
+        let is_final = self.lease.is_some() && self.diagnosis.members.len() >= MEMBERS_MIN;
         let mut verdicts = CheckVerdicts::default();
         for (position, member) in
             self.diagnosis.members.iter().enumerate().filter(|(_, it)| it.is_subject)
@@ -124,7 +126,8 @@ impl CheckRounds {
             let is_undecided = row.verdict == NetworkVerdict::Undecided;
             let has_passed = row.verdict == NetworkVerdict::Passed;
             if let Some(agent) = agents.by_node.get_mut(&node) {
-                let is_checked = (has_passed && is_complete) || (is_undecided && earlier.is_none());
+                let is_checked =
+                    (has_passed && is_complete) || (is_undecided && is_final && earlier.is_none());
                 agent.checked_at = is_checked.then_some(clock.now);
                 agent.doubt = is_undecided.then(|| row.detail.clone());
             }

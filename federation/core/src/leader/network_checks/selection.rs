@@ -6,21 +6,30 @@ use alloc::vec::Vec;
 use specs::id::{LeaseId, NodeId};
 use specs::unit::{Instant, Millis};
 
-use super::diagnosis::{Diagnosis, RateGroup};
+use super::diagnosis::{Diagnosis, MEMBERS_MIN, RateGroup};
 use super::rounds::CheckRounds;
 use super::{CheckPurpose, GangStart, NetworkChecks};
-use crate::state::{Node, State};
-
-/// Partners are added until this many members have no known fault.
-const MEMBERS_MIN: usize = 4;
+use crate::rules::network_faults::withdrawals_left;
+use crate::state::{Node, PermitKind, State};
 
 impl NetworkChecks {
-    /// True if a gang waits for a check of the node. A known fault needs no second one.
-    pub(super) fn is_unchecked(&self, now: Instant, node: &Node) -> bool {
-        !self.agents.was_checked(now, &node.id) && node.failed_check().is_none()
+    /// The nodes whose check a gang waits for. A known fault needs a second check only if that
+    /// could withdraw the node.
+    pub(super) fn unchecked<'a>(
+        &self,
+        now: Instant,
+        state: &'a State,
+        nodes: &[NodeId],
+    ) -> BTreeSet<&'a NodeId> {
+        let due = nodes.iter().filter(|id| !self.agents.was_checked(now, id));
+        let mut due: Vec<&Node> = due.filter_map(|id| state.nodes.get(id)).collect();
+        if due.iter().any(|node| node.failed_check().is_some()) && withdrawals_left(state) == 0 {
+            due.retain(|node| node.failed_check().is_none());
+        }
+        due.into_iter().map(|node| &node.id).collect()
     }
 
-    pub(super) fn can_take_part(&self, node: &Node) -> bool {
+    fn can_take_part(&self, node: &Node) -> bool {
         node.suspicion.is_none()
             && self.agents.report(&node.id).is_some()
             && !self.members.contains_key(&node.id)
@@ -34,10 +43,11 @@ impl NetworkChecks {
         nodes: &[NodeId],
     ) -> CheckRounds {
         let is_start = matches!(purpose, CheckPurpose::Start(_));
+        let unchecked = self.unchecked(now, state, nodes);
         let nodes = nodes.iter().filter_map(|id| state.nodes.get(id));
         let (mut subjects, mut others): (Vec<&Node>, Vec<&Node>) = nodes
             .filter(|node| self.can_take_part(node))
-            .partition(|node| !is_start || self.is_unchecked(now, node));
+            .partition(|node| !is_start || unchecked.contains(&node.id));
         let mut diagnosis = Diagnosis::default();
         let Some(first) = subjects.first() else {
             return CheckRounds::new(now, diagnosis, None, None);
@@ -75,12 +85,13 @@ impl NetworkChecks {
         idle.collect()
     }
 
-    /// The time limit of the node's command, if its GPUs are free for it.
+    /// The time limit of the node's command, if its GPUs are free for it. The agent interrupts a
+    /// periodic burn-in.
     fn usable_command(&self, state: &State, node: &Node) -> Option<Millis> {
         let limit = self.agents.command_limit(&node.id)?;
         let mut with_gpus = state.leases_of(&node.id).filter(|lease| !lease.spec.is_cpu_only());
         let is_free = with_gpus.all(|lease| self.is_held(lease.id))
-            && node.gpus.iter().all(|gpu| gpu.permit.is_none());
+            && node.gpus.iter().flat_map(|gpu| &gpu.permit).all(|it| it.kind == PermitKind::Retest);
         is_free.then_some(limit)
     }
 
