@@ -14,7 +14,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::id::{GpuClass, JobId, LeaseId, NodeId, SiteId};
+use specs::id::{GpuClass, LeaseId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::site::PeeringStage;
