@@ -273,3 +273,21 @@ fn an_owner_that_returns_every_90_seconds_causes_few_restarts() {
     }
     assert!(lab.attempts(GANG) <= 10, "{:?}", sizes(&mut lab, GANG));
 }
+
+#[test]
+fn the_survivors_of_two_groups_in_one_rack_form_a_group() {
+    let mut lab = host_with(0);
+    let elastic = Some(ElasticSize { max: 6, min: 2, step: 2 });
+    let mut spec = JobSpec { elastic, ..elastic_gang(2, 6) };
+    spec.needs.0.together =
+        Some(Colocation { level: TopologyLevel::Rack, required: true, group_nodes: 2 });
+    ["a0", "a1", "b0", "b1"].iter().for_each(|node| lab.add_node(node, &node[..1]));
+    lab.start(GANG, spec);
+    ["a2", "a3"].iter().for_each(|node| lab.add_node(node, "a"));
+    lab.run(MINUTE);
+    lab.kill("a0");
+    lab.lose("a3");
+    lab.fence("a0");
+    lab.run(SOON);
+    assert_eq!(sizes(&mut lab, GANG), [4, 6, 4]);
+}

@@ -212,7 +212,10 @@ impl<'a> PeerPlanner<'a> {
         borrowed.retain_nodes(|node| ranks.contains_key(node));
         let nodes = self.size_on_claim(request, quota, claim, candidate, &borrowed)?;
         let (class, mut slots) = borrowed.take(&pending.spec.with_nodes(nodes), &claim.class)?;
-        slots.sort_by_key(|slot| ranks.get(&slot.node).copied());
+        // At another size, the ranks of colocated groups follow from their places.
+        if nodes == claim.spec.nodes || claim.spec.group_size() == 1 {
+            slots.sort_by_key(|slot| ranks.get(&slot.node).copied());
+        }
         Some((class, LoanPlan { peer: peer.clone(), slots }))
     }
 
