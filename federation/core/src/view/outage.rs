@@ -34,7 +34,7 @@ pub(crate) fn findings(node: &Node, leader: Option<&Leader>) -> Vec<NodeFinding>
     reported.cloned().chain(network_finding(node, leader)).collect()
 }
 
-fn network_finding(node: &Node, leader: Option<&Leader>) -> Option<NodeFinding> {
+pub(super) fn network_finding(node: &Node, leader: Option<&Leader>) -> Option<NodeFinding> {
     let fault = node.network_fault.as_deref();
     let detail = fault.map(|it| it.why()).or_else(|| leader?.undecided_network_check(&node.id))?;
     let advice = match fault {

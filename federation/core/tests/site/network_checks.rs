@@ -2,7 +2,7 @@
 
 mod lab;
 
-use federation_core::{CancelJob, Command, DrainNode, Leader, SetNetworkChecks};
+use federation_core::{CancelJob, Command, DrainNode, Leader, SetNetworkChecks, why};
 use specs::id::JobId;
 use specs::job::JobSpec;
 use specs::job::progress::ProgressPolicy;
@@ -25,8 +25,9 @@ fn only_bad_nodes_are_blamed() {
         ("xx..", "ffpp"),
         ("....s", "pppps"),
         ("sss.....", "sssppppp"),
-        ("mm......", "pppppppp"),
-        ("m.s.....", "ppsppppp"),
+        ("mm......", "sspppppp"),
+        ("mmm.....", "pppppppp"),
+        ("s.mmm.......", "sppppppppppp"),
         ("bb......", "ffpppppp"),
         ("bbbb....", "uuuuuuuu"),
         ("xxxxx", "uuuuu"),
@@ -93,6 +94,10 @@ fn a_firewall_or_a_broken_command_withdraws_no_node() {
         lab.run(30);
         assert_eq!(lab.launches(), "1111");
         assert_eq!(lab.findings_with("firewall"), 4);
+        let job = lab.job();
+        let now = lab.host.instant();
+        let reasons = why(&lab.host.state, &mut lab.host.leader, now, &job);
+        assert!(format!("{reasons:?}").contains("has not passed"), "{reasons:?}");
     }
 }
 

@@ -36,6 +36,8 @@ pub(super) struct CheckAgent {
     incarnation: Incarnation,
     /// None if it takes no part.
     pub(super) report: Option<NetworkCheckReport>,
+    /// The last speed that it has reported.
+    pub(super) link_megabits: u32,
     /// The number of its reports.
     reports: u64,
     /// It pulls an image, or transfers files.
@@ -89,6 +91,9 @@ impl CheckAgents {
         let is_permanent = state.nodes.get(&report.node).is_some_and(|node| node.is_permanent());
         agent.report = report.network_check.clone().filter(|_| is_permanent);
         agent.reports += 1;
+        if let Some(speed @ 1..) = agent.report.as_ref().map(|it| it.link_megabits) {
+            agent.link_megabits = speed;
+        }
         agent.awaits_health_check = report.cleared_through.is_some()
             && agent.report.as_ref().is_some_and(|it| it.command_limit.is_some())
             && report.activity.is_empty();

@@ -3,7 +3,7 @@
 //! A node that passes with any partner is good. A node is blamed when three of its pairs were bad,
 //! two of them with good partners. Members are identified by their positions.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -103,6 +103,26 @@ impl Diagnosis {
             self.members[member].pairs.push(self.pairs.len());
         }
         self.pairs.push(pair);
+    }
+
+    /// A rare speed is a port that has negotiated badly, and no other kind of link. Its pairs are
+    /// compared with the fastest ones of their group.
+    pub(super) fn merge_rare_speeds(&mut self, is_rare: impl Fn(&RateGroup, u32) -> bool) {
+        let keys: BTreeSet<_> =
+            self.pairs.iter().filter_map(|it| self.comparison_key(it)).collect();
+        let mut fastest = BTreeMap::new();
+        let mut merged = BTreeMap::new();
+        for (group, speed) in keys.into_iter().rev() {
+            let fastest = *fastest.entry(group).or_insert(speed);
+            if speed < fastest && is_rare(group, speed) {
+                merged.insert((group, speed), fastest);
+            }
+        }
+        let speeds = self.pairs.iter().map(|pair| merged.get(&self.comparison_key(pair)?).copied());
+        let speeds: Vec<Option<u32>> = speeds.collect();
+        for (pair, speed) in self.pairs.iter_mut().zip(speeds) {
+            pair.link_megabits = speed.unwrap_or(pair.link_megabits);
+        }
     }
 
     /// Grades all pairs, and returns those of the next round. No pairs end the check.

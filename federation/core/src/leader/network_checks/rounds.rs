@@ -7,7 +7,7 @@ use specs::unit::{Instant, Millis};
 use specs::wire::network_check::{CheckedNode, NetworkVerdict, PairResult};
 
 use super::agents::{CheckAgents, OpenPair, PairProgress};
-use super::diagnosis::{Diagnosis, MEMBERS_MIN, MeasuredPair};
+use super::diagnosis::{Diagnosis, MEMBERS_MIN, MeasuredPair, RateGroup};
 use crate::command::RecordedVerdict;
 use crate::leader::clock::LeaderClock;
 use crate::rules::network_faults::is_unstarted;
@@ -17,6 +17,8 @@ use crate::state::network_fault::FailedCheck;
 /// No round begins later than this, plus the time limits of [`COMMAND_ROUNDS`] commands.
 const ROUNDS_LIMIT: Millis = Millis(45_000);
 const COMMAND_ROUNDS: u64 = 3;
+/// A lower link speed is intended if this many nodes of a group have it.
+const NODES_PER_SPEED_MIN: usize = 3;
 
 #[derive(Debug, Clone)]
 pub(super) struct CheckRounds {
@@ -70,6 +72,14 @@ impl CheckRounds {
         if !self.open.is_empty() {
             return None;
         }
+        self.diagnosis.merge_rare_speeds(|group, speed| {
+            let alike = agents.by_node.iter().filter(|(_, agent)| agent.link_megabits == speed);
+            let nodes = alike.filter_map(|(id, _)| state.nodes.get(id));
+            nodes
+                .filter(|node| RateGroup::of(node) == *group)
+                .nth(NODES_PER_SPEED_MIN - 1)
+                .is_none()
+        });
         let pairs = self.diagnosis.next_round();
         if pairs.is_empty() || clock.now >= self.deadline {
             return Some(self.conclude(clock, state, agents));

@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use specs::id::LeaseId;
 use specs::job::OnPartition;
 use specs::released::reason::TIME;
 use specs::site::PeeringStage;
@@ -14,6 +15,7 @@ use specs::wire::failure::SilentNode;
 use super::messages::{Reason, span};
 use crate::leader::Leader;
 use crate::state::{Job, JobPhase, State};
+use crate::view::outage::network_finding;
 
 /// A shorter time without progress is not mentioned.
 const SILENCE_MIN: Millis = Millis(60_000);
@@ -36,15 +38,26 @@ pub(super) fn why(state: &State, leader: &Leader, now: Instant, job: &Job) -> Ve
         }
         JobPhase::Leased(leased) => {
             let mut reasons = problems(state, leader, now, job);
-            if let Some(own) = state.own().filter(|_| leader.checks_network_of(leased.lease)) {
-                reasons.push(
-                    Reason::new("the network between its nodes is being checked", TIME).at(own),
-                );
-            }
+            let network = network_problem(state, leader, leased.lease);
+            reasons.extend(network.zip(state.own()).map(|(reason, own)| reason.at(own)));
             reasons
         }
         JobPhase::Queued(_) | JobPhase::Ended(_) => Vec::new(),
     }
+}
+
+fn network_problem(state: &State, leader: &Leader, lease: LeaseId) -> Option<Reason> {
+    if leader.checks_network_of(lease) {
+        return Some(Reason::new("the network between its nodes is being checked", TIME));
+    }
+    let gang = state.leases.get(&lease).filter(|lease| lease.parts.len() > 1)?;
+    gang.parts.iter().find_map(|part| {
+        let finding = network_finding(state.nodes.get(&part.node)?, Some(leader))?;
+        Some(Reason::new(
+            format!("the network of its node {} has not passed: {}", part.node, finding.detail),
+            "an operator's repair; `federation doctor` lists all such nodes",
+        ))
+    })
 }
 
 fn problems(state: &State, leader: &Leader, now: Instant, job: &Job) -> Vec<SiteWhy> {

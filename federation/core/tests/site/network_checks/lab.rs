@@ -26,7 +26,7 @@ pub(super) struct NetworkLab {
 
 #[derive(Default)]
 pub(super) struct ModelAgent {
-    /// `.` good, `x` dead, `s` slow, `m` slow by design, `b` behind a failed uplink, `r` fails only
+    /// `.` good, `x` dead, `s` slow, `m` a slower port, `b` behind a failed uplink, `r` fails only
     /// the command, `o` an old agent, `q` silent.
     pub link: char,
     pub has_command: bool,
