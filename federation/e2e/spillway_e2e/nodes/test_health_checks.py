@@ -52,6 +52,10 @@ class OperatorCheck(HealthTest):
         options = ["-o", "name", "--gpus-per-node=1", "--retries=0", *flags]
         return self.site.run("job", "submit", *options, "--", "sh", "-c", f"cd {self.folder}; {script}").split()
 
+    def run_jobs(self, script: str, *flags: str) -> None:
+        for job in self.submit(script, *flags):
+            self.site.run("job", "wait", job)
+
     def await_file(self, name: str) -> None:
         self.site.wait_until(f"{name} exists", (self.folder / name).exists)
 
@@ -80,7 +84,7 @@ class OperatorCheck(HealthTest):
         self.add_node("n1")
         self.add_node("n2")
         self.set_check("n1", "until [ -e verdict ]; do sleep 0.1; done; exit 1")
-        self.site.run("job", "wait", *self.submit("true", "--nodes=2"))
+        self.run_jobs("true", "--nodes=2")
         [gang] = self.submit("echo $SPILLWAY_NODE >>ran", "--nodes=2")
         self.site.wait_until("the gang is placed", lambda: gang in self.node("n1")["jobs"])
         self.add_node("n3")
@@ -91,7 +95,7 @@ class OperatorCheck(HealthTest):
     def test_short_jobs_share_checks(self) -> None:
         self.add_node("n1")
         self.set_check("n1", "echo $SPILLWAY_CHECK_REASON >>order; sleep 2")
-        self.site.run("job", "wait", *self.submit("echo task >>order", "--array=1-40"))
+        self.run_jobs("echo task >>order", "--array=0-39")
         order = (self.folder / "order").read_text().split()
         self.assertEqual(order[:3], ["task", "job", "task"])
         self.assertLess(order.count("job"), 20)
@@ -99,7 +103,7 @@ class OperatorCheck(HealthTest):
     def test_always_checks_between_all_jobs(self) -> None:
         self.add_node("n1", "--health-check-after-jobs=always")
         self.set_check("n1", "sleep 0.2; echo check >>order")
-        self.site.run("job", "wait", *self.submit("echo task >>order", "--array=1-11"))
+        self.run_jobs("echo task >>order", "--array=0-10")
         self.assertEqual((self.folder / "order").read_text().split()[:20], ["task", "check"] * 10)
 
     def test_broken_checks_fail_with_a_readable_reason(self) -> None:
