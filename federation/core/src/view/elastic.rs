@@ -40,8 +40,9 @@ pub(super) fn growth_text(attempt: &Attempt) -> Option<String> {
 pub(super) fn change_text(job: &Job, attempt: &Attempt) -> Option<String> {
     let before = job.attempt_size(attempt.epoch)?;
     let after = job.attempt_size(Epoch(attempt.epoch.0.checked_add(1)?))?;
+    let noun = if after == 1 { "node" } else { "nodes" };
     (after != before && after != attempt.grows_to)
-        .then(|| format!("resized from {before} to {after} nodes"))
+        .then(|| format!("resized from {before} to {after} {noun}"))
 }
 
 /// The size for which a job waits, or the conditions on which a running one grows.
