@@ -25,7 +25,7 @@ use specs::id::{Epoch, GpuClass, JobId, NodeId, Revision};
 use specs::job::script_resources::{NodeSize, ScriptShape};
 use specs::unit::{Millis, Timestamp};
 
-use super::capacity::plan_view::{AskKey, NodeFilter, PlanView};
+use super::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use super::pending_jobs::{PendingJobs, Request};
 use super::shapes::Reshapes;
 use super::sites::Sites;
@@ -386,11 +386,18 @@ impl<'a, 'view> Planner<'a, 'view> {
             Some(PeerDecision::Loan(class, loan)) => {
                 self.start(request, class, AssignmentPlace::There(loan))
             }
-            Some(PeerDecision::Wait(timer)) => Decision::Wait(WaitReason::NoCapacity {
-                closed: key.closed,
-                excluded: Vec::new(),
-                spill: Some(timer),
-            }),
+            Some(PeerDecision::Wait(timer)) => {
+                // A pool for short jobs would not have the job's own allocation.
+                if let Some(hold) = self.inputs.hold.as_ref().filter(|it| it.job == request.job.id)
+                {
+                    self.capacity.move_to(self.state, Pool::Withheld, &hold.nodes);
+                }
+                Decision::Wait(WaitReason::NoCapacity {
+                    closed: key.closed,
+                    excluded: Vec::new(),
+                    spill: Some(timer),
+                })
+            }
             Some(PeerDecision::StayHome) | None => self.start(request, class, place),
         }
     }
