@@ -230,7 +230,9 @@ impl World {
         } else {
             self.draw_with_features(site)
         };
-        self.schedule_lending();
+        if !self.knobs.has_elastic_jobs || self.rng_recalls.chance(400) {
+            self.schedule_lending();
+        }
         if self.draw_files(site, &mut spec) {
             self.submit_spec(site, Arc::new(spec));
         }

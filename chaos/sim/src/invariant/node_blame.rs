@@ -5,8 +5,8 @@ use federation_core::State;
 use specs::wire::failure::NodeFailureKind;
 
 use super::BrokenProperties;
-use crate::world::World;
 use crate::world::coverage::Mark;
+use crate::world::{NodeRef, World};
 
 const RULE: &str = "a node is blamed only for its own failures";
 
@@ -17,7 +17,7 @@ pub(super) fn on_commit(
     after: &State,
 ) -> BrokenProperties {
     let mut found = BrokenProperties::new();
-    for node in &world.sites[site].nodes {
+    for (position, node) in world.sites[site].nodes.iter().enumerate() {
         let Some((earlier, record)) = before.nodes.get(&node.id).zip(after.nodes.get(&node.id))
         else {
             continue;
@@ -30,15 +30,13 @@ pub(super) fn on_commit(
             continue;
         }
         world.coverage.mark(Mark::NodesBlamed);
+        let had_bad_gpu = world.oracle.bad_gpu_nodes.contains(&NodeRef { site, node: position });
         let evidence = [
             (
                 NodeFailureKind::Lost,
                 earlier.suspicion.is_some() || node.incarnation > earlier.incarnation,
             ),
-            (
-                NodeFailureKind::Gpu,
-                !node.gpu_faults.is_empty() || record.gpus.iter().any(|gpu| !gpu.is_fit()),
-            ),
+            (NodeFailureKind::Gpu, !node.gpu_faults.is_empty() || had_bad_gpu),
             (NodeFailureKind::Network, record.network_fault.is_some()),
         ];
         if !evidence

@@ -262,6 +262,7 @@ impl World {
         }
         if is_bad {
             self.mark(Mark::GpusQuarantined);
+            self.oracle.bad_gpu_nodes.insert(at);
             self.note(|world| format!("{} finds GPU {gpu} bad", world.node_name(at)));
         }
     }

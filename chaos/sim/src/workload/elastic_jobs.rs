@@ -11,6 +11,7 @@ use crate::world::elastic::ENDLESS_COMMAND;
 use crate::world::setup::raise_to;
 use crate::world::{Event, World};
 
+const EARLY_MILLIS: u64 = 7_000;
 const SIZES: [ElasticSize; 6] = [
     ElasticSize { min: 1, max: 3, step: 1 },
     ElasticSize { min: 1, max: 5, step: 1 },
@@ -35,8 +36,8 @@ impl World {
                 self.enable_network_checks(site, &mut rng);
             }
         }
-        for _ in 0..2 {
-            self.schedule_in(rng.range(1_500, 6_000), Event::Submit { site: 0 });
+        for site in [0, 1, rng.index(2)] {
+            self.schedule_in(rng.range(3_000, EARLY_MILLIS), Event::Submit { site });
         }
         for machine in &mut self.machines {
             machine.clock.set_before_month_end(Millis(rng.range(20_000, 23_000)));
@@ -46,7 +47,7 @@ impl World {
     /// The first jobs of the first site are usually elastic.
     pub(super) fn draw_in_elastic_world(&mut self, site: usize) -> JobSpec {
         let version = self.sites[site].log.latest().version;
-        let is_early = site == 0 && self.sites[site].client.last_request < 2;
+        let is_early = site == 0 && self.now.0 <= EARLY_MILLIS;
         let rng = &mut self.rng_work;
         let mut spec = JobSpec {
             nodes: rng.pick(&[1, 1, 1, 2, 2, 4]),
@@ -56,7 +57,7 @@ impl World {
             retries: rng.pick(&[0, 1, 1_000, 1_000, 1_000, 1_000]),
             ..JobSpec::sample()
         };
-        spec.placement.spill = rng.chance(if site == 0 { 800 } else { 300 });
+        spec.placement.spill = rng.chance(if site == 0 { 900 } else { 300 });
         if self.knobs.accounts.is_some() {
             accounts::draw(rng, &mut spec, self.knobs.job_max);
         }

@@ -39,7 +39,8 @@ impl World {
             2 => self.plan_link_fault(&[rng.pick(&nodes)], LinkFault::Slow, rng),
             3 => {
                 self.mark(Mark::SwitchesFailed);
-                self.plan_link_fault(&nodes[rng.pick(&[0, 2, 2, 3])..], LinkFault::Broken, rng);
+                let first = rng.pick(&[0, 2, 2, 3]) % nodes.len();
+                self.plan_link_fault(&nodes[first..], LinkFault::Broken, rng);
             }
             _ => {}
         }

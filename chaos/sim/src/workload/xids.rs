@@ -42,7 +42,8 @@ impl World {
 
     /// Sometimes schedules an Xid for a process that starts or fails now.
     pub(crate) fn draw_xid(&mut self, at: NodeRef, lease: LeaseId, has_failed: bool) {
-        let permille = if has_failed { 400 } else { 100 };
+        let at_start = if self.knobs.has_elastic_jobs { 25 } else { 100 };
+        let permille = if has_failed { 400 } else { at_start };
         if self.healing || !self.blames_gpus(at) || !self.rng_health.chance(permille) {
             return;
         }

@@ -102,6 +102,8 @@ pub(crate) struct Oracle {
     /// The GPU time that each attempt's init containers take if they run to their ends.
     pub(crate) init_times: BTreeMap<(JobId, Epoch), u64>,
     pub(crate) sizes: SizeOracle,
+    /// The nodes whose agents have ever found a GPU bad.
+    pub(crate) bad_gpu_nodes: BTreeSet<NodeRef>,
     /// Running burn-ins.
     pub(crate) burning: BTreeMap<(NodeRef, GpuIndex), Burning>,
     /// The GPUs with a pending burn-in request, and the time of the request.

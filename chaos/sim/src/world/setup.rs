@@ -141,9 +141,13 @@ fn add_site(world: &mut World, index: usize) {
     let controllers = add_controllers(world, index, CONTROLLERS);
     let per_node = [2, 4, 8][world.rng.index(3)];
     let is_small = world.knobs.is_spilling && index == 0;
-    let per_node = if is_small || world.knobs.has_elastic_jobs { 2 } else { per_node };
+    let per_node = match (is_small, world.knobs.has_elastic_jobs) {
+        (true, true) => 1,
+        (true, false) | (false, true) => 2,
+        (false, false) => per_node,
+    };
     let mixed = world.rng.chance(300);
-    let count = if world.knobs.has_elastic_jobs {
+    let count = if world.knobs.has_elastic_jobs && !is_small {
         world.rng.range(4, 6)
     } else {
         world.rng.range(2, if is_small { 2 } else { 5 })
