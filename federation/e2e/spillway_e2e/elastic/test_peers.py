@@ -11,7 +11,7 @@ from spillway_e2e.harness import NODE_FLAGS, Site, free_addresses, job_file
 # Only the save at a stop records an attempt's size.
 SCRIPT = """
 mkdir -p ckpt; touch ckpt/sizes
-trap 'echo $SPILLWAY_NNODES >>ckpt/sizes; exit 143' TERM
+trap 'echo $SPILLWAY_NNODES >>ckpt/sizes; touch "$SPILLWAY_CHECKPOINT_FILE"; exit 143' TERM
 echo sizes: $(cat ckpt/sizes) $SPILLWAY_NNODES
 sleep 1h & wait
 """

@@ -3,7 +3,7 @@
 //! # Invariants
 //! * A job asks its host for nodes only while a restart on them is allowed and pays.
 //! * It is stopped only after they are granted.
-//! * It does not grow while a waiting job of this site could use the same GPUs.
+//! * It does not grow while a job of this site with at least its priority waits for the same GPUs.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use specs::id::{GpuClass, JobId, NodeId, SiteId};
 use specs::job::JobSpec;
 use specs::job::elastic::ElasticSize;
-use specs::unit::{Instant, Millis};
+use specs::unit::{GpuCount, Instant, Millis};
 use specs::wire::peer::{Demand, ElasticDemand, GuestPhase};
 
 use super::unplaced_jobs::empty_demand;
@@ -24,7 +24,7 @@ use crate::leader::placement::sites::Sites;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::preemption::PlanResult;
 use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
-use crate::rules::quota::PlannedUse;
+use crate::rules::quota::{self, PlannedUse};
 use crate::state::cpu_memory::loan_nodes;
 use crate::state::table::Index;
 use crate::state::{BorrowedGrantKey, Job, JobPhase, Loan, State};
@@ -87,7 +87,6 @@ impl LoanGrowthPlanner {
         let mut jobs: Vec<&Job> =
             self.elastic.iter().filter_map(|(_, id)| state.jobs.get(id)).collect();
         jobs.sort_by_cached_key(|job| job.queue_key());
-        let awaited = awaited_classes(state, plan);
         let mut taken = taken_nodes(plan);
         let mut quota = PlannedUse::default();
         let mut commands = Vec::new();
@@ -95,9 +94,7 @@ impl LoanGrowthPlanner {
             let Some(loan) = GrowingLoan::of(state, inputs, plan.sites, &quota, job) else {
                 continue;
             };
-            if self.wanted.len() >= JOBS_MAX
-                || awaited.contains(&(loan.peer.clone(), loan.class.clone()))
-            {
+            if self.wanted.len() >= JOBS_MAX || loan.has_competitor(state, plan) {
                 continue;
             }
             let taken = taken.entry(loan.peer).or_default();
@@ -176,6 +173,29 @@ impl<'a> GrowingLoan<'a> {
         Some(Self { spec, peer: &loan.peer, class, running: &attempt.nodes, sizes })
     }
 
+    /// True if a waiting job of at least its priority could start beside it, on the offered GPUs and
+    /// on those of this site's other loans.
+    fn has_competitor(&self, state: &State, plan: &PlanResult<'_>) -> bool {
+        let slots = state.held_at(self.peer).flat_map(|(_, grant)| &grant.slots);
+        let granted = slots.filter(|slot| slot.class == *self.class).map(|slot| slot.gpus);
+        let offers = plan.sites.status(self.peer).into_iter().flat_map(|status| &status.offers);
+        let lendable = offers.filter(|offer| offer.class == *self.class).map(|it| it.lendable);
+        let room =
+            granted.chain(lendable).fold(GpuCount::ZERO, GpuCount::plus).minus(self.spec.gpus());
+        let waiting = plan
+            .may_spill
+            .iter()
+            .filter_map(|(id, _)| state.jobs.get(id).zip(plan.pending_jobs.get(*id)));
+        let mut rivals = waiting
+            .filter(|(_, it)| it.spec.priority >= self.spec.priority && it.spec.gpus() <= room);
+        rivals.any(|(job, pending)| {
+            let scores = plan.sites.scores(job, pending);
+            let mut hosts = scores.candidates.iter().filter(|it| it.could_hold && !it.has_refused);
+            hosts.any(|it| it.site == *self.peer && it.class == *self.class)
+                && quota::check(state, &pending.charge.of(self.class.clone())).is_ok()
+        })
+    }
+
     fn demand(&self, state: &State) -> Demand {
         let elastic = ElasticDemand { sizes: self.sizes, running: self.running.to_vec() };
         Demand {
@@ -224,20 +244,6 @@ fn is_still_granted(state: &State, loan: &Loan) -> bool {
             it.slots.iter().any(|slot| slot.node == drawn.node && slot.gpus >= drawn.gpus)
         })
     })
-}
-
-/// The hosts and classes for which jobs of this site wait.
-fn awaited_classes(state: &State, plan: &PlanResult<'_>) -> BTreeSet<(SiteId, GpuClass)> {
-    let mut awaited = BTreeSet::new();
-    for (id, _) in plan.may_spill {
-        let Some((job, pending)) = state.jobs.get(id).zip(plan.pending_jobs.get(*id)) else {
-            continue;
-        };
-        let scores = plan.sites.scores(job, pending);
-        let hosts = scores.candidates.iter().filter(|it| it.could_hold);
-        awaited.extend(hosts.map(|it| (it.site.clone(), it.class.clone())));
-    }
-    awaited
 }
 
 /// The nodes of each host that are claimed, or that the plan uses.

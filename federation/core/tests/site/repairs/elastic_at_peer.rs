@@ -291,3 +291,16 @@ fn the_survivors_of_two_groups_in_one_rack_form_a_group() {
     lab.run(SOON);
     assert_eq!(sizes(&mut lab, GANG), [4, 6, 4]);
 }
+
+#[test]
+fn only_a_queued_job_of_its_priority_that_fits_beside_it_delays_growth() {
+    for (nodes, priority, expected) in [(2, 50, 2), (2, 49, 3), (3, 50, 3)] {
+        let mut lab = host_with(3);
+        lab.start(2, JobSpec { priority: 50, ..long_job(8) });
+        lab.start(GANG, JobSpec { priority: 50, ..elastic_gang(2, 4) });
+        lab.start(3, JobSpec { priority, ..gang(nodes, 8) });
+        lab.add_node("n3", "");
+        lab.run(MINUTE);
+        assert_eq!(lab.nodes(GANG).len(), expected, "{nodes} nodes at priority {priority}");
+    }
+}
