@@ -324,7 +324,7 @@ pub(crate) fn unknown(name: &ReservationName) -> Fault {
 }
 
 /// True if the node could run its part of the job when it is empty.
-fn could_hold_part(node: &Node, spec: &JobSpec) -> bool {
+pub(crate) fn could_hold_part(node: &Node, spec: &JobSpec) -> bool {
     let gpus = node.gpus.iter().filter(|gpu| fits::class_will_do(spec, &gpu.info.class));
     gpus.count() as u64 >= u64::from(spec.gpus_per_node.0)
         && !(spec.is_cpu_only() && spec.needs.exclusive && !node.gpus.is_empty())

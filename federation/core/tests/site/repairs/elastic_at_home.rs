@@ -271,7 +271,7 @@ fn a_gang_does_not_grow_near_its_time_limit() {
 fn a_gang_does_not_grow_onto_a_node_that_a_queued_job_needs() {
     let mut lab = site(2);
     lab.start(GANG, elastic(2, 4, 1));
-    lab.start(2, JobSpec { priority: 0, ..gang(2, 8) });
+    lab.start(2, gang(2, 8));
     lab.add_node("n2", "");
     lab.run(MIN_RUN);
     assert_eq!(lab.attempts(GANG), 1);
@@ -288,4 +288,21 @@ fn a_gang_with_hours_of_unsaved_work_grows_after_its_next_checkpoint() {
     lab.host.save(GANG, lab.host.wall().0);
     lab.run(SOON);
     assert_eq!(lab.nodes(GANG).len(), 3);
+}
+
+#[test]
+fn a_queued_job_that_is_less_urgent_or_cannot_use_a_node_does_not_block_growth() {
+    let less_urgent = JobSpec { priority: 0, ..gang(2, 8) };
+    for other in [less_urgent, gang(9, 8), gang(1, 16), job("limited", 2, 8)] {
+        let mut lab = site(0);
+        lab.host.set_quota("limited", None, 0, 8);
+        lab.host.add_node("large", "b200", 16);
+        lab.start(3, gang(1, 16));
+        lab.add_node("n0", "");
+        lab.start(GANG, elastic(1, 2, 1));
+        lab.start(2, other);
+        lab.add_node("n1", "");
+        lab.run(MIN_RUN);
+        assert_eq!(lab.nodes(GANG), ["n0", "n1"]);
+    }
 }

@@ -2,7 +2,8 @@
 //! fills those of failed nodes.
 //!
 //! # Invariants
-//! * A job grows only onto free nodes, and only while no queued job waits for such nodes.
+//! * A job grows only onto free nodes that are not held, and that no waiting job of at least its
+//!   priority could use.
 //! * One job grows per search. Its claim follows from the log before the next plan.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use specs::id::{LeaseId, NodeId};
+use specs::job::JobSpec;
 use specs::unit::{Instant, Millis, Timestamp};
 
 use super::at_home::{NodeCheck, have_same_reservations};
@@ -17,6 +19,7 @@ use super::initial_claim;
 use crate::command::{AssignmentPlace, GrowJob};
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{PlanView, Pool};
+use crate::leader::placement::pending_jobs::ask;
 use crate::leader::placement::replacements::{RankCandidate, fill};
 use crate::leader::queue::backfill::node_scan::UntestedGpus;
 use crate::leader::queue::fair_share::FairShareInputs;
@@ -145,7 +148,7 @@ fn free_nodes<'a>(
 impl HomeGrowthSearch<'_> {
     fn grow(&self, job: &Job) -> Option<GrowJob> {
         let claim = initial_claim(self.state, job)?;
-        if !fits::may_be_here(self.state, &claim.spec) || self.has_competitor(&claim) {
+        if !fits::may_be_here(self.state, &claim.spec) {
             return None;
         }
         let nodes = self.largest_gang(job, &claim)?;
@@ -155,20 +158,28 @@ impl HomeGrowthSearch<'_> {
         is_worth_growing(self.state, job, &claim.spec, size, saved_at, self.at).then_some(command)
     }
 
-    /// True if a queued job waits for nodes like those of the claim.
-    fn has_competitor(&self, claim: &RepairClaim) -> bool {
+    /// The distinct requests of at least the claim's priority that wait for its class and its pool.
+    fn competitors(&self, claim: &RepairClaim, first: &NodeId) -> Vec<&JobSpec> {
         let state = self.state;
-        let Some(first) = claim.nodes.first() else { return true };
-        let mut named = self.plan.pending_jobs.specs().filter_map(|spec| spec.reservation.as_ref());
-        if named.any(|name| reservation::of_node(state, first).any(|(own, _)| own == name)) {
-            return true;
-        }
-        self.plan.waiting.iter().filter_map(|id| self.plan.pending_jobs.get(*id)).any(|other| {
+        let mut specs: Vec<&JobSpec> = self.plan.pending_jobs.specs().collect();
+        specs.retain(|spec| {
+            reservation::of_node(state, first)
+                .any(|(name, _)| spec.reservation.as_ref() == Some(name))
+        });
+        for other in self.plan.waiting.iter().filter_map(|id| self.plan.pending_jobs.get(*id)) {
             let mut reservations = reservation::of_node(state, first);
-            !reservations.any(|(_, it)| it.bars(&other.charge.account, &other.spec, self.at))
-                && fits::may_be_here(state, &other.spec)
-                && self.capacity.could_hold_on(&other.spec, &claim.class)
-        })
+            if !reservations.any(|(_, it)| it.bars(&other.charge.account, &other.spec, self.at)) {
+                specs.push(&other.spec);
+            }
+        }
+        let mut requests = BTreeSet::new();
+        specs.retain(|spec| {
+            spec.priority >= claim.spec.priority
+                && requests.insert(ask(spec))
+                && fits::may_be_here(state, spec)
+                && self.capacity.could_hold_on(spec, &claim.class)
+        });
+        specs
     }
 
     /// The nodes of the largest size that could start now, by rank. None if the job could not start
@@ -192,9 +203,13 @@ impl HomeGrowthSearch<'_> {
                     .filter(|it| it.delay == 0)?,
             );
         }
+        let competitors = self.competitors(claim, first);
         let mut spares = Vec::new();
         for &node in &self.free {
-            if !claim.held.contains(&node.id) && have_same_reservations(state, &node.id, first) {
+            if !claim.held.contains(&node.id)
+                && have_same_reservations(state, &node.id, first)
+                && !competitors.iter().any(|other| reservation::could_hold_part(node, other))
+            {
                 spares.extend(check.candidate(claim, node, UntestedGpus::Unfit));
             }
         }
