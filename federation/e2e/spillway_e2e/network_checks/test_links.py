@@ -68,13 +68,14 @@ class Exchange(LinkTest):
         script = 'test "$SPILLWAY_EPOCH" != 1 && exit; while test ! -e stall; do date; sleep 1; done; sleep infinity'
         workdir = self.lab.new_workdir()
         run = {"command": ["sh", "-c", script], "workdir": str(workdir)}
-        job = self.lab.submit(self.site, run=run, progress={"within": "20s"})
+        job = self.lab.submit(self.site, run=run, progress={"within": "20s"}, retry={"max": 1})
         self.site.wait_until("the gang prints", lambda: self.site.call("job", "logs", job).stdout)
         node = self.site.job(job)["nodes"][3]
         with self.lab.one_way(node):
             (workdir / "stall").touch()
             shown = ended(self.site, job)
         self.assertTrue(self.lab.has_replaced(shown, node), shown)
+        self.assertEqual(shown["attempts"][0]["cause"], "evicted", "that cause uses no retry")
 
     def test_a_failed_switch_withdraws_a_bounded_share(self) -> None:
         with self.lab.dropping("iifname { n1, n2, n3, n4 }"):

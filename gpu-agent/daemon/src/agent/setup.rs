@@ -117,9 +117,11 @@ impl Agent {
         let now = env.clock.now();
         let self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
         let ended = runner.ended();
+        let network_command = options.network_command.clone();
         let agent = Self {
             env: env.clone(),
             checks: MachineChecks::new(env, &node, credentials),
+            network_check: NetworkChecker::new(env, &node.config().address, network_command, &wake),
             node,
             self_test: with_first_probe(self_test, has_fixed_user),
             health_command: HealthCommand::new(options.health_check.clone()),
@@ -131,7 +133,6 @@ impl Agent {
             gpu_health: for_allocation(gpu_health, options),
             running,
             reporter: Reporter::new(link, revocations, now),
-            network_check: NetworkChecker::new(env, options.network_command.clone(), &wake),
             wake,
             reboot: RebootCommand::new(&options.reboot, path),
             leaving_since: None,

@@ -10,6 +10,7 @@ mod tcp_counters;
 
 use std::fs;
 use std::net::TcpListener;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use fabric_quic::env::Env;
@@ -20,6 +21,7 @@ use specs::wire::network_check::{
     EXCHANGE_LIMIT, NetworkCheckReport, PairEnd, PairId, PairOrder, PairResult, PairStatus,
 };
 use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::JoinHandle;
 
 use super::network;
 use super::operator_command::OperatorCommand;
@@ -39,6 +41,7 @@ pub(crate) struct NetworkChecker {
     wake: Arc<Notify>,
     /// Locked while processes of a command exist.
     processes: Arc<Mutex<()>>,
+    link: LinkSpeed,
     pair: Option<OrderedPair>,
 }
 
@@ -49,13 +52,7 @@ struct OrderedPair {
     gpus: Vec<GpuIndex>,
     /// Passes the ordered port to the task. Dropping it ends the task.
     task: Option<watch::Sender<u16>>,
-    findings: Arc<PairFindings>,
-}
-
-#[derive(Default)]
-struct PairFindings {
-    link_megabits: OnceLock<u32>,
-    result: OnceLock<PairResult>,
+    result: Arc<OnceLock<PairResult>>,
 }
 
 struct PairTask {
@@ -63,15 +60,30 @@ struct PairTask {
     // Invariant: it has two hosts, and the rank is 0 or 1.
     order: PairOrder,
     port: watch::Receiver<u16>,
-    findings: Arc<PairFindings>,
+    result: Arc<OnceLock<PairResult>>,
     processes: Arc<Mutex<()>>,
+    link: LinkSpeed,
     wake: Arc<Notify>,
 }
 
+/// The nominal speed of the interface that gangs use; zero if it is unknown.
+#[derive(Clone, Default)]
+struct LinkSpeed {
+    megabits: Arc<AtomicU32>,
+}
+
 impl NetworkChecker {
-    pub(crate) fn new(env: &Env, command: Option<NetworkCommand>, wake: &Arc<Notify>) -> Self {
+    pub(crate) fn new(
+        env: &Env,
+        address: &str,
+        command: Option<NetworkCommand>,
+        wake: &Arc<Notify>,
+    ) -> Self {
+        let link = LinkSpeed::default();
+        // The node stands in for a partner. The lookup continues in the background.
+        drop(link.find_interface(vec![address.to_owned(); 2], 0));
         let processes = Arc::default();
-        Self { env: env.clone(), command, wake: wake.clone(), processes, pair: None }
+        Self { env: env.clone(), command, wake: wake.clone(), processes, link, pair: None }
     }
 
     /// `idle_gpus` are the GPUs that a command may use; none while any GPU is in use.
@@ -101,10 +113,10 @@ impl NetworkChecker {
             uses_command: order.uses_command,
             gpus: Vec::new(),
             task: None,
-            findings: Arc::default(),
+            result: Arc::default(),
         };
         if let Err(why) = self.start(&mut pair, order, idle_gpus.unwrap_or_default()) {
-            pair.findings.result.get_or_init(|| inconclusive(why));
+            pair.result.get_or_init(|| inconclusive(why));
         }
         self.pair = Some(pair);
         self.wake.notify_one();
@@ -133,7 +145,8 @@ impl NetworkChecker {
             env: self.env.clone(),
             order,
             port,
-            findings: pair.findings.clone(),
+            result: pair.result.clone(),
+            link: self.link.clone(),
             processes: self.processes.clone(),
             wake: self.wake.clone(),
         };
@@ -151,7 +164,7 @@ impl NetworkChecker {
     /// The GPUs that the command uses, or is about to use.
     pub(crate) fn busy_gpus(&self) -> &[GpuIndex] {
         match &self.pair {
-            Some(pair) if pair.findings.result.get().is_none() => &pair.gpus,
+            Some(pair) if pair.result.get().is_none() => &pair.gpus,
             Some(_) | None => &[],
         }
     }
@@ -159,7 +172,7 @@ impl NetworkChecker {
     /// Kills the command because a job starts, and waits briefly for its processes.
     pub(crate) async fn stop_command(&mut self) {
         if let Some(pair) = self.pair.as_mut().filter(|pair| pair.uses_command) {
-            pair.findings.result.get_or_init(|| inconclusive("a job started during the check"));
+            pair.result.get_or_init(|| inconclusive("a job started during the check"));
             pair.task = None;
             self.wake.notify_one();
         }
@@ -169,14 +182,13 @@ impl NetworkChecker {
     }
 
     pub(crate) fn report(&self) -> NetworkCheckReport {
-        let link_megabits = self.pair.as_ref().and_then(|pair| pair.findings.link_megabits.get());
         NetworkCheckReport {
             command_limit: self.command.as_ref().map(|command| command.limit),
-            link_megabits: link_megabits.copied().unwrap_or(0),
+            link_megabits: self.link.megabits.load(Ordering::Relaxed),
             pair: self.pair.as_ref().map(|pair| PairStatus {
                 id: pair.id,
                 port: pair.own_port.into(),
-                result: pair.findings.result.get().cloned(),
+                result: pair.result.get().cloned(),
             }),
         }
     }
@@ -233,19 +245,8 @@ impl PairTask {
         running.kill().await;
     }
 
-    /// Also records the interface's speed.
-    #[expect(clippy::disallowed_methods, reason = "the name service blocks")]
     async fn find_interface(&self) -> Option<String> {
-        let hosts = self.order.hosts.clone();
-        let rank = self.order.rank as usize;
-        let findings = self.findings.clone();
-        let lookup = tokio::task::spawn_blocking(move || {
-            let name = network::gang_interface(&hosts, rank)?;
-            let speed = fs::read_to_string(format!("/sys/class/net/{name}/speed"));
-            let megabits = speed.unwrap_or_default().trim().parse().unwrap_or(0);
-            findings.link_megabits.get_or_init(|| megabits);
-            Some(name)
-        });
+        let lookup = self.link.find_interface(self.order.hosts.clone(), self.order.rank as usize);
         self.env.timeout(LOOKUP_SPAN, lookup).await.ok()?.ok()?
     }
 
@@ -264,10 +265,25 @@ impl PairTask {
     }
 
     fn finish(&self, result: PairResult) {
-        let PairResult { end, bytes_per_second, why } = self.findings.result.get_or_init(|| result);
+        let PairResult { end, bytes_per_second, why } = self.result.get_or_init(|| result);
         let partner = partner_host(&self.order);
         tracing::info!(partner, %end, bytes_per_second, why, "checked the network");
         self.wake.notify_one();
+    }
+}
+
+impl LinkSpeed {
+    /// Also records the interface's speed.
+    #[expect(clippy::disallowed_methods, reason = "the name service blocks")]
+    fn find_interface(&self, hosts: Vec<String>, rank: usize) -> JoinHandle<Option<String>> {
+        let megabits = self.megabits.clone();
+        tokio::task::spawn_blocking(move || {
+            let name = network::gang_interface(&hosts, rank)?;
+            let speed = fs::read_to_string(format!("/sys/class/net/{name}/speed"));
+            megabits
+                .store(speed.unwrap_or_default().trim().parse().unwrap_or(0), Ordering::Relaxed);
+            Some(name)
+        })
     }
 }
 
@@ -310,7 +326,8 @@ mod tests {
 
     fn checker_with(order: PairOrder, idle_gpus: Option<&[&GpuInfo]>) -> NetworkChecker {
         let command = NetworkCommand { line: "true".into(), limit: Millis(1_000) };
-        let mut checker = NetworkChecker::new(&Env::system(), Some(command), &Arc::default());
+        let mut checker =
+            NetworkChecker::new(&Env::system(), "127.0.0.1", Some(command), &Arc::default());
         checker.handle_order(Some(order), idle_gpus);
         checker
     }
