@@ -53,3 +53,10 @@ fn a_gang_at_half_its_size_needs_twice_the_time() {
     assert!((gang.goodput.unwrap().shrunk - 0.5).abs() < 1e-9);
     assert!((gang.gpu_hours_done - 16.0 * 55.0 / 60.0).abs() < 1e-9);
 }
+
+#[test]
+fn a_minimum_in_gpus_gets_a_note() {
+    let mut scenario = recall_of_two_nodes();
+    scenario.sources[0].options.elastic = Some(Elasticity { min: 16, step: 1 });
+    assert!(scenario.notes()[0].contains("counts nodes"));
+}

@@ -23,4 +23,12 @@ spec:
     - name: elastic
     - name: rigid
       policy: {resizing: false}
+    - name: elastic, small host
+      set: {host: 1408}
+    - name: rigid, small host
+      set: {host: 1408}
+      policy: {resizing: false}
+    - name: rigid, large host   # it never needs the guest's GPUs
+      set: {host: 1792}
+      policy: {resizing: false}
   look: 5m

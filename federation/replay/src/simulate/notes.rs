@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::simulate::scenario::{Scenario, tenant_of};
+use crate::simulate::scenario::{Scenario, Source, tenant_of};
 use crate::simulate::site_setup::SiteSetup;
 
 /// Most names that a note lists.
@@ -14,6 +14,7 @@ impl Scenario {
     pub fn notes(&self) -> Vec<String> {
         let mut notes = self.unmatched_filters();
         notes.extend(self.tenant_notes());
+        notes.extend(self.sources.iter().filter_map(|source| self.unused_elasticity(source)));
         for site in &self.sites {
             notes.extend(unused_lend_rules(site));
             notes.extend(self.unrequested_class(site));
@@ -38,6 +39,16 @@ impl Scenario {
             }
         }
         notes
+    }
+
+    fn unused_elasticity(&self, source: &Source) -> Option<String> {
+        let elastic = source.options.elastic?;
+        let node_size = self.sites[self.site(&source.home).ok()?].gpus_per_node;
+        let nodes = source.selected_rows().map(|row| row.gpus.div_ceil(node_size)).max()?;
+        let path = &source.path;
+        (nodes < elastic.min.saturating_add(elastic.step)).then(|| {
+            format!("no gang of {path} can shrink: `elastic` counts nodes, and the most is {nodes}")
+        })
     }
 
     fn tenant_notes(&self) -> Vec<String> {
