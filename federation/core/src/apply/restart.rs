@@ -14,7 +14,7 @@ use super::effect::{Effect, Effects};
 use super::job::stop_current;
 use super::repair::placed_class;
 use crate::command::{GrowJob, Reply, RequeueJob, RestartJob};
-use crate::rules::elastic::{growth_charge, may_grow};
+use crate::rules::elastic::{growth_charge, may_grow, next_growth_count};
 use crate::rules::quota;
 use crate::rules::restart::{check_requeue, check_restart};
 use crate::state::{State, StopReason};
@@ -73,8 +73,9 @@ pub(super) fn grow(state: &mut State, fx: &mut Effects, command: &GrowJob) -> Re
     {
         attempt.is_restarted = true;
         attempt.grows_to = nodes;
+        let growths = next_growth_count(job);
         let service = job.service.get_or_insert_default();
-        service.growths = service.growths.saturating_add(1);
+        service.growths = growths;
         service.growth_nodes.clone_from(&command.nodes);
     }
     stop_current(state, fx, command.job, StopReason::Restart);

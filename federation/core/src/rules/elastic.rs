@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! * A queued job has its smallest size. A placed one has the size of its attempt.
-//! * Each growth doubles the run time before the next one. Only an attempt that has run that long,
-//!   and has then ended for another reason, resets it.
+//! * Each growth doubles the run time before the next one, up to a limit. Only an attempt that has
+//!   run that long, and has then ended for another reason, resets it.
 
 use alloc::sync::Arc;
 
@@ -20,6 +20,8 @@ use super::yielding::run_time;
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
 
+/// Most doublings of the run time before a growth, while growths succeed.
+const DOUBLINGS_MAX: u32 = 3;
 /// The time that killing a gang's tasks may add to its grace period.
 const STOP_MARGIN: Millis = Millis(10_000);
 /// A longer pause between two attempts has included a wait in the queue.
@@ -39,6 +41,18 @@ pub(crate) fn may_grow(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) 
 pub(crate) fn growth_delay(job: &Job) -> Option<Millis> {
     let factor = 2u64.saturating_pow(job.service.as_ref()?.growths);
     Some(Millis(job.spec.resume()?.min_run.0.saturating_mul(factor)))
+}
+
+/// The job's count of growths after another one. Those that gain no nodes count without a limit,
+/// because they could otherwise renew its time limit for ever.
+pub(crate) fn next_growth_count(job: &Job) -> u32 {
+    let count = job.service.as_ref().map_or(0, |service| service.growths).saturating_add(1);
+    match job.attempts.as_slice() {
+        [.., last, current] if last.grows_to > 0 && current.nodes.len() <= last.nodes.len() => {
+            count
+        }
+        _ => count.min(DOUBLINGS_MAX),
+    }
 }
 
 /// The quota that a running job needs in addition to its own in order to have that many nodes.

@@ -40,7 +40,7 @@ specs::message! {
         5 => is_requeued: bool,
         /// When the last attempt was placed, by the clock of leaders.
         6 => placed_at: Timestamp,
-        /// How often an elastic job has grown since a size last proved stable.
+        /// How many recent growths of an elastic job have doubled the run time before its next one.
         1101 => growths: u32,
         /// The nodes onto which it is growing, by rank. Empty from its next placement on.
         1102 => growth_nodes: Vec<NodeId>,

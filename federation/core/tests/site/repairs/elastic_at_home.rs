@@ -306,3 +306,15 @@ fn a_queued_job_that_is_less_urgent_or_cannot_use_a_node_does_not_block_growth()
         assert_eq!(lab.nodes(GANG), ["n0", "n1"]);
     }
 }
+
+#[test]
+fn the_wait_before_a_growth_has_a_limit() {
+    let mut lab = site(1);
+    lab.start(GANG, elastic(1, 8, 1));
+    for added in 1..7 {
+        lab.add_node(&format!("n{added}"), "");
+        lab.host.advance(MIN_RUN.times(8));
+        lab.run(SOON);
+        assert_eq!(lab.nodes(GANG).len(), added + 1);
+    }
+}
