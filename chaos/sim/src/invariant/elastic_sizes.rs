@@ -1,6 +1,6 @@
 //! An attempt of an elastic job has one of the job's sizes, and keeps it. Engines and older peers get
-//! the full size. Each growth in a row doubles the run time before the next one. Source: decisions
-//! 0096 and 0097.
+//! the full size. Each growth in a row doubles the run time before the next one, up to a limit.
+//! Source: decisions 0096 and 0097.
 
 use federation_core::{Job, State};
 use gpu_agent_core::KnownAttempt;
@@ -16,6 +16,7 @@ use crate::world::{NodeRef, World};
 const FIXED: &str = "elastic: an attempt has one allowed size";
 const FULL: &str = "elastic: engines and older peers get the full size";
 const BOUNDED: &str = "elastic: no endless resizing";
+const DOUBLINGS_MAX: usize = 3;
 /// The faults of a run have had their effects this long after they have stopped.
 const QUIET_AFTER: Millis = Millis(10_000);
 
@@ -81,7 +82,7 @@ pub(super) fn on_growth(
     world.oracle.sizes.attempts.get_mut(&(job.id, job.epoch))?.grows_undisturbed = is_quiet;
     let in_a_row = job.attempts.iter().rev().skip(1).take_while(|it| it.grows_to > 0).count();
     let ran = at.since(job.service.as_ref()?.placed_at);
-    (ran.0 < job.spec().resume?.min_run.0 << in_a_row)
+    (ran.0 < job.spec().resume?.min_run.0 << in_a_row.min(DOUBLINGS_MAX))
         .then(|| (BOUNDED, format!("{} grows after {ran:?} and {in_a_row} growths", job.id)))
 }
 
