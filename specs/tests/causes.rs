@@ -95,6 +95,7 @@ fn an_earlier_release_reads_ends_with_causes() {
             has_fixed_work_folder: false,
             has_gpu_fault: false,
             condition: None,
+            saved_at: None,
         };
         let attempt = EarlierAttempt::decode(&attempt.encode()).unwrap().outcome.unwrap();
         let guest = EarlierGuest::decode(&guest.encode()).unwrap().outcome.unwrap();

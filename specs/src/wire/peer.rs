@@ -148,6 +148,8 @@ crate::message! {
         210 => has_gpu_fault: bool,
         /// Absent if there is nothing to report. It does not enter the home's log.
         211 => condition: Option<Box<AttemptCondition>>,
+        /// The last checkpoint of an elastic guest that runs. It does not enter the home's log.
+        1120 => saved_at: Option<Timestamp>,
     }
 
     /// How much of a class a site has.

@@ -116,6 +116,7 @@ fn guest_report() -> peer::GuestReport {
         is_recalled: true,
         has_fixed_work_folder: true,
         has_gpu_fault: true,
+        saved_at: Some(Timestamp(1_780_000_000_008)),
         condition: Some(super::failures::condition().into()),
     }
 }

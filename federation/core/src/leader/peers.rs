@@ -369,6 +369,7 @@ impl Peers {
             let lease = state.guests.get(&key).and_then(|it| state.leases.get(&it.lease?));
             let Some(lease) = lease else { continue };
             guest.pull = nodes.pull_progress(lease).filter(|_| guest.phase == GuestPhase::Admitted);
+            guest.saved_at = lease.spec.elastic.and_then(|_| nodes.checkpoints().of(lease));
             let condition = nodes.condition(clock.now, state, lease);
             guest.condition = (condition != AttemptCondition::default()).then(|| condition.into());
         }

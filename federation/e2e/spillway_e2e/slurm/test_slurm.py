@@ -125,7 +125,8 @@ class Engines(EngineTest):
         elastic = ["--min-nodes=1", f"--gpus-per-node={GPUS // 2}", "--checkpoint=ckpt"]
         command = ["--", "printenv", "SPILLWAY_NNODES"]
         for user in [User(site, "ada"), User(home, "ada")]:
-            self.assertNotEqual(user.call("job", "check", "--nodes=7", *elastic, *command).returncode, 0)
+            checked = user.call("job", "check", "--nodes=7", *elastic, *command)
+            self.assertIn("only at its full size", checked.stdout)
             job = user.run("job", "run", "-o", "name", "--nodes=3", *elastic, *command).strip()
             self.assertEqual(user.wait(job)["exit_code"], 0)
             self.assertEqual(user.logs(job, "--task=0"), "3\n")

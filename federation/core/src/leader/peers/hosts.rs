@@ -201,6 +201,7 @@ fn status_of(now: Instant, state: &State, report: &PeerReport) -> PeerStatus {
         failing: report.failing.iter().copied().collect(),
         pulls: report.guests.iter().filter_map(|guest| Some((guest.job, guest.pull?))).collect(),
         conditions: conditions.collect(),
+        checkpoints: report.guests.iter().filter_map(|it| Some((it.job, it.saved_at?))).collect(),
         has_engines: uses_engines && (offered > 0 || !report.requests.is_empty()),
         obstacles: report.obstacles.iter().map(|it| (it.job, it.clone())).collect(),
         offers: report.offers.iter().take(CLASSES_MAX).cloned().collect(),
@@ -217,6 +218,7 @@ fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
     for guest in &mut updates {
         guest.pull = None;
         guest.condition = None;
+        guest.saved_at = None;
         guest.has_gpu_fault &= state.version >= ClusterVersion::REPAIRS;
         guest.is_recalled &= state.version >= ClusterVersion::RECALLS;
         guest.has_fixed_work_folder &= state.version >= ClusterVersion::STORES;

@@ -57,6 +57,7 @@ pub(super) fn report(
             .map(|it| if is_gpu_fault(&it) { it.by(Cause::Node) } else { it }),
         has_gpu_fault: guest.outcome.as_ref().is_some_and(is_gpu_fault),
         condition: None,
+        saved_at: None,
         started_at: guest.started_at,
         ended_at: guest.ended_at,
         nodes: guest.nodes.clone(),

@@ -155,14 +155,16 @@ impl<'a> GrowingLoan<'a> {
         let all = spec
             .elastic
             .filter(|_| spec.files.is_none() || inputs.files.are_at_home(state, job))?;
+        let status = sites.status(&loan.peer)?;
+        let saved_at = status.checkpoints.get(&job.id).copied();
         let min = all.step
             + all.largest_fitting(|nodes| {
-                !is_worth_growing(state, job, &spec, nodes, None, inputs.at)
+                !is_worth_growing(state, job, &spec, nodes, saved_at, inputs.at)
             })?;
         let max = ElasticSize { min, ..all }.largest_fitting(|nodes| {
             quota.check(state, &growth_charge(job, &spec, class, nodes)).is_ok()
         })?;
-        let offered = sites.status(&loan.peer)?.offered_nodes(class, spec.gpus_per_node);
+        let offered = status.offered_nodes(class, spec.gpus_per_node);
         if spec.nodes.saturating_add(offered) < min || !is_still_granted(state, loan) {
             return None;
         }

@@ -50,6 +50,10 @@ fn describe(engine: KnownEngine<'_>, spec: &JobSpec, mismatch: Mismatch) -> Stri
             None => "has no GPUs".into(),
         },
         Mismatch::Gpus => format!("has {} GPUs on each node", description.gpus_per_node),
+        Mismatch::Nodes if spec.elastic.is_some() => format!(
+            "may request at most {} nodes, and takes the job only at its full size",
+            description.nodes_max
+        ),
         Mismatch::Nodes => format!("may request at most {} nodes", description.nodes_max),
         Mismatch::Fraction => "provides only whole GPUs".into(),
         Mismatch::Topology => "does not know the topology of its nodes".into(),

@@ -7,6 +7,7 @@ use specs::job::{Colocation, JobSpec, TopologyLevel};
 use specs::site::Notice;
 use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
+use specs::wire::agent::Checkpoint;
 use specs::wire::client::LendRuleRequest;
 
 use super::lab::{GANG, Lab, SOON, long_job, sweep};
@@ -303,4 +304,18 @@ fn only_a_queued_job_of_its_priority_that_fits_beside_it_delays_growth() {
         lab.run(MINUTE);
         assert_eq!(lab.nodes(GANG).len(), expected, "{nodes} nodes at priority {priority}");
     }
+}
+
+#[test]
+fn a_guest_with_hours_of_unsaved_work_grows_after_its_next_checkpoint() {
+    let mut lab = with_guest(3);
+    lab.host.advance(MINUTE.times(120));
+    lab.home().advance(MINUTE.times(120));
+    lab.add_node("n3", "");
+    lab.run(SOON);
+    assert_eq!(granted_gpus(&lab), 24);
+    let checkpoint = Checkpoint { lease: lab.host.state.last_lease, at: lab.host.wall() };
+    lab.host.report_checkpoints("n0".parse().unwrap(), vec![checkpoint]);
+    lab.run(SOON);
+    assert_eq!(sizes(&mut lab, GANG), [3, 4]);
 }

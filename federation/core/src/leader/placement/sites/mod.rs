@@ -77,6 +77,8 @@ pub(crate) struct PeerStatus {
     /// The progress of the guests that pull their images there.
     pub pulls: BTreeMap<JobId, PullProgress>,
     pub conditions: BTreeMap<(JobId, Epoch), AttemptCondition>,
+    /// The last checkpoints of the elastic guests.
+    pub checkpoints: BTreeMap<JobId, Timestamp>,
     /// The host has engines that may request nodes for this site's jobs.
     pub has_engines: bool,
     pub requests: BTreeMap<JobId, GuestRequest>,
