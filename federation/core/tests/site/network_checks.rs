@@ -28,6 +28,7 @@ fn only_bad_nodes_are_blamed() {
         ("mm......", "sspppppp"),
         ("mmm.....", "pppppppp"),
         ("s.mmm.......", "sppppppppppp"),
+        ("mmms........", "pppspppppppp"),
         ("bb......", "ffpppppp"),
         ("bbbb....", "uuuuuuuu"),
         ("xxxxx", "uuuuu"),

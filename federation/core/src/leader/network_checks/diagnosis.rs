@@ -270,6 +270,10 @@ impl Diagnosis {
         self.graded(member, PairGrade::Good).next().is_some()
     }
 
+    fn proven_speed(&self, member: usize) -> Option<u32> {
+        self.graded(member, PairGrade::Good).map(|pair| self.pairs[pair].link_megabits).max()
+    }
+
     /// The member must not be good.
     fn is_blamed(&self, member: usize) -> bool {
         let own = self.bad_pairs(member).filter(|pair| self.is_good(self.partner(member, *pair)));
@@ -335,6 +339,11 @@ impl Diagnosis {
     fn pair_with(&self, mut open: Vec<usize>, good: &[usize]) -> Vec<[usize; 2]> {
         open.sort_by_key(|member| self.members[*member].pairs.len());
         let mut groups = self.by_group(good);
+        // A partner with a slower kind of link would hide a slow node.
+        for free in groups.values_mut() {
+            let fastest = free.iter().filter_map(|member| self.proven_speed(*member)).max();
+            free.retain(|member| self.proven_speed(*member) == fastest);
+        }
         let mut pairs = Vec::new();
         for member in open {
             let free = match groups.get_mut(&self.members[member].group) {

@@ -313,7 +313,7 @@ impl DegradedNode<'_> {
             }
             DegradedBy::Silence => format!("contact with the agent of {id}"),
             DegradedBy::Trouble => {
-                let why = trouble.as_ref().map_or("", |trouble| trouble.why.as_str());
+                let why = self.node.why_unsound().unwrap_or_default();
                 format!("a repair of {id}: {why}")
             }
             DegradedBy::BurnIn => format!("the end of the burn-ins on {id}"),
