@@ -7,7 +7,7 @@ use specs::id::{Epoch, JobId};
 use specs::unit::Millis;
 use specs::wire::network_check::{PairId, PairStatus};
 
-use super::NodeRef;
+use super::node_ref::NodeRef;
 use crate::machine::clock::Time;
 
 #[derive(Debug, Clone, Default)]
