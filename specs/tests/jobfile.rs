@@ -68,7 +68,8 @@ fn every_example_is_a_job() {
     assert!(names.len() >= 4, "{names:?}");
     // A scenario is read like a job, and tested where it is simulated. The trainers are tested with `job check`,
     // and the batch scripts by running them.
-    let others = ["what-if.yaml", "failures", "fine-tuning", "slurm", "trainers", "workflows"];
+    let others =
+        ["what-if.yaml", "elastic", "failures", "fine-tuning", "slurm", "trainers", "workflows"];
     for name in names.into_iter().filter(|name| !others.contains(&name.as_str())) {
         let Ok(folder) = fs::read_dir(here("examples").join(&name)) else {
             example(&name).check().unwrap();
