@@ -5,7 +5,7 @@ import re
 import unittest
 from dataclasses import dataclass
 
-from spillway_e2e.harness import REPOSITORY, Site, job_file, kill_machine
+from spillway_e2e.harness import NODE_FLAGS, REPOSITORY, Site, free_addresses, job_file, kill_machine
 from spillway_e2e.trainers.lab import Lab
 
 EXAMPLE = REPOSITORY / "specs/examples/checkpoints/elastic.yaml"
@@ -100,3 +100,30 @@ class Elastic(unittest.TestCase):
         kill_machine(next(node for node in self.host.nodes if node.name == first))
         self.check_training(job, sizes=[4, 3])
         self.assertGreater(self.steps(job, 2)[0].number, 1)
+
+
+class OneNodeLeft(unittest.TestCase):
+    def test_it_gets_all_shards_and_a_warning_about_equal_names(self) -> None:
+        site = Site()
+        self.addCleanup(site.close)
+        site.found("controller", "--run-as=agent", *free_addresses())
+        site.wait_for_store()
+        for name in ["n1", "n2"]:
+            site.add_node(name, *NODE_FLAGS, gpus=1)
+        script = """
+            mkdir ckpt || exec cat ckpt/shard-*
+            echo $RANK | tee ckpt/shard-$RANK ckpt/state ckpt/a.log
+            echo 1 >$SPILLWAY_CHECKPOINT_FILE
+            sleep 1h
+        """
+        flags = ["--nodes=2", "--min-nodes=1", "--checkpoint=ckpt", "--checkpoint-sharded"]
+        job = site.submit(job_file("shards", {"run": {"command": script}}), *flags)[0]
+        site.wait_until("a checkpoint", lambda: site.job(job)["files"]["checkpoints"])
+        site.run("node", "drain", "n1", "--deadline=0s")
+        site.run("job", "wait", job)
+        last = site.call("job", "logs", job)
+        self.assertEqual(last.stdout, "0\n1\n")
+        self.assertIn("a different `ckpt/state` for each earlier node", last.stderr)
+        self.assertEqual(site.run("job", "logs", job, "--epoch=1", "--task=1"), "1\n")
+        self.assertEqual(site.run("job", "logs", job, "--follow", "--task=1"), "")
+        self.assertEqual(site.job(job)["spec"]["replicas"]["nodes"], 2)
