@@ -54,6 +54,8 @@ def measure_good_links(lab: LinkLab, runs: int) -> bool:
         unchecked = time_start(lab, "off")
         added.append(time_start(lab, "4") - unchecked)
         withdrawn += lab.withdrawn()
+        if set(lab.site.node_states().values()) != {"ready"}:
+            print(lab.site.run("node", "ls", "--reason"), flush=True)
     pairs = count_pairs(lab) - pairs_before
     print(f"good: {len(withdrawn)} withdrawn in {runs} runs with {pairs} pairs; added: {summary(added)}", flush=True)
     return not withdrawn

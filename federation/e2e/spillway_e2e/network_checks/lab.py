@@ -76,20 +76,20 @@ class LinkLab(Lab):
         return {row["node"]: row for row in json.loads(done.stdout)["items"]}
 
     def withdrawn(self) -> list[str]:
-        return [node for node, state in self.site.node_states().items() if state != "ready"]
+        return [node for node, state in self.site.node_states().items() if state == "unsound"]
 
     def reset(self) -> None:
         """Returns all nodes to service, and restarts the leader, which forgets their passes."""
         self.site.run("node", "resume", *NODES)
         self.site.controllers[0].stop(signal.SIGINT)
         self.site.controllers[0].start()
-        self.site.wait_until("all nodes are ready", lambda: not self.withdrawn())
+        self.site.wait_until("all nodes are ready", lambda: set(self.site.node_states().values()) == {"ready"})
 
     def restart_agent(self, agent: Daemon, command: list[str]) -> None:
         agent.stop(signal.SIGINT)
         agent.command = command
         agent.restart("the agent runs")
-        self.site.wait_until(f"{agent.name} is ready", lambda: agent.name not in self.withdrawn())
+        self.site.wait_until(f"{agent.name} is ready", lambda: self.site.node_states()[agent.name] == "ready")
 
     def submit(self, site: Site, script: str = "true", nodes: int = GANG_NODES, **fields: Any) -> str:
         spec = {
