@@ -58,6 +58,7 @@ pub(crate) fn recall() -> RecallView {
         reason: "rules".to_owned(),
         stops_at: Some(Timestamp(1_780_000_000_011)),
         ends_by: Some(Timestamp(1_780_000_010_011)),
+        kept_gpus: Some(GpuCount(4)),
     }
 }
 

@@ -141,6 +141,8 @@ document! {
         stops_at_ms: Option<u64> = recall.stops_at.and_then(moment_ms),
         /// The end of its grace period, in milliseconds since 1970.
         ends_by_ms: Option<u64> = recall.ends_by.and_then(moment_ms),
+        /// The GPUs on which an elastic guest restarts; null if all are recalled.
+        kept_gpus: Option<u32> = recall.kept_gpus.map(|gpus| gpus.0),
     }
 }
 
@@ -186,7 +188,10 @@ impl Listed for RecalledGuest {
             Item::of(job),
             Item::of(name),
             Item::of(home),
-            Item::of(gpus),
+            match recall.as_ref().and_then(|recall| recall.kept_gpus) {
+                Some(kept) => Item::of(format!("{} of {gpus}", gpus.minus(kept))),
+                None => Item::of(gpus),
+            },
             Item::of(stops_at.map_or_else(|| "never: it has no notice".into(), moment)),
             Item::maybe(recall.as_ref().and_then(|recall| recall.ends_by).map(moment)),
         ]

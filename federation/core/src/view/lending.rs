@@ -164,7 +164,9 @@ pub(crate) fn recall_view(state: &State, lease: &Lease) -> Option<RecallView> {
     let stops_at = recall.stopped_at.or(later);
     let after_grace = stops_at.map(|at| Timestamp(at.0.saturating_add(lease.spec.grace.0)));
     let ends_by = after_grace.into_iter().chain(crate::rules::recall::ends_by(lease)).min();
-    Some(RecallView { reason: recall.reason.to_string(), stops_at, ends_by })
+    let kept = u32::try_from(recall.kept.len()).ok().filter(|nodes| *nodes > 0);
+    let kept_gpus = kept.map(|nodes| lease.spec.gpus_per_node.times(nodes));
+    Some(RecallView { reason: recall.reason.to_string(), stops_at, ends_by, kept_gpus })
 }
 
 pub(crate) fn peering_view(

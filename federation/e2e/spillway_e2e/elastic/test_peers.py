@@ -95,6 +95,7 @@ class Peers(unittest.TestCase):
         host = self.add_host("giga", nodes=4)
         job = self.submit()
         self.expect(job, host, [4])
+        self.assertIn(" 1 of 4 ", host.run("site", "lend", "set", "all", "--gpus=3", "--dry-run"))
         host.run("site", "lend", "set", "all", "--gpus=3")
         self.expect(job, host, [4, 3])
         host.run("site", "lend", "set", "all", "--gpus=4")

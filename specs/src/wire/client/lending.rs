@@ -68,5 +68,7 @@ crate::message! {
         2 => stops_at: Option<Timestamp>,
         /// The end of its grace period.
         3 => ends_by: Option<Timestamp>,
+        /// The GPUs on which an elastic guest restarts; none if all are recalled.
+        1120 => kept_gpus: Option<GpuCount>,
     }
 }
