@@ -28,6 +28,7 @@ sites[].goodput.kept number
 sites[].goodput.preempted number
 sites[].goodput.recovery number
 sites[].goodput.saving number
+sites[].goodput.shrunk number
 sites[].goodput.start_up number
 sites[].goodput.unsaved number
 sites[].gpu_hours number
@@ -63,9 +64,11 @@ sites[].wait_by_gang[].goodput.kept number
 sites[].wait_by_gang[].goodput.preempted number
 sites[].wait_by_gang[].goodput.recovery number
 sites[].wait_by_gang[].goodput.saving number
+sites[].wait_by_gang[].goodput.shrunk number
 sites[].wait_by_gang[].goodput.start_up number
 sites[].wait_by_gang[].goodput.unsaved number
 sites[].wait_by_gang[].gpu_hours number
+sites[].wait_by_gang[].gpu_hours_done number
 sites[].wait_by_gang[].jobs number
 sites[].wait_by_gang[].max_s number
 sites[].wait_by_gang[].mean_s number
@@ -77,9 +80,11 @@ sites[].wait_by_tenant[].goodput.kept number
 sites[].wait_by_tenant[].goodput.preempted number
 sites[].wait_by_tenant[].goodput.recovery number
 sites[].wait_by_tenant[].goodput.saving number
+sites[].wait_by_tenant[].goodput.shrunk number
 sites[].wait_by_tenant[].goodput.start_up number
 sites[].wait_by_tenant[].goodput.unsaved number
 sites[].wait_by_tenant[].gpu_hours number
+sites[].wait_by_tenant[].gpu_hours_done number
 sites[].wait_by_tenant[].jobs number
 sites[].wait_by_tenant[].max_s number
 sites[].wait_by_tenant[].mean_s number
