@@ -11,7 +11,7 @@
 //! # Invariants
 //! * The state at which the command is applied decides which jobs are stopped, not the state from
 //!   which it was proposed.
-//! * An evicted job loses no retry. A job that allows no retry, and has run, ends.
+//! * An evicted job loses no retry. One of a fixed size that allows no retry, and has run, ends.
 
 use alloc::vec::Vec;
 

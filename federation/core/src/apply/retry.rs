@@ -115,6 +115,8 @@ pub(crate) fn next(
         Cause::Registry if end.started_at == Timestamp(0) => {
             RetryDecision::Again { is_loss: false }
         }
+        // An elastic job has agreed to be restarted on other nodes.
+        Cause::Evicted if spec.elastic.is_some() => RetryDecision::Again { is_loss: false },
         // A job that allows no retry must not run twice.
         Cause::Evicted if spec.retries == 0 && end.started_at != Timestamp(0) && !is_preempted => {
             RetryDecision::End(last_state(&end.outcome))

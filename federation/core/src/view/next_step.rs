@@ -22,7 +22,7 @@ pub(crate) fn notice(state: &State, lease: &Lease, at: Timestamp) -> Option<Stri
     let evictions = lease.parts.iter().filter_map(|part| eviction(state, lease, &part.node, at));
     let Eviction { when, why, node } = evictions.min()?;
     let left = span(Millis(when.0.saturating_sub(at.0)));
-    let then = if lease.spec.retries == 0 {
+    let then = if lease.spec.retries == 0 && lease.spec.elastic.is_none() {
         "then ends, because it allows no retry"
     } else {
         "then restarts elsewhere without using a retry"

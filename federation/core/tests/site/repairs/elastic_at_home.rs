@@ -1,6 +1,8 @@
 //! Elastic gangs start, shrink and grow on their home's nodes.
 
-use federation_core::{Command, CreateReservation, GrowJob, Leader, Reply, could_ever_run};
+use federation_core::{
+    Command, CreateReservation, DrainNode, DrainNote, GrowJob, Leader, Reply, could_ever_run,
+};
 use specs::id::{Epoch, JobId};
 use specs::job::elastic::ElasticSize;
 use specs::job::{Colocation, JobSpec, ResumePolicy, TopologyLevel};
@@ -317,4 +319,19 @@ fn the_wait_before_a_growth_has_a_limit() {
         lab.run(SOON);
         assert_eq!(lab.nodes(GANG).len(), added + 1);
     }
+}
+
+#[test]
+fn a_drain_shrinks_a_gang_that_allows_no_retry() {
+    let mut lab = site(3);
+    lab.start(GANG, JobSpec { retries: 0, ..elastic(2, 3, 1) });
+    let at = lab.host.wall();
+    let note = Some(DrainNote { by: "ops".into(), why: String::new(), at, evicts_at: at });
+    lab.host.apply(Command::DrainNode(DrainNode {
+        node: "n0".parse().unwrap(),
+        drain: true,
+        note,
+    }));
+    lab.run(SOON);
+    assert_eq!(lab.nodes(GANG), ["n1", "n2"]);
 }
