@@ -44,7 +44,9 @@ pub(super) async fn run(app: &App, args: CheckNetworkArgs) -> Outcome<()> {
         wait_for(app, begun, until_checked(&mut client, &request), "no result", advice).await?;
     client.close().await;
     app.output(args.format).list(&rows, None)?;
-    note_nodes(&rows, "out of service", |row| row.is_withdrawn);
+    note_nodes(&rows, "out of service until a pass or `federation node resume`", |row| {
+        row.is_withdrawn
+    });
     note_nodes(&rows, "still in service, because the limit of withdrawn nodes is reached", |row| {
         !row.is_withdrawn && matches!(row.verdict, NetworkVerdict::Failed | NetworkVerdict::Slow)
     });

@@ -240,7 +240,7 @@ impl NetworkChecks {
             }
             CheckPurpose::Request(_) => false,
             // A retest delays no job.
-            CheckPurpose::Retest => !check.members.iter().all(|node| is_idle(state, node)),
+            CheckPurpose::Retest => check.members.iter().any(|node| self.delays_job(state, node)),
         }
     }
 

@@ -47,7 +47,10 @@ pub(super) fn network_finding(node: &Node, leader: Option<&Leader>) -> Option<No
              failed switch, or use `federation node drain`"
         }
         Some(fault) if fault.check.is_none() => "repair the port; the node then returns by itself",
-        Some(_) => "repair the link; a pass of `federation node check-network` returns the node",
+        Some(_) => {
+            "repair the link; a pass of `federation node check-network` returns the node, and so \
+             does `federation node resume`"
+        }
     };
     Some(NodeFinding {
         check_number: NodeCheck::Network.number(),

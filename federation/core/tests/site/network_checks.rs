@@ -231,3 +231,15 @@ fn a_node_beyond_the_limit_is_withdrawn_before_a_gang_once_there_is_room() {
     lab.run(50);
     assert_eq!(lab.launches(), "10011111");
 }
+
+#[test]
+fn a_repaired_node_returns_at_a_full_site() {
+    let mut lab = NetworkLab::new("x...");
+    assert_eq!(lab.check(0..4), "fppp");
+    lab.host.submit(GANG, gang(3, 1));
+    lab.run(3);
+    lab.agents[0].link = '.';
+    lab.host.advance(Millis(300_000));
+    lab.run(20);
+    assert!(lab.withdrawn().is_empty());
+}

@@ -62,9 +62,13 @@ impl NetworkChecks {
 
         let uses_command = subjects.iter().all(|node| self.usable_command(state, node).is_some());
         let mut partners =
-            if lacking > 0 { self.idle_partners(state, &subjects) } else { Vec::new() };
-        partners.retain(|node| !uses_command || self.usable_command(state, node).is_some());
-        partners.sort_by_cached_key(|node| RateGroup::of(node) != group);
+            if lacking > 0 { self.possible_partners(state, &subjects) } else { Vec::new() };
+        partners.retain(|node| {
+            !uses_command
+                || (is_idle(state, &node.id) && self.usable_command(state, node).is_some())
+        });
+        partners
+            .sort_by_cached_key(|node| (RateGroup::of(node) != group, !is_idle(state, &node.id)));
         partners.truncate(lacking);
         subjects.iter().for_each(|node| diagnosis.add_member(node, true));
         partners.iter().for_each(|node| diagnosis.add_member(node, false));
@@ -73,16 +77,16 @@ impl NetworkChecks {
         CheckRounds::new(now, diagnosis, command_limit, purpose.lease())
     }
 
-    fn idle_partners<'a>(&self, state: &'a State, subjects: &[&Node]) -> Vec<&'a Node> {
+    fn possible_partners<'a>(&self, state: &'a State, subjects: &[&Node]) -> Vec<&'a Node> {
         let subjects: BTreeSet<&NodeId> = subjects.iter().map(|node| &node.id).collect();
-        let idle = state.nodes.values().filter(|node| {
+        let partners = state.nodes.values().filter(|node| {
             node.is_usable()
                 && node.network_fault.is_none()
                 && !subjects.contains(&node.id)
                 && self.can_take_part(node)
-                && is_idle(state, &node.id)
+                && !self.has_held_gang(state, &node.id)
         });
-        idle.collect()
+        partners.collect()
     }
 
     /// The time limit of the node's command, if its GPUs are free for it. The agent interrupts a
@@ -93,6 +97,16 @@ impl NetworkChecks {
         let is_free = with_gpus.all(|lease| self.is_held(lease.id))
             && node.gpus.iter().flat_map(|gpu| &gpu.permit).all(|it| it.kind == PermitKind::Retest);
         is_free.then_some(limit)
+    }
+
+    /// True if a job on the member may be waiting for its check.
+    pub(super) fn delays_job(&self, state: &State, node: &NodeId) -> bool {
+        let runs_command = self.members.get(node) == Some(&true);
+        self.has_held_gang(state, node) || (runs_command && !is_idle(state, node))
+    }
+
+    fn has_held_gang(&self, state: &State, node: &NodeId) -> bool {
+        state.leases_of(node).any(|lease| self.is_held(lease.id))
     }
 
     pub(super) fn is_held(&self, lease: LeaseId) -> bool {
