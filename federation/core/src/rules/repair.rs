@@ -24,6 +24,7 @@ pub(crate) fn can_claim(spec: &JobSpec) -> bool {
 pub(crate) fn is_stopped_for_repair(lease: &Lease) -> bool {
     match lease.stop {
         Some(StopReason::Stalled | StopReason::Restart | StopReason::Network) => true,
+        Some(StopReason::Drained | StopReason::Left) if lease.spec.elastic.is_some() => true,
         Some(StopReason::Gang | StopReason::Unsound | StopReason::Drained | StopReason::Left) => {
             is_retried_gang(lease)
         }
