@@ -2,7 +2,7 @@
 //! Source: Lifka, *The ANL/IBM SP Scheduling System*, 1995: backfill delays no reservation.
 
 use federation_core::{Assignment, AssignmentPlace, Command, Leader, State};
-use specs::id::JobId;
+use specs::id::{JobId, NodeId};
 use specs::unit::{Millis, Timestamp};
 
 use super::BrokenProperties;
@@ -31,7 +31,8 @@ pub(crate) fn check(
         let AssignmentPlace::Here(plan) = &it.place else { continue };
         // A job that preempted others or recalled guests precedes the job for which nodes are held.
         let goes_first = claimants.contains(&it.job);
-        if goes_first || !plan.parts.iter().any(|part| nodes.contains(&part.node)) {
+        let mut held = plan.parts.iter().filter(|part| nodes.contains(&part.node));
+        if goes_first || held.all(|part| is_claimed_to_shrink(leader, state, &part.node)) {
             continue;
         }
         beside += 1;
@@ -48,4 +49,12 @@ pub(crate) fn check(
         }
     }
     (beside, found)
+}
+
+/// True if a preempted job claims the node for its smaller size. That claim precedes the hold.
+fn is_claimed_to_shrink(leader: &Leader, state: &State, node: &NodeId) -> bool {
+    let claimants = leader.repairing().filter_map(|id| state.jobs.get(&id));
+    let elastic = claimants.filter(|job| job.spec.elastic().is_some());
+    let mut attempts = elastic.filter_map(|job| job.attempts.last());
+    attempts.any(|attempt| attempt.preempted.is_some() && attempt.nodes.contains(node))
 }
