@@ -28,13 +28,13 @@ pub(super) async fn run(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Out
         done?;
     }
     let nodes: Vec<NodeId> = requests.into_iter().map(|request| request.node).collect();
+    let views = pages::nodes(&mut client).await?.nodes;
     if !is_drain {
         client.close().await;
-        nodes.iter().for_each(|node| note(&format!("{node} is back in service")));
+        views.iter().filter(|view| nodes.contains(&view.node)).for_each(note_resumed);
         before.iter().filter(|view| nodes.contains(&view.node)).for_each(reboot::note_cancelled);
         return Ok(());
     }
-    let views = pages::nodes(&mut client).await?.nodes;
     for view in views.iter().filter(|view| nodes.contains(&view.node)) {
         note(&format!("{} takes no new jobs{}; undo this with --undo", view.node, leaving(view)));
     }
@@ -47,6 +47,13 @@ pub(super) async fn run(app: &App, requests: Vec<NodeDrain>, waits: bool) -> Out
     }
     client.close().await;
     Ok(())
+}
+
+fn note_resumed(view: &NodeView) {
+    match view.unsound.as_str() {
+        "" => note(&format!("{} is back in service", view.node)),
+        why => note(&format!("{} is not drained, but takes no new jobs: {why}", view.node)),
+    }
 }
 
 /// Describes the eviction deadline of a drained node.
