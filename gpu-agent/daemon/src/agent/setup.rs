@@ -105,9 +105,15 @@ impl Agent {
         env.spawn(cache_check::run(link.clone(), files.clone(), job_files.input_cache()));
 
         let health = options.health.clone();
-        let signer = credentials.clone();
-        let gpu_health =
-            GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics);
+        let gpu_health = GpuHealthTask::new(
+            env,
+            path,
+            &config.node,
+            &gpus,
+            credentials.clone(),
+            health,
+            &metrics,
+        );
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let mut runner = resume(env, runner, &files, &takeover.adopted);
