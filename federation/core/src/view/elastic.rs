@@ -57,8 +57,8 @@ pub(super) fn why(job: &Job, spec: &JobSpec, at: Timestamp) -> Option<QueueWhy> 
             "only jobs with whole GPUs grow; `federation job restart` chooses a new size".into()
         }
         Millis::ZERO => format!(
-            "it grows when at least {} more fit its site and its quota, no waiting job needs them, \
-             and the gain exceeds the cost of a restart",
+            "it grows when at least {} more fit its site, its quota and a host's lend rules, no \
+             waiting job needs them, and the gain exceeds the cost of a restart",
             size.step
         ),
         left => format!("it does not grow for another {} (spec.resume.minRun)", span(left)),
