@@ -47,6 +47,9 @@ pub(crate) fn register(state: &mut State, fx: &mut Effects, command: &RegisterNo
     lease::lose_parts(state, fx, &command.node, detail, command.at, |_, part| {
         part.incarnation < command.incarnation
     });
+    if let Some(node) = state.agreed.nodes.get_mut(&command.node) {
+        node.history.0.is_restart_planned = false;
+    }
     forget_lapsed(state, command);
     replace_gpus(state, fx, command);
     rename_node::forget_old_name(state, &command.node);
@@ -213,6 +216,7 @@ pub(crate) fn mark(state: &mut State, fx: &mut Effects, command: &MarkNode) -> R
     if state.version < ClusterVersion::ENDINGS {
         return Reply::NoOp("the site's version knows nothing of unsound nodes");
     }
+    node_failures::handle_mark(state, command);
     let since = recorded_time(state, command.at);
     let Some(node) = state
         .agreed

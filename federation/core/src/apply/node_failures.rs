@@ -17,7 +17,7 @@ use specs::wire::failure::{
     ClearNodeFailures, NODE_FAILURES_MAX, NodeFailure, NodeFailureKind, truncate_description,
 };
 
-use crate::command::{RecordParts, Reply};
+use crate::command::{MarkNode, RecordParts, Reply};
 use crate::state::maintenance::Incident;
 use crate::state::{Node, State};
 
@@ -38,6 +38,7 @@ pub(crate) struct FailureEvidence<'a> {
 impl FailureEvidence<'_> {
     fn belongs_to(&self, incident: &Incident) -> bool {
         self.at.0.abs_diff(incident.failure.at.0) < INCIDENT_SPAN.0
+            && (!incident.is_shared || self.kind.number() == incident.failure.kind_number)
             && self.lease.is_none_or(|lease| lease <= incident.last_lease)
     }
 }
@@ -69,6 +70,17 @@ pub(super) fn handle_trouble(state: &mut State, id: &NodeId, detail: &str, at: T
     if detail.starts_with(HEALTH_CHECK_PREFIX) {
         let kind = NodeFailureKind::HealthCheck;
         record(state, id, FailureEvidence { kind, detail, lease: None, at });
+    }
+}
+
+/// Remembers an announced end. The next incarnation replaces the announcement before it registers.
+pub(super) fn handle_mark(state: &mut State, command: &MarkNode) {
+    if state.version < ClusterVersion::ELASTIC {
+        return;
+    }
+    let Some(node) = state.agreed.nodes.get_mut(&command.node) else { return };
+    if command.incarnation > node.incarnation && has_announced_end(node) {
+        node.history.0.is_restart_planned = true;
     }
 }
 
@@ -138,8 +150,12 @@ fn blameable<'a>(state: &'a State, id: &NodeId) -> Option<&'a Node> {
         return None;
     }
     let node = state.nodes.get(id)?;
-    let is_planned = node.draining || node.trouble.as_ref().is_some_and(|it| it.leaves);
+    let is_planned = node.draining || has_announced_end(node) || node.history.is_restart_planned;
     (node.is_permanent() && !is_planned).then_some(node)
+}
+
+fn has_announced_end(node: &Node) -> bool {
+    node.trouble.as_ref().is_some_and(|it| it.leaves || it.restarts)
 }
 
 fn outdate_review(state: &mut State) {

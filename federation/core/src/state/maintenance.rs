@@ -38,6 +38,8 @@ specs::message! {
         1221 => is_offender: bool,
         /// When it last fell silent or restarted without a drain, even if it had no jobs.
         1222 => interrupted_at: Option<Timestamp>,
+        /// Its agent has announced its end, and the next incarnation is not registered yet.
+        1229 => is_restart_planned: bool,
     }
 
     /// A failure in the history of a node.

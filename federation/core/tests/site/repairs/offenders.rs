@@ -5,7 +5,7 @@ use specs::id::{GpuIndex, Incarnation, JobId, TokenId};
 use specs::job::{Colocation, TopologyLevel};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
-use specs::wire::agent::{Cause, Ending, Outcome};
+use specs::wire::agent::{Cause, Ending, NodeTrouble, Outcome};
 use specs::wire::client::NodeView;
 use specs::wire::failure::{ClearNodeFailures, GpuFault, NODE_FAILURES_MAX};
 
@@ -133,6 +133,30 @@ fn an_outage_blames_no_node_even_if_the_others_were_idle() {
     suspect(&mut lab, "n4");
     lab.run(SOON);
     assert_eq!(counts(&lab), [0; 5]);
+}
+
+#[test]
+fn an_announced_restart_of_all_agents_is_no_outage() {
+    let mut lab = upgraded(Lab::at_home(3));
+    fail_repeatedly(&mut lab, "n0", 3);
+    for node in ["n0", "n1", "n2"] {
+        let mut report = lab.host.next_report(node, 1, 8, Vec::new());
+        let cause_number = Cause::Node.number();
+        report.trouble = Some(NodeTrouble {
+            cause_number,
+            why: "restart".into(),
+            restarts: true,
+            leaves: false,
+        });
+        lab.host.deliver(&report);
+        lab.host.heartbeat(node, 2, 8, Vec::new());
+    }
+    for node in lab.host.state.nodes.values() {
+        assert_eq!(node.incarnation, Incarnation(2));
+        assert!(!node.history.is_restart_planned);
+        assert_eq!(node.history.interrupted_at.is_some(), node.id.as_str() == "n0");
+    }
+    assert_eq!(counts(&lab), [3, 0, 0]);
 }
 
 #[test]
