@@ -9,6 +9,7 @@
 # are marked as rare. Whatever is checked, every patch must apply.
 # A seed that the comment of a patch names ("seed 42") is tried first. A mutant that survives SEEDS runs on three times
 # as many further seeds. A patch with a line "# Test: ARGUMENTS" must fail that `cargo test` instead.
+# One with a line "# World: --elastic" runs only that world of the simulator.
 # SEEDS (default 0..1000), JOBS (default: all processors) and CARGO_TARGET_DIR may be set.
 set -euo pipefail
 here="$(cd "$(dirname "$0")" && pwd)"
@@ -92,11 +93,13 @@ else
 fi
 
 survives() { # patch
-    local seed sim="$CARGO_TARGET_DIR/release/sim"
+    local seed sim
+    read -ra sim <<<"$(sed -n 's/^# World: //p' "$1")"
+    sim=("$CARGO_TARGET_DIR/release/sim" "${sim[@]}")
     while read -r _ seed; do
-        "$sim" --seed "$seed" || return 1
+        "${sim[@]}" --seed "$seed" || return 1
     done < <(grep '^#' "$1" | grep -oE '[Ss]eed [0-9]+')
-    "$sim" --seeds "$seeds" --jobs "$jobs" && "$sim" --seeds "$further" --jobs "$jobs"
+    "${sim[@]}" --seeds "$seeds" --jobs "$jobs" && "${sim[@]}" --seeds "$further" --jobs "$jobs"
 }
 
 check_by_test() { # name, arguments of cargo test…
