@@ -105,15 +105,9 @@ impl Agent {
         env.spawn(cache_check::run(link.clone(), files.clone(), job_files.input_cache()));
 
         let health = options.health.clone();
-        let gpu_health = GpuHealthTask::new(
-            env,
-            path,
-            &config.node,
-            &gpus,
-            credentials.clone(),
-            health,
-            &metrics,
-        );
+        let signer = credentials.clone();
+        let gpu_health =
+            GpuHealthTask::new(env, path, &config.node, &gpus, signer, health, &metrics);
         let node = LocalNode::new(path, config, &takeover, gpus, facts, isolation);
         let runner = node.new_runner(&takeover.lifetime, left_behind);
         let mut runner = resume(env, runner, &files, &takeover.adopted);
@@ -123,11 +117,10 @@ impl Agent {
         let now = env.clock.now();
         let self_test = SelfTest::new(env, files.clone(), log_index.clone(), wake.clone());
         let ended = runner.ended();
-        let network_command = options.network_command.clone();
         let agent = Self {
             env: env.clone(),
             checks: MachineChecks::new(env, &node, credentials),
-            network_check: NetworkChecker::new(env, &node.config().address, network_command, &wake),
+            network_check: new_network_checker(env, &node, options, &wake),
             node,
             self_test: with_first_probe(self_test, has_fixed_user),
             health_command: HealthCommand::new(options.health_check.clone()),
@@ -146,6 +139,15 @@ impl Agent {
         };
         Ok((agent, endpoint))
     }
+}
+
+fn new_network_checker(
+    env: &Env,
+    node: &LocalNode,
+    options: &AgentOptions,
+    wake: &Arc<Notify>,
+) -> NetworkChecker {
+    NetworkChecker::new(env, &node.config().address, options.network_command.clone(), wake)
 }
 
 /// A temporary node admits its GPUs after the burn-in that its request names.
