@@ -104,9 +104,8 @@ impl LoanGrowthPlanner {
             let count = u32::try_from(added.len()).unwrap_or(0);
             let mut granted = before.get(&job.id).map(|it| it.granted).unwrap_or_default();
             granted.record(count, now);
-            if granted.age(count, now) >= AvailableSize::SETTLES_AFTER
-                || loan.spec.nodes + count == loan.sizes.max
-            {
+            let has_settled = count > 0 && granted.age(count, now) >= settling_time(state);
+            if has_settled || loan.spec.nodes + count == loan.sizes.max {
                 quota.take(&growth_charge(job, &loan.spec, loan.class, loan.spec.nodes + count));
                 let nodes = [loan.running, &added].concat();
                 commands.push(GrowJob { job: job.id, epoch: job.epoch, nodes, at });
@@ -235,6 +234,11 @@ impl<'a> GrowingLoan<'a> {
     fn addition(&self, nodes: u32) -> JobSpec {
         self.spec.with_nodes(nodes.saturating_sub(self.spec.nodes))
     }
+}
+
+/// The wait for further nodes. It ends a few searches before idle grants are returned.
+fn settling_time(state: &State) -> Millis {
+    AvailableSize::SETTLES_AFTER.min(state.terms().grant_idle.minus(SEARCH_INTERVAL.times(3)))
 }
 
 /// False if another attempt could not use one of the loan's nodes, for example a drained one.
