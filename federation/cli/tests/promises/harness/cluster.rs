@@ -212,9 +212,12 @@ impl Drop for World {
     fn drop(&mut self) {
         let marked = || with_environment(&[self.dir.path().to_str().unwrap_or("?")]);
         let begun = Instant::now();
-        // Jobs outlive their agents.
-        while begun.elapsed() < PATIENCE && !marked().is_empty() {
-            send_all(&marked(), Signal::KILL);
+        // Jobs outlive their agents. One scan can miss a process that is just starting.
+        let mut empty_scans = 0;
+        while begun.elapsed() < PATIENCE && empty_scans < 2 {
+            let found = marked();
+            empty_scans = if found.is_empty() { empty_scans + 1 } else { 0 };
+            send_all(&found, Signal::KILL);
             thread::sleep(POLL_INTERVAL);
         }
         let left = marked();
