@@ -7,6 +7,7 @@ or `abstract NAME`, and may have variables.
 import json
 import os
 import socket
+import struct
 import subprocess
 import sys
 import threading
@@ -67,10 +68,16 @@ def connect(text: str) -> str:
         client.settimeout(TIMEOUT_SECONDS)
         for port in text.split()[3:]:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            # Closing waits for the last acknowledgement. Until then, the port cannot connect again.
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, TIMEOUT_SECONDS))
             client.bind(("", int(port)))
         client.connect(endpoint.address)
         client.send(sys.argv[1].encode())
-        return client.recv(100, socket.MSG_WAITALL).decode()
+        name = client.recv(100).decode()
+        if text.split()[3:]:
+            # The server closes first, so that its socket is the one in `TIME_WAIT`.
+            client.recv(1)
+        return name
     return ""
 
 
