@@ -69,7 +69,8 @@ impl World {
     }
 }
 
-/// Jobs with a time limit, a topology or avoided nodes are not judged.
+/// Jobs with a time limit, a topology or avoided nodes are not judged. No attempt may start on a
+/// recalled grant, so a guest that runs on one has no room.
 fn has_room(world: &World, home: usize, job: &Job) -> Option<bool> {
     let spec = job.spec();
     let larger = spec.with_nodes(spec.nodes + spec.elastic?.step);
@@ -83,6 +84,7 @@ fn has_room(world: &World, home: usize, job: &Job) -> Option<bool> {
         is_plain
             && larger.nodes <= spec.max_nodes()
             && state.reservations.is_empty()
+            && state.grants.values().all(|grant| !grant.recalled)
             && attempt
                 .nodes
                 .iter()
