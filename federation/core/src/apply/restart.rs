@@ -5,9 +5,11 @@
 //! * A command names one attempt, so its repetition stops no later attempt.
 //! * A restart costs no retry, also if a node or the host is lost during the stop.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 
 use specs::fault::{Fault, FaultCode};
+use specs::id::NodeId;
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
@@ -17,7 +19,7 @@ use crate::command::{GrowJob, Reply, RequeueJob, RestartJob};
 use crate::rules::elastic::{growth_charge, may_grow, next_growth_count};
 use crate::rules::quota;
 use crate::rules::restart::{check_requeue, check_restart};
-use crate::state::{State, StopReason};
+use crate::state::{Job, JobPhase, Node, State, StopReason};
 
 pub(super) fn restart(state: &mut State, fx: &mut Effects, command: &RestartJob) -> Reply {
     let RestartJob { job: id, epoch } = *command;
@@ -92,6 +94,20 @@ fn recheck_growth(state: &State, command: &GrowJob, nodes: u32) -> Result<(), &'
     if !is_larger || !may_grow(state, job, &spec, command.at) {
         return Err("the job may not grow to that size");
     }
+    if !are_available(state, job, &command.nodes) {
+        return Err("a node is no longer available");
+    }
     quota::check(state, &growth_charge(job, &spec, class, nodes))
         .map_err(|_| "the job's quota does not allow that size")
+}
+
+/// True if the nodes are in service here, or granted by the job's host.
+fn are_available(state: &State, job: &Job, nodes: &[NodeId]) -> bool {
+    let JobPhase::Loaned(loan) = &job.phase else {
+        return nodes.iter().all(|id| state.nodes.get(id).is_some_and(Node::is_usable));
+    };
+    let open = state.held_at(&loan.peer).filter(|(_, grant)| !grant.recalled && !grant.returned);
+    let slots = open.flat_map(|(_, grant)| &grant.slots);
+    let granted: BTreeSet<&NodeId> = slots.map(|slot| &slot.node).collect();
+    nodes.iter().all(|id| granted.contains(id))
 }

@@ -143,7 +143,8 @@ impl Scheduler {
         // First, so that a job prefers the nodes that exist for it.
         let reviewed = self.engines.review(clock, state, nodes, peers, commands);
         self.preemption.review(at, state);
-        self.repairs.review(clock, state, peers, &self.files, self.preemption.claims());
+        let loans = repairs::ending_loans(state, peers, self.loan_growth.growing(state));
+        self.repairs.review(clock, state, &loans, &self.files, self.preemption.claims());
         self.call_backs.review(now, at, state);
         self.prefetches.review(now, state);
         let barred = BarredNodes {

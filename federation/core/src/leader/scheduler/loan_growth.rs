@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! * A job asks its host for nodes only while a restart on them is allowed and pays.
-//! * It is stopped only after they are granted.
+//! * It is stopped only after they are granted, and claims them before its host reports the stop.
 //! * It does not grow while a job of this site with at least its priority waits for the same GPUs.
 
 use alloc::boxed::Box;
@@ -65,6 +65,13 @@ struct GrowingLoan<'a> {
 impl LoanGrowthPlanner {
     pub(super) fn demand_for(&self, peer: &SiteId) -> impl Iterator<Item = Demand> {
         self.wanted.values().filter(move |it| it.peer == *peer).map(|it| it.demand.clone())
+    }
+
+    /// The jobs that are stopping in order to grow.
+    pub(super) fn growing<'a>(&mut self, state: &'a State) -> impl Iterator<Item = &'a Job> {
+        self.follow(state);
+        let jobs = self.elastic.iter().filter_map(|(_, id)| state.jobs.get(id));
+        jobs.filter(|job| job.attempts.last().is_some_and(|attempt| attempt.grows_to > 0))
     }
 
     /// After a plan, replaces the demands, and proposes a restart on the nodes that are granted.

@@ -19,11 +19,10 @@ use specs::id::{Epoch, JobId, LeaseId, NodeId};
 use specs::unit::{Instant, Millis, Timestamp};
 
 use self::at_home::SpareSearch;
-pub(super) use self::at_peer::preempt_loans;
+pub(super) use self::at_peer::{ending_loans, preempt_loans};
 pub(super) use self::growth_at_home::HomeGrowthPlanner;
 use crate::apply::repair::placed_class;
 use crate::leader::clock::LeaderClock;
-use crate::leader::peers::Peers;
 use crate::leader::placement::file_locations::FileLocations;
 use crate::leader::queue::held_nodes::{PendingPreemption, RepairClaim};
 use crate::rules::credentials;
@@ -95,7 +94,7 @@ impl RepairPlanner {
         &mut self,
         clock: LeaderClock,
         state: &State,
-        peers: &Peers,
+        ending_loans: &[&Job],
         files: &FileLocations,
         preemptions: &[PendingPreemption],
     ) {
@@ -103,7 +102,7 @@ impl RepairPlanner {
             return;
         }
         let changed = self.follow(state);
-        let mut later = self.track(clock, state, peers, files);
+        let mut later = self.track(clock, state, ending_loans, files);
         let mut claims = Vec::new();
         while let Some(mut claim) = later.pop() {
             let Some(job) = state.jobs.get(&claim.job) else { continue };
@@ -146,7 +145,7 @@ impl RepairPlanner {
         &mut self,
         clock: LeaderClock,
         state: &State,
-        peers: &Peers,
+        ending_loans: &[&Job],
         files: &FileLocations,
     ) -> Vec<RepairClaim> {
         let leased =
@@ -155,7 +154,7 @@ impl RepairPlanner {
         let queued = recorded.filter(|job| job.is_queued());
         let mut before = core::mem::take(&mut self.tracked);
         let mut claims = Vec::new();
-        for job in leased.chain(queued).chain(at_peer::failing_loans(state, peers)) {
+        for job in leased.chain(queued).chain(ending_loans.iter().copied()) {
             let epoch = job.epoch;
             let is_queued = job.is_queued();
             let known = before.remove(&job.id);

@@ -81,6 +81,8 @@ impl<'a> ReplacementSearch<'a> {
             .filter(|it| !taken.contains(&it.id) && !running.contains(&it.id));
         let mut spares: Vec<_> = others.filter_map(|node| self.candidate(node, capacity)).collect();
         spares.retain(|spare| spare.delay == 0);
+        // A reboot would soon undo a growth.
+        spares.retain(|spare| running.is_empty() || !self.state.reboots.contains(spare.node));
         let most = count(running.len() + spares.len()).0;
         let size = elastic.sizes.largest_fitting(|nodes| {
             nodes <= most

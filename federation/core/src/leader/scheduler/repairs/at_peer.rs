@@ -38,9 +38,13 @@ struct GrantedNodes<'a> {
     occupants: BTreeMap<&'a NodeId, Vec<Occupant<'a>>>,
 }
 
-/// The jobs whose hosts report the first sign of a failure.
-pub(super) fn failing_loans<'a>(state: &'a State, peers: &Peers) -> Vec<&'a Job> {
-    let mut jobs = Vec::new();
+/// The growing jobs, and those whose hosts report the first sign of a failure.
+pub(crate) fn ending_loans<'a>(
+    state: &'a State,
+    peers: &Peers,
+    growing: impl Iterator<Item = &'a Job>,
+) -> Vec<&'a Job> {
+    let mut jobs: Vec<&Job> = growing.collect();
     for peer in state.peers.keys() {
         let reported = peers.host(peer).into_iter().flat_map(|host| &host.status().failing);
         let known = reported.filter_map(|id| state.jobs.get(id));
@@ -48,6 +52,8 @@ pub(super) fn failing_loans<'a>(state: &'a State, peers: &Peers) -> Vec<&'a Job>
             known.filter(|it| matches!(&it.phase, JobPhase::Loaned(on) if on.peer == *peer)),
         );
     }
+    jobs.sort_by_key(|job| job.id);
+    jobs.dedup_by_key(|job| job.id);
     jobs
 }
 

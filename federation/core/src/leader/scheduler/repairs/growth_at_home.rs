@@ -54,7 +54,7 @@ struct HomeGrowthSearch<'a> {
     at: Timestamp,
     plan: &'a PlanResult<'a>,
     capacity: &'a Capacity,
-    /// The nodes with free GPUs on which nothing is planned, held or claimed.
+    /// The nodes with free GPUs on which nothing is planned, held or claimed, and no reboot is pending.
     free: Vec<&'a Node>,
 }
 
@@ -142,7 +142,7 @@ fn free_nodes<'a>(
         }
     }
     let nodes = state.nodes.values().filter(|node| node.free().next().is_some());
-    nodes.filter(|node| !taken.contains(&node.id)).collect()
+    nodes.filter(|node| !taken.contains(&node.id) && !state.reboots.contains(&node.id)).collect()
 }
 
 impl HomeGrowthSearch<'_> {
