@@ -335,3 +335,18 @@ fn a_drain_shrinks_a_gang_that_allows_no_retry() {
     lab.run(SOON);
     assert_eq!(lab.nodes(GANG), ["n1", "n2"]);
 }
+
+#[test]
+fn a_growth_is_dropped_if_a_node_has_failed_since_its_plan() {
+    let mut lab = site(2);
+    lab.start(GANG, elastic(2, 4, 1));
+    lab.add_node("n2", "");
+    lab.kill("n2");
+    lab.run(MIN_RUN);
+    let nodes = ["n0", "n1", "n2"].map(|name| name.parse().unwrap()).into();
+    let growth =
+        Command::GrowJob(GrowJob { job: JobId(GANG), epoch: Epoch(1), nodes, at: lab.host.wall() });
+    assert!(matches!(lab.host.apply(growth.clone()), Reply::NoOp(_)));
+    lab.revive("n2");
+    assert_eq!(lab.host.apply(growth), Reply::Done);
+}

@@ -1,6 +1,8 @@
 //! An elastic job at a peer: its first size, recalls of some nodes, failures and growth.
 
-use federation_core::{Command, CreateReservation, Leader, Reply, lend_rule_command};
+use federation_core::{
+    Command, CreateReservation, Leader, Reply, RequestReboots, lend_rule_command,
+};
 use specs::id::JobId;
 use specs::job::elastic::ElasticSize;
 use specs::job::{Colocation, JobSpec, TopologyLevel};
@@ -9,6 +11,7 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::agent::Checkpoint;
 use specs::wire::client::LendRuleRequest;
+use specs::wire::node::NodeReboot;
 
 use super::lab::{GANG, Lab, SOON, long_job, sweep};
 use crate::common::{Site, elastic_gang, gang};
@@ -318,4 +321,44 @@ fn a_guest_with_hours_of_unsaved_work_grows_after_its_next_checkpoint() {
     lab.host.report_checkpoints("n0".parse().unwrap(), vec![checkpoint]);
     lab.run(SOON);
     assert_eq!(sizes(&mut lab, GANG), [3, 4]);
+}
+
+#[test]
+fn a_growing_guest_claims_its_new_node_before_the_host_reports_the_stop() {
+    let mut lab = with_guest(3);
+    lab.add_node("n3", "");
+    let is_growing = (0..240).any(|_| {
+        lab.run(Millis(250));
+        lab.home().state.jobs.get(&JobId(GANG)).unwrap().attempts[0].grows_to > 0
+    });
+    assert!(is_growing);
+    lab.home().submit(100, long_job(8));
+    for _ in 0..4 {
+        lab.home().advance(SECOND);
+        lab.home().poll();
+        lab.host.advance(SECOND);
+    }
+    lab.run(SOON);
+    assert_eq!(sizes(&mut lab, GANG), [3, 4]);
+}
+
+#[test]
+fn no_job_grows_onto_a_node_that_awaits_a_reboot() {
+    for mut lab in [Lab::at_home(2), host_with(2)] {
+        lab.host.raise_to(ClusterVersion::ELASTIC);
+        lab.start(GANG, elastic_gang(2, 4));
+        lab.add_node("n2", "");
+        lab.add_node("n3", "");
+        let request = NodeReboot {
+            nodes: ["n2", "n3"].map(|name| name.parse().unwrap()).into(),
+            parallel: 1,
+            why: "new kernel".into(),
+            deadline: None,
+            seen: lab.host.state.revision,
+        };
+        let reboots = RequestReboots { request, by: "ops".into(), at: lab.host.wall() };
+        assert_eq!(lab.host.apply(Command::RequestReboots(reboots)), Reply::Done);
+        lab.run(MINUTE);
+        assert_eq!(sizes(&mut lab, GANG), [2]);
+    }
 }
