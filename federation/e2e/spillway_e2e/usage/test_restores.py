@@ -1,5 +1,6 @@
 """A backup, more jobs, the loss of all controllers, and a restore by the manual."""
 
+import json
 import shutil
 import time
 
@@ -28,6 +29,11 @@ def start(site: Site, script: str, *flags: str) -> str:
 
 def recovered(site: Site) -> set[str]:
     return {it["job"] for it in site.items("store", "recovered", "ls")}
+
+
+def has_ended_recovery(site: Site) -> bool:
+    listed = site.call("site", "ls", "-o", "json")
+    return listed.returncode == 0 and not any(it["recovering"] for it in json.loads(listed.stdout)["items"])
 
 
 class Settlements(UsageTest):
@@ -79,6 +85,8 @@ class Settlements(UsageTest):
         self.assertEqual(incomplete.returncode, 1)
         self.assertIn("has not fetched", incomplete.stderr)
         peer.controllers[0].start()
+        # After two restores within a minute, the peer's report begins a recovery that excludes this admin.
+        site.wait_until("the recovery has ended", lambda: has_ended_recovery(site))
         site.wait_until("the batches are back", lambda: site.call(*printing).returncode == 0)
         self.assertLessEqual(set(statement.splitlines()[:-1]), set(site.run(*printing).splitlines()))
         submit(home, "true", "--site=giga", "--wait")
