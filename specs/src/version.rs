@@ -89,6 +89,9 @@ impl ClusterVersion {
     /// Elastic gangs, network checks and the failure history of nodes:
     /// `specs/decisions/0096-elastic-size.md`.
     pub const ELASTIC: Self = Self(31);
+    /// Rotation of the site key, several identity providers, and rights that end with their groups:
+    /// `specs/decisions/0104-site-key-rotation.md`.
+    pub const KEY_ROTATION: Self = Self(32);
 
     #[must_use]
     pub fn next(self) -> Self {

@@ -7,7 +7,7 @@ use crate::command::Reply;
 use crate::state::State;
 
 /// The site version that introduces this feature.
-pub(crate) const SINCE: ClusterVersion = ClusterVersion(32);
+pub(crate) const SINCE: ClusterVersion = ClusterVersion(33);
 
 pub(crate) fn note(state: &mut State) -> Reply {
     if state.version < SINCE {
