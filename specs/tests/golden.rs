@@ -130,6 +130,7 @@ const SOURCES: &[&str] = &[
     "wire/peer",
     "wire/prefetch",
     "wire/revocation",
+    "wire/rotation",
     "wire/script_jobs",
     "wire/secret",
     "wire/session",

@@ -22,6 +22,7 @@ pub mod peer;
 pub mod permission;
 pub mod prefetch;
 pub mod revocation;
+pub mod rotation;
 pub mod script_jobs;
 pub mod secret;
 pub mod session;

@@ -3,6 +3,7 @@
 use specs::codec::Blob;
 use specs::id::{Incarnation, TokenId};
 use specs::wire::join;
+use specs::wire::rotation::{KeyChain, RotationRecord};
 
 use super::values::{node, site};
 use super::{Sample, sample};
@@ -10,6 +11,8 @@ use super::{Sample, sample};
 pub(crate) fn all() -> Vec<Sample> {
     let token = TokenId(0x00ff_0000_0000_0000_0000_0000_0000_0001);
     vec![
+        sample(&key_chain()),
+        sample(&key_chain().records[0]),
         sample(&join::SiteBundle {
             site: site("giga"),
             ca: Blob(vec![0x30, 5]),
@@ -45,4 +48,14 @@ pub(crate) fn all() -> Vec<Sample> {
             incarnation: Incarnation(3),
         }),
     ]
+}
+
+pub(crate) fn key_chain() -> KeyChain {
+    let record = RotationRecord {
+        number: 1,
+        ca: Blob(vec![0x30, 9]),
+        next: Blob(vec![11; 32]),
+        signature: Blob(vec![12; 4]),
+    };
+    KeyChain { records: vec![record] }
 }
