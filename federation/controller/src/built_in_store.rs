@@ -56,8 +56,8 @@ impl BuiltInStore {
 
     /// The certificate of the site's authority.
     #[must_use]
-    pub fn ca(&self) -> &[u8] {
-        self.shared.authority.certificate()
+    pub fn ca(&self) -> Vec<u8> {
+        self.shared.authority().certificate().to_vec()
     }
 
     /// Admits the store with the controller's own identity. It may be repeated.

@@ -52,7 +52,7 @@ fn save(own: &Credentials, dir: &Path) {
 /// Renews the certificate at startup if it is due, even if it has expired.
 pub(crate) fn at_start(env: &Env, data_dir: &mut DataDir) -> Result<(), PkiError> {
     if is_due(data_dir.credentials.not_after(), env.clock.wall()) {
-        data_dir.credentials = renewed(env, &data_dir.credentials, &data_dir.authority)?;
+        data_dir.credentials = renewed(env, &data_dir.credentials, data_dir.keys.current())?;
         save(&data_dir.credentials, &data_dir.dir);
         tracing::info!("the certificate is renewed");
     }
@@ -67,7 +67,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut own: Credentials) {
         if !is_due(own.not_after(), shared.env.clock.wall()) {
             continue;
         }
-        let made = renewed(&shared.env, &own, &shared.authority).map_err(|it| it.to_string());
+        let made = renewed(&shared.env, &own, &shared.authority()).map_err(|it| it.to_string());
         let used = made.and_then(|new| {
             let set = shared.pool.endpoint().set_credentials(&new);
             set.map(|()| new).map_err(|error| error.to_string())

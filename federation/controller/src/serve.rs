@@ -158,7 +158,7 @@ pub async fn serve(
     let (data_dir, old_address) = load_data_dir(&env, dir)?;
     let trust = Arc::new(TrustStore::new());
     trust
-        .trust(&data_dir.site, data_dir.authority.certificate())
+        .trust(&data_dir.site, data_dir.keys.current().certificate())
         .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))?;
     let service = Arc::new(ControllerService::default());
     let config = EndpointConfig {
@@ -331,7 +331,7 @@ fn assemble(
         env: env.clone(),
         site: data_dir.site.clone(),
         id: data_dir.id,
-        authority: data_dir.authority.clone(),
+        keys: watch::Sender::new(Arc::new(data_dir.keys.clone())),
         trust,
         pool,
         group,

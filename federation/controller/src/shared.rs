@@ -27,6 +27,7 @@ use crate::certificate_renewal::CertificateExpiry;
 use crate::data_dir::burn_in_details::BurnInDetails;
 use crate::data_dir::config_file::AuditSettings;
 use crate::data_dir::file_system::FreeSpaceHistory;
+use crate::data_dir::key_ring::KeyRing;
 use crate::data_dir::layout::Settings;
 use crate::data_dir::task_outputs::TaskOutputs;
 use crate::history::recorder::Recorder;
@@ -61,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) env: Env,
     pub(crate) site: SiteId,
     pub(crate) id: ControllerId,
-    pub(crate) authority: Authority,
+    pub(crate) keys: watch::Sender<Arc<KeyRing>>,
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) pool: Pool,
     pub(crate) group: RaftNode,
@@ -126,6 +127,15 @@ pub(crate) struct LocalInfo {
 }
 
 impl Shared {
+    /// The current signing key. Two calls may differ, so an answer is built from one.
+    pub(crate) fn authority(&self) -> Arc<Authority> {
+        self.keys.borrow().current().clone()
+    }
+
+    pub(crate) fn key_ring(&self) -> Arc<KeyRing> {
+        self.keys.borrow().clone()
+    }
+
     pub(crate) fn settings(&self) -> Settings {
         *self.settings.lock()
     }

@@ -2,6 +2,7 @@
 //! unknown variant stops.
 
 mod access;
+mod authority;
 mod blame;
 mod buckets;
 mod engine;
@@ -48,6 +49,7 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
+pub use authority::*;
 pub(crate) use blame::*;
 pub use buckets::*;
 pub use engine::*;
@@ -845,6 +847,8 @@ specs::choice! {
         141 => RevokeController(RevokeController),
         142 => MergeRevocations(MergeRevocations),
         143 => RecordPeerRevocations(RecordPeerRevocations),
+        1370 => PrepareAuthority(PrepareAuthority),
+        1371 => RotateAuthority(RotateAuthority),
         150 => RecoverFromRollback(RecoverFromRollback),
         160 => RecordImage(RecordImage),
         161 => SetRegistryLogin(SetRegistryLogin),

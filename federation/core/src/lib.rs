@@ -30,6 +30,7 @@ mod rules;
 mod state;
 mod view;
 
+pub use apply::access::authority::adopt_authority;
 pub use apply::access::machines::older_node_keys;
 pub use apply::access::revocations::{ListStatus, list_status, list_update};
 pub use apply::access::users::{active_jobs, no_user, unknown_accounts};
@@ -86,6 +87,7 @@ pub use command::{
 pub use command::{EndAllocation, RecordStartup, RefuseJobs, RefusedJob, ReshapeJobs};
 pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{HoldJobs, SetNetworkChecks, SignalJob};
+pub use command::{PrepareAuthority, RotateAuthority};
 pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
     WithdrawJobs,
@@ -108,6 +110,7 @@ pub use rules::access::{
     first_use, invalid_key, principal_of,
 };
 pub use rules::account::{check_not_revived, is_purged};
+pub use rules::authority::{check_rotation, is_key_listed, member_keys};
 pub use rules::buckets::endpoints::check_buckets;
 pub use rules::credentials::check_secrets;
 pub use rules::data_sets::default_data_owner;
@@ -145,6 +148,7 @@ pub use rules::sso::{
 pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
 pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
+pub use state::authority::{FormerKey, SiteAuthority};
 pub use state::buckets::{BucketTask, BucketTry, JobResidency};
 pub use state::charge::account_of;
 pub use state::dependencies::{Awaited, AwaitedKey, BlockedJobs};

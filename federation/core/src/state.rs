@@ -2,6 +2,7 @@
 //! only [`crate::apply()`] changes the state.
 
 pub(crate) mod access;
+pub(crate) mod authority;
 pub(crate) mod buckets;
 pub(crate) mod charge;
 pub(crate) mod cpu_memory;
@@ -257,6 +258,8 @@ specs::message! {
         /// The imports and exports that wait or run. The leader scans them.
         981 => open_bucket_tasks: Table<BucketTaskId, BucketTask>,
         982 => ended_bucket_tasks: Table<BucketTaskId, BucketTask>,
+        /// Absent below [`ClusterVersion::KEY_ROTATION`].
+        1370 => authority: OrDefault<Arc<authority::SiteAuthority>>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -396,6 +399,7 @@ impl Default for State {
             deleted_logs: Index::default(),
             storage_limits: Index::default(),
             purges: Index::default(),
+            authority: OrDefault::default(),
             sso: OrDefault::default(),
             engines: Table::default(),
             node_requests: Table::default(),

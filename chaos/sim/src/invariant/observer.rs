@@ -459,6 +459,8 @@ impl World {
             | Command::RecordKey(_)
             | Command::RetireNodeKeys(_)
             | Command::RevokeNode(_)
+            | Command::PrepareAuthority(_)
+            | Command::RotateAuthority(_)
             | Command::RevokeController(_)
             | Command::MergeRevocations(_)
             | Command::RecordPeerRevocations(_)

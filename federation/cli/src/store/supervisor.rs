@@ -103,7 +103,7 @@ impl<'a> StoreSupervisor<'a> {
         loop {
             match self.store.enrol(request.clone()).await {
                 Ok(enrolled) => {
-                    return directory.complete_enrolment(self.env, &enrolled, self.store.ca());
+                    return directory.complete_enrolment(self.env, &enrolled, &self.store.ca());
                 }
                 Err(fault) if fault.code == FaultCode::Conflict => {
                     return Err(fault.with_hint(format!(

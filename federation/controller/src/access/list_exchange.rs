@@ -52,7 +52,7 @@ pub(crate) fn append_to_orders(
         ListStatus::Current => {}
         ListStatus::Older => {
             trailer.update = holders.update(held, state.access.list_digest, || {
-                revocation::sign(&shared.authority, &list_update(state, held)?).ok()
+                revocation::sign(&shared.authority(), &list_update(state, held)?).ok()
             });
         }
         ListStatus::Unknown => {
@@ -75,7 +75,8 @@ pub(crate) async fn merge(
     {
         return Ok(Empty {});
     }
-    let whole = revocation::verify_whole(&shared.env.crypto, shared.authority.certificate(), &held);
+    let whole =
+        revocation::verify_whole(&shared.env.crypto, shared.authority().certificate(), &held);
     let whole = whole.ok_or_else(|| {
         Fault::new(
             FaultCode::InvalidArgument,

@@ -112,18 +112,23 @@ pub(crate) fn time_left(shared: &Shared, state: &State, id: &NodeId) -> Millis {
     terms.suspect_node_after.plus(terms.release_node_after()).minus(silence)
 }
 
-/// Writes the signed list into the data directory whenever it has changed.
+/// Writes the signed list into the data directory whenever it or the site's key has changed.
 pub(crate) async fn store_list(shared: Arc<Shared>) {
-    let ca = shared.authority.certificate();
+    let mut signer = shared.authority();
     let dir = shared.local.dir.join("authority");
-    let mut stored = stored_list(&shared.env, &dir, ca).map_or(0, |list| list.number);
+    let mut stored =
+        stored_list(&shared.env, &dir, signer.certificate()).map_or(0, |list| list.number);
     loop {
         shared.env.sleep(STORE_INTERVAL).await;
+        if signer.pin() != shared.authority().pin() {
+            signer = shared.authority();
+            stored = 0;
+        }
         let state = shared.group.state();
         if state.access.list_number <= stored {
             continue;
         }
-        let signed = list_update(&state, None).map(|it| revocation::sign(&shared.authority, &it));
+        let signed = list_update(&state, None).map(|it| revocation::sign(&signer, &it));
         let Some(Ok(signed)) = signed else { continue };
         let mut held = HeldList::default();
         held.accept(&signed);

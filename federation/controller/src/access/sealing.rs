@@ -105,5 +105,5 @@ fn open(shared: &Shared, sealed: &mut Blob) -> Option<Vec<u8>> {
 
 fn key(shared: &Shared) -> [u8; 32] {
     let crypto = &shared.env.crypto;
-    crypto.hmac(&crypto.sha256(shared.authority.private_key()), KEY_LABEL)
+    crypto.hmac(&crypto.sha256(shared.authority().private_key()), KEY_LABEL)
 }

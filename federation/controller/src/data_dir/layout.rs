@@ -41,6 +41,7 @@ use specs::id::{ControllerId, Country, RequestId, SiteId, UserId};
 use specs::site::{IsolationPolicy, LendRule, SiteSpec, Terms, Trust, each_address};
 use specs::wire::client::ControllerAdded;
 
+use crate::data_dir::key_ring::{AUTHORITY_DIR, KeyRing};
 use crate::data_dir::staging::{Setup, Staged, check_unoccupied};
 use crate::data_dir::store_config::{BuiltInStoreConfig, STORE_DIR};
 use crate::error::ControllerError;
@@ -95,7 +96,7 @@ pub(crate) struct DataDir {
     pub(crate) site: SiteId,
     pub(crate) id: ControllerId,
     pub(crate) credentials: Credentials,
-    pub(crate) authority: Authority,
+    pub(crate) keys: KeyRing,
     /// Present on the founding controller.
     pub(crate) founding: Option<Arc<SiteSpec>>,
 }
@@ -174,7 +175,7 @@ pub struct NewAdmin {
 /// The directory is not a data directory, or cannot be read.
 pub fn new_admin(env: &Env, dir: &Path) -> Result<NewAdmin, ControllerError> {
     let data_dir = DataDir::load(env, dir)?;
-    let credentials = admin_credentials(env, &data_dir.authority, &data_dir.credentials)?;
+    let credentials = admin_credentials(env, data_dir.keys.current(), &data_dir.credentials)?;
     Ok(NewAdmin { site: data_dir.site, address: data_dir.config.advertise, credentials })
 }
 
@@ -341,13 +342,13 @@ impl DataDir {
             return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
         }
         let credentials = Credentials::load(env, &dir.join("identity"), CREDENTIALS);
-        let authority = Authority::load(env, &dir.join("authority"));
+        let keys = KeyRing::load(env, &dir.join(AUTHORITY_DIR));
         let data_dir = Self {
             dir: dir.to_path_buf(),
             site: config.site.clone(),
             id: config.id,
             credentials: credentials.map_err(|error| pki(&error))?,
-            authority: authority.map_err(|error| pki(&error))?,
+            keys: keys.map_err(|error| pki(&error))?,
             founding: founding(&dir.join(FOUNDING_FILE))?,
             config,
         };
@@ -361,8 +362,8 @@ impl DataDir {
         let found = self.credentials.identity();
         let other = if *found != own {
             format!("identity/ is that of {found}")
-        } else if self.credentials.ca() != self.authority.certificate() {
-            format!("authority/ is that of another {}", self.authority.site())
+        } else if !self.keys.has_certificate(self.credentials.ca()) {
+            format!("authority/ is that of another {}", self.keys.current().site())
         } else {
             return Ok(());
         };

@@ -6,6 +6,7 @@ pub(crate) mod config_file;
 pub(crate) mod doctor;
 pub(crate) mod file_system;
 mod growing_tails;
+pub(crate) mod key_ring;
 pub(crate) mod layout;
 pub(crate) mod log_owner;
 pub(crate) mod staging;

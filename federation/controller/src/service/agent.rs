@@ -178,6 +178,6 @@ fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
 /// The key follows from the site's private key, so every leader computes it and none stores it.
 fn derive_key(shared: &Shared, purpose: &str) -> Blob {
     let crypto = &shared.env.crypto;
-    let site_key = crypto.sha256(shared.authority.private_key());
+    let site_key = crypto.sha256(shared.authority().private_key());
     Blob(crypto.hmac(&site_key, purpose.as_bytes()).to_vec())
 }

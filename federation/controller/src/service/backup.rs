@@ -44,7 +44,7 @@ pub(crate) async fn open(
         revision,
         at: shared.env.clock.wall(),
         controller: shared.id,
-        authority: Blob(shared.env.crypto.sha256(shared.authority.certificate()).to_vec()),
+        authority: Blob(shared.env.crypto.sha256(shared.authority().certificate()).to_vec()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         heard,
         records,

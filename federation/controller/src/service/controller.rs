@@ -133,16 +133,13 @@ pub(crate) async fn add(
         ));
     };
     let identity = Identity::Controller { site: shared.site.clone(), id };
-    let certificate = shared.authority.issue_vouched(
-        &shared.env,
-        &identity,
-        &args.csr.0,
-        &shared.local.credentials,
-    );
+    let authority = shared.authority();
+    let certificate =
+        authority.issue_vouched(&shared.env, &identity, &args.csr.0, &shared.local.credentials);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let state = shared.group.state();
-    let mut ca_key = Blob(shared.authority.private_key().to_vec());
+    let mut ca_key = Blob(authority.private_key().to_vec());
     if state.version >= ClusterVersion::USERS {
         record_issued_key(shared, request, KeyHolder::Controller(id), &certificate).await?;
         ca_key = Blob::default();
@@ -152,7 +149,7 @@ pub(crate) async fn add(
     Ok(ControllerAdded {
         id,
         certificate: Blob(certificate),
-        ca: Blob(shared.authority.certificate().to_vec()),
+        ca: Blob(authority.certificate().to_vec()),
         ca_key,
         site: shared.site.clone(),
         controllers: state.controllers.values().map(|it| it.address.clone()).collect(),
@@ -181,7 +178,7 @@ pub(crate) async fn send_authority(
 ) -> Result<AuthorityKey, Fault> {
     shared.confirm().await?.version.require(ClusterVersion::USERS, "fetching the signing key")?;
     audited::record(shared, request, vec!["signing-key".into()]).await?;
-    Ok(AuthorityKey { key: Blob(shared.authority.private_key().to_vec()) })
+    Ok(AuthorityKey { key: Blob(shared.authority().private_key().to_vec()) })
 }
 
 fn access_status(shared: &Shared, state: &State) -> AccessStatus {

@@ -138,7 +138,8 @@ pub(crate) async fn redeem(
     let crypto = &shared.env.crypto;
     redeem::check_enrol(crypto, &key, &request.exporter, &args)?;
     let identity = Identity::Agent { site: shared.site.clone(), node: args.node.clone() };
-    let certificate = shared.authority.issue(&shared.env, &identity, &args.csr.0);
+    let authority = shared.authority();
+    let certificate = authority.issue(&shared.env, &identity, &args.csr.0);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let incarnation =
@@ -159,7 +160,7 @@ pub(crate) async fn redeem(
         &request.exporter,
         &args,
         &certificate,
-        shared.authority.certificate(),
+        authority.certificate(),
         &addresses(&state),
     );
     let expected = state.tokens.get(&args.token).map_or(0, |token| token.nodes_max as usize);

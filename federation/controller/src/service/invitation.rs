@@ -59,7 +59,7 @@ pub(crate) async fn issue(
     let state = shared.confirm().await?;
     let expires_at = shared.env.clock.wall().plus(Timestamp(ttl.0));
     let mut token =
-        redeem::mint(&shared.env, kind, &shared.authority, addresses(&state), expires_at, bound);
+        redeem::mint(&shared.env, kind, &shared.authority(), addresses(&state), expires_at, bound);
     if let Some(call) = request.call {
         derive_from_request(shared, request, call, &mut token);
     }
@@ -77,7 +77,7 @@ pub(crate) async fn issue(
 /// computes the same values, which is impossible without that key.
 fn derive_from_request(shared: &Shared, request: &ClientRequest, call: CallId, token: &mut Token) {
     let crypto = &shared.env.crypto;
-    let site_key = crypto.sha256(shared.authority.private_key());
+    let site_key = crypto.sha256(shared.authority().private_key());
     let prefix = format!("token of {call} {} {}\n", request.method, request.caller);
     let seed = crypto.hmac(&site_key, &[prefix.as_bytes(), &request.body[..]].concat());
     token.id = token_id(crypto.hmac(&seed, b"id"));
@@ -143,7 +143,7 @@ fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
     let site = site.ok_or_else(|| Fault::new(FaultCode::Busy, "the site is being created"))?;
     Ok(SiteBundle {
         site: site.site.clone(),
-        ca: Blob(shared.authority.certificate().to_vec()),
+        ca: Blob(shared.authority().certificate().to_vec()),
         addresses: addresses(state),
         country: site.country.to_string(),
         version: BUNDLE_VERSION,
@@ -297,7 +297,7 @@ async fn redeem_on(
 ) -> Result<SiteBundle, Fault> {
     let crypto = &shared.env.crypto;
     let exporter = connection.exporter();
-    let join_request = redeem::join_request(crypto, token, &exporter, &shared.authority, own)
+    let join_request = redeem::join_request(crypto, token, &exporter, &shared.authority(), own)
         .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
     let answer =
         connection.call(Method::JoinRedeem, join_request.encode(), Some(REDEEM_DEADLINE)).await;

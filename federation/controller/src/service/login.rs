@@ -39,8 +39,9 @@ pub(crate) async fn log_in(
         principal_of(&state, token, record, at)
             .inspect_err(|fault| audited::note_refusal(shared, &holder, "", fault.code))?;
     }
+    let authority = shared.authority();
     let certificate =
-        shared.authority.issue_lasting(&shared.env, &holder.caller, &args.csr.0, USER_LIFETIME);
+        authority.issue_lasting(&shared.env, &holder.caller, &args.csr.0, USER_LIFETIME);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     let key = key_of(shared, &certificate)?;
@@ -53,7 +54,7 @@ pub(crate) async fn log_in(
     }
     Ok(LoginAccept {
         certificate: Blob(certificate),
-        ca: Blob(shared.authority.certificate().to_vec()),
+        ca: Blob(authority.certificate().to_vec()),
         controllers: addresses(&state),
     })
 }

@@ -133,7 +133,7 @@ pub(crate) async fn new_name(
         node.filter(|node| query.incarnation >= node.incarnation).ok_or_else(|| no_node(old))?;
     let identity = Identity::Agent { site: shared.site.clone(), node: node.id.clone() };
     let certificate = shared
-        .authority
+        .authority()
         .reissue_as(&shared.env, &query.certificate.0, &identity)
         .map_err(|error| Fault::new(FaultCode::InvalidArgument, error.to_string()))?;
     tracing::info!(%old, new = %node.id, "issued a certificate for a renamed node");

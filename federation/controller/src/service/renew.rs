@@ -31,7 +31,7 @@ pub(crate) async fn renew(
     })?;
     let identity = &holder.caller;
     let certificate =
-        shared.authority.reissue_lasting(&shared.env, &args.certificate.0, identity, lifetime);
+        shared.authority().reissue_lasting(&shared.env, &args.certificate.0, identity, lifetime);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
     tracing::info!(%identity, "renewed a certificate");

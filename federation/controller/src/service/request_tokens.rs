@@ -29,7 +29,7 @@ pub(super) fn key(shared: &Shared, request: NodeRequestId) -> TokenKey {
 
 fn secret(shared: &Shared, request: NodeRequestId) -> Secret {
     let crypto = &shared.env.crypto;
-    let site_key = crypto.sha256(shared.authority.private_key());
+    let site_key = crypto.sha256(shared.authority().private_key());
     Secret(crypto.hmac(&site_key, format!("token of node request {request}").as_bytes()))
 }
 
@@ -42,7 +42,7 @@ pub(super) fn add_to(shared: &Shared, state: &State, orders: &mut NodeOrders) {
             id: TokenId(MARK << u64::BITS | u128::from(order.request.0)),
             secret: secret(shared, order.request),
             site: shared.site.clone(),
-            pin: shared.authority.pin(),
+            pin: shared.authority().pin(),
             addresses: addresses(state),
             expires: NEVER,
             bound: Some(format!("{}*", node_name_prefix(&orders.node, order.request))),

@@ -298,7 +298,7 @@ pub(super) fn visible_sites(
     let mut sites = shared.with_view(|leader| site_views(state, capacity, leader));
     for view in &mut sites {
         redaction.site(view);
-        let key = authority_of(shared, state, &view.site).and_then(SiteKey::of_authority);
+        let key = authority_of(shared, state, &view.site).and_then(|ca| SiteKey::of_authority(&ca));
         view.key_fingerprint =
             key.map(|key| fingerprint(&shared.env.crypto, &key)).unwrap_or_default();
         if view.own {

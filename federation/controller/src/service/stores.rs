@@ -64,7 +64,7 @@ async fn admit(
 ) -> Result<StoreEnrolled, Fault> {
     let StoreEnrol { name, csr } = enrol;
     let identity = Identity::Store { site: shared.site.clone(), name: name.clone() };
-    let certificate = shared.authority.issue(&shared.env, &identity, &csr.0).map_err(invalid)?;
+    let certificate = shared.authority().issue(&shared.env, &identity, &csr.0).map_err(invalid)?;
     let key = key_facts(&shared.env.crypto, &certificate).map_err(invalid)?.id;
     let is_known =
         state.stores.get(&name).is_some_and(|it| it.key == key) && !state.is_revoked(key);

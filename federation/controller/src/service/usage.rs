@@ -114,7 +114,7 @@ pub(crate) async fn statement(
             Fault::new(FaultCode::NotFound, format!("there is no peer {peer}"))
                 .with_hint("see `federation site ls`")
         })?;
-    let authorities = vec![Blob(shared.authority.certificate().to_vec()), Blob(of_peer.to_vec())];
+    let authorities = vec![Blob(shared.authority().certificate().to_vec()), Blob(of_peer)];
     let page = batches::read(shared, &state, &peer, month, cursor).await?;
     let is_awaited = cursor.is_none() && lacks_batches(&state, &peer, month);
     Ok(StatementPage {

@@ -13,16 +13,12 @@ use specs::wire::peer::{PeerOrders, PeerReport};
 use crate::shared::Shared;
 
 /// The certificate of the authority of this site, of a peer or of a former peer.
-pub(crate) fn authority_of<'a>(
-    shared: &'a Shared,
-    state: &'a State,
-    site: &SiteId,
-) -> Option<&'a [u8]> {
+pub(crate) fn authority_of(shared: &Shared, state: &State, site: &SiteId) -> Option<Vec<u8>> {
     if *site == shared.site {
-        return Some(shared.authority.certificate());
+        return Some(shared.authority().certificate().to_vec());
     }
     let former = state.former_peers.iter().rfind(|it| it.site == *site).map(|it| &it.ca);
-    Some(&state.peers.get(site).map(|peer| &peer.ca).or(former)?.0)
+    Some(state.peers.get(site).map(|peer| &peer.ca).or(former)?.0.clone())
 }
 
 /// At the host.
@@ -97,7 +93,7 @@ pub(crate) fn check_fetched(
 
 fn keys(shared: &Shared, state: &State, peer: &SiteId) -> Vec<SiteKey> {
     let sites = [&shared.site, peer].into_iter();
-    sites.filter_map(|site| SiteKey::of_authority(authority_of(shared, state, site)?)).collect()
+    sites.filter_map(|site| SiteKey::of_authority(&authority_of(shared, state, site)?)).collect()
 }
 
 fn sign(
@@ -106,7 +102,7 @@ fn sign(
     text: fn(&SignedBatch) -> String,
 ) -> Result<Blob, Fault> {
     SignedBatch::new(&shared.env.crypto, &batch.receipt, &batch.records)
-        .and_then(|signed| shared.authority.sign(text(&signed).as_bytes()).ok())
+        .and_then(|signed| shared.authority().sign(text(&signed).as_bytes()).ok())
         .map(Blob)
         .ok_or_else(|| Fault::new(FaultCode::Internal, "cannot sign a batch of usage records"))
 }

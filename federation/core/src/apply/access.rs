@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 mod audit_values;
+pub(crate) mod authority;
 mod job_calls;
 pub(crate) mod keys;
 pub(crate) mod machines;

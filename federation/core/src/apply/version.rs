@@ -178,6 +178,7 @@ impl Command {
             | Self::SetStorageLimit(_) => ClusterVersion::FILES,
             Self::SetSso(_) | Self::SignIn(_) | Self::EndSession(_) => ClusterVersion::SIGN_ON,
             Self::CountAllocations(_) => ClusterVersion::SHARED_ENGINES,
+            Self::PrepareAuthority(_) | Self::RotateAuthority(_) => ClusterVersion::KEY_ROTATION,
             Self::RecordEngine(_)
             | Self::CreateRequests(_)
             | Self::EnrolTemporaryNode(_)

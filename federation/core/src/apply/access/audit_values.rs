@@ -51,6 +51,7 @@ enum Subject<'a> {
     Secret(&'a CredentialKey),
     /// A peer that the command does not name itself.
     Home(SiteId),
+    Authority,
     Sso,
     Site,
 }
@@ -190,6 +191,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::RemoveController(it) => Subject::Controller(it.id),
         Command::MoveController(it) => Subject::Controller(it.id),
         Command::RevokeController(it) => Subject::Controller(it.id),
+        Command::PrepareAuthority(_) | Command::RotateAuthority(_) => Subject::Authority,
         Command::SetQuota(it) => Subject::Account(&it.account),
         Command::RemoveQuota(it) => Subject::Account(&it.account),
         Command::SetBudget(it) => Subject::Account(&it.account),
@@ -282,6 +284,7 @@ impl fmt::Display for Subject<'_> {
             Self::RegistryLogin(key) => write!(f, "registry/{}/{}", key.name, key.account),
             Self::Secret(key) => write!(f, "secret/{}/{}", key.name, key.account),
             Self::Home(id) => Subject::Peer(id).fmt(f),
+            Self::Authority => f.write_str("signing-key"),
             Self::Sso => f.write_str("sso"),
             Self::Site => f.write_str("site"),
         }
@@ -315,6 +318,11 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
             found.set("draining", store.is_draining);
         }),
         Subject::Endpoint(name) => state.endpoints.get(*name).map(|it| found.of_endpoint(it)),
+        Subject::Authority => state.authority.chain.next_key().map(|next| {
+            found.set("number", state.authority.former.len());
+            found.set("records", state.authority.chain.records.len());
+            found.set("next_key", hex::encode(&next.0));
+        }),
         Subject::Sso => found.of_sso(state),
         Subject::Site => found.of_site(state),
     };

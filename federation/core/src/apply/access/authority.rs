@@ -1,0 +1,90 @@
+//! Records the hash of the site's next key, and the rotations.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use specs::codec::Blob;
+use specs::fault::{Fault, FaultCode};
+use specs::wire::client::KeyKind;
+use specs::wire::revocation::{Revoked, RevokedKey};
+use specs::wire::rotation::KeyChain;
+
+use super::keys::forget_login_tokens;
+use super::revocations;
+use crate::apply::effect::Effects;
+use crate::command::{PrepareAuthority, Reply, RotateAuthority};
+use crate::rules::authority::check_rotation;
+use crate::state::access::KeyHolder;
+use crate::state::authority::FormerKey;
+use crate::state::{State, TokenKind};
+
+pub(crate) fn prepare(state: &mut State, command: &PrepareAuthority) -> Reply {
+    let prepared = state.authority.chain.next_key();
+    if prepared == command.chain.next_key() {
+        return Reply::NoOp("the key is prepared");
+    }
+    if prepared.is_some() {
+        let message = "the site has prepared another key, and only a rotation changes that";
+        let hint = "if its file is lost, see --unprepared in `federation authority rotate --help`";
+        return Reply::Refused(Fault::new(FaultCode::Conflict, message).with_hint(hint));
+    }
+    set_chain(state, &command.chain);
+    Reply::Done
+}
+
+pub(crate) fn rotate(state: &mut State, fx: &mut Effects, command: &RotateAuthority) -> Reply {
+    if state.authority.chain == command.chain {
+        return Reply::NoOp("the key is the current one");
+    }
+    if let Err(fault) = check_rotation(state, command) {
+        return Reply::Refused(fault);
+    }
+    retire(state, &command.former);
+    revoke_directory_keys(state, fx);
+    set_chain(state, &command.chain);
+    Reply::Done
+}
+
+/// Adds to a restored state the rotations since its backup. `former` has the certificates of all
+/// replaced keys, the oldest first. A state that is not behind stays as it is.
+pub fn adopt_authority(state: &mut State, chain: &KeyChain, former: &[Blob]) {
+    let known = state.authority.former.len();
+    if former.len() <= known && !state.authority.chain.records.is_empty() {
+        return;
+    }
+    for ca in former.iter().skip(known) {
+        retire(state, ca);
+    }
+    set_chain(state, chain);
+}
+
+fn set_chain(state: &mut State, chain: &KeyChain) {
+    Arc::make_mut(&mut state.agreed.authority.0).chain = chain.clone();
+}
+
+fn retire(state: &mut State, ca: &Blob) {
+    let key = FormerKey { ca: ca.clone(), last_lease: state.last_lease, revision: state.revision };
+    Arc::make_mut(&mut state.agreed.authority.0).former.push(key);
+    void_open_tokens(state);
+}
+
+/// A copy of a controller's directory contains such a key of an administrator, or can make one.
+fn revoke_directory_keys(state: &mut State, fx: &mut Effects) {
+    let exposed = state.keys.iter().filter(|(_, record)| {
+        matches!(record.holder, KeyHolder::User(_))
+            && [KeyKind::Directory, KeyKind::FirstUse].contains(&record.kind)
+    });
+    let revoked = exposed.map(|(key, _)| Revoked::Key(RevokedKey { key: *key })).collect();
+    revocations::revoke(state, fx, revoked, None);
+}
+
+/// A copy of a controller's directory has the keys of tokens. The record of a node's enrolment
+/// stays, because its next enrolment depends on it.
+fn void_open_tokens(state: &mut State) {
+    let tokens = state.tokens.iter();
+    let open = tokens.filter(|(_, it)| it.used_by.0.is_empty() || it.kind == TokenKind::Invite);
+    for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+        state.agreed.tokens.remove(&id);
+    }
+    forget_login_tokens(state);
+}
