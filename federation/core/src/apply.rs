@@ -167,6 +167,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::UpdateBucketTasks(it) => buckets::tries::update(state, fx, it),
         Command::SetRegistryLogin(it) => credentials::set_login(state, fx, it),
         Command::SetSecret(it) => credentials::set_secret(state, fx, it),
+        Command::ResealCredential(it) => credentials::reseal(state, it),
+        Command::RecordPeerKeys(it) => peering::keys::record(state, fx, it),
         Command::RemoveSecret(it) => credentials::remove_secret(state, fx, it),
         Command::RecallGuests(it) => peering::recall::recall(state, fx, it),
         Command::SetLendRule(it) => peering::lend_rules::set(state, fx, it),

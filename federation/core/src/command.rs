@@ -12,6 +12,7 @@ mod isolation;
 mod lending;
 mod network_faults;
 mod pushed_sets;
+mod rekeying;
 mod repair;
 mod reshape;
 mod restart;
@@ -59,6 +60,7 @@ pub use isolation::*;
 pub use lending::*;
 pub use network_faults::*;
 pub use pushed_sets::*;
+pub use rekeying::*;
 pub use repair::*;
 pub use reshape::ReshapeJobs;
 pub use restart::*;
@@ -908,6 +910,8 @@ specs::choice! {
         341 => DeleteRecovered(DeleteRecovered),
         420 => SetSecret(SetSecret),
         421 => RemoveSecret(RemoveSecret),
+        1420 => RecordPeerKeys(RecordPeerKeys),
+        1421 => ResealCredential(ResealCredential),
         902 => BeginDataPush(BeginDataPush),
         903 => CommitDataPush(CommitDataPush),
         904 => ChangeData(DataChange),

@@ -92,6 +92,7 @@ pub use command::{
     RecallGuests, RemovePeer, SetDefaultNotice, SetLendRule, SetPeering, SetYieldingHomes,
     WithdrawJobs,
 };
+pub use command::{RecordPeerKeys, ResealCredential};
 pub use leader::archive::Retention;
 pub use leader::class_capacity::capacity;
 pub use leader::placement::capacity_index::{
@@ -163,8 +164,8 @@ pub use state::yielding::{ServiceRecord, YieldReason};
 pub use state::{
     AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DrainNote, Gpu,
     GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node, NodeAllocation, Peer,
-    Permit, PermitKind, RegistryLogin, Reservation, SealedSecret, Secret, State, StopReason, Token,
-    TokenKind, VerifiedProof,
+    PeerKeys, Permit, PermitKind, RegistryLogin, Reservation, SealedSecret, Secret, State,
+    StopReason, Token, TokenKind, VerifiedProof,
 };
 pub use state::{
     AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,

@@ -381,6 +381,8 @@ impl World {
             | Command::UpdateBucketTasks(_)
             | Command::SetSecret(_)
             | Command::RemoveSecret(_)
+            | Command::ResealCredential(_)
+            | Command::RecordPeerKeys(_)
             | Command::BeginDataPush(_)
             | Command::CommitDataPush(_)
             | Command::ChangeData(_)

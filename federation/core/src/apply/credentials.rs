@@ -10,7 +10,7 @@ use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects, SecretUseEvent};
-use crate::command::{RemoveSecret, Reply, SetRegistryLogin, SetSecret};
+use crate::command::{RemoveSecret, Reply, ResealCredential, SetRegistryLogin, SetSecret};
 use crate::rules::credentials::{no_secret, secrets_of};
 use crate::state::table::Table;
 use crate::state::{CredentialKey, Secret, State};
@@ -74,6 +74,17 @@ pub(crate) fn remove_secret(state: &mut State, fx: &mut Effects, command: &Remov
     }
     update_waits(state, &command.key.account);
     fx.insert(Effect::Plan);
+    Reply::Done
+}
+
+pub(crate) fn reseal(state: &mut State, command: &ResealCredential) -> Reply {
+    let agreed = &mut state.agreed;
+    let secret = agreed.secrets.get_mut(&command.key).map(|it| &mut it.value.sealed);
+    let login = agreed.registry_logins.get_mut(&command.key).map(|it| &mut it.sealed);
+    let Some(sealed) = secret.into_iter().chain(login).find(|it| **it == command.before) else {
+        return Reply::NoOp("the value was changed or removed");
+    };
+    sealed.clone_from(&command.after);
     Reply::Done
 }
 

@@ -1,6 +1,6 @@
 //! The site itself: its founding, its tokens, its peers and its controllers.
 
-use specs::codec::Blob;
+use specs::codec::{Blob, OrDefault};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, Incarnation, NodeId, Revision};
 use specs::unit::Timestamp;
@@ -132,6 +132,7 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
         suspicion: None,
         shows: false,
         moved: Revision(0),
+        keys: OrDefault::default(),
     };
     super::peering::stages::handle_join(state, &mut peer);
     state.agreed.peers.insert(record.site.clone(), peer);

@@ -144,6 +144,7 @@ impl Command {
             | Self::CommitDataPush(_)
             | Self::ChangeData(_)
             | Self::DeleteData(_) => ClusterVersion::DATA,
+            Self::RecordPeerKeys(_) | Self::ResealCredential(_) => ClusterVersion::KEY_ROTATION,
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
             Self::AddEndpoint(_)
             | Self::RemoveEndpoint(_)

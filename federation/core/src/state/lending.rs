@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use specs::codec::Blob;
+use specs::codec::{Blob, OrDefault};
 use specs::id::{JobId, NodeId, Revision, SiteId};
 use specs::site::PeeringStage;
 use specs::unit::{GpuCount, Millis, Timestamp};
@@ -65,6 +65,7 @@ specs::message! {
         3 => seen: Revision,
         4 => obeyed: Revision,
         5 => moved: Revision,
+        1420 => keys: OrDefault<super::PeerKeys>,
     }
 }
 

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use specs::codec::Blob;
+use specs::codec::{Blob, OrDefault};
 use specs::gpu::BurnInTier;
 use specs::id::{
     Country, Epoch, GpuClass, GpuIndex, GrantId, JobId, LeaseId, NodeId, Revision, SiteId,
@@ -15,6 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
 use specs::wire::image::ResolvedImage;
 use specs::wire::peer::{GuestPhase, ProofKey, Slot};
+use specs::wire::rotation::KeyChain;
 
 specs::message! {
     /// Another site.
@@ -35,6 +36,17 @@ specs::message! {
         /// The peer's revision at which it reported `addresses`. Invariant: only grows. Absent
         /// below [`ClusterVersion::ENDINGS`].
         20 => moved: Revision,
+        /// Absent below [`ClusterVersion::KEY_ROTATION`].
+        1420 => keys: OrDefault<PeerKeys>,
+    }
+
+    /// The keys of a peer before and after its current one.
+    #[derive(Default)]
+    pub struct PeerKeys {
+        /// Invariant: it is empty, or ends with the current key.
+        1 => chain: KeyChain,
+        /// The certificates of its replaced keys, the oldest first. They verify old usage records.
+        2 => former: Vec<Blob>,
     }
 
     /// Capacity promised to a home.

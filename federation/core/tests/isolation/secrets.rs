@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use federation_core::{
-    CredentialKey, RemoveSecret, RestorePlan, SealedSecret, SetSecret, restore,
+    CredentialKey, RemoveSecret, ResealCredential, RestorePlan, SealedSecret, SetSecret, restore,
     with_account_secrets,
 };
 use specs::codec::Blob;
@@ -267,5 +267,21 @@ fn repeated_submission_finds_its_job_after_the_keys_of_a_secret_change() {
         let spec = with_account_secrets(&site.state, "ada", with_keys("acme", &[""])).unwrap();
         let reply = site.submit(1, Arc::unwrap_or_clone(spec));
         assert!(matches!(reply, Reply::Jobs { repeated, .. } if repeated == is_repeated));
+    }
+}
+
+#[test]
+fn resealing_never_overwrites_a_newer_value() {
+    let mut site = site_at("berlin", ClusterVersion::KEY_ROTATION);
+    let command = ResealCredential {
+        key: key("acme/A"),
+        before: Blob("old".into()),
+        after: Blob("resealed".into()),
+    };
+    for (stored, expected) in [("old", "resealed"), ("newer", "newer")] {
+        store(&mut site, "acme/A", stored);
+        site.apply(Command::ResealCredential(command.clone()));
+        let secret = site.state.secrets.get(&command.key).unwrap();
+        assert_eq!(secret.value.sealed.0, expected.as_bytes());
     }
 }

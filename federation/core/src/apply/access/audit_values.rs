@@ -176,6 +176,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::RemoveToken(it) => Subject::Token(it.token),
         Command::AcceptPeer(it) => Subject::Peer(&it.peer.site),
         Command::AddPeer(it) => Subject::Peer(&it.peer.site),
+        Command::RecordPeerKeys(it) => Subject::Peer(&it.peer),
         Command::SetLink(it) => Subject::Peer(&it.peer),
         Command::SetPeering(it) => Subject::Peer(&it.peer),
         Command::RecallGuests(it) => {
@@ -402,6 +403,7 @@ impl AuditAttributes {
         let peer = state.peers.get(id)?;
         self.set("country", peer.country);
         self.set_list("addresses", &peer.addresses);
+        self.set_some("former_keys", Some(peer.keys.former.len()).filter(|count| *count > 0));
         if let Some(peering) = state.peerings.get(id) {
             self.set("stage", peering.stage);
             self.set_some("deadline_ms", peering.deadline.map(|at| at.0));

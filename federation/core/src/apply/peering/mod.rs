@@ -2,6 +2,7 @@
 
 pub(crate) mod home;
 pub(crate) mod host;
+pub(crate) mod keys;
 pub(crate) mod lend_rules;
 pub(crate) mod proofs;
 pub(crate) mod recall;

@@ -160,9 +160,9 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemovePeer) 
         state.agreed.held.remove(&BorrowedGrantKey { host: peer.clone(), grant });
     }
     remove_settings(state, peer);
-    let Peer { site, ca, seen, obeyed, moved, .. } = record;
+    let Peer { site, ca, seen, obeyed, moved, keys, .. } = record;
     let former = &mut state.agreed.former_peers;
-    former.push(FormerPeer { site, ca, seen, obeyed, moved });
+    former.push(FormerPeer { site, ca, seen, obeyed, moved, keys });
     let oldest = (former.len() > FORMER_PEERS_MAX).then(|| former.remove(0).site);
     state.agreed.peers.remove(peer);
     if let Some(site) = oldest.filter(|site| !state.peers.contains(site)) {
@@ -211,8 +211,8 @@ pub(crate) fn handle_join(state: &mut State, peer: &mut Peer) {
     let is_latest =
         former.iter().rfind(|it| it.site == peer.site).is_some_and(|it| it.ca == peer.ca);
     if let Some(position) = former.iter().position(|it| it.site == peer.site && it.ca == peer.ca) {
-        let FormerPeer { seen, obeyed, moved, .. } = former.remove(position);
-        *peer = Peer { seen, obeyed, moved, ..peer.clone() };
+        let FormerPeer { seen, obeyed, moved, keys, .. } = former.remove(position);
+        *peer = Peer { seen, obeyed, moved, keys, ..peer.clone() };
     }
     if !is_latest {
         remove_guests(state, &peer.site);

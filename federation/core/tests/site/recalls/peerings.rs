@@ -1,6 +1,6 @@
 //! Pausing, draining and leaving a peer.
 
-use federation_core::{AddPeer, Command, PeerRecord, Reply, SuspectPeer};
+use federation_core::{AddPeer, Command, PeerRecord, RecordPeerKeys, Reply, SuspectPeer};
 use specs::codec::Blob;
 use specs::id::{JobId, Revision};
 use specs::job::{JobSpec, OnPartition};
@@ -8,6 +8,7 @@ use specs::site::{Notice, PeeringStage};
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobState, LendRuleRequest};
+use specs::wire::rotation::{KeyChain, RotationRecord};
 
 use super::lab::{Lab, MINUTE, on_one_node, reasons, set_stage, site};
 use crate::common::{Site, gang};
@@ -74,6 +75,52 @@ fn leave_waits_for_the_link_and_then_ends_on_both_sides() {
     let ca = lab.homes[0].state.former_peers[0].ca.clone();
     assert!(seen_after_join(lab.homes[0].clone(), ca) > Revision(0));
     assert_eq!(seen_after_join(lab.homes[0].clone(), Blob(vec![9, 9])), Revision(0));
+}
+
+/// The change of a peer's key from `known` to the last of `certificates`.
+fn key_change(peer: &str, known: &Blob, certificates: &[Blob]) -> RecordPeerKeys {
+    let records = (0..).zip(certificates).map(|(number, ca)| RotationRecord {
+        number,
+        ca: ca.clone(),
+        next: Blob::default(),
+        signature: Blob::default(),
+    });
+    RecordPeerKeys {
+        peer: site(peer),
+        known: known.clone(),
+        ca: certificates.last().unwrap().clone(),
+        chain: KeyChain { records: records.collect() },
+    }
+}
+
+#[test]
+fn a_guest_outlives_the_keys_of_its_home_and_no_replaced_key_returns() {
+    let mut lab = Lab::new(1);
+    lab.start_guest(1, on_one_node(8));
+    let first = lab.host.state.peers.get(&site("berlin")).unwrap().ca.clone();
+    let keys = [first, Blob(vec![7, 7]), Blob(vec![8, 8])];
+    let rotation = key_change("berlin", &keys[0], &keys);
+    assert_eq!(lab.host.apply(Command::RecordPeerKeys(rotation.clone())), Reply::Done);
+    let shorter = key_change("berlin", &keys[2], &keys[..2]);
+    let replacement = RecordPeerKeys { chain: KeyChain::default(), ..shorter.clone() };
+    for stale in [rotation, shorter, replacement] {
+        assert!(matches!(lab.host.apply(Command::RecordPeerKeys(stale)), Reply::NoOp(_)));
+    }
+    lab.run(MINUTE);
+    assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().keys.former, keys[..2]);
+    assert_eq!(lab.homes[0].state_of(1), JobState::Running);
+}
+
+#[test]
+fn a_former_peer_is_recognised_after_a_rotation() {
+    let mut lab = Lab::new(1);
+    lab.durations.insert(1, Millis(5_000));
+    lab.start_guest(1, on_one_node(8));
+    set_stage(&mut lab.homes[0], "giga", PeeringStage::Leaving, None);
+    lab.run_until(|lab| lab.homes[0].state.peers.is_empty());
+    let keys = [lab.homes[0].state.former_peers[0].ca.clone(), Blob(vec![7, 7])];
+    lab.homes[0].apply(Command::RecordPeerKeys(key_change("giga", &keys[0], &keys)));
+    assert!(seen_after_join(lab.homes[0].clone(), keys[1].clone()) > Revision(0));
 }
 
 fn seen_after_join(mut home: Site, ca: Blob) -> Revision {

@@ -1,0 +1,48 @@
+//! Follows the keys of peers. Loans, guests, grants and user ids stay as they are.
+
+use specs::codec::Blob;
+
+use crate::apply::effect::{Effect, Effects};
+use crate::command::{RecordPeerKeys, Reply};
+use crate::state::{PeerKeys, State};
+
+pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordPeerKeys) -> Reply {
+    let site = &command.peer;
+    let agreed = &mut state.agreed;
+    let former = agreed.former_peers.iter_mut().rfind(|it| it.site == *site);
+    let is_changed = match (agreed.peers.get_mut(site), former) {
+        (Some(peer), _) => advance(&mut peer.ca, &mut peer.keys.0, command),
+        (None, Some(former)) => advance(&mut former.ca, &mut former.keys.0, command),
+        (None, None) => false,
+    };
+    if !is_changed {
+        return Reply::NoOp("the change is not for the keys that are stored");
+    }
+    if command.ca != command.known {
+        // The peer sends its whole list again, signed by its current key.
+        agreed.peer_revocations.remove(site);
+    }
+    fx.insert(Effect::SyncTrust);
+    if agreed.peers.contains(site) {
+        fx.insert(Effect::SyncPeer(site.clone()));
+    }
+    Reply::Done
+}
+
+/// Returns false if the command is stale, or would return to a replaced key.
+fn advance(ca: &mut Blob, keys: &mut PeerKeys, command: &RecordPeerKeys) -> bool {
+    let offered = &command.chain.records;
+    let is_replacement = offered.is_empty() && command.ca != *ca;
+    let is_newer = is_replacement || offered.len() > keys.chain.records.len();
+    if *ca != command.known || !is_newer || keys.former.contains(&command.ca) {
+        return false;
+    }
+    for certificate in offered.iter().map(|record| &record.ca).chain([&command.known]) {
+        if *certificate != command.ca && !keys.former.contains(certificate) {
+            keys.former.push(certificate.clone());
+        }
+    }
+    ca.clone_from(&command.ca);
+    keys.chain.clone_from(&command.chain);
+    true
+}
