@@ -109,6 +109,7 @@ fn known_keys_only() -> UserSet {
         open_id: None,
         known_keys_only: true,
         removes_unix_name: false,
+        follows_groups: false,
         unix_name: None,
     }
 }

@@ -875,6 +875,7 @@ specs::choice! {
         190 => SetSso(SetSso),
         191 => SignIn(SignIn),
         192 => EndSession(EndSession),
+        1300 => LimitToGroups(LimitToGroups),
         200 => RecordEngine(RecordEngine),
         201 => CreateRequests(CreateRequests),
         202 => EnrolTemporaryNode(EnrolTemporaryNode),

@@ -85,7 +85,7 @@ pub use command::{
     WriteOrigin,
 };
 pub use command::{EndAllocation, RecordStartup, RefuseJobs, RefusedJob, ReshapeJobs};
-pub use command::{EndSession, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
+pub use command::{EndSession, LimitToGroups, SetRepairPolicy, SetSso, SignIn, VerifiedClaims};
 pub use command::{HoldJobs, SetNetworkChecks, SignalJob};
 pub use command::{PrepareAuthority, RotateAuthority};
 pub use command::{
@@ -128,6 +128,7 @@ pub use rules::files::mounts::resolve_mounts;
 pub use rules::files::space::{SpaceShortage, WriteKind, evictable_bytes, select_evictions};
 pub use rules::files::stores::{built_in_store, sole_folders, takes_new_files};
 pub use rules::goodput::job_goodput;
+pub use rules::group_rights::{loss_remark, sign_in_warning};
 pub use rules::health::asks_for_proofs;
 pub use rules::host_network::NetworkUser;
 pub use rules::job_calls::{calling_lease, principal_of_attempt};
@@ -148,7 +149,9 @@ pub use rules::sso::{
 };
 pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
-pub use state::access::{AccessHead, ChainHash, FIRST_ADMIN, KeyHolder, KeyRecord, User};
+pub use state::access::{
+    AccessHead, ChainHash, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, Sponsor, User,
+};
 pub use state::authority::{FormerKey, SiteAuthority};
 pub use state::buckets::{BucketTask, BucketTry, JobResidency};
 pub use state::charge::account_of;

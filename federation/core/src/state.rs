@@ -203,6 +203,8 @@ specs::message! {
         140 => purges: Index<AccountId, Revision>,
         /// Empty below [`ClusterVersion::SIGN_ON`].
         150 => sso: OrDefault<Arc<SsoSettings>>,
+        /// Numbered from zero. Empty below [`ClusterVersion::KEY_ROTATION`].
+        1300 => former_names: Table<u64, access::FormerName>,
         /// Empty below [`ClusterVersion::ENGINES`], like the next three fields. Invariant: the keys
         /// are the nodes with `is_engine`.
         160 => engines: Table<NodeId, Engine>,
@@ -271,7 +273,7 @@ specs::collections! {
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
-    endpoints, open_bucket_tasks, ended_bucket_tasks,
+    endpoints, open_bucket_tasks, ended_bucket_tasks, former_names,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -401,6 +403,7 @@ impl Default for State {
             purges: Index::default(),
             authority: OrDefault::default(),
             sso: OrDefault::default(),
+            former_names: Table::default(),
             engines: Table::default(),
             node_requests: Table::default(),
             last_node_request: NodeRequestId(0),

@@ -15,5 +15,7 @@
 pub mod http;
 pub mod id_token;
 mod provider;
+mod transliteration;
 
 pub use provider::{AuthorizationRequest, CodeExchange, Provider, base64_url};
+pub use transliteration::ascii_name;

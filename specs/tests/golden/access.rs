@@ -69,6 +69,17 @@ fn key_view() -> client::KeyView {
     }
 }
 
+fn profile() -> client::PersonProfile {
+    client::PersonProfile {
+        provider: "campus".into(),
+        name: "Ada".into(),
+        full_name: "Ada Lovelace".into(),
+        email: "ada@campus.example".into(),
+        groups: vec!["ml".into()],
+        signed_in_at: Timestamp(21),
+    }
+}
+
 fn user_view() -> client::UserView {
     client::UserView {
         user: user(),
@@ -76,6 +87,10 @@ fn user_view() -> client::UserView {
         open_id: Some(open_id()),
         created_at: Timestamp(15),
         key_count: 2,
+        profile: Some(profile()),
+        follows_groups: true,
+        is_suspended: true,
+        sign_in_by: Some(Timestamp(22)),
         keys: vec![key_view()],
         unix_name: Some("J_Doe".parse().unwrap()),
     }
@@ -112,6 +127,7 @@ fn user_changes() -> Vec<Sample> {
             open_id: Some(open_id()),
             known_keys_only: true,
             removes_unix_name: true,
+            follows_groups: true,
             unix_name: Some("J_Doe".parse().unwrap()),
         }),
         sample(&client::UserChanged { user: user_view(), new_accounts: vec![account()] }),
@@ -125,6 +141,7 @@ fn user_views() -> Vec<Sample> {
         sample(&client::UserList { user: Some(user()), after: Some("abe".parse().unwrap()) }),
         sample(&key_view()),
         sample(&user_view()),
+        sample(&profile()),
         sample(&client::UserViews {
             revision: Revision(19),
             users: vec![user_view()],
@@ -138,6 +155,8 @@ fn user_views() -> Vec<Sample> {
             key: Some(key_view()),
             expires_at: Some(Timestamp(20)),
             methods: vec!["job.list".to_owned()],
+            sign_in_by: Some(Timestamp(23)),
+            sign_in_warning: Some("sign in".into()),
         }),
         sample(&status()),
     ]

@@ -125,11 +125,27 @@ fn sign_on() -> Vec<Sample> {
         client_id: "spillway".into(),
         groups_claim: "groups".into(),
         trusts_names: true,
+        name: "campus".into(),
+        label: "Campus".into(),
+        skips_user_info: true,
+        scopes: vec!["email".into()],
+        groups_separator: ";".into(),
+        role_max: Some(UserRole::Submitter),
+        accounts: vec![account()],
     };
-    let mapping =
-        GroupMapping { group: "ml".into(), role: UserRole::Submitter, accounts: vec![account()] };
-    let settings =
-        SsoSettings { provider: Some(provider.clone()), mappings: vec![mapping.clone()] };
+    let mapping = GroupMapping {
+        group: "ml".into(),
+        role: UserRole::Submitter,
+        accounts: vec![account()],
+        provider: "campus".into(),
+        includes_subgroups: true,
+    };
+    let settings = SsoSettings {
+        provider: Some(provider.clone()),
+        mappings: vec![mapping.clone()],
+        named_providers: vec![provider.clone()],
+        sign_in_within: Some(Millis(3)),
+    };
     let session = TokenRegistered {
         key: KeyId(1),
         expires_at: Timestamp(2),
@@ -145,6 +161,8 @@ fn sign_on() -> Vec<Sample> {
             removes_provider: true,
             mapping: Some(mapping),
             unmapped_group: Some("old".into()),
+            provider_name: "campus".into(),
+            sign_in_within: Some(Millis(4)),
         }),
         sample(&SsoChanged { settings, remarks: vec!["a remark".into()] }),
         sample(&SignInRequest {

@@ -55,10 +55,19 @@ impl AccessWorld {
             9..35 => change.unmapped_group = Some(group),
             _ => {
                 let RoleSetting { role, accounts } = self.draw_setting();
-                change.mapping = Some(GroupMapping { group, role, accounts });
+                change.mapping = Some(GroupMapping {
+                    group,
+                    role,
+                    accounts,
+                    provider: String::new(),
+                    includes_subgroups: false,
+                });
             }
         }
-        self.authorize(administer(Method::SsoSet, Command::SetSso(SetSso { change })));
+        self.authorize(administer(
+            Method::SsoSet,
+            Command::SetSso(SetSso { change, at: self.wall }),
+        ));
     }
 
     fn draw_provider(&mut self) -> SsoProvider {
@@ -68,6 +77,7 @@ impl AccessWorld {
             client_id: rng.pick(&["site", "page"]).into(),
             groups_claim: "groups".into(),
             trusts_names: rng.one_in(2),
+            ..SsoProvider::default()
         }
     }
 
@@ -105,6 +115,9 @@ impl AccessWorld {
             client_id: provider.client_id,
             name: rng.pick(&CHOSEN_NAMES).into(),
             groups: GROUPS.into_iter().filter(|_| rng.one_in(2)).map(String::from).collect(),
+            ascii_name: String::new(),
+            full_name: String::new(),
+            email: String::new(),
         };
         let token = NewToken { is_reusable: true, ..self.new_token() };
         let Some(command) = self.send_sign_in(claims, token) else { return };

@@ -93,6 +93,7 @@ impl AccessWorld {
             method,
             object: String::new(),
             code: fault.code,
+            claims: String::new(),
         };
         let refusals = vec![CountedRefusal { request, at: self.wall, count: 1 }];
         self.commit_now(MAIN, vec![Command::RecordRefusals(RecordRefusals { refusals })]);
@@ -203,6 +204,7 @@ impl AccessWorld {
             open_id: None,
             known_keys_only: false,
             removes_unix_name: false,
+            follows_groups: false,
             unix_name: None,
         };
         if self.rng.chance(250) {

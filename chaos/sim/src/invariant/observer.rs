@@ -458,6 +458,7 @@ impl World {
             | Command::SetSso(_)
             | Command::SignIn(_)
             | Command::EndSession(_)
+            | Command::LimitToGroups(_)
             | Command::RecordKey(_)
             | Command::RetireNodeKeys(_)
             | Command::RevokeNode(_)

@@ -72,15 +72,26 @@ pub(crate) async fn run(app: &App, command: SsoCommand) -> Outcome<()> {
     let unchanged = SsoChange::default();
     let outcome = match command {
         SsoCommand::Set(SsoSetArgs { issuer, client_id, groups_claim, trust_names, format }) => {
-            let provider =
-                SsoProvider { issuer, client_id, groups_claim, trusts_names: trust_names };
+            let provider = SsoProvider {
+                issuer,
+                client_id,
+                groups_claim,
+                trusts_names: trust_names,
+                ..SsoProvider::default()
+            };
             change(app, SsoChange { provider: Some(provider), ..unchanged }, format).await
         }
         SsoCommand::Unset(format) => {
             change(app, SsoChange { removes_provider: true, ..unchanged }, format).await
         }
         SsoCommand::Map(SsoMapArgs { group, role, accounts, format }) => {
-            let mapping = GroupMapping { group, role, accounts: without_repeats(accounts) };
+            let mapping = GroupMapping {
+                group,
+                role,
+                accounts: without_repeats(accounts),
+                provider: String::new(),
+                includes_subgroups: false,
+            };
             change(app, SsoChange { mapping: Some(mapping), ..unchanged }, format).await
         }
         SsoCommand::Unmap { group, format } => unmap(app, group, format).await,

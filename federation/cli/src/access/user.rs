@@ -192,9 +192,12 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
         known_keys_only: args.known_keys_only,
         unix_name: args.unix_name,
         removes_unix_name: args.no_unix_name,
+        follows_groups: args.follow_groups,
     };
-    let sets_rights =
-        request.role.is_some() || request.accounts.is_some() || request.known_keys_only;
+    let sets_rights = request.role.is_some()
+        || request.accounts.is_some()
+        || request.known_keys_only
+        || request.follows_groups;
     let sets_name = request.unix_name.is_some() || request.removes_unix_name;
     if !sets_rights && !sets_name && request.expires_at.is_none() && request.open_id.is_none() {
         return Err(
@@ -203,6 +206,9 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
     }
     if sets_name {
         client.require_version(ClusterVersion::TENANTS, "a Unix name").await?;
+    }
+    if request.follows_groups {
+        client.require_version(ClusterVersion::KEY_ROTATION, "--follow-groups").await?;
     }
     let changed = client.call(rpc::UserSet, &request).await?;
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;

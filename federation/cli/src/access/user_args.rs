@@ -74,6 +74,9 @@ pub(crate) struct UserSetArgs {
     /// Remove all of the user's accounts; a viewer can then read the jobs of every account
     #[arg(long, conflicts_with = "accounts")]
     pub(super) no_accounts: bool,
+    /// Take the role and the accounts from the user's groups; the user must sign in again
+    #[arg(long, conflicts_with_all = ["role", "accounts", "no_accounts", "no_oidc"])]
+    pub(super) follow_groups: bool,
     /// When the user's access expires: a duration from now, or a date and time
     #[arg(long, value_parser = parse_moment, value_name = "TIME")]
     pub(super) expires: Option<Moment>,

@@ -102,6 +102,17 @@ pub(crate) fn note_refusal(
     code: FaultCode,
 ) {
     if shared.group.version() >= ClusterVersion::USERS {
-        shared.pending_audit.add_refusal(request, object, code, shared.env.clock.wall());
+        shared.pending_audit.add_refusal(request, object, "", code, shared.env.clock.wall());
     }
+}
+
+/// Queues an audit entry for a refused sign-in, with the claims that have arrived.
+pub(crate) fn note_refused_sign_in(
+    shared: &Shared,
+    request: &ClientRequest,
+    object: &str,
+    claims: &str,
+    code: FaultCode,
+) {
+    shared.pending_audit.add_refusal(request, object, claims, code, shared.env.clock.wall());
 }

@@ -23,6 +23,7 @@ const KINDS_PER_ACTOR_MAX: usize = 100;
 /// Beyond this many kinds, refusals are counted without their senders too.
 const KINDS_MAX: usize = 2_000;
 const OBJECT_BYTES_MAX: usize = 200;
+const CLAIMS_BYTES_MAX: usize = 2_000;
 /// Most reads that wait for a leader.
 const READS_MAX: usize = 1_000;
 
@@ -67,6 +68,7 @@ impl PendingAudit {
         &self,
         request: &ClientRequest,
         object: &str,
+        claims: &str,
         code: FaultCode,
         at: Timestamp,
     ) {
@@ -78,6 +80,7 @@ impl PendingAudit {
             method: request.method,
             object: object[..object.floor_char_boundary(OBJECT_BYTES_MAX)].to_owned(),
             code,
+            claims: claims[..claims.floor_char_boundary(CLAIMS_BYTES_MAX)].to_owned(),
         };
         if self.inner.lock().add(CountedRefusal { request: refused, at, count: 1 }) {
             self.wakeup.notify_one();
@@ -141,11 +144,13 @@ impl PendingEntries {
                 request.actor = Actor::default();
                 request.gateway = None;
                 request.object.clear();
+                request.claims.clear();
             }
             let kinds = self.kinds_per_actor.entry(request.actor.clone()).or_default();
             *kinds += 1;
             if *kinds > KINDS_PER_ACTOR_MAX {
                 request.object.clear();
+                request.claims.clear();
             }
         }
         let new = Tally { count: 0, first_at: refusal.at, is_repeat: false };
@@ -169,7 +174,7 @@ mod tests {
     fn refuse(pending: &PendingAudit, key: u128, object: &str) {
         let request =
             ClientRequest::own(Identity::Anonymous, KeyId(key), Method::JobShow, Vec::new());
-        pending.add_refusal(&request, object, FaultCode::NotFound, Timestamp(1));
+        pending.add_refusal(&request, object, "", FaultCode::NotFound, Timestamp(1));
     }
 
     fn counts(batch: &AuditBatch) -> Vec<u32> {

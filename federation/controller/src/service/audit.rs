@@ -93,6 +93,7 @@ mod tests {
                 method: *method,
                 object: String::new(),
                 code: FaultCode::Forbidden,
+                claims: String::new(),
             };
             replace_new_method(&mut request, ClusterVersion::FILES);
             request.method == *method

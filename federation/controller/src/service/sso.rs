@@ -33,7 +33,7 @@ pub(crate) async fn show(shared: &Shared, request: &ClientRequest) -> Result<Sso
     let state = shared.confirm().await?;
     let sees_mappings = request.principal()?.sees_all_accounts;
     let mappings = if sees_mappings { state.sso.mappings.clone() } else { Vec::new() };
-    Ok(SsoSettings { provider: state.sso.provider.clone(), mappings })
+    Ok(SsoSettings { mappings, ..SsoSettings::clone(&state.sso) })
 }
 
 pub(crate) async fn set(
@@ -62,7 +62,12 @@ pub(crate) async fn set(
             format!("there is no account {account}; the first sign-in creates it without a limit")
         }));
     }
-    audited::propose(shared, request, Command::SetSso(SetSso { change })).await?;
+    audited::propose(
+        shared,
+        request,
+        Command::SetSso(SetSso { change, at: shared.env.clock.wall() }),
+    )
+    .await?;
     Ok(SsoChanged { settings: SsoSettings::clone(&shared.group.state().sso), remarks })
 }
 
@@ -97,7 +102,7 @@ pub(crate) async fn sign_in(
         ..request.clone()
     };
     let state = shared.confirm().await?;
-    let provider = sso_provider(&state)?;
+    let provider = sso_provider(&state, "")?;
     let claims = verify(shared, provider, &args).await.inspect_err(|fault| {
         if !fault.code.is_retryable() {
             audited::note_refusal(shared, &person, "", fault.code);
@@ -171,6 +176,9 @@ fn with_mapped_groups(state: &State, provider: &SsoProvider, claims: Claims) -> 
     VerifiedClaims {
         identity: OpenIdIdentity { issuer: provider.issuer.clone(), subject: claims.subject },
         client_id: provider.client_id.clone(),
+        ascii_name: federation_oidc::ascii_name(&claims.name),
+        full_name: String::new(),
+        email: String::new(),
         name: claims.name,
         groups,
     }

@@ -35,6 +35,7 @@ pub(crate) fn no_change(name: &str) -> UserSet {
         open_id: None,
         known_keys_only: false,
         removes_unix_name: false,
+        follows_groups: false,
         unix_name: None,
     }
 }

@@ -3,12 +3,14 @@
 pub(crate) mod audit;
 mod audit_values;
 pub(crate) mod authority;
+pub(crate) mod group_rights;
 mod job_calls;
 pub(crate) mod keys;
 pub(crate) mod machines;
 pub(crate) mod merge;
 pub(crate) mod revocations;
 pub(crate) mod sso;
+pub(crate) mod sso_settings;
 pub(crate) mod users;
 
 use alloc::format;
@@ -73,6 +75,9 @@ fn check_scope(
     job_calls::check(state, principal, command, changed_jobs(command))?;
     if let Command::AdmitJobs(admit) = command {
         return check_admission(state, principal, admit);
+    }
+    if let Command::UpdateUser(it) = command {
+        return group_rights::check_own_change(state, principal, &it.change);
     }
     if let Command::AdmitDependentJobs(it) = command {
         check_admission(state, principal, &it.admit)?;

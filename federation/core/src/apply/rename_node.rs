@@ -164,6 +164,7 @@ fn enrolment_record(command: &RenameNode) -> Token {
         used_by: Blob(command.node.as_str().into()),
         nodes_max: 0,
         nodes: 0,
+        sponsor: None,
     }
 }
 

@@ -14,6 +14,7 @@ use crate::command::{
     AcceptNode, AcceptPeer, AddController, AddPeer, EnrolNode, FoundSite, IssueNodesToken,
     IssueToken, PeerRecord, RemoveController, RemoveToken, Reply,
 };
+use crate::rules::group_rights::check_sponsor;
 use crate::state::{Controller, Engine, Node, Peer, State, Token, TokenKind};
 
 pub(crate) fn found(state: &mut State, fx: &mut Effects, command: &FoundSite) -> Reply {
@@ -42,6 +43,7 @@ fn enrolment(key: &Blob, bound: &str, expires_at: Timestamp) -> Token {
         used_by: Blob::default(),
         nodes_max: 0,
         nodes: 0,
+        sponsor: None,
     }
 }
 
@@ -83,6 +85,7 @@ pub(crate) fn remove_token(state: &mut State, command: &RemoveToken) -> Reply {
 
 /// Checks that the holder of `digest` may use the token.
 fn check_token(
+    state: &State,
     token: Option<&Token>,
     kind: TokenKind,
     user: &str,
@@ -105,7 +108,7 @@ fn check_token(
     if at > token.expires_at {
         return Err(Fault::new(FaultCode::TokenExpired, "the token has expired"));
     }
-    Ok(())
+    check_sponsor(state, token.sponsor.as_ref(), at)
 }
 
 fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Result<(), Fault> {
@@ -146,7 +149,7 @@ fn insert_peer(state: &mut State, fx: &mut Effects, record: &PeerRecord) -> Resu
 pub(crate) fn accept_peer(state: &mut State, fx: &mut Effects, command: &AcceptPeer) -> Reply {
     let token = state.tokens.get(&command.token);
     let user = command.peer.site.as_str();
-    let checked = check_token(token, TokenKind::Invite, user, &command.digest, command.at);
+    let checked = check_token(state, token, TokenKind::Invite, user, &command.digest, command.at);
     if let Err(fault) = checked.and_then(|()| insert_peer(state, fx, &command.peer)) {
         return Reply::Refused(fault);
     }
@@ -174,7 +177,8 @@ pub(crate) fn accept_node(state: &mut State, command: &AcceptNode) -> Reply {
     let token = state.tokens.get(&command.token);
     let is_engine = token.is_some_and(|token| token.kind == TokenKind::EnrolEngine);
     let kind = if is_engine { TokenKind::EnrolEngine } else { TokenKind::Enrol };
-    let checked = check_token(token, kind, command.node.as_str(), &command.digest, command.at);
+    let checked =
+        check_token(state, token, kind, command.node.as_str(), &command.digest, command.at);
     if let Err(fault) = checked.and_then(|()| check_role(state, &command.node, is_engine)) {
         return Reply::Refused(fault);
     }
@@ -246,6 +250,7 @@ fn check_nodes_token(state: &State, command: &EnrolNode, is_known: bool) -> Resu
     if command.at > token.expires_at {
         return Err(Fault::new(FaultCode::TokenExpired, "the token has expired"));
     }
+    check_sponsor(state, token.sponsor.as_ref(), command.at)?;
     let node = state.nodes.get(&command.node);
     if node.is_some_and(|node| node.incarnation != Incarnation(0) && node.suspicion.is_none()) {
         let message = alloc::format!("{} is another machine, which is there", command.node);

@@ -35,6 +35,8 @@ impl Command {
     #[allow(clippy::too_many_lines, reason = "a table with a line for each command")]
     pub fn since(&self) -> ClusterVersion {
         match self {
+            Self::SetSso(it) if it.change.has_later_fields() => ClusterVersion::KEY_ROTATION,
+            Self::UpdateUser(it) if it.change.follows_groups => ClusterVersion::KEY_ROTATION,
             Self::RemoveAccount(it) if it.listed_in > Revision(0) => ClusterVersion::TENANTS,
             Self::SetDataSet(it) if it.set.account.is_some() => ClusterVersion::TENANTS,
             Self::SetCosts(it) if it.request.expires_after.0 > 0 => ClusterVersion::TENANTS,
@@ -178,6 +180,7 @@ impl Command {
             | Self::RequestSnapshots(_)
             | Self::SetStorageLimit(_) => ClusterVersion::FILES,
             Self::SetSso(_) | Self::SignIn(_) | Self::EndSession(_) => ClusterVersion::SIGN_ON,
+            Self::LimitToGroups(_) => ClusterVersion::KEY_ROTATION,
             Self::CountAllocations(_) => ClusterVersion::SHARED_ENGINES,
             Self::PrepareAuthority(_) | Self::RotateAuthority(_) => ClusterVersion::KEY_ROTATION,
             Self::RecordEngine(_)

@@ -40,6 +40,8 @@ specs::message! {
         /// Empty if the request was refused before its object was known.
         4 => object: String,
         5 => code: FaultCode,
+        /// The claims that arrived with a sign-in.
+        1300 => claims: String,
     }
 
     pub struct CountedRefusal {

@@ -1,4 +1,4 @@
-//! The commands of single sign-on. All are known since
+//! The commands of single sign-on. They are known since
 //! [`ClusterVersion::SIGN_ON`](specs::version::ClusterVersion::SIGN_ON).
 
 use alloc::string::String;
@@ -13,6 +13,7 @@ use super::NewToken;
 specs::message! {
     pub struct SetSso {
         1 => change: SsoChange,
+        1300 => at: Timestamp,
     }
 
     /// What the leader has read from a valid ID token.
@@ -24,6 +25,10 @@ specs::message! {
         3 => name: String,
         /// Its groups that have a mapping.
         4 => groups: Vec<String>,
+        /// The transliteration of `name`; empty from earlier releases, like the next two fields.
+        1300 => ascii_name: String,
+        1301 => full_name: String,
+        1302 => email: String,
     }
 
     /// Registers a session, and creates or updates its user. Repeated with the same call, it
@@ -35,6 +40,13 @@ specs::message! {
         3 => token: NewToken,
         4 => call: CallId,
         5 => at: Timestamp,
+    }
+
+    /// Takes the rights from a user that the groups of its refused sign-in do not give. It is known
+    /// since `ClusterVersion::KEY_ROTATION`.
+    pub struct LimitToGroups {
+        1 => claims: VerifiedClaims,
+        2 => user: UserId,
     }
 
     pub struct EndSession {

@@ -18,6 +18,7 @@ use specs::wire::client::{KeyKind, KeyView, UserRights, UserRole};
 use specs::wire::method::Method;
 
 use super::account::is_purged;
+use super::group_rights::{SIGN_IN_HINT, check_member, check_sponsor};
 use super::reservation;
 use crate::state::access::{FIRST_ADMIN, KeyHolder, KeyRecord, User};
 use crate::state::{Job, PushedSet, State};
@@ -49,6 +50,9 @@ pub struct CallingAttempt {
     pub epoch: Epoch,
     /// The peer at which it runs. Such an attempt sees only its own job.
     pub peer: Option<SiteId>,
+    /// Its submitter's groups do not give the job's account any more. Such an attempt sees only
+    /// its submitter's jobs, and submits none.
+    pub is_of_former_member: bool,
 }
 
 impl Principal {
@@ -102,6 +106,9 @@ impl Principal {
     pub fn sees(&self, state: &State, job: &Job) -> bool {
         if let Some(attempt) = self.attempt.as_ref().filter(|attempt| attempt.peer.is_some()) {
             return attempt.job == job.id;
+        }
+        if self.attempt.as_ref().is_some_and(|it| it.is_of_former_member) && !self.owns(job) {
+            return false;
         }
         self.sees_all_accounts || (self.sees_account(&job.account()) && !is_purged(state, job))
     }
@@ -218,11 +225,18 @@ pub fn principal_of(
         let is_token = record.expires_at.is_some_and(|end| at >= end);
         if is_token && record.sign_in.is_some() {
             return Err(Fault::new(FaultCode::TokenExpired, "the session has ended")
-                .with_hint("sign in again, at the page or with `federation login --sso URL`"));
+                .with_hint(SIGN_IN_HINT));
         }
         let subject = if is_token { "the token".into() } else { format!("the user {name}") };
         return Err(Fault::new(FaultCode::TokenExpired, format!("{subject} has expired"))
             .with_hint("ask an admin of the site"));
+    }
+    if let Some(user) = user.filter(|_| record.kind != KeyKind::Directory) {
+        check_member(name, user, at)?;
+    }
+    // The admin who has issued a tenant's or a gateway's token may leave without an outage.
+    if record.kind == KeyKind::LoginToken || principal.role.includes(UserRole::Operator) {
+        check_sponsor(state, record.sponsor.as_ref(), at)?;
     }
     check_recovery(state, record, principal.role)?;
     Ok(Principal { key: Some(key_view(key, record)), ..principal })

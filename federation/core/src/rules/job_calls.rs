@@ -5,10 +5,12 @@ use alloc::vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{NodeId, UserId};
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::client::UserRole;
 use specs::wire::job_call::AttemptCall;
 
 use super::access::{CallingAttempt, Principal, principal_by_name};
+use super::account::is_purged;
 use crate::command::AttemptKey;
 use crate::state::{Job, JobPhase, Lease, State};
 
@@ -53,12 +55,13 @@ pub fn principal_of_attempt(
         Fault::new(FaultCode::Forbidden, "the job's submitter has lost its access to the job")
             .with_hint("ask an admin of the job's home site")
     })?;
-    let may_submit = user.role.includes(UserRole::Submitter);
+    let is_of_former_member = is_former_member(state, &user, job);
+    let may_submit = is_of_former_member || user.role.includes(UserRole::Submitter);
     Ok(Principal {
         role: if may_submit { UserRole::Submitter } else { user.role },
         accounts: vec![job.account()],
         sees_all_accounts: false,
-        attempt: Some(CallingAttempt { job: key.job, epoch: key.epoch, peer }),
+        attempt: Some(CallingAttempt { job: key.job, epoch: key.epoch, peer, is_of_former_member }),
         ..user
     })
 }
@@ -74,7 +77,18 @@ impl Principal {
 fn submitter(state: &State, job: &Job, at: Timestamp) -> Option<Principal> {
     let user = principal_by_name(state, &UserId::new(&job.submitter).ok()?)?;
     let is_valid = user.expires_at.is_none_or(|end| at < end);
-    (is_valid && user.owns(job) && user.sees(state, job)).then_some(user)
+    let has_access = user.sees(state, job) || is_former_member(state, &user, job);
+    (is_valid && user.owns(job) && has_access).then_some(user)
+}
+
+/// True if the groups of the submitter would not let it submit the job again.
+fn is_former_member(state: &State, submitter: &Principal, job: &Job) -> bool {
+    if state.version < ClusterVersion::KEY_ROTATION || is_purged(state, job) {
+        return false;
+    }
+    let may_submit = submitter.role.includes(UserRole::Submitter) && submitter.sees(state, job);
+    let user = state.users.get(&submitter.user);
+    user.is_some_and(|user| user.follows_groups && (user.is_suspended || !may_submit))
 }
 
 fn not_running() -> Fault {

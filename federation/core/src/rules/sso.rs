@@ -1,24 +1,24 @@
 //! Decides which user a person at the OpenID provider is, and with which rights. The leader and
 //! `apply` both call [`plan_sign_in`]. See `specs/decisions/0069-single-sign-on.md`.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
-use specs::id::{AccountId, UnixName, UserId};
+use specs::id::{AccountId, UserId};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::client::{GroupMapping, OpenIdIdentity, SsoProvider, UserRole};
+use specs::wire::client::{GroupMapping, OpenIdIdentity, SsoProvider, UserRole, provider_name};
 
 use super::account::check_not_revived;
+use super::user_names::{self, NewNames, is_person};
 use crate::command::VerifiedClaims;
 use crate::state::State;
-use crate::state::access::{FIRST_ADMIN, User};
+use crate::state::access::User;
 
 /// The oldest ID token that the leader accepts, by the time of its issue.
 pub const ID_TOKEN_AGE_MAX: Millis = Millis(10 * 60_000);
-/// The length to which a user's name is cut, so that a number still fits behind it.
-const NAME_BYTES_MAX: usize = 48;
 
 /// The role and the accounts that a user's groups give it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,28 +36,47 @@ pub struct SignInPlan {
     pub rights: Option<MappedRights>,
 }
 
-/// The site's provider.
+/// The provider with that stored name.
 ///
 /// # Errors
 /// `conflict` if there is none.
-pub fn sso_provider(state: &State) -> Result<&SsoProvider, Fault> {
-    state.sso.provider.as_ref().ok_or_else(|| {
-        Fault::new(FaultCode::Conflict, "the site has no single sign-on")
-            .with_hint("an admin sets it up with `federation sso set`")
+pub fn sso_provider<'a>(state: &'a State, name: &str) -> Result<&'a SsoProvider, Fault> {
+    check_enabled(state)?;
+    state.sso.provider_named(name).ok_or_else(|| no_provider(name))
+}
+
+pub(crate) fn no_provider(name: &str) -> Fault {
+    Fault::new(FaultCode::Conflict, format!("the site has no provider `{}`", provider_name(name)))
+        .with_hint("`federation sso show` lists the providers")
+}
+
+fn check_enabled(state: &State) -> Result<(), Fault> {
+    if state.sso.providers().next().is_some() {
+        return Ok(());
+    }
+    Err(Fault::new(FaultCode::Conflict, "the site has no single sign-on")
+        .with_hint("an admin sets it up with `federation sso set`"))
+}
+
+/// The provider that has issued the claims.
+pub(crate) fn provider_of<'a>(
+    state: &'a State,
+    claims: &VerifiedClaims,
+) -> Result<&'a SsoProvider, Fault> {
+    check_enabled(state)?;
+    let provider = state.sso.providers().find(|it| it.issuer == claims.identity.issuer);
+    provider.filter(|it| it.client_id == claims.client_id).ok_or_else(|| {
+        let message = "the site's provider has changed during the sign-in";
+        Fault::new(FaultCode::TokenInvalid, message).with_hint("sign in again")
     })
 }
 
-/// The users that have this identity. People write an issuer with and without its final slash.
-/// Linear in the users.
+/// The users that have this identity. Linear in the users.
 pub fn users_of<'a>(
     state: &'a State,
     identity: &'a OpenIdIdentity,
 ) -> impl Iterator<Item = (&'a UserId, &'a User)> {
-    let issuer = identity.issuer.trim_end_matches('/');
-    state.users.iter().filter(move |(_, user)| {
-        let own = user.open_id.as_ref().filter(|own| own.subject == identity.subject);
-        own.is_some_and(|own| own.issuer.trim_end_matches('/') == issuer)
-    })
+    state.users.iter().filter(move |(_, user)| is_person(user.open_id.as_ref(), identity))
 }
 
 /// Finds or names the user, and derives its rights.
@@ -70,16 +89,14 @@ pub fn plan_sign_in(
     claims: &VerifiedClaims,
     at: Timestamp,
 ) -> Result<SignInPlan, Fault> {
-    let provider = sso_provider(state)?;
-    if provider.issuer != claims.identity.issuer || provider.client_id != claims.client_id {
-        let message = "the site's provider has changed during the sign-in";
-        return Err(Fault::new(FaultCode::TokenInvalid, message).with_hint("sign in again"));
-    }
+    let provider = provider_of(state, claims)?;
     let mut users = users_of(state, &claims.identity);
     let Some((name, user)) = users.next() else {
-        let user = free_name(state, &claims.name)?;
-        let rights = mapped_rights(state, claims)?.ok_or_else(|| no_user(state, &user, claims))?;
-        return Ok(SignInPlan { user, rights: Some(rights) });
+        let names = user_names::choose(state, provider, claims)?;
+        let rights = mapped_rights(state, &provider.name, &claims.groups);
+        let rights = rights.ok_or_else(|| no_user(&names, claims))?;
+        check_not_revived(state, &rights.accounts)?;
+        return Ok(SignInPlan { user: names.user, rights: Some(rights) });
     };
     if let Some((other, _)) = users.next() {
         let message = format!("the users {name} and {other} have the same OpenID identity");
@@ -90,12 +107,13 @@ pub fn plan_sign_in(
     if !user.follows_groups {
         return Ok(SignInPlan { user: name.clone(), rights: None });
     }
-    let rights = mapped_rights(state, claims)?.ok_or_else(|| {
+    let rights = mapped_rights(state, &provider.name, &claims.groups).ok_or_else(|| {
         Fault::new(FaultCode::Forbidden, format!("no group of {name} has access to this site"))
             .with_hint(
                 "an admin maps one: `federation sso map GROUP --role ROLE --account ACCOUNT`",
             )
     })?;
+    check_not_revived(state, &rights.accounts)?;
     Ok(SignInPlan { user: name.clone(), rights: Some(rights) })
 }
 
@@ -118,10 +136,15 @@ fn check_user(name: &UserId, user: &User, at: Timestamp) -> Result<(), Fault> {
 
 /// The highest role of the groups. An account that a group may only view is left out for a user
 /// who submits, and a viewer of all accounts stays one.
-fn mapped_rights(state: &State, claims: &VerifiedClaims) -> Result<Option<MappedRights>, Fault> {
-    let mappings = state.sso.mappings.iter().filter(|it| claims.groups.contains(&it.group));
+pub(crate) fn mapped_rights(
+    state: &State,
+    provider: &str,
+    groups: &[String],
+) -> Option<MappedRights> {
+    let groups: BTreeSet<&String> = groups.iter().collect();
+    let mappings = groups.into_iter().filter_map(|group| state.sso.mapping(provider, group));
     let mut mappings: Vec<&GroupMapping> = mappings.collect();
-    let Some(role) = mappings.iter().map(|it| it.role).max() else { return Ok(None) };
+    let role = mappings.iter().map(|it| it.role).max()?;
     mappings.retain(|it| it.role.includes(role.min(UserRole::Submitter)));
     let mut accounts = Vec::new();
     if role != UserRole::Viewer || mappings.iter().all(|it| !it.accounts.is_empty()) {
@@ -131,40 +154,17 @@ fn mapped_rights(state: &State, claims: &VerifiedClaims) -> Result<Option<Mapped
             }
         }
     }
-    check_not_revived(state, &accounts)?;
-    Ok(Some(MappedRights { role, accounts }))
+    Some(MappedRights { role, accounts })
 }
 
-/// A name like the provider's that no user has. A data directory may create [`FIRST_ADMIN`] at any
-/// time, so that name is never free.
-fn free_name(state: &State, wanted: &str) -> Result<UserId, Fault> {
-    let local_part = wanted.split('@').next().unwrap_or_default();
-    let words = local_part.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
-    let mut stem = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
-    stem.truncate(NAME_BYTES_MAX);
-    let stem = Some(stem.trim_end_matches('-')).filter(|it| !it.is_empty()).unwrap_or("user");
-    let numbered = (2..=state.users.len() + 2).map(|number| format!("{stem}-{number}"));
-    let mut names = [stem.into()].into_iter().chain(numbered).flat_map(|it| UserId::new(&it));
-    let name = names.find(|name| !state.users.contains(name) && name.as_str() != FIRST_ADMIN);
-    name.ok_or_else(|| Fault::new(FaultCode::Internal, "there is no free user name"))
-}
-
-/// The Unix name of a new user, unless it is the user's own. At many providers a person chooses the
-/// name, and could choose the Unix user of somebody else.
-pub(crate) fn unix_name(state: &State, user: &UserId, claims: &VerifiedClaims) -> Option<UnixName> {
-    let trusts_names = state.sso.provider.as_ref().is_some_and(|it| it.trusts_names);
-    let claimed = UnixName::new(&claims.name).ok().filter(|_| trusts_names);
-    let name = claimed.or_else(|| UnixName::new(&format!("sso-{user}")).ok());
-    name.filter(|name| name.as_str() != user.as_str())
-}
-
-fn no_user(state: &State, name: &UserId, claims: &VerifiedClaims) -> Fault {
+fn no_user(names: &NewNames, claims: &VerifiedClaims) -> Fault {
+    let name = &names.user;
     let issuer = shell_word(&claims.identity.issuer);
     let subject = shell_word(&claims.identity.subject);
     // A value that begins with a hyphen would be taken for a flag.
     let separator = if subject.starts_with('-') { '=' } else { ' ' };
-    let unix = unix_name(state, name, claims)
-        .map(|it| format!(" --unix-name {}", shell_word(it.as_str())));
+    let unix =
+        names.unix_name.as_ref().map(|it| format!(" --unix-name {}", shell_word(it.as_str())));
     let hint = format!(
         "an admin adds you: `federation user add {name} --role submitter --account ACCOUNT \
          --oidc-issuer {issuer} --oidc-subject{separator}{subject}{}`",

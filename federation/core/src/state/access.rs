@@ -8,7 +8,7 @@ use specs::id::{CallId, ControllerId, KeyId, NodeId, Revision, UnixName, UserId}
 use specs::unit::Timestamp;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
-use specs::wire::client::{KeyKind, OpenIdIdentity, UserRights, UserRole};
+use specs::wire::client::{KeyKind, OpenIdIdentity, PersonProfile, UserRights, UserRole};
 use specs::wire::revocation::Revoked;
 
 use super::table::Index;
@@ -31,9 +31,29 @@ specs::message! {
         6 => has_own_account: bool,
         /// None if its Unix user has the same name, and below [`ClusterVersion::TENANTS`].
         7 => unix_name: Option<UnixName>,
-        /// A sign-in has created it, and each further one sets its rights. Never below
-        /// [`ClusterVersion::SIGN_ON`].
+        /// Each sign-in sets its rights. Never below [`ClusterVersion::SIGN_ON`].
         8 => follows_groups: bool,
+        /// Absent below [`ClusterVersion::KEY_ROTATION`], like the next two fields.
+        1300 => profile: Option<PersonProfile>,
+        /// None of its keys works until it signs in. Invariant: only if it follows its groups, like
+        /// the next field.
+        1301 => is_suspended: bool,
+        /// The time from which it counts as suspended.
+        1302 => sign_in_by: Option<Timestamp>,
+    }
+
+    /// The names that a user had before its removal, or before a change of its Unix name.
+    pub struct FormerName {
+        1 => user: UserId,
+        2 => unix_name: Option<UnixName>,
+        /// The only person to whom a sign-in gives them again.
+        3 => open_id: Option<OpenIdIdentity>,
+    }
+
+    /// The issuer of a token, whose role came from groups. The token works while it has that role.
+    pub struct Sponsor {
+        1 => user: UserId,
+        2 => role: UserRole,
     }
 
     /// A public key that the site accepts.
@@ -53,6 +73,8 @@ specs::message! {
         /// Present for the token of a session: the request that has registered it. Absent below
         /// [`ClusterVersion::SIGN_ON`].
         9 => sign_in: Option<CallId>,
+        /// Absent below [`ClusterVersion::KEY_ROTATION`].
+        1300 => sponsor: Option<Sponsor>,
     }
 
     /// A BLAKE3 hash. It is stored inline because the state is cloned for every request.
@@ -106,6 +128,7 @@ impl KeyRecord {
             public_key: Blob::default(),
             used_by: None,
             sign_in: None,
+            sponsor: None,
         }
     }
 }

@@ -34,6 +34,8 @@ specs::message! {
         /// below [`ClusterVersion::ENDINGS`].
         6 => nodes_max: u32,
         7 => nodes: u32,
+        /// Absent below [`ClusterVersion::KEY_ROTATION`].
+        1300 => sponsor: Option<super::access::Sponsor>,
     }
 
     /// The terms of leases and loans that were issued before the site's terms were shortened.

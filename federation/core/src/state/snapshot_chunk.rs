@@ -235,6 +235,7 @@ tables! {
     980 => endpoints: Plain,
     981 => open_bucket_tasks: Plain,
     982 => ended_bucket_tasks: Plain,
+    1300 => former_names: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -24,6 +24,10 @@ pub fn user_view(state: &State, name: &UserId, user: &User) -> UserView {
         open_id: user.open_id.clone(),
         unix_name: user.unix_name.clone(),
         created_at: user.created_at,
+        profile: user.profile.clone(),
+        follows_groups: user.follows_groups,
+        is_suspended: user.is_suspended,
+        sign_in_by: user.sign_in_by,
         key_count: u32::try_from(keys.len()).unwrap_or(u32::MAX),
         keys,
     }
@@ -42,5 +46,7 @@ pub fn principal_view(principal: &Principal) -> PrincipalView {
         key: principal.key.clone(),
         expires_at: principal.expires_at,
         methods,
+        sign_in_by: None,
+        sign_in_warning: None,
     }
 }

@@ -90,7 +90,10 @@ fn only_an_admin_changes_a_mapping_and_the_entry_has_both_values() {
     let mut lab = Lab::new();
     let admin = actor("root", lab.add_user("root", UserRole::Admin, &[]));
     let operator = actor("otto", lab.add_user("otto", UserRole::Operator, &[]));
-    let command = Command::SetSso(SetSso { change: mapping("staff", UserRole::Admin, &["acme"]) });
+    let command = Command::SetSso(SetSso {
+        change: mapping("staff", UserRole::Admin, &["acme"]),
+        at: lab.site.wall(),
+    });
     let refused = audit(&mut lab, envelope(operator, Method::SsoSet, command.clone()));
     assert_eq!(refused.outcome, "forbidden");
     let entry = audit(&mut lab, envelope(admin, Method::SsoSet, command));

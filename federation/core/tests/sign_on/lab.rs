@@ -40,7 +40,7 @@ impl Lab {
     }
 
     pub(super) fn change(&mut self, change: SsoChange) -> Reply {
-        self.site.apply(Command::SetSso(SetSso { change }))
+        self.site.apply(Command::SetSso(SetSso { change, at: self.site.wall() }))
     }
 
     pub(super) fn set_provider(&mut self, provider: SsoProvider) {
@@ -168,11 +168,18 @@ pub(super) fn provider() -> SsoProvider {
         client_id: CLIENT.into(),
         groups_claim: "groups".into(),
         trusts_names: false,
+        ..SsoProvider::default()
     }
 }
 
 pub(super) fn mapping(group: &str, role: UserRole, names: &[&str]) -> SsoChange {
-    let mapping = GroupMapping { group: group.into(), role, accounts: accounts(names) };
+    let mapping = GroupMapping {
+        group: group.into(),
+        role,
+        accounts: accounts(names),
+        provider: String::new(),
+        includes_subgroups: false,
+    };
     SsoChange { mapping: Some(mapping), ..SsoChange::default() }
 }
 
@@ -182,6 +189,9 @@ pub(super) fn person(subject: &str, name: &str, groups: &[&str]) -> VerifiedClai
         client_id: CLIENT.into(),
         name: name.into(),
         groups: groups.iter().map(ToString::to_string).collect(),
+        ascii_name: String::new(),
+        full_name: String::new(),
+        email: String::new(),
     }
 }
 
@@ -202,6 +212,7 @@ pub(super) fn unchanged(name: &str) -> UserSet {
         open_id: None,
         known_keys_only: false,
         removes_unix_name: false,
+        follows_groups: false,
         unix_name: None,
     }
 }

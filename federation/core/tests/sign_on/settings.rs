@@ -146,7 +146,7 @@ fn an_account_that_only_a_mapping_names_is_purged() {
 fn the_commands_need_the_version_of_single_sign_on() {
     let sign_in = Lab::new().plan(&ada()).unwrap();
     let commands = [
-        Command::SetSso(SetSso { change: removal() }),
+        Command::SetSso(SetSso { change: removal(), at: sign_in.at }),
         Command::EndSession(EndSession { key: sign_in.token.key }),
         Command::SignIn(sign_in),
     ];

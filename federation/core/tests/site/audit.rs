@@ -44,6 +44,7 @@ fn lower_ada() -> Command {
         open_id: None,
         known_keys_only: false,
         removes_unix_name: false,
+        follows_groups: false,
         unix_name: None,
     };
     Command::UpdateUser(UpdateUser { change })
@@ -129,6 +130,7 @@ fn history() -> Vec<Command> {
         method: Method::JobShow,
         object: "job/train".into(),
         code: FaultCode::NotFound,
+        claims: String::new(),
     };
     let subject = Revoked::Key(RevokedKey { key: KeyId(7) });
     let entries = vec![RevocationEntry { revision: Revision(8), subject, call }];

@@ -51,6 +51,7 @@ fn set(site: &mut Site, role: Option<UserRole>, names: &[&str]) {
         open_id: None,
         known_keys_only: false,
         removes_unix_name: false,
+        follows_groups: false,
         unix_name: None,
     };
     assert_eq!(site.apply(Command::UpdateUser(UpdateUser { change })), Reply::Done);

@@ -61,6 +61,19 @@ crate::message! {
         2 => subject: String,
     }
 
+    /// A person as the provider described them at their last sign-in.
+    pub struct PersonProfile {
+        /// The stored name of the provider.
+        1 => provider: String,
+        /// The user name at the provider. It may be empty, like the next two fields.
+        2 => name: String,
+        3 => full_name: String,
+        4 => email: String,
+        /// The person's mapped groups.
+        5 => groups: Vec<String>,
+        6 => signed_in_at: Timestamp,
+    }
+
     /// A token that the client has generated. The site never receives its seed.
     pub struct TokenRequest {
         /// `SubjectPublicKeyInfo`, DER.
@@ -112,6 +125,8 @@ crate::message! {
         6 => known_keys_only: bool,
         7 => unix_name: Option<UnixName>,
         8 => removes_unix_name: bool,
+        /// Ends the rights that an admin has set. The next sign-in derives them from the groups.
+        1300 => follows_groups: bool,
     }
 
     pub struct UserChanged {
@@ -158,6 +173,13 @@ crate::message! {
         /// Empty in a listing of all users.
         6 => keys: Vec<KeyView>,
         7 => unix_name: Option<UnixName>,
+        1300 => profile: Option<PersonProfile>,
+        /// Its rights come from its groups.
+        1301 => follows_groups: bool,
+        /// It has lost those rights.
+        1302 => is_suspended: bool,
+        /// It loses them at this time, unless it signs in before.
+        1303 => sign_in_by: Option<Timestamp>,
     }
 
     pub struct UserViews {
@@ -180,6 +202,10 @@ crate::message! {
         6 => expires_at: Option<Timestamp>,
         /// The names of the methods that it may call.
         7 => methods: Vec<String>,
+        /// As in [`UserView`].
+        1300 => sign_in_by: Option<Timestamp>,
+        /// Present when that time is near.
+        1301 => sign_in_warning: Option<String>,
     }
 
     /// A request that a gateway passes on for its caller.

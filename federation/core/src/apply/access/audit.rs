@@ -17,7 +17,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{Actor, AuditEntry, AuditObject, OUTCOME_DONE, OUTCOME_UNCHANGED};
 use specs::wire::secret::SECRET_USE_VERB;
 
-use super::audit_values::{Capture, used_secrets};
+use super::audit_values::{Capture, created, used_secrets};
 use crate::apply::effect::{Effects, JournalRecord, SecretUseEvent};
 use crate::apply::{dispatch, next_revision};
 use crate::command::{Audited, Command, Committed, RecordRefusals, Reply};
@@ -96,6 +96,9 @@ fn apply_one(
         objects.extend(refused.map(|object| AuditObject { refusal: refusal.into(), ..object }));
     } else {
         capture.finish(state, &reply, objects);
+        if let Some(issuer) = principal.filter(|_| matches!(reply, Reply::Done)) {
+            super::group_rights::record_sponsor(state, issuer, command);
+        }
         if let Some(caller) = principal.and_then(|principal| principal.attempt.as_ref()) {
             super::job_calls::record_own_cancel(state, caller, super::changed_jobs(command));
         }
@@ -131,13 +134,20 @@ pub(crate) fn record_refusals(
     for refusal in &command.refusals {
         let request = &refusal.request;
         let object = Some(request.object.clone()).filter(|object| !object.is_empty());
+        let mut object = object.map(named);
+        if let Some(object) = &mut object
+            && !request.claims.is_empty()
+            && state.version >= ClusterVersion::KEY_ROTATION
+        {
+            object.values.push(created("claims", request.claims.clone()));
+        }
         let event = Event {
             at: refusal.at,
             actor: &request.actor,
             gateway: request.gateway.as_ref(),
             verb: request.method.as_str(),
             outcome: request.code.as_str(),
-            objects: object.into_iter().map(named).collect(),
+            objects: object.into_iter().collect(),
             repeats: refusal.count.saturating_sub(1),
         };
         audit.push(append(state, event));

@@ -123,7 +123,7 @@ pub(super) fn used_secrets(event: &SecretUseEvent) -> Vec<AuditObject> {
     objects.collect()
 }
 
-fn created(name: &str, value: String) -> AuditValue {
+pub(super) fn created(name: &str, value: String) -> AuditValue {
     AuditValue { name: name.into(), before: None, after: Some(value) }
 }
 
@@ -221,6 +221,7 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
             return [Subject::User(it.user.clone()), Subject::Key(it.token.key)].into();
         }
         Command::EndSession(it) => Subject::Key(it.key),
+        Command::LimitToGroups(it) => Subject::User(it.user.clone()),
         Command::SetRegistryLogin(it) => Subject::RegistryLogin(&it.key),
         Command::SetSecret(it) => Subject::Secret(&it.key),
         Command::RemoveSecret(it) => Subject::Secret(&it.key),
@@ -328,6 +329,10 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::Site => found.of_site(state),
     };
     found
+}
+
+fn provider_prefix(name: &str) -> String {
+    if name.is_empty() { String::new() } else { format!("provider.{name}.") }
 }
 
 impl AuditAttributes {
@@ -480,6 +485,10 @@ impl AuditAttributes {
         self.set_some("unix_name", user.unix_name.as_ref());
         self.set_some("oidc_issuer", user.open_id.as_ref().map(|it| &it.issuer));
         self.set_some("oidc_subject", user.open_id.as_ref().map(|it| &it.subject));
+        if user.follows_groups && state.version >= ClusterVersion::KEY_ROTATION {
+            self.set("group_rights", if user.is_suspended { "suspended" } else { "active" });
+        }
+        self.set_list("groups", user.profile.iter().flat_map(|it| &it.groups));
         self.set_keys(state, &KeyHolder::User(name.clone()));
         Some(())
     }
@@ -499,14 +508,32 @@ impl AuditAttributes {
 
     fn of_sso(&mut self, state: &State) -> Option<()> {
         for mapping in &state.sso.mappings {
-            self.set(&format!("group.{}.role", mapping.group), mapping.role);
-            self.set_list(&format!("group.{}.accounts", mapping.group), &mapping.accounts);
+            let group = format!("{}group.{}", provider_prefix(&mapping.provider), mapping.group);
+            self.set(&format!("{group}.role"), mapping.role);
+            self.set_list(&format!("{group}.accounts"), &mapping.accounts);
+            self.set_some(
+                &format!("{group}.subgroups"),
+                mapping.includes_subgroups.then_some(true),
+            );
         }
-        let provider = state.sso.provider.as_ref()?;
-        self.set("issuer", &provider.issuer);
-        self.set("client_id", &provider.client_id);
-        self.set("groups_claim", &provider.groups_claim);
-        self.set("trusts_names", provider.trusts_names);
+        for provider in state.sso.providers() {
+            let prefix = provider_prefix(&provider.name);
+            self.set(&format!("{prefix}issuer"), &provider.issuer);
+            self.set(&format!("{prefix}client_id"), &provider.client_id);
+            self.set(&format!("{prefix}groups_claim"), &provider.groups_claim);
+            self.set(&format!("{prefix}trusts_names"), provider.trusts_names);
+            self.set_some(&format!("{prefix}role_max"), provider.role_max);
+            self.set_list(&format!("{prefix}accounts"), &provider.accounts);
+            self.set_list(&format!("{prefix}scopes"), &provider.scopes);
+            self.set_some(&format!("{prefix}user_info"), provider.skips_user_info.then_some(false));
+            for (name, text) in
+                [("label", &provider.label), ("groups_separator", &provider.groups_separator)]
+            {
+                self.set_some(&format!("{prefix}{name}"), (!text.is_empty()).then_some(text));
+            }
+        }
+        self.set("suspended_users", state.users.values().filter(|it| it.is_suspended).count());
+        self.set("sign_in_within_ms", state.sso.sign_in_within?);
         Some(())
     }
 

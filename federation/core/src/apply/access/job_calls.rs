@@ -24,6 +24,9 @@ pub(super) fn check(
         return forbid("a job changes only the jobs of its submitter");
     }
     let is_new = admission(command).is_some_and(|admit| !state.requests.contains(&admit.request));
+    if is_new && caller.is_of_former_member {
+        return forbid("this job's submitter has lost its account, so it submits no further jobs");
+    }
     let parent = state.jobs.get(&caller.job);
     if is_new && parent.is_some_and(|job| job.cancel || job.kept.is_some()) {
         return forbid("this job was cancelled, so it submits no further jobs");

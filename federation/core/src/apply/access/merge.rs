@@ -7,20 +7,20 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use specs::codec::Message;
-use specs::id::{AccountId, KeyId, NodeId, Revision, UserId};
+use specs::id::{KeyId, NodeId, Revision, UserId};
 use specs::unit::Timestamp;
-use specs::wire::client::{KeyKind, UserRights, UserRole};
+use specs::version::ClusterVersion;
+use specs::wire::client::{KeyKind, UserRole};
 use specs::wire::revocation::{LoweredUser, RevocationEntry, Revoked, RevokedKey};
 
+use super::group_rights::intersection;
+use super::users::ENDED;
 use super::{machines, revocations, users};
 use crate::apply::effect::Effects;
 use crate::command::{MergeRevocations, Reply, RevokeNode};
-use crate::rules::access::sees_all;
 use crate::state::State;
 use crate::state::access::KeyHolder;
 
-/// An expiry that has passed on every clock. Zero would stand for no expiry in `user set`.
-const EXPIRED: Timestamp = Timestamp(1);
 /// How far one merge raises the list's number, so that a forged list cannot use up all numbers.
 const NUMBER_STEP_MAX: u64 = 1 << 32;
 
@@ -75,6 +75,7 @@ fn remove_user(state: &mut State, fx: &mut Effects, name: &UserId, removed: Revi
     let subjects = old.into_iter().map(|key| Revoked::Key(RevokedKey { key })).collect();
     revocations::revoke(state, fx, subjects, None);
     if state.keys_of(&holder).next().is_none() {
+        users::record_former_name(state, name);
         state.agreed.users.remove(name);
     } else if let Some(user) = state.agreed.users.get_mut(name) {
         user.rights.accepts_unknown_keys = false;
@@ -83,9 +84,17 @@ fn remove_user(state: &mut State, fx: &mut Effects, name: &UserId, removed: Revi
 
 /// Limits a user whose role was last set before `lowered_in`.
 fn lower(state: &mut State, fx: &mut Effects, lowered: &LoweredUser, lowered_in: Revision) {
+    let has_suspensions = state.version >= ClusterVersion::KEY_ROTATION;
     let user = state.agreed.users.get_mut(&lowered.user);
     let Some(user) = user.filter(|user| user.changed < lowered_in) else { return };
     let merged = intersection(&user.rights, &lowered.rights);
+    if has_suspensions && user.follows_groups && merged.expires_at == Some(ENDED) {
+        // A sign-in lifts a suspension, but not an expiry.
+        let listed = lowered.rights.expires_at.filter(|end| *end != ENDED);
+        user.rights.expires_at = user.rights.expires_at.into_iter().chain(listed).min();
+        user.is_suspended = true;
+        return;
+    }
     let own = core::mem::replace(&mut user.rights, merged.clone());
     if merged.role != UserRole::Admin || merged.expires_at.is_some() {
         users::demote_directory_keys(state, &lowered.user, lowered_in);
@@ -96,44 +105,6 @@ fn lower(state: &mut State, fx: &mut Effects, lowered: &LoweredUser, lowered_in:
         let subjects = tokens.into_iter().map(|key| Revoked::Key(RevokedKey { key })).collect();
         revocations::revoke(state, fx, subjects, None);
     }
-}
-
-/// The rights that both `own` and `limit` have. If they have no role or no account in common, the
-/// user expires: every role has some right.
-fn intersection(own: &UserRights, limit: &UserRights) -> UserRights {
-    let own_sees_all = sees_all(own.role, &own.accounts);
-    let limit_sees_all = sees_all(limit.role, &limit.accounts);
-    let role = if own.role.includes(limit.role) { limit.role } else { own.role };
-    let accounts = match (own_sees_all, limit_sees_all) {
-        (true, false) => limit.accounts.clone(),
-        (false, false) => common_accounts(&own.accounts, &limit.accounts),
-        (_, true) if role == limit.role && own_sees_all => limit.accounts.clone(),
-        (_, true) => own.accounts.clone(),
-    };
-    let is_comparable = own.role.includes(limit.role) || limit.role.includes(own.role);
-    let needs_account = role != UserRole::Gateway && !(own_sees_all && limit_sees_all);
-    if !is_comparable || (needs_account && accounts.is_empty()) {
-        return UserRights { expires_at: Some(EXPIRED), ..own.clone() };
-    }
-    UserRights {
-        role,
-        accounts,
-        expires_at: own.expires_at.into_iter().chain(limit.expires_at).min(),
-        accepts_unknown_keys: own.accepts_unknown_keys && limit.accepts_unknown_keys,
-    }
-}
-
-fn common_accounts(own: &[AccountId], limit: &[AccountId]) -> Vec<AccountId> {
-    let mut common = Vec::new();
-    for allowed in limit {
-        for account in own {
-            let narrower = if allowed.is_within(account) { allowed } else { account };
-            if narrower.is_within(allowed) && !common.contains(narrower) {
-                common.push(narrower.clone());
-            }
-        }
-    }
-    common
 }
 
 /// Revokes a node whose key was not known at its removal, unless it has been enrolled again.

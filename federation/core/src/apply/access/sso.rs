@@ -1,75 +1,37 @@
-//! The settings of single sign-on, and its sessions.
+//! The sessions of single sign-on, and their users.
 //!
 //! # Invariants
 //! * A session's key is registered once. Its record outlives the ID token that names it.
 //! * An ended session is forgotten without an entry in the revocation list.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, KeyId};
-use specs::unit::{Millis, Timestamp};
-use specs::wire::client::{AccountList, GroupMapping, UserRights, UserRole, UserSet};
+use specs::unit::Millis;
+use specs::version::ClusterVersion;
+use specs::wire::client::{AccountList, PersonProfile, UserRole, UserSet};
 
+use super::group_rights::{self, new_rights};
+use super::users::ENDED;
 use super::{keys, revocations, users};
 use crate::apply::effect::Effects;
-use crate::command::{AddUser, EndSession, Reply, SetSso, SignIn, UpdateUser};
-use crate::rules::sso::{ID_TOKEN_AGE_MAX, MappedRights, plan_sign_in, unix_name};
+use crate::command::{AddUser, EndSession, Reply, SignIn, UpdateUser};
+use crate::rules::sso::{ID_TOKEN_AGE_MAX, MappedRights, plan_sign_in, provider_of};
+use crate::rules::user_names;
 use crate::state::State;
 use crate::state::access::KeyHolder;
 
-/// Most groups with a mapping.
-const MAPPINGS_MAX: usize = 10_000;
-/// Longest name of a group, in bytes.
-const GROUP_BYTES_MAX: usize = 512;
+/// Most characters of a name or an address in a profile.
+const PROFILE_CHARS_MAX: usize = 256;
 /// Most sessions of one user. A further one replaces the oldest.
 const SESSIONS_MAX: usize = 100;
 /// How long the record of a session is needed to refuse a replay. The clocks of the provider and of
 /// successive leaders may differ.
 const REPLAY_SPAN: Millis = Millis(2 * ID_TOKEN_AGE_MAX.0);
-/// An expiry that has passed on every clock.
-const ENDED: Timestamp = Timestamp(1);
-
-pub(crate) fn set(state: &mut State, command: &SetSso) -> Reply {
-    let change = &command.change;
-    let mut settings = Arc::unwrap_or_clone(state.sso.0.clone());
-    if change.removes_provider || change.provider.is_some() {
-        settings.provider.clone_from(&change.provider);
-    }
-    settings.mappings.retain(|it| Some(&it.group) != change.unmapped_group.as_ref());
-    if let Some(mapping) = &change.mapping {
-        settings.mappings.retain(|it| it.group != mapping.group);
-        if let Err(fault) = check_mapping(mapping, settings.mappings.len()) {
-            return Reply::Refused(fault);
-        }
-        let position = settings.mappings.partition_point(|it| it.group < mapping.group);
-        settings.mappings.insert(position, mapping.clone());
-    }
-    if settings == *state.sso.0 {
-        return Reply::NoOp("the settings are unchanged");
-    }
-    state.agreed.sso.0 = Arc::new(settings);
-    Reply::Done
-}
-
-fn check_mapping(mapping: &GroupMapping, others: usize) -> Result<(), Fault> {
-    let message = if mapping.group.is_empty() || mapping.group.len() > GROUP_BYTES_MAX {
-        format!("the name of a group has 1 to {GROUP_BYTES_MAX} bytes")
-    } else if mapping.role == UserRole::Gateway {
-        "a group cannot have the role gateway".into()
-    } else if others >= MAPPINGS_MAX {
-        format!("a site maps at most {MAPPINGS_MAX} groups")
-    } else {
-        return users::check_rights(&new_rights(mapping.role, &mapping.accounts));
-    };
-    Err(Fault::new(FaultCode::InvalidArgument, message))
-}
-
-fn new_rights(role: UserRole, accounts: &[AccountId]) -> UserRights {
-    UserRights { role, accounts: accounts.into(), expires_at: None, accepts_unknown_keys: false }
-}
 
 /// Takes a purged account from the mappings, so that no sign-in creates it again. A viewer without
 /// accounts would see all jobs, so a mapping that depends on the account is removed.
@@ -110,6 +72,7 @@ fn register(state: &mut State, fx: &mut Effects, command: &SignIn) -> Result<(),
         ));
     }
     let obsolete = obsolete_sessions(state, command)?;
+    let provider = provider_of(state, claims)?.name.clone();
     match plan.rights {
         Some(rights) if !state.users.contains(user) => create_user(state, fx, command, &rights)?,
         Some(rights) => update_user(state, fx, command, rights)?,
@@ -122,7 +85,38 @@ fn register(state: &mut State, fx: &mut Effects, command: &SignIn) -> Result<(),
     if let Some(record) = state.agreed.keys.get_mut(&token.key) {
         record.sign_in = Some(*call);
     }
+    if state.version >= ClusterVersion::KEY_ROTATION {
+        record_person(state, command, provider);
+    }
     Ok(())
+}
+
+/// Stores the person's profile, and renews the rights from its groups.
+fn record_person(state: &mut State, command: &SignIn, provider: String) {
+    let SignIn { claims, at, .. } = command;
+    let revision = state.revision;
+    let limit = state.sso.sign_in_limit();
+    let Some(user) = state.agreed.users.get_mut(&command.user) else { return };
+    let old = user.profile.as_ref();
+    user.profile = Some(PersonProfile {
+        provider,
+        name: profile_text(&claims.name, old.map(|it| &it.name)),
+        full_name: profile_text(&claims.full_name, old.map(|it| &it.full_name)),
+        email: profile_text(&claims.email, old.map(|it| &it.email)),
+        groups: claims.groups.clone(),
+        signed_in_at: *at,
+    });
+    if user.follows_groups {
+        user.is_suspended = false;
+        user.sign_in_by = limit.map(|limit| at.after(limit));
+        user.changed = revision;
+    }
+}
+
+/// A person chooses the text, and an admin's terminal shows it. A missing claim erases nothing.
+fn profile_text(claimed: &str, old: Option<&String>) -> String {
+    let text = old.filter(|_| claimed.is_empty()).map_or(claimed, String::as_str);
+    text.chars().filter(|c| !c.is_control()).take(PROFILE_CHARS_MAX).collect()
 }
 
 /// The user's sessions that have expired, and the oldest one if there is no space for another.
@@ -152,13 +146,14 @@ fn create_user(
     command: &SignIn,
     rights: &MappedRights,
 ) -> Result<(), Fault> {
+    let names = user_names::choose(state, provider_of(state, &command.claims)?, &command.claims)?;
     let add = AddUser {
         user: command.user.clone(),
         rights: new_rights(rights.role, &rights.accounts),
         open_id: Some(command.claims.identity.clone()),
         token: command.token.clone(),
         at: command.at,
-        unix_name: unix_name(state, &command.user, &command.claims),
+        unix_name: names.unix_name,
     };
     if let Reply::Refused(fault) = users::add(state, fx, &add) {
         return Err(fault);
@@ -179,6 +174,13 @@ fn update_user(
     if old.is_some_and(|old| old.role == role && old.accounts == accounts) {
         return Ok(());
     }
+    if state.version >= ClusterVersion::KEY_ROTATION {
+        users::check_rights(&new_rights(role, &accounts))?;
+        users::create_accounts(state, fx, &accounts);
+        let lowered = group_rights::assign(state, &command.user, role, accounts);
+        revocations::revoke(state, fx, lowered.into_iter().collect(), None);
+        return Ok(());
+    }
     let change = UserSet {
         user: command.user.clone(),
         role: Some(role),
@@ -188,6 +190,7 @@ fn update_user(
         known_keys_only: false,
         unix_name: None,
         removes_unix_name: false,
+        follows_groups: false,
     };
     if let Reply::Refused(fault) = users::update(state, fx, &UpdateUser { change }) {
         return Err(fault);
@@ -208,7 +211,9 @@ pub(crate) fn end_session(state: &mut State, command: &EndSession) -> Reply {
 /// Turns single sign-on off in a state that has lost commands. A session that has ended since would
 /// work again, and so would a mapping that was removed, until an admin has looked at them.
 pub(crate) fn handle_restore(state: &mut State) {
-    Arc::make_mut(&mut state.agreed.sso.0).provider = None;
+    let settings = Arc::make_mut(&mut state.agreed.sso.0);
+    settings.provider = None;
+    settings.named_providers.clear();
     let sessions = state.keys.iter().filter(|(_, record)| record.sign_in.is_some());
     for key in sessions.map(|(key, _)| *key).collect::<Vec<_>>() {
         end_session(state, &EndSession { key });

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, JobId, KeyId, Revision, UserId};
 use specs::unit::Timestamp;
+use specs::version::ClusterVersion;
 use specs::wire::client::{KeyKind, OpenIdIdentity, UserRights, UserRole, UserSet};
 use specs::wire::revocation::{LoweredUser, Revoked, RevokedKey};
 
@@ -20,8 +21,10 @@ use crate::apply::{job, quota, uid_pool};
 use crate::command::{AddUser, RemoveUser, Reply, SetQuota, UpdateUser};
 use crate::rules::access::is_lowered;
 use crate::state::State;
-use crate::state::access::{FIRST_ADMIN, KeyHolder, User};
+use crate::state::access::{FIRST_ADMIN, FormerName, KeyHolder, User};
 
+/// An expiry that has passed on every clock. Zero would stand for no expiry in `user set`.
+pub(super) const ENDED: Timestamp = Timestamp(1);
 /// Most users of a site.
 const USERS_MAX: usize = 100_000;
 /// Most accounts of one user.
@@ -55,6 +58,9 @@ pub(super) fn first_admin(created: Revision, created_at: Timestamp) -> User {
         has_own_account: true,
         unix_name: None,
         follows_groups: false,
+        profile: None,
+        is_suspended: false,
+        sign_in_by: None,
     }
 }
 
@@ -76,6 +82,9 @@ pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Rep
         has_own_account: false,
         unix_name: command.unix_name.clone(),
         follows_groups: false,
+        profile: None,
+        is_suspended: false,
+        sign_in_by: None,
     };
     state.agreed.users.insert(name.clone(), user);
     create_accounts(state, fx, &command.rights.accounts);
@@ -141,7 +150,7 @@ pub fn unknown_accounts(state: &State, accounts: &[AccountId]) -> Vec<AccountId>
 
 /// Creates the unknown accounts without a limit, so that the user can submit jobs, and allocates
 /// the Unix user ids of all.
-fn create_accounts(state: &mut State, fx: &mut Effects, accounts: &[AccountId]) {
+pub(super) fn create_accounts(state: &mut State, fx: &mut Effects, accounts: &[AccountId]) {
     for account in unknown_accounts(state, accounts) {
         quota::set(state, fx, &SetQuota { account, limit: None, weight: 0 });
     }
@@ -159,7 +168,11 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     if rights.role != old.rights.role || rights.accounts != old.rights.accounts {
         checked = checked.and_then(|()| check_rights(&rights));
     }
-    if !is_lasting_admin(&rights) {
+    let has_suspensions = state.version >= ClusterVersion::KEY_ROTATION;
+    if has_suspensions {
+        checked = checked.and_then(|()| check_origin(&old, change));
+    }
+    if !is_lasting_admin(&rights) || change.follows_groups {
         checked = checked.and_then(|()| check_not_last_admin(state, name));
     }
     if let Err(fault) = checked {
@@ -173,7 +186,11 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     let changed = if change.role.is_some() { revision } else { old.changed };
     let kept_name = old.unix_name.clone().filter(|_| !change.removes_unix_name);
     let unix_name = change.unix_name.clone().or(kept_name);
-    let user = User { rights: rights.clone(), open_id, changed, unix_name, ..old.clone() };
+    if unix_name != old.unix_name {
+        record_former_name(state, name);
+    }
+    let mut user = User { rights: rights.clone(), open_id, changed, unix_name, ..old.clone() };
+    let suspension = if has_suspensions { set_origin(&mut user, &old, change) } else { None };
     state.agreed.users.insert(name.clone(), user);
     if change.accounts.is_some() {
         create_accounts(state, fx, &rights.accounts);
@@ -186,8 +203,64 @@ pub(crate) fn update(state: &mut State, fx: &mut Effects, command: &UpdateUser) 
     if is_demoted || narrows_tokens || is_lowered(&old.rights, &rights) {
         revoked.push(Revoked::Rights(LoweredUser { user: name.clone(), rights }));
     }
+    revoked.extend(suspension);
     revocations::revoke(state, fx, revoked, None);
     Reply::Done
+}
+
+/// Checks a change between rights from groups and rights that an admin has set.
+fn check_origin(old: &User, change: &UserSet) -> Result<(), Fault> {
+    let name = &change.user;
+    let role = old.rights.role;
+    let keeps_role = change.role.is_none() && change.accounts.is_some();
+    if old.follows_groups && keeps_role && role.includes(UserRole::Operator) {
+        let message = format!("{name} would keep the role {role} without its groups");
+        return Err(invalid(message).with_hint("add --role ROLE, or change the group's mapping"));
+    }
+    if !change.follows_groups {
+        return Ok(());
+    }
+    if change.role.is_some() || change.accounts.is_some() {
+        return Err(invalid("rights come either from groups or from an admin".into()));
+    }
+    if name.as_str() == FIRST_ADMIN || role == UserRole::Gateway {
+        return Err(invalid(format!("the rights of {name} cannot come from groups")));
+    }
+    if change.open_id.as_ref().or(old.open_id.as_ref()).is_none_or(|it| it.issuer.is_empty()) {
+        return Err(invalid(format!("{name} has no OpenID identity, and so no groups"))
+            .with_hint("add --oidc-issuer URL --oidc-subject ID"));
+    }
+    Ok(())
+}
+
+/// Records where a changed user's rights come from. It is suspended while its groups are unknown.
+fn set_origin(user: &mut User, old: &User, change: &UserSet) -> Option<Revoked> {
+    if change.role.is_some() || change.accounts.is_some() {
+        user.follows_groups = false;
+        user.is_suspended = false;
+        user.sign_in_by = None;
+    }
+    user.follows_groups |= change.follows_groups;
+    let has_unknown_groups = !old.follows_groups || user.open_id != old.open_id;
+    (user.follows_groups && has_unknown_groups).then(|| suspend(&change.user, user))
+}
+
+/// Returns the entry for the revocation list. Earlier releases take it for an expiry.
+pub(super) fn suspend(name: &UserId, user: &mut User) -> Revoked {
+    user.is_suspended = true;
+    let rights = UserRights { expires_at: Some(ENDED), ..user.rights.clone() };
+    Revoked::Rights(LoweredUser { user: name.clone(), rights })
+}
+
+/// Keeps the present names of a user from the users that sign-ins create.
+pub(super) fn record_former_name(state: &mut State, name: &UserId) {
+    let user = state.users.get(name).filter(|_| state.version >= ClusterVersion::KEY_ROTATION);
+    let Some(User { unix_name, open_id, .. }) = user.cloned() else { return };
+    let position = state.former_names.len() as u64;
+    state
+        .agreed
+        .former_names
+        .insert(position, FormerName { user: name.clone(), unix_name, open_id });
 }
 
 fn changed_rights(old: &UserRights, change: &UserSet) -> UserRights {
@@ -246,9 +319,13 @@ fn is_lasting_admin(rights: &UserRights) -> bool {
     rights.role == UserRole::Admin && rights.expires_at.is_none()
 }
 
+/// An admin whose role comes from groups does not count: it may lose that role at any time.
 fn check_not_last_admin(state: &State, name: &UserId) -> Result<(), Fault> {
-    let mut admins = state.users.iter().filter(|(_, user)| is_lasting_admin(&user.rights));
-    let is_admin = state.users.get(name).is_some_and(|user| user.rights.role == UserRole::Admin);
+    let counts_all = state.version < ClusterVersion::KEY_ROTATION;
+    let counted = state.users.iter().filter(|(_, user)| counts_all || !user.follows_groups);
+    let mut admins = counted.filter(|(_, user)| is_lasting_admin(&user.rights));
+    let user = state.users.get(name).filter(|user| counts_all || !user.follows_groups);
+    let is_admin = user.is_some_and(|user| user.rights.role == UserRole::Admin);
     if !is_admin || admins.any(|(other, _)| other != name) {
         return Ok(());
     }
@@ -282,6 +359,7 @@ pub(crate) fn remove(state: &mut State, fx: &mut Effects, command: &RemoveUser) 
 fn remove_record(state: &mut State, name: &UserId) -> Vec<Revoked> {
     let mut revoked = revocations::all_keys(state, &KeyHolder::User(name.clone()));
     revoked.push(Revoked::User(name.clone()));
+    record_former_name(state, name);
     state.agreed.users.remove(name);
     revoked
 }
