@@ -92,6 +92,7 @@ const SOURCES: &[&str] = &[
     "wire/cached_copies",
     "wire/cause",
     "wire/client",
+    "wire/client/api_token",
     "wire/client/audit",
     "wire/client/backup",
     "wire/client/bucket",

@@ -85,6 +85,12 @@ pub fn gateway_call(exporter: &Exporter, method: Method, body: &[u8]) -> Vec<u8>
     parts(&[b"gateway", exporter, &method.number().to_be_bytes(), body])
 }
 
+/// The bytes that a token's key signs when its user registers it.
+#[must_use]
+pub fn token_registration(public_key: &[u8]) -> Vec<u8> {
+    parts(&[b"token registration", public_key])
+}
+
 /// The bytes that a controller signs to vouch for an administrator's key. They name no connection.
 #[must_use]
 pub fn voucher(key: KeyId) -> Vec<u8> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
+use crate::access::api_token::ApiTokenCommand;
 use crate::access::audit::AuditCommand;
 use crate::access::login::LoginArgs;
 use crate::access::registry::RegistryCommand;
@@ -90,6 +91,9 @@ pub(crate) enum Command {
     /// Manage the tokens and keys that jobs get with `--secret`
     #[command(subcommand)]
     Secret(SecretCommand),
+    /// Manage your own tokens for scripts and the HTTP API
+    #[command(subcommand)]
+    Token(ApiTokenCommand),
     /// Install `sbatch`, `squeue` and Slurm's other commands as links to this program
     SlurmCommands {
         /// The directory for the links; it is created if necessary

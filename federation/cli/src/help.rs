@@ -13,7 +13,7 @@ const GROUPS: &[CommandGroup] = &[
         heading: "Run jobs",
         commands: &["job", "data", "capacity", "secret", "registry", "web", "slurm-commands"],
     },
-    CommandGroup { heading: "Connect to a site", commands: &["login", "context"] },
+    CommandGroup { heading: "Connect to a site", commands: &["login", "context", "token"] },
     CommandGroup { heading: "Try Spillway", commands: &["demo", "simulate", "replay", "bench"] },
     CommandGroup {
         heading: "Set up a site",

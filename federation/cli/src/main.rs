@@ -235,6 +235,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Capacity(format) => capacity::run(app, format).await,
         Command::Grant(command) => lending::grants(app, command).await,
         Command::Loan(command) => lending::loans(app, command).await,
+        Command::Token(command) => Box::pin(access::api_token::run(app, command)).await,
         Command::Secret(command) => Box::pin(access::secret::run(app, command)).await,
         Command::Registry(command) => access::registry::run(app, command).await,
         Command::Usage(command) => Box::pin(usage::run(app, command)).await,

@@ -13,6 +13,7 @@
 //! Deliberately absent: printing, flags and configuration files. Messages for people go to the
 //! caller's [`Observer`]. `examples/submit.rs` is a complete program.
 
+pub mod api_tokens;
 mod connection;
 pub mod data_sets;
 pub mod display;

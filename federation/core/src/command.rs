@@ -2,6 +2,7 @@
 //! unknown variant stops.
 
 mod access;
+mod api_tokens;
 mod authority;
 mod blame;
 mod buckets;
@@ -50,6 +51,7 @@ use specs::wire::peer::{GrantReport, GuestReport, LoanSlot, Loans};
 use crate::state::{DrainNote, GrantSlot, TokenKind, VerifiedProof};
 
 pub use access::*;
+pub use api_tokens::*;
 pub use authority::*;
 pub(crate) use blame::*;
 pub use buckets::*;
@@ -911,6 +913,9 @@ specs::choice! {
         341 => DeleteRecovered(DeleteRecovered),
         420 => SetSecret(SetSecret),
         421 => RemoveSecret(RemoveSecret),
+        1350 => CreateApiToken(CreateApiToken),
+        1351 => SetTokenLimit(SetTokenLimit),
+        1352 => ForgetExpiredTokens(ForgetExpiredTokens),
         1420 => RecordPeerKeys(RecordPeerKeys),
         1421 => ResealCredential(ResealCredential),
         902 => BeginDataPush(BeginDataPush),

@@ -38,6 +38,7 @@ pub(crate) mod queue;
 pub(crate) mod reservation;
 mod rollback;
 mod scheduler;
+mod token_sweep;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -68,6 +69,7 @@ use old_terms::OldTermsTimer;
 use peers::Peers;
 use rollback::RollbackWatch;
 use scheduler::Scheduler;
+use token_sweep::TokenSweep;
 
 pub use alarm::Alarm;
 pub use files::transfers::StoreNews;
@@ -100,6 +102,7 @@ pub struct Leader {
     scheduler: Scheduler,
     archivist: Archivist,
     old_terms: OldTermsTimer,
+    token_sweep: TokenSweep,
     rollback: RollbackWatch,
     usage: UsageReview,
     exits: Exits,
@@ -130,6 +133,7 @@ impl Leader {
             scheduler: Scheduler::default(),
             archivist: Archivist::default(),
             old_terms: OldTermsTimer::default(),
+            token_sweep: TokenSweep::default(),
             rollback: RollbackWatch::default(),
             usage: UsageReview::default(),
             exits: Exits::default(),
@@ -454,9 +458,9 @@ impl Leader {
         if let Some(permits) = nodes.poll_burn_ins(now, state, is_check_due) {
             commands.push(Command::PermitBurnIns(permits));
         }
-        if let Some(archive) = self.archivist.poll(clock, state, &self.files.in_transit) {
-            commands.push(Command::ArchiveJobs(archive));
-        }
+        let archive = self.archivist.poll(clock, state, &self.files.in_transit);
+        commands.extend(archive.map(Command::ArchiveJobs));
+        commands.extend(self.token_sweep.poll(clock, state));
         self.poll_prefetch_orders(now, state);
         (commands, alarms)
     }

@@ -79,6 +79,7 @@ pub use command::{
 pub use command::{BeginDataPush, CommitDataPush};
 pub use command::{BucketAssignment, ChangeExports, OpenImport, UpdateBucketTasks};
 pub use command::{CloseRequest, CreateRequests, DeleteRequest, EnrolTemporaryNode, RecordEngine};
+pub use command::{CreateApiToken, ForgetExpiredTokens, SetTokenLimit};
 pub use command::{
     DeleteJobFiles, DropCopies, EndFileWaits, EnrolStore, EvictFolders, JobFileWait, LoseFolders,
     RecordFolder, RemoveStore, RequestSnapshots, SetStorageLimit, StoreRemoval, UpdateStore,
@@ -111,6 +112,7 @@ pub use rules::access::{
     first_use, invalid_key, principal_of,
 };
 pub use rules::account::{check_not_revived, is_purged};
+pub use rules::api_tokens::{REUSABLE_TTL_MAX, token_ttl_max};
 pub use rules::authority::{check_rotation, is_key_listed, member_keys};
 pub use rules::buckets::endpoints::check_buckets;
 pub use rules::credentials::check_secrets;
@@ -182,6 +184,7 @@ pub use state::{
     StartWait,
 };
 pub use state::{LogKey, PushedSet};
+pub use view::api_tokens::api_token_views;
 pub use view::buckets::import_view;
 pub use view::changes::{ChangeLog, ChangedObject, ObjectChange};
 pub use view::client::script_numbers::{array_elements, numbered_jobs, scripts_from};

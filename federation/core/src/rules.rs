@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod account;
+pub(crate) mod api_tokens;
 pub(crate) mod authority;
 pub(crate) mod buckets;
 pub(crate) mod capacity;

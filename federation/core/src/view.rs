@@ -1,5 +1,6 @@
 //! Views of the state for users, and explanations of why jobs wait.
 
+pub(crate) mod api_tokens;
 pub(crate) mod buckets;
 pub(crate) mod changes;
 pub(crate) mod client;

@@ -22,7 +22,7 @@ use crate::error::{ApiError, ApiResult};
 const LOGIN_SPAN: Millis = Millis(60_000);
 /// Most open requests and streams of one token, so that one caller cannot take all connections.
 const CALLER_REQUESTS_MAX: usize = 256;
-const SHARED_HINT: &str = "send `Authorization: Bearer TOKEN`; an admin prints a token with `federation user token NAME --reusable`";
+const SHARED_HINT: &str = "send `Authorization: Bearer TOKEN`; create a token on the page under Tokens, or with `federation token create`";
 
 pub(crate) struct SiteAccess {
     /// Each request gets a clone, and shares its connection.

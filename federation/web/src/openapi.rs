@@ -106,6 +106,7 @@ fn path_parameter(name: &str) -> Value {
     let description = match name {
         "job" => "A job's name, number, id or id prefix; `sweep[3]` for an element of an array.",
         "secret" => "A secret's name.",
+        "token" => "A token's name or id.",
         "node" => "A node's name.",
         "index" => "The GPU's index on its node.",
         _ => "A path in the job's outputs or checkpoint.",

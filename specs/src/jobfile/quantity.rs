@@ -55,6 +55,12 @@ pub fn span_or_hint(text: &str) -> Result<Millis, String> {
     })
 }
 
+/// A text that [`parse_span`] reads as this span; empty for zero.
+#[must_use]
+pub fn written_span(span: Millis) -> String {
+    written(span.0, SPANS)
+}
+
 /// A number of MiB with a binary unit. None if it is anything else.
 #[must_use]
 pub fn parse_mib(text: &str) -> Option<u64> {

@@ -103,6 +103,8 @@ crate::message! {
         230 => repair_preemption: Option<bool>,
         /// See [`SiteSettings::network_check_nodes`].
         1160 => network_check_nodes: Option<u32>,
+        /// See [`SiteSettings::token_ttl_max`].
+        1350 => token_ttl_max: Option<Millis>,
     }
 
     pub struct LendRules {
@@ -128,6 +130,8 @@ crate::message! {
         /// The smallest gang whose network is checked before it starts. Zero turns the automatic
         /// checks off.
         1160 => network_check_nodes: u32,
+        /// The longest lifetime of the tokens that users create. Zero if they may create none.
+        1350 => token_ttl_max: Millis,
     }
 
     /// A site as its operator set it up.

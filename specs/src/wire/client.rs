@@ -1,6 +1,7 @@
 //! Messages between clients and controllers. A view is the user-facing form of an object. It is
 //! built from the replicated state and carries the revision of that state.
 
+mod api_token;
 mod audit;
 mod backup;
 mod bucket;
@@ -25,6 +26,7 @@ mod upgrade;
 mod usage;
 mod user;
 
+pub use self::api_token::*;
 pub use self::audit::*;
 pub use self::backup::*;
 pub use self::bucket::*;

@@ -316,6 +316,12 @@ methods! {
         Client Administer Changes Leader 4_096 10_000 FIRST;
     604 UserToken "user.token" (UserToken -> TokenRegistered)
         Client Administer Changes Leader 4_096 10_000 FIRST;
+    1350 ApiTokenCreate "api-token.create" (ApiTokenCreate -> ApiTokenCreated)
+        Client Read Changes Leader 4_096 10_000 KEY_ROTATION;
+    1351 ApiTokenList "api-token.list" (Empty -> ApiTokenViews)
+        Client Read Reads Leader 4_096 10_000 KEY_ROTATION;
+    1352 ApiTokenRevoke "api-token.revoke" (ApiTokenRevoke -> Empty)
+        Client Read Changes Leader 4_096 10_000 KEY_ROTATION;
     605 UserWhoami "user.whoami" (Empty -> PrincipalView)
         Client Identify Reads Stale 4_096 10_000 FIRST;
     606 SsoShow "sso.show" (Empty -> SsoSettings) Client Identify Reads Leader 4_096 10_000 SIGN_ON;

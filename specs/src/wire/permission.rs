@@ -43,8 +43,12 @@ impl Method {
     /// The fault for a caller that lacks the right.
     #[must_use]
     pub fn refusal(self, caller: &str) -> Fault {
-        let hint =
-            format!("this needs {}; see `federation user whoami`", self.permission().holders());
+        let advice = if self == Self::UserToken {
+            "for a token of your own, run `federation token create`"
+        } else {
+            "see `federation user whoami`"
+        };
+        let hint = format!("this needs {}; {advice}", self.permission().holders());
         let call = RefusedCall { caller: caller.into(), method: self.as_str().into() };
         Fault::of(FaultCode::Forbidden, &FaultDetail::RefusedCall(call)).with_hint(hint)
     }

@@ -16,6 +16,7 @@ pub(crate) fn all() -> Vec<Sample> {
     let mut all = user_changes();
     all.extend(user_views());
     all.extend(credentials());
+    all.extend(api_tokens());
     all.extend(audit_log());
     all.extend(revocations());
     all
@@ -199,6 +200,47 @@ fn credentials() -> Vec<Sample> {
             pending: "its leases".to_owned(),
             jobs: vec![specs::id::JobId(7)],
             pending_files: 2,
+        }),
+    ]
+}
+
+fn api_tokens() -> Vec<Sample> {
+    let options = client::ApiTokenOptions {
+        name: "ci".into(),
+        ttl: Some(Millis(5)),
+        role: Some(UserRole::Viewer),
+    };
+    let view = client::ApiTokenView {
+        id: KEY,
+        user: user(),
+        name: "ci".into(),
+        role: UserRole::Viewer,
+        created_at: Timestamp(12),
+        expires_at: Timestamp(17),
+        has_expired: true,
+        creator: Some(KeyId(2)),
+    };
+    let registered = client::TokenRegistered {
+        key: KEY,
+        expires_at: Timestamp(17),
+        controllers: vec!["c1.berlin:7000".to_owned()],
+        new_accounts: vec![account()],
+    };
+    vec![
+        sample(&options),
+        sample(&view),
+        sample(&client::ApiTokenCreate {
+            public_key: Blob(vec![1]),
+            signature: Blob(vec![2]),
+            options,
+        }),
+        sample(&client::ApiTokenCreated { view: view.clone(), registered }),
+        sample(&client::ApiTokenRevoke { key: KEY }),
+        sample(&client::ApiTokenViews {
+            revision: Revision(3),
+            tokens: vec![view],
+            ttl_max: Millis(9),
+            ttl_default: Millis(8),
         }),
     ]
 }

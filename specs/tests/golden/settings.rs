@@ -32,6 +32,7 @@ pub(crate) fn all() -> Vec<Sample> {
             isolation: OrDefault(isolation::change()),
             repair_preemption: Some(true),
             network_check_nodes: Some(8),
+            token_ttl_max: Some(Millis(9)),
         }),
         sample(&SiteSettings {
             terms: terms(),
@@ -41,6 +42,7 @@ pub(crate) fn all() -> Vec<Sample> {
             default_notice: super::lending::SPAN,
             repair_preemption: true,
             network_check_nodes: 8,
+            token_ttl_max: Millis(9),
             unfenced_gang_nodes: 64,
         }),
     ]

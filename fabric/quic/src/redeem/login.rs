@@ -13,7 +13,7 @@ use rustls::pki_types::SubjectPublicKeyInfoDer;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{SiteId, TokenId, UserId};
-use specs::wire::client::{GatewayCall, TokenRegistered};
+use specs::wire::client::{ApiTokenCreate, ApiTokenOptions, GatewayCall, TokenRegistered};
 use specs::wire::join::{ADDRESSES_MAX, LoginAccept, LoginRequest, TokenProof};
 use specs::wire::method::Method;
 
@@ -54,6 +54,20 @@ impl UnregisteredToken {
     #[must_use]
     pub fn public_key(&self) -> Blob {
         Blob(self.public_key.clone())
+    }
+
+    /// The request with which a user registers the token as its own.
+    ///
+    /// # Errors
+    /// The provider lacks Ed25519.
+    pub fn registration(
+        &self,
+        env: &Env,
+        options: ApiTokenOptions,
+    ) -> Result<ApiTokenCreate, PkiError> {
+        let key = KeyRequest::from_seed(env, &self.secret.0)?;
+        let signature = Blob(key.sign(&join::token_registration(&self.public_key))?);
+        Ok(ApiTokenCreate { public_key: self.public_key(), signature, options })
     }
 
     /// Completes the token with the site's answer. `pin` is that of the site's authority.
@@ -137,6 +151,14 @@ fn prove(env: &Env, token: &Token, statement: &[u8]) -> Result<TokenProof, PkiEr
     let key = KeyRequest::from_seed(env, &token.secret.0)?;
     let signature = Blob(key.sign(statement)?);
     Ok(TokenProof { key: key_id(&env.crypto, &key.public_key()), signature })
+}
+
+/// True if the key that the request registers has signed it.
+#[must_use]
+pub fn is_registration_signed(crypto: &Crypto, request: &ApiTokenCreate) -> bool {
+    let statement = join::token_registration(&request.public_key.0);
+    let key = SubjectPublicKeyInfoDer::from(request.public_key.0.as_slice());
+    crypto.signature_matches(&key, &statement, &request.signature.0)
 }
 
 /// True if the token with this public key has signed the login on this connection.

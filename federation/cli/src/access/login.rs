@@ -192,7 +192,7 @@ async fn with_reusable_token(app: &App, text: &str) -> Result<Target, Fault> {
     }
     let token = Token::parse_as(TokenKind::Reusable, text).map_err(|error| {
         Fault::new(FaultCode::TokenInvalid, format!("{TOKEN_VARIABLE}: {error}"))
-            .with_hint("an admin prints one with `federation user token NAME --reusable`")
+            .with_hint("`federation token create` prints one")
     })?;
     let global = app.global();
     context::check_servers(&global.server)

@@ -1,5 +1,6 @@
 //! `federation user`, `login`, `sso` and `audit`.
 
+pub(crate) mod api_token;
 pub(crate) mod audit;
 pub(crate) mod confirmation;
 pub(crate) mod doctor;

@@ -73,6 +73,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("registry logout", Method::RegistryLogout),
     ("secret set", Method::SecretSet),
     ("secret rm", Method::SecretRemove),
+    ("token rm", Method::ApiTokenRevoke),
     ("user add", Method::UserAdd),
     ("user set", Method::UserSet),
     ("user rm", Method::UserRemove),

@@ -13,6 +13,7 @@ use specs::site::{
     IsolationChange, IsolationSettings, LendRule, LendRules, SiteSetRequest, SiteSettings, Terms,
     TermsChange,
 };
+use specs::unit::Millis;
 use specs::version::{ClusterVersion, UPGRADE_HINT};
 use specs::wire::method::rpc;
 
@@ -20,7 +21,7 @@ use crate::app::App;
 use crate::controller::args::{IsolationArgs, TermsArgs, parse_lend};
 use crate::error::{Failure, Outcome};
 use crate::gpu::classes::{ClassScope, SiteClasses, warn_of_shadowed};
-use crate::options::{Format, FormatArgs};
+use crate::options::{Format, FormatArgs, parse_span};
 use crate::output::{note, pairs};
 
 #[derive(Debug, Args)]
@@ -42,6 +43,10 @@ pub(crate) struct SiteSetArgs {
     /// checks; initially 4
     #[arg(long, value_parser = parse_gang_nodes, value_name = "N")]
     network_check_nodes: Option<u32>,
+    /// The longest lifetime of the tokens that users create, including existing ones; 0 ends them
+    /// all and allows none; initially 90d
+    #[arg(long, value_parser = parse_span, value_name = "SPAN")]
+    token_ttl_max: Option<Millis>,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -62,6 +67,9 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
     if args.network_check_nodes.is_some() {
         client.require_version(ClusterVersion::ELASTIC, "--network-check-nodes").await?;
     }
+    if args.token_ttl_max.is_some() {
+        client.require_version(ClusterVersion::KEY_ROTATION, "--token-ttl-max").await?;
+    }
     if rules.iter().any(|rule| rule.class.is_some()) {
         let existing = SiteClasses::read(&mut client, ClassScope::OwnSite).await?;
         for class in rules.iter_mut().filter_map(|rule| rule.class.as_mut()) {
@@ -76,6 +84,7 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         isolation: OrDefault(isolation),
         repair_preemption,
         network_check_nodes: args.network_check_nodes,
+        token_ttl_max: args.token_ttl_max,
     };
     let settings = client.call(rpc::SiteSet, &request).await?;
     client.close().await;
@@ -92,7 +101,12 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
         note("accounts that have a user id keep it; `federation quota ls` lists them");
     }
     note_network_change(&request.isolation.network);
-    let SiteSettings { terms: new, before, .. } = &settings;
+    note_terms_change(&request, &settings);
+    Ok(())
+}
+
+fn note_terms_change(request: &SiteSetRequest, settings: &SiteSettings) {
+    let SiteSettings { terms: new, before, .. } = settings;
     let old = before.as_ref().unwrap_or(new);
     let pairs = [
         (request.terms.node_lease, old.node_lease, new.node_lease),
@@ -112,7 +126,6 @@ pub(crate) async fn run(app: &App, args: SiteSetArgs) -> Outcome<()> {
             display::span(longest)
         ));
     }
-    Ok(())
 }
 
 /// Reads the settings with a request that changes nothing.
@@ -123,6 +136,7 @@ pub(crate) async fn current(client: &mut Client) -> Outcome<SiteSettings> {
         isolation: OrDefault::default(),
         repair_preemption: None,
         network_check_nodes: None,
+        token_ttl_max: None,
     };
     Ok(client.query(rpc::SiteSet, &request).await?)
 }
@@ -201,6 +215,7 @@ fn rows(settings: &SiteSettings) -> Vec<(&'static str, String)> {
         ("Spill after", display::span(*spill_after)),
         ("Repair preemption", if settings.repair_preemption { "on" } else { "off" }.into()),
         ("Network check", network_check),
+        ("Token ttl max", display::span(settings.token_ttl_max)),
         ("Lends", if lends.is_empty() { "nothing".into() } else { lends.join(", ") }),
     ];
     rows.extend(settings.isolation.iter().flat_map(isolation_rows));
@@ -249,6 +264,7 @@ fn json(settings: &SiteSettings) -> serde_json::Value {
         "spill_after_ms": terms.spill_after.0,
         "repair_preemption": settings.repair_preemption,
         "network_check_nodes": settings.network_check_nodes,
+        "token_ttl_max_ms": settings.token_ttl_max.0,
         "lend": settings.lend.iter().map(lend_text).collect::<Vec<_>>(),
         "old_terms_count": settings.before.is_some(),
         "run_as": isolation.map(|it| it.policy.run_as.to_string()),

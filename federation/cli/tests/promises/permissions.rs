@@ -13,6 +13,9 @@ const MANUAL: &str = include_str!("../../../../specs/manual/reference/permission
 /// first method is the one that a refusal names. `{}` is the output of the last preparation, `{n}` a new
 /// name and `{address}` a free address. `@giga` runs a preparation at the peer.
 const COMMANDS: &str = "
+api-token.create | token create own
+api-token.list | token ls
+api-token.revoke | token rm own
 audit.list | audit ls
 audit.verify | audit verify
 backup.open backup.read backup.records | backup {n}

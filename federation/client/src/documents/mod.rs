@@ -23,6 +23,7 @@ macro_rules! document {
     };
 }
 
+pub mod api_token;
 pub mod audit;
 pub mod bucket;
 pub mod burn_in;

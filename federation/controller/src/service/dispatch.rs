@@ -12,11 +12,11 @@ use specs::wire::client::{Empty, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
-    agent, audit, backup, buckets, burn_in, cached_copies, controller, credentials, data_sets,
-    enrol, events, files, invitation, job, job_check, job_status, lending, listing, login, logs,
-    maintenance, network_check, output, output_copies, overview, peer, peer_probe, quota,
-    recovered, renew, reserve, restart, script_change, script_list, sessions, settings, signals,
-    site, sso, store_requests, stores, submit, upgrade, usage, user,
+    agent, api_tokens, audit, backup, buckets, burn_in, cached_copies, controller, credentials,
+    data_sets, enrol, events, files, invitation, job, job_check, job_status, lending, listing,
+    login, logs, maintenance, network_check, output, output_copies, overview, peer, peer_probe,
+    quota, recovered, renew, reserve, restart, script_change, script_list, sessions, settings,
+    signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, list_exchange, members};
 use crate::history;
@@ -64,6 +64,9 @@ pub(super) async fn dispatch(
         UserAdd(body) => user::add(shared, request, body).await,
         UserSet(body) => user::set(shared, request, body).await,
         UserRemove(body) => user::remove(shared, request, body).await,
+        ApiTokenCreate(body) => Box::pin(api_tokens::create(shared, request, body)).await,
+        ApiTokenList(Empty {}) => api_tokens::list(shared, request).await,
+        ApiTokenRevoke(body) => Box::pin(api_tokens::revoke(shared, request, body)).await,
         UserToken(body) => user::add_token(shared, request, body).await,
         SsoShow(Empty {}) => sso::show(shared, request).await,
         SsoSet(body) => Box::pin(sso::set(shared, request, body)).await,

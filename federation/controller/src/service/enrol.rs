@@ -213,7 +213,8 @@ fn check_token(
 /// earlier directories, including that of a removed machine that is started again.
 fn first_incarnation(state: &State, node: &NodeId) -> Incarnation {
     let known = state.nodes.get(node).map(|node| node.incarnation).unwrap_or_default();
-    let was_enrolled = state.tokens.len() > SEARCHED_TOKENS_MAX
+    let was_enrolled = state.access.has_forgotten_enrolments
+        || state.tokens.len() > SEARCHED_TOKENS_MAX
         || state.tokens.values().any(|token| {
             token.kind != AgreedKind::Invite
                 && token.bound == node.as_str()

@@ -27,6 +27,7 @@ use crate::request::{ClientRequest, decode};
 use crate::shared::Shared;
 
 mod agent;
+mod api_tokens;
 mod audit;
 mod backup;
 mod buckets;
@@ -262,13 +263,20 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
 fn is_read_of_settings(request: &ClientRequest) -> bool {
     request.method == Method::SiteSet
         && SiteSetRequest::decode(&request.body).is_ok_and(|it| {
-            let SiteSetRequest { terms, lend, isolation, repair_preemption, network_check_nodes } =
-                it;
+            let SiteSetRequest {
+                terms,
+                lend,
+                isolation,
+                repair_preemption,
+                network_check_nodes,
+                token_ttl_max,
+            } = it;
             terms == TermsChange::default()
                 && lend.is_none()
                 && isolation.is_empty()
                 && repair_preemption.is_none()
                 && network_check_nodes.is_none()
+                && token_ttl_max.is_none()
         })
 }
 

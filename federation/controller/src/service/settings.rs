@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Command, Reply, SetIsolation, SetNetworkChecks, SetRepairPolicy, SetSite, State,
-    checked_gang_nodes, isolation_settings,
+    Command, REUSABLE_TTL_MAX, Reply, SetIsolation, SetNetworkChecks, SetRepairPolicy, SetSite,
+    SetTokenLimit, State, checked_gang_nodes, isolation_settings, token_ttl_max,
 };
 use specs::fault::{Fault, FaultCode};
+use specs::jobfile::written_span;
 use specs::site::{SiteSetRequest, SiteSettings};
 use specs::version::ClusterVersion;
 
@@ -22,8 +23,16 @@ pub(crate) async fn show(shared: &Shared) -> Result<SiteSettings, Fault> {
 pub(crate) async fn change(
     shared: &Arc<Shared>,
     request: &ClientRequest,
-    SiteSetRequest { terms, mut lend, isolation, repair_preemption, network_check_nodes }: SiteSetRequest,
+    body: SiteSetRequest,
 ) -> Result<SiteSettings, Fault> {
+    let SiteSetRequest {
+        terms,
+        mut lend,
+        isolation,
+        repair_preemption,
+        network_check_nodes,
+        token_ttl_max,
+    } = body;
     // Terms are set with the rule's own method, which checks them.
     lend.iter_mut().flat_map(|lend| &mut lend.rules).for_each(|rule| rule.terms = None);
     let state = shared.confirm().await?;
@@ -56,6 +65,15 @@ pub(crate) async fn change(
         state.version.require(ClusterVersion::ELASTIC, "--network-check-nodes")?;
         commands.push(Command::SetNetworkChecks(SetNetworkChecks { gang_nodes_min }));
     }
+    if let Some(ttl_max) = token_ttl_max {
+        state.version.require(ClusterVersion::KEY_ROTATION, "--token-ttl-max")?;
+        if ttl_max > REUSABLE_TTL_MAX {
+            let message = format!("--token-ttl-max is at most {}", written_span(REUSABLE_TTL_MAX));
+            return Err(Fault::new(FaultCode::InvalidArgument, message));
+        }
+        let at = shared.env.clock.wall();
+        commands.push(Command::SetTokenLimit(SetTokenLimit { ttl_max, at }));
+    }
     commands.push(Command::SetSite(SetSite { terms, lend }));
     for committed in audited::agree(shared, request, commands).await? {
         if let Reply::Refused(fault) = committed.reply {
@@ -80,6 +98,7 @@ fn settings(state: &State) -> SiteSettings {
         repair_preemption: state.repairs_preempt_equal_priority,
         unfenced_gang_nodes: unfenced_gang_nodes(state),
         network_check_nodes: checked_gang_nodes(state).unwrap_or(0),
+        token_ttl_max: token_ttl_max(state),
     }
 }
 

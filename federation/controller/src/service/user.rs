@@ -4,8 +4,9 @@ use std::ops::Bound;
 
 use fabric_quic::pki::key_id;
 use federation_core::{
-    AddUser, AddUserToken, Command, NewToken, RemoveUser, RevokeUserKey, State, UpdateUser,
-    active_jobs, check_not_revived, no_user, principal_view, unknown_accounts, user_view,
+    AddUser, AddUserToken, Command, NewToken, REUSABLE_TTL_MAX, RemoveUser, RevokeUserKey, State,
+    UpdateUser, active_jobs, check_not_revived, no_user, principal_view, unknown_accounts,
+    user_view,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, KeyId, UserId};
@@ -25,9 +26,8 @@ use crate::shared::Shared;
 
 const DAY_MILLIS: u64 = 86_400_000;
 const LOGIN_TTL_MAX: Millis = Millis(30 * DAY_MILLIS);
-const REUSABLE_TTL_MAX: Millis = Millis(3_650 * DAY_MILLIS);
 /// Longest public key of a token, in bytes.
-const PUBLIC_KEY_BYTES_MAX: usize = 128;
+pub(super) const PUBLIC_KEY_BYTES_MAX: usize = 128;
 
 /// The confirmed state of a site that has users.
 async fn confirm(shared: &Shared) -> Result<State, Fault> {

@@ -15,7 +15,7 @@ const ANY_USER: &str = "user.whoami stale.read sso.show";
 const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.count node.list \
     gpu.list health-limits.show site.list site.show grant.list loan.list capacity.show \
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
-    secret.list data.list endpoint.list \
+    secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site";
 const READ_ALL: &str =

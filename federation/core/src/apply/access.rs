@@ -1,8 +1,10 @@
 //! Access control in the log: users, keys, the revocation list and the audit log.
 
+pub(crate) mod api_tokens;
 pub(crate) mod audit;
 mod audit_values;
 pub(crate) mod authority;
+pub(crate) mod expired_tokens;
 pub(crate) mod group_rights;
 mod job_calls;
 pub(crate) mod keys;
@@ -73,6 +75,7 @@ fn check_scope(
     at: Timestamp,
 ) -> Result<(), Fault> {
     job_calls::check(state, principal, command, changed_jobs(command))?;
+    api_tokens::check_scope(state, principal, command)?;
     if let Command::AdmitJobs(admit) = command {
         return check_admission(state, principal, admit);
     }

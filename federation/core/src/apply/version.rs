@@ -147,6 +147,9 @@ impl Command {
             | Self::ChangeData(_)
             | Self::DeleteData(_) => ClusterVersion::DATA,
             Self::RecordPeerKeys(_) | Self::ResealCredential(_) => ClusterVersion::KEY_ROTATION,
+            Self::CreateApiToken(_) | Self::SetTokenLimit(_) | Self::ForgetExpiredTokens(_) => {
+                ClusterVersion::KEY_ROTATION
+            }
             Self::SetSecret(_) | Self::RemoveSecret(_) => ClusterVersion::TENANT_SEPARATION,
             Self::AddEndpoint(_)
             | Self::RemoveEndpoint(_)

@@ -1,11 +1,12 @@
 //! The records of access control: users, keys, the revocation list and the head of the audit log.
 //! All of them are absent below [`ClusterVersion::USERS`].
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::codec::Blob;
 use specs::id::{CallId, ControllerId, KeyId, NodeId, Revision, UnixName, UserId};
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::client::{KeyKind, OpenIdIdentity, PersonProfile, UserRights, UserRole};
@@ -40,6 +41,8 @@ specs::message! {
         1301 => is_suspended: bool,
         /// The time from which it counts as suspended.
         1302 => sign_in_by: Option<Timestamp>,
+        /// When it created its recent tokens. Empty below [`ClusterVersion::KEY_ROTATION`].
+        1350 => token_creations: Vec<Timestamp>,
     }
 
     /// The names that a user had before its removal, or before a change of its Unix name.
@@ -75,6 +78,10 @@ specs::message! {
         9 => sign_in: Option<CallId>,
         /// Absent below [`ClusterVersion::KEY_ROTATION`].
         1300 => sponsor: Option<Sponsor>,
+        /// The credential with which its user created this token. Absent below
+        /// [`ClusterVersion::KEY_ROTATION`], like the name.
+        1350 => creator: Option<KeyId>,
+        1351 => name: String,
     }
 
     /// A BLAKE3 hash. It is stored inline because the state is cloned for every request.
@@ -101,6 +108,10 @@ specs::message! {
         6 => last_unrecorded_controller: ControllerId,
         /// The current recovery follows a rollback of the disk, so all administrators are admitted.
         7 => recovery_keeps_admins: bool,
+        /// The limit that an admin has set for the tokens that users create.
+        1350 => token_ttl_max: Option<Millis>,
+        /// Used enrolment tokens were removed, so any name may have been a node's.
+        1351 => has_forgotten_enrolments: bool,
     }
 }
 
@@ -129,6 +140,8 @@ impl KeyRecord {
             used_by: None,
             sign_in: None,
             sponsor: None,
+            creator: None,
+            name: String::new(),
         }
     }
 }

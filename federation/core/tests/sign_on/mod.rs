@@ -1,7 +1,9 @@
 //! Single sign-on: the settings, the users that sign-ins create, and their sessions.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+mod api_tokens;
 mod audit;
+mod expired_tokens;
 mod lab;
 mod sessions;
 mod settings;

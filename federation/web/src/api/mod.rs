@@ -8,3 +8,4 @@ pub(crate) mod secrets;
 pub(crate) mod site;
 pub(crate) mod submit;
 pub(crate) mod submit_options;
+pub(crate) mod tokens;

@@ -33,6 +33,7 @@ static ASSETS: &[Asset] = assets![
     "style.css",
     "submit.js",
     "terminal.js",
+    "tokens.js",
 ];
 
 pub(super) fn router() -> Router {

@@ -16,6 +16,7 @@ mod request;
 mod search;
 mod secrets;
 mod submit;
+mod tokens;
 
 use std::sync::Arc;
 
@@ -79,6 +80,7 @@ static PAGES: &[PageRoute] = &[
         handler: |it| Box::pin(async { submit::show(it) }),
     },
     PageRoute { path: "/secrets", section: "/secrets", handler: |it| Box::pin(secrets::show(it)) },
+    PageRoute { path: "/tokens", section: "/tokens", handler: |it| Box::pin(tokens::show(it)) },
     PageRoute { path: "/search", section: "/search", handler: |it| Box::pin(search::show(it)) },
 ];
 

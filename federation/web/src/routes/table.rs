@@ -3,6 +3,7 @@
 
 use axum::http::Method;
 use axum::response::Response;
+use federation_client::documents::api_token::{ApiTokenDocument, NewApiTokenDocument};
 use federation_client::documents::capacity::CapacityDocument;
 use federation_client::documents::gpu::GpuDocument;
 use federation_client::documents::history::HistoryDocument;
@@ -20,7 +21,7 @@ use federation_client::documents::why::JobWhyDocument;
 use futures::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-use crate::api::{events, files, jobs, rerun, secrets, site, submit};
+use crate::api::{events, files, jobs, rerun, secrets, site, submit, tokens};
 use crate::error::ApiResult;
 use crate::request::ApiRequest;
 
@@ -481,6 +482,40 @@ pub(crate) static ROUTES: &[Route] = &[
         body: RouteBody::None,
         answer: RouteAnswer::Document("History", schema::<HistoryDocument>),
         handler: |request| Box::pin(site::history(request)),
+    },
+    Route {
+        id: "listTokens",
+        method: Method::GET,
+        path: "/tokens",
+        summary: "List the caller's tokens, as `token ls`",
+        query: &[],
+        body: RouteBody::None,
+        answer: RouteAnswer::List("ApiTokenList", schema::<ApiTokenDocument>),
+        handler: |request| Box::pin(tokens::list(request)),
+    },
+    Route {
+        id: "createToken",
+        method: Method::POST,
+        path: "/tokens",
+        summary: "Create a token for the caller, as `token create`",
+        query: &[
+            parameter("name", ParameterKind::Text, "Unique among the caller's valid tokens."),
+            parameter("ttl", ParameterKind::Text, "Its lifetime; at most `30d` by default."),
+            parameter("role", ParameterKind::Text, "A role below the caller's, such as `viewer`."),
+        ],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("NewApiToken", schema::<NewApiTokenDocument>),
+        handler: |request| Box::pin(tokens::create(request)),
+    },
+    Route {
+        id: "revokeToken",
+        method: Method::POST,
+        path: "/tokens/{token}/revoke",
+        summary: "Revoke a token and the tokens created with it, as `token rm`",
+        query: &[],
+        body: RouteBody::Parameters,
+        answer: RouteAnswer::Document("ApiToken", schema::<ApiTokenDocument>),
+        handler: |request| Box::pin(tokens::revoke(request)),
     },
     Route {
         id: "whoami",

@@ -3,7 +3,7 @@
 use askama::Template;
 use askama::filters::HtmlSafe;
 use specs::id::{JobId, NodeId};
-use specs::wire::client::{GpuView, JobView};
+use specs::wire::client::{ApiTokenView, GpuView, JobView};
 use specs::wire::secret::SecretView;
 
 use super::text::counted;
@@ -114,6 +114,25 @@ impl Action {
             effect: "Running jobs keep the value. Queued jobs wait until it is set again.".into(),
             command: format!("federation secret rm {name} --account {account}"),
             route: format!("/api/v1/secrets/{name}/remove?account={account}"),
+            reason: None,
+        }
+    }
+
+    pub(crate) fn revoke_token(
+        ApiTokenView { id, name, .. }: &ApiTokenView,
+        is_current: bool,
+    ) -> Self {
+        let warning = if is_current { " You are signed in with this token." } else { "" };
+        Self {
+            id: format!("revoke-{id}"),
+            label: "Revoke",
+            question: format!("Revoke {}?", if name.is_empty() { "this token" } else { name }),
+            effect: format!(
+                "It stops working at once, as does any token created with it. Jobs \
+                 continue.{warning}"
+            ),
+            command: format!("federation token rm {id}"),
+            route: format!("/api/v1/tokens/{id}/revoke"),
             reason: None,
         }
     }

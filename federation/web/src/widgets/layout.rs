@@ -110,6 +110,7 @@ impl<'a> Layout<'a> {
             links.push(("/secrets", "Secrets"));
             links.push(("/submit", "Submit"));
         }
+        links.push(("/tokens", "Tokens"));
         let links = links.into_iter();
         links
             .map(|(path, label)| NavigationLink {

@@ -29,6 +29,7 @@ const ROUTES: &str = "
 /loans | loan ls
 /quotas | quota ls
 /secrets | secret ls
+/tokens | token ls
 /reservations | reservation ls
 /whoami | user whoami";
 

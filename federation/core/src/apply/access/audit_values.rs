@@ -19,6 +19,7 @@ use specs::wire::client::{AuditObject, AuditValue, BucketEndpoint, BucketKeyName
 
 use crate::apply::effect::SecretUseEvent;
 use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
+use crate::rules::api_tokens::with_descendants;
 use crate::rules::data_sets::data_sets_of;
 use crate::state::access::KeyHolder;
 use crate::state::{CredentialKey, State};
@@ -213,7 +214,13 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::UpdateUser(it) => Subject::User(it.change.user.clone()),
         Command::RemoveUser(it) => return user_and_jobs(state, it),
         Command::AddUserToken(it) => Subject::Key(it.token.key),
-        Command::RevokeUserKey(it) => Subject::Key(it.key),
+        Command::CreateApiToken(it) => Subject::Key(it.key),
+        Command::RevokeUserKey(it) => {
+            return with_descendants(state, &it.user, it.key)
+                .into_iter()
+                .map(Subject::Key)
+                .collect();
+        }
         Command::RedeemLogin(it) => Subject::Key(it.key),
         Command::RecordKey(it) => Subject::Key(it.key),
         Command::SetSso(_) => Subject::Sso,
@@ -502,6 +509,7 @@ impl AuditAttributes {
         }
         self.set("kind", record.kind);
         self.set_some("role", record.role);
+        self.set_some("name", Some(&record.name).filter(|name| !name.is_empty()));
         self.set_some("expires_ms", record.expires_at);
         Some(())
     }
@@ -554,6 +562,7 @@ impl AuditAttributes {
             self.set("repair_preemption", state.repairs_preempt_equal_priority);
         }
         self.set_some("network_check_nodes", state.network_check_nodes);
+        self.set_some("token_ttl_max_ms", state.access.token_ttl_max);
         for rule in &site.lend {
             let peer = rule.to.as_ref().map_or("all", SiteId::as_str);
             let class = rule.class.as_ref().map_or("all", |class| class.as_str());

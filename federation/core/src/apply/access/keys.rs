@@ -16,6 +16,7 @@ use crate::command::{AddUserToken, NewToken, RecordKey, RedeemLogin, Reply, Revo
 use crate::rules::access::{
     KeyCheck, check_controller_key, check_node_key, first_use, invalid_key, principal_of,
 };
+use crate::rules::api_tokens::with_descendants;
 use crate::state::State;
 use crate::state::access::{KeyHolder, KeyRecord};
 
@@ -68,7 +69,7 @@ pub(super) fn check_token(
     Err(Fault::new(FaultCode::InvalidArgument, message))
 }
 
-pub(crate) fn add_token(state: &mut State, command: &AddUserToken) -> Reply {
+pub(crate) fn add_token(state: &mut State, fx: &mut Effects, command: &AddUserToken) -> Reply {
     let name = &command.user;
     let holder = KeyHolder::User(name.clone());
     if state.keys.get(&command.token.key).is_some_and(|record| record.holder == holder) {
@@ -78,7 +79,7 @@ pub(crate) fn add_token(state: &mut State, command: &AddUserToken) -> Reply {
     if let Err(fault) = check_token(state, &user.rights, &command.token) {
         return Reply::Refused(fault);
     }
-    forget_expired_tokens(state, &holder, command.at);
+    forget_expired_tokens(state, fx, &holder, command.at);
     if let Err(fault) = check_key_count(state, name) {
         return Reply::Refused(fault);
     }
@@ -88,7 +89,7 @@ pub(crate) fn add_token(state: &mut State, command: &AddUserToken) -> Reply {
 
 /// Removes expired login tokens, and expired reusable tokens too if the user has reached its limit.
 /// Until then, an expired reusable token is reported as expired instead of unknown.
-fn forget_expired_tokens(state: &mut State, holder: &KeyHolder, at: Timestamp) {
+fn forget_expired_tokens(state: &mut State, fx: &mut Effects, holder: &KeyHolder, at: Timestamp) {
     let is_full = is_full(state, holder);
     let expired = state.keys_of(holder).filter(|(_, record)| {
         record.expires_at.is_some_and(|end| end <= at)
@@ -96,8 +97,22 @@ fn forget_expired_tokens(state: &mut State, holder: &KeyHolder, at: Timestamp) {
             && (is_full || record.kind == KeyKind::LoginToken)
     });
     for key in expired.map(|(key, _)| key).collect::<Vec<_>>() {
-        revocations::forget_key(state, key);
+        forget_token(state, fx, key);
     }
+}
+
+/// Removes the record of a token or a session. A reusable one may have a renewable certificate, so
+/// it is revoked if its user would accept that as an unknown key.
+pub(super) fn forget_token(state: &mut State, fx: &mut Effects, key: KeyId) {
+    if state.version >= ClusterVersion::KEY_ROTATION
+        && let Some(record) = state.keys.get(&key)
+        && record.kind == KeyKind::ReusableToken
+        && let KeyHolder::User(name) = &record.holder
+        && state.users.get(name).is_some_and(|user| user.rights.accepts_unknown_keys)
+    {
+        revocations::revoke(state, fx, [Revoked::Key(RevokedKey { key })].into(), None);
+    }
+    revocations::forget_key(state, key);
 }
 
 fn is_full(state: &State, holder: &KeyHolder) -> bool {
@@ -197,7 +212,13 @@ pub(crate) fn revoke_user_key(
         let fault = Fault::new(FaultCode::NotFound, format!("{user} has no key {key}"));
         return Reply::Refused(fault.with_hint(format!("see `federation user show {user}`")));
     }
-    revocations::revoke(state, fx, [Revoked::Key(RevokedKey { key: *key })].into(), *call);
+    let keys = with_descendants(state, user, *key).into_iter();
+    revocations::revoke(
+        state,
+        fx,
+        keys.map(|key| Revoked::Key(RevokedKey { key })).collect(),
+        *call,
+    );
     Reply::Done
 }
 

@@ -17,7 +17,7 @@ use specs::wire::client::{AccountList, PersonProfile, UserRole, UserSet};
 
 use super::group_rights::{self, new_rights};
 use super::users::ENDED;
-use super::{keys, revocations, users};
+use super::{keys, users};
 use crate::apply::effect::Effects;
 use crate::command::{AddUser, EndSession, Reply, SignIn, UpdateUser};
 use crate::rules::sso::{ID_TOKEN_AGE_MAX, MappedRights, plan_sign_in, provider_of};
@@ -79,7 +79,7 @@ fn register(state: &mut State, fx: &mut Effects, command: &SignIn) -> Result<(),
         None => {}
     }
     for key in obsolete {
-        revocations::forget_key(state, key);
+        keys::forget_token(state, fx, key);
     }
     keys::insert_token(state, user, token, *at);
     if let Some(record) = state.agreed.keys.get_mut(&token.key) {

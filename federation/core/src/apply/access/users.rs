@@ -61,6 +61,7 @@ pub(super) fn first_admin(created: Revision, created_at: Timestamp) -> User {
         profile: None,
         is_suspended: false,
         sign_in_by: None,
+        token_creations: Vec::new(),
     }
 }
 
@@ -85,6 +86,7 @@ pub(crate) fn add(state: &mut State, fx: &mut Effects, command: &AddUser) -> Rep
         profile: None,
         is_suspended: false,
         sign_in_by: None,
+        token_creations: Vec::new(),
     };
     state.agreed.users.insert(name.clone(), user);
     create_accounts(state, fx, &command.rights.accounts);
