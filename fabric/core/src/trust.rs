@@ -68,6 +68,13 @@ pub enum Refusal {
     NotValidYet,
     #[error("the certificate's key did not sign this")]
     Signature,
+    #[error("the certificate was signed with a key that its site has replaced")]
+    Replaced,
+    #[error(
+        "the site's key was replaced by one that does not match the stored hash; if its \
+         administrator confirms that, enrol, log in or join again with a new token"
+    )]
+    UnannouncedKey,
 }
 
 /// The identity in a process's certificate. This does not check the issuer.
@@ -130,6 +137,12 @@ impl DenyList {
             };
         }
         is_new
+    }
+
+    /// Undoes [`DenyList::revoke`] for all lists of a site.
+    pub fn forget_revocations(&mut self, site: &SiteId) {
+        self.keys.retain(|(owner, _)| owner != site);
+        self.controllers.retain(|(owner, _)| owner != site);
     }
 
     #[must_use]

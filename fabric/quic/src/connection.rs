@@ -1,5 +1,6 @@
 //! A connection between two processes. Either end may call the other.
 
+pub(crate) mod renewal;
 pub(crate) mod serve;
 pub(crate) mod stream;
 
@@ -23,7 +24,8 @@ use specs::wire::method::{Method, Plane, RESPONSE_MAX};
 use crate::connection::stream::{Reader, Writer};
 use crate::env::Env;
 use crate::lane::{End, Lane};
-use crate::pki::KeyFacts;
+use crate::pki::{Credentials, KeyFacts};
+use crate::trust::rotation;
 
 /// Code of a connection that was closed on purpose.
 pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);
@@ -242,6 +244,16 @@ impl Connection {
     #[must_use]
     pub fn peer_key(&self) -> Option<&KeyFacts> {
         self.inner.peer_key.as_ref()
+    }
+
+    /// Adds the key chain that the other end has presented, if it continues that of `credentials`.
+    #[must_use]
+    pub fn add_key_chain(&self, credentials: Credentials) -> Credentials {
+        let offered = rotation::presented(&serve::chain(self.quinn()).unwrap_or_default());
+        if !rotation::accepts(&self.env().crypto, credentials.chain(), credentials.ca(), &offered) {
+            return credentials;
+        }
+        credentials.with_chain(offered)
     }
 
     /// The build that the other end reports; for logs.

@@ -2,6 +2,7 @@
 
 mod accept;
 pub(crate) mod address_cache;
+mod catch_up;
 pub(crate) mod tls;
 
 use std::fmt;
@@ -149,6 +150,11 @@ impl ConnectError {
             | Self::Stopped
             | Self::Unnamed(_)
             | Self::Itself => Ok(FaultCode::Unreachable),
+            // One side has yet to renew its certificate after a rotation.
+            Self::Untrusted(Refusal::Replaced) => Ok(FaultCode::Unreachable),
+            Self::Rejected(reason) if reason.ends_with(&Refusal::Replaced.to_string()) => {
+                Ok(FaultCode::Unreachable)
+            }
             Self::Untrusted(_) | Self::Rejected(_) => Ok(FaultCode::Forbidden),
             Self::Fault(fault) => Err(fault.clone()),
         }
@@ -180,6 +186,7 @@ struct EndpointInner {
     shared: Arc<Shared>,
     local_address: SocketAddr,
     listening: AtomicBool,
+    catch_up: catch_up::CatchUp,
 }
 
 impl EndpointInner {
@@ -230,7 +237,7 @@ impl Endpoint {
         .map_err(|error| bind_error(address, error))?;
         let shared = Arc::new(Shared {
             env: env.clone(),
-            own: Arc::new(OwnCredentials::default()),
+            own: Arc::new(OwnCredentials::new(config.trust.clone())),
             trust: config.trust,
             service,
             next_id: AtomicU64::new(1),
@@ -241,7 +248,15 @@ impl Endpoint {
         let listening = AtomicBool::new(false);
         let other = OnceLock::new();
         let names = Names::default();
-        let inner = EndpointInner { quinn, other, names, shared, local_address, listening };
+        let inner = EndpointInner {
+            quinn,
+            other,
+            names,
+            shared,
+            local_address,
+            listening,
+            catch_up: catch_up::CatchUp::default(),
+        };
         let endpoint = Self { inner: Arc::new(inner) };
         env.spawn(accept::run(endpoint.inner.quinn.clone(), endpoint.inner.shared.clone()));
         if let Some(credentials) = config.credentials {
@@ -256,7 +271,7 @@ impl Endpoint {
     /// TLS refuses.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), BindError> {
         let shared = &self.inner.shared;
-        shared.own.set(credentials);
+        self.adopt(credentials);
         match credentials.identity().role() {
             Role::Controller | Role::Agent | Role::Store => {}
             Role::User | Role::Anonymous => return Ok(()),
@@ -292,6 +307,28 @@ impl Endpoint {
 
     /// As [`Endpoint::connect`], for a class of calls.
     pub(crate) async fn connect_for(
+        &self,
+        address: SocketAddr,
+        expect: Expect,
+        class: &'static str,
+    ) -> Result<Connection, ConnectError> {
+        if matches!(expect, Expect::Pin(_)) {
+            return self.dial_in_time(address, expect, class).await;
+        }
+        if self.outdated_credentials().is_none() {
+            let outcome = self.dial_in_time(address, expect.clone(), class).await;
+            if self.outdated_credentials().is_none() {
+                return outcome;
+            }
+            if let Ok(connection) = outcome {
+                connection.close("the site has replaced its key");
+            }
+        }
+        Box::pin(self.renew_before_dial(address, &expect)).await?;
+        self.dial_in_time(address, expect, class).await
+    }
+
+    async fn dial_in_time(
         &self,
         address: SocketAddr,
         expect: Expect,

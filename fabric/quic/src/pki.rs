@@ -5,11 +5,13 @@
 //! so that the holder of a token can pin the latter.
 
 pub(crate) mod certificate;
+mod certificate_file;
 pub mod voucher;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
@@ -25,6 +27,7 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivateKey
 use rustls::sign::CertifiedKey;
 use specs::id::{KeyId, SiteId};
 use specs::unit::{Millis, Timestamp};
+use specs::wire::rotation::KeyChain;
 
 use crate::atomic_file::{self, Flush};
 use crate::crypto::{CryptoError, PrivateKey};
@@ -329,20 +332,22 @@ pub struct Credentials {
     leaf: CertificateDer<'static>,
     authority: CertificateDer<'static>,
     key: PrivateKey,
+    // Invariant: it is empty, or it contains `authority`.
+    chain: Arc<KeyChain>,
+    /// Where an endpoint saves changes: in the first file that it can write.
+    files: Vec<PathBuf>,
 }
 
 impl Credentials {
-    /// Reads what [`Credentials::save`] wrote.
+    /// Reads what [`Credentials::save`] wrote. An endpoint with these credentials updates
+    /// `<name>.pem` when the site prepares or replaces its key.
     ///
     /// # Errors
     /// Files that are absent or do not belong together.
     pub fn load(env: &Env, directory: &Path, name: &str) -> Result<Self, PkiError> {
-        let (leaf, key) = load_pair(env, directory, name)?;
         let path = certificate_path(directory, name);
-        let chain = read_certificates(&path)?;
-        let [_, authority] = <[CertificateDer<'static>; 2]>::try_from(chain)
-            .map_err(|_| PkiError::Content { what: "chain of two certificates", path })?;
-        Self::assemble(leaf, authority, key)
+        let text = read(&path)?;
+        Self::parse(&path, &text, load_key(env, directory, name)?)
     }
 
     /// Writes `<name>.pem` and, readable by the owner alone, `<name>.key`.
@@ -350,7 +355,8 @@ impl Credentials {
     /// # Errors
     /// The disk refuses.
     pub fn save(&self, directory: &Path, name: &str) -> Result<(), PkiError> {
-        save_pair(directory, name, &[&self.leaf, &self.authority], &self.key)
+        save_key(directory, name, &self.key)?;
+        self.write_to(&certificate_path(directory, name))
     }
 
     #[must_use]
@@ -371,19 +377,59 @@ impl Credentials {
     /// # Errors
     /// A certificate for another identity, or for another key.
     pub fn with_identity(&self, leaf: &[u8], identity: &Identity) -> Result<Self, PkiError> {
-        let leaf = CertificateDer::from(leaf.to_vec());
-        let new = Self::assemble(leaf, self.authority.clone(), self.key.clone())?;
-        if new.identity == *identity { Ok(new) } else { Err(PkiError::Mismatch) }
+        self.reissued(leaf, &self.authority, identity)
     }
 
-    /// Replaces `<name>.pem` alone: the key stays as it is.
+    /// As [`Credentials::with_certificate`], for a leaf from the authority with the certificate `ca`.
+    ///
+    /// # Errors
+    /// The certificate is for another identity or another key.
+    pub fn with_authority(&self, leaf: &[u8], ca: &[u8]) -> Result<Self, PkiError> {
+        self.reissued(leaf, ca, &self.identity)
+    }
+
+    fn reissued(&self, leaf: &[u8], ca: &[u8], identity: &Identity) -> Result<Self, PkiError> {
+        let new = Self::assemble(leaf.to_vec().into(), ca.to_vec().into(), self.key.clone())?;
+        if new.identity != *identity {
+            return Err(PkiError::Mismatch);
+        }
+        Ok(Self { files: self.files.clone(), ..new }.with_chain(self.chain().clone()))
+    }
+
+    /// Adds the records of the site's keys, which the caller has verified. A chain that lacks the
+    /// issuer of these credentials is ignored.
+    #[must_use]
+    pub fn with_chain(self, chain: KeyChain) -> Self {
+        if !chain.contains(&self.authority) {
+            return self;
+        }
+        Self { chain: Arc::new(chain), ..self }
+    }
+
+    #[must_use]
+    pub fn chain(&self) -> &KeyChain {
+        &self.chain
+    }
+
+    /// The certificate of the site's first key, which identifies the site across rotations.
+    #[must_use]
+    pub fn founding_ca(&self) -> &[u8] {
+        self.chain.replaced().next().unwrap_or(self.ca())
+    }
+
+    /// The certificate of the site's newest known key. It differs from [`Credentials::ca`] between
+    /// a rotation and the renewal.
+    #[must_use]
+    pub fn newest_ca(&self) -> &[u8] {
+        self.chain.current().unwrap_or(self.ca())
+    }
+
+    /// Replaces `<name>.pem` alone. The key stays as it is, and so does a longer key chain.
     ///
     /// # Errors
     /// The disk refuses.
     pub fn save_certificate(&self, directory: &Path, name: &str) -> Result<(), PkiError> {
-        let chain: String =
-            [&self.leaf, &self.authority].map(|der| pem("CERTIFICATE", der)).concat();
-        write(&certificate_path(directory, name), 0o644, chain.as_bytes())
+        self.update(&certificate_path(directory, name))
     }
 
     /// When the leaf ceases to be valid.
@@ -456,7 +502,15 @@ impl Credentials {
             return Err(PkiError::OtherSite { identity, site });
         }
         check_pair(&leaf, &key)?;
-        Ok(Self { identity, not_after: facts.not_after, leaf, authority, key })
+        Ok(Self {
+            identity,
+            not_after: facts.not_after,
+            leaf,
+            authority,
+            key,
+            chain: Arc::default(),
+            files: Vec::new(),
+        })
     }
 }
 

@@ -18,13 +18,12 @@ use fabric_core::join::renewal;
 use fabric_core::trust::Refusal;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Millis, Timestamp};
-use specs::wire::join::{RenewAccept, RenewRequest};
-use specs::wire::method::Method;
+use specs::wire::join::RenewRequest;
 
-use crate::connection::{CallError, Connection};
+use crate::connection::Connection;
+use crate::connection::renewal::internal;
 use crate::endpoint::{Endpoint, EndpointConfig};
 use crate::env::Env;
 use crate::pki::{Credentials, LEAF_LIFETIME, USER_LIFETIME, pin_of};
@@ -32,10 +31,9 @@ use crate::pool::CONTROL;
 use crate::reach::ATTEMPT_GAP;
 use crate::service::NoService;
 use crate::trust::TrustStore;
-use crate::verify::{Expect, good_at, signer};
+use crate::verify::{Expect, good_at, past_signer};
 
-/// How long one controller may take to answer.
-const ASK_SPAN: Millis = Millis(5_000);
+pub use crate::connection::renewal::ask;
 
 /// True if a certificate that ends then is to be renewed.
 #[must_use]
@@ -50,7 +48,7 @@ pub fn is_due_for_user(not_after: Timestamp, now: Timestamp) -> bool {
 }
 
 /// Returns the identity that requests a renewal, if it is entitled to one. Its certificate may have
-/// expired at most `late` ago.
+/// expired at most `late` ago, and a replaced key may have signed it; see [`past_signer`].
 ///
 /// # Errors
 /// Why the renewal is refused.
@@ -64,32 +62,7 @@ pub fn check(
     let RenewRequest { certificate, signature, .. } = request;
     let statement = renewal(exporter, &certificate.0);
     let at = good_at(&certificate.0, env.clock.wall(), late)?;
-    signer(&env.crypto, trust, at, &certificate.0, &statement, &signature.0)
-}
-
-/// Asks a controller for a new certificate over a connection that is up.
-///
-/// # Errors
-/// The controller refuses or does not respond, or the certificate does not match these credentials.
-pub async fn ask(connection: &Connection, own: &Credentials) -> Result<Credentials, Fault> {
-    let certificate = own.certificate().to_vec();
-    let signature = own.sign(&renewal(&connection.exporter(), &certificate)).map_err(internal)?;
-    let request = RenewRequest {
-        certificate: Blob(certificate),
-        signature: Blob(signature),
-        accepts_short: true,
-    };
-    let method = Method::CertificateRenew;
-    let answer = connection.call(method, request.encode(), Some(ASK_SPAN)).await;
-    let answer = RenewAccept::decode(&answer.map_err(CallError::into_fault)?)
-        .map_err(|error| Fault::new(FaultCode::VersionMismatch, error.to_string()))?;
-    let new = own.with_certificate(&answer.certificate.0).map_err(internal)?;
-    if new.not_after() > own.not_after() {
-        return Ok(new);
-    }
-    // One of the clocks is wrong.
-    let message = "the renewed certificate expires no later than the current one";
-    Err(Fault::new(FaultCode::Internal, message).with_hint("compare the clocks of both machines"))
+    past_signer(&env.crypto, trust, at, &certificate.0, &statement, &signature.0)
 }
 
 /// As [`ask`], for expired credentials: dials anonymously.
@@ -101,7 +74,7 @@ pub async fn ask_late(
     own: &Credentials,
     addresses: &[String],
 ) -> Result<Credentials, Fault> {
-    let pin = pin_of(env, own.ca()).map_err(internal)?;
+    let pin = pin_of(env, own.newest_ca()).map_err(internal)?;
     call_anonymously(env, pin, addresses, |connection| async move { ask(&connection, own).await })
         .await
 }
@@ -151,8 +124,4 @@ fn is_about_key(fault: &Fault) -> bool {
 fn bind_anonymous(env: &Env, listen: SocketAddr) -> Result<Endpoint, Fault> {
     let config = EndpointConfig { listen, credentials: None, trust: Arc::new(TrustStore::new()) };
     Endpoint::bind(env, config, Arc::new(NoService)).map_err(internal)
-}
-
-fn internal(error: impl std::fmt::Display) -> Fault {
-    Fault::new(FaultCode::Internal, error.to_string())
 }

@@ -28,6 +28,8 @@ pub const SESSIONS: &str = "sessions";
 
 /// The timeout of a handshake, from the first packet to the first response, in both directions.
 pub const HANDSHAKE_SPAN: Millis = Millis(3_000);
+/// The handshake data that may arrive out of order. It includes the longest key chain.
+const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 /// Requests that one side of a connection may have open at the other; a slot costs memory even
 /// when it is not used.
 pub const REQUESTS_MAX: u32 = 64;
@@ -126,6 +128,7 @@ fn transport(keep_alive: Option<Millis>, role: Role) -> TransportConfig {
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(keep_alive.map(|span| Duration::from_millis(span.0)))
         .initial_rtt(INITIAL_RTT)
+        .crypto_buffer_size(HANDSHAKE_BYTES_MAX)
         // Responses of equal priority are sent in request order, which lets pipelined readers
         // progress. The sessions that a store relays take turns.
         .send_fairness(role == Role::Store)

@@ -3,17 +3,21 @@
 //! connections that are up.
 
 pub mod revocation;
+pub mod rotation;
 pub mod site_key;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fabric_core::trust::{DenyList, Refusal};
 use rustls::pki_types::{CertificateDer, TrustAnchor};
-use specs::id::SiteId;
+use specs::codec::Blob;
+use specs::id::{KeyId, SiteId};
 use specs::wire::revocation::RevocationUpdate;
+use specs::wire::rotation::KeyChain;
 use tokio::sync::watch;
 
+use crate::crypto::Crypto;
 use crate::pki::certificate;
 
 /// Shared by all connections of a process.
@@ -23,13 +27,21 @@ pub struct TrustStore {
 }
 
 /// Notifies of each change.
-pub(crate) type Changes = watch::Receiver<Arc<Trust>>;
+pub(crate) struct Changes {
+    /// The trust at the time of the subscription.
+    pub(crate) first: Arc<Trust>,
+    pub(crate) receiver: watch::Receiver<Arc<Trust>>,
+}
 
 /// A snapshot of the trust store.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trust {
     authorities: BTreeMap<SiteId, Anchor>,
     pub(crate) denied: DenyList,
+    /// See [`TrustStore::install`].
+    installed: Option<SiteId>,
+    /// See [`TrustStore::exempt`].
+    exempt: BTreeMap<SiteId, BTreeSet<KeyId>>,
     /// Counts the changes after which the certificates of open connections are verified again. A
     /// revocation needs only a lookup.
     pub(crate) generation: u64,
@@ -40,6 +52,8 @@ pub(crate) struct Trust {
 pub(crate) struct Anchor {
     der: CertificateDer<'static>,
     pub(crate) anchor: TrustAnchor<'static>,
+    // Invariant: it is empty, or it ends with `der`.
+    pub(crate) chain: Arc<KeyChain>,
 }
 
 impl Anchor {
@@ -47,11 +61,45 @@ impl Anchor {
         let der = CertificateDer::from(der.to_vec());
         let anchor =
             webpki::anchor_from_trusted_cert(&der).map_err(|_| Refusal::Unreadable)?.to_owned();
-        Ok(Self { der, anchor })
+        Ok(Self { der, anchor, chain: Arc::default() })
+    }
+
+    pub(crate) fn of_chain(chain: &KeyChain) -> Result<Self, Refusal> {
+        let anchor = Self::new(chain.current().ok_or(Refusal::Missing)?)?;
+        Ok(Self { chain: Arc::new(chain.clone()), ..anchor })
+    }
+
+    pub(crate) fn is_or_succeeds(&self, ca: &[u8]) -> bool {
+        *self.der == *ca || self.chain.contains(ca)
+    }
+
+    fn is_replaced_in(&self, chain: &KeyChain) -> bool {
+        chain.replaced().any(|ca| ca == &*self.der)
     }
 }
 
 impl Trust {
+    /// Returns false, and changes nothing, for a controller's own site.
+    fn set_anchor(&mut self, site: &SiteId, anchor: Anchor) -> bool {
+        if self.installed.as_ref() == Some(site) {
+            return false;
+        }
+        // A thief of the old key may have revoked the real controllers.
+        if self.authorities.get(site).is_some_and(|known| known.der != anchor.der) {
+            self.denied.forget_revocations(site);
+        }
+        self.authorities.insert(site.clone(), anchor);
+        true
+    }
+
+    pub(crate) fn record_count(&self, site: &SiteId) -> usize {
+        self.authorities.get(site).map_or(0, |known| known.chain.records.len())
+    }
+
+    pub(crate) fn is_exempt(&self, site: &SiteId, key: KeyId) -> bool {
+        self.exempt.get(site).is_some_and(|keys| keys.contains(&key))
+    }
+
     pub(crate) fn anchor(&self, site: &SiteId) -> Result<&Anchor, Refusal> {
         self.authorities.get(site).ok_or_else(|| Refusal::UnknownSite(site.clone()))
     }
@@ -70,7 +118,8 @@ impl TrustStore {
         Self::default()
     }
 
-    /// Trusts an authority, given as DER, to speak for `site`; replaces the one it had.
+    /// Trusts an authority, given as DER, to speak for `site`; replaces the one it had, unless
+    /// that one is a successor.
     ///
     /// # Errors
     /// Bytes that are not the certificate of that site's authority.
@@ -84,12 +133,99 @@ impl TrustStore {
         }
         let anchor = Anchor::new(authority)?;
         self.change(|trust| {
-            let unchanged =
-                trust.authorities.get(site).is_some_and(|known| known.der == anchor.der);
-            trust.authorities.insert(site.clone(), anchor);
-            !unchanged
+            let known = trust.authorities.get(site);
+            if known.is_some_and(|it| it.is_or_succeeds(authority)) {
+                return false;
+            }
+            trust.set_anchor(site, anchor)
         });
         Ok(())
+    }
+
+    /// As [`TrustStore::trust`], for a chain from this process's disk or its site's state, which is
+    /// not verified. An empty chain changes nothing.
+    pub fn trust_chain(&self, site: &SiteId, chain: &KeyChain) {
+        let Ok(anchor) = Anchor::of_chain(chain) else { return };
+        self.change(|trust| {
+            let known = trust.authorities.get(site);
+            if known.is_some_and(|it| *it.chain == *chain || anchor.is_replaced_in(&it.chain)) {
+                return false;
+            }
+            trust.set_anchor(site, anchor)
+        });
+    }
+
+    /// Sets the authority of a controller's own site. From then on, only this method changes it.
+    ///
+    /// # Errors
+    /// Bytes that are no certificate.
+    pub fn install(&self, site: &SiteId, ca: &[u8], chain: &KeyChain) -> Result<(), Refusal> {
+        let anchor =
+            if chain.current() == Some(ca) { Anchor::of_chain(chain)? } else { Anchor::new(ca)? };
+        self.change(|trust| {
+            trust.installed = Some(site.clone());
+            let before = trust.authorities.insert(site.clone(), anchor.clone());
+            before.is_none_or(|before| before.der != anchor.der || before.chain != anchor.chain)
+        });
+        Ok(())
+    }
+
+    /// Adopts a chain from any source if it continues the trust in `site`. Returns true if so.
+    pub fn follow(&self, crypto: &Crypto, site: &SiteId, offered: &KeyChain) -> bool {
+        loop {
+            let before = self.current();
+            let Ok(known) = before.anchor(site) else { return false };
+            if offered.records.len() <= known.chain.records.len()
+                || before.installed.as_ref() == Some(site)
+                || !rotation::accepts(crypto, &known.chain, &known.der, offered)
+            {
+                return false;
+            }
+            let Ok(anchor) = Anchor::of_chain(offered) else { return false };
+            // The signatures were checked outside of the lock.
+            let is_adopted = self.change(|trust| {
+                trust.generation == before.generation && trust.set_anchor(site, anchor)
+            });
+            if is_adopted {
+                return true;
+            }
+        }
+    }
+
+    /// The records of a site's keys; empty if none is known.
+    #[must_use]
+    pub fn chain(&self, site: &SiteId) -> KeyChain {
+        self.current().anchor(site).map(|known| (*known.chain).clone()).unwrap_or_default()
+    }
+
+    /// The hash of the only key that may replace that of `site`.
+    #[must_use]
+    pub fn next_key(&self, site: &SiteId) -> Option<Blob> {
+        self.current().anchor(site).ok()?.chain.next_key().cloned()
+    }
+
+    /// Waits until more than `count` records of `site` are known.
+    pub async fn chain_longer_than(&self, site: &SiteId, count: usize) -> KeyChain {
+        let _ = self.state.subscribe().wait_for(|trust| trust.record_count(site) > count).await;
+        self.chain(site)
+    }
+
+    /// Sets the keys of the controllers whose certificates are accepted whichever key has signed them.
+    pub fn exempt(&self, site: &SiteId, keys: BTreeSet<KeyId>) {
+        self.change(|trust| {
+            let loses_key = trust.exempt.get(site).is_some_and(|before| !before.is_subset(&keys));
+            trust.exempt.insert(site.clone(), keys);
+            loses_key
+        });
+    }
+
+    /// True if the site of `leaf` has replaced a key, and its current key has not signed the leaf.
+    #[must_use]
+    pub fn is_under_replaced_key(&self, crypto: &Crypto, leaf: &[u8]) -> bool {
+        let Some(site) = certificate::site_of(leaf) else { return false };
+        self.current().anchor(&site).is_ok_and(|known| {
+            known.chain.records.len() > 1 && !certificate::is_issued_by(crypto, leaf, &known.der)
+        })
     }
 
     /// Removes the authority of `site` and closes its connections.
@@ -128,15 +264,17 @@ impl TrustStore {
     }
 
     pub(crate) fn changes(&self) -> Changes {
-        self.state.subscribe()
+        let receiver = self.state.subscribe();
+        let first = receiver.borrow().clone();
+        Changes { first, receiver }
     }
 
-    fn change(&self, edit: impl FnOnce(&mut Trust) -> bool) {
+    fn change(&self, edit: impl FnOnce(&mut Trust) -> bool) -> bool {
         self.state.send_if_modified(|trust| {
             let trust = Arc::make_mut(trust);
             let is_changed = edit(trust);
             trust.generation += u64::from(is_changed);
             is_changed
-        });
+        })
     }
 }

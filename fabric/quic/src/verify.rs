@@ -2,7 +2,8 @@
 //!
 //! The checks, in order: the leaf names exactly one process; its site is trusted and it is not
 //! revoked; its path ends at the authority of that site, with the right usage and at the current
-//! time; and for a dialer, it is the expected identity. Host names are ignored.
+//! time; and for a dialer, it is the expected identity. Host names are ignored. Before them, the
+//! trust store follows the key chain that the other end presents.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -23,7 +24,7 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::crypto::{Crypto, SCHEMES, unix_time};
 use crate::pki::certificate;
-use crate::trust::{Anchor, Trust, TrustStore};
+use crate::trust::{Anchor, Trust, TrustStore, rotation};
 
 /// The other end that a dialer expects to find.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,8 +37,8 @@ pub enum Expect {
     Agent { site: SiteId, node: NodeId },
     /// One store of a site.
     Store { site: SiteId, name: specs::id::StoreId },
-    /// A controller whose authority's public key has this SHA-256: what a token pins. Nothing else
-    /// is trusted, and no certificate is shown to the other side, which need not know ours.
+    /// A controller whose authority's public key has this SHA-256, which a token pins, or succeeds
+    /// that key. Nothing else is trusted, and no certificate is shown to the other side.
     Pin([u8; 32]),
 }
 
@@ -124,11 +125,37 @@ pub(crate) fn verify_chain(
         )
         | None => trust.anchor(site)?.clone(),
     };
-    verify_path(crypto, leaf, rest, &anchor, usage, now)?;
+    if let Err(refusal) = verify_path(crypto, leaf, rest, &anchor, usage, now) {
+        if !matches!(refusal, Refusal::Path(_)) {
+            return Err(refusal);
+        }
+        let key = certificate::key_facts(crypto, leaf)?.id;
+        if identity.role() != Role::Controller || !trust.is_exempt(site, key) {
+            return Err(other_issuer(crypto, leaf, rest, &anchor, usage, now).unwrap_or(refusal));
+        }
+    }
     if let Some(expect) = expect {
         expect.check(&identity)?;
     }
     Ok(identity)
+}
+
+/// The refusal for a leaf whose site has had, or claims to have, another key than that of `anchor`.
+fn other_issuer(
+    crypto: &Crypto,
+    leaf: &CertificateDer<'_>,
+    rest: &[CertificateDer<'_>],
+    anchor: &Anchor,
+    usage: Usage,
+    now: UnixTime,
+) -> Option<Refusal> {
+    if let Some(ca) = anchor.chain.replaced().find(|ca| certificate::is_issued_by(crypto, leaf, ca))
+    {
+        let verdict = verify_path(crypto, leaf, rest, &Anchor::new(ca).ok()?, usage, now);
+        return Some(verdict.err().unwrap_or(Refusal::Replaced));
+    }
+    let is_known = anchor.is_or_succeeds(rotation::presented(rest).current()?);
+    (!is_known).then_some(Refusal::UnannouncedKey)
 }
 
 /// Verifies a statement against the certificate that came with it, and returns the signer. The
@@ -144,9 +171,32 @@ pub fn signer(
     statement: &[u8],
     signature: &[u8],
 ) -> Result<Identity, Refusal> {
+    let identity = past_signer(crypto, trust, now, certificate, statement, signature)?;
+    if trust.is_under_replaced_key(crypto, certificate) {
+        return Err(Refusal::Replaced);
+    }
+    Ok(identity)
+}
+
+/// As [`signer`], but a replaced key may have signed the certificate. Its thief can make one for
+/// any name, so the caller compares the certificate's key with its own records.
+///
+/// # Errors
+/// As [`signer`].
+pub fn past_signer(
+    crypto: &Crypto,
+    trust: &TrustStore,
+    now: Timestamp,
+    certificate: &[u8],
+    statement: &[u8],
+    signature: &[u8],
+) -> Result<Identity, Refusal> {
     let chain = [CertificateDer::from(certificate)];
     let trust = trust.current();
-    let identity = verify_chain(crypto, &trust, &chain, Usage::Client, None, unix_time(now))?;
+    let identity = match verify_chain(crypto, &trust, &chain, Usage::Client, None, unix_time(now)) {
+        Err(Refusal::Replaced) => identify(&certificate::inspect(certificate)?)?,
+        verdict => verdict?,
+    };
     let key = certificate::public_key(certificate)?;
     if !crypto.signature_matches(&key, statement, signature) {
         return Err(Refusal::Signature);
@@ -173,6 +223,10 @@ fn pinned_anchor(
     pin: &[u8; 32],
     site: &SiteId,
 ) -> Result<Anchor, Refusal> {
+    let keys = rotation::presented(rest);
+    if rotation::continues_pin(crypto, site, pin, &keys) {
+        return Anchor::of_chain(&keys);
+    }
     let authority = certificate::find_pinned(crypto, rest, pin)?;
     let named = certificate::authority_of(authority)?;
     if named != *site {
@@ -197,7 +251,7 @@ fn verify_path(
     };
     let algorithms = crypto.provider().signature_verification_algorithms.all;
     let anchors = std::slice::from_ref(&anchor.anchor);
-    end.verify_for_usage(algorithms, anchors, rest, now, usage, None, None)
+    end.verify_for_usage(algorithms, anchors, rotation::certificates(rest), now, usage, None, None)
         .map(drop)
         .map_err(|error| path_error(&error))
 }
@@ -277,6 +331,12 @@ impl Verifier {
     ) -> Result<(), Error> {
         let chain: Vec<CertificateDer<'_>> =
             std::iter::once(leaf).chain(rest).map(|der| CertificateDer::from(&**der)).collect();
+        let offered = rotation::presented(rest);
+        if !offered.records.is_empty()
+            && let Some(site) = certificate::site_of(leaf)
+        {
+            self.trust.follow(&self.crypto, &site, &offered);
+        }
         let trust = self.trust.current();
         let expect = self.expect.as_ref();
         match verify_chain(&self.crypto, &trust, &chain, usage, expect, now) {

@@ -57,6 +57,12 @@ impl KeyChain {
         self.records.last().map(|record| &record.next)
     }
 
+    /// True if `ca` is the certificate of the current key or of a replaced one.
+    #[must_use]
+    pub fn contains(&self, ca: &[u8]) -> bool {
+        self.records.iter().any(|record| record.ca.0 == ca)
+    }
+
     /// The certificates of the keys that were replaced, the oldest first.
     pub fn replaced(&self) -> impl Iterator<Item = &[u8]> {
         let count = self.records.len().saturating_sub(1);
@@ -79,7 +85,6 @@ impl KeyChain {
             return false;
         }
         let mut expected = self.next_key();
-        let mut is_anchored = expected.is_some();
         for (position, record) in offered.records.iter().enumerate().skip(held) {
             let statement = record.statement(&offered.records[..position]);
             let Some(key) = signer(record, &statement) else { return false };
@@ -87,10 +92,12 @@ impl KeyChain {
             if !is_in_order || expected.is_some_and(|expected| *expected != key) {
                 return false;
             }
-            is_anchored |= key.0 == trusted;
-            expected = Some(&record.next);
+            // The signature of the trusted key covers the records before it.
+            if expected.is_some() || key.0 == trusted {
+                expected = Some(&record.next);
+            }
         }
-        is_anchored
+        expected.is_some()
     }
 }
 

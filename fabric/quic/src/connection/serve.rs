@@ -12,7 +12,7 @@ use fabric_core::frame::{
     FrameKind, HEADER_MAX, Hello, RequestHeader, Welcome, check_request_len, check_response_len,
     encode_frame,
 };
-use fabric_core::identity::Identity;
+use fabric_core::identity::{Identity, Role};
 use fabric_core::join::EXPORTER_LABEL;
 use fabric_core::trust::{Refusal, identify};
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::released::REVOKED;
 use specs::unit::{Instant, Millis};
 use specs::wire::method::Method;
+use tokio::sync::watch::Receiver;
 
 use crate::connection::stream::{Reader, StreamError, Writer};
 use crate::connection::{Connection, Facts, describe};
@@ -62,6 +63,10 @@ const LOG_GAP: Millis = Millis(300_000);
 const UNFINISHED_MAX: usize = 1_024;
 /// Most addresses of members that are recorded.
 const MEMBERS_MAX: usize = 64;
+/// The span over which a controller closes connections that lack a record of its site's keys.
+const REDIAL_SPREAD: Millis = Millis(1_000);
+/// The same for the agents of a large site.
+const SPARSE_REDIAL_SPREAD: Millis = Millis(120_000);
 
 impl Shared {
     pub(crate) fn note_member(&self, address: SocketAddr) {
@@ -218,7 +223,7 @@ fn up(
     Ok(Connection::new(shared.env.clone(), quinn, facts))
 }
 
-fn chain(quinn: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
+pub(super) fn chain(quinn: &quinn::Connection) -> Option<Vec<CertificateDer<'static>>> {
     let chain = quinn.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     Some(*chain).filter(|chain| !chain.is_empty())
 }
@@ -242,15 +247,23 @@ pub(crate) async fn run(
     if is_shared {
         shared.service.connected(&connection);
     }
+    let Changes { first, receiver } = changes;
+    let presented = shared.own.identity().site().map_or(0, |site| first.record_count(site));
+    drop(first);
     tokio::select! {
+        () = lacks_records(&shared, &connection, presented), if is_shared => {
+            connection.close("the site has a new record of its keys");
+        }
         reason = accept_requests(&shared, &connection) => {
             tracing::debug!(?connection, reason, "disconnected");
         }
-        refusal = distrusted(&shared, &connection, watch, changes) => {
-            tracing::warn!(
-                ?connection, %refusal,
-                "the remote certificate is no longer trusted; closing the connection"
-            );
+        refusal = distrusted(&shared, &connection, watch, receiver) => {
+            if refusal != Refusal::Replaced {
+                tracing::warn!(
+                    ?connection, %refusal,
+                    "the remote certificate is no longer trusted; closing the connection"
+                );
+            }
             connection.close(&format!("{REVOKED}{refusal}"));
         }
     }
@@ -270,12 +283,28 @@ async fn accept_requests(shared: &Arc<Shared>, connection: &Connection) -> Strin
     }
 }
 
+/// Ends at a controller once its site has more than the `presented` records. The other side
+/// receives them in its next handshake.
+async fn lacks_records(shared: &Shared, connection: &Connection, presented: usize) {
+    let Identity::Controller { site, .. } = shared.own.identity() else {
+        return std::future::pending().await;
+    };
+    let spread = match connection.peer() {
+        Identity::Controller { site: other, .. } if *other != site => Millis::ZERO,
+        Identity::Controller { .. } | Identity::Anonymous => return std::future::pending().await,
+        Identity::Agent { .. } if connection.class() == SPARSE => SPARSE_REDIAL_SPREAD,
+        Identity::Agent { .. } | Identity::Store { .. } | Identity::User { .. } => REDIAL_SPREAD,
+    };
+    shared.trust.chain_longer_than(&site, presented).await;
+    shared.env.sleep(Millis(spread.0 / 4 + shared.env.random_u64() % (spread.0 + 1))).await;
+}
+
 /// Ends when the other side is trusted no longer, or its certificate ended long ago.
 async fn distrusted(
     shared: &Shared,
     connection: &Connection,
     watch: Watch,
-    mut changes: Changes,
+    mut changes: Receiver<Arc<Trust>>,
 ) -> Refusal {
     let mut verified = None;
     let recheck_span =
@@ -294,8 +323,12 @@ async fn distrusted(
             continue;
         }
         let chain = chain(connection.quinn());
-        if let Err(refusal) = recheck(shared, &trust, chain.as_deref(), watch) {
-            return refusal;
+        let roles = [connection.peer().role(), shared.own.identity().role()];
+        match recheck(shared, &trust, chain.as_deref(), watch) {
+            Ok(()) => {}
+            // Transfers and sessions outlast a rotation. The leader authorises their ends by key.
+            Err(Refusal::Replaced) if !roles.contains(&Role::Controller) => {}
+            Err(refusal) => return refusal,
         }
     }
 }

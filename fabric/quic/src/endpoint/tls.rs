@@ -17,37 +17,44 @@ use rustls::{ClientConfig, Error, ServerConfig, SignatureScheme};
 use crate::crypto::unix_time;
 use crate::env::{Clock, Env};
 use crate::pki::Credentials;
+use crate::trust::{TrustStore, rotation};
 use crate::verify::Verifier;
 
 /// The identity of this process; replaced when its certificate is.
-#[derive(Debug, Default)]
-pub(crate) struct OwnCredentials(RwLock<Option<Arc<Current>>>);
-
 #[derive(Debug)]
-struct Current {
-    identity: Identity,
-    certified: Arc<CertifiedKey>,
+pub(crate) struct OwnCredentials {
+    current: RwLock<Option<Arc<Credentials>>>,
+    trust: Arc<TrustStore>,
 }
 
 impl OwnCredentials {
+    pub(crate) fn new(trust: Arc<TrustStore>) -> Self {
+        Self { current: RwLock::default(), trust }
+    }
+
     pub(crate) fn set(&self, credentials: &Credentials) {
-        let current = Current {
-            identity: credentials.identity().clone(),
-            certified: Arc::new(credentials.certified()),
-        };
-        *self.0.write() = Some(Arc::new(current));
+        *self.current.write() = Some(Arc::new(credentials.clone()));
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        self.current().map_or(Identity::Anonymous, |current| current.identity.clone())
+        self.current().map_or(Identity::Anonymous, |current| current.identity().clone())
     }
 
-    fn current(&self) -> Option<Arc<Current>> {
-        self.0.read().clone()
+    pub(crate) fn current(&self) -> Option<Arc<Credentials>> {
+        self.current.read().clone()
     }
 
     fn certified(&self) -> Option<Arc<CertifiedKey>> {
-        Some(self.current()?.certified.clone())
+        let current = self.current()?;
+        let mut certified = current.certified();
+        if let Identity::Controller { site, .. } | Identity::Store { site, .. } = current.identity()
+        {
+            let chain = self.trust.chain(site);
+            if !chain.records.is_empty() {
+                certified.cert.push(rotation::to_entry(&chain));
+            }
+        }
+        Some(Arc::new(certified))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reading certificates.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use fabric_core::trust::{CertificateFacts, KeyUsage, Refusal, identify_authority};
+use fabric_core::trust::{CertificateFacts, KeyUsage, Refusal, identify, identify_authority};
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use specs::codec::Blob;
 use specs::id::{KeyId, SiteId};
@@ -50,6 +50,18 @@ pub(crate) fn inspect(der: &[u8]) -> Result<CertificateFacts, Refusal> {
 /// The site whose authority's certificate `der` is.
 pub(crate) fn authority_of(der: &[u8]) -> Result<SiteId, Refusal> {
     identify_authority(&inspect(der)?)
+}
+
+/// The site that a leaf names.
+pub(crate) fn site_of(leaf: &[u8]) -> Option<SiteId> {
+    identify(&inspect(leaf).ok()?).ok()?.site().cloned()
+}
+
+/// True if the key of `ca` has signed `leaf`. Nothing else is checked.
+pub(crate) fn is_issued_by(crypto: &Crypto, leaf: &[u8], ca: &[u8]) -> bool {
+    let Ok(leaf) = parse(leaf) else { return false };
+    let Ok(key) = public_key(ca) else { return false };
+    crypto.signature_matches(&key, leaf.tbs_certificate.as_ref(), &leaf.signature_value.data)
 }
 
 /// The public key of a certificate.

@@ -22,6 +22,7 @@ use crate::crypto::Crypto;
 use crate::env::Env;
 use crate::pki::{Credentials, KeyRequest, PkiError, key_id, pin_of};
 use crate::renew::call_anonymously;
+use crate::trust::rotation::continues_pin;
 
 /// A token that the site has not registered yet.
 pub struct UnregisteredToken {
@@ -104,17 +105,19 @@ pub async fn log_in(
     key: KeyRequest,
     addresses: &[String],
 ) -> Result<LoggedIn, Fault> {
-    let csr = key.csr();
-    let accept = call_anonymously(env, token.pin, addresses, |connection| async move {
-        request_certificate(env, &connection, token, csr).await
+    let key = &key;
+    call_anonymously(env, token.pin, addresses, |connection| async move {
+        let accept = request_certificate(env, &connection, token, key.csr()).await?;
+        let issued = key.clone().into_credentials(&accept.certificate.0, &accept.ca.0);
+        let credentials = connection.add_key_chain(issued.map_err(unusable)?);
+        if pin_of(env, credentials.ca()).map_err(unusable)? != token.pin
+            && !continues_pin(&env.crypto, &token.site, &token.pin, credentials.chain())
+        {
+            return Err(Fault::new(FaultCode::TokenInvalid, "the answer is that of another site"));
+        }
+        Ok(LoggedIn { credentials, controllers: accept.controllers })
     })
-    .await?;
-    if pin_of(env, &accept.ca.0).map_err(unusable)? != token.pin {
-        return Err(Fault::new(FaultCode::TokenInvalid, "the answer is that of another site"));
-    }
-    let credentials =
-        key.into_credentials(&accept.certificate.0, &accept.ca.0).map_err(unusable)?;
-    Ok(LoggedIn { credentials, controllers: accept.controllers })
+    .await
 }
 
 async fn request_certificate(

@@ -12,6 +12,7 @@ mod pki;
 mod pool;
 mod redeem;
 mod renew;
+mod rotation;
 mod rpc;
 mod silence;
 mod stores;

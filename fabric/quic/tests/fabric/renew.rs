@@ -20,10 +20,10 @@ const DAY: Millis = Millis(86_400_000);
 const LATE: Millis = Millis(120 * DAY.0);
 
 /// What a controller does for those who ask.
-struct Renewer {
-    env: Env,
-    authority: Authority,
-    trust: Arc<TrustStore>,
+pub(crate) struct Renewer {
+    pub(crate) env: Env,
+    pub(crate) authority: Authority,
+    pub(crate) trust: Arc<TrustStore>,
 }
 
 impl Renewer {
