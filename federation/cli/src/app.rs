@@ -17,6 +17,9 @@ use crate::error::{EXIT_INTERRUPTED, Failure, Outcome};
 use crate::options::{Format, FormatArgs, Global};
 use crate::output::{Console, Output, Terminal, note};
 
+/// The folder below the home directory in which read-only contexts follow their sites' keys.
+const CERTIFICATES: &str = ".local/state/spillway/certificates";
+
 /// Everything that the process receives from its environment.
 pub(crate) struct App {
     env: Env,
@@ -77,6 +80,11 @@ impl App {
         }
         let config = Config::load_for_use(&self.config_path()?, &self.global)?;
         let mut target = context::target(&self.env, &config, &self.global)?;
+        if let Some(home) = &self.home {
+            let name = format!("{}.pem", target.credentials.key_id(&self.env));
+            target.credentials =
+                target.credentials.with_fallback(home.join(CERTIFICATES).join(name));
+        }
         if let Some(renewed) = self.renewed.get() {
             target.credentials = renewed.clone();
         }

@@ -24,7 +24,7 @@ use crate::disk::{
 #[derive(Debug)]
 pub struct StoredIdentity {
     pub name: StoreId,
-    /// The certificate of its site's authority; none if the store has no certificate.
+    /// The certificate of its site's first key; none if the store has no certificate.
     pub ca: Option<Vec<u8>>,
     pub is_running: bool,
     /// When it last gained or lost a folder.
@@ -39,7 +39,7 @@ impl StoredIdentity {
         let credentials = Credentials::load(env, path, IDENTITY).ok();
         Some(Self {
             name: settings.name,
-            ca: credentials.map(|credentials| credentials.ca().to_vec()),
+            ca: credentials.map(|credentials| credentials.founding_ca().to_vec()),
             is_running: File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_err()),
             changed_at: fs::metadata(path.join(FOLDERS)).and_then(|it| it.modified()).ok(),
         })

@@ -80,6 +80,11 @@ impl Link {
                 trust.distrust(&site);
             }
         }
+        for peer in &orders.peers {
+            if let Some(chain) = &peer.chain {
+                trust.trust_chain(&peer.site, chain);
+            }
+        }
         for peer in
             orders.peers.iter().filter(|it| trust.authority(&it.site).as_ref() != Some(&it.ca.0))
         {

@@ -124,6 +124,7 @@ impl Reporter {
             space: Some(store.space()),
             buckets: self.buckets.statuses(),
             serves_buckets: true,
+            next_key: store.link.pool().endpoint().next_key(),
         };
         let orders = self.send(report).await?;
         cursor.revision = orders.revision;

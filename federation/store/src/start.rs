@@ -121,7 +121,7 @@ pub async fn serve(
     let outcome = tokio::select! {
         outcome = Box::pin(reporting) => outcome,
         () = Box::pin(reporter.transfers.hold_loop()) => Ok(()),
-        () = Box::pin(renew_when_due(&store, credentials)) => Ok(()),
+        () = Box::pin(renew_when_due(&store)) => Ok(()),
         () = Box::pin(reporter.transfers.gaps.run(&store)) => Ok(()),
         () = Box::pin(cache_check::run(&store)) => Ok(()),
         () = Box::pin(scrub::run(&store)) => Ok(()),
@@ -200,23 +200,23 @@ fn advertised(options: &StoreOptions, local: SocketAddr) -> String {
 }
 
 /// Never returns.
-async fn renew_when_due(store: &Store, mut credentials: Credentials) {
+async fn renew_when_due(store: &Store) {
     loop {
-        if is_due(credentials.not_after(), store.env.clock.wall()) {
-            match renew(store, &credentials).await {
-                Ok(renewed) => credentials = renewed,
-                Err(fault) => tracing::warn!(
-                    %fault,
-                    "cannot renew the store's certificate; connections will fail if it expires \
-                     before a retry succeeds"
-                ),
-            }
+        if let Some(credentials) = store.link.pool().endpoint().credentials()
+            && is_due(credentials.not_after(), store.env.clock.wall())
+            && let Err(fault) = renew(store, &credentials).await
+        {
+            tracing::warn!(
+                %fault,
+                "cannot renew the store's certificate; connections will fail if it expires before \
+                 a retry succeeds"
+            );
         }
         store.env.sleep(RENEWAL_INTERVAL).await;
     }
 }
 
-async fn renew(store: &Store, credentials: &Credentials) -> Result<Credentials, Fault> {
+async fn renew(store: &Store, credentials: &Credentials) -> Result<(), Fault> {
     let renewed = ask_late(&store.env, credentials, &store.link.controllers()).await?;
     let endpoint = store.link.pool().endpoint();
     endpoint
@@ -225,5 +225,5 @@ async fn renew(store: &Store, credentials: &Credentials) -> Result<Credentials, 
     store.link.handle_renewal(renewed.clone());
     store.directory.save_certificate(&renewed)?;
     tracing::info!("the certificate is renewed");
-    Ok(renewed)
+    Ok(())
 }

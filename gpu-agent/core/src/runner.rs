@@ -580,6 +580,12 @@ impl Runner {
             && orders.revision >= self.obeyed
     }
 
+    /// The site has replaced its key. A thief of the old one may have given orders of any revision.
+    pub fn handle_key_rotation(&mut self) {
+        self.obeyed = Revision(0);
+        self.asked.clear();
+    }
+
     /// Handles the answer to a report.
     pub fn handle_orders(&mut self, now: Instant, at: Timestamp, orders: NodeOrders) {
         if orders.node != self.node || orders.incarnation != self.incarnation {

@@ -359,7 +359,8 @@ impl Agent {
         self.runner.set_trouble(self.trouble(now));
         // A cluster maintains the network of its own nodes.
         let network_check = self.temporary.is_none().then(|| self.network_check.report());
-        let report = NodeReport { network_check, ..self.runner.ask(now) }.encode();
+        let report =
+            NodeReport { network_check, ..self.reporter.ask(&mut self.runner, now) }.encode();
         self.reporter.send(&self.env, now, report);
     }
 

@@ -135,6 +135,8 @@ impl WatchedConnection {
 struct ReportCall<'a> {
     ask: Ask,
     report: &'a DigestedMessage,
+    /// The site's authority when the report was made. The report is void under a successor.
+    ca: &'a [u8],
     unreached: Vec<UnreachedController>,
     until: Instant,
 }
@@ -257,6 +259,7 @@ impl Link {
     pub(crate) async fn send_report(&self, report: Vec<u8>) -> Result<Bytes, Fault> {
         let env = self.endpoint.env();
         let report = DigestedMessage::new(&report);
+        let ca = &self.authority();
         let until = env.clock.now().after(self.with(|state| state.deadline()));
         let mut search = self.with(|state| state.search());
         let mut last = error::not_connected();
@@ -280,7 +283,7 @@ impl Link {
                     continue;
                 }
                 let unreached = self.with(|state| state.unreached(&search, now));
-                calls.push(self.call(ReportCall { ask, report: &report, unreached, until }));
+                calls.push(self.call(ReportCall { ask, report: &report, ca, unreached, until }));
             }
             let wake_at = search.poll_timeout(now).unwrap_or(until).min(until);
             if now >= until || (calls.is_empty() && wake_at == until) {
@@ -312,6 +315,10 @@ impl Link {
         Err(last)
     }
 
+    fn authority(&self) -> Vec<u8> {
+        self.endpoint.credentials().map(|own| own.newest_ca().to_vec()).unwrap_or_default()
+    }
+
     /// Ends a report that an overloaded controller has received. Its connection stays, and carries
     /// the heartbeats and the next report.
     fn give_up(&self, index: usize, fault: Fault) -> Fault {
@@ -324,11 +331,12 @@ impl Link {
 
     /// Sends the report to one controller, after a dial if it needs one.
     async fn call(&self, call: ReportCall<'_>) -> ControllerAnswer {
-        let ReportCall { ask, report, unreached, until } = call;
+        let ReportCall { ask, report, ca, unreached, until } = call;
         if let Some(dialed) = self.with(|state| state.request_dial(ask.server)) {
             let _ = dialed.await;
         }
-        let Some(connection) = self.with(|state| state.connection(ask.server)) else {
+        let connection = self.with(|state| state.connection(ask.server));
+        let Some(connection) = connection.filter(|_| self.authority() == ca) else {
             let lost = CallError::Unreachable("no controller is connected".into());
             return ControllerAnswer { ask, span: Millis::ZERO, outcome: Err(lost) };
         };

@@ -73,6 +73,8 @@ crate::message! {
         /// False from earlier releases.
         900 => holds_lists: bool,
         901 => digest: Option<u128>,
+        /// The hash of the site's next key, as the holder has it.
+        1400 => next_key: Option<Blob>,
     }
 
     #[derive(Default)]
@@ -147,6 +149,6 @@ impl HeldList {
     /// The trailer of this holder's reports.
     #[must_use]
     pub fn trailer(&self) -> ReportTrailer {
-        ReportTrailer { holds_lists: true, digest: self.digest }
+        ReportTrailer { holds_lists: true, digest: self.digest, next_key: None }
     }
 }

@@ -100,6 +100,8 @@ crate::message! {
         980 => buckets: Vec<BucketStatus>,
         /// False from earlier releases, which ignore [`StoreOrders::buckets`].
         981 => serves_buckets: bool,
+        /// The hash of the site's next key, as the store has it.
+        1400 => next_key: Option<Blob>,
     }
 
     /// A site and its stores that are up.
@@ -108,6 +110,7 @@ crate::message! {
         /// The certificate of its authority, DER.
         2 => ca: Blob,
         3 => stores: Vec<StoreAddress>,
+        1400 => chain: Option<super::rotation::KeyChain>,
     }
 
     pub struct StoreOrders {

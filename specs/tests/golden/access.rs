@@ -332,7 +332,11 @@ fn revocations() -> Vec<Sample> {
             digest: Some(39),
             updates: vec![signed.clone()],
         }),
-        sample(&revocation::ReportTrailer { holds_lists: true, digest: Some(40) }),
+        sample(&revocation::ReportTrailer {
+            holds_lists: true,
+            digest: Some(40),
+            next_key: Some(Blob(vec![11; 32])),
+        }),
         sample(&revocation::OrdersTrailer { update: Some(signed), wants_list: true }),
         sample(&client::RevocationQuery { wait: Millis(41) }),
         sample(&client::RevocationStatus {

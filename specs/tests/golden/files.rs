@@ -89,6 +89,7 @@ fn stores() -> Vec<Sample> {
         sample(&transfer_order()),
         sample(&transfer_status()),
         sample(&StoreReport {
+            next_key: Some(Blob(vec![11; 32])),
             address: "s1.berlin:7100".to_owned(),
             max_bytes: 20 << 40,
             used_bytes: 3 << 40,
@@ -407,7 +408,12 @@ fn transfer_status() -> TransferStatus {
 }
 
 fn site_stores() -> SiteStores {
-    SiteStores { site: site("giga"), ca: Blob(vec![5, 6]), stores: vec![address()] }
+    SiteStores {
+        site: site("giga"),
+        ca: Blob(vec![5, 6]),
+        stores: vec![address()],
+        chain: Some(super::joins::key_chain()),
+    }
 }
 
 fn write_request() -> WriteRequest {

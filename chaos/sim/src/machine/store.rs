@@ -87,6 +87,7 @@ impl World {
         });
         let backlogs = store.outbox.values().filter(|backlog| !backlog.has_only_ends());
         StoreReport {
+            next_key: None,
             gaps: Vec::new(),
             address: format!("{}.{site}:2", store.name),
             max_bytes: u64::MAX,

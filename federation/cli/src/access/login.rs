@@ -139,7 +139,9 @@ fn is_same_user(env: &Env, context: &Context, token: &Token, user: &UserId) -> b
     let Ok(credentials) = Credentials::load(env, &context.credentials, &context.user) else {
         return context.user == user.as_str();
     };
-    context.user == user.as_str() && pin_of(env, credentials.ca()).is_ok_and(|pin| pin == token.pin)
+    let is_same_site = pin_of(env, credentials.founding_ca()).is_ok_and(|pin| pin == token.pin)
+        || credentials.chain().records.iter().any(|record| record.next.0 == token.pin);
+    context.user == user.as_str() && is_same_site
 }
 
 /// The token of a session certifies only its own key.

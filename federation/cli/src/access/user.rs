@@ -111,7 +111,7 @@ impl IssuedToken {
     /// Prints only the token on stdout, and instructions on stderr.
     async fn print(self, app: &App, client: Client, format: FormatArgs) -> Outcome<()> {
         let Self { secret, kind, user, registered } = self;
-        let pin = pin_of(app.env(), client.ca())
+        let pin = pin_of(app.env(), &client.ca())
             .map_err(|error| Failure::internal(error_chain(&error)))?;
         let text =
             secret.into_token(kind, client.site().clone(), pin, &user, &registered).to_text();

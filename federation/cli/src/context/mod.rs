@@ -139,7 +139,7 @@ fn add(app: &App, name: Option<String>, dir: &Path) -> Outcome<()> {
     // Keep the known servers: the controller of that directory may no longer be a member.
     let mut servers: Vec<String> = known.iter().flat_map(|it| it.servers.clone()).collect();
     let own = known.and_then(|it| Credentials::load(app.env(), &it.credentials, &it.user).ok());
-    if own.is_some_and(|own| own.ca() != admin.credentials.ca()) {
+    if own.is_some_and(|own| own.founding_ca() != admin.credentials.founding_ca()) {
         let message =
             format!("a context named {name} already exists, for another site with the same name");
         return Err(Failure::new(FaultCode::Conflict, message)

@@ -91,7 +91,7 @@ async fn add(
     let advertise = advertise.as_deref();
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
-    let ca = client.ca().to_vec();
+    let ca = client.founding_ca();
     let adopter =
         Adopter { dir: &dir, listen, ca: &ca, old_dir: None, restore: None, is_forced: false };
     store_args.check(env, &adopter)?;

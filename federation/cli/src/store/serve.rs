@@ -177,7 +177,7 @@ async fn enrol(app: &App, directory: &StoreDirectory, name: &StoreId) -> Outcome
     client.require_version(ClusterVersion::FILES, FEATURE).await?;
     let request = directory.enrolment_request(app.env(), name.clone())?;
     let enrolled = client.call(rpc::StoreEnrol, &request).await?;
-    directory.complete_enrolment(app.env(), &enrolled, client.ca())?;
+    directory.complete_enrolment(app.env(), &enrolled, &client.ca())?;
     tracing::info!(%name, site = %client.site(), "the store is enrolled");
     client.close().await;
     Ok(())

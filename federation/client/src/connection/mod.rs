@@ -123,6 +123,7 @@ impl Client {
         if let Some(names) = &names {
             endpoint.keep_names_in(names);
         }
+        endpoint.renew_at(servers.clone());
         let renewal_at = env.clock.now().after(RENEWAL_INTERVAL);
         let client = Self::over(env, endpoint, site, credentials, servers);
         Ok(Self { budget, is_stale, renewal_at, ..client })
@@ -232,8 +233,18 @@ impl Client {
     }
 
     /// The certificate of the site's authority, DER.
-    pub fn ca(&self) -> &[u8] {
-        self.credentials.ca()
+    pub fn ca(&self) -> Vec<u8> {
+        self.informed_credentials().newest_ca().to_vec()
+    }
+
+    /// The certificate of the site's first key, DER.
+    pub fn founding_ca(&self) -> Vec<u8> {
+        self.informed_credentials().founding_ca().to_vec()
+    }
+
+    /// The credentials with all records of the site's keys that the endpoint has received.
+    fn informed_credentials(&self) -> Credentials {
+        self.credentials.clone().with_chain(self.endpoint.trust().chain(&self.site))
     }
 
     /// For connections to the site's stores. They end with this client.
@@ -401,7 +412,8 @@ impl Client {
             return;
         }
         let servers = self.servers();
-        let renewal = self.env.timeout(TRY_SPAN, ask_late(&self.env, &self.credentials, &servers));
+        let own = self.informed_credentials();
+        let renewal = self.env.timeout(TRY_SPAN, ask_late(&self.env, &own, &servers));
         if let Ok(Ok(renewed)) = Box::pin(renewal).await
             && self.endpoint.set_credentials(&renewed).is_ok()
         {

@@ -105,7 +105,7 @@ pub(crate) async fn merge(
 pub(crate) fn append_to_report(state: &State, peer: &SiteId, report: &mut Vec<u8>) {
     if state.version >= ClusterVersion::USERS {
         let digest = state.peer_revocations.get(peer).and_then(|held| held.digest);
-        ReportTrailer { holds_lists: true, digest }.encode_to(report);
+        ReportTrailer { holds_lists: true, digest, next_key: None }.encode_to(report);
     }
 }
 

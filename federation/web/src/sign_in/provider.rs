@@ -128,7 +128,7 @@ pub(super) async fn finish(request: &SignInRequest) -> ApiResult<Response> {
     let env = server.access.env();
     let pending = read_cookie(request, &env)?;
     let signed_in = Box::pin(register(request, &pending)).await;
-    let pin = pin_of(&env, server.access.own_client().ca()).map_err(|error| internal(&error))?;
+    let pin = pin_of(&env, &server.access.own_client().ca()).map_err(|error| internal(&error))?;
     let mut response = if pending.device_code.is_empty() {
         let SignedIn { user, session } = signed_in?;
         let kind = TokenKind::Reusable;

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use fabric_quic::env::Env;
+use gpu_agent_core::Runner;
 use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Instant, Millis};
-use specs::wire::agent::NodeOrders;
+use specs::wire::agent::{NodeOrders, NodeReport};
 use tokio::sync::mpsc;
 
 use crate::link::Link;
@@ -84,6 +85,14 @@ impl Reporter {
 
     pub(crate) fn report_by(&mut self, at: Instant) {
         self.due_at = self.due_at.min(at);
+    }
+
+    /// The runner's next report.
+    pub(crate) fn ask(&mut self, runner: &mut Runner, now: Instant) -> NodeReport {
+        if self.revocations.follow_rotation() {
+            runner.handle_key_rotation();
+        }
+        runner.ask(now)
     }
 
     /// Sends a report in the background. `now` must precede the call: the lease counts from it.

@@ -48,7 +48,7 @@ pub(crate) async fn end(env: &Env, data_dir: &DataDir, config: &Config) -> Resul
 /// user can see nothing else of them.
 pub(crate) fn mark(env: &Env, data_dir: &DataDir, config: &Config) -> Result<String, Fault> {
     let credentials = enrol::load(env, &data_dir.path, config)?;
-    let [a, b, c, d, ..] = env.crypto.sha256(credentials.ca());
+    let [a, b, c, d, ..] = env.crypto.sha256(credentials.founding_ca());
     let authority = u32::from_be_bytes([a, b, c, d]);
     Ok(format!("{}/{}/{authority:08x}", config.site, config.node))
 }
@@ -97,5 +97,5 @@ fn is_of_same_node(env: &Env, data_dir: &DataDir, config: &Config, directory: &P
 
 fn authority(env: &Env, directory: &Path, config: &Config) -> Option<Vec<u8>> {
     let credentials = enrol::load(env, directory, config).ok()?;
-    Some(credentials.ca().to_vec())
+    Some(credentials.founding_ca().to_vec())
 }

@@ -113,7 +113,8 @@ async fn serve(
     let path = &data_dir.path;
     let config = configure(env, &data_dir, options.token.as_ref()).await?;
     let credentials = certificate_renewal::at_start(env, path, &config).await?;
-    let digest = env.crypto.sha256(&[credentials.ca(), config.node.as_str().as_bytes()].concat());
+    let digest =
+        env.crypto.sha256(&[credentials.founding_ca(), config.node.as_str().as_bytes()].concat());
     let names = RequestNames::new(&config.site, &config.node, &digest[..DIGEST_BYTES]);
     let shared = Shared::default();
     let Connected { endpoint, link, revocations } =
@@ -201,7 +202,7 @@ impl SiteLink<'_> {
         let now = self.env.clock.now();
         let failure = shared.failure.lock().clone();
         self.runner.set_trouble(failure.map(|why| node::trouble(Cause::Node, &why)));
-        let mut report = self.runner.ask(now);
+        let mut report = self.reporter.ask(&mut self.runner, now);
         let mut allocations = shared.allocations.lock().reports();
         if let Some(delivered) = &*shared.delivered.lock() {
             allocations.iter_mut().for_each(|it| it.keeps_files = !delivered.contains(&it.request));

@@ -236,7 +236,7 @@ impl NodeDelivery {
         self.runner.set_awaiting_output(self.uploads.awaiting_homes());
         self.runner.set_pending_files(self.job_files.pending());
         self.runner.set_retains_files(self.job_files.retains_files());
-        let mut report = self.runner.ask(now);
+        let mut report = self.reporter.ask(&mut self.runner, now);
         if self.first_orders_at.is_none_or(|at| now.since(at) < LOSS_DELAY) {
             report.attempts.retain(|attempt| !attempt.outcome.as_ref().is_some_and(is_unexplained));
         }

@@ -52,6 +52,7 @@ pub(super) struct HollowAgent {
     disk: Box<HollowDisk>,
     runner: Runner,
     reporter: Reporter,
+    credentials: SharedCredentials,
     gpus: HollowGpus,
     attempts: HollowAttempts,
     wake: Arc<Notify>,
@@ -72,19 +73,19 @@ impl HollowAgent {
         let site = &fleet.options.token.site;
         let trust = Arc::new(TrustStore::new());
         trust.trust(site, disk.credentials.ca()).map_err(error::internal)?;
-        let revocations = Revocations::in_memory(env, disk.credentials.ca(), trust.clone());
         let service = Arc::new(HollowService::new(env, disk.name.clone()));
         let wake = service.wake.clone();
         let listen = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let config = EndpointConfig { listen, credentials: Some(disk.credentials.clone()), trust };
         let endpoint = Endpoint::bind(env, config, service.clone()).map_err(error::internal)?;
+        let revocations = Revocations::in_memory(&endpoint, site);
+        let credentials = SharedCredentials::new(disk.credentials.clone(), &endpoint);
         let link = Link::open(endpoint, site, &disk.controllers, disk.spread, wake.clone());
         status.set(Some(AgentStatus { link: link.clone(), renewed_at: None, running: 0 }));
 
         disk.incarnation = Incarnation(disk.incarnation.0 + 1);
         let inventory = gpus::inventory(env, site, &disk.name, fleet.options.gpus);
-        let signer =
-            Signer::new(disk.name.clone(), SharedCredentials::fixed(disk.credentials.clone()));
+        let signer = Signer::new(disk.name.clone(), credentials.clone());
         let span = fleet.options.burn_in_span;
         let mut gpus =
             HollowGpus::new(env, inventory.gpus.clone(), signer, span, disk.health.take());
@@ -106,6 +107,7 @@ impl HollowAgent {
             disk,
             runner,
             reporter,
+            credentials,
             gpus,
             attempts,
             wake,
@@ -178,6 +180,7 @@ impl HollowAgent {
         }
         self.disk.unreported = self.runner.ask(now).attempts;
         self.disk.unreported.retain(|attempt| attempt.phase == AttemptPhase::Ended);
+        self.disk.credentials = self.credentials.get();
         self.disk.health = Some(self.gpus.store(now));
         self.disk
     }
@@ -200,7 +203,7 @@ impl HollowAgent {
         }
         self.status.update(|status| status.running = self.runner.running().count());
         if self.reporter.is_due(now) {
-            let mut report = self.runner.ask(now);
+            let mut report = self.reporter.ask(&mut self.runner, now);
             report.features.retain(|feature| feature != JobFeature::Files.as_str());
             report.follows_renames = false;
             self.reporter.send(&self.powered.env, now, report.encode());

@@ -50,15 +50,15 @@ async fn enrol_node(fleet: &Fleet, name: &NodeId) -> Result<Box<HollowDisk>, Fau
     let token = &fleet.options.token;
     let powered = PoweredEnv::new(&fleet.env, &fleet.counters.sent_bytes);
     let key = KeyRequest::create(&powered.env).map_err(error::internal)?;
-    let accept = Box::pin(enrol::redeem_somewhere(&powered.env, token, name, key.csr())).await?;
-    let credentials = key.into_credentials(&accept.certificate.0, &accept.ca.0);
+    let enrol::RedeemedToken { accept, credentials } =
+        Box::pin(enrol::redeem_somewhere(&powered.env, token, name, &key)).await?;
     let mut controllers = accept.controllers;
     if controllers.is_empty() {
         controllers.clone_from(&token.addresses);
     }
     Ok(Box::new(HollowDisk {
         name: name.clone(),
-        credentials: credentials.map_err(error::internal)?,
+        credentials,
         controllers,
         spread: Spread::new(accept.spread),
         incarnation: accept.incarnation,

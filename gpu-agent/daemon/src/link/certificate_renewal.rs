@@ -4,11 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fabric_quic::endpoint::Endpoint;
+use fabric_quic::endpoint::{Endpoint, WeakEndpoint};
 use fabric_quic::env::Env;
 use fabric_quic::pki::Credentials;
 use fabric_quic::renew::{ask, ask_late, is_due};
-use parking_lot::RwLock;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::Millis;
 
@@ -24,14 +23,18 @@ const RETRY_PAUSE: Millis = Millis(60_000);
 /// How often an agent with an expired certificate requests a new one.
 const EXPIRED_RETRY_PAUSE: Millis = Millis(2_000);
 
-/// The current credentials. Clones share them.
+/// The current credentials of the agent's endpoint.
 #[derive(Clone)]
-pub(crate) struct SharedCredentials(Arc<RwLock<Credentials>>);
+pub(crate) struct SharedCredentials {
+    endpoint: Arc<WeakEndpoint>,
+    /// Used once the endpoint is closed.
+    initial: Arc<Credentials>,
+}
 
 impl SharedCredentials {
-    /// Credentials that are never renewed.
-    pub(crate) fn fixed(credentials: Credentials) -> Self {
-        Self(Arc::new(RwLock::new(credentials)))
+    /// Credentials that are renewed only after the site has replaced its key.
+    pub(crate) fn new(credentials: Credentials, endpoint: &Endpoint) -> Self {
+        Self { endpoint: Arc::new(endpoint.downgrade()), initial: Arc::new(credentials) }
     }
 
     /// Spawns a task that renews the certificate for as long as the agent runs.
@@ -41,7 +44,7 @@ impl SharedCredentials {
         link: &Link,
         data_dir: &Path,
     ) -> Self {
-        let current = Self::fixed(credentials);
+        let current = Self::new(credentials, endpoint);
         let with_renewal =
             renew_when_due(current.clone(), endpoint.clone(), link.clone(), data_dir.to_owned());
         endpoint.env().spawn(with_renewal);
@@ -49,11 +52,8 @@ impl SharedCredentials {
     }
 
     pub(crate) fn get(&self) -> Credentials {
-        self.0.read().clone()
-    }
-
-    fn set(&self, credentials: Credentials) {
-        *self.0.write() = credentials;
+        let current = self.endpoint.upgrade().and_then(|endpoint| endpoint.credentials());
+        Credentials::clone(current.as_ref().unwrap_or(&self.initial))
     }
 }
 
@@ -140,9 +140,7 @@ async fn renew_when_due(
                     );
                 }
                 store(&data_dir, &new);
-                let is_enough = !is_due(new.not_after(), env.clock.wall());
-                current.set(new);
-                if is_enough {
+                if !is_due(new.not_after(), env.clock.wall()) {
                     tracing::info!("the certificate is renewed");
                     continue;
                 }

@@ -45,7 +45,7 @@ pub(crate) fn connect(
         sessions.set_endpoint(&endpoint);
     }
     endpoint.keep_names_in(&data_dir.join(NAMES_FILE));
-    let revocations = Revocations::load(env, data_dir, credentials.ca(), endpoint.trust().clone());
+    let revocations = Revocations::load(&endpoint, &config.site, data_dir);
     let spread = Spread::load(data_dir);
     let link =
         Link::open(endpoint.clone(), &config.site, &config.controllers, spread, wake.clone());

@@ -41,6 +41,11 @@ const PENDING: &str = "pending";
 const TRY_SPAN: Millis = Millis(15_000);
 const RETRY: Backoff = Backoff { base: Millis(200), cap: Millis(10_000) };
 
+pub(crate) struct RedeemedToken {
+    pub accept: EnrolAccept,
+    pub credentials: Credentials,
+}
+
 /// Parses an enrolment token.
 ///
 /// # Errors
@@ -98,7 +103,7 @@ pub(crate) async fn enrol(
 ) -> Result<Config, Fault> {
     let directory = directory(&data_dir.path);
     let key = pending_key(env, &directory)?;
-    let accept = redeem_somewhere(env, token, &node, key.csr()).await?;
+    let RedeemedToken { accept, credentials } = redeem_somewhere(env, token, &node, &key).await?;
     let controllers = accept.controllers;
     let config = Config {
         site: token.site.clone(),
@@ -109,11 +114,6 @@ pub(crate) async fn enrol(
         topology: Topology::default(),
         attributes: Vec::new(),
     };
-    let issued = key.into_credentials(&accept.certificate.0, &accept.ca.0);
-    let credentials = issued.map_err(|error| {
-        let message = format!("the issued certificate cannot be used: {error}");
-        Fault::new(FaultCode::Internal, message)
-    })?;
     if *credentials.identity() != identity(&config) {
         let found = credentials.identity();
         let message = format!("the issued certificate is for {found}");
@@ -198,15 +198,15 @@ pub(crate) async fn redeem_somewhere(
     env: &Env,
     token: &Token,
     node: &NodeId,
-    csr: &[u8],
-) -> Result<EnrolAccept, Fault> {
+    key: &KeyRequest,
+) -> Result<RedeemedToken, Fault> {
     let begun = env.clock.now();
     let mut attempt = 0;
     loop {
         let mut fault = Fault::new(FaultCode::Unreachable, "the token names no controller");
         for address in &token.addresses {
-            match redeem_at(env, token, node, csr, address).await {
-                Ok(accept) => return Ok(accept),
+            match redeem_at(env, token, node, key, address).await {
+                Ok(redeemed) => return Ok(redeemed),
                 Err(error) if error.code.is_retryable() => fault = error,
                 Err(error) => return Err(error),
             }
@@ -227,9 +227,9 @@ async fn redeem_at(
     env: &Env,
     token: &Token,
     node: &NodeId,
-    csr: &[u8],
+    key: &KeyRequest,
     address: &str,
-) -> Result<EnrolAccept, Fault> {
+) -> Result<RedeemedToken, Fault> {
     let listen = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let config = EndpointConfig { listen, credentials: None, trust: Arc::new(TrustStore::new()) };
     let endpoint = Endpoint::bind(env, config, Arc::new(NoService)).map_err(error::internal)?;
@@ -243,7 +243,7 @@ async fn redeem_at(
             .with_hint("ask the site's operator for a fresh token")
     })?;
     let exporter = connection.exporter();
-    let request = redeem::enrol_request(&env.crypto, token, &exporter, node, csr);
+    let request = redeem::enrol_request(&env.crypto, token, &exporter, node, key.csr());
     let answer = connection.call(Method::EnrolRedeem, request.encode(), None).await;
     let answer = answer.map_err(|error| hinted(error.into_fault()))?;
     let accept = EnrolAccept::decode(&answer).map_err(|error| {
@@ -251,8 +251,14 @@ async fn redeem_at(
     })?;
     redeem::check_enrolled(&env.crypto, token, &exporter, &request, &accept)
         .map_err(|error| Fault::new(FaultCode::TokenInvalid, error.to_string()))?;
+    let issued = key.clone().into_credentials(&accept.certificate.0, &accept.ca.0);
+    let credentials = issued.map_err(|error| {
+        let message = format!("the issued certificate cannot be used: {error}");
+        Fault::new(FaultCode::Internal, message)
+    })?;
+    let credentials = connection.add_key_chain(credentials);
     endpoint.shutdown("enrolled").await;
-    Ok(accept)
+    Ok(RedeemedToken { accept, credentials })
 }
 
 /// Adds a hint to the fault for a rejected token.

@@ -5,11 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fabric_quic::endpoint::Endpoint;
 use fabric_quic::env::Env;
 use fabric_quic::trust::{TrustStore, revocation};
 use specs::codec::Message;
+use specs::id::SiteId;
 use specs::wire::method::Method;
-use specs::wire::revocation::{HeldList, OrdersTrailer, SignedUpdate};
+use specs::wire::revocation::{HeldList, OrdersTrailer, ReportTrailer, SignedUpdate};
 
 use crate::data_dir::atomic_file;
 use crate::link::Link;
@@ -21,45 +23,74 @@ pub(crate) struct Revocations {
     env: Env,
     /// None if the list is not stored.
     path: Option<PathBuf>,
-    /// The certificate of the site's authority, DER.
+    site: SiteId,
+    /// The certificate of the authority that signs the list, DER.
     ca: Vec<u8>,
     trust: Arc<TrustStore>,
     held: HeldList,
 }
 
 impl Revocations {
-    /// Reads the stored list into `trust`. A damaged list is dropped, and the site sends it again.
-    pub(crate) fn load(env: &Env, data_dir: &Path, ca: &[u8], trust: Arc<TrustStore>) -> Self {
+    /// Reads the stored list into the trust store. The site sends an unusable list again.
+    pub(crate) fn load(endpoint: &Endpoint, site: &SiteId, data_dir: &Path) -> Self {
+        let empty = Self::in_memory(endpoint, site);
         let path = data_dir.join(FILE);
         let mut held = HeldList::default();
         if let Ok(bytes) = fs::read(&path) {
             let stored = HeldList::decode(&bytes).unwrap_or_default();
-            if let Some(whole) = revocation::verify_whole(&env.crypto, ca, &stored) {
-                trust.revoke(&whole);
+            if let Some(whole) = revocation::verify_whole(&empty.env.crypto, &empty.ca, &stored) {
+                empty.trust.revoke(&whole);
                 held = HeldList { number: whole.number, digest: Some(whole.digest), ..stored };
             } else {
                 tracing::warn!(
                     path = %path.display(),
-                    "the saved revocation list is damaged; revoked keys are accepted until the \
-                     site sends the list again"
+                    "the saved revocation list is damaged or outdated; revoked keys are accepted \
+                     until the site sends the list again"
                 );
             }
         }
-        Self { path: Some(path), held, ..Self::in_memory(env, ca, trust) }
+        Self { path: Some(path), held, ..empty }
     }
 
     /// An empty list for an agent without a disk.
-    pub(crate) fn in_memory(env: &Env, ca: &[u8], trust: Arc<TrustStore>) -> Self {
-        Self { env: env.clone(), path: None, ca: ca.to_vec(), trust, held: HeldList::default() }
+    pub(crate) fn in_memory(endpoint: &Endpoint, site: &SiteId) -> Self {
+        Self {
+            env: endpoint.env().clone(),
+            path: None,
+            site: site.clone(),
+            ca: endpoint.trust().authority(site).unwrap_or_default(),
+            trust: endpoint.trust().clone(),
+            held: HeldList::default(),
+        }
     }
 
-    /// Appends the digest of the list to an encoded report.
+    /// Drops the list if the site has replaced the key that signed it, and returns true if so.
+    pub(crate) fn follow_rotation(&mut self) -> bool {
+        let Some(ca) = self.successor() else { return false };
+        self.ca = ca;
+        self.held = HeldList::default();
+        if let Some(path) = &self.path {
+            // A file that remains does not verify.
+            let _ = fs::remove_file(path);
+        }
+        true
+    }
+
+    fn successor(&self) -> Option<Vec<u8>> {
+        self.trust.authority(&self.site).filter(|ca| *ca != self.ca)
+    }
+
+    /// Appends the digest of the list, and the hash of the site's next key, to an encoded report.
     pub(crate) fn append_trailer(&self, report: &mut Vec<u8>) {
-        self.held.trailer().encode_to(report);
+        let next_key = self.trust.next_key(&self.site);
+        ReportTrailer { next_key, ..self.held.trailer() }.encode_to(report);
     }
 
     /// Handles the trailer of encoded orders. Returns true if the list has changed.
     pub(crate) fn handle_trailer(&mut self, orders: &[u8], link: &Link) -> bool {
+        if self.successor().is_some() {
+            return false;
+        }
         let trailer = OrdersTrailer::decode(orders).unwrap_or_default();
         if trailer.wants_list {
             self.upload(link);

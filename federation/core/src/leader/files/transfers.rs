@@ -82,6 +82,7 @@ impl Leader {
         let peers = state.peers.values().map(|peer| SiteStores {
             site: peer.site.clone(),
             ca: peer.ca.clone(),
+            chain: Some(peer.keys.chain.clone()).filter(|chain| !chain.records.is_empty()),
             stores: self.files.in_transit.stores_of(&peer.site).unwrap_or_default().to_vec(),
         });
         let peers = peers.collect();

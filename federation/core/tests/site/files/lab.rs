@@ -195,6 +195,7 @@ pub(super) fn refusal(reply: Reply) -> FaultCode {
 /// The report of an idle store.
 pub(crate) fn store_report() -> StoreReport {
     StoreReport {
+        next_key: None,
         address: "store:1".into(),
         max_bytes: 1_000,
         used_bytes: 0,
