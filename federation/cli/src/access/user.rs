@@ -211,13 +211,17 @@ async fn set(app: &App, args: UserSetArgs) -> Outcome<()> {
         client.require_version(ClusterVersion::KEY_ROTATION, "--follow-groups").await?;
     }
     let changed = client.call(rpc::UserSet, &request).await?;
+    let is_exempt = changed.user.open_id.is_some()
+        && (request.role.is_some() || request.accounts.is_some())
+        && client.require_version(ClusterVersion::KEY_ROTATION, "an exemption").await.is_ok();
     let unconfirmed = Unconfirmed::wait_for(&mut client).await;
     client.close().await;
     note_new_accounts(&changed.new_accounts);
-    if changed.user.open_id.is_some() && (request.role.is_some() || request.accounts.is_some()) {
-        note(
-            "if single sign-on has created this user, its next sign-in sets its role and accounts again",
-        );
+    if is_exempt {
+        let name = &request.user;
+        note(&format!(
+            "these rights do not end with the groups of {name}; to change that: `federation user set {name} --follow-groups`"
+        ));
     }
     unconfirmed.note();
     app.output(args.format).one(&changed.user, None, || user_details(&changed.user))
@@ -264,5 +268,8 @@ async fn whoami(app: &App, format: FormatArgs) -> Outcome<()> {
     let view = client.call(rpc::UserWhoami, &Empty {}).await?;
     let site = client.site().clone();
     let stale = client.close().await;
+    if let Some(warning) = &view.sign_in_warning {
+        note(&format!("note: {warning}"));
+    }
     app.output(format).as_of(stale).one(&view, None, || principal_details(&view, &site))
 }

@@ -4,7 +4,7 @@ use federation_client::display::local;
 use federation_client::documents::user::accounts_text;
 use specs::id::SiteId;
 use specs::unit::Timestamp;
-use specs::wire::client::{KeyView, PrincipalView, UserView};
+use specs::wire::client::{KeyView, PrincipalView, UserView, provider_name};
 
 pub(super) fn user_details(view: &UserView) -> Vec<(&'static str, String)> {
     let rights = &view.rights;
@@ -18,6 +18,20 @@ pub(super) fn user_details(view: &UserView) -> Vec<(&'static str, String)> {
     if let Some(identity) = &view.open_id {
         details.push(("OpenID", format!("{} at {}", identity.subject, identity.issuer)));
     }
+    if let Some(profile) = &view.profile {
+        let facts = [
+            ("Provider", provider_name(&profile.provider).to_owned()),
+            ("Name there", profile.name.clone()),
+            ("Full name", profile.full_name.clone()),
+            ("E-mail", profile.email.clone()),
+            ("Groups", profile.groups.join(", ")),
+            ("Signed in", local(profile.signed_in_at)),
+        ];
+        details.extend(facts.into_iter().filter(|(_, text)| !text.is_empty()));
+    }
+    if view.follows_groups || view.profile.is_some() {
+        details.push(("Rights", origin_text(view)));
+    }
     if rights.accepts_unknown_keys {
         details.push(("Other keys", "recorded on their first use".into()));
     }
@@ -30,7 +44,7 @@ pub(super) fn principal_details(
     site: &SiteId,
 ) -> Vec<(&'static str, String)> {
     let scope = if view.sees_all_accounts { "all accounts" } else { "its accounts" };
-    vec![
+    let mut details = vec![
         ("User", view.user.to_string()),
         ("Site", site.to_string()),
         ("Role", view.role.to_string()),
@@ -38,8 +52,21 @@ pub(super) fn principal_details(
         ("Sees", format!("the jobs of {scope}")),
         ("Credential", view.key.as_ref().map_or_else(|| "certificate".into(), key_text)),
         ("Expires", expiry_text(view.expires_at)),
-        ("May call", view.methods.join(" ")),
-    ]
+    ];
+    details.extend(view.sign_in_by.map(|end| ("Sign in by", local(end))));
+    details.push(("May call", view.methods.join(" ")));
+    details
+}
+
+fn origin_text(view: &UserView) -> String {
+    if !view.follows_groups {
+        return "set by an admin".into();
+    }
+    if view.is_suspended {
+        return "suspended until a sign-in with a mapped group".into();
+    }
+    let until = view.sign_in_by.map(|end| format!(", until {} without a sign-in", local(end)));
+    format!("from groups{}", until.unwrap_or_default())
 }
 
 fn expiry_text(expires_at: Option<Timestamp>) -> String {

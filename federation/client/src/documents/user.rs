@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use specs::id::AccountId;
 use specs::unit::Timestamp;
-use specs::wire::client::{KeyView, PrincipalView, UserView};
+use specs::wire::client::{KeyView, PrincipalView, UserView, provider_name};
 
 use super::{Item, Listed, to_json};
 use crate::display::{joined, local, moment_ms, texts};
@@ -11,16 +11,19 @@ use crate::display::{joined, local, moment_ms, texts};
 impl Listed for UserView {
     const KIND: &'static str = "User";
     const HEADERS: &'static [&'static str] =
-        &["USER", "ROLE", "ACCOUNTS", "KEYS", "EXPIRES", "UNIX NAME"];
+        &["USER", "ROLE", "ACCOUNTS", "KEYS", "EXPIRES", "UNIX NAME", "E-MAIL"];
 
-    fn row(&self, _now: Timestamp) -> Vec<Item> {
+    fn row(&self, now: Timestamp) -> Vec<Item> {
+        let is_suspended = self.is_suspended || self.sign_in_by.is_some_and(|end| end <= now);
+        let end = self.rights.expires_at.into_iter().chain(self.sign_in_by).min();
         vec![
             Item::of(&self.user),
             Item::of(self.rights.role),
             Item::of(accounts_text(&self.rights.accounts)),
             Item::of(self.key_count),
-            Item::maybe(self.rights.expires_at.map(local)),
+            if is_suspended { Item::of("suspended") } else { Item::maybe(end.map(local)) },
             Item::maybe(self.unix_name.as_ref()),
+            Item::maybe(self.profile.as_ref().map(|it| &it.email).filter(|it| !it.is_empty())),
         ]
     }
 
@@ -40,6 +43,17 @@ impl Listed for UserView {
             "created_ms": moment_ms(self.created_at),
             "unix_name": self.unix_name.as_ref().map(ToString::to_string),
             "key_count": self.key_count,
+            "follows_groups": self.follows_groups,
+            "suspended": self.is_suspended,
+            "sign_in_by_ms": self.sign_in_by.and_then(moment_ms),
+            "person": self.profile.as_ref().map(|it| json!({
+                "provider": provider_name(&it.provider),
+                "name": it.name,
+                "full_name": it.full_name,
+                "email": it.email,
+                "groups": it.groups,
+                "signed_in_ms": moment_ms(it.signed_in_at),
+            })),
         });
         // A listing has only the count.
         if self.keys.len() == self.key_count as usize {
@@ -62,6 +76,8 @@ document! {
         credential: Option<KeyDocument> = view.key.as_ref().map(Into::into),
         /// The earliest expiry of user, token and certificate, in milliseconds since 1970.
         expires_ms: Option<u64> = view.expires_at.and_then(moment_ms),
+        /// When the user's rights end without a further sign-in, in milliseconds since 1970.
+        sign_in_by_ms: Option<u64> = view.sign_in_by.and_then(moment_ms),
         /// The names of the methods that it may call.
         methods: Vec<String> = view.methods.clone(),
     }

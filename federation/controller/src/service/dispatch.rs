@@ -231,7 +231,7 @@ fn read(shared: &Shared, request: &ClientRequest, state: &State) -> Result<Bytes
         ReservationList(Empty {}) => reserve::list(shared, request, state),
         TokenList(Empty {}) => Ok(enrol::list(shared, state)),
         UserList(body) => user::list(state, body),
-        UserWhoami(Empty {}) => user::whoami(request),
+        UserWhoami(Empty {}) => user::whoami(shared, request, state),
         ControllerList(Empty {}) => Ok(controller::views(shared, state)),
     } else {
         method => {

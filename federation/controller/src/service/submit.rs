@@ -8,7 +8,7 @@ use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
     State, account_of, account_remark, budget_remark, check_buckets, check_cpu_quota, check_data,
-    cpu_remark, data_remark, fit_to_site, never, resolve_mounts, script_remark,
+    cpu_remark, data_remark, fit_to_site, never, resolve_mounts, script_remark, sign_in_warning,
     with_account_secrets, with_priority,
 };
 use federation_raft::Committed;
@@ -85,7 +85,8 @@ pub(crate) async fn submit(
     let of_budget = budget_warning(shared, request.principal()?, &state, &args).unwrap_or_default();
     let of_script = fitted.map(|spec| script_remark(&state, &spec)).unwrap_or_default();
     let of_data = data_remark(&state, request.principal()?, &args.spec);
-    let remarks = [remark, of_script, of_data, of_budget];
+    let of_user = sign_in_warning(&state, &request.principal()?.user, shared.env.clock.wall());
+    let remarks = [remark, of_script, of_data, of_budget, of_user.unwrap_or_default()];
     let remark = remarks.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ");
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     Ok(JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? })

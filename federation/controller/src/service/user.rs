@@ -5,8 +5,8 @@ use std::ops::Bound;
 use fabric_quic::pki::key_id;
 use federation_core::{
     AddUser, AddUserToken, Command, NewToken, REUSABLE_TTL_MAX, RemoveUser, RevokeUserKey, State,
-    UpdateUser, active_jobs, check_not_revived, no_user, principal_view, unknown_accounts,
-    user_view,
+    UpdateUser, active_jobs, check_not_revived, no_user, principal_view, sign_in_warning,
+    unknown_accounts, user_view,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::{AccountId, KeyId, UserId};
@@ -164,10 +164,16 @@ pub(crate) fn list(state: &State, UserList { user, after }: UserList) -> Result<
     Ok(views)
 }
 
-pub(crate) fn whoami(request: &ClientRequest) -> Result<PrincipalView, Fault> {
+pub(crate) fn whoami(
+    shared: &Shared,
+    request: &ClientRequest,
+    state: &State,
+) -> Result<PrincipalView, Fault> {
     let view = principal_view(request.principal()?);
     let certificate = request.key.as_ref().map(|key| key.not_after);
     let ends = view.expires_at.into_iter().chain(certificate);
     let expires_at = ends.filter(|end| *end != Timestamp(u64::MAX)).min();
-    Ok(PrincipalView { expires_at, ..view })
+    let sign_in_by = state.users.get(&view.user).and_then(|user| user.sign_in_by);
+    let sign_in_warning = sign_in_warning(state, &view.user, shared.env.clock.wall());
+    Ok(PrincipalView { expires_at, sign_in_by, sign_in_warning, ..view })
 }

@@ -11,11 +11,11 @@ use specs::wire::method::Method;
 use super::lab::{Lab, ada, mapping};
 use crate::common::AT;
 
-fn actor(name: &str, key: KeyId) -> Actor {
+pub(super) fn actor(name: &str, key: KeyId) -> Actor {
     Actor { name: name.into(), key: Some(key), address: "192.0.2.7".into() }
 }
 
-fn envelope(actor: Actor, method: Method, command: Command) -> Audited {
+pub(super) fn envelope(actor: Actor, method: Method, command: Command) -> Audited {
     Audited {
         actor,
         gateway: None,
@@ -33,7 +33,7 @@ fn through(gateway: Option<KeyId>, command: &SignIn) -> Audited {
     Audited { gateway: gateway.map(|key| actor("web", key)), ..direct }
 }
 
-fn audit(lab: &mut Lab, envelope: Audited) -> AuditEntry {
+pub(super) fn audit(lab: &mut Lab, envelope: Audited) -> AuditEntry {
     let mut records = JournalRecords::default();
     apply_with_journals(&mut lab.site.state, &Command::Audited(envelope), &mut records);
     assert_eq!(records.audit.len(), 1);

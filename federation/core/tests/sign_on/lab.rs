@@ -2,7 +2,7 @@
 
 use federation_core::{
     AddUser, Command, EndSession, KeyHolder, NewToken, Principal, RemoveAccount, RemoveUser, Reply,
-    SetSso, SignIn, UpdateUser, User, VerifiedClaims, authenticate, plan_sign_in,
+    SetSso, SetVersion, SignIn, UpdateUser, User, VerifiedClaims, authenticate, plan_sign_in,
 };
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
@@ -29,7 +29,15 @@ pub(super) struct Lab {
 impl Lab {
     /// The group `staff` submits jobs to the account `acme`.
     pub(super) fn new() -> Self {
-        let mut lab = Self::without_sign_on(ClusterVersion::SIGN_ON);
+        Self::at(ClusterVersion::SIGN_ON)
+    }
+
+    pub(super) fn current() -> Self {
+        Self::at(ClusterVersion::KEY_ROTATION)
+    }
+
+    fn at(version: ClusterVersion) -> Self {
+        let mut lab = Self::without_sign_on(version);
         lab.set_provider(provider());
         lab.map("staff", UserRole::Submitter, &["acme"]);
         lab
@@ -37,6 +45,13 @@ impl Lab {
 
     pub(super) fn without_sign_on(version: ClusterVersion) -> Self {
         Self { site: Site::builder("berlin").version(version).build(), last_id: 0 }
+    }
+
+    pub(super) fn upgrade(&mut self) {
+        while self.site.state.version < ClusterVersion::KEY_ROTATION {
+            let version = self.site.state.version.next();
+            self.site.apply(Command::SetVersion(SetVersion { version }));
+        }
     }
 
     pub(super) fn change(&mut self, change: SsoChange) -> Reply {
@@ -223,6 +238,6 @@ pub(super) fn refused(reply: Reply) -> FaultCode {
     fault.code
 }
 
-fn accounts(names: &[&str]) -> Vec<AccountId> {
+pub(super) fn accounts(names: &[&str]) -> Vec<AccountId> {
     names.iter().map(|name| name.parse().unwrap()).collect()
 }

@@ -191,7 +191,8 @@ pub(super) fn check_own_change(
 ) -> Result<(), Fault> {
     let name = &change.user;
     let sets_rights = change.role.is_some() || change.accounts.is_some();
-    if !sets_rights || principal.user != *name || !follows_groups(state, name) {
+    let is_sponsor = sponsor_of(state, principal).is_some_and(|it| it.user == *name);
+    if !sets_rights || !(is_sponsor || principal.user == *name) || !follows_groups(state, name) {
         return Ok(());
     }
     let message = format!("the rights of {name} come from groups, and {name} cannot change that");
