@@ -73,7 +73,7 @@ pub(crate) fn principal(
 /// nothing.
 pub(crate) fn invalid_token() -> Fault {
     Fault::new(FaultCode::TokenInvalid, "the token is not valid: it is unknown, or was revoked")
-        .with_hint("ask an admin of the site for another: `federation user token NAME`")
+        .with_hint("create another with `federation token create`, or ask an admin for one")
 }
 
 fn of_certificate(

@@ -1,11 +1,13 @@
 //! Tokens, and the requests that a gateway passes on with them.
 
-use fabric_quic::redeem::login::gateway_call;
+use fabric_quic::redeem::login::{UnregisteredToken, gateway_call};
 use specs::codec::{Blob, Message};
 use specs::fault::FaultCode;
 use specs::id::{KeyId, NodeId};
 use specs::unit::Millis;
-use specs::wire::client::{Empty, GatewayCall, UserRemove, UserRole};
+use specs::wire::client::{
+    ApiTokenCreate, ApiTokenOptions, Empty, GatewayCall, UserRemove, UserRole,
+};
 use specs::wire::method::{Method, rpc};
 
 use crate::site::{Site, await_that, call, call_raw, job, submission};
@@ -74,4 +76,21 @@ async fn a_proof_is_valid_for_one_request_on_one_connection_and_both_users_are_r
     assert_eq!(entry.actor.address, "192.0.2.7");
     assert_eq!(entry.actor.key, Some(KeyId(token.id.0)));
     assert_eq!(entry.gateway.unwrap().name, "portal");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_registers_only_a_key_that_it_holds() {
+    let site = Box::pin(Site::start()).await;
+    let ada = site.add_user("ada", UserRole::Viewer, &["acme"]).await;
+    let client = site.connect_as(&ada, site.follower).await;
+    let secret = UnregisteredToken::generate(&site.env).unwrap();
+    let own = secret.registration(&site.env, ApiTokenOptions::default()).unwrap();
+    let public_key = UnregisteredToken::generate(&site.env).unwrap().public_key();
+    let foreign = ApiTokenCreate { public_key, ..own.clone() };
+    let fault = call(&client, rpc::ApiTokenCreate, &foreign).await.unwrap_err();
+    assert_eq!(fault.code, FaultCode::InvalidArgument);
+
+    let created = call(&client, rpc::ApiTokenCreate, &own).await.unwrap();
+    assert_eq!(call(&client, rpc::ApiTokenCreate, &own).await.unwrap(), created);
+    site.await_audit_entry("ada", Method::ApiTokenCreate, "done").await;
 }

@@ -227,6 +227,10 @@ pub fn principal_of(
             return Err(Fault::new(FaultCode::TokenExpired, "the session has ended")
                 .with_hint(SIGN_IN_HINT));
         }
+        if is_token && record.creator.is_some() {
+            return Err(Fault::new(FaultCode::TokenExpired, "the token has expired")
+                .with_hint("create another, on the page or with `federation token create`"));
+        }
         let subject = if is_token { "the token".into() } else { format!("the user {name}") };
         return Err(Fault::new(FaultCode::TokenExpired, format!("{subject} has expired"))
             .with_hint("ask an admin of the site"));

@@ -149,6 +149,20 @@ fn an_own_token_of_an_admin_does_not_renew_itself() {
 }
 
 #[test]
+fn tokens_end_with_the_groups_on_which_their_creator_depends() {
+    let lab = &mut upgraded_lab();
+    lab.map("staff", UserRole::Admin, &[]);
+    let session = lab.sign_in(&ada()).token.key;
+    let token = lab.token(Timestamp(u64::MAX));
+    let issued = token.key;
+    let add = AddUserToken { user: "admin".parse().unwrap(), token, at: lab.site.wall() };
+    assert_eq!(send(lab, session, Method::UserToken, Command::AddUserToken(add)), Reply::Done);
+    let created = [session, issued].map(|creator| create(lab, creator, days(1)).unwrap());
+    lab.unmap("staff");
+    assert_eq!(created.map(|key| role_of(lab, key).is_ok()), [false, false]);
+}
+
+#[test]
 fn a_lower_limit_shortens_existing_tokens_permanently() {
     let lab = &mut upgraded_lab();
     let issued = lab.add_user("bob", UserRole::Viewer, &[]);

@@ -92,7 +92,9 @@ pub(crate) fn create(state: &mut State, fx: &mut Effects, command: &CreateApiTok
     if reply != Reply::Done {
         return reply;
     }
+    let sponsor = state.keys.get(&command.creator).and_then(|it| it.sponsor.clone());
     if let Some(record) = state.agreed.keys.get_mut(&command.key) {
+        record.sponsor = sponsor;
         record.creator = Some(command.creator);
         record.name.clone_from(&command.options.name);
     }

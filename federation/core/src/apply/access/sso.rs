@@ -17,7 +17,7 @@ use specs::wire::client::{AccountList, PersonProfile, UserRole, UserSet};
 
 use super::group_rights::{self, new_rights};
 use super::users::ENDED;
-use super::{keys, users};
+use super::{keys, revocations, users};
 use crate::apply::effect::Effects;
 use crate::command::{AddUser, EndSession, Reply, SignIn, UpdateUser};
 use crate::rules::sso::{ID_TOKEN_AGE_MAX, MappedRights, plan_sign_in, provider_of};
