@@ -16,6 +16,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from spillway_e2e.browser.sites import PATIENCE_SECONDS, WebServer
+from spillway_e2e.browser.test_tokens import call, create_token, open_form
 from spillway_e2e.browser.visitor import Visitor
 from spillway_e2e.harness import Daemon, Site, free_address
 
@@ -111,6 +112,17 @@ def test_a_mapped_group_signs_in_at_the_requested_page_until_the_sign_out(person
     page.wait_for_url(f"{person.url}/login")
     expect_no_session(person)
     assert person.context.request.get(f"{person.url}/api/v1/jobs", headers={"cookie": cookies}).status == 401
+
+
+def test_an_own_token_outlives_the_session_and_ends_with_the_groups(person: Visitor) -> None:
+    person.expects_failed_requests = True
+    expect_user(sign_in(person, "1350", "rosalind", "researchers"), "rosalind", "submitter")
+    token = create_token(open_form(person), "notebook")
+    person.page.get_by_role("button", name="Sign out").click()
+    person.page.wait_for_url(f"{person.url}/login")
+    assert call(person, token, "/jobs").status == 200
+    expect(sign_in(person, "1350", "rosalind", "choir").get_by_role("alert")).to_be_visible()
+    assert call(person, token, "/jobs").status == 401
 
 
 def test_each_sign_in_updates_the_rights(person: Visitor) -> None:
