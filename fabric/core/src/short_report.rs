@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn offer_and_revocation_trailer_do_not_hide_each_other() {
-        let trailer = OrdersTrailer { update: None, wants_list: true };
+        let trailer = OrdersTrailer { update: None, wants_list: true, chain: None };
         let mut orders = trailer.encode();
         ShortReportOffer { is_offered: true }.encode_to(&mut orders);
         assert_eq!(OrdersTrailer::decode(&orders), Ok(trailer));

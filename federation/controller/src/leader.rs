@@ -17,7 +17,7 @@ use specs::wire::method::Method;
 use specs::wire::peer::{PeerOrders, PeerWakeup};
 use tokio::sync::mpsc;
 
-use crate::access::{list_exchange, removals, sealing};
+use crate::access::{list_exchange, peer_keys, removals, sealing};
 use crate::backup::recovery;
 use crate::reachability::agent_tasks;
 use crate::reachability::peer_calls::{call_peer, keep_linked};
@@ -111,6 +111,7 @@ async fn lead(shared: &Arc<Shared>, term: u64, standby: Standby) -> Standby {
         () = member_loop(shared) => {}
         () = agent_tasks::run(shared) => {}
         () = removals::complete(shared) => {}
+        () = Box::pin(sealing::reseal_loop(shared)) => {}
     }
     shared.active_term.send_replace(0);
     tracing::info!(term, "this controller is no longer the leader");
@@ -302,6 +303,7 @@ async fn report_once(
     sender: &mut ReportSender,
 ) -> Result<bool, Fault> {
     keep_linked(shared, peer);
+    peer_keys::follow(shared, peer, Some(&shared.trust.chain(peer))).await?;
     let state = shared.confirm().await?;
     if !leads_in(shared, term) {
         return Err(shared.not_leader());
@@ -434,6 +436,7 @@ fn wake_peer(shared: &Arc<Shared>, peer: SiteId) {
 pub(crate) fn trust_peers(shared: &Shared) {
     let state = shared.group.state();
     for peer in state.peers.values() {
+        shared.trust.trust_chain(&peer.site, &peer.keys.chain);
         if let Err(refusal) = shared.trust.trust(&peer.site, &peer.ca.0) {
             tracing::error!(
                 peer = %peer.site, %refusal,

@@ -333,6 +333,7 @@ fn assemble(
         id: data_dir.id,
         keys: watch::Sender::new(Arc::new(data_dir.keys.clone())),
         trust,
+        pair_secret: env.random_bytes(),
         pool,
         group,
         leading: LeaderLock::new(env, None),

@@ -63,6 +63,8 @@ pub(crate) struct Shared {
     pub(crate) site: SiteId,
     pub(crate) id: ControllerId,
     pub(crate) keys: watch::Sender<Arc<KeyRing>>,
+    /// Yields the keys of network checks, which end with their leader's reign.
+    pub(crate) pair_secret: [u8; 32],
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) pool: Pool,
     pub(crate) group: RaftNode,

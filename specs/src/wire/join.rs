@@ -25,6 +25,10 @@ crate::message! {
         /// The country the site stands in, for residency rules.
         4 => country: String,
         5 => version: u32,
+        /// Absent from earlier releases, like the next field.
+        1420 => chain: Option<super::rotation::KeyChain>,
+        /// SHA-256 of the certificates of its replaced keys. They are a claim, not a proof.
+        1421 => former: Vec<Blob>,
     }
 
     /// Redeems an invitation: the joiner's bundle and two proofs, that it holds the token and

@@ -82,6 +82,8 @@ crate::message! {
         900 => update: Option<SignedUpdate>,
         /// The site does not know the holder's list, and requests it.
         901 => wants_list: bool,
+        /// For a peer that has not recorded the site's keys. Its leader may have seen no handshake.
+        1420 => chain: Option<super::rotation::KeyChain>,
     }
 }
 

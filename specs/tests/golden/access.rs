@@ -337,7 +337,11 @@ fn revocations() -> Vec<Sample> {
             digest: Some(40),
             next_key: Some(Blob(vec![11; 32])),
         }),
-        sample(&revocation::OrdersTrailer { update: Some(signed), wants_list: true }),
+        sample(&revocation::OrdersTrailer {
+            update: Some(signed),
+            wants_list: true,
+            chain: Some(super::joins::key_chain()),
+        }),
         sample(&client::RevocationQuery { wait: Millis(41) }),
         sample(&client::RevocationStatus {
             number: 42,

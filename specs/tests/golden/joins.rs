@@ -19,6 +19,8 @@ pub(crate) fn all() -> Vec<Sample> {
             addresses: vec!["giga.example:7000".to_owned()],
             country: "NL".to_owned(),
             version: 1,
+            chain: Some(key_chain()),
+            former: vec![Blob(vec![13; 32])],
         }),
         sample(&join::JoinRequest {
             token,

@@ -5,8 +5,8 @@ use specs::id::{Epoch, JobId, LeaseId, Revision};
 use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::usage::*;
 use specs::wire::client::{
-    BatchPage, BatchQuery, StatementPage, StatementQuery, UsageCursor, UsagePage, UsageQuery,
-    UsageRow, UsageView,
+    BatchPage, BatchQuery, SiteCertificates, StatementPage, StatementQuery, UsageCursor, UsagePage,
+    UsageQuery, UsageRow, UsageView,
 };
 
 use super::{Sample, sample};
@@ -169,12 +169,15 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
         sample(&StatementQuery { peer: "giga".parse().unwrap(), month: PERIOD, cursor }),
         sample(&BatchQuery { since: Timestamp(1), cursor }),
         sample(&BatchPage {
+            chain: Some(super::joins::key_chain()),
             unsettled: entry.records.clone(),
             batches: vec![entry.clone()],
             cursor,
             missing: 1,
         }),
+        sample(&signer()),
         sample(&StatementPage {
+            signers: vec![signer()],
             authorities: vec![Blob(vec![1])],
             batches: vec![entry],
             awaited_peers: vec!["giga".parse().unwrap()],
@@ -182,6 +185,10 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
             missing: 1,
         }),
     ]
+}
+
+fn signer() -> SiteCertificates {
+    SiteCertificates { certificates: vec![Blob(vec![1])] }
 }
 
 fn goodput() -> Goodput {

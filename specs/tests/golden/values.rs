@@ -800,6 +800,7 @@ pub(crate) fn site_view() -> client::SiteView {
         lending_pauses: vec![signals::lending_pause()],
         disputes: vec![super::usage::dispute()],
         key_fingerprint: "sha256:01".into(),
+        former_fingerprints: vec!["sha256:02".into()],
     }
 }
 
@@ -920,7 +921,7 @@ pub(crate) fn client_nodes_and_sites() -> Vec<Sample> {
         sample(&site_view()),
         sample(&client::SiteViews { revision: Revision(82), sites: vec![site_view()] }),
         sample(&client::SiteInvite { peer: Some(site("giga")), ttl: Millis(7_200_000) }),
-        sample(&client::SiteJoin { token: "spw1.other".to_owned() }),
+        sample(&client::SiteJoin { token: "spw1.other".to_owned(), replaces_key: true }),
         sample(&client::SiteJoined {
             peer: site("berlin"),
             repeated: true,

@@ -109,6 +109,8 @@ impl Service for Front {
 
 fn bundle(authority: &Authority) -> SiteBundle {
     SiteBundle {
+        chain: None,
+        former: Vec::new(),
         site: authority.site().clone(),
         ca: Blob(authority.certificate().to_vec()),
         addresses: vec!["127.0.0.1:7000".into()],

@@ -302,7 +302,7 @@ pub(crate) async fn restore(app: &App, args: RestoreArgs) -> Outcome<()> {
     let adopter = Adopter {
         dir: &dir,
         listen,
-        ca: pending.ca(),
+        certificates: pending.certificates(),
         old_dir,
         restore: Some(&pending),
         is_forced: args.force,

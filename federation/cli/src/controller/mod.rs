@@ -91,9 +91,9 @@ async fn add(
     let advertise = advertise.as_deref();
     let address = federation_controller::address_of(listen, advertise).map_err(refused)?;
     let mut client = app.client()?;
-    let ca = client.founding_ca();
+    let certificates = vec![Blob(client.founding_ca())];
     let adopter =
-        Adopter { dir: &dir, listen, ca: &ca, old_dir: None, restore: None, is_forced: false };
+        Adopter { dir: &dir, listen, certificates, old_dir: None, restore: None, is_forced: false };
     store_args.check(env, &adopter)?;
     let Registered { added, key } = register(&mut client, &dir, listen, &address, replaces).await?;
     client.close().await;

@@ -105,6 +105,7 @@ async fn show(app: &App, name: &SiteId, output: Output) -> Outcome<()> {
             ("Loans given", view.loans_out.to_string()),
             ("Guests taken", view.guests_in.to_string()),
         ];
+        rows.extend(view.former_fingerprints.iter().map(|it| ("Former key", it.clone())));
         rows.extend(view.lending_pauses.iter().map(|it| ("Lending paused", pause_text(it))));
         rows.extend(view.peering.iter().flat_map(stages::details));
         rows

@@ -76,7 +76,8 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
             .with_hint("`federation invite` at the other site prints one"));
     }
     let mut client = app.client()?;
-    let joined = client.call(rpc::SiteJoin, &SiteJoin { token }).await?;
+    let joined =
+        client.call(rpc::SiteJoin, &SiteJoin { token, replaces_key: args.replace }).await?;
     let site = client.site().clone();
     let SiteJoined { peer, repeated, remark } = joined;
     let is_connected = until_connected(&mut client, &peer).await;
@@ -88,7 +89,7 @@ pub(crate) async fn join(app: &App, args: JoinArgs) -> Outcome<()> {
             json!({ "site": site.as_str(), "peer": peer.as_str(), "repeated": repeated, "remark": remark }),
         ),
         Format::Table | Format::Name => {
-            let how = if repeated { "were joined already" } else { "are joined" };
+            let how = if repeated && !args.replace { "were joined already" } else { "are joined" };
             note(&format!("{site} and {peer} {how}; see `federation site ls`"));
             if !remark.is_empty() {
                 note(&remark);
@@ -132,6 +133,10 @@ pub(crate) struct JoinArgs {
     /// The token that `federation invite` printed at the other site; `-` reads it from stdin, which keeps
     /// it out of the process list
     pub(crate) token: String,
+    /// Accept the new key of a peer whose rotation this site could not follow; the peering and its
+    /// jobs stay
+    #[arg(long)]
+    pub(crate) replace: bool,
     #[command(flatten)]
     pub(crate) format: FormatArgs,
 }

@@ -12,6 +12,7 @@ use federation_controller::{
 };
 use federation_store::{PORT_DEFAULT, StoreDirectory, StoredIdentity};
 use serde_json::{Value, json};
+use specs::codec::Blob;
 use specs::fault::FaultCode;
 use specs::id::StoreId;
 use specs::job::files::size_text;
@@ -57,8 +58,8 @@ pub(crate) struct AdoptionArgs {
 pub(crate) struct Adopter<'a> {
     pub(crate) dir: &'a Path,
     pub(crate) listen: SocketAddr,
-    /// The certificate of the site's authority.
-    pub(crate) ca: &'a [u8],
+    /// The certificates of the site's keys. A store that was off may know only a replaced one.
+    pub(crate) certificates: Vec<Blob>,
     /// Another directory of an earlier controller to look in.
     pub(crate) old_dir: Option<&'a Path>,
     /// Its records show which of several copies of a store is complete.
@@ -284,7 +285,9 @@ impl Adopter<'_> {
 
     /// A store in the new directory has no certificate if an earlier try was interrupted.
     fn may_adopt(&self, path: &Path, identity: &StoredIdentity) -> bool {
-        identity.ca.as_ref().map_or(path == self.dir.join(STORE_DIR), |ca| ca == self.ca)
+        identity.ca.as_ref().map_or(path == self.dir.join(STORE_DIR), |ca| {
+            self.certificates.iter().any(|it| it.0 == *ca)
+        })
     }
 
     fn check_stopped(&self, path: &Path, identity: &StoredIdentity) -> Outcome<()> {

@@ -3,14 +3,17 @@
 use std::path::Path;
 
 use clap::Args;
+use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
 use federation_client::documents::to_json;
 use federation_client::documents::usage::six_decimals;
 use federation_client::statement::{self, StatementTotals, fingerprint};
 use serde_json::{Value, json};
+use specs::codec::Blob;
+use specs::fault::FaultCode;
 use specs::id::SiteId;
 use specs::usage::TimeSpan;
-use specs::wire::client::StatementQuery;
+use specs::wire::client::{StatementPage, StatementQuery};
 use specs::wire::method::rpc;
 
 use super::period::parse_month;
@@ -32,6 +35,9 @@ pub(crate) struct StatementArgs {
     /// A month in UTC, such as `2026-12`
     #[arg(long, value_parser = parse_month, value_name = "YYYY-MM")]
     month: TimeSpan,
+    /// Select an earlier site of the peer's name by one of its keys
+    #[arg(long, value_name = "FINGERPRINT")]
+    peer_key: Option<String>,
 }
 
 pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
@@ -39,21 +45,27 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
     let mut query = StatementQuery { peer: args.peer, month: args.month, cursor: None };
     let mut batches = Vec::new();
     let mut missing = query::MissingUsage::default();
-    let authorities = loop {
-        let page = client.call(rpc::UsageStatement, &query).await?;
-        batches.extend(page.batches);
+    let signers = loop {
+        let mut page = client.call(rpc::UsageStatement, &query).await?;
+        batches.append(&mut page.batches);
         missing.add_page(page.missing, &page.awaited_peers);
         query.cursor = page.cursor;
         if query.cursor.is_none() {
-            break page.authorities;
+            break signers_of(&page);
         }
     };
     client.close().await;
-    let keys: Vec<_> = authorities.iter().filter_map(|ca| SiteKey::of_authority(&ca.0)).collect();
-    let keys = keys.try_into().map_err(|_| Failure::internal("the answer lacks a site's key"))?;
-    let written = statement::write(&app.env().crypto, keys, args.month, batches);
+    let crypto = &app.env().crypto;
+    let Some((own, namesakes)) = signers.split_first().filter(|(_, rest)| !rest.is_empty()) else {
+        return Err(Failure::internal("the answer lacks a site's key"));
+    };
+    let peer = select_peer(crypto, namesakes, args.peer_key.as_deref())?;
+    let written = statement::write(crypto, [own.as_slice(), peer].concat(), args.month, batches);
     if written.foreign_batches > 0 {
-        note(&format!("note: the records of an earlier site named {} are left out", query.peer));
+        note(&format!("note: the records of another site named {} are left out", query.peer));
+        for key in namesakes.iter().filter_map(|keys| keys.last()).filter(|it| !peer.contains(it)) {
+            note(&format!("  for its statement, add --peer-key {}", fingerprint(crypto, key)));
+        }
     }
     output::bytes(written.text.as_bytes())?;
     query::check_complete(missing)?;
@@ -62,6 +74,35 @@ pub(super) async fn print(app: &App, args: StatementArgs) -> Outcome<()> {
             .with_hint(format!("ask the owner of {} for its statement", query.peer)));
     }
     Ok(())
+}
+
+/// The keys of this site, of the peer, and of earlier sites of the peer's name.
+fn signers_of(page: &StatementPage) -> Vec<Vec<SiteKey>> {
+    let mut sites: Vec<&[Blob]> =
+        page.signers.iter().map(|it| it.certificates.as_slice()).collect();
+    if sites.is_empty() {
+        sites.extend(page.authorities.chunks(1));
+    }
+    sites
+        .iter()
+        .map(|site| site.iter().filter_map(|ca| SiteKey::of_authority(&ca.0)).collect())
+        .collect()
+}
+
+fn select_peer<'a>(
+    crypto: &Crypto,
+    namesakes: &'a [Vec<SiteKey>],
+    wanted: Option<&str>,
+) -> Outcome<&'a [SiteKey]> {
+    let mut known = Vec::new();
+    for keys in namesakes {
+        known.extend(keys.iter().map(|key| fingerprint(crypto, key)));
+        if wanted.is_none_or(|wanted| known.iter().any(|it| it == wanted)) {
+            return Ok(keys);
+        }
+    }
+    Err(Failure::new(FaultCode::NotFound, "no peer of that name has had the key of --peer-key")
+        .with_hint(format!("the known keys are {}", known.join(", "))))
 }
 
 pub(super) fn check(app: &App, file: &Path, output: Output) -> Outcome<()> {
@@ -75,14 +116,20 @@ pub(super) fn check(app: &App, file: &Path, output: Output) -> Outcome<()> {
         })?;
     let mut details = vec![("Month", verified.month.clone())];
     let mut sites = Vec::new();
-    for (key, lent) in verified.keys.iter().zip(&verified.lent) {
-        let fingerprint = fingerprint(crypto, key);
-        sites.push(json!({"site": key.site.as_str(), "key_fingerprint": fingerprint, "lent": rounded(lent)}));
-        details.extend([
-            ("Site", key.site.to_string()),
-            ("  Key fingerprint", fingerprint),
-            ("  Lent", describe(lent)),
-        ]);
+    for (site, lent) in verified.sites.iter().zip(&verified.lent) {
+        let keys = verified.keys.iter().filter(|key| key.site == *site);
+        let fingerprints: Vec<String> = keys.map(|key| fingerprint(crypto, key)).collect();
+        // A script that compares one fingerprint must not accept the signatures of a second key.
+        let only = fingerprints.first().filter(|_| fingerprints.len() == 1);
+        sites.push(json!({
+            "site": site.as_str(),
+            "key_fingerprint": only,
+            "key_fingerprints": fingerprints,
+            "lent": rounded(lent),
+        }));
+        details.push(("Site", site.to_string()));
+        details.extend(fingerprints.into_iter().map(|it| ("  Key fingerprint", it)));
+        details.push(("  Lent", describe(lent)));
     }
     if output.format() == Format::Json {
         let body = json!({"month": verified.month, "sites": sites, "sha256": verified.sha256});

@@ -49,6 +49,8 @@ document! {
         addresses: Vec<String> = view.addresses.clone(),
         /// The fingerprint of the key that signs its usage records.
         key_fingerprint: String = view.key_fingerprint.clone(),
+        /// The fingerprints of its replaced keys, the oldest first.
+        former_key_fingerprints: Vec<String> = view.former_fingerprints.clone(),
         /// The number of loans given to it.
         loans_out: u32 = view.loans_out,
         /// The number of guests taken from it.

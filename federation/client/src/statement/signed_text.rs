@@ -13,7 +13,7 @@ pub(super) const FORMAT: u32 = 1;
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub(super) enum FrameLine {
-    Statement { format: u32, month: String, keys: [KeyText; 2] },
+    Statement { format: u32, month: String, keys: Vec<KeyText> },
     Signatures(SignedBatch),
     End { records: u64, sha256: String },
 }
@@ -78,19 +78,32 @@ impl SignedBatch {
     }
 
     pub fn is_signed_by_host(&self, crypto: &Crypto, keys: &[SiteKey]) -> bool {
-        has_signed(crypto, keys, &self.host, &self.host_text(), &self.host_signature)
+        signer(crypto, keys, &self.host, &self.host_text(), &self.host_signature).is_some()
     }
 
     pub fn is_signed_by_both(&self, crypto: &Crypto, keys: &[SiteKey]) -> bool {
-        self.host != self.home
-            && self.is_signed_by_host(crypto, keys)
-            && has_signed(crypto, keys, &self.home, &self.home_text(), &self.home_signature)
+        self.signers(crypto, keys).is_some()
+    }
+
+    /// The positions of the host's and the home's signing key in `keys`.
+    pub(super) fn signers(&self, crypto: &Crypto, keys: &[SiteKey]) -> Option<[usize; 2]> {
+        let host = signer(crypto, keys, &self.host, &self.host_text(), &self.host_signature)?;
+        let home = signer(crypto, keys, &self.home, &self.home_text(), &self.home_signature)?;
+        (self.host != self.home).then_some([host, home])
     }
 }
 
-fn has_signed(crypto: &Crypto, keys: &[SiteKey], site: &str, text: &str, signature: &str) -> bool {
-    let Some(key) = keys.iter().find(|key| key.site.as_str() == site) else { return false };
-    hex::decode(signature).is_ok_and(|it| key.has_signed(crypto, text.as_bytes(), &it))
+fn signer(
+    crypto: &Crypto,
+    keys: &[SiteKey],
+    site: &str,
+    text: &str,
+    signature: &str,
+) -> Option<usize> {
+    let signature = hex::decode(signature).ok()?;
+    keys.iter().rposition(|key| {
+        key.site.as_str() == site && key.has_signed(crypto, text.as_bytes(), &signature)
+    })
 }
 
 pub fn fingerprint(crypto: &Crypto, key: &SiteKey) -> String {

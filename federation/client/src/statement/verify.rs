@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use fabric_quic::crypto::Crypto;
 use fabric_quic::trust::site_key::SiteKey;
 use serde::{Deserialize, Serialize};
+use specs::id::SiteId;
 
 use super::signed_text::{FORMAT, FrameLine, KeyText, SignedBatch, digest};
 
@@ -13,7 +14,9 @@ const RECORD_START: &str = r#"{"kind":"record","#;
 #[derive(Debug)]
 pub struct VerifiedStatement {
     pub month: String,
-    pub keys: [SiteKey; 2],
+    pub sites: [SiteId; 2],
+    /// A site has several if it has replaced its key.
+    pub keys: Vec<SiteKey>,
     /// What each of these sites has lent to the other.
     pub lent: [StatementTotals; 2],
     /// The digest of all lines but the last.
@@ -73,13 +76,16 @@ fn read_header(line: &str) -> Result<VerifiedStatement, &'static str> {
     else {
         return Err("it is not the first line of a statement that this release can read");
     };
-    let keys = keys.map(|KeyText { site, key }| {
+    let keys = keys.into_iter().map(|KeyText { site, key }| {
         Some(SiteKey { site: site.parse().ok()?, der: hex::decode(key).ok()? })
     });
-    let [Some(one), Some(other)] = keys else { return Err("a key is malformed") };
+    let keys = keys.collect::<Option<Vec<_>>>().ok_or("a key is malformed")?;
+    let mut sites: Vec<SiteId> = keys.iter().map(|key| key.site.clone()).collect();
+    sites.dedup();
     Ok(VerifiedStatement {
         month,
-        keys: [one, other],
+        sites: sites.try_into().map_err(|_| "the keys are not those of two sites")?,
+        keys,
         lent: Default::default(),
         sha256: String::new(),
     })
@@ -98,7 +104,7 @@ impl<'a> StatementReader<'a> {
     }
 
     fn read_batch(&mut self, batch: &SignedBatch) -> Result<(), &'static str> {
-        let VerifiedStatement { month, keys, lent, .. } = &mut self.statement;
+        let VerifiedStatement { month, sites, keys, lent, .. } = &mut self.statement;
         if batch.month != *month || !batch.is_signed_by_both(self.crypto, keys) {
             return Err("the signatures are not those of both sites for this month");
         }
@@ -110,7 +116,7 @@ impl<'a> StatementReader<'a> {
         if !is_well_formed || !found.eq(signed.map(|(_, digest)| digest.as_str())) {
             return Err("a record before these signatures was changed, added or removed");
         }
-        let host = usize::from(batch.host == keys[1].site.as_str());
+        let host = usize::from(batch.host == sites[1].as_str());
         if batch.previous != 0 && !self.batches[host].contains(&batch.previous) {
             return Err("an earlier batch of records is missing");
         }

@@ -17,8 +17,8 @@ use specs::wire::client::{ControllerStatus, Empty, RevocationQuery, RevocationSt
 use specs::wire::method::Method;
 use specs::wire::revocation::{HeldList, OrdersTrailer, ReportTrailer};
 
-use super::audited;
 use super::list_holders::ListHolder;
+use super::{audited, peer_keys};
 use crate::reachability::controller_calls::{OtherController, call_controller, other_controllers};
 use crate::reachability::peer_calls::call_peer;
 use crate::request::ClientRequest;
@@ -42,12 +42,16 @@ pub(crate) fn append_to_orders(
     let reported = ReportTrailer::decode(report).unwrap_or_default();
     let held = reported.digest;
     let holds_lists = reported.holds_lists;
+    let chain = &state.authority.chain;
+    let lacks_chain =
+        matches!(holder, ListHolder::Peer(_)) && reported.next_key.as_ref() != chain.next_key();
     let holders = &shared.list_holders;
     holders.note(holder, reported);
     if !holds_lists {
         return;
     }
-    let mut trailer = OrdersTrailer::default();
+    let mut trailer =
+        OrdersTrailer { chain: lacks_chain.then(|| chain.clone()), ..OrdersTrailer::default() };
     match list_status(state, held) {
         ListStatus::Current => {}
         ListStatus::Older => {
@@ -101,11 +105,12 @@ pub(crate) async fn merge(
     Ok(Empty {})
 }
 
-/// Appends to an encoded report the digest of the peer's list that this site holds.
+/// Appends to an encoded report which list and which next key of the peer this site has recorded.
 pub(crate) fn append_to_report(state: &State, peer: &SiteId, report: &mut Vec<u8>) {
     if state.version >= ClusterVersion::USERS {
         let digest = state.peer_revocations.get(peer).and_then(|held| held.digest);
-        ReportTrailer { holds_lists: true, digest, next_key: None }.encode_to(report);
+        let next_key = state.peers.get(peer).and_then(|it| it.keys.chain.next_key().cloned());
+        ReportTrailer { holds_lists: true, digest, next_key }.encode_to(report);
     }
 }
 
@@ -119,6 +124,7 @@ pub(crate) async fn handle_orders(
     if trailer == OrdersTrailer::default() {
         return Ok(());
     }
+    peer_keys::follow(shared, peer, trailer.chain.as_ref()).await?;
     let state = shared.group.state();
     if let Some(held) = state.peer_revocations.get(peer).filter(|_| trailer.wants_list) {
         let body = held.encode();

@@ -7,6 +7,7 @@ pub(crate) mod authority_transfer;
 pub(crate) mod list_exchange;
 pub(crate) mod list_holders;
 pub(crate) mod members;
+pub(crate) mod peer_keys;
 pub(crate) mod pending_audit;
 pub(crate) mod removals;
 pub(crate) mod sealing;

@@ -32,8 +32,13 @@ const STORE_INTERVAL: Millis = Millis(1_000);
 
 /// Loads the peers' lists into the trust store, which closes the connections that they revoke.
 pub(crate) fn trust_peer_lists(shared: &Shared, state: &State) {
-    for whole in state.peer_revocations.values().filter_map(HeldList::whole) {
-        shared.trust.revoke(&whole);
+    for peer in state.peers.values() {
+        // A handshake may have shown that the list's key is replaced.
+        let is_current = shared.trust.authority(&peer.site).is_some_and(|ca| ca == peer.ca.0);
+        let held = state.peer_revocations.get(&peer.site).filter(|_| is_current);
+        if let Some(whole) = held.and_then(HeldList::whole) {
+            shared.trust.revoke(&whole);
+        }
     }
 }
 

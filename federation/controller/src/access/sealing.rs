@@ -2,12 +2,17 @@
 //! stores and peers.
 //!
 //! The key is derived from the site's signing key. Every controller has that key, and a restore
-//! needs it, but no log, snapshot or backup contains it.
+//! needs it, but no log, snapshot or backup contains it. After a rotation, the replaced keys still
+//! decrypt, and the leader encrypts the stored values again.
 
 use std::mem;
 
+use fabric_quic::pki::Authority;
+use federation_core::{Command, ResealCredential};
 use specs::codec::Blob;
+use specs::fault::Fault;
 use specs::job::secrets::JOB_SECRETS_MAX;
+use specs::unit::Millis;
 use specs::wire::agent::NodeOrders;
 use specs::wire::image::{
     PASSWORD_BYTES_MAX, Password, RegistryCredential, StepLogin, USERNAME_BYTES_MAX,
@@ -20,9 +25,14 @@ use crate::shared::Shared;
 
 /// Stored credentials depend on this text.
 const KEY_LABEL: &[u8] = b"key of registry passwords";
+const RESEAL_INTERVAL: Millis = Millis(1_000);
 
 pub(crate) fn seal(shared: &Shared, plain: &[u8]) -> Blob {
-    Blob(shared.env.crypto.seal(&key(shared), shared.env.random_bytes(), plain))
+    Blob(shared.env.crypto.seal(
+        &key(shared, &shared.authority()),
+        shared.env.random_bytes(),
+        plain,
+    ))
 }
 
 /// Prepares the credentials in a node's orders for sending.
@@ -76,6 +86,45 @@ pub(crate) fn seal_from_home(shared: &Shared, orders: &mut PeerOrders) {
     }
 }
 
+/// Runs at the leader, and never returns. It keeps a replaced key from opening later backups.
+pub(crate) async fn reseal_loop(shared: &Shared) {
+    let mut completed = 0;
+    loop {
+        let number = shared.key_ring().number();
+        if number > completed {
+            // A further pass finds the values that were being stored during this one.
+            match reseal(shared).await {
+                Ok(0) => completed = number,
+                Ok(count) => tracing::info!(count, "encrypted credentials with the site's new key"),
+                Err(fault) => tracing::debug!(%fault, "cannot encrypt credentials again yet"),
+            }
+        }
+        shared.env.sleep(RESEAL_INTERVAL).await;
+    }
+}
+
+/// Returns the number of values that a replaced key had sealed.
+async fn reseal(shared: &Shared) -> Result<usize, Fault> {
+    let state = shared.confirm().await?;
+    let commands = shared.run_long(|| {
+        let current = key(shared, &shared.authority());
+        let secrets = state.secrets.iter().map(|(key, it)| (key, &it.value.sealed));
+        let logins = state.registry_logins.iter().map(|(key, it)| (key, &it.sealed));
+        let stale = secrets
+            .chain(logins)
+            .filter(|(_, sealed)| shared.env.crypto.open(&current, &sealed.0).is_none());
+        Vec::from_iter(stale.filter_map(|(key, sealed)| {
+            let after = seal(shared, &open(shared, &mut sealed.clone())?);
+            Some(ResealCredential { key: key.clone(), before: sealed.clone(), after })
+        }))
+    });
+    let count = commands.len();
+    for command in commands {
+        shared.propose(Command::ResealCredential(command)).await?;
+    }
+    Ok(count)
+}
+
 fn open_login(shared: &Shared, mut credential: RegistryCredential) -> Option<RegistryCredential> {
     let opened = open(shared, &mut credential.sealed);
     let Some(password) = opened.and_then(|bytes| String::from_utf8(bytes).ok()) else {
@@ -100,10 +149,12 @@ fn open_secret(shared: &Shared, secret: &mut AttemptSecret) -> bool {
 
 /// Removes the sealed bytes, which never leave the site's controllers.
 fn open(shared: &Shared, sealed: &mut Blob) -> Option<Vec<u8>> {
-    shared.env.crypto.open(&key(shared), &mem::take(sealed).0)
+    let sealed = mem::take(sealed);
+    let ring = shared.key_ring();
+    ring.all().iter().rev().find_map(|it| shared.env.crypto.open(&key(shared, it), &sealed.0))
 }
 
-fn key(shared: &Shared) -> [u8; 32] {
+fn key(shared: &Shared, authority: &Authority) -> [u8; 32] {
     let crypto = &shared.env.crypto;
-    crypto.hmac(&crypto.sha256(shared.authority().private_key()), KEY_LABEL)
+    crypto.hmac(&crypto.sha256(authority.private_key()), KEY_LABEL)
 }

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
-use fabric_quic::pki::{Authority, Credentials};
+use fabric_quic::pki::Credentials;
 use federation_core::{
-    Command, KNOWN, MergeRevocations, RestorePlan, SetVersion, State, apply, restore,
-    sole_files_except,
+    Command, KNOWN, MergeRevocations, RestorePlan, SetVersion, State, adopt_authority, apply,
+    restore, sole_files_except,
 };
 use federation_raft::RestoredLogs;
+use specs::codec::Blob;
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, Revision, SiteId, StoreId};
 use specs::job::files::FolderId;
@@ -24,6 +25,7 @@ use specs::wire::revocation::RevocationUpdate;
 use crate::access::removals::stored_list;
 use crate::backup::file::{Backup, read_backup, segments, shared_dir_of};
 use crate::backup::segments::RecordCounts;
+use crate::data_dir::key_ring::{AUTHORITY_DIR, KeyRing};
 use crate::data_dir::layout::{
     address_of, admin_name, config_text, pki, request_id, save_first_credentials,
 };
@@ -53,7 +55,7 @@ pub struct RestoreOptions {
 pub struct PendingRestore {
     options: RestoreOptions,
     address: String,
-    authority: Authority,
+    keys: KeyRing,
     backup: Backup,
     setup: Setup,
 }
@@ -97,23 +99,13 @@ impl PendingRestore {
             return Err(error);
         }
         let setup = Setup::claim(&options.dir)?;
-        let authority = load_authority(env, &options.authority)?;
-        let digest = env.crypto.sha256(authority.certificate());
-        if backup.meta.authority.0 != digest {
-            let message = format!(
-                "the key in {} belongs to {}, but the backup needs another key: that of {}",
-                options.authority.display(),
-                authority.site(),
-                backup.meta.site
-            );
-            let hint = "name the directory of any controller that the site had: --authority DIR";
-            return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
-        }
+        let keys = load_keys(env, &options.authority)?;
+        check_keys(env, &keys, &backup, &options.authority)?;
         if backup.state.own() != Some(&backup.meta.site) {
             let message = format!("{} contains no site", options.file.display());
             return Err(ControllerError::new(FaultCode::InvalidArgument, message));
         }
-        Ok(Self { options, address, authority, backup, setup })
+        Ok(Self { options, address, keys, backup, setup })
     }
 
     /// The addresses of the site's controllers at the time of the backup.
@@ -128,17 +120,17 @@ impl PendingRestore {
     /// The environment cannot make a key.
     pub fn credentials(&self, env: &Env) -> Result<Credentials, ControllerError> {
         let identity = self.user();
-        self.authority.credentials(env, &identity).map_err(|error| pki(&error))
+        self.keys.current().credentials(env, &identity).map_err(|error| pki(&error))
     }
 
     fn user(&self) -> Identity {
         Identity::User { site: self.backup.meta.site.clone(), user: admin_name() }
     }
 
-    /// The certificate of the site's authority.
+    /// The certificates of the site's current key and of those that it has replaced.
     #[must_use]
-    pub fn ca(&self) -> &[u8] {
-        self.authority.certificate()
+    pub fn certificates(&self) -> Vec<Blob> {
+        self.keys.certificates()
     }
 
     /// The built-in stores of the backup, with their directories. Those of its controllers come first.
@@ -199,16 +191,25 @@ impl PendingRestore {
         if self.options.finalizes {
             raise_version(&mut state, KNOWN.newest);
         }
+        if !self.keys.chain().records.is_empty() {
+            raise_version(&mut state, ClusterVersion::KEY_ROTATION);
+        }
         let (mut state, done) = restore(&state, &plan);
-        let list =
-            stored_list(env, &authority_dir(&self.options.authority), self.authority.certificate());
+        let certificates = self.certificates();
+        let source = authority_dir(&self.options.authority);
+        // The list is signed again shortly after a rotation.
+        let list = certificates.iter().find_map(|ca| stored_list(env, &source, &ca.0));
         let revocation_list = list.as_ref().map(|list| list.number);
         if let Some(list) = list {
             merge_list(&mut state, list, plan.at);
         }
+        adopt_authority(&mut state, self.keys.chain(), &certificates[..self.keys.number()]);
         let id = done.controller;
-        self.authority.save(&dir.join("authority")).map_err(|error| pki(&error))?;
-        let admin = save_first_credentials(env, &self.authority, id, dir)?;
+        self.keys
+            .prepared(state.authority.chain.clone())
+            .save(&dir.join(AUTHORITY_DIR))
+            .map_err(|error| pki(&error))?;
+        let admin = save_first_credentials(env, self.keys.current(), id, dir)?;
         federation_raft::found_with(env, dir, id, &address, &state)
             .map_err(|error| ControllerError::because("cannot write the restored state", &error))?;
         self.write_records(&state)?;
@@ -279,8 +280,36 @@ fn raise_version(state: &mut State, to: ClusterVersion) {
     }
 }
 
-fn load_authority(env: &Env, dir: &Path) -> Result<Authority, ControllerError> {
-    Authority::load(env, &authority_dir(dir)).map_err(|error| {
+/// Checks that the current key is that of the backup, or a successor.
+fn check_keys(
+    env: &Env,
+    keys: &KeyRing,
+    backup: &Backup,
+    dir: &Path,
+) -> Result<(), ControllerError> {
+    let shown = dir.display();
+    let current = keys.current();
+    let site = &backup.meta.site;
+    if backup.state.authority.former.iter().any(|key| key.ca.0 == current.certificate()) {
+        let message = format!("{site} had replaced the key in {shown} before the backup");
+        let hint =
+            "name the directory of a controller that ran after the last rotation: --authority DIR";
+        return Err(ControllerError::new(FaultCode::Conflict, message).hint(hint));
+    }
+    if keys.all().iter().any(|key| backup.meta.authority.0 == env.crypto.sha256(key.certificate()))
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "the key in {shown} belongs to {}, but the backup needs another key: that of {site}",
+        current.site()
+    );
+    let hint = "name the directory of any controller that the site had: --authority DIR";
+    Err(ControllerError::new(FaultCode::Conflict, message).hint(hint))
+}
+
+fn load_keys(env: &Env, dir: &Path) -> Result<KeyRing, ControllerError> {
+    KeyRing::load(env, &authority_dir(dir)).map_err(|error| {
         ControllerError::because("there is no usable key of the site's authority", &error).hint(
             "a backup holds no keys: name the directory of any controller that the site had, or a \
              copy of its `authority` directory, with --authority DIR",
@@ -290,7 +319,7 @@ fn load_authority(env: &Env, dir: &Path) -> Result<Authority, ControllerError> {
 
 /// The directory with the signing key, given that directory or a controller's.
 fn authority_dir(dir: &Path) -> PathBuf {
-    let within = dir.join("authority");
+    let within = dir.join(AUTHORITY_DIR);
     if within.is_dir() { within } else { dir.to_owned() }
 }
 

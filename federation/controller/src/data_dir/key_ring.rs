@@ -112,6 +112,11 @@ impl KeyRing {
         &self.keys
     }
 
+    /// The index is the number of the key.
+    pub(crate) fn certificates(&self) -> Vec<Blob> {
+        self.keys.iter().map(|authority| Blob(authority.certificate().to_vec())).collect()
+    }
+
     /// The number of rotations.
     pub(crate) fn number(&self) -> usize {
         self.keys.len() - 1

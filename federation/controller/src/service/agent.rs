@@ -11,7 +11,7 @@ use federation_core::{
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::gpu::GpuReport;
-use specs::id::{NodeId, Revision};
+use specs::id::{LeaseId, NodeId, Revision};
 use specs::unit::Millis;
 use specs::wire::agent::{NodeOrders, NodeReport};
 use specs::wire::client::KeyKind;
@@ -80,7 +80,7 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     check_key(&state, request, &report.node)?;
     record_key(shared, &state, request, &report.node).await?;
     orders.postpones_dials |= shared.wakeups.has_backlog();
-    add_gang_keys(shared, &mut orders);
+    add_gang_keys(shared, &state, &mut orders)?;
     request_tokens::add_to(shared, &state, &mut orders);
     sealing::open_for_node(shared, &mut orders);
     let mut orders = orders.encode();
@@ -159,25 +159,36 @@ async fn record_key(
 }
 
 /// Adds the key with which the nodes of a gang, or of a pair, authenticate each other.
-fn add_gang_keys(shared: &Shared, orders: &mut NodeOrders) {
+fn add_gang_keys(shared: &Shared, state: &State, orders: &mut NodeOrders) -> Result<(), Fault> {
     for order in &mut orders.leases {
         let Some(launch) = order.launch.as_mut().filter(|it| !it.hosts.is_empty()) else {
             continue;
         };
         let attempt =
             format!("gang key of {} {} {} {}", order.lease, order.home, order.job, order.epoch);
-        launch.gang_key = derive_key(shared, &attempt);
+        launch.gang_key = derive_key(shared, state, order.lease, &attempt)?;
     }
     if let Some(pair) = &mut orders.pair {
         let purpose =
             format!("pair key of {} {} {}", pair.id.reign, pair.id.number, pair.hosts.join(" "));
-        pair.key = derive_key(shared, &purpose);
+        pair.key = Blob(shared.env.crypto.hmac(&shared.pair_secret, purpose.as_bytes()).to_vec());
     }
+    Ok(())
 }
 
-/// The key follows from the site's private key, so every leader computes it and none stores it.
-fn derive_key(shared: &Shared, purpose: &str) -> Blob {
+/// The key follows from the private key that the site had when the lease began. Every leader
+/// computes it, also for a node that starts after a rotation, and none stores it.
+fn derive_key(
+    shared: &Shared,
+    state: &State,
+    lease: LeaseId,
+    purpose: &str,
+) -> Result<Blob, Fault> {
     let crypto = &shared.env.crypto;
-    let site_key = crypto.sha256(shared.authority().private_key());
-    Blob(crypto.hmac(&site_key, purpose.as_bytes()).to_vec())
+    let ring = shared.key_ring();
+    let number = state.authority.former.partition_point(|key| key.last_lease < lease);
+    let Some(authority) = ring.all().get(number) else {
+        return Err(Fault::new(FaultCode::Busy, "the leader lacks the site's new key"));
+    };
+    Ok(Blob(crypto.hmac(&crypto.sha256(authority.private_key()), purpose.as_bytes()).to_vec()))
 }

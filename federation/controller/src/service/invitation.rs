@@ -19,11 +19,12 @@ use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode};
 use specs::id::{CallId, TokenId};
 use specs::unit::{Millis, Timestamp};
+use specs::version::ClusterVersion;
 use specs::wire::client::{SiteInvite, SiteJoin, SiteJoined, TokenIssued};
 use specs::wire::join::{BUNDLE_VERSION, JoinAccept, JoinRequest, SiteBundle};
 use specs::wire::method::Method;
 
-use crate::access::audited;
+use crate::access::{audited, peer_keys};
 use crate::request::ClientRequest;
 use crate::service::peer_probe::remark;
 use crate::shared::Shared;
@@ -122,20 +123,33 @@ pub(crate) async fn redeem(
     let key = key_of(&state, join_request.token)?;
     let crypto = &shared.env.crypto;
     let theirs = redeem::check_join(crypto, &key, &request.exporter, &join_request)?;
-    audited::propose(
-        shared,
-        request,
-        Command::AcceptPeer(AcceptPeer {
-            token: join_request.token,
-            digest: digest(shared, &theirs.ca.0),
-            peer: record(&theirs)?,
-            at: shared.env.clock.wall(),
-        }),
-    )
-    .await?;
+    let accept = AcceptPeer {
+        token: join_request.token,
+        digest: digest(shared, &theirs.ca.0),
+        peer: record(&theirs)?,
+        at: shared.env.clock.wall(),
+    };
+    commit_peer(shared, request, &theirs, Command::AcceptPeer(accept)).await?;
     let own = bundle(shared, &shared.group.state())?;
     tracing::info!(peer = %theirs.site, "joined");
     Ok(redeem::join_accept(crypto, &key, &request.exporter, &theirs.site, &join_request, &own))
+}
+
+/// Commits a join. The chain first identifies a known site that has rotated its key, and is then
+/// recorded for an unknown one.
+async fn commit_peer(
+    shared: &Shared,
+    request: &ClientRequest,
+    theirs: &SiteBundle,
+    command: Command,
+) -> Result<(), Fault> {
+    peer_keys::follow(shared, &theirs.site, theirs.chain.as_ref()).await?;
+    let committed = audited::propose(shared, request, command).await;
+    if committed.as_ref().is_err_and(|fault| fault.code == FaultCode::Conflict) {
+        peer_keys::check_same_key(shared, theirs)?;
+    }
+    committed?;
+    peer_keys::follow(shared, &theirs.site, theirs.chain.as_ref()).await
 }
 
 fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
@@ -147,6 +161,8 @@ fn bundle(shared: &Shared, state: &State) -> Result<SiteBundle, Fault> {
         addresses: addresses(state),
         country: site.country.to_string(),
         version: BUNDLE_VERSION,
+        chain: Some(state.authority.chain.clone()),
+        former: state.authority.former.iter().map(|key| digest(shared, &key.ca.0)).collect(),
     })
 }
 
@@ -168,7 +184,7 @@ fn record(bundle: &SiteBundle) -> Result<PeerRecord, Fault> {
 pub(crate) async fn join(
     shared: &Arc<Shared>,
     request: &ClientRequest,
-    SiteJoin { token }: SiteJoin,
+    SiteJoin { token, replaces_key }: SiteJoin,
 ) -> Result<SiteJoined, Fault> {
     let token = Token::parse_as(TokenKind::Invite, token.trim()).map_err(|error| {
         Fault::new(FaultCode::TokenInvalid, error.to_string())
@@ -180,6 +196,9 @@ pub(crate) async fn join(
             .with_hint("run `federation join -` at the other site"));
     }
     let state = shared.confirm().await?;
+    if replaces_key {
+        state.version.require(ClusterVersion::KEY_ROTATION, "replacing a peer's key")?;
+    }
     let repeated = state.peers.contains(&token.site);
     let own = bundle(shared, &state)?;
     let theirs = shared.env.timeout(REDEEM_MAX, redeem_at(shared, &token, &own)).await;
@@ -189,7 +208,12 @@ pub(crate) async fn join(
         Fault::new(FaultCode::Unreachable, message)
             .with_hint("run the same command again: a token may be repeated by the same site")
     })??;
-    audited::propose(shared, request, Command::AddPeer(AddPeer { peer: record(&theirs)? })).await?;
+    if replaces_key {
+        peer_keys::follow(shared, &theirs.site, theirs.chain.as_ref()).await?;
+        peer_keys::replace(shared, request, &theirs).await?;
+    }
+    commit_peer(shared, request, &theirs, Command::AddPeer(AddPeer { peer: record(&theirs)? }))
+        .await?;
     tracing::info!(peer = %theirs.site, "joined");
     let remark = if repeated { String::new() } else { remark(shared, &theirs.site).await };
     Ok(SiteJoined { peer: theirs.site, repeated, remark })

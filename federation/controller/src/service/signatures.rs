@@ -3,7 +3,7 @@
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::trust::TrustStore;
-use fabric_quic::verify::signer;
+use fabric_quic::verify::past_signer;
 use specs::gpu::{HealthProof, SignedProof};
 use specs::id::{NodeId, SiteId};
 use specs::wire::peer::ShownProof;
@@ -13,7 +13,8 @@ use crate::shared::Shared;
 /// The number of proofs that are verified between yields: about a millisecond.
 const BATCH_SIZE: usize = 8;
 
-/// Checks that the agent of `node` at `site` has signed a proof.
+/// Checks that the agent of `node` at `site` has signed a proof. Its certificate may be from before
+/// a rotation, because the sender of the proof is authenticated under the current key.
 ///
 /// # Errors
 /// The reason, as text.
@@ -28,7 +29,7 @@ pub(super) fn check(
     let certificate = &proof.certificate.0;
     let signature = &proof.signature.0;
     let now = env.clock.wall();
-    let signer = signer(&env.crypto, trust, now, certificate, &statement, signature)
+    let signer = past_signer(&env.crypto, trust, now, certificate, &statement, signature)
         .map_err(|refusal| refusal.to_string())?;
     let expected = Identity::Agent { site: site.clone(), node: node.clone() };
     if signer == expected { Ok(()) } else { Err(format!("{signer} signed it")) }

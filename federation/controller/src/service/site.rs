@@ -3,7 +3,6 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use fabric_quic::trust::site_key::SiteKey;
 use federation_client::statement::fingerprint;
 use federation_core::{
     Command, CordonGpu, DrainNode, DrainNote, FenceNode, GrantPlace, LoanPlace, Node, Principal,
@@ -28,7 +27,7 @@ use crate::request::ClientRequest;
 use crate::service::pages::{PageBudget, fill, place};
 use crate::service::peer_probe::link_errors;
 use crate::shared::Shared;
-use crate::usage::signatures::authority_of;
+use crate::usage::signatures::keys_of;
 
 /// The reason of a drain is truncated to this many bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
@@ -298,9 +297,10 @@ pub(super) fn visible_sites(
     let mut sites = shared.with_view(|leader| site_views(state, capacity, leader));
     for view in &mut sites {
         redaction.site(view);
-        let key = authority_of(shared, state, &view.site).and_then(|ca| SiteKey::of_authority(&ca));
-        view.key_fingerprint =
-            key.map(|key| fingerprint(&shared.env.crypto, &key)).unwrap_or_default();
+        let keys = keys_of(shared, state, &view.site);
+        view.former_fingerprints =
+            keys.iter().map(|key| fingerprint(&shared.env.crypto, key)).collect();
+        view.key_fingerprint = view.former_fingerprints.pop().unwrap_or_default();
         if view.own {
             view.recovers_until = recovery::own_end(shared, state);
             continue;

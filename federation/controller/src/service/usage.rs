@@ -1,22 +1,23 @@
 //! Answers the pages of usage reports, exports and statements.
 
 use federation_core::{UsageSelection, awaited_peers, job_goodput, lacks_batches};
-use specs::codec::{Blob, Message};
+use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::usage::{DAY, Goodput, TaggedRecord, TimeSpan};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    BatchPage, BatchQuery, StatementPage, StatementQuery, UsagePage, UsageQuery, UsageView,
+    BatchPage, BatchQuery, SiteCertificates, StatementPage, StatementQuery, UsagePage, UsageQuery,
+    UsageView,
 };
 
 use super::lookup;
 use super::peer::calling_site;
+use crate::access::peer_keys::{certificates_of, earlier_certificates};
 use crate::journals::unreadable;
 use crate::request::ClientRequest;
 use crate::shared::Shared;
 use crate::usage::batches;
 use crate::usage::reader::cursor_in;
-use crate::usage::signatures::authority_of;
 
 /// The provisional records of an export are one response.
 const PROVISIONAL_BYTES_MAX: usize = 15 << 20;
@@ -109,16 +110,22 @@ pub(crate) async fn statement(
     let StatementQuery { peer, month, cursor } = query;
     let state = shared.confirm().await?;
     state.version.require(ClusterVersion::USAGE, "recording usage")?;
-    let of_peer =
-        authority_of(shared, &state, &peer).filter(|_| peer != shared.site).ok_or_else(|| {
-            Fault::new(FaultCode::NotFound, format!("there is no peer {peer}"))
-                .with_hint("see `federation site ls`")
-        })?;
-    let authorities = vec![Blob(shared.authority().certificate().to_vec()), Blob(of_peer)];
+    let mut signers =
+        Vec::from([&shared.site, &peer].map(|it| certificates_of(shared, &state, it)));
+    if peer == shared.site || signers.iter().any(Vec::is_empty) {
+        return Err(Fault::new(FaultCode::NotFound, format!("there is no peer {peer}"))
+            .with_hint("see `federation site ls`"));
+    }
+    let authorities = signers.iter().filter_map(|all| all.last().cloned()).collect();
+    signers.extend(earlier_certificates(&state, &peer));
     let page = batches::read(shared, &state, &peer, month, cursor).await?;
     let is_awaited = cursor.is_none() && lacks_batches(&state, &peer, month);
     Ok(StatementPage {
         authorities,
+        signers: signers
+            .into_iter()
+            .map(|certificates| SiteCertificates { certificates })
+            .collect(),
         batches: page.batches,
         cursor: page.cursor,
         missing: page.missing + u64::from(is_awaited),

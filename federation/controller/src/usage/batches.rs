@@ -13,6 +13,7 @@ use specs::wire::method::Method;
 
 use super::reader::cursor_in;
 use super::signatures;
+use crate::access::peer_keys;
 use crate::journals::unreadable;
 use crate::reachability::peer_calls::call_peer;
 use crate::request::decode;
@@ -32,6 +33,7 @@ pub(crate) async fn read(
     let journal = &shared.group.journals().usage;
     let peer = peer.clone();
     let cursor = cursor_in(state, cursor);
+    let chain = Some(state.authority.chain.clone());
     let page = shared.usage_reader.read(journal, cursor, period, state, move |mut page| {
         page.entries.retain(|entry| is_batch_with(entry, &peer));
         BatchPage {
@@ -39,6 +41,7 @@ pub(crate) async fn read(
             cursor: page.next_cursor(),
             missing: page.missing,
             batches: page.entries,
+            chain,
         }
     });
     page.await.map_err(|error| unreadable(&error))
@@ -118,6 +121,7 @@ async fn fetch_page(
     let query = BatchQuery { since: fetch.period().start, cursor };
     let answer = call_peer(shared, peer, Method::PeerBatches, query.encode(), Millis::ZERO).await?;
     let mut page: BatchPage = decode(&answer)?;
+    peer_keys::follow(shared, peer, page.chain.as_ref()).await?;
     // This site's entries are read only after the first page.
     page.batches.retain(|_| cursor.is_some());
     shared.run_long(|| {

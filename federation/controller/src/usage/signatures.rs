@@ -10,15 +10,15 @@ use specs::id::SiteId;
 use specs::usage::{UsageBatch, UsageEntry};
 use specs::wire::peer::{PeerOrders, PeerReport};
 
+use crate::access::peer_keys::certificates_of;
 use crate::shared::Shared;
 
-/// The certificate of the authority of this site, of a peer or of a former peer.
-pub(crate) fn authority_of(shared: &Shared, state: &State, site: &SiteId) -> Option<Vec<u8>> {
-    if *site == shared.site {
-        return Some(shared.authority().certificate().to_vec());
-    }
-    let former = state.former_peers.iter().rfind(|it| it.site == *site).map(|it| &it.ca);
-    Some(state.peers.get(site).map(|peer| &peer.ca).or(former)?.0.clone())
+/// The keys of this site, of a peer or of a former peer, the oldest first.
+pub(crate) fn keys_of(shared: &Shared, state: &State, site: &SiteId) -> Vec<SiteKey> {
+    certificates_of(shared, state, site)
+        .iter()
+        .filter_map(|ca| SiteKey::of_authority(&ca.0))
+        .collect()
 }
 
 /// At the host.
@@ -29,13 +29,14 @@ pub(crate) fn sign_report(shared: &Shared, report: &mut PeerReport) -> Result<()
     Ok(())
 }
 
-/// At the home: removes a batch that its host has not signed.
+/// At the home: removes a batch that its host has not signed with its current key.
 pub(crate) fn check_report(shared: &Shared, state: &State, report: &mut PeerReport) {
     let Some(usage) = &mut report.usage else { return };
     let crypto = &shared.env.crypto;
     let refused = usage.batch.take_if(|batch| {
         let signed = SignedBatch::new(crypto, &batch.receipt, &batch.records);
-        !signed.is_some_and(|it| it.is_signed_by_host(crypto, &keys(shared, state, &report.host)))
+        let current = keys_of(shared, state, &report.host).pop();
+        !signed.is_some_and(|it| it.is_signed_by_host(crypto, current.as_slice()))
     });
     if refused.is_some() {
         tracing::warn!(
@@ -91,9 +92,9 @@ pub(crate) fn check_fetched(
     });
 }
 
+/// Replaced keys count too, because a receipt is stored once and sent later.
 fn keys(shared: &Shared, state: &State, peer: &SiteId) -> Vec<SiteKey> {
-    let sites = [&shared.site, peer].into_iter();
-    sites.filter_map(|site| SiteKey::of_authority(&authority_of(shared, state, site)?)).collect()
+    [&shared.site, peer].map(|site| keys_of(shared, state, site)).concat()
 }
 
 fn sign(

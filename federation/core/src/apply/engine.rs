@@ -167,6 +167,16 @@ pub(crate) fn close(state: &mut State, fx: &mut Effects, command: &CloseRequest)
     Reply::Done
 }
 
+/// Withdraws the requests that still need their token, which a replaced key yields. The leader then
+/// requests the nodes again.
+pub(super) fn void_tokens(state: &mut State, fx: &mut Effects) {
+    let waiting =
+        state.open_requests().filter(|it| it.enrolled.len() < it.spec.shape.nodes as usize);
+    for request in waiting.map(|it| it.id).collect::<Vec<_>>() {
+        close(state, fx, &CloseRequest { request, excluded: Vec::new() });
+    }
+}
+
 pub(crate) fn record_startup(
     state: &mut State,
     fx: &mut Effects,

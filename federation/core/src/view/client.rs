@@ -548,6 +548,7 @@ pub fn site_views(
             cpu_nodes: without_gpus(state),
             engines: super::engine::capacity(state),
             key_fingerprint: String::new(),
+            former_fingerprints: Vec::new(),
             disputes: Vec::new(),
             lending_pauses: leader
                 .map(|(it, _)| rules::lend::pauses(state, it.wall()))
@@ -586,6 +587,7 @@ fn peer_view(state: &State, peer: &Peer, leader: Option<(&Leader, Instant)>) -> 
         cpu_nodes: None,
         engines: Vec::new(),
         key_fingerprint: String::new(),
+        former_fingerprints: Vec::new(),
         disputes: state
             .settlements
             .get(&peer.site)

@@ -8,7 +8,8 @@ mod obstacles;
 mod pod_fields;
 
 use federation_core::{
-    AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, Leader, Reply, State, TokenKind,
+    AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, Leader, Reply, RotateAuthority,
+    State, TokenKind,
 };
 use specs::codec::Blob;
 use specs::fault::FaultCode;
@@ -23,6 +24,7 @@ use specs::wire::client::JobState;
 use specs::wire::engine::{
     AllocationPhase, AllocationReport, EngineDescription, EngineReport, RequestOrder,
 };
+use specs::wire::rotation::{KeyChain, RotationRecord};
 
 use crate::common::{Site, gang, job};
 
@@ -363,4 +365,22 @@ fn a_host_grants_only_enrolled_nodes_and_each_to_its_job() {
     exchange(&mut home, &mut host);
     assert_eq!(home.holding([1, 2]), [2]);
     assert_eq!(host.state.leases.len(), 1);
+}
+
+#[test]
+fn a_rotation_replaces_the_requests_that_still_need_their_token() {
+    let builder = Site::builder("berlin").version(ClusterVersion::KEY_ROTATION);
+    let mut site = with_engine(builder.trust(Trust::Declared).build());
+    site.submit(1, gang(1, 4));
+    site.submit(2, gang(1, 4));
+    assert_eq!(site.requested_jobs(), [1, 2]);
+    assert_eq!(site.enrol_temporary(1, 0, 1), Reply::Done);
+    let [former, ca, key, next, signature] = [1, 2, 3, 4, 5].map(|byte| Blob(vec![byte]));
+    let chain = KeyChain { records: vec![RotationRecord { number: 0, ca, next, signature }] };
+    let rotation = RotateAuthority { chain, key, former, is_unprepared: true };
+    assert_eq!(site.apply(Command::RotateAuthority(rotation)), Reply::Done);
+    assert_eq!(refusal(site.enrol_temporary(2, 0, 2)), Some(FaultCode::TokenExpired));
+    site.advance(NEXT_PLAN);
+    assert_eq!(site.requested_jobs(), [1, 2]);
+    assert_eq!(site.state.open_requests().next().unwrap().id, NodeRequestId(1));
 }

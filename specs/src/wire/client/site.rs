@@ -59,6 +59,8 @@ crate::message! {
         62 => engines: Vec<EngineCapacity>,
         /// Identifies the key that signs its usage records. Empty from earlier releases.
         70 => key_fingerprint: String,
+        /// The same for its replaced keys, the oldest first.
+        1420 => former_fingerprints: Vec<String>,
         /// The latest disputes with a peer, in both directions.
         71 => disputes: Vec<UsageDispute>,
     }
@@ -121,6 +123,8 @@ crate::message! {
 
     pub struct SiteJoin {
         1 => token: String,
+        /// The inviter's key replaces the one that is stored for it.
+        1420 => replaces_key: bool,
     }
 
     pub struct SiteJoined {

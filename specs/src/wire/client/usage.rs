@@ -77,6 +77,14 @@ crate::message! {
         3 => cursor: Option<UsageCursor>,
         4 => missing: u64,
         340 => awaited_peers: Vec<SiteId>,
+        /// This site, the peer, and then earlier sites of the peer's name. Empty from earlier
+        /// releases.
+        1420 => signers: Vec<SiteCertificates>,
+    }
+
+    pub struct SiteCertificates {
+        /// Those of all keys that one site has had, the oldest first.
+        1 => certificates: Vec<Blob>,
     }
 
     /// A restored site requests the batches that it has signed with a peer.
@@ -93,6 +101,8 @@ crate::message! {
         /// As in [`UsagePage`], like the next field.
         3 => cursor: Option<UsageCursor>,
         4 => missing: u64,
+        /// The sender's keys, which may have changed since the backup.
+        1420 => chain: Option<crate::wire::rotation::KeyChain>,
     }
 }
 

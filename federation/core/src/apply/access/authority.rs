@@ -12,6 +12,7 @@ use specs::wire::rotation::KeyChain;
 use super::keys::forget_login_tokens;
 use super::revocations;
 use crate::apply::effect::Effects;
+use crate::apply::engine;
 use crate::command::{PrepareAuthority, Reply, RotateAuthority};
 use crate::rules::authority::check_rotation;
 use crate::state::access::KeyHolder;
@@ -41,6 +42,7 @@ pub(crate) fn rotate(state: &mut State, fx: &mut Effects, command: &RotateAuthor
     }
     retire(state, &command.former);
     revoke_directory_keys(state, fx);
+    engine::void_tokens(state, fx);
     set_chain(state, &command.chain);
     Reply::Done
 }
@@ -54,6 +56,7 @@ pub fn adopt_authority(state: &mut State, chain: &KeyChain, former: &[Blob]) {
     }
     for ca in former.iter().skip(known) {
         retire(state, ca);
+        revoke_directory_keys(state, &mut Effects::default());
     }
     set_chain(state, chain);
 }
