@@ -94,6 +94,7 @@ const SOURCES: &[&str] = &[
     "wire/client",
     "wire/client/api_token",
     "wire/client/audit",
+    "wire/client/authority",
     "wire/client/backup",
     "wire/client/bucket",
     "wire/client/controller",

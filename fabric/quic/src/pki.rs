@@ -6,6 +6,7 @@
 
 pub(crate) mod certificate;
 mod certificate_file;
+pub mod offline_key;
 pub mod voucher;
 
 use std::fs;
@@ -94,7 +95,10 @@ impl Authority {
     /// # Errors
     /// The environment cannot make a key or a certificate.
     pub fn create(env: &Env, site: &SiteId) -> Result<Self, PkiError> {
-        let key = env.crypto.generate_key()?;
+        Self::of_key(env, site, env.crypto.generate_key()?)
+    }
+
+    fn of_key(env: &Env, site: &SiteId, key: PrivateKey) -> Result<Self, PkiError> {
         let mut params = params(env, &authority_uri(site), site.as_str(), AUTHORITY_LIFETIME)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];

@@ -85,7 +85,8 @@ impl App {
             target.credentials =
                 target.credentials.with_fallback(home.join(CERTIFICATES).join(name));
         }
-        if let Some(renewed) = self.renewed.get() {
+        let key = target.credentials.key_id(&self.env);
+        if let Some(renewed) = self.renewed.get().filter(|it| it.key_id(&self.env) == key) {
             target.credentials = renewed.clone();
         }
         Ok(target)

@@ -14,6 +14,7 @@ use crate::access::sso::SsoCommand;
 use crate::access::user_args::UserCommand;
 use crate::context::ContextCommand;
 use crate::controller::ControllerCommand;
+use crate::controller::authority::AuthorityCommand;
 use crate::controller::backup::{BackupArgs, RestoreArgs};
 use crate::controller::doctor::DoctorArgs;
 use crate::controller::init::InitArgs;
@@ -174,6 +175,9 @@ pub(crate) enum Command {
     /// Show or finalize an upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
+    /// Replace the site's signing key
+    #[command(subcommand)]
+    Authority(AuthorityCommand),
     /// Print a shell completion script
     Completion {
         /// The shell that reads the script

@@ -29,7 +29,7 @@ const GROUPS: &[CommandGroup] = &[
     },
     CommandGroup {
         heading: "Maintain a site",
-        commands: &["doctor", "backup", "restore", "upgrade"],
+        commands: &["doctor", "backup", "restore", "upgrade", "authority"],
     },
     CommandGroup { heading: "Other", commands: &["completion", "manual", "version"] },
 ];

@@ -56,7 +56,7 @@ use access::{audit, login, user};
 use app::App;
 use args::{Cli, Command};
 use context::renewal;
-use controller::{backup, doctor, init, serve, upgrade};
+use controller::{authority, backup, doctor, init, serve, upgrade};
 use error::{Failure, Outcome};
 use options::{Format, FormatArgs, Global};
 use output::Terminal;
@@ -224,6 +224,7 @@ async fn run(app: &App, command: Command) -> Outcome<()> {
         Command::Backup(args) => Box::pin(backup::run(app, args)).await,
         Command::Restore(args) => Box::pin(backup::restore(app, *args)).await,
         Command::Doctor(args) => doctor::run(app, args).await,
+        Command::Authority(command) => authority::run(app, command).await,
         Command::Upgrade(command) => upgrade::run(app, command).await,
         Command::Invite(args) => peering::invite(app, args).await,
         Command::Join(args) => peering::join(app, args).await,

@@ -36,7 +36,11 @@ impl CertificateExpiry {
 }
 
 fn renewed(env: &Env, own: &Credentials, authority: &Authority) -> Result<Credentials, PkiError> {
-    own.with_certificate(&authority.reissue(env, own.certificate())?)
+    own.with_authority(&authority.reissue(env, own.certificate())?, authority.certificate())
+}
+
+fn needs_renewal(env: &Env, own: &Credentials, authority: &Authority) -> bool {
+    own.ca() != authority.certificate() || is_due(own.not_after(), env.clock.wall())
 }
 
 /// Saves the certificate. If that fails, the next start renews it again.
@@ -51,7 +55,7 @@ fn save(own: &Credentials, dir: &Path) {
 
 /// Renews the certificate at startup if it is due, even if it has expired.
 pub(crate) fn at_start(env: &Env, data_dir: &mut DataDir) -> Result<(), PkiError> {
-    if is_due(data_dir.credentials.not_after(), env.clock.wall()) {
+    if needs_renewal(env, &data_dir.credentials, data_dir.keys.current()) {
         data_dir.credentials = renewed(env, &data_dir.credentials, data_dir.keys.current())?;
         save(&data_dir.credentials, &data_dir.dir);
         tracing::info!("the certificate is renewed");
@@ -59,12 +63,14 @@ pub(crate) fn at_start(env: &Env, data_dir: &mut DataDir) -> Result<(), PkiError
     Ok(())
 }
 
-/// Renews the certificate whenever it is due.
+/// Renews the certificate whenever it is due, and after a rotation.
 pub(crate) async fn run(shared: Arc<Shared>, mut own: Credentials) {
     let dir: PathBuf = shared.local.dir.clone();
+    let mut keys = shared.keys.subscribe();
+    keys.mark_changed();
     loop {
-        shared.env.sleep(CHECK_INTERVAL).await;
-        if !is_due(own.not_after(), shared.env.clock.wall()) {
+        let _ = shared.env.timeout(CHECK_INTERVAL, keys.changed()).await;
+        if !needs_renewal(&shared.env, &own, &shared.authority()) {
             continue;
         }
         let made = renewed(&shared.env, &own, &shared.authority()).map_err(|it| it.to_string());

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use fabric_quic::pki::{Credentials, key_facts};
 use federation_core::{
-    Command, FoundSite, SetDefaultNotice, SetIsolation, SetRepairPolicy, SetTrust, State,
-    UpdateUser,
+    Command, FoundSite, PrepareAuthority, SetDefaultNotice, SetIsolation, SetRepairPolicy,
+    SetTrust, State, UpdateUser,
 };
 use specs::site::NOTICE_MAX;
 use specs::site::SiteSpec;
@@ -80,6 +80,11 @@ async fn found_once(
     shared.propose(command).await.map_err(|fault| fault.to_string())?;
     let command = Command::SetRepairPolicy(SetRepairPolicy { preempts_equal_priority: true });
     shared.propose(command).await.map_err(|fault| fault.to_string())?;
+    let chain = shared.key_ring().chain().clone();
+    if !chain.records.is_empty() {
+        let command = Command::PrepareAuthority(PrepareAuthority { chain });
+        shared.propose(command).await.map_err(|fault| fault.to_string())?;
+    }
     // The trust comes last: it completes the founding, and no request is served before that.
     if let Some(policy) = spec.isolation.clone() {
         let command = Command::SetIsolation(SetIsolation { change: policy.into() });

@@ -451,4 +451,5 @@ pub(crate) fn trust_peers(shared: &Shared) {
     }
     removals::trust_peer_lists(shared, &state);
     shared.revoked.notify_one();
+    shared.authority_changed.notify_one();
 }

@@ -49,9 +49,9 @@ pub use data_dir::config_file::read_config_table;
 pub use data_dir::doctor::{Finding, Findings, Level, certificate, disk_space, examine};
 pub use data_dir::file_system::disk_name;
 pub use data_dir::layout::{
-    ADMIN, InitOptions, Initialised, Joining, MemberOptions, NewAdmin, address_of, check_init,
-    discard_member, init, is_home_of, new_admin, pending_member, prepare_member, stage_init,
-    write_member,
+    ADMIN, InitOptions, Initialised, Joining, LocalMember, MemberOptions, NewAdmin, address_of,
+    check_init, discard_member, init, is_home_of, member_of, new_admin, pending_member,
+    prepare_member, stage_init, write_member,
 };
 pub use data_dir::staging::Staged;
 pub use data_dir::startup_check::check_startup;

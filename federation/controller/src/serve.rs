@@ -24,7 +24,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::access::list_holders::ListHolders;
 use crate::access::pending_audit::PendingAudit;
-use crate::access::{authority_transfer, removals, self_report};
+use crate::access::{authority_transfer, key_rotation, removals, self_report};
 use crate::audit;
 use crate::backup::file::Backups;
 use crate::built_in_store::{self, BuiltInStore};
@@ -157,9 +157,7 @@ pub async fn serve(
     }
     let (data_dir, old_address) = load_data_dir(&env, dir)?;
     let trust = Arc::new(TrustStore::new());
-    trust
-        .trust(&data_dir.site, data_dir.keys.current().certificate())
-        .map_err(|error| ControllerError::new(FaultCode::Internal, error.to_string()))?;
+    data_dir.keys.install(&trust).map_err(|error| pki(&error))?;
     let service = Arc::new(ControllerService::default());
     let config = EndpointConfig {
         listen: data_dir.config.listen,
@@ -245,6 +243,7 @@ fn start_membership(shared: &Arc<Shared>, data_dir: &DataDir, old_address: Optio
     env.spawn(leader::run(shared.clone()));
     env.spawn(advertised_address::announce(shared.clone()));
     env.spawn(certificate_renewal::run(shared.clone(), data_dir.credentials.clone()));
+    env.spawn(key_rotation::follow(shared.clone()));
     env.spawn(self_report::announce_key(shared.clone()));
     env.spawn(self_report::send_audit(shared.clone()));
     env.spawn(removals::close_revoked(shared.clone()));
@@ -360,6 +359,7 @@ fn assemble(
         outputs: TaskOutputs::below(&data_dir.dir),
         history: Recorder::open(&data_dir.dir),
         is_founding: AtomicBool::new(data_dir.founding.is_some()),
+        authority_changed: Notify::new(),
         revoked: Notify::new(),
         list_holders: ListHolders::default(),
         confirmation: SharedConfirmation::default(),

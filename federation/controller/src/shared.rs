@@ -65,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) keys: watch::Sender<Arc<KeyRing>>,
     /// Yields the keys of network checks, which end with their leader's reign.
     pub(crate) pair_secret: [u8; 32],
+    /// Wakes the task that updates `keys`.
+    pub(crate) authority_changed: Notify,
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) pool: Pool,
     pub(crate) group: RaftNode,

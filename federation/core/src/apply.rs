@@ -266,7 +266,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::RecordKey(it) => access::keys::record(state, it),
         Command::RetireNodeKeys(it) => access::machines::retire_node_keys(state, fx, it),
         Command::RevokeNode(it) => access::machines::revoke_node(state, fx, it),
-        Command::PrepareAuthority(it) => access::authority::prepare(state, it),
+        Command::PrepareAuthority(it) => access::authority::prepare(state, fx, it),
         Command::RotateAuthority(it) => access::authority::rotate(state, fx, it),
         Command::RevokeController(it) => access::machines::revoke_controller(state, fx, it),
         Command::MergeRevocations(it) => access::merge::merge(state, fx, it),

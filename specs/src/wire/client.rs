@@ -3,6 +3,7 @@
 
 mod api_token;
 mod audit;
+mod authority;
 mod backup;
 mod bucket;
 mod controller;
@@ -28,6 +29,7 @@ mod user;
 
 pub use self::api_token::*;
 pub use self::audit::*;
+pub use self::authority::*;
 pub use self::backup::*;
 pub use self::bucket::*;
 pub use self::controller::*;

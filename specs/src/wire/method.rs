@@ -341,6 +341,12 @@ methods! {
         Client Internal Changes Leader 4_096 10_000 FIRST;
     641 AuthorityFetch "authority.fetch" (Empty -> AuthorityKey)
         Client Internal Reads Leader 4_096 10_000 FIRST;
+    1370 AuthorityPrepare "authority.prepare" (AuthorityPrepare -> Empty)
+        Client Administer Changes Leader 4_096 10_000 KEY_ROTATION;
+    1371 AuthorityRotate "authority.rotate" (AuthorityRotate -> Empty)
+        Client Administer Changes Leader 16_384 10_000 KEY_ROTATION;
+    1372 AuthorityStatus "authority.status" (Empty -> AuthorityStatus)
+        Client ReadAll Reads Leader 4_096 10_000 KEY_ROTATION;
     642 AuditRecord "audit.record" (untyped) Client Internal Changes Leader 0x40_0000 10_000 FIRST;
     643 ControllerStore "controller.store" (BuiltInStoreEnrol -> StoreEnrolled)
         Client Internal Changes Leader 16_384 10_000 STORES;
@@ -495,6 +501,10 @@ methods! {
         Raft Internal Reads Direct 4_096 5_000 FIRST;
     415 AuditFetch "audit.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000 FIRST;
     416 MemberCheck "member.check" (untyped) Raft Internal Reads Direct 4_096 2_000 FIRST;
+    1373 MemberKeyStore "member.key-store" (untyped)
+        Raft Internal Changes Direct 16_384 2_000 KEY_ROTATION;
+    1374 MemberKeyFetch "member.key-fetch" (untyped)
+        Raft Internal Reads Direct 4_096 2_000 KEY_ROTATION;
     417 UsageFetch "usage.fetch" (untyped) Raft Internal Reads Direct 4_096 10_000 USAGE;
     420 OutputList "output.list" (TailListQuery -> TailNames)
         Raft Internal Reads Direct 4_096 10_000 COPIES;

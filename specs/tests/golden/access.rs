@@ -30,6 +30,8 @@ pub(crate) fn status() -> client::AccessStatus {
         removed_controllers: vec![ControllerId(2)],
         usage_error: "full".into(),
         usage_missing: 2,
+        next_hash: Some(Blob(vec![14; 32])),
+        is_unprepared: true,
     }
 }
 
@@ -179,7 +181,7 @@ fn credentials() -> Vec<Sample> {
             body: Blob(vec![8, 1]),
             address: "192.0.2.7".to_owned(),
         }),
-        sample(&client::AuthorityKey { key: Blob(vec![0x30, 13]) }),
+        sample(&client::AuthorityKey { key: Blob(vec![0x30, 13]), ring: Blob(vec![15]) }),
         sample(&client::PurgeRequest {
             account: Some("acme".parse().unwrap()),
             listed_in: Revision(7),

@@ -138,3 +138,28 @@ fn controller_versions() -> client::ControllerVersions {
         hinders: "it knows version 1".to_owned(),
     }
 }
+
+pub(crate) fn authority() -> Vec<Sample> {
+    let next_hash = Blob(vec![14; 32]);
+    let holder = client::HashHolder {
+        kind: "node".into(),
+        name: "n1".into(),
+        state: client::HashState::Behind,
+    };
+    vec![
+        sample(&holder),
+        sample(&client::AuthorityPrepare { next_hash: next_hash.clone() }),
+        sample(&client::AuthorityRotate {
+            key: Blob(vec![0x30, 15]),
+            next_hash: next_hash.clone(),
+            force: true,
+            is_unprepared: true,
+        }),
+        sample(&client::AuthorityStatus {
+            number: 1,
+            hash: Blob(vec![13; 32]),
+            next_hash: Some(next_hash),
+            holders: vec![holder],
+        }),
+    ]
+}

@@ -15,8 +15,8 @@ use specs::site::{GuestPolicy, Trust};
 use specs::usage::RecordStatus;
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
-    AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, JobGroup, JobState,
-    KeyKind, NodeState, RecordLog, ResultState, UsageView, UserRole,
+    AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, HashState, JobGroup,
+    JobState, KeyKind, NodeState, RecordLog, ResultState, UsageView, UserRole,
 };
 use specs::wire::engine::{AllocationPhase, Obstacle};
 use specs::wire::failure::NodeFailureKind;
@@ -73,6 +73,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         DesiredState,
         UserRole,
         KeyKind,
+        HashState,
         AuditDefectKind,
         CgroupLayout,
         GuestPolicy,

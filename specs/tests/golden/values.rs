@@ -58,6 +58,7 @@ pub(crate) fn all() -> Vec<Sample> {
     all.extend(lending::all());
     all.extend(files::all());
     all.extend(controllers::all());
+    all.extend(controllers::authority());
     all.extend(super::reservations::all());
     all.extend(isolation::all());
     all.extend(super::network::all());

@@ -14,7 +14,12 @@ pub(crate) fn site(findings: &mut Findings, status: &AccessStatus) {
     if !status.removed_controllers.is_empty() {
         let removed = joined(&status.removed_controllers);
         let detail = format!("removed controllers still hold the site's signing key: {removed}");
-        findings.warn("signing key", detail, "erase their disks; the key cannot be replaced");
+        findings.warn("signing key", detail, "replace it: `federation authority rotate FILE`");
+    }
+    if status.is_unprepared {
+        let detail = "none is prepared, so a stolen signing key could not be replaced safely";
+        let advice = "run `federation authority prepare FILE`, and keep the file offline";
+        findings.warn("next key", detail, advice);
     }
 }
 

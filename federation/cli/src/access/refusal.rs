@@ -16,6 +16,8 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("controller replace", Method::ControllerAdd),
     ("controller remove", Method::ControllerRemove),
     ("upgrade finalize", Method::UpgradeFinalize),
+    ("authority prepare", Method::AuthorityPrepare),
+    ("authority rotate", Method::AuthorityRotate),
     ("site set", Method::SiteSet),
     ("site lend set", Method::LendSet),
     ("site lend rm", Method::LendSet),

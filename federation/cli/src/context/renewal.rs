@@ -38,6 +38,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Backup(_)
         | Command::Doctor(_)
         | Command::Upgrade(_)
+        | Command::Authority(_)
         | Command::Invite(_)
         | Command::Join(_)
         | Command::Site(_)

@@ -13,7 +13,7 @@ use specs::isolation::network::NetworkPolicy;
 use specs::site::{GuestPolicy, IsolationPolicy, LendRule, Terms, Trust, UidRange};
 
 use super::args::{IsolationArgs, Listen, TermsArgs, parse_lend};
-use super::{absolute, how_to_run};
+use super::{absolute, authority, how_to_run};
 use crate::app::App;
 use crate::context::{self, Config, Context};
 use crate::error::{Failure, Outcome, refused};
@@ -29,7 +29,7 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
     let Listen { listen, advertise, metrics, dir } = listen;
     let dir = absolute(&dir)?;
     let terms = terms.changes().onto(&Terms::of_new_site());
-    let options = InitOptions {
+    let mut options = InitOptions {
         site: site.clone(),
         listen,
         advertise,
@@ -41,6 +41,7 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         trust,
         isolation: isolation.changes().onto(&default_isolation(trust)),
         store,
+        next_key: None,
     };
     if !no_context {
         check_unknown(&app.config_path()?, site.as_str(), &options.dir)?;
@@ -55,6 +56,9 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
         federation_controller::check_init(&options).map_err(refused)?;
         let summary = format!("site {site}, its first controller in {}", options.dir.display());
         return output::line(&summary, "\n");
+    }
+    if let Some(file) = &args.next_key {
+        options.next_key = Some(create_next_key(app, &options, file)?);
     }
     let staged = federation_controller::stage_init(app.env(), &options).map_err(refused)?;
     let done = if no_context {
@@ -73,7 +77,19 @@ pub(crate) fn run(app: &App, args: InitArgs) -> Outcome<()> {
     if let Some(store) = &options.store {
         note_address(store, listen, &done.address);
     }
+    if let Some(file) = &args.next_key {
+        authority::note_next_key(file);
+    }
     Ok(())
+}
+
+fn create_next_key(app: &App, options: &InitOptions, file: &Path) -> Outcome<[u8; 32]> {
+    federation_controller::check_init(options).map_err(refused)?;
+    if absolute(file)?.starts_with(&options.dir) {
+        return Err(Failure::usage("the next key must not be in the controller's directory")
+            .with_hint("name a file elsewhere with --next-key"));
+    }
+    authority::next_hash(app, file)
 }
 
 /// A site with declared GPUs is usually a trial, on machines that cannot isolate jobs.
@@ -131,6 +147,9 @@ pub(crate) struct InitArgs {
     /// `gpu-agent run --declare`
     #[arg(long, value_parser = parse_trust, default_value = "proven", value_name = "PROVEN|DECLARED")]
     pub(crate) trust: Trust,
+    /// Create the site's next signing key in this file, as `federation authority prepare` does
+    #[arg(long, value_name = "FILE")]
+    pub(crate) next_key: Option<PathBuf>,
     /// Do not save an administrator's context in your configuration file
     #[arg(long)]
     pub(crate) no_context: bool,

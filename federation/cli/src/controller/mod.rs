@@ -1,6 +1,7 @@
 //! `federation controller …`: lists, adds, replaces and removes controllers.
 
 pub(crate) mod args;
+pub(crate) mod authority;
 pub(crate) mod backup;
 mod backup_records;
 pub(crate) mod doctor;
@@ -255,7 +256,7 @@ async fn remove(app: &App, id: ControllerId, force: bool) -> Outcome<()> {
     note(&format!("controller {id} is removed from the site; stop it and delete its directory"));
     note(
         "its directory still holds the site's signing key, with which it can sign certificates that \
-         agents, peers and clients accept: erase its disk",
+         agents, peers and clients accept: erase its disk, or run `federation authority rotate`",
     );
     unconfirmed.note();
     Ok(())

@@ -18,6 +18,7 @@ api-token.list | token ls
 api-token.revoke | token rm own
 audit.list | audit ls
 audit.verify | audit verify
+authority.status | authority status
 backup.open backup.read backup.records | backup {n}
 capacity.show | capacity
 controller.list controller.status | controller ls
@@ -109,13 +110,16 @@ node.remove | node rm {node}
 controller.remove | controller remove {} | controller add --dir {n} --listen {address}
 controller.add | controller add --dir {n} --listen {address}
 ";
-/// No subcommand has one of these as its purpose. The controller's tests call them.
-const WITHOUT_COMMAND: [&str; 13] = [
+/// No subcommand has one of these as its purpose, or it would disconnect the other rows' users.
+/// The controller's tests call them.
+const WITHOUT_COMMAND: [&str; 15] = [
     "event.list",
     "gateway.call",
     "history.show",
     "job.overview",
     "node.show",
+    "authority.prepare",
+    "authority.rotate",
     "revocation.status",
     "script.change",
     "script.list",

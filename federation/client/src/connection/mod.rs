@@ -26,7 +26,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Blob, Message};
 use specs::fault::{Fault, FaultCode, FaultDetail};
-use specs::id::{CallId, ControllerId, Revision, SiteId};
+use specs::id::{CallId, ControllerId, KeyId, Revision, SiteId};
 use specs::text::error_chain;
 use specs::unit::{Instant, Millis};
 use specs::version::ClusterVersion;
@@ -105,6 +105,8 @@ pub struct Client {
     caller: Option<Arc<GatewayCaller>>,
     /// Replaces `endpoint` for stores, which know no gateways.
     store_endpoint: Option<Endpoint>,
+    /// The only controller that may receive requests.
+    controller_key: Option<KeyId>,
     /// Shared by its clones, which read the streams of one log.
     pub(crate) log_pool: Arc<OnceLock<Pool>>,
 }
@@ -152,6 +154,7 @@ impl Client {
             observer: Arc::new(Unobserved),
             caller: None,
             store_endpoint: None,
+            controller_key: None,
             log_pool: Arc::default(),
         }
     }
@@ -165,6 +168,12 @@ impl Client {
     #[must_use]
     pub fn on_behalf_of(self, caller: Arc<GatewayCaller>) -> Self {
         Self { caller: Some(caller), ..self }
+    }
+
+    /// Sends requests only to the controller with this key, whichever certificates others have.
+    #[must_use]
+    pub fn only_to(self, key: KeyId) -> Self {
+        Self { controller_key: Some(key), live: None, ..self }
     }
 
     /// Presents the certificate of `user` to stores.
@@ -455,7 +464,14 @@ impl Client {
     async fn dial_one(&self, server: &str) -> Result<Connection, Fault> {
         let expect = Expect::Controller { site: self.site.clone() };
         let dialed = self.endpoint.reach(server, &expect, CONTROL).await;
-        dialed.map_err(Unreached::into_fault)
+        let connection = dialed.map_err(Unreached::into_fault)?;
+        let found = connection.peer_key().map(|key| key.id);
+        if self.controller_key.is_some_and(|expected| found != Some(expected)) {
+            connection.close("another controller is wanted");
+            let message = format!("{server} lacks the key of the chosen controller");
+            return Err(Fault::new(FaultCode::Unreachable, message));
+        }
+        Ok(connection)
     }
 
     fn timeout_failure(

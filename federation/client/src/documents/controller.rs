@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 use specs::unit::Timestamp;
 use specs::version::{ClusterVersion, Versions};
-use specs::wire::client::{ControllerStatus, ControllerVersions, ControllerView};
+use specs::wire::client::{
+    ControllerStatus, ControllerVersions, ControllerView, HashHolder, HashState,
+};
 
 use super::{CellStyle, Item, Listed};
 
@@ -33,6 +35,28 @@ impl ControllerRow {
             Some(_) if !self.view.voter => (CellStyle::Busy, "catching up"),
             Some(_) => (CellStyle::Good, "ready"),
         }
+    }
+}
+
+impl Listed for HashHolder {
+    const KIND: &'static str = "HashHolder";
+    const HEADERS: &'static [&'static str] = &["KIND", "NAME", "STATE"];
+
+    fn row(&self, _now: Timestamp) -> Vec<Item> {
+        let style = match self.state {
+            HashState::Current => CellStyle::Good,
+            HashState::Behind | HashState::Unreported => CellStyle::Busy,
+            HashState::Missing | HashState::Other => CellStyle::Bad,
+        };
+        vec![Item::of(&self.kind), Item::of(&self.name), Item::with(style, self.state.as_str())]
+    }
+
+    fn name(&self) -> String {
+        format!("{}/{}", self.kind, self.name)
+    }
+
+    fn json(&self) -> Value {
+        json!({ "kind": self.kind, "name": self.name, "state": self.state.as_str() })
     }
 }
 

@@ -334,7 +334,9 @@ pub(crate) fn token_facts(id: KeyId) -> KeyFacts {
 
 fn check_passable(call: &GatewayCall) -> Result<(), Fault> {
     let method = call.method;
-    if [Method::GatewayCall, Method::SsoSignIn, Method::StaleRead].contains(&method) {
+    let direct =
+        [Method::GatewayCall, Method::SsoSignIn, Method::StaleRead, Method::AuthorityRotate];
+    if direct.contains(&method) {
         return Err(Fault::new(
             FaultCode::Forbidden,
             format!("a gateway does not pass on {method}"),

@@ -20,6 +20,7 @@ use specs::unit::Millis;
 use specs::wire::client::AuthorityKey;
 use specs::wire::method::Method;
 
+use crate::data_dir::key_ring::{AUTHORITY_DIR, KeyRing};
 use crate::data_dir::layout::{AUTHORITY_SOURCES_FILE, CREDENTIALS, Config, pki};
 use crate::error::ControllerError;
 
@@ -57,8 +58,11 @@ pub(crate) async fn fetch_if_missing(env: &Env, dir: &Path) -> Result<(), Contro
         env.sleep(RETRY_DELAY).await;
     };
     endpoint.close("done");
-    let authority = Authority::from_parts(env, credentials.ca(), &key.key.0);
-    authority.and_then(|it| it.save(&dir.join("authority"))).map_err(|error| pki(&error))?;
+    let ring = match KeyRing::decode(env, &key.ring.0) {
+        Some(ring) => Ok(ring),
+        None => Authority::from_parts(env, credentials.ca(), &key.key.0).map(KeyRing::new),
+    };
+    ring.and_then(|it| it.save(&dir.join(AUTHORITY_DIR))).map_err(|error| pki(&error))?;
     fs::remove_file(&path).map_err(|error| ControllerError::file("remove", &path, error))
 }
 

@@ -1,10 +1,11 @@
-//! The leader's memory of which revocation list each agent and peer holds.
+//! The leader's memory of which revocation list each agent and peer holds, and which hash of the
+//! next key they and the stores have.
 
 use std::collections::BTreeMap;
 
 use federation_core::State;
 use parking_lot::Mutex;
-use specs::id::{NodeId, SiteId};
+use specs::id::{NodeId, SiteId, StoreId};
 use specs::unit::{Instant, Millis};
 use specs::wire::revocation::{ReportTrailer, SignedUpdate};
 
@@ -17,6 +18,7 @@ const CACHED_MAX: usize = 64;
 pub(crate) enum ListHolder {
     Node(NodeId),
     Peer(SiteId),
+    Store(StoreId),
 }
 
 #[derive(Default)]
@@ -39,7 +41,12 @@ impl ListHolders {
         self.reported.lock().retain(|holder, _| match holder {
             ListHolder::Node(node) => state.nodes.contains(node),
             ListHolder::Peer(peer) => state.peers.contains(peer),
+            ListHolder::Store(store) => state.stores.contains(store),
         });
+    }
+
+    pub(crate) fn forget_signatures(&self) {
+        self.signed.lock().clear();
     }
 
     /// The trailer of the holder's last report to this controller.

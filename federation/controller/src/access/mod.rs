@@ -4,6 +4,7 @@
 pub(crate) mod audited;
 pub(crate) mod authenticate;
 pub(crate) mod authority_transfer;
+pub(crate) mod key_rotation;
 pub(crate) mod list_exchange;
 pub(crate) mod list_holders;
 pub(crate) mod members;

@@ -209,7 +209,7 @@ impl PendingRestore {
             .prepared(state.authority.chain.clone())
             .save(&dir.join(AUTHORITY_DIR))
             .map_err(|error| pki(&error))?;
-        let admin = save_first_credentials(env, self.keys.current(), id, dir)?;
+        let admin = save_first_credentials(env, &self.keys, id, dir)?;
         federation_raft::found_with(env, dir, id, &address, &state)
             .map_err(|error| ControllerError::because("cannot write the restored state", &error))?;
         self.write_records(&state)?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use fabric_quic::atomic_file::{self, Flush};
 use fabric_quic::env::Env;
 use fabric_quic::pki::{Authority, PkiError};
+use fabric_quic::trust::TrustStore;
 use specs::codec::{Blob, Message};
 use specs::wire::rotation::KeyChain;
 
@@ -101,6 +102,12 @@ impl KeyRing {
         let mut ring = self.prepared(chain);
         ring.keys.push(Arc::new(authority));
         ring
+    }
+
+    /// Makes the current key the one that the process trusts for its own site.
+    pub(crate) fn install(&self, trust: &TrustStore) -> Result<(), PkiError> {
+        let current = self.current();
+        Ok(trust.install(current.site(), current.certificate(), &self.chain)?)
     }
 
     pub(crate) fn current(&self) -> &Arc<Authority> {

@@ -5,7 +5,7 @@
 //! DIR/controller.toml     identity, addresses, retention of ended jobs; written last
 //! DIR/unfinished-setup    replaces `controller.toml` until the directory is complete (`staging`)
 //! DIR/identity/           certificate and key of this controller
-//! DIR/authority/          the site's signing key, mode 0600, and its revocation list
+//! DIR/authority/          the site's signing keys (`key_ring`), and its revocation list
 //! DIR/authority-sources   the controllers to fetch that key from, until it is fetched
 //! DIR/audit/              this controller's copy of the audit log
 //! DIR/usage/              this controller's copy of the usage records
@@ -34,10 +34,11 @@ use fabric_quic::atomic_file::{self, DEFAULT_MODE, Flush};
 use fabric_quic::env::Env;
 use fabric_quic::identity::Identity;
 use fabric_quic::pki::{Authority, Credentials, KeyRequest, PkiError};
+use fabric_quic::trust::rotation;
 use specs::address;
 use specs::codec::Message;
 use specs::fault::FaultCode;
-use specs::id::{ControllerId, Country, RequestId, SiteId, UserId};
+use specs::id::{ControllerId, Country, KeyId, RequestId, SiteId, UserId};
 use specs::site::{IsolationPolicy, LendRule, SiteSpec, Terms, Trust, each_address};
 use specs::wire::client::ControllerAdded;
 
@@ -78,6 +79,8 @@ pub struct InitOptions {
     pub isolation: IsolationPolicy,
     /// None for a site without a built-in store.
     pub store: Option<BuiltInStoreConfig>,
+    /// The hash of the site's next signing key.
+    pub next_key: Option<[u8; 32]>,
 }
 
 /// The result of founding a site.
@@ -143,9 +146,9 @@ pub fn stage_init(
     setup.begin()?;
     let site = options.site.clone();
     let id = ControllerId(1);
-    let authority = Authority::create(env, &site).map_err(|error| pki(&error))?;
-    authority.save(&options.dir.join("authority")).map_err(|error| pki(&error))?;
-    let admin = save_first_credentials(env, &authority, id, &options.dir)?;
+    let keys = first_keys(env, options).map_err(|error| pki(&error))?;
+    keys.save(&options.dir.join(AUTHORITY_DIR)).map_err(|error| pki(&error))?;
+    let admin = save_first_credentials(env, &keys, id, &options.dir)?;
     let spec = SiteSpec {
         site: site.clone(),
         country: options.country,
@@ -158,6 +161,27 @@ pub fn stage_init(
     let config =
         config_text(&site, id, options.listen, &address, options.metrics, options.store.as_ref())?;
     Ok(setup.stage(config, Initialised { admin, address }))
+}
+
+fn first_keys(env: &Env, options: &InitOptions) -> Result<KeyRing, PkiError> {
+    let keys = KeyRing::new(Authority::create(env, &options.site)?);
+    let Some(next) = options.next_key else { return Ok(keys) };
+    Ok(keys.prepared(rotation::extend(keys.chain(), keys.current(), next)?))
+}
+
+/// The address and the key of a controller.
+pub struct LocalMember {
+    pub address: String,
+    pub key: KeyId,
+}
+
+/// Identifies the controller of a data directory.
+///
+/// # Errors
+/// The directory is not a data directory, or cannot be read.
+pub fn member_of(env: &Env, dir: &Path) -> Result<LocalMember, ControllerError> {
+    let data_dir = DataDir::load(env, dir)?;
+    Ok(LocalMember { key: data_dir.credentials.key_id(env), address: data_dir.config.advertise })
 }
 
 /// A new administrator of a site.
@@ -175,7 +199,7 @@ pub struct NewAdmin {
 /// The directory is not a data directory, or cannot be read.
 pub fn new_admin(env: &Env, dir: &Path) -> Result<NewAdmin, ControllerError> {
     let data_dir = DataDir::load(env, dir)?;
-    let credentials = admin_credentials(env, data_dir.keys.current(), &data_dir.credentials)?;
+    let credentials = admin_credentials(env, &data_dir.keys, &data_dir.credentials)?;
     Ok(NewAdmin { site: data_dir.site, address: data_dir.config.advertise, credentials })
 }
 
@@ -403,26 +427,29 @@ pub(crate) fn admin_name() -> UserId {
 
 fn admin_credentials(
     env: &Env,
-    authority: &Authority,
+    keys: &KeyRing,
     controller: &Credentials,
 ) -> Result<Credentials, ControllerError> {
+    let authority = keys.current();
     let identity = Identity::User { site: authority.site().clone(), user: admin_name() };
-    authority.vouched_credentials(env, &identity, controller).map_err(|error| pki(&error))
+    let credentials = authority.vouched_credentials(env, &identity, controller);
+    Ok(credentials.map_err(|error| pki(&error))?.with_chain(keys.chain().clone()))
 }
 
 /// Writes the credentials of a site's only controller, and of an administrator that it vouches for.
 /// Returns the directory of the latter.
 pub(crate) fn save_first_credentials(
     env: &Env,
-    authority: &Authority,
+    keys: &KeyRing,
     id: ControllerId,
     dir: &Path,
 ) -> Result<PathBuf, ControllerError> {
+    let authority = keys.current();
     let identity = Identity::Controller { site: authority.site().clone(), id };
     let own = authority.credentials(env, &identity).map_err(|error| pki(&error))?;
     own.save(&dir.join("identity"), CREDENTIALS).map_err(|error| pki(&error))?;
     let admin = dir.join("admin");
-    admin_credentials(env, authority, &own)?.save(&admin, ADMIN).map_err(|error| pki(&error))?;
+    admin_credentials(env, keys, &own)?.save(&admin, ADMIN).map_err(|error| pki(&error))?;
     Ok(admin)
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use fabric_quic::connection::{CallError, CallOptions, Connection};
 use fabric_quic::pool::class_of;
 use fabric_quic::verify::Expect;
-use federation_core::{KeyCheck, check_node_key};
+use federation_core::{KeyCheck, KeyHolder, check_node_key, is_key_listed};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use specs::codec::{Blob, Message};
@@ -74,6 +74,30 @@ pub(crate) async fn call_controller(
     span: Millis,
 ) -> Result<Bytes, CallError> {
     call_carrying(shared, other.id, &other.address, method, method, body, span).await
+}
+
+/// As [`call_controller`], for a secret: the other end must have the key that the state lists.
+pub(crate) async fn call_member(
+    shared: &Shared,
+    other: &OtherController,
+    method: Method,
+    body: Vec<u8>,
+    span: Millis,
+) -> Result<Bytes, CallError> {
+    let OtherController { id, address } = other;
+    let expect = Expect::Member { site: shared.site.clone(), id: *id };
+    let dialed = shared.pool.get(address, &expect, class_of(method));
+    let Ok(Ok(connection)) = shared.env.timeout(span.min(REACH_TIMEOUT), dialed).await else {
+        return Err(CallError::Unreachable(format!("cannot connect to {address}")));
+    };
+    let is_member = connection.peer_key().is_some_and(|key| {
+        let state = shared.group.state();
+        state.controllers.contains(id) && is_key_listed(&state, &KeyHolder::Controller(*id), key.id)
+    });
+    if !is_member {
+        return Err(CallError::Unreachable(format!("{address} lacks the key of controller {id}")));
+    }
+    connection.call(method, body, Some(span)).await
 }
 
 /// Calls `method` on another controller, over the class of connection that suits `carried`: the

@@ -176,9 +176,11 @@ pub(crate) async fn send_authority(
     shared: &Shared,
     request: &ClientRequest,
 ) -> Result<AuthorityKey, Fault> {
+    // A rotation after this line may follow the removal of the caller.
+    let ring = shared.key_ring();
     shared.confirm().await?.version.require(ClusterVersion::USERS, "fetching the signing key")?;
     audited::record(shared, request, vec!["signing-key".into()]).await?;
-    Ok(AuthorityKey { key: Blob(shared.authority().private_key().to_vec()) })
+    Ok(AuthorityKey { key: Blob(ring.current().private_key().to_vec()), ring: Blob(ring.encode()) })
 }
 
 fn access_status(shared: &Shared, state: &State) -> AccessStatus {
@@ -194,7 +196,10 @@ fn access_status(shared: &Shared, state: &State) -> AccessStatus {
             .users
             .get(&admin_name())
             .is_some_and(|admin| admin.rights.accepts_unknown_keys),
-        removed_controllers: state.revoked_controllers().collect(),
+        removed_controllers: state.removed_key_holders(),
+        next_hash: shared.key_ring().chain().next_key().cloned(),
+        is_unprepared: state.version >= ClusterVersion::KEY_ROTATION
+            && state.authority.chain.records.is_empty(),
     }
 }
 

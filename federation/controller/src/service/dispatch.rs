@@ -12,13 +12,13 @@ use specs::wire::client::{Empty, StaleAnswer, StaleRead};
 use specs::wire::method::{Method, Rpc, rpc};
 
 use super::{
-    agent, api_tokens, audit, backup, buckets, burn_in, cached_copies, controller, credentials,
-    data_sets, enrol, events, files, invitation, job, job_check, job_status, lending, listing,
-    login, logs, maintenance, network_check, output, output_copies, overview, peer, peer_probe,
-    quota, recovered, renew, reserve, restart, script_change, script_list, sessions, settings,
-    signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
+    agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
+    credentials, data_sets, enrol, events, files, invitation, job, job_check, job_status, lending,
+    listing, login, logs, maintenance, network_check, output, output_copies, overview, peer,
+    peer_probe, quota, recovered, renew, reserve, restart, script_change, script_list, sessions,
+    settings, signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
-use crate::access::{audited, list_exchange, members};
+use crate::access::{audited, key_rotation, list_exchange, members};
 use crate::history;
 use crate::journals::answer_fetch;
 use crate::reachability::controller_calls;
@@ -80,6 +80,9 @@ pub(super) async fn dispatch(
         ControllerStatus(Empty {}) => Ok(controller::status(shared)),
         ControllerKey(Empty {}) => controller::record_key(shared, request).await,
         AuthorityFetch(Empty {}) => controller::send_authority(shared, request).await,
+        AuthorityPrepare(body) => Box::pin(authority::prepare(shared, request, body)).await,
+        AuthorityRotate(body) => Box::pin(authority::rotate(shared, request, body)).await,
+        AuthorityStatus(Empty {}) => Box::pin(authority::status(shared)).await,
         ControllerList(Empty {}) => shared.confirm().await.map(|it| controller::views(shared, &it)),
         ControllerAdd(body) => controller::add(shared, request, body).await,
         ControllerRemove(body) => controller::remove(shared, request, body).await,
@@ -202,7 +205,7 @@ pub(super) async fn dispatch(
         | Method::NodeShortReport | Method::NodeNudge | Method::NodeLogs | Method::RaftAppend
         | Method::RaftVote | Method::RaftPreVote | Method::RaftSnapshot | Method::RaftTransfer
         | Method::RaftTail | Method::RaftArchive | Method::RaftVerify | Method::OutputKeep
-        | Method::OutputList | Method::OutputFetch
+        | Method::OutputList | Method::OutputFetch | Method::MemberKeyStore | Method::MemberKeyFetch
         | Method::OutputRead | Method::PassOn | Method::Reach | Method::FolderOpen
         | Method::BlockGet | Method::FolderBegin | Method::FolderOffer | Method::BlockPut
         | Method::FolderCheck | Method::FolderCompare | Method::NodeJobCall | Method::PeerJobCall
@@ -255,6 +258,8 @@ pub(super) async fn answer_member(shared: &Arc<Shared>, request: Request) -> Res
         Method::Reach => controller_calls::answer_reach(shared).await,
         Method::AuditFetch => answer_fetch(&shared.group.journals().audit, &request.body).await,
         Method::UsageFetch => answer_fetch(&shared.group.journals().usage, &request.body).await,
+        Method::MemberKeyStore => key_rotation::answer_store(shared, &request),
+        Method::MemberKeyFetch => key_rotation::answer_fetch(shared, &request),
         Method::MemberCheck => members::answer_query(shared, &request.body),
         method => shared.group.handle_call(method, request.body).await,
     })

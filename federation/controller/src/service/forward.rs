@@ -14,7 +14,7 @@ use specs::unit::Millis;
 use specs::wire::agent::{NodeRelay, UnreachedController};
 use specs::wire::method::{Method, Plane};
 
-use crate::reachability::controller_calls::call_carrying;
+use crate::reachability::controller_calls::{OtherController, call_carrying, call_member};
 use crate::request::{ClientRequest, decode};
 use crate::service::answer;
 use crate::shared::Shared;
@@ -172,15 +172,23 @@ async fn forward(shared: &Shared, known: &Leadership, request: &ClientRequest) -
         return ForwardResult::NotReached(shared.not_leader());
     };
     let body = request.to_forwarded().encode();
-    let call = call_carrying(
-        shared,
-        *leader,
-        address,
-        request.method,
-        Method::Forward,
-        body,
-        request.deadline,
-    );
+    let call = async {
+        if request.method == Method::AuthorityRotate {
+            let other = OtherController { id: *leader, address: address.clone() };
+            let call = call_member(shared, &other, Method::Forward, body, request.deadline);
+            return Box::pin(call).await;
+        }
+        call_carrying(
+            shared,
+            *leader,
+            address,
+            request.method,
+            Method::Forward,
+            body,
+            request.deadline,
+        )
+        .await
+    };
     let answer = tokio::select! {
         answer = call => answer,
         // A leader that died does not answer, even if it has been restarted and leads again.

@@ -21,7 +21,7 @@ use specs::wire::method::{Method, Plane};
 use self::dispatch::{answer_member, dispatch, not_for_us};
 use self::job_calls::RoutedCall;
 use crate::access::authenticate::{self, Consistency};
-use crate::access::{audited, members};
+use crate::access::{audited, key_rotation, members};
 use crate::reachability::connections::Connections;
 use crate::request::{ClientRequest, decode};
 use crate::shared::Shared;
@@ -29,6 +29,7 @@ use crate::shared::Shared;
 mod agent;
 mod api_tokens;
 mod audit;
+mod authority;
 mod backup;
 mod buckets;
 mod burn_in;
@@ -249,6 +250,7 @@ async fn admit(shared: &Shared, request: &mut ClientRequest) -> Result<(), Fault
     let state = shared.group.state();
     if request.method != Method::ControllerStatus {
         shared.check_founded(&state)?;
+        key_rotation::check_current(shared, &state)?;
     }
     let admitted = authenticate::admit(shared, &state, request, consistency).await;
     if let (Err(fault), Identity::Agent { node, .. }) = (&admitted, &request.caller)

@@ -21,9 +21,11 @@ pub(crate) async fn renew(
     request: &ClientRequest,
     args: RenewRequest,
 ) -> Result<RenewAccept, Fault> {
+    // The key is read first: a certificate is then checked against a trust that is not older.
+    let authority = shared.authority();
     let holder = verify(shared, request, &args)
         .inspect_err(|fault| audited::note_refusal(shared, request, "", fault.code))?;
-    let state = shared.confirm().await?;
+    let state = shared.confirm_for_agent().await?;
     let lifetime = lifetime(shared, &state, &holder, &args).await.inspect_err(|fault| {
         if !fault.code.is_retryable() {
             audited::note_refusal(shared, &holder, "", fault.code);
@@ -31,7 +33,7 @@ pub(crate) async fn renew(
     })?;
     let identity = &holder.caller;
     let certificate =
-        shared.authority().reissue_lasting(&shared.env, &args.certificate.0, identity, lifetime);
+        authority.reissue_lasting(&shared.env, &args.certificate.0, identity, lifetime);
     let certificate =
         certificate.map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))?;
     tracing::info!(%identity, "renewed a certificate");
@@ -71,6 +73,9 @@ async fn lifetime(
     holder: &ClientRequest,
     args: &RenewRequest,
 ) -> Result<Millis, Fault> {
+    if shared.trust.is_under_replaced_key(&shared.env.crypto, &args.certificate.0) {
+        check_listed(state, holder)?;
+    }
     match &holder.caller {
         Identity::Agent { site, node } if *site == shared.site && is_node(state, holder, node) => {
             Ok(LEAF_LIFETIME)
@@ -97,6 +102,18 @@ async fn lifetime(
             Err(Fault::new(FaultCode::Forbidden, message))
         }
     }
+}
+
+/// The thief of a replaced key can certify any key, so none is recorded on first use. The name that
+/// a key is listed for is checked as in every renewal.
+fn check_listed(state: &State, holder: &ClientRequest) -> Result<(), Fault> {
+    let is_decided =
+        holder.key_id().is_some_and(|key| state.keys.contains(&key) || state.is_revoked(key));
+    if is_decided || matches!(holder.caller, Identity::Store { .. }) {
+        return Ok(());
+    }
+    let message = format!("the site's key was replaced, and {} has no recorded key", holder.caller);
+    Err(Fault::new(FaultCode::Forbidden, message).with_hint("enrol or log in with a new token"))
 }
 
 fn is_node(state: &State, holder: &ClientRequest, node: &NodeId) -> bool {

@@ -12,6 +12,7 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::{KeyId, SiteId, StoreId};
 use specs::job::files::FolderId;
 use specs::wire::client::Empty;
+use specs::wire::revocation::ReportTrailer;
 use specs::wire::revocation::{HeldList, Revoked};
 use specs::wire::store::{
     AccessGranted, AccessQuery, CopyQuery, FolderAccess, FolderCopies, StoreCaller, StoreOrders,
@@ -20,6 +21,7 @@ use specs::wire::store::{
 
 use super::stores::invalid;
 use crate::access::authenticate::check_store_key;
+use crate::access::list_holders::ListHolder;
 use crate::access::{audited, sealing};
 use crate::request::ClientRequest;
 use crate::shared::Shared;
@@ -30,6 +32,8 @@ pub(crate) async fn report(
     mut report: StoreReport,
 ) -> Result<StoreOrders, Fault> {
     let name = store_name(request)?;
+    let trailer = ReportTrailer { next_key: report.next_key.clone(), ..ReportTrailer::default() };
+    shared.list_holders.note(ListHolder::Store(name.clone()), trailer);
     if let Some(port) = report.address.strip_prefix(':') {
         let ip: IpAddr = request.address.parse().map_err(invalid)?;
         report.address = SocketAddr::new(ip, port.parse().map_err(invalid)?).to_string();

@@ -18,8 +18,8 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
     secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
     store.list files.list event.list job.overview site.overview node.show history.show \
     sso.sign-out usage.report script.list script.site";
-const READ_ALL: &str =
-    "token.list user.list audit.list audit.verify revocation.status usage.statement";
+const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status usage.statement \
+    authority.status";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
     secret.set secret.remove script.change data.prepare data.commit data.change data.delete \
     import.start import.show files.export \
@@ -32,7 +32,7 @@ const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fenc
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
     upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \
-    endpoint.add endpoint.remove \
+    endpoint.add endpoint.remove authority.prepare authority.rotate \
     store.enrol store.remove sso.set backup.records recovered.list recovered.remove";
 
 /// No request decodes from these bytes, so a permitted call changes nothing.

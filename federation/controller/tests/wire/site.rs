@@ -72,6 +72,7 @@ impl Site {
         let leader = free_address();
         let follower = free_address();
         let options = InitOptions {
+            next_key: None,
             store: None,
             site: name.clone(),
             listen: leader,

@@ -10,7 +10,7 @@ use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
 use specs::wire::client::{KeyKind, OpenIdIdentity, PersonProfile, UserRights, UserRole};
-use specs::wire::revocation::Revoked;
+use specs::wire::revocation::{RevocationEntry, Revoked};
 
 use super::table::Index;
 use super::{AgreedState, State};
@@ -179,12 +179,19 @@ impl State {
         self.revoked_keys.contains(&key)
     }
 
-    /// The controllers in the site's revocation list.
-    pub fn revoked_controllers(&self) -> impl Iterator<Item = ControllerId> {
-        self.revocations.values().filter_map(|entry| match entry.subject {
-            Revoked::Controller(id) => Some(id),
-            Revoked::Key(_) | Revoked::User(_) | Revoked::Rights(_) | Revoked::Node(_) => None,
-        })
+    /// The controllers that were removed since the last rotation, and so have the current key.
+    #[must_use]
+    pub fn removed_key_holders(&self) -> Vec<ControllerId> {
+        let rotated = self.authority.former.last().map_or(Revision(0), |key| key.revision);
+        let entries = self.revocations.values().filter(|entry| entry.revision >= rotated);
+        entries.filter_map(revoked_controller).collect()
+    }
+}
+
+fn revoked_controller(entry: &RevocationEntry) -> Option<ControllerId> {
+    match entry.subject {
+        Revoked::Controller(id) => Some(id),
+        Revoked::Key(_) | Revoked::User(_) | Revoked::Rights(_) | Revoked::Node(_) => None,
     }
 }
 

@@ -4,6 +4,7 @@
 mod address;
 mod archive;
 mod audit;
+mod authority;
 mod burn_in;
 mod engines;
 mod enrolment;

@@ -100,12 +100,18 @@ crate::message! {
         /// Like the first two fields, for the usage journal.
         5 => usage_error: String,
         6 => usage_missing: u64,
+        /// The hash of the site's next key, as this controller has stored it.
+        1370 => next_hash: Option<Blob>,
+        /// The site's version supports a next key, and none is prepared.
+        1371 => is_unprepared: bool,
     }
 
     /// The site's signing key, for a new controller.
     pub struct AuthorityKey {
         /// PKCS#8; a secret.
         1 => key: Blob,
+        /// All keys of the site, as a controller stores them; a secret. Earlier releases omit it.
+        1370 => ring: Blob,
     }
 
     /// Announces the new address of a controller.

@@ -11,7 +11,7 @@ use specs::wire::rotation::KeyChain;
 
 use super::keys::forget_login_tokens;
 use super::revocations;
-use crate::apply::effect::Effects;
+use crate::apply::effect::{Effect, Effects};
 use crate::apply::engine;
 use crate::command::{PrepareAuthority, Reply, RotateAuthority};
 use crate::rules::authority::check_rotation;
@@ -19,7 +19,7 @@ use crate::state::access::KeyHolder;
 use crate::state::authority::FormerKey;
 use crate::state::{State, TokenKind};
 
-pub(crate) fn prepare(state: &mut State, command: &PrepareAuthority) -> Reply {
+pub(crate) fn prepare(state: &mut State, fx: &mut Effects, command: &PrepareAuthority) -> Reply {
     let prepared = state.authority.chain.next_key();
     if prepared == command.chain.next_key() {
         return Reply::NoOp("the key is prepared");
@@ -30,6 +30,7 @@ pub(crate) fn prepare(state: &mut State, command: &PrepareAuthority) -> Reply {
         return Reply::Refused(Fault::new(FaultCode::Conflict, message).with_hint(hint));
     }
     set_chain(state, &command.chain);
+    fx.insert(Effect::SyncTrust);
     Reply::Done
 }
 
@@ -44,6 +45,7 @@ pub(crate) fn rotate(state: &mut State, fx: &mut Effects, command: &RotateAuthor
     revoke_directory_keys(state, fx);
     engine::void_tokens(state, fx);
     set_chain(state, &command.chain);
+    fx.insert(Effect::SyncTrust);
     Reply::Done
 }
 
