@@ -8,19 +8,19 @@ mod obstacles;
 mod pod_fields;
 
 use federation_core::{
-    AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, Leader, Reply, RotateAuthority,
-    State, TokenKind,
+    AcceptNode, CancelJob, Command, EnrolTemporaryNode, IssueToken, KeyHolder, Leader, RecordKey,
+    Reply, RotateAuthority, State, TokenKind,
 };
 use specs::codec::Blob;
 use specs::fault::FaultCode;
-use specs::id::{Incarnation, JobId, NodeRequestId, TokenId};
+use specs::id::{ControllerId, Incarnation, JobId, KeyId, NodeRequestId, TokenId};
 use specs::job::JobSpec;
 use specs::job::cluster_options::ClusterOptions;
 use specs::site::Trust;
 use specs::unit::{GpuCount, Millis};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{NodeOrders, NodeReport};
-use specs::wire::client::JobState;
+use specs::wire::client::{JobState, KeyKind};
 use specs::wire::engine::{
     AllocationPhase, AllocationReport, EngineDescription, EngineReport, RequestOrder,
 };
@@ -375,6 +375,12 @@ fn a_rotation_replaces_the_requests_that_still_need_their_token() {
     site.submit(2, gang(1, 4));
     assert_eq!(site.requested_jobs(), [1, 2]);
     assert_eq!(site.enrol_temporary(1, 0, 1), Reply::Done);
+    site.apply(Command::RecordKey(RecordKey {
+        holder: KeyHolder::Controller(ControllerId(1)),
+        key: KeyId(1),
+        kind: KeyKind::FirstUse,
+        at: site.wall(),
+    }));
     let [former, ca, key, next, signature] = [1, 2, 3, 4, 5].map(|byte| Blob(vec![byte]));
     let chain = KeyChain { records: vec![RotationRecord { number: 0, ca, next, signature }] };
     let rotation = RotateAuthority { chain, key, former, is_unprepared: true };

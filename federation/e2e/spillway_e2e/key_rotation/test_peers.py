@@ -1,0 +1,92 @@
+"""Peerings, statements and backups after a site's key has changed."""
+
+import json
+import shutil
+
+from spillway_e2e.harness import NODE_FLAGS, Site
+from spillway_e2e.key_rotation.lab import RotationTest, await_all, fingerprint, key_file, prepare, rotate, site_row
+from spillway_e2e.usage.lab import (
+    THIS_MONTH,
+    await_state,
+    back_up,
+    restore_command,
+    submit,
+    wait_script,
+)
+
+
+def await_departure(site: Site) -> None:
+    site.wait_until("the peer is gone", lambda: len(site.items("site", "ls")) == 1)
+
+
+class Peers(RotationTest):
+    def setUp(self) -> None:
+        self.home = self.found_site("berlin", "--no-store")
+        self.host = self.found_site("giga", "--no-store")
+        self.host.add_node("n1", *NODE_FLAGS)
+        self.home.join(self.host)
+        self.first_key = fingerprint(self.home, "berlin")
+        self.first_statement = self.bill_job(self.home)
+
+    def bill_job(self, home: Site) -> str:
+        submit(home, "true", "--wait")
+        return self.statement(home, self.host)
+
+    def check_both_keys(self, statement: str, records: int) -> None:
+        verified = json.loads(self.host.run("usage", "verify", "-", "-o", "json", stdin=statement))
+        home, host = verified["sites"]
+        self.assertEqual(home["key_fingerprints"], [self.first_key, fingerprint(self.home, "berlin")])
+        self.assertIsNone(home["key_fingerprint"])
+        self.assertGreaterEqual(host["lent"]["records"], records)
+        self.assertEqual(site_row(self.host, "berlin")["former_key_fingerprints"], [self.first_key])
+
+    def test_a_statement_is_unchanged_and_a_later_backup_needs_the_new_key(self) -> None:
+        home = self.home
+        prepare(home)
+        shutil.copytree(home.directory / "c1/authority", home.directory / "key")
+        rotate(home)
+        await_all(home)
+        self.assertEqual(self.statement(home, self.host), self.first_statement)
+        self.check_both_keys(self.bill_job(home), 2)
+        address = site_row(home, "berlin")["addresses"][0]
+        self.assertIn("had replaced the key", home.call(*restore_command(home, back_up(home), address, "new")).stderr)
+
+    def test_a_former_peer_that_has_rotated_continues_its_statement(self) -> None:
+        prepare(self.home)
+        self.home.run("site", "leave", "giga")
+        await_departure(self.home)
+        await_departure(self.host)
+        rotate(self.home)
+        self.home.join(self.host)
+        self.check_both_keys(self.bill_job(self.home), 2)
+
+    def test_a_guest_outlives_the_replacement_of_an_unprepared_key(self) -> None:
+        home = self.home
+        gate = home.directory / "gate"
+        job = submit(home, wait_script(gate))
+        await_state(home, job, "running")
+        home.run("authority", "rotate", str(key_file(home, 1)), "--unprepared")
+        invitation = home.run("invite")
+        self.assertIn("join --replace", self.host.call("join", "-", stdin=invitation).stderr)
+        for _ in range(2):
+            self.host.run("join", "--replace", "-", stdin=invitation)
+        await_all(home)
+        gate.touch()
+        await_state(home, job, "finished")
+        self.assertEqual(home.job(job)["epoch"], 1)
+        self.check_both_keys(self.statement(home, self.host), 2)
+
+    def test_a_site_that_was_founded_again_has_a_separate_statement(self) -> None:
+        host = self.host
+        self.home.controllers[0].stop()
+        namesake = self.found_site("berlin", "--no-store")
+        invitation = namesake.run("invite")
+        self.assertIn("founded again", host.call("join", "--replace", "-", stdin=invitation).stderr)
+        host.run("site", "leave", "berlin", "--force")
+        await_departure(host)
+        host.run("join", "-", stdin=invitation)
+        self.assertNotEqual(self.bill_job(namesake), self.first_statement)
+        command = ["usage", "statement", "--peer=berlin", THIS_MONTH]
+        self.assertIn(f"--peer-key {self.first_key}", host.call(*command).stderr)
+        self.assertEqual(host.run(*command, f"--peer-key={self.first_key}"), self.first_statement)
+        self.assertIn(self.first_key, host.call(*command, "--peer-key=other").stderr)
