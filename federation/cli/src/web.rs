@@ -1,5 +1,6 @@
 //! `federation web`.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use fabric_quic::pki::Credentials;
 use federation_client::Observer;
 use federation_web::{OidcOptions, TlsFiles, WebOptions, WebServer};
 use serde_json::json;
+use specs::wire::client::{provider_name, stored_provider_name};
 use tokio::sync::mpsc;
 
 use crate::app::{App, shutdown_signal};
@@ -39,11 +41,11 @@ pub(crate) struct WebArgs {
     /// The address at which browsers reach a shared server; single sign-on needs it
     #[arg(long, value_name = "URL")]
     public_url: Option<String>,
-    /// A file with the secret of the site's client at the OpenID provider [default: a public client]
-    #[arg(long, requires = "public_url", value_name = "FILE")]
-    oidc_secret_file: Option<PathBuf>,
-    /// The scopes to request besides `openid` [default: profile, email and groups, as far as the
-    /// provider offers them]
+    /// A file with the secret of the site's client at an OpenID provider; once for each provider
+    /// [default: a public client]
+    #[arg(long, requires = "public_url", value_name = "[PROVIDER=]FILE")]
+    oidc_secret_file: Vec<PathBuf>,
+    /// The scopes to request from the default provider, unless `sso set --scopes` names them
     #[arg(long, requires = "public_url", value_delimiter = ',', value_name = "SCOPE")]
     oidc_scopes: Vec<String>,
     /// The largest unpacked size of an uploaded archive
@@ -81,7 +83,7 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
         upload_bytes_max: args.max_upload,
         public_url: args.public_url,
         oidc: OidcOptions {
-            secret: args.oidc_secret_file.as_deref().map(read_secret).transpose()?,
+            secrets: read_secrets(&args.oidc_secret_file)?,
             scopes: args.oidc_scopes,
         },
     };
@@ -114,6 +116,24 @@ pub(crate) async fn run(app: &App, args: WebArgs) -> Outcome<()> {
         () = stdin_closed => {}
     }
     Ok(())
+}
+
+/// A file without a provider's name belongs to the default provider, and no other one gets it.
+fn read_secrets(arguments: &[PathBuf]) -> Outcome<BTreeMap<String, String>> {
+    let mut secrets = BTreeMap::new();
+    for argument in arguments {
+        let named = argument.to_str().and_then(|text| text.split_once('='));
+        let (name, path) = match named.filter(|_| !argument.exists()) {
+            Some((name, path)) => (stored_provider_name(name), Path::new(path)),
+            None => ("", argument.as_path()),
+        };
+        if secrets.insert(name.to_owned(), read_secret(path)?).is_some() {
+            let message = format!("the provider {} has two secrets", provider_name(name));
+            return Err(Failure::usage(message)
+                .with_hint("pass --oidc-secret-file PROVIDER=FILE once for each provider"));
+        }
+    }
+    Ok(secrets)
 }
 
 fn read_secret(path: &Path) -> Outcome<String> {

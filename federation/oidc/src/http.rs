@@ -7,7 +7,7 @@ pub use fabric_daemon::http_client::is_loopback;
 use fabric_daemon::{beside, http_client};
 use serde::de::DeserializeOwned;
 use specs::fault::{Fault, FaultCode};
-use ureq::http::{Request, Uri, header};
+use ureq::http::{HeaderValue, Request, Uri, header};
 
 const REQUEST_SPAN: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
@@ -23,14 +23,18 @@ impl HttpAnswer {
     /// The body is not the expected JSON.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Fault> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            let Self { url, status, .. } = self;
-            let message = match status {
-                200 => format!("the answer of {url} is not the expected JSON: {error}"),
-                _ => format!("{url} answers with the status {status}"),
-            };
-            let code = if *status >= 500 { FaultCode::Unreachable } else { FaultCode::Conflict };
-            Fault::new(code, message)
+            if self.status != 200 {
+                return self.status_fault();
+            }
+            let message = format!("the answer of {} is not the expected JSON: {error}", self.url);
+            Fault::new(FaultCode::Conflict, message)
         })
+    }
+
+    pub(crate) fn status_fault(&self) -> Fault {
+        let Self { url, status, .. } = self;
+        let code = if *status >= 500 { FaultCode::Unreachable } else { FaultCode::Conflict };
+        Fault::new(code, format!("{url} answers with the status {status}"))
     }
 }
 
@@ -55,6 +59,14 @@ pub fn parse_url(url: &str) -> Result<Uri, Fault> {
 /// The URL is refused, or the server does not answer.
 pub async fn get(url: &str) -> Result<HttpAnswer, Fault> {
     send(url, Request::get(parse_url(url)?), String::new()).await
+}
+
+/// Reads a resource with an access token: RFC 6750, section 2.1.
+pub(crate) async fn get_with_token(url: &str, token: &str) -> Result<HttpAnswer, Fault> {
+    let request = Request::get(parse_url(url)?)
+        .header(header::AUTHORIZATION, format!("Bearer {token}"))
+        .header(header::ACCEPT, "application/json, application/jwt");
+    send(url, request, String::new()).await
 }
 
 /// Sends a form, with the value of `Authorization` if there is one.
@@ -87,7 +99,9 @@ async fn send(
 ) -> Result<HttpAnswer, Fault> {
     let owned_url = url.to_owned();
     let sending = beside::run("http", move || {
-        let request = request.header(header::ACCEPT, "application/json").body(body)?;
+        let mut request = request.body(body)?;
+        let json = HeaderValue::from_static("application/json");
+        request.headers_mut().entry(header::ACCEPT).or_insert(json);
         let agent = http_client::agent(request.uri(), REQUEST_SPAN);
         let mut response = if request.body().is_empty() {
             agent.run(request.map(drop))?

@@ -1,4 +1,4 @@
-//! Verifies an ID token: OpenID Connect Core 1.0, section 3.1.3.7.
+//! Verifies an ID token and its UserInfo: OpenID Connect Core 1.0, sections 3.1.3.7 and 5.3.2.
 
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Validation};
@@ -6,6 +6,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use specs::fault::{Fault, FaultCode};
 use specs::unit::{Millis, Timestamp};
+
+use crate::claims::{Claims, texts};
 
 /// How far the provider's clock may be ahead.
 const CLOCK_SKEW: Millis = Millis(120_000);
@@ -23,27 +25,14 @@ pub struct Expected<'a> {
     pub issuer: &'a str,
     pub client_id: &'a str,
     pub nonce: &'a str,
-    /// The name of a claim, or a path with dots into nested claims.
-    pub groups_claim: &'a str,
     pub now: Timestamp,
     pub age_max: Millis,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub struct Claims {
-    pub subject: String,
-    /// The preferred user name, or else the verified e-mail address; may be empty.
-    pub name: String,
-    /// None if the token lacks the claim.
-    pub groups: Option<Vec<String>>,
-    /// The provider has left the groups out, because there are too many.
-    pub has_omitted_groups: bool,
 }
 
 /// # Errors
 /// `token-expired` for an old token, and `token-invalid` for any other that is not acceptable.
 pub fn verify(token: &str, keys: &SigningKeys, expected: &Expected<'_>) -> Result<Claims, Fault> {
-    let claims = signed_claims(token, keys)?;
+    let claims = signed_claims(token, keys, invalid)?;
     if claims["iss"] != expected.issuer {
         return Err(invalid("it is from another issuer"));
     }
@@ -61,25 +50,61 @@ pub fn verify(token: &str, keys: &SigningKeys, expected: &Expected<'_>) -> Resul
     }
     let subject = claims["sub"].as_str().filter(|it| (1..=SUBJECT_BYTES_MAX).contains(&it.len()));
     let subject = subject.filter(|it| !it.contains(char::is_control));
-    let subject = subject.ok_or_else(|| invalid("it has no usable subject"))?;
-    let email = claims["email"].as_str().filter(|_| claims["email_verified"] == true);
-    let name = claims["preferred_username"].as_str().or(email);
-    let nested = expected.groups_claim.split('.').fold(&claims, |value, key| &value[key]);
-    Ok(Claims {
-        subject: subject.into(),
-        name: name.filter(|it| it.len() <= SUBJECT_BYTES_MAX).unwrap_or_default().into(),
-        groups: texts(&claims[expected.groups_claim]).or_else(|| texts(nested)),
-        has_omitted_groups: !claims["_claim_names"][expected.groups_claim].is_null(),
-    })
+    subject.ok_or_else(|| invalid("it has no usable subject"))?;
+    Ok(Claims(claims))
+}
+
+/// Verifies the body of a UserInfo response, which is a JSON object or a signed JWT.
+///
+/// # Errors
+/// `token-invalid` if it is neither, or is not about the subject of the ID token.
+pub fn verify_user_info(
+    body: &str,
+    subject: &str,
+    keys: &SigningKeys,
+    expected: &Expected<'_>,
+) -> Result<Claims, Fault> {
+    let claims = match serde_json::from_str(body) {
+        Ok(claims) => claims,
+        Err(_) => signed_user_info(body.trim(), keys, expected)?,
+    };
+    let claims = Claims(claims);
+    if claims.subject() != subject {
+        return Err(invalid_user_info("its subject is not that of the ID token"));
+    }
+    Ok(claims)
+}
+
+/// Before its second errata, the specification did not require the issuer and the audience.
+fn signed_user_info(
+    token: &str,
+    keys: &SigningKeys,
+    expected: &Expected<'_>,
+) -> Result<Value, Fault> {
+    let claims = signed_claims(token, keys, invalid_user_info)?;
+    if claims.get("iss").is_some_and(|issuer| issuer != expected.issuer) {
+        return Err(invalid_user_info("it is from another issuer"));
+    }
+    if texts(&claims["aud"]).is_some_and(|all| all.iter().all(|it| it != expected.client_id)) {
+        return Err(invalid_user_info("it was issued to another client"));
+    }
+    if moment(&claims["exp"]).is_some_and(|expires| expires <= expected.now) {
+        return Err(invalid_user_info("it has expired"));
+    }
+    Ok(claims)
 }
 
 /// Checks only the signature. The library would read the system's clock for the other checks.
-fn signed_claims(token: &str, keys: &SigningKeys) -> Result<Value, Fault> {
+fn signed_claims(
+    token: &str,
+    keys: &SigningKeys,
+    refuse: fn(&str) -> Fault,
+) -> Result<Value, Fault> {
     let header =
-        jsonwebtoken::decode_header(token).map_err(|_| invalid("it is not a signed JWT"))?;
+        jsonwebtoken::decode_header(token).map_err(|_| refuse("it is not a signed JWT"))?;
     // The gateway knows the client's secret, and could sign such a token itself.
     if header.alg.family() == AlgorithmFamily::Hmac {
-        return Err(invalid("it is signed with a shared secret")
+        return Err(refuse("it is signed with a shared secret")
             .with_hint("the operator selects RS256 or ES256 for this client at the provider"));
     }
     let mut validation = Validation::new(header.alg);
@@ -93,7 +118,7 @@ fn signed_claims(token: &str, keys: &SigningKeys) -> Result<Value, Fault> {
     let candidates = candidates.filter_map(|key| DecodingKey::from_jwk(&key).ok());
     let mut candidates = candidates.filter(|key| key.family() == header.alg.family());
     let verified = candidates.find_map(|key| jsonwebtoken::decode(token, &key, &validation).ok());
-    verified.map(|it| it.claims).ok_or_else(|| invalid("no key of the provider has signed it"))
+    verified.map(|it| it.claims).ok_or_else(|| refuse("no key of the provider has signed it"))
 }
 
 fn check_times(claims: &Value, expected: &Expected<'_>) -> Result<(), Fault> {
@@ -116,12 +141,8 @@ fn moment(value: &Value) -> Option<Timestamp> {
     u64::try_from(span.as_millis()).ok().map(Timestamp)
 }
 
-/// A list of texts, or one text.
-fn texts(value: &Value) -> Option<Vec<String>> {
-    if let Some(text) = value.as_str() {
-        return Some(vec![text.into()]);
-    }
-    Some(value.as_array()?.iter().filter_map(Value::as_str).map(str::to_owned).collect())
+fn invalid_user_info(why: &str) -> Fault {
+    Fault::new(FaultCode::TokenInvalid, format!("the UserInfo response is refused: {why}"))
 }
 
 fn invalid(why: &str) -> Fault {
@@ -142,7 +163,6 @@ mod tests {
         issuer: "https://id.example",
         client_id: "spillway",
         nonce: "n",
-        groups_claim: "groups",
         now: Timestamp(NOW * 1_000),
         age_max: Millis(600_000),
     };
@@ -176,25 +196,35 @@ mod tests {
     fn a_valid_token_yields_its_claims() {
         let key = new_key();
         let found = verify(&sign(&key, &json!({})), &key_set(&key), &EXPECTED).unwrap();
-        let groups = Some(vec!["ml".to_owned()]);
-        assert_eq!(
-            found,
-            Claims { subject: "1".into(), name: "ada".into(), groups, has_omitted_groups: false }
-        );
+        assert_eq!(found.0, claims(&json!({})));
     }
 
     #[test]
-    fn groups_are_read_from_one_text_a_nested_claim_or_a_name_with_dots() {
+    fn user_info_is_json_or_signed_and_has_the_subject_of_the_id_token() {
         let key = new_key();
-        let cases = [
-            ("groups", json!({ "groups": "a" })),
-            ("realm_access.roles", json!({ "realm_access": { "roles": ["a", 1] } })),
-            ("https://id.example/groups", json!({ "https://id.example/groups": ["a"] })),
+        let keys = key_set(&key);
+        let accepted = [
+            json!({ "sub": "1" }).to_string(),
+            sign(&key, &json!({ "aud": ["grafana", "spillway"] })) + "\n",
+            sign(&key, &json!({ "iss": null, "aud": null, "exp": null })),
         ];
-        for (groups_claim, changes) in cases {
-            let expected = Expected { groups_claim, ..EXPECTED };
-            let found = verify(&sign(&key, &changes), &key_set(&key), &expected).unwrap();
-            assert_eq!(found.groups.unwrap(), ["a"], "{groups_claim}");
+        for body in accepted {
+            verify_user_info(&body, "1", &keys, &EXPECTED).unwrap();
+        }
+        let refused = [
+            (json!({ "sub": "2" }).to_string(), "its subject"),
+            (json!({ "groups": ["ml"] }).to_string(), "its subject"),
+            ("[]".to_owned(), "its subject"),
+            ("<html>".to_owned(), "not a signed JWT"),
+            (sign(&key, &json!({ "sub": "2" })), "its subject"),
+            (sign(&key, &json!({ "iss": "https://other.example" })), "another issuer"),
+            (sign(&key, &json!({ "aud": "grafana" })), "another client"),
+            (sign(&key, &json!({ "exp": NOW })), "has expired"),
+            (sign(&new_key(), &json!({})), "no key of the provider"),
+        ];
+        for (body, why) in refused {
+            let fault = verify_user_info(&body, "1", &keys, &EXPECTED).unwrap_err();
+            assert!(fault.message.contains(why), "{body}: {}", fault.message);
         }
     }
 

@@ -15,6 +15,7 @@ pub struct Provider {
     authorization_endpoint: String,
     token_endpoint: String,
     jwks_uri: String,
+    userinfo_endpoint: Option<String>,
     #[serde(default)]
     scopes_supported: Vec<String>,
     #[serde(default)]
@@ -26,6 +27,8 @@ pub struct AuthorizationRequest<'a> {
     pub redirect_uri: &'a str,
     /// Besides `openid`. With none, those of the default that the provider offers.
     pub scopes: &'a [String],
+    /// A scope of this name is part of the default.
+    pub groups_claim: &'a str,
     pub state: &'a str,
     pub nonce: &'a str,
     /// The SHA-256 of the code verifier.
@@ -41,8 +44,15 @@ pub struct CodeExchange<'a> {
     pub code_verifier: &'a str,
 }
 
+/// The tokens of a sign-in, which are not verified.
+pub struct IssuedTokens {
+    pub id_token: String,
+    pub access_token: Option<String>,
+}
+
 #[derive(Deserialize)]
 struct TokenAnswer {
+    access_token: Option<String>,
     id_token: Option<String>,
     error: Option<String>,
     error_description: Option<String>,
@@ -81,19 +91,11 @@ impl Provider {
     /// The address to which the browser is sent.
     #[must_use]
     pub fn authorization_url(&self, request: &AuthorizationRequest<'_>) -> String {
-        // Some providers refuse a scope that they do not know.
-        let optional = ["profile", "email", "groups"].into_iter().filter(|scope| {
-            self.scopes_supported.iter().any(|it| it == scope)
-                || (self.scopes_supported.is_empty() && *scope != "groups")
-        });
-        let optional = optional.filter(|_| request.scopes.is_empty());
-        let given = request.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
-        let scopes: Vec<&str> = ["openid"].into_iter().chain(optional).chain(given).collect();
         let query = http::encode_form(&[
             ("response_type", "code"),
             ("client_id", request.client_id),
             ("redirect_uri", request.redirect_uri),
-            ("scope", &scopes.join(" ")),
+            ("scope", &self.scopes(request).join(" ")),
             ("state", request.state),
             ("nonce", request.nonce),
             ("code_challenge", &base64_url(&request.code_challenge)),
@@ -103,11 +105,27 @@ impl Provider {
         format!("{}{separator}{query}", self.authorization_endpoint)
     }
 
-    /// Exchanges a code for an ID token, which is not verified.
-    ///
+    fn scopes<'a>(&self, request: &AuthorizationRequest<'a>) -> Vec<&'a str> {
+        let mut scopes = vec!["openid"];
+        if !request.scopes.is_empty() {
+            scopes.extend(request.scopes.iter().map(String::as_str).filter(|it| *it != "openid"));
+            return scopes;
+        }
+        if self.scopes_supported.is_empty() {
+            scopes.extend(["profile", "email"]);
+        }
+        // Some providers refuse a scope that they do not know.
+        for scope in ["profile", "email", "groups", request.groups_claim] {
+            if !scopes.contains(&scope) && self.scopes_supported.iter().any(|it| it == scope) {
+                scopes.push(scope);
+            }
+        }
+        scopes
+    }
+
     /// # Errors
     /// The provider does not answer, or refuses the code or the client.
-    pub async fn exchange_code(&self, exchange: &CodeExchange<'_>) -> Result<String, Fault> {
+    pub async fn exchange_code(&self, exchange: &CodeExchange<'_>) -> Result<IssuedTokens, Fault> {
         let mut fields = vec![
             ("grant_type", "authorization_code"),
             ("code", exchange.code),
@@ -124,8 +142,8 @@ impl Provider {
             fields.extend(exchange.client_secret.map(|secret| ("client_secret", secret)));
         }
         let answer = http::post(&self.token_endpoint, &fields, authorization).await?;
-        let TokenAnswer { id_token, error, error_description } = answer.json()?;
-        id_token.ok_or_else(|| {
+        let TokenAnswer { access_token, id_token, error, error_description } = answer.json()?;
+        id_token.map(|id_token| IssuedTokens { id_token, access_token }).ok_or_else(|| {
             let hint = match error.as_deref() {
                 Some("invalid_grant") => "sign in again",
                 Some(_) | None => "the operator checks the client's id and --oidc-secret-file",
@@ -140,6 +158,23 @@ impl Provider {
     /// The provider does not answer with a set of keys.
     pub async fn signing_keys(&self) -> Result<SigningKeys, Fault> {
         http::get(&self.jwks_uri).await?.json()
+    }
+
+    /// The body of the UserInfo response, which is not verified. None without such an endpoint.
+    ///
+    /// # Errors
+    /// There is no access token, or the endpoint does not answer or refuses it.
+    pub async fn user_info(&self, access_token: Option<&str>) -> Result<Option<String>, Fault> {
+        let Some(endpoint) = &self.userinfo_endpoint else { return Ok(None) };
+        let access_token = access_token.ok_or_else(|| {
+            let message = "the web server has sent no access token, and probably needs an upgrade";
+            Fault::new(FaultCode::Conflict, message)
+        })?;
+        let answer = http::get_with_token(endpoint, access_token).await?;
+        if answer.status != 200 {
+            return Err(answer.status_fault());
+        }
+        Ok(Some(String::from_utf8_lossy(&answer.body).into_owned()))
     }
 }
 

@@ -169,6 +169,8 @@ fn sign_on() -> Vec<Sample> {
             id_token: "a.b.c".into(),
             public_key: Blob(vec![0x30, 9]),
             is_context: true,
+            provider: "campus".into(),
+            access_token: Some("opaque".into()),
             address: "192.0.2.1".into(),
         }),
         sample(&SignedIn { user: "ada".parse().unwrap(), session }),

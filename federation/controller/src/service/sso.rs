@@ -1,19 +1,19 @@
-//! Single sign-on: its settings, and the verification of ID tokens.
+//! Single sign-on: its settings, and its sessions.
+
+mod person;
 
 use fabric_quic::identity::Identity;
 use federation_core::{
-    Command, EndSession, ID_TOKEN_AGE_MAX, KeyHolder, SetSso, SignIn, State, VerifiedClaims,
-    check_not_revived, plan_sign_in, sso_provider, unknown_accounts, users_of,
+    Command, EndSession, KeyHolder, LimitToGroups, SetSso, SignIn, State, VerifiedClaims,
+    check_not_revived, loss_remark, sso_provider, unknown_accounts, users_of,
 };
-use federation_oidc::id_token::{self, Claims, Expected};
-use federation_oidc::{Provider, base64_url, http};
+use federation_oidc::{Provider, http};
 use specs::fault::{Fault, FaultCode};
 use specs::id::UserId;
 use specs::unit::Millis;
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    Empty, OpenIdIdentity, SignInRequest, SignedIn, SsoChange, SsoChanged, SsoProvider,
-    SsoSettings, TokenRequest,
+    Empty, SignInRequest, SignedIn, SsoChange, SsoChanged, SsoProvider, SsoSettings, TokenRequest,
 };
 use specs::wire::method::Method;
 
@@ -22,18 +22,24 @@ use crate::access::audited;
 use crate::access::authenticate::{reported_address, token_facts};
 use crate::request::ClientRequest;
 use crate::shared::Shared;
+use person::VerifiedPerson;
 
 const SESSION_SPAN: Millis = Millis(12 * 3_600_000);
 const CONTEXT_SPAN: Millis = Millis(7 * 86_400_000);
 /// Longest setting of a provider, in bytes.
 const SETTING_BYTES_MAX: usize = 512;
 
-/// The mappings name the accounts of all tenants.
+/// The mappings and the limits of providers name the accounts of all tenants.
 pub(crate) async fn show(shared: &Shared, request: &ClientRequest) -> Result<SsoSettings, Fault> {
     let state = shared.confirm().await?;
-    let sees_mappings = request.principal()?.sees_all_accounts;
-    let mappings = if sees_mappings { state.sso.mappings.clone() } else { Vec::new() };
-    Ok(SsoSettings { mappings, ..SsoSettings::clone(&state.sso) })
+    let mut settings = SsoSettings::clone(&state.sso);
+    if !request.principal()?.sees_all_accounts {
+        settings.mappings.clear();
+        for provider in settings.provider.iter_mut().chain(&mut settings.named_providers) {
+            provider.accounts.clear();
+        }
+    }
+    Ok(settings)
 }
 
 pub(crate) async fn set(
@@ -43,6 +49,9 @@ pub(crate) async fn set(
 ) -> Result<SsoChanged, Fault> {
     let state = shared.confirm().await?;
     state.version.require(ClusterVersion::SIGN_ON, "single sign-on")?;
+    if change.has_later_fields() {
+        state.version.require(ClusterVersion::KEY_ROTATION, "this setting of single sign-on")?;
+    }
     let mut remarks = Vec::new();
     if let Some(provider) = &mut change.provider {
         check_provider(provider)?;
@@ -51,9 +60,15 @@ pub(crate) async fn set(
             Err(fault) if fault.code == FaultCode::InvalidArgument => return Err(fault),
             Err(fault) => remarks.push(format!("nobody can sign in yet: {}", fault.message)),
         }
-        let is_other = state.sso.provider.as_ref().is_some_and(|it| it.issuer != provider.issuer);
-        if is_other && !state.sso.mappings.is_empty() {
-            remarks.push("the mappings now apply to the groups of another issuer".into());
+        let old = state.sso.provider_named(&provider.name);
+        if let Some(old) = old.filter(|it| !it.has_issuer(&provider.issuer))
+            && state.sso.mappings_of(&provider.name).next().is_some()
+        {
+            remarks.push(format!(
+                "the mappings now apply to the groups of another issuer, which replaces {}; \
+                 a further provider needs its own --provider NAME",
+                old.issuer
+            ));
         }
     }
     if let Some(mapping) = &change.mapping {
@@ -62,13 +77,11 @@ pub(crate) async fn set(
             format!("there is no account {account}; the first sign-in creates it without a limit")
         }));
     }
-    audited::propose(
-        shared,
-        request,
-        Command::SetSso(SetSso { change, at: shared.env.clock.wall() }),
-    )
-    .await?;
-    Ok(SsoChanged { settings: SsoSettings::clone(&shared.group.state().sso), remarks })
+    let command = SetSso { change, at: shared.env.clock.wall() };
+    audited::propose(shared, request, Command::SetSso(command)).await?;
+    let after = shared.group.state();
+    remarks.extend(loss_remark(&state, &after));
+    Ok(SsoChanged { settings: SsoSettings::clone(&after.sso), remarks })
 }
 
 fn check_provider(provider: &SsoProvider) -> Result<(), Fault> {
@@ -76,6 +89,12 @@ fn check_provider(provider: &SsoProvider) -> Result<(), Fault> {
     if settings.iter().any(|text| text.is_empty() || text.len() > SETTING_BYTES_MAX) {
         let message =
             format!("issuer, client id and claim have 1 to {SETTING_BYTES_MAX} bytes each");
+        return Err(Fault::new(FaultCode::InvalidArgument, message));
+    }
+    let optional = [&provider.label, &provider.groups_separator, &provider.scopes.join(" ")];
+    if optional.iter().any(|text| text.len() > SETTING_BYTES_MAX) {
+        let message =
+            format!("label, separator and scopes have at most {SETTING_BYTES_MAX} bytes each");
         return Err(Fault::new(FaultCode::InvalidArgument, message));
     }
     let url = http::parse_url(&provider.issuer)?;
@@ -93,7 +112,7 @@ pub(crate) async fn sign_in(
     request: &ClientRequest,
     args: SignInRequest,
 ) -> Result<SignedIn, Fault> {
-    let person = ClientRequest {
+    let visitor = ClientRequest {
         caller: Identity::Anonymous,
         key: None,
         address: reported_address(&args.address).to_owned(),
@@ -102,107 +121,84 @@ pub(crate) async fn sign_in(
         ..request.clone()
     };
     let state = shared.confirm().await?;
-    let provider = sso_provider(&state, "")?;
-    let claims = verify(shared, provider, &args).await.inspect_err(|fault| {
-        if !fault.code.is_retryable() {
-            audited::note_refusal(shared, &person, "", fault.code);
-        }
-    })?;
+    let provider = sso_provider(&state, &args.provider)?;
+    let person =
+        Box::pin(VerifiedPerson::read(shared, provider, &args)).await.inspect_err(|fault| {
+            if !fault.code.is_retryable() {
+                audited::note_refusal(shared, &visitor, "", fault.code);
+            }
+        })?;
     // The provider may have taken seconds.
     let state = shared.confirm().await?;
-    let has_omitted_groups = claims.has_omitted_groups;
-    let lacks_claim = claims.groups.is_none() && !state.sso.mappings.is_empty();
-    let claims = with_mapped_groups(&state, provider, claims);
-    let at = shared.env.clock.wall();
-    let user = match plan_sign_in(&state, &claims, at) {
-        Ok(plan) => plan.user,
-        Err(mut fault) => {
+    if sso_provider(&state, &args.provider)? != provider {
+        return Err(Fault::new(FaultCode::Busy, "the provider has changed during the sign-in"));
+    }
+    let claims = person.mapped_claims(&state);
+    let outcome = match person.plan_user(&state, &claims, shared.env.clock.wall()) {
+        Ok(user) => Box::pin(register(shared, &visitor, args, claims.clone(), user)).await,
+        Err(fault) => {
             let object = format!("oidc/{}", claims.identity.subject);
-            audited::note_refusal(shared, &person, &object, fault.code);
-            if fault.code != FaultCode::Forbidden {
-                return Err(fault);
-            }
-            if has_omitted_groups {
-                fault.message += "; the provider omits your groups, because there are too many";
-                return Err(fault);
-            }
-            end_sessions(shared, &state, &person, &claims.identity).await?;
-            if lacks_claim {
-                fault.message +=
-                    &format!("; the ID token has no claim `{}`", provider.groups_claim);
-            }
-            return Err(fault);
+            let arrived = person.describe();
+            audited::note_refused_sign_in(shared, &visitor, &object, &arrived, fault.code);
+            let hint = format!("{}\n{arrived}", fault.hint);
+            Err(fault.with_hint(hint.trim_start()))
         }
     };
+    if let Err(fault) = &outcome
+        && !fault.code.is_retryable()
+        && fault.code != FaultCode::TokenUsed
+        && person.has_known_groups()
+    {
+        Box::pin(limit_to_groups(shared, &state, &visitor, claims)).await?;
+    }
+    outcome
+}
+
+async fn register(
+    shared: &Shared,
+    visitor: &ClientRequest,
+    args: SignInRequest,
+    claims: VerifiedClaims,
+    user: UserId,
+) -> Result<SignedIn, Fault> {
+    let at = shared.env.clock.wall();
     let ttl = if args.is_context { CONTEXT_SPAN } else { SESSION_SPAN };
     let token = TokenRequest { public_key: args.public_key, ttl, is_reusable: true, role: None };
     let token = new_token(shared, token, at)?;
     let key = token.key;
-    let call = request.call.ok_or_else(|| Fault::new(FaultCode::Busy, "the request has no id"))?;
-    let sender = ClientRequest { key: Some(token_facts(key)), ..as_user(shared, &person, &user) };
+    let call = visitor.call.ok_or_else(|| Fault::new(FaultCode::Busy, "the request has no id"))?;
+    let sender = ClientRequest { key: Some(token_facts(key)), ..as_user(shared, visitor, &user) };
     let command = SignIn { claims, user: user.clone(), token, call, at };
     audited::propose(shared, &sender, Command::SignIn(command)).await?;
     Ok(SignedIn { user, session: registered(shared, key, Vec::new()) })
 }
 
-/// The keys are read for each sign-in, so a rotation at the provider needs no cache to expire.
-async fn verify(
-    shared: &Shared,
-    provider: &SsoProvider,
-    args: &SignInRequest,
-) -> Result<Claims, Fault> {
-    let found = Provider::discover(&provider.issuer).await.map_err(|it| at_leader(shared, it))?;
-    let keys = found.signing_keys().await.map_err(|it| at_leader(shared, it))?;
-    let expected = Expected {
-        issuer: found.issuer(),
-        client_id: &provider.client_id,
-        nonce: &base64_url(&shared.env.crypto.sha256(&args.public_key.0)),
-        groups_claim: &provider.groups_claim,
-        now: shared.env.clock.wall(),
-        age_max: ID_TOKEN_AGE_MAX,
-    };
-    id_token::verify(&args.id_token, &keys, &expected)
-}
-
-/// The gateway reaches the provider too, and the operator must know which machine could not.
-fn at_leader(shared: &Shared, fault: Fault) -> Fault {
-    Fault { message: format!("controller {}: {}", shared.id, fault.message), ..fault }
-}
-
-/// The other groups of a person are not the site's business, and stay out of its log.
-fn with_mapped_groups(state: &State, provider: &SsoProvider, claims: Claims) -> VerifiedClaims {
-    let mut groups = claims.groups.unwrap_or_default();
-    groups.retain(|group| state.sso.mappings.binary_search_by(|it| it.group.cmp(group)).is_ok());
-    VerifiedClaims {
-        identity: OpenIdIdentity { issuer: provider.issuer.clone(), subject: claims.subject },
-        client_id: provider.client_id.clone(),
-        ascii_name: federation_oidc::ascii_name(&claims.name),
-        full_name: String::new(),
-        email: String::new(),
-        name: claims.name,
-        groups,
-    }
-}
-
-fn as_user(shared: &Shared, person: &ClientRequest, user: &UserId) -> ClientRequest {
+fn as_user(shared: &Shared, visitor: &ClientRequest, user: &UserId) -> ClientRequest {
     let caller = Identity::User { site: shared.site.clone(), user: user.clone() };
-    ClientRequest { caller, ..person.clone() }
+    ClientRequest { caller, ..visitor.clone() }
 }
 
-/// Ends the sessions of a user who has left all mapped groups.
-async fn end_sessions(
+/// Takes the rights from a refused user that its groups do not give. Earlier site versions can only
+/// end its sessions.
+async fn limit_to_groups(
     shared: &Shared,
     state: &State,
-    person: &ClientRequest,
-    identity: &OpenIdIdentity,
+    visitor: &ClientRequest,
+    claims: VerifiedClaims,
 ) -> Result<(), Fault> {
-    let Some((user, _)) = users_of(state, identity).next() else { return Ok(()) };
-    let now = shared.env.clock.wall();
-    let sessions = state.keys_of(&KeyHolder::User(user.clone())).filter(|(_, record)| {
-        record.sign_in.is_some() && record.expires_at.is_some_and(|end| end > now)
-    });
-    let commands = sessions.map(|(key, _)| Command::EndSession(EndSession { key })).collect();
-    let sender = ClientRequest { method: Method::SsoSignOut, ..as_user(shared, person, user) };
+    let member = users_of(state, &claims.identity).find(|(_, user)| user.follows_groups);
+    let Some(user) = member.map(|(name, _)| name.clone()) else { return Ok(()) };
+    let sender = ClientRequest { method: Method::SsoSignOut, ..as_user(shared, visitor, &user) };
+    let mut commands = Vec::new();
+    if state.version >= ClusterVersion::KEY_ROTATION {
+        commands.push(Command::LimitToGroups(LimitToGroups { claims, user }));
+    } else if claims.groups.is_empty() {
+        let now = shared.env.clock.wall();
+        let sessions = state.keys_of(&KeyHolder::User(user)).filter(|(_, record)| {
+            record.sign_in.is_some() && record.expires_at.is_some_and(|end| end > now)
+        });
+        commands.extend(sessions.map(|(key, _)| Command::EndSession(EndSession { key })));
+    }
     audited::agree(shared, &sender, commands).await.map(drop)
 }
 

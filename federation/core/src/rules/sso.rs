@@ -108,10 +108,13 @@ pub fn plan_sign_in(
         return Ok(SignInPlan { user: name.clone(), rights: None });
     }
     let rights = mapped_rights(state, &provider.name, &claims.groups).ok_or_else(|| {
+        let flag = if provider.name.is_empty() { "" } else { " --provider " };
+        let hint = format!(
+            "an admin maps one: `federation sso map GROUP --role ROLE --account ACCOUNT{flag}{}`",
+            provider.name
+        );
         Fault::new(FaultCode::Forbidden, format!("no group of {name} has access to this site"))
-            .with_hint(
-                "an admin maps one: `federation sso map GROUP --role ROLE --account ACCOUNT`",
-            )
+            .with_hint(hint)
     })?;
     check_not_revived(state, &rights.accounts)?;
     Ok(SignInPlan { user: name.clone(), rights: Some(rights) })

@@ -14,7 +14,7 @@ use specs::fault::FaultCode;
 use specs::unit::{Instant, Millis};
 
 use super::SignInRequest;
-use super::provider::Registration;
+use super::registrations::{ProviderChoice, Registrations};
 use crate::error::{ApiError, ApiResult};
 use crate::response;
 
@@ -46,6 +46,7 @@ struct Confirmation<'a> {
     code: &'a str,
     /// That of the command line.
     address: &'a str,
+    choices: Vec<ProviderChoice>,
 }
 
 #[derive(Template)]
@@ -58,7 +59,7 @@ pub(super) async fn begin(request: &SignInRequest) -> ApiResult<Response> {
     let server = request.server();
     let env = server.access.env();
     let public_key = requested_key(request)?;
-    let origin = Registration::read(server).await?.origin;
+    let origin = Registrations::read(server).await?.origin;
     let address = server.caller_address(&request.parts);
     let now = env.clock.now();
     let pending = &mut request.state.pending_logins.lock().0;
@@ -90,12 +91,17 @@ pub(super) fn poll(request: &SignInRequest) -> ApiResult<Response> {
     Ok(response::json(&to_json(DeviceStatus { session })))
 }
 
-pub(super) fn show(request: &SignInRequest) -> ApiResult<Response> {
+pub(super) async fn show(request: &SignInRequest) -> ApiResult<Response> {
     let code = requested_code(request);
     let address =
         with_login(request, &code, |login| login.outcome.is_none().then(|| login.address.clone()))?;
-    let page =
-        Confirmation { site: request.server().site.as_str(), code: &code, address: &address };
+    let providers = Registrations::read(request.server()).await?.providers;
+    let page = Confirmation {
+        site: request.server().site.as_str(),
+        code: &code,
+        address: &address,
+        choices: providers.iter().map(ProviderChoice::from).collect(),
+    };
     Ok(request.layout().leading_to_provider().respond("Confirm the login", &page.render()?))
 }
 

@@ -2,8 +2,10 @@
 
 mod device;
 mod provider;
+mod registrations;
 mod token;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
@@ -20,12 +22,12 @@ use crate::request::{Parameters, ServerState};
 use crate::widgets::layout::{self, Layout};
 use device::PendingLogins;
 
-/// How this server uses the site's client at the OpenID provider.
+/// How this server uses the site's clients at the OpenID providers.
 #[derive(Default)]
 pub struct OidcOptions {
-    /// None for a public client.
-    pub secret: Option<String>,
-    /// Empty for the default.
+    /// By the stored name of the provider. A public client has none.
+    pub secrets: BTreeMap<String, String>,
+    /// For the default provider, unless the site's settings name its scopes.
     pub scopes: Vec<String>,
 }
 
@@ -53,10 +55,11 @@ static ROUTES: &[(MethodFilter, &str, Handler)] = &[
     (MethodFilter::POST, "/login", |request| Box::pin(token::sign_in(request))),
     (MethodFilter::POST, "/logout", |request| Box::pin(token::sign_out(request))),
     (MethodFilter::GET, "/auth/start", |request| Box::pin(provider::start(request))),
-    (MethodFilter::GET, provider::CALLBACK, |request| Box::pin(provider::finish(request))),
+    (MethodFilter::GET, "/auth/callback", |request| Box::pin(provider::finish(request))),
+    (MethodFilter::GET, "/auth/callback/{name}", |request| Box::pin(provider::finish(request))),
     (MethodFilter::POST, "/auth/device", |request| Box::pin(device::begin(request))),
     (MethodFilter::POST, "/auth/device/poll", |request| Box::pin(async { device::poll(request) })),
-    (MethodFilter::GET, "/auth/confirm", |request| Box::pin(async { device::show(request) })),
+    (MethodFilter::GET, "/auth/confirm", |request| Box::pin(device::show(request))),
     (MethodFilter::POST, "/auth/confirm", |request| Box::pin(provider::confirm_login(request))),
 ];
 

@@ -7,26 +7,22 @@ use fabric_quic::pki::pin_of;
 use fabric_quic::redeem::login::UnregisteredToken;
 use fabric_quic::token::{Secret, TokenKind};
 use federation_client::documents::sso::DeviceSession;
-use federation_client::jobs::lookup::is_unsupported;
 use federation_oidc::{AuthorizationRequest, CodeExchange, Provider, base64_url};
 use specs::codec::{Blob, Message};
 use specs::fault::FaultCode;
 use specs::text::error_chain;
 use specs::unit::Millis;
-use specs::wire::client::{self, Empty, SignedIn, SsoProvider};
+use specs::wire::client::{self, SignedIn, SsoProvider, provider_name};
 use specs::wire::method::rpc;
 
+use super::registrations::Registrations;
 use super::{SignInRequest, device, local_path, token};
 use crate::browser::Cookie;
 use crate::error::{ApiError, ApiResult};
-use crate::request::ServerState;
 use crate::widgets::layout::redirect;
 
-pub(super) const CALLBACK: &str = "/auth/callback";
 /// How long a user may take at the provider.
 const SIGN_IN_SPAN: Millis = Millis(30 * 60_000);
-/// How long the form waits for the site's settings.
-const SETTINGS_SPAN: Millis = Millis(4_000);
 
 specs::message! {
     /// A sign-in while the browser is at the provider.
@@ -36,6 +32,8 @@ specs::message! {
         2 => next_page: String,
         /// The code of the command line that gets the session; empty if the browser does.
         3 => device_code: String,
+        /// The stored name of the provider.
+        1330 => provider: String,
     }
 }
 
@@ -61,38 +59,6 @@ impl PendingSignIn {
     }
 }
 
-/// The site's provider, if it has one.
-pub(super) async fn settings(server: &ServerState) -> ApiResult<Option<SsoProvider>> {
-    match server.access.own_client().within(SETTINGS_SPAN).call(rpc::SsoShow, &Empty {}).await {
-        Err(error) if is_unsupported(&error) => Ok(None),
-        answer => Ok(answer?.provider),
-    }
-}
-
-/// The site's registration at its provider.
-pub(super) struct Registration {
-    pub(super) origin: String,
-    settings: SsoProvider,
-}
-
-impl Registration {
-    pub(super) async fn read(server: &ServerState) -> ApiResult<Self> {
-        let origin = server.browser.public_origin.clone().ok_or_else(|| {
-            ApiError::new(FaultCode::Conflict, "this server offers no single sign-on")
-                .with_hint("its operator starts it with a gateway's context and --public-url")
-        })?;
-        let settings = settings(server).await?.ok_or_else(|| {
-            ApiError::new(FaultCode::Conflict, "the site has no single sign-on")
-                .with_hint("an admin sets it up with `federation sso set`")
-        })?;
-        Ok(Self { origin, settings })
-    }
-
-    fn redirect_uri(&self) -> String {
-        format!("{}{CALLBACK}", self.origin)
-    }
-}
-
 pub(super) async fn start(request: &SignInRequest) -> ApiResult<Response> {
     to_provider(request, request.next_page(), "").await
 }
@@ -105,14 +71,21 @@ pub(super) async fn confirm_login(request: &SignInRequest) -> ApiResult<Response
 async fn to_provider(request: &SignInRequest, next: &str, code: &str) -> ApiResult<Response> {
     let server = request.server();
     let env = server.access.env();
-    let registration = Registration::read(server).await?;
-    let seed = Blob(env.random_bytes::<32>().into());
-    let pending = PendingSignIn { seed, next_page: next.into(), device_code: code.into() };
-    let provider = Provider::discover(&registration.settings.issuer).await?;
+    let registrations = Registrations::read(server).await?;
+    let settings = registrations.select(request.parameters.text("provider"))?;
+    let pending = PendingSignIn {
+        seed: Blob(env.random_bytes::<32>().into()),
+        next_page: next.into(),
+        device_code: code.into(),
+        provider: settings.name.clone(),
+    };
+    let takes_flag = settings.name.is_empty() && settings.scopes.is_empty();
+    let provider = Provider::discover(&settings.issuer).await?;
     let url = provider.authorization_url(&AuthorizationRequest {
-        client_id: &registration.settings.client_id,
-        redirect_uri: &registration.redirect_uri(),
-        scopes: &request.state.oidc.scopes,
+        client_id: &settings.client_id,
+        redirect_uri: &registrations.redirect_uri(settings),
+        scopes: if takes_flag { &request.state.oidc.scopes } else { &settings.scopes },
+        groups_claim: &settings.groups_claim,
         state: &pending.derive(&env, "state"),
         nonce: &base64_url(&env.crypto.sha256(&pending.public_key(request)?.0)),
         code_challenge: env.crypto.sha256(pending.derive(&env, "verifier").as_bytes()),
@@ -172,28 +145,45 @@ async fn register(request: &SignInRequest, pending: &PendingSignIn) -> ApiResult
         return Err(ApiError::new(FaultCode::Forbidden, message).with_hint("sign in again"));
     }
     let public_key = pending.public_key(request)?;
-    let registration = Registration::read(server).await?;
-    let provider = Provider::discover(&registration.settings.issuer).await?;
+    let registrations = Registrations::read(server).await?;
+    let settings = registrations.select(provider_name(&pending.provider))?;
+    check_sender(request, settings)?;
+    let provider = Provider::discover(&settings.issuer).await?;
     let exchange = CodeExchange {
-        client_id: &registration.settings.client_id,
-        client_secret: request.state.oidc.secret.as_deref(),
-        redirect_uri: &registration.redirect_uri(),
+        client_id: &settings.client_id,
+        client_secret: request.state.oidc.secrets.get(&settings.name).map(String::as_str),
+        redirect_uri: &registrations.redirect_uri(settings),
         code: parameters.text("code"),
         code_verifier: &pending.derive(&server.access.env(), "verifier"),
     };
-    let id_token = provider.exchange_code(&exchange).await.inspect_err(|fault| {
+    let tokens = provider.exchange_code(&exchange).await.inspect_err(|fault| {
         tracing::warn!(
+            provider = provider_name(&settings.name),
+            has_secret = exchange.client_secret.is_some(),
             error = fault.message,
             "cannot get an ID token from the identity provider; the user's sign-in fails"
         );
     })?;
     let sign_in = client::SignInRequest {
-        id_token,
+        id_token: tokens.id_token,
+        access_token: tokens.access_token,
+        provider: settings.name.clone(),
         public_key,
         is_context: !pending.device_code.is_empty(),
         address: server.caller_address(&request.parts),
     };
     Ok(server.access.own_client().call(rpc::SsoSignIn, &sign_in).await?)
+}
+
+/// A code must go only to the provider that has issued it.
+fn check_sender(request: &SignInRequest, provider: &SsoProvider) -> ApiResult<()> {
+    let issuer = request.parameters.text("iss");
+    let has_issuer = issuer.is_empty() || provider.has_issuer(issuer);
+    if has_issuer && request.parts.uri.path() == provider.callback_path() {
+        return Ok(());
+    }
+    let message = "this sign-in was begun at another provider";
+    Err(ApiError::new(FaultCode::TokenInvalid, message).with_hint("sign in again"))
 }
 
 fn internal(error: &(dyn std::error::Error + 'static)) -> ApiError {

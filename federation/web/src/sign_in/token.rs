@@ -10,7 +10,8 @@ use specs::wire::client::Empty;
 use specs::wire::method::rpc;
 use subtle::ConstantTimeEq;
 
-use super::{SignInRequest, provider};
+use super::SignInRequest;
+use super::registrations::{self, ProviderChoice};
 use crate::browser::Cookie;
 use crate::error::{ApiError, ApiResult};
 use crate::widgets::layout::{error_page, redirect};
@@ -24,8 +25,9 @@ pub(super) const SESSION_SPAN: Millis = Millis(12 * 3_600_000);
 struct LoginForm<'a> {
     site: &'a str,
     is_personal: bool,
-    /// Absent without single sign-on.
-    provider_link: Option<String>,
+    /// Empty without single sign-on.
+    choices: Vec<ProviderChoice>,
+    start_link: String,
     next: &'a str,
     token: &'a str,
     error: Option<ErrorNote>,
@@ -86,21 +88,19 @@ async fn form(
     let server = request.server();
     let next = request.next_page();
     let mut error = error;
-    let mut provider_link = None;
-    if let Some(origin) = &server.browser.public_origin {
-        match provider::settings(server).await {
-            Ok(None) => {}
-            Ok(Some(_)) => {
-                provider_link =
-                    Some(format!("{origin}/auth/start?{}", encode_form(&[("next", next)])));
-            }
+    let mut choices = Vec::new();
+    let origin = server.browser.public_origin.as_deref().unwrap_or_default();
+    if !origin.is_empty() {
+        match registrations::providers(server).await {
+            Ok(providers) => choices.extend(providers.iter().map(ProviderChoice::from)),
             Err(failure) => error = error.or(Some(failure)),
         }
     }
     let form = LoginForm {
         site: server.site.as_str(),
         is_personal: server.browser.is_personal,
-        provider_link,
+        choices,
+        start_link: format!("{origin}/auth/start?{}", encode_form(&[("next", next)])),
         next,
         token,
         error: error.as_ref().map(ErrorNote::from),

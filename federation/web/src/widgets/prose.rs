@@ -28,14 +28,16 @@ enum ProsePart {
 #[template(path = "widgets/error_note.html")]
 pub(crate) struct ErrorNote {
     message: Prose,
-    hint: Prose,
+    /// One for each line.
+    hints: Vec<Prose>,
 }
 
 impl HtmlSafe for ErrorNote {}
 
 impl From<&ApiError> for ErrorNote {
     fn from(error: &ApiError) -> Self {
-        Self { message: prose(&sentence(&error.message())), hint: prose(&sentence(&error.hint())) }
+        let hints = error.hint().lines().map(|line| prose(&sentence(line))).collect();
+        Self { message: prose(&sentence(&error.message())), hints }
     }
 }
 

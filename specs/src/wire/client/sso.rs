@@ -26,7 +26,7 @@ crate::message! {
         /// The text of its button at the page.
         1301 => label: String,
         1302 => scopes: Vec<String>,
-        /// Splits each value of the groups claim, unless it is empty.
+        /// Splits a groups claim that is one text; may be empty.
         1303 => groups_separator: String,
         /// The highest role that its mappings may have.
         1304 => role_max: Option<UserRole>,
@@ -88,6 +88,10 @@ crate::message! {
         3 => is_context: bool,
         /// The address of the user's browser, for the audit log.
         4 => address: String,
+        /// The stored name of the provider.
+        1330 => provider: String,
+        /// With it, the leader reads the UserInfo endpoint. It is never stored.
+        1331 => access_token: Option<String>,
     }
 
     pub struct SignedIn {
@@ -102,7 +106,21 @@ pub fn provider_name(name: &str) -> &str {
     if name.is_empty() { DEFAULT_PROVIDER } else { name }
 }
 
+/// The inverse of [`provider_name`].
+#[must_use]
+pub fn stored_provider_name(name: &str) -> &str {
+    if name == DEFAULT_PROVIDER { "" } else { name }
+}
+
 impl SsoProvider {
+    /// The path of its redirect URI. Each provider has its own, so that none can obtain the codes of
+    /// another: RFC 9700, section 4.4.2.
+    #[must_use]
+    pub fn callback_path(&self) -> String {
+        let separator = if self.name.is_empty() { "" } else { "/" };
+        ["/auth/callback", separator, &self.name].concat()
+    }
+
     /// People write an issuer with and without its final slash.
     #[must_use]
     pub fn has_issuer(&self, issuer: &str) -> bool {
