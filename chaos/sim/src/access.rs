@@ -9,25 +9,31 @@
 //! ```
 //!
 //! It drives the real `apply`, `restore`, `Leader`, `Runner` and `HeldList`. Each site has one
-//! controller. Time advances in ticks. One seed in three has single sign-on.
+//! controller. Time advances in ticks. One seed in three has single sign-on. A second run, at a
+//! later site version, adds key rotations, several providers and users' own tokens.
 //!
-//! Deliberately absent: elections and clock drift (the main world has them), and signatures.
+//! Deliberately absent: elections and clock drift (the main world has them), cryptography, and the
+//! transfer of a key between controllers (the suite `key-rotation` has them).
 
 mod agents;
 mod faults;
 mod lists;
 mod model_updates;
 mod network;
+mod own_tokens;
 mod peers;
+mod providers;
+mod rotations;
 mod sign_on;
 mod site;
+mod stolen_key;
 mod usage;
 mod users;
 pub(crate) mod world;
 
 use specs::unit::{Instant, Millis, Timestamp};
 
-use crate::invariant::access::{convergence, rollback, settlement};
+use crate::invariant::access::{convergence, groups, rollback, settlement, site_keys, tokens};
 use crate::run::Run;
 use world::{AccessWorld, FAULTS_END, MAIN, PEER, REPORT_INTERVAL};
 
@@ -41,7 +47,24 @@ const RECOVERY_DEADLINE: Instant = Instant(FAULTS_END.0 + 300_000);
 /// Runs only the world of access control for one seed.
 #[must_use]
 pub fn run_access(seed: u64, with_trace: bool) -> Run {
+    let mut run = run_users(seed, with_trace);
+    if run.violation.is_none() {
+        run.append(run_rotations(seed, with_trace));
+    }
+    run
+}
+
+/// Runs that world at the site versions before key rotations.
+pub(crate) fn run_users(seed: u64, with_trace: bool) -> Run {
     run_world(seed, AccessWorld::new(seed, with_trace))
+}
+
+/// Runs that world with key rotations, and with rights and tokens that end.
+pub(crate) fn run_rotations(seed: u64, with_trace: bool) -> Run {
+    let mut world = AccessWorld { has_rotations: true, ..AccessWorld::new(seed, with_trace) };
+    world.sign_on.is_enabled = true;
+    world.rotation.has_thief = world.rng.one_in(2);
+    run_world(seed, world)
 }
 
 /// Runs that world with sites that sign usage records, and recover them after a restore.
@@ -79,6 +102,17 @@ impl AccessWorld {
             self.run_users();
             self.run_sign_on();
         }
+        if self.has_rotations {
+            self.run_rotation();
+            self.run_thief();
+            self.run_tokens();
+        }
+        if self.has_rotations && self.now.0.is_multiple_of(REPORT_INTERVAL.0) {
+            self.count_overdue_members();
+            self.violate_all(groups::check(self));
+            self.violate_all(tokens::check(self));
+            self.violate_all(site_keys::check(self));
+        }
         if self.now == FAULTS_END {
             self.enrol_spare_node();
         }
@@ -99,7 +133,8 @@ impl AccessWorld {
         if self.now < NETWORK_CALM || !self.now.0.is_multiple_of(REPORT_INTERVAL.0) {
             return false;
         }
-        let mut pending = convergence::pending(self);
+        let mut pending = site_keys::pending(self);
+        pending.extend(convergence::pending(self));
         pending.extend(settlement::pending(self));
         if pending.is_empty() {
             self.check_final_state();

@@ -19,7 +19,7 @@ Runs the seeds from A up to but without B. Ends with 0 if no property is violate
 is, with 2 if this was not understood.
   --jobs N       so many threads; each seed runs in one (default 1)
   --keep-going   do not stop at the first violation
-  --access       run only the world of users, revocation lists and restores
+  --access       run only the world of users, revocation lists, restores and key rotations
   --engines      run only the world with engines, for every seed
   --repairs      run only the world in which gangs are repaired, for every seed
   --copies       run only the world in which stores lose their disks, for every seed

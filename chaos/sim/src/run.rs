@@ -5,7 +5,7 @@ use chaos_scenario::history::History;
 use chaos_scenario::scenario::Scenario;
 use specs::unit::Millis;
 
-use crate::access::{run_access, run_restored_usage};
+use crate::access::{run_restored_usage, run_rotations, run_users};
 use crate::invariant::data::buckets;
 use crate::machine::clock::Time;
 use crate::world::coverage::Coverage;
@@ -17,8 +17,8 @@ use crate::world::{Duty, Event, Violation, World, setup};
 /// More events than any run needs. A run that exceeds this is livelocked.
 const EVENTS_MAX: u64 = 3_000_000;
 /// One in this many seeds also runs each variant: engines, usage records, overloaded leaders, lost
-/// stores, Kubernetes workloads, elastic jobs. Twice as many run the one with repairs, and the one
-/// with separate networks. Half as many run the one with data sets.
+/// stores, Kubernetes workloads, elastic jobs. Twice as many run those with repairs, separate
+/// networks and key rotations. Half as many run the one with data sets.
 const VARIANT_EVERY: u64 = 10;
 
 /// The result of a run.
@@ -37,7 +37,7 @@ pub struct Run {
 }
 
 impl Run {
-    fn append(&mut self, next: Self) {
+    pub(crate) fn append(&mut self, next: Self) {
         self.hash ^= next.hash;
         self.violation = next.violation;
         self.coverage.merge(&next.coverage);
@@ -57,7 +57,7 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     let events = run_events(&mut world);
     let mut run = finish(seed, world, events);
     if run.violation.is_none() {
-        run.append(run_access(seed, with_trace));
+        run.append(run_users(seed, with_trace));
     }
     if run.violation.is_none() && seed.is_multiple_of(VARIANT_EVERY) {
         run.append(run_engines(seed, with_trace));
@@ -85,6 +85,9 @@ pub fn run(seed: u64, with_trace: bool) -> Run {
     }
     if run.violation.is_none() && seed % VARIANT_EVERY == 9 {
         run.append(run_elastic(seed, with_trace));
+    }
+    if run.violation.is_none() && matches!(seed % VARIANT_EVERY, 0 | 5) {
+        run.append(run_rotations(seed, with_trace));
     }
     run
 }

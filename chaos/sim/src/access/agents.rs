@@ -17,6 +17,7 @@ use specs::wire::revocation::HeldList;
 use super::world::agent::{Agent, RunningAttempt};
 use super::world::model::KnownLosses;
 use super::world::proposal::Commit;
+use super::world::rotation::HeldKeys;
 use super::world::transit::{AgentReport, Holder, Payload};
 use super::world::{AccessWorld, MAIN, REPORT_INTERVAL};
 use crate::invariant::access::{one_copy, rollback};
@@ -87,6 +88,7 @@ impl AccessWorld {
             key,
             incarnation,
             attempts: BTreeMap::new(),
+            keys: HeldKeys::of_site(&self.sites[site].state),
             list: HeldList::default(),
             losses: KnownLosses::new(),
         });

@@ -1,7 +1,7 @@
 //! Partitions, and the three ways in which the main site's controller starts again: from its own
 //! disk, from a snapshot of that disk, and from a backup.
 
-use federation_core::{RestorePlan, State, restore};
+use federation_core::{RestorePlan, State, adopt_authority, restore};
 use specs::unit::{Millis, Timestamp};
 
 use super::world::backup::Backup;
@@ -23,7 +23,7 @@ const ROLLBACKS: u64 = 2;
 /// Longer than a recovery, so that some lists arrive after it.
 const CUT_MAX: Millis = Millis(35_000);
 /// The wall-clock time that a restore or a rollback takes. Eras are counted in minutes.
-const REPAIR_TIME: Millis = Millis(180_000);
+pub(super) const REPAIR_TIME: Millis = Millis(180_000);
 
 impl AccessWorld {
     pub(super) fn inject_faults(&mut self) {
@@ -50,7 +50,7 @@ impl AccessWorld {
         }
     }
 
-    fn restart_from_disk(&mut self) {
+    pub(super) fn restart_from_disk(&mut self) {
         self.note(|| "the controller restarts".into());
         self.restart(self.sites[MAIN].state.clone(), self.sites[MAIN].term + 1);
     }
@@ -81,7 +81,8 @@ impl AccessWorld {
         self.note(|| format!("the site is restored from {}", backup.state.revision));
         self.coverage.mark(Mark::SitesRestored);
         let plan = RestorePlan { at: self.wall, address: "0:1".into(), request: name("restore") };
-        let (state, _) = restore(&backup.state, &plan);
+        let (mut state, _) = restore(&backup.state, &plan);
+        self.restore_keys(&mut state);
         self.violate_all(agreed_state::check(&state));
         self.restart(state, 1);
         self.rollback.begin_recovery(self.now);
@@ -90,8 +91,31 @@ impl AccessWorld {
         self.create_admin();
     }
 
+    /// Mostly uses the lost controller's keys, and otherwise a copy that is as old as the backup.
+    fn restore_keys(&mut self, state: &mut State) {
+        if self.has_rotated_since(state) {
+            if !self.rotation.has_thief && self.rng.one_in(2) {
+                return self.coverage.mark(Mark::RotationsLost);
+            }
+            self.coverage.mark(Mark::RotationsAdopted);
+        }
+        let keys = &self.sites[MAIN].state.authority;
+        let former: Vec<_> = keys.former.iter().map(|key| key.ca.clone()).collect();
+        adopt_authority(state, &keys.chain, &former);
+    }
+
+    fn has_rotated_since(&self, state: &State) -> bool {
+        state.authority.former.len() < self.sites[MAIN].state.authority.former.len()
+    }
+
     fn roll_back(&mut self) {
         let index = self.rng.index(self.backups.len());
+        if self.has_rotated_since(&self.backups[index].state) {
+            if self.rotation.has_thief {
+                return;
+            }
+            self.coverage.mark(Mark::RotationsLost);
+        }
         let backup = self.return_to(index);
         // Until the rollback is noticed, revisions are issued a second time. Lists order their
         // entries by revision, so later copies of the disk cannot be used any more.

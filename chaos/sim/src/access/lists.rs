@@ -8,6 +8,7 @@ use specs::wire::revocation::{RevocationUpdate, SignedUpdate};
 
 use super::world::model::KnownLosses;
 use super::world::proposal::{Origin, Proposal};
+use super::world::rotation::key_bytes;
 use super::world::transit::{Holder, Payload};
 use super::world::{AccessWorld, MAIN, PEER};
 use crate::invariant::access::list_growth;
@@ -23,7 +24,8 @@ impl AccessWorld {
             return self.send(holder, Payload::ListRequest { holder });
         }
         let Some(update) = list_update(state, digest) else { return };
-        let update = SignedUpdate { body: Blob(update.encode()), signature: Blob::default() };
+        let signature = key_bytes(self.site_key());
+        let update = SignedUpdate { body: Blob(update.encode()), signature };
         let losses = self.model.known.clone();
         self.send(holder, Payload::ListUpdate { holder, update, losses });
     }
@@ -34,6 +36,9 @@ impl AccessWorld {
         update: SignedUpdate,
         losses: KnownLosses,
     ) {
+        if update.signature != key_bytes(self.trusted_key(holder)) {
+            return self.coverage.mark(Mark::ListUpdatesRefused);
+        }
         let before = self.held_list(holder);
         match holder {
             Holder::Agent(index) => {

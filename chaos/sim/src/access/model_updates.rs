@@ -1,7 +1,7 @@
 //! Applies the commands that took effect to the oracle of access control, and records the losses.
 
 use federation_core::{Command, SignIn};
-use specs::id::{AccountId, NodeId, UserId};
+use specs::id::{AccountId, KeyId, NodeId, UserId};
 use specs::wire::client::UserSet;
 
 use super::world::AccessWorld;
@@ -31,12 +31,25 @@ impl AccessWorld {
                 }
                 Command::RecordKey(it) => self.model.record_key(it),
                 Command::UpdateUser(it) => self.change_user(commit, &it.change),
-                Command::SetSso(it) => self.model.sign_on.change(&it.change),
+                Command::SetSso(it) => {
+                    self.model.sign_on.change(it);
+                    self.follow_members(commit);
+                }
+                Command::LimitToGroups(it) => {
+                    self.model.sign_on.limit_member(it);
+                    self.follow_members(commit);
+                }
+                Command::CreateApiToken(it) => {
+                    let chosen = commit.after.keys.get(&it.key).and_then(|record| record.role);
+                    self.model.add_own_token(it, it.options.role.or(chosen));
+                }
+                Command::SetTokenLimit(it) => self.model.limit_tokens(it),
+                Command::RotateAuthority(_) => self.lose_directory_keys(commit),
                 Command::SignIn(it) => self.add_session(commit, it),
                 Command::EndSession(it) => {
                     self.model.keys.remove(&it.key);
                 }
-                Command::RevokeUserKey(it) => self.lose(Loss::Key(it.key)),
+                Command::RevokeUserKey(it) => self.lose_with_tokens(commit, it.key),
                 Command::RemoveUser(it) => self.lose_user(commit, &it.user),
                 Command::RemoveAccount(it) => self.lose_account(commit, &it.account),
                 Command::RevokeNode(it) => self.lose_node_keys(&it.node),
@@ -56,9 +69,13 @@ impl AccessWorld {
 
     fn change_user(&mut self, commit: &Commit<'_>, change: &UserSet) {
         if let Some(identity) = &change.open_id {
-            self.model.sign_on.identities.insert(change.user.clone(), identity.clone());
+            self.model.sign_on.set_identity(&change.user, identity);
+            self.follow_members(commit);
         }
         let (Some(role), Some(list)) = (change.role, &change.accounts) else { return };
+        if self.has_rotations {
+            self.model.sign_on.detach_from_groups(&change.user);
+        }
         self.set_role(commit, &change.user, RoleSetting { role, accounts: list.accounts.clone() });
     }
 
@@ -81,10 +98,61 @@ impl AccessWorld {
                 self.coverage.mark(Mark::UsersChangedBySignIn);
                 self.set_role(commit, user, setting);
             }
+            Some(_) if self.has_rotations => self.set_role(commit, user, setting),
             Some(_) => {}
+        }
+        if self.has_rotations && self.model.sign_on.mapped_users.contains(user) {
+            self.renew_member(commit, sign_in);
         }
         self.model.add_key(sign_in.token.key, user, None);
         self.model.sign_on.sessions.insert(sign_in.token.key);
+    }
+
+    fn renew_member(&mut self, commit: &Commit<'_>, sign_in: &SignIn) {
+        self.model.sign_on.renew_member(sign_in);
+        if commit.before.users.get(&sign_in.user).is_some_and(|user| user.is_suspended) {
+            self.coverage.mark(Mark::MembersReturned);
+        }
+        if self.model.sign_on.provider_of(&sign_in.claims).is_some_and(|it| !it.name.is_empty()) {
+            self.coverage.mark(Mark::SignInsAtNamedProviders);
+        }
+    }
+
+    /// Records the rights that the site has taken, so that no restore may return them.
+    /// `invariant::access::groups` checks that it has taken enough.
+    fn follow_members(&mut self, commit: &Commit<'_>) {
+        for (name, old) in commit.before.users.iter() {
+            let Some(new) = commit.after.users.get(name) else { continue };
+            if new.is_suspended && !old.is_suspended {
+                self.coverage.mark(Mark::MembersSuspended);
+                self.lose(Loss::Suspended(name.clone()));
+            } else if new.rights != old.rights {
+                self.coverage.mark(Mark::MembersLowered);
+                let accounts = new.rights.accounts.clone();
+                self.set_role(commit, name, RoleSetting { role: new.rights.role, accounts });
+            }
+        }
+    }
+
+    fn lose_directory_keys(&mut self, commit: &Commit<'_>) {
+        self.model.login_tokens.clear();
+        let keys = self.rotation.directory_keys.keys().copied();
+        for key in keys.filter(|key| commit.before.keys.contains(key)).collect::<Vec<_>>() {
+            self.lose(Loss::Key(key));
+        }
+    }
+
+    fn lose_with_tokens(&mut self, commit: &Commit<'_>, key: KeyId) {
+        let mut lost = vec![key];
+        for (id, token) in &self.model.own_tokens {
+            if lost.contains(&token.creator) && commit.before.keys.contains(id) {
+                self.coverage.mark(Mark::TokensRevokedWithCreator);
+                lost.push(*id);
+            }
+        }
+        for key in lost {
+            self.lose(Loss::Key(key));
+        }
     }
 
     /// A change counts as a loss if any key of the user could do more before it.

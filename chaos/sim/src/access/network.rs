@@ -15,11 +15,14 @@ const LATE_DELAY_MAX: Millis = Millis(7_000);
 impl AccessWorld {
     /// Sends a message over the link between a holder and its site.
     pub(super) fn send(&mut self, link: Holder, payload: Payload) {
+        let is_cut = self.has_faults() && self.transit.is_cut(link, self.now);
+        if is_cut || !self.connect(link) {
+            return;
+        }
         if !self.has_faults() {
             return self.schedule(DELAY_MAX, payload);
         }
-        let is_cut = self.transit.cut_until.get(&link).is_some_and(|until| *until > self.now);
-        if is_cut || self.rng.chance(LOST) {
+        if self.rng.chance(LOST) {
             return;
         }
         if self.rng.chance(REPEATED) {

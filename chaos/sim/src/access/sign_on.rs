@@ -2,37 +2,34 @@
 //! The leader plans a sign-in when it arrives, and any other request may overtake its envelope.
 
 use federation_core::{
-    AddUser, Audited, Command, EndSession, ID_TOKEN_AGE_MAX, NewToken, RemoveUser, SetSso, SignIn,
-    VerifiedClaims, authenticate, plan_sign_in,
+    AddUser, Audited, Command, EndSession, ID_TOKEN_AGE_MAX, LimitToGroups, NewToken, RemoveUser,
+    SetSso, SignIn, VerifiedClaims, authenticate, plan_sign_in, users_of,
 };
 use specs::id::{CallId, KeyId};
-use specs::wire::client::{
-    Actor, GroupMapping, OpenIdIdentity, SsoChange, SsoProvider, UserRights, UserRole,
-};
+use specs::wire::client::{Actor, OpenIdIdentity, UserRights, UserRole};
 use specs::wire::method::Method;
 
+use super::providers::GROUPS;
 use super::users::{ENVELOPE_DELAY_MAX, administer};
 use super::world::proposal::{Origin, Proposal};
-use super::world::rights::{Rights, RoleSetting};
+use super::world::rights::Rights;
 use super::world::transit::Payload;
 use super::world::{AccessWorld, MAIN};
 use crate::world::names::name;
 
 const GATEWAY: &str = "web";
-/// Admins give users the identity of the first issuer and the first subject.
-const ISSUERS: [&str; 2] = ["idp", "other"];
+/// Admins give users the identity of the first subject.
 const SUBJECTS: [&str; 4] = ["id", "p1", "p2", "p3"];
 /// The names that people choose at the provider. Admins add and remove users of the first three.
 const CHOSEN_NAMES: [&str; 4] = ["ada", "bob", "eva", "admin"];
-const GROUPS: [&str; 3] = ["staff", "lab", "guests"];
-/// The chance of a request in a tick, in thousandths.
+/// The chance of a request in a tick, in thousandths. With two providers, each tick has one.
 const REQUESTS: u64 = 500;
 /// The share of sign-ins, in thousandths, that enter the log twice.
 const REPEATED: u64 = 150;
 
 impl AccessWorld {
     pub(super) fn run_sign_on(&mut self) {
-        if !self.sign_on.is_enabled || !self.sign_on.rng.chance(REQUESTS) {
+        if !self.sign_on.is_enabled || !(self.has_rotations || self.sign_on.rng.chance(REQUESTS)) {
             return;
         }
         match self.sign_on.rng.below(100) {
@@ -46,39 +43,8 @@ impl AccessWorld {
     }
 
     fn change_sign_on(&mut self) {
-        let mut change = SsoChange::default();
-        let has_provider = self.sites[MAIN].state.sso.provider.is_some();
-        let group = self.sign_on.rng.pick(&GROUPS).to_owned();
-        match if has_provider { self.sign_on.rng.below(100) } else { 0 } {
-            0..6 => change.provider = Some(self.draw_provider()),
-            6..9 => change.removes_provider = true,
-            9..35 => change.unmapped_group = Some(group),
-            _ => {
-                let RoleSetting { role, accounts } = self.draw_setting();
-                change.mapping = Some(GroupMapping {
-                    group,
-                    role,
-                    accounts,
-                    provider: String::new(),
-                    includes_subgroups: false,
-                });
-            }
-        }
-        self.authorize(administer(
-            Method::SsoSet,
-            Command::SetSso(SetSso { change, at: self.wall }),
-        ));
-    }
-
-    fn draw_provider(&mut self) -> SsoProvider {
-        let rng = &mut self.sign_on.rng;
-        SsoProvider {
-            issuer: ISSUERS[usize::from(rng.one_in(4))].into(),
-            client_id: rng.pick(&["site", "page"]).into(),
-            groups_claim: "groups".into(),
-            trusts_names: rng.one_in(2),
-            ..SsoProvider::default()
-        }
+        let set = SetSso { change: self.draw_sign_on_change(), at: self.wall };
+        self.authorize(administer(Method::SsoSet, Command::SetSso(set)));
     }
 
     fn add_gateway(&mut self) {
@@ -107,7 +73,7 @@ impl AccessWorld {
     }
 
     fn sign_in(&mut self) {
-        let Some(provider) = self.sites[MAIN].state.sso.provider.clone() else { return };
+        let Some(provider) = self.choose_provider() else { return };
         let rng = &mut self.sign_on.rng;
         let subject = rng.pick(&SUBJECTS).into();
         let claims = VerifiedClaims {
@@ -139,14 +105,26 @@ impl AccessWorld {
         let gateway = self.draw_caller(Rights::of_role(UserRole::Gateway));
         let state = &self.sites[MAIN].state;
         authenticate(state, gateway, at).ok()?.authorize(Method::SsoSignIn).ok()?;
-        let user = plan_sign_in(state, &claims, at).ok()?.user;
-        let command = SignIn { claims, user, token, call: CallId(self.next_id().into()), at };
+        let Ok(plan) = plan_sign_in(state, &claims, at) else {
+            let user = users_of(state, &claims.identity).next().map(|(name, _)| name.clone());
+            let limit = LimitToGroups { claims, user: user.filter(|_| self.has_rotations)? };
+            self.pass_on(gateway, None, Command::LimitToGroups(limit));
+            return None;
+        };
+        let call = CallId(self.next_id().into());
+        let command = SignIn { claims, user: plan.user, token, call, at };
+        self.pass_on(gateway, Some(command.token.key), Command::SignIn(command.clone()));
+        Some(command)
+    }
+
+    /// A refused person has no session.
+    fn pass_on(&mut self, gateway: KeyId, session: Option<KeyId>, command: Command) {
         let envelope = Audited {
-            actor: actor(command.token.key),
+            actor: session.map(actor).unwrap_or_default(),
             gateway: Some(actor(gateway)),
-            method: Method::SsoSignIn,
-            at,
-            commands: vec![Command::SignIn(command.clone())],
+            method: if session.is_some() { Method::SsoSignIn } else { Method::SsoSignOut },
+            at: self.wall,
+            commands: vec![command],
             objects: Vec::new(),
             attempt: None,
         };
@@ -156,7 +134,6 @@ impl AccessWorld {
             self.schedule(ENVELOPE_DELAY_MAX, Payload::Proposal(proposal.clone()));
         }
         self.schedule(ENVELOPE_DELAY_MAX, Payload::Proposal(proposal));
-        Some(command)
     }
 
     fn sign_out(&mut self) {

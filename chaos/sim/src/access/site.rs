@@ -6,7 +6,7 @@ use federation_core::{
     AddPeer, Alarm, Command, FoundSite, JournalRecords, PeerRecord, RemoveNode, Reply, SetVersion,
     State, apply_with_journals,
 };
-use specs::codec::{Blob, Message};
+use specs::codec::Message;
 use specs::fault::FaultCode;
 use specs::site::{LendRule, SiteSpec, Terms};
 use specs::unit::{GpuCount, Millis};
@@ -14,11 +14,13 @@ use specs::usage::UsageEntry;
 use specs::version::ClusterVersion;
 
 use super::world::proposal::{Commit, Origin, Proposal};
+use super::world::rotation::{FOUNDING_KEY, key_bytes};
 use super::world::site::{LOAN_TERM, NODE_LEASE, SingleSite};
 use super::world::transit::Payload;
 use super::world::{AccessWorld, MAIN, PEER};
 use crate::invariant::access::{
-    audit_chain, authorized, merges, revocations, rollback, settlement, sign_on,
+    audit_chain, authorized, groups, merges, revocations, rollback, settlement, sign_on, site_keys,
+    tokens,
 };
 use crate::invariant::agreed_state;
 use crate::world::coverage::Mark;
@@ -30,7 +32,9 @@ const COMMIT_DELAY_MAX: Millis = Millis(300);
 
 impl AccessWorld {
     pub(super) fn found_sites(&mut self) {
-        let newest = if self.has_usage {
+        let newest = if self.has_rotations {
+            ClusterVersion::KEY_ROTATION
+        } else if self.has_usage {
             ClusterVersion::COPIES
         } else if self.sign_on.is_enabled {
             ClusterVersion::SIGN_ON
@@ -48,7 +52,7 @@ impl AccessWorld {
             let peer = PeerRecord {
                 site: site_name(1 - site),
                 country: country("DE"),
-                ca: Blob(vec![1]),
+                ca: key_bytes(FOUNDING_KEY),
                 addresses: vec![format!("{}:1", 1 - site)],
             };
             self.commit_now(site, vec![Command::AddPeer(AddPeer { peer })]);
@@ -117,6 +121,9 @@ impl AccessWorld {
         found.extend(merges::on_commit(self, &commit));
         found.extend(rollback::on_commit(self, &commit));
         found.extend(sign_on::on_commit(self, &commit));
+        found.extend(groups::on_commit(self, &commit));
+        found.extend(tokens::on_commit(self, &commit));
+        found.extend(site_keys::on_commit(&commit));
         self.count_commit(&commit);
         self.count_sign_in(&commit);
         self.audit.extend(records.audit);
@@ -127,7 +134,11 @@ impl AccessWorld {
         {
             found.extend(revocations::check(self));
         }
+        if matches!(commit.effective()[..], [Command::SetSso(_) | Command::LimitToGroups(_)]) {
+            found.extend(groups::check(self));
+        }
         self.violate_all(found);
+        self.handle_key_record(&commit);
     }
 
     /// Checks the main site against all that its holders know, once everything has recovered.
@@ -152,6 +163,11 @@ impl AccessWorld {
                 Command::RemoveUser(_) => Mark::UsersRemoved,
                 Command::RedeemLogin(_) => Mark::Logins,
                 Command::SetSso(_) => Mark::SignOnChanged,
+                Command::LimitToGroups(_) => Mark::GroupsLeft,
+                Command::CreateApiToken(_) => Mark::OwnTokensCreated,
+                Command::SetTokenLimit(_) => Mark::TokenLimitsSet,
+                Command::ForgetExpiredTokens(_) => Mark::ExpiredTokensForgotten,
+                Command::RotateAuthority(_) => Mark::KeysRotated,
                 Command::EndSession(_) => Mark::SessionsEnded,
                 Command::RevokeUserKey(_) => Mark::KeysRevoked,
                 Command::AdmitJobs(_) | Command::CancelJobs(_) => Mark::JobRequestsOfUsers,

@@ -17,7 +17,8 @@ impl AccessWorld {
         let Some(fetch) = BatchFetch::new(&self.sites[MAIN].state, &site_name(PEER)) else {
             return;
         };
-        let is_cut = self.transit.cut_until.get(&Holder::Peer).is_some_and(|it| *it > self.now);
+        let is_cut = self.transit.is_cut(Holder::Peer, self.now)
+            || self.trusted_key(Holder::Peer) != self.site_key();
         if self.sites[MAIN].fetched.is_empty() && !is_cut && self.rng.chance(STARTS) {
             self.sites[MAIN].fetched = self.compare_journals(fetch).into();
         }

@@ -24,7 +24,7 @@ use crate::world::names::name;
 
 /// Few names, so that they are used again.
 const USER_NAMES: [&str; 3] = ["ada", "bob", "eva"];
-const ROLES: [UserRole; 5] =
+pub(super) const ROLES: [UserRole; 5] =
     [UserRole::Viewer, UserRole::Submitter, UserRole::Operator, UserRole::Admin, UserRole::Gateway];
 /// The chances of a request in a tick, in thousandths, at the main site and at the peer.
 const REQUESTS: u64 = 600;
@@ -36,9 +36,9 @@ const AGENTS_MAX: usize = 8;
 
 /// A request before it is authorised.
 pub(super) struct UserRequest {
-    method: Method,
-    needs: Rights,
-    commands: Vec<Command>,
+    pub(super) method: Method,
+    pub(super) needs: Rights,
+    pub(super) commands: Vec<Command>,
 }
 
 impl AccessWorld {
@@ -46,6 +46,8 @@ impl AccessWorld {
     pub(super) fn create_admin(&mut self) {
         let key = self.next_key();
         self.admin_key = key;
+        let site_key = self.site_key();
+        self.rotation.directory_keys.insert(key, site_key);
         self.user_keys.push(key);
         let holder = KeyHolder::User(name(FIRST_ADMIN));
         let record = RecordKey { holder, key, kind: KeyKind::Directory, at: self.wall };
@@ -78,10 +80,14 @@ impl AccessWorld {
         }
     }
 
-    /// Checks the method as the leader does. The check of accounts is left to `apply`.
     pub(super) fn authorize(&mut self, request: UserRequest) {
+        let key = self.draw_caller(request.needs);
+        self.authorize_key(key, request);
+    }
+
+    /// Checks the method as the leader does. The check of accounts is left to `apply`.
+    pub(super) fn authorize_key(&mut self, key: KeyId, request: UserRequest) {
         let UserRequest { method, needs, commands } = request;
-        let key = self.draw_caller(needs);
         let actor = Actor { key: Some(key), ..Actor::default() };
         let principal = authenticate(&self.sites[MAIN].state, key, self.wall);
         let Err(fault) = principal.and_then(|principal| principal.authorize(method)) else {
@@ -275,7 +281,7 @@ impl AccessWorld {
         }
     }
 
-    fn draw_user(&mut self) -> UserId {
+    pub(super) fn draw_user(&mut self) -> UserId {
         name(USER_NAMES[self.rng.index(USER_NAMES.len())])
     }
 

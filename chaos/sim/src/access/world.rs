@@ -7,6 +7,7 @@ pub(crate) mod model;
 pub(crate) mod proposal;
 pub(crate) mod rights;
 pub(crate) mod rollback_truth;
+pub(crate) mod rotation;
 pub(crate) mod sign_on;
 pub(crate) mod site;
 pub(crate) mod transit;
@@ -28,6 +29,7 @@ use agent::Agent;
 use backup::Backup;
 use model::{AccessModel, KnownLosses, Loss};
 use rollback_truth::RollbackTruth;
+use rotation::{HeldKeys, RotationPlan, key_of};
 use sign_on::SignOn;
 use site::SingleSite;
 use transit::{Holder, Transit};
@@ -67,6 +69,9 @@ pub(crate) struct AccessWorld {
     pub(crate) peer_losses: KnownLosses,
     /// The main site's audit log.
     pub(crate) audit: Vec<JournalRecord>,
+    /// The sites have the version with key rotations, and with rights and tokens that end.
+    pub(crate) has_rotations: bool,
+    pub(crate) rotation: RotationPlan,
     pub(crate) has_usage: bool,
     /// The usage journal of each site.
     pub(crate) usage: [Vec<UsageEntry>; 2],
@@ -99,6 +104,8 @@ impl AccessWorld {
             losses: Vec::new(),
             peer_losses: KnownLosses::new(),
             audit: Vec::new(),
+            has_rotations: false,
+            rotation: RotationPlan::default(),
             has_usage: false,
             usage: Default::default(),
             backups: Vec::new(),
@@ -159,6 +166,26 @@ impl AccessWorld {
                 lists.get(&site_name(MAIN)).cloned().unwrap_or_default()
             }
         }
+    }
+
+    /// The key with which the main site signs.
+    pub(crate) fn site_key(&self) -> u8 {
+        key_of(&HeldKeys::of_site(&self.sites[MAIN].state).ca)
+    }
+
+    pub(crate) fn held_keys(&self, holder: Holder) -> HeldKeys {
+        match holder {
+            Holder::Agent(index) => self.agents[index].keys.clone(),
+            Holder::Peer => {
+                let peer = self.sites[PEER].state.peers.get(&site_name(MAIN));
+                let peer = peer.expect("the peering never ends");
+                HeldKeys { ca: peer.ca.clone(), chain: peer.keys.chain.clone() }
+            }
+        }
+    }
+
+    pub(crate) fn trusted_key(&self, holder: Holder) -> u8 {
+        key_of(&self.held_keys(holder).ca)
     }
 
     pub(crate) fn known_losses(&mut self, holder: Holder) -> &mut KnownLosses {

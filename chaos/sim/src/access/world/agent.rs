@@ -8,6 +8,7 @@ use specs::unit::Instant;
 use specs::wire::revocation::HeldList;
 
 use super::model::KnownLosses;
+use super::rotation::HeldKeys;
 
 pub(crate) struct Agent {
     pub(crate) site: usize,
@@ -16,6 +17,7 @@ pub(crate) struct Agent {
     pub(crate) incarnation: Incarnation,
     pub(crate) runner: Runner,
     pub(crate) attempts: BTreeMap<LeaseId, RunningAttempt>,
+    pub(crate) keys: HeldKeys,
     pub(crate) list: HeldList,
     /// The losses of rights that it has received with its list.
     pub(crate) losses: KnownLosses,

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use federation_core::{KeyHolder, NewToken, RecordKey};
+use federation_core::{CreateApiToken, KeyHolder, NewToken, RecordKey, SetTokenLimit};
 use specs::id::{KeyId, NodeId, UserId};
+use specs::unit::{Millis, Timestamp};
 use specs::wire::client::UserRole;
 
 use super::rights::{Rights, RoleSetting};
@@ -19,6 +20,7 @@ pub(crate) enum Loss {
     Key(KeyId),
     User(UserId),
     Lowered(UserId, RoleSetting),
+    Suspended(UserId),
 }
 
 /// The users that a site admits.
@@ -44,6 +46,17 @@ pub(crate) struct AccessModel {
     pub(crate) known: KnownLosses,
     pub(crate) admission: Admission,
     pub(crate) sign_on: SignOnModel,
+    /// Every token that a user has created. A creator precedes its tokens.
+    pub(crate) own_tokens: BTreeMap<KeyId, ModelToken>,
+    /// None until an admin sets it: the initial limit outlasts a run.
+    token_limit: Option<Millis>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ModelToken {
+    pub(crate) creator: KeyId,
+    created_at: Timestamp,
+    pub(crate) ends_at: Timestamp,
 }
 
 #[derive(Debug, Clone)]
@@ -77,7 +90,7 @@ impl AccessModel {
     pub(crate) fn begin_recovery(&mut self, admission: Admission) {
         self.login_tokens.clear();
         self.keys.retain(|key, _| !self.sign_on.sessions.contains(key));
-        self.sign_on.provider = None;
+        self.sign_on.providers.clear();
         self.admission = admission;
     }
 
@@ -97,6 +110,9 @@ impl AccessModel {
                 self.login_tokens.remove(key);
                 self.node_keys.remove(key);
                 self.revoked_keys.insert(*key);
+                if self.admission == Admission::NewAdmin(Some(*key)) {
+                    self.admission = Admission::NewAdmin(None);
+                }
             }
             Loss::User(name) if self.users.get(name).is_some_and(|user| user.added <= index) => {
                 self.users.remove(name);
@@ -104,22 +120,24 @@ impl AccessModel {
                 self.login_tokens.retain(|_, user| user != name);
             }
             Loss::User(_) => {}
-            Loss::Lowered(name, setting) => {
-                let Some(user) = self.users.get_mut(name).filter(|it| it.set <= index) else {
-                    return;
-                };
-                user.rights = user.rights & setting.rights(None);
-                for key in self.keys.values_mut().filter(|key| key.user == *name) {
-                    key.rights = key.rights & setting.rights(key.limit);
-                }
-            }
+            Loss::Lowered(name, setting) => self.lower(index, name, |limit| setting.rights(limit)),
+            Loss::Suspended(name) => self.lower(index, name, |_| Rights::NONE),
+        }
+    }
+
+    /// `kept` gives the remaining rights of a key with that limit.
+    fn lower(&mut self, index: usize, name: &UserId, kept: impl Fn(Option<UserRole>) -> Rights) {
+        let Some(user) = self.users.get_mut(name).filter(|it| it.set <= index) else { return };
+        user.rights = user.rights & kept(None);
+        for key in self.keys.values_mut().filter(|key| key.user == *name) {
+            key.rights = key.rights & kept(key.limit);
         }
     }
 
     pub(crate) fn add_user(&mut self, name: &UserId, setting: &RoleSetting, added: usize) {
         let rights = setting.rights(None);
         self.users.insert(name.clone(), ModelUser { rights, added, set: added });
-        self.sign_on.forget_user(name);
+        self.sign_on.add_user(name);
     }
 
     pub(crate) fn add_key(&mut self, key: KeyId, user: &UserId, limit: Option<UserRole>) {
@@ -133,6 +151,23 @@ impl AccessModel {
             self.add_key(token.key, user, token.role);
         } else {
             self.login_tokens.insert(token.key, user.clone());
+        }
+    }
+
+    pub(crate) fn add_own_token(&mut self, create: &CreateApiToken, role: Option<UserRole>) {
+        let CreateApiToken { creator, key, at, .. } = *create;
+        let Some(user) = self.keys.get(&creator).map(|it| it.user.clone()) else { return };
+        self.add_key(key, &user, role);
+        let limits = create.options.ttl.into_iter().chain(self.token_limit);
+        let inherited = self.own_tokens.get(&creator).map_or(Timestamp(u64::MAX), |it| it.ends_at);
+        let ends_at = limits.map(|ttl| at.after(ttl)).fold(inherited, Ord::min);
+        self.own_tokens.insert(key, ModelToken { creator, created_at: at, ends_at });
+    }
+
+    pub(crate) fn limit_tokens(&mut self, limit: &SetTokenLimit) {
+        self.token_limit = Some(limit.ttl_max);
+        for token in self.own_tokens.values_mut() {
+            token.ends_at = token.ends_at.min(token.created_at.after(limit.ttl_max));
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct RoleSetting {
 
 impl Rights {
     pub(crate) const NONE: Self = Self(0);
-    const READ: Self = Self(1);
+    pub(crate) const READ: Self = Self(1);
     const SUBMIT: Self = Self(2);
     pub(crate) const OPERATE: Self = Self(4);
     pub(crate) const ADMINISTER: Self = Self(8);

@@ -76,6 +76,16 @@ impl Transit {
         self.cut_until.insert(holder, until);
     }
 
+    /// Drops the calls of a controller that changes its key.
+    pub(crate) fn drop_calls(&mut self) {
+        self.in_flight
+            .retain(|_, it| matches!(it, Payload::ListUpdate { .. } | Payload::Proposal(_)));
+    }
+
+    pub(crate) fn is_cut(&self, holder: Holder, now: Instant) -> bool {
+        self.cut_until.get(&holder).is_some_and(|until| *until > now)
+    }
+
     /// Drops the calls and proposals of a controller that ends. Updates of lists stay in flight, so
     /// that holders also receive lists from a history that was lost.
     pub(crate) fn close_connections(&mut self) {

@@ -39,7 +39,8 @@ pub(crate) fn on_commit(world: &AccessWorld, commit: &Commit<'_>) -> BrokenPrope
     let user = &sign_in.user;
     let identity = &sign_in.claims.identity;
     let is_new = !commit.before.users.contains(user);
-    if !is_new && model.identities.get(user) != Some(identity) {
+    let is_reused = world.has_rotations && model.names.contains(user);
+    if (!is_new || is_reused) && model.identities.get(user) != Some(identity) {
         found.push((OWN_USER, format!("{} signs in as {user}", identity.subject)));
     }
     if is_new || model.mapped_users.contains(user) {
@@ -56,10 +57,8 @@ fn check_trust(model: &AccessModel, envelope: &Audited, sign_in: &SignIn) -> Bro
         found.push((TRUSTED, format!("the gateway has {rights:?}")));
     }
     let claims = &sign_in.claims;
-    let provider = model.sign_on.provider.as_ref();
-    if !provider
-        .is_some_and(|it| it.issuer == claims.identity.issuer && it.client_id == claims.client_id)
-    {
+    let provider = model.sign_on.provider_of(claims);
+    if provider.is_none_or(|it| it.client_id != claims.client_id) {
         found.push((TRUSTED, format!("{claims:?} are accepted with {provider:?}")));
     }
     found
@@ -72,7 +71,7 @@ fn check_rights(model: &SignOnModel, commit: &Commit<'_>, sign_in: &SignIn) -> B
         return vec![(OWN_USER, format!("{user} has a session, and does not exist"))];
     };
     let mut found = BrokenProperties::new();
-    for account in setting.accounts.iter().filter(|it| !model.maps_account(groups, it)) {
+    for account in setting.accounts.iter().filter(|it| !model.maps_account(&sign_in.claims, it)) {
         if commit.before.purges.keys().any(|purged| account.is_within(purged)) {
             found.push((PURGED, format!("{user} receives {account}")));
         } else {
@@ -80,7 +79,7 @@ fn check_rights(model: &SignOnModel, commit: &Commit<'_>, sign_in: &SignIn) -> B
         }
     }
     let granted = setting.rights(None);
-    let allowed = model.rights(groups);
+    let allowed = model.rights(&sign_in.claims);
     if !allowed.includes(granted) {
         found.push((MAPPED, format!("{user} has {granted:?}, and {groups:?} have {allowed:?}")));
     }
