@@ -21,7 +21,7 @@ pub async fn create(client: &mut Client, options: ApiTokenOptions) -> ClientResu
     let secret = UnregisteredToken::generate(client.env()).map_err(|error| internal(&error))?;
     let request = secret.registration(client.env(), options).map_err(|error| internal(&error))?;
     let ApiTokenCreated { view, registered } = client.call(rpc::ApiTokenCreate, &request).await?;
-    let pin = pin_of(client.env(), client.ca()).map_err(|error| internal(&error))?;
+    let pin = pin_of(client.env(), &client.ca()).map_err(|error| internal(&error))?;
     let site = client.site().clone();
     let token = secret.into_token(TokenKind::Reusable, site, pin, &view.user, &registered);
     Ok(NewApiToken { text: token.to_text(), view })
