@@ -336,7 +336,7 @@ pub struct Credentials {
     leaf: CertificateDer<'static>,
     authority: CertificateDer<'static>,
     key: PrivateKey,
-    // Invariant: it is empty, or it contains `authority`.
+    // Invariant: it is empty, or it contains the key of `authority`.
     chain: Arc<KeyChain>,
     /// Where an endpoint saves changes: in the first file that it can write.
     files: Vec<PathBuf>,
@@ -404,7 +404,9 @@ impl Credentials {
     /// issuer of these credentials is ignored.
     #[must_use]
     pub fn with_chain(self, chain: KeyChain) -> Self {
-        if !chain.contains(&self.authority) {
+        // A rotation that is repeated after a restore makes another certificate for the same key.
+        let issuer = certificate::public_key(&self.authority);
+        if chain.records.iter().all(|record| certificate::public_key(&record.ca.0) != issuer) {
             return self;
         }
         Self { chain: Arc::new(chain), ..self }

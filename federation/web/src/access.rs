@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use axum::http::{HeaderMap, header};
 use fabric_files::block::digest;
 use fabric_quic::env::Env;
+use fabric_quic::pki::pin_of;
 use fabric_quic::token::{Token, TokenKind};
 use federation_client::{BUDGET, Client, GatewayCaller, login};
 use parking_lot::Mutex;
@@ -145,13 +146,23 @@ impl SiteAccess {
         let known = self.logins.lock().entry(key).or_insert_with(|| Arc::new(new)).clone();
         // The addresses in a token are the caller's input, and are never dialed.
         let servers = client.servers();
+        // The token may pin a key that the site has replaced.
+        let pin = pin_of(&env, &client.ca()).unwrap_or(caller.token.pin);
+        let token = Token { pin, ..caller.token.clone() };
         let user = known.client.get_or_try_init(|| async {
-            let target =
-                Box::pin(login::with_reusable_token(&env, &caller.token, &servers, BUDGET));
+            let target = Box::pin(login::with_reusable_token(&env, &token, &servers, BUDGET));
             Client::new(&env, target.await?)
         });
         client.reach_stores_as(user.await?);
         Ok(client)
+    }
+
+    /// Lets an idle server learn that the site has prepared or replaced its key.
+    pub(crate) async fn stay_connected(&self) {
+        let mut client = self.own_client();
+        if client.connect().await.is_ok() {
+            self.client.lock().adopt_connection(&client);
+        }
     }
 
     pub(crate) fn forget_past_callers(&self) {

@@ -160,6 +160,7 @@ impl WebServer {
                 self.state.access.forget_past_callers();
                 upload_dir::remove_abandoned(&env).await;
                 env.sleep(CLEANUP_INTERVAL).await;
+                self.state.access.stay_connected().await;
             }
         };
         let router = routes::router(&self.state, &self.sign_in);

@@ -223,6 +223,11 @@ impl Client {
         self.live = None;
     }
 
+    /// Connects unless a connection is open. Its handshake brings the records of the site's keys.
+    pub async fn connect(&mut self) -> Result<(), Fault> {
+        Box::pin(self.connection()).await.map(drop)
+    }
+
     /// Makes the next request use a new connection, which has its own limit of concurrent requests.
     pub fn disconnect(&mut self) {
         self.live = None;

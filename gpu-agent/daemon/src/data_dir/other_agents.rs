@@ -82,7 +82,8 @@ pub(crate) fn check_user(data_dir: &DataDir, mark: &str) -> Result<(), Fault> {
     ))
 }
 
-/// Names may be equal by chance, so the sites' certificate authorities are compared too.
+/// Names may be equal by chance, so the sites' certificate authorities are compared too. After an
+/// unprepared rotation, only the addresses of its controllers identify a site.
 fn is_of_same_node(env: &Env, data_dir: &DataDir, config: &Config, directory: &Path) -> bool {
     let other = match Config::load(directory) {
         Ok(Some(other)) => other,
@@ -92,7 +93,8 @@ fn is_of_same_node(env: &Env, data_dir: &DataDir, config: &Config, directory: &P
     };
     other.site == config.site
         && other.node == config.node
-        && authority(env, directory, &other) == authority(env, &data_dir.path, config)
+        && (other.controllers.iter().any(|address| config.controllers.contains(address))
+            || authority(env, directory, &other) == authority(env, &data_dir.path, config))
 }
 
 fn authority(env: &Env, directory: &Path, config: &Config) -> Option<Vec<u8>> {
