@@ -238,10 +238,9 @@ pub fn principal_of(
     if let Some(user) = user.filter(|_| record.kind != KeyKind::Directory) {
         check_member(name, user, at)?;
     }
-    // The admin who has issued a tenant's or a gateway's token may leave without an outage.
-    if record.kind == KeyKind::LoginToken || principal.role.includes(UserRole::Operator) {
-        check_sponsor(state, record.sponsor.as_ref(), at)?;
-    }
+    let is_privileged = principal.role.includes(UserRole::Operator);
+    let sponsor = record.sponsor.as_ref().filter(|it| is_privileged || !it.is_unprivileged);
+    check_sponsor(state, sponsor, at)?;
     check_recovery(state, record, principal.role)?;
     Ok(Principal { key: Some(key_view(key, record)), ..principal })
 }

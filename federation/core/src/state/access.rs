@@ -57,6 +57,9 @@ specs::message! {
     pub struct Sponsor {
         1 => user: UserId,
         2 => role: UserRole,
+        /// A reusable token had less than an operator's role at its issue. It outlives its sponsor
+        /// while that holds, so that an admin can leave without an outage.
+        3 => is_unprivileged: bool,
     }
 
     /// A public key that the site accepts.

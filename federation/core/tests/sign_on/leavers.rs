@@ -111,6 +111,18 @@ fn a_mapping_lowers_rights_at_once_and_raises_them_only_at_a_sign_in() {
 }
 
 #[test]
+fn the_loss_of_an_operator_s_last_account_widens_no_token() {
+    let mut lab = Lab::current();
+    lab.map("ops", UserRole::Operator, &["ops"]);
+    lab.sign_in(&ada_in(&["ops"]));
+    let mut command = token_command(&mut lab, "ada");
+    command.token.role = Some(UserRole::Viewer);
+    assert_eq!(lab.site.apply(Command::AddUserToken(command.clone())), Reply::Done);
+    lab.map("ops", UserRole::Operator, &["bolt"]);
+    assert!(!works(&lab, command.token.key));
+}
+
+#[test]
 fn a_new_site_warns_and_then_ends_rights_after_30_days() {
     let mut lab = Lab::current();
     let token = member(&mut lab, &["staff"]);
@@ -201,6 +213,8 @@ fn the_privileged_tokens_that_an_admin_has_issued_end_with_its_groups() {
     };
     send(&mut lab, issued[0].token.key, Command::IssueToken(enrol));
     lab.sign_in(&ada());
+    assert!(!works(&lab, issued[0].token.key));
+    lab.set_user(UserSet { role: Some(UserRole::Viewer), ..unchanged("root") });
     assert_eq!(issued.map(|it| works(&lab, it.token.key)), [false, true]);
     let accept = AcceptNode {
         token,

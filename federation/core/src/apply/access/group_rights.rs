@@ -129,18 +129,24 @@ fn limit(state: &mut State, name: &UserId, provider: &str, groups: Vec<String>) 
         profile.groups = groups;
     }
     let own = new_rights(user.rights.role, &user.rights.accounts);
-    let common = mapped.map(|it| intersection(&own, &new_rights(it.role, &it.accounts)));
-    let Some(mut common) = common.filter(|it| it.expires_at.is_none()) else {
-        let entry = users::suspend(name, user);
-        end_sessions(state, name);
-        return Some(entry);
-    };
-    if common.role.includes(UserRole::Operator) {
-        common.accounts = common_accounts(&own.accounts, &common.accounts);
+    let kept = mapped.and_then(|it| kept_rights(&own, &new_rights(it.role, &it.accounts)));
+    // A viewer's token would see all accounts once its user has none.
+    let kept = kept.filter(|it| users::narrowed_tokens(state, name, it, &own).is_empty());
+    if let Some(kept) = kept {
+        return assign(state, name, kept.role, kept.accounts);
+    }
+    end_sessions(state, name);
+    Some(users::suspend(name, state.agreed.users.get_mut(name)?))
+}
+
+fn kept_rights(own: &UserRights, mapped: &UserRights) -> Option<UserRights> {
+    let mut kept = Some(intersection(own, mapped)).filter(|it| it.expires_at.is_none())?;
+    if kept.role.includes(UserRole::Operator) {
+        kept.accounts = common_accounts(&own.accounts, &kept.accounts);
     }
     // The default account stays the first.
-    common.accounts.sort_by_key(|it| own.accounts.first() != Some(it));
-    assign(state, name, common.role, common.accounts)
+    kept.accounts.sort_by_key(|it| own.accounts.first() != Some(it));
+    Some(kept)
 }
 
 /// Sets a user's role and accounts, even of the last admin. Returns the entry for a loss.
@@ -205,8 +211,11 @@ pub(super) fn record_sponsor(state: &mut State, issuer: &Principal, command: &Co
     | Command::AddUserToken(AddUserToken { user, token, .. }) = command
     {
         let sponsor = sponsor_of(state, issuer).filter(|it| it.user != *user);
+        let role = token.role.or(state.users.get(user).map(|it| it.rights.role));
+        let is_unprivileged =
+            token.is_reusable && role.is_some_and(|it| !it.includes(UserRole::Operator));
         if let Some(record) = state.agreed.keys.get_mut(&token.key) {
-            record.sponsor = sponsor;
+            record.sponsor = sponsor.map(|it| Sponsor { is_unprivileged, ..it });
         }
     } else if let Command::IssueToken(IssueToken { token, .. })
     | Command::IssueNodesToken(IssueNodesToken { token, .. }) = command
@@ -221,7 +230,7 @@ pub(super) fn record_sponsor(state: &mut State, issuer: &Principal, command: &Co
 /// A token that has a sponsor passes it on.
 fn sponsor_of(state: &State, issuer: &Principal) -> Option<Sponsor> {
     let inherited = state.keys.get(&issuer.key.as_ref()?.id)?.sponsor.clone();
-    let own = Sponsor { user: issuer.user.clone(), role: issuer.role };
+    let own = Sponsor { user: issuer.user.clone(), role: issuer.role, is_unprivileged: false };
     inherited.or(follows_groups(state, &issuer.user).then_some(own))
 }
 
