@@ -14,6 +14,7 @@ use super::revocations;
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::engine;
 use crate::command::{PrepareAuthority, Reply, RotateAuthority};
+use crate::rules::api_tokens::with_descendants;
 use crate::rules::authority::check_rotation;
 use crate::state::access::KeyHolder;
 use crate::state::authority::FormerKey;
@@ -41,8 +42,7 @@ pub(crate) fn rotate(state: &mut State, fx: &mut Effects, command: &RotateAuthor
     if let Err(fault) = check_rotation(state, command) {
         return Reply::Refused(fault);
     }
-    retire(state, &command.former);
-    revoke_directory_keys(state, fx);
+    retire(state, fx, &command.former);
     engine::void_tokens(state, fx);
     set_chain(state, &command.chain);
     fx.insert(Effect::SyncTrust);
@@ -57,8 +57,7 @@ pub fn adopt_authority(state: &mut State, chain: &KeyChain, former: &[Blob]) {
         return;
     }
     for ca in former.iter().skip(known) {
-        retire(state, ca);
-        revoke_directory_keys(state, &mut Effects::default());
+        retire(state, &mut Effects::default(), ca);
     }
     set_chain(state, chain);
 }
@@ -67,19 +66,24 @@ fn set_chain(state: &mut State, chain: &KeyChain) {
     Arc::make_mut(&mut state.agreed.authority.0).chain = chain.clone();
 }
 
-fn retire(state: &mut State, ca: &Blob) {
+fn retire(state: &mut State, fx: &mut Effects, ca: &Blob) {
     let key = FormerKey { ca: ca.clone(), last_lease: state.last_lease, revision: state.revision };
     Arc::make_mut(&mut state.agreed.authority.0).former.push(key);
     void_open_tokens(state);
+    revoke_directory_keys(state, fx);
 }
 
 /// A copy of a controller's directory contains such a key of an administrator, or can make one.
 fn revoke_directory_keys(state: &mut State, fx: &mut Effects) {
-    let exposed = state.keys.iter().filter(|(_, record)| {
-        matches!(record.holder, KeyHolder::User(_))
+    let mut exposed = Vec::new();
+    for (key, record) in state.keys.iter() {
+        if let KeyHolder::User(user) = &record.holder
             && [KeyKind::Directory, KeyKind::FirstUse].contains(&record.kind)
-    });
-    let revoked = exposed.map(|(key, _)| Revoked::Key(RevokedKey { key: *key })).collect();
+        {
+            exposed.extend(with_descendants(state, user, *key));
+        }
+    }
+    let revoked = exposed.into_iter().map(|key| Revoked::Key(RevokedKey { key })).collect();
     revocations::revoke(state, fx, revoked, None);
 }
 
