@@ -1,7 +1,9 @@
 // An OpenID provider for the tests: `oidc-provider` with a form that asks for no password. The form's
-// fields become the claims of the ID token. The library's own form loads a font from another host.
+// fields become the person's claims. The library's own form loads a font from another host.
 //
-//   node provider.js PORT REDIRECT_URI SECRET_FILE
+//   node provider.js PORT REDIRECT_URI SECRET_FILE id-token|userinfo|signed-userinfo
+//
+// The last argument says where the claims are. The claim `fault` spoils the person's UserInfo.
 
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -11,22 +13,38 @@ import Provider from "oidc-provider";
 
 const FORM = `<!doctype html><title>Provider</title><link rel="icon" href="data:,"><form method="post">
 <label>Subject <input name="subject"></label> <label>Name <input name="name"></label>
-<label>Groups <input name="groups"></label> <button>Continue</button></form>`;
+<label>Groups <input name="groups"></label> <label>Claims <input name="claims" value="{}"></label>
+<button>Continue</button></form>`;
 
-const [port, redirectUri, secretFile] = process.argv.slice(2);
+const [port, redirectUri, secretFile, delivery] = process.argv.slice(2);
 /** The claims of each subject's last sign-in. */
 const claims = new Map();
 const key = generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" });
+const client = { client_id: "spillway", client_secret: readFileSync(secretFile, "utf8"), redirect_uris: [redirectUri] };
+if (delivery === "signed-userinfo") client.userinfo_signed_response_alg = "RS256";
 const provider = new Provider(`http://localhost:${port}`, {
-  clients: [{ client_id: "spillway", client_secret: readFileSync(secretFile, "utf8"), redirect_uris: [redirectUri] }],
-  claims: { openid: ["sub"], profile: ["preferred_username"], groups: ["groups"] },
-  // Otherwise only the userinfo endpoint has the groups.
-  conformIdTokenClaims: false,
+  clients: [client],
+  claims: {
+    openid: ["sub"],
+    profile: ["preferred_username", "name", "upn", "hd", "hasgroups"],
+    email: ["email", "email_verified"],
+    groups: ["groups"],
+    eduperson_entitlement: ["eduperson_entitlement"],
+  },
+  conformIdTokenClaims: delivery !== "id-token",
   cookies: { keys: [randomUUID()] },
-  features: { devInteractions: { enabled: false } },
+  features: { devInteractions: { enabled: false }, jwtUserinfo: { enabled: true } },
   findAccount: (_, accountId) => ({ accountId, claims: () => claims.get(accountId) }),
   jwks: { keys: [key] },
   pkce: { required: () => true },
+});
+provider.use(async (context, next) => {
+  await next();
+  if (context.oidc?.route !== "userinfo") return;
+  const fault = claims.get(context.oidc.accessToken?.accountId)?.fault;
+  if (typeof fault === "number") context.status = fault;
+  if (fault === "subject") context.body = { ...context.body, sub: "another" };
+  if (fault === "silence") await new Promise(() => {});
 });
 const answerProtocol = provider.callback();
 
@@ -36,7 +54,8 @@ async function interact(request, response) {
   const fields = new URLSearchParams(await text(request));
   const accountId = fields.get("subject");
   const groups = fields.get("groups").split(",").filter(Boolean);
-  claims.set(accountId, { sub: accountId, preferred_username: fields.get("name"), groups });
+  const further = JSON.parse(fields.get("claims"));
+  claims.set(accountId, { sub: accountId, preferred_username: fields.get("name"), groups, ...further });
   const grant = new provider.Grant({ accountId, clientId: params.client_id });
   grant.addOIDCScope(params.scope);
   const result = { login: { accountId }, consent: { grantId: await grant.save() } };

@@ -1,24 +1,26 @@
 """Signing in with a link, with a token, and at a real OpenID provider."""
 
 import json
-import os
 import re
-import secrets
 import shlex
-import shutil
-import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
+from spillway_e2e.browser.sign_on import (
+    Login,
+    answer_provider,
+    expect_user,
+    running_login,
+    start_provider,
+    write_secret,
+)
 from spillway_e2e.browser.sites import PATIENCE_SECONDS, WebServer
 from spillway_e2e.browser.test_tokens import call, create_token, open_form
 from spillway_e2e.browser.visitor import Visitor
-from spillway_e2e.harness import Daemon, Site, free_address
+from spillway_e2e.harness import Site
 
 EXIT_NOT_ALLOWED = 4
 
@@ -31,18 +33,9 @@ class SignOn:
 
 @pytest.fixture(scope="module")
 def sign_on(lab: Site) -> SignOn:
-    folder = lab.directory / "provider"
-    folder.mkdir()
-    (folder / "node_modules").symlink_to(os.environ["NODE_MODULES"])
-    script = shutil.copy(Path(__file__).with_name("provider.js"), folder / "provider.mjs")
-    secret = folder / "secret"
-    secret.write_text(secrets.token_urlsafe())
+    secret = write_secret(lab, "provider")
     server = WebServer.shared(lab, f"--oidc-secret-file={secret}")
-    port = free_address().rpartition(":")[2]
-    provider = Daemon(lab, "provider", ["node", str(script), port, f"{server.url}/auth/callback", str(secret)])
-    lab.wait_until("the provider listens", lambda: "listening" in provider.log.read_text())
-    # The server is at 127.0.0.1, so the browser applies its rules for cookies between two sites.
-    issuer = f"http://localhost:{port}"
+    issuer = start_provider(lab, secret, f"{server.url}/auth/callback", "id-token")
     lab.run("sso", "set", f"--issuer={issuer}", "--client-id=spillway")
     lab.run("sso", "map", "researchers", "--role=submitter", "--account=research")
     lab.run("sso", "map", "operators", "--role=operator")
@@ -56,13 +49,6 @@ def person(visitor: Visitor, sign_on: SignOn) -> Visitor:
     return visitor
 
 
-def answer_provider(page: Page, subject: str, name: str, groups: str) -> None:
-    page.get_by_label("Subject").fill(subject)
-    page.get_by_label("Name").fill(name)
-    page.get_by_label("Groups").fill(groups)
-    page.get_by_role("button", name="Continue").click()
-
-
 def sign_in(person: Visitor, subject: str, name: str, groups: str, path: str = "/") -> Page:
     """Begins without a session at the server or at the provider."""
     person.page.goto("about:blank")
@@ -71,11 +57,6 @@ def sign_in(person: Visitor, subject: str, name: str, groups: str, path: str = "
     page.get_by_role("link", name="Sign in with single sign-on").click()
     answer_provider(page, subject, name, groups)
     return page
-
-
-def expect_user(page: Page, name: str, role: str) -> None:
-    expect(page.locator("#user .name")).to_have_text(name)
-    expect(page.locator("#user .name")).to_have_attribute("title", role)
 
 
 def expect_no_session(visitor: Visitor) -> None:
@@ -151,34 +132,6 @@ def test_a_mapped_user_named_admin_is_not_the_admin(person: Visitor) -> None:
     name = sign_in(person, "1004", "admin", "researchers").locator("#user .name")
     expect(name).to_have_text(re.compile(r"^admin-\d+$"))
     expect(name).to_have_attribute("title", "submitter")
-
-
-@dataclass(frozen=True)
-class Login:
-    """A running `federation login --sso`."""
-
-    process: "subprocess.Popen[bytes]"
-    config: Path
-    link: str
-    code: str
-
-
-@contextmanager
-def running_login(site: Site, url: str, folder: Path) -> Iterator[Login]:
-    config = folder / "config.toml"
-    output = folder / "output"
-    command = [*site.program("federation"), f"--config={config}", "login", "--sso", url]
-    with (
-        output.open("wb") as file,
-        subprocess.Popen(command, stdout=file, stderr=file, env=site.environment) as process,
-    ):
-        try:
-            site.wait_until("the code is printed", lambda: "the code" in output.read_text() or process.poll())
-            printed = re.search(r"(http://\S+).*the code (\w{4}-\w{4})", output.read_text(), re.DOTALL)
-            assert printed, output.read_text()
-            yield Login(process, config, link=printed[1], code=printed[2])
-        finally:
-            process.kill()
 
 
 def confirm(page: Page, login: Login) -> None:
