@@ -318,9 +318,13 @@ async fn report_once(
         return Ok(false);
     };
     list_exchange::append_to_report(&state, peer, &mut report);
+    peer_keys::append_to_report(shared, &state, peer, &mut report);
     let answer = sender.send(shared, peer, report).await;
     if let Ok(orders) = &answer {
         list_exchange::handle_orders(shared, peer, orders).await?;
+    }
+    if peer_keys::has_changed(shared, &state, peer) {
+        return Ok(true);
     }
     let orders = answer.and_then(|answer| {
         shared.run_long(|| PeerOrders::decode(&answer)).map_err(|error| {

@@ -32,6 +32,15 @@ crate::message! {
     pub struct KeyChain {
         1 => records: Vec<RotationRecord>,
     }
+
+    /// Follows a host's report: SHA-256 of both sites' certificates in the state that it was read
+    /// from. Absent below `ClusterVersion::KEY_ROTATION`.
+    #[derive(Default)]
+    pub struct ReportKeys {
+        /// None until the host has prepared a key.
+        1420 => host: Option<Blob>,
+        1421 => home: Option<Blob>,
+    }
 }
 
 impl RotationRecord {

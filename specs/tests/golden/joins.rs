@@ -3,7 +3,7 @@
 use specs::codec::Blob;
 use specs::id::{Incarnation, TokenId};
 use specs::wire::join;
-use specs::wire::rotation::{KeyChain, RotationRecord};
+use specs::wire::rotation::{KeyChain, ReportKeys, RotationRecord};
 
 use super::values::{node, site};
 use super::{Sample, sample};
@@ -11,6 +11,7 @@ use super::{Sample, sample};
 pub(crate) fn all() -> Vec<Sample> {
     let token = TokenId(0x00ff_0000_0000_0000_0000_0000_0000_0001);
     vec![
+        sample(&ReportKeys { host: Some(Blob(vec![1; 32])), home: Some(Blob(vec![2; 32])) }),
         sample(&key_chain()),
         sample(&key_chain().records[0]),
         sample(&join::SiteBundle {

@@ -14,7 +14,9 @@ pub(crate) fn on_commit(before: &State, after: &State) -> BrokenProperties {
         Counter::new("the archive", before.archived, after.archived),
     ];
     for peer in before.peers.values() {
-        let Some(now) = after.peers.get(&peer.site) else { continue };
+        let Some(now) = after.peers.get(&peer.site).filter(|now| now.ca == peer.ca) else {
+            continue;
+        };
         counters.extend([
             Counter::new("what was taken in of a peer", peer.seen.0, now.seen.0),
             Counter::new("what was obeyed of a peer", peer.obeyed.0, now.obeyed.0),

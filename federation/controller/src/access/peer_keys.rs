@@ -7,7 +7,8 @@ use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::version::ClusterVersion;
 use specs::wire::join::SiteBundle;
-use specs::wire::rotation::KeyChain;
+use specs::wire::revocation::OrdersTrailer;
+use specs::wire::rotation::{KeyChain, ReportKeys};
 
 use super::audited;
 use crate::request::ClientRequest;
@@ -57,6 +58,54 @@ pub(crate) async fn follow(
         tracing::info!(%peer, "a peer has replaced its key");
     }
     Ok(())
+}
+
+/// At the host: appends to an encoded report the keys under which it was made.
+pub(crate) fn append_to_report(
+    shared: &Shared,
+    state: &State,
+    home: &SiteId,
+    report: &mut Vec<u8>,
+) {
+    if state.version >= ClusterVersion::KEY_ROTATION {
+        let host = state.authority.chain.current().map(|ca| digest(shared, ca));
+        let home = state.peers.get(home).map(|peer| digest(shared, &peer.ca.0));
+        ReportKeys { host, home }.encode_to(report);
+    }
+}
+
+/// At the home: a report counts only once both sites have recorded each other's keys. Returns the
+/// answer for a host that lacks this site's: the chain, without orders.
+///
+/// # Errors
+/// The report was made under another key of the host than the recorded one.
+pub(crate) fn check_report(
+    shared: &Shared,
+    state: &State,
+    host: &SiteId,
+    report: &[u8],
+) -> Result<Option<OrdersTrailer>, Fault> {
+    let peer = state.peers.get(host).filter(|_| state.version >= ClusterVersion::KEY_ROTATION);
+    let Some(peer) = peer else { return Ok(None) };
+    let keys = ReportKeys::decode(report).unwrap_or_default();
+    let chain = &state.authority.chain;
+    // This check is first, or two sites that have both rotated would wait for each other.
+    if keys.home.zip(chain.current()).is_some_and(|(known, own)| known != digest(shared, own)) {
+        return Ok(Some(OrdersTrailer { chain: Some(chain.clone()), ..OrdersTrailer::default() }));
+    }
+    let is_recorded =
+        keys.host.map_or(peer.keys.former.is_empty(), |key| key == digest(shared, &peer.ca.0));
+    if !is_recorded {
+        let message = format!("{} has recorded another key of {host}", shared.site);
+        return Err(Fault::new(FaultCode::Busy, message));
+    }
+    Ok(None)
+}
+
+/// True if the peer's key has been replaced since that state.
+pub(crate) fn has_changed(shared: &Shared, before: &State, peer: &SiteId) -> bool {
+    let known = before.peers.get(peer).map(|it| &it.ca);
+    shared.group.inspect(|state| state.peers.get(peer).is_some_and(|it| Some(&it.ca) != known))
 }
 
 /// Stores the key of an inviter in place of the known one, at an administrator's request.
@@ -132,9 +181,12 @@ fn namesakes<'a>(state: &'a State, site: &'a SiteId) -> impl Iterator<Item = Sto
 }
 
 fn claims_succession(shared: &Shared, known: &StoredKeys<'_>, theirs: &SiteBundle) -> bool {
-    let mut digests = known.certificates().into_iter().map(|ca| shared.env.crypto.sha256(&ca.0));
     !known.keys.former.contains(&theirs.ca)
-        && digests.any(|digest| theirs.former.iter().any(|it| it.0 == digest))
+        && known.certificates().iter().any(|ca| theirs.former.contains(&digest(shared, &ca.0)))
+}
+
+fn digest(shared: &Shared, ca: &[u8]) -> Blob {
+    Blob(shared.env.crypto.sha256(ca).to_vec())
 }
 
 fn leave_hint(peer: &SiteId) -> String {

@@ -15,7 +15,7 @@ use specs::wire::method::RESPONSE_MAX;
 use specs::wire::peer::{PeerReport, PeerWakeup, ProofKey};
 
 use crate::access::list_holders::ListHolder;
-use crate::access::{list_exchange, sealing};
+use crate::access::{list_exchange, peer_keys, sealing};
 use crate::backup::recovery;
 use crate::reachability::protocol_alarms::{Counterpart, lasts};
 use crate::request::{ClientRequest, decode};
@@ -99,6 +99,9 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     usage::signatures::check_report(shared, &known, &mut report);
     drop(known);
     let mut state = shared.confirm().await?;
+    if let Some(trailer) = peer_keys::check_report(shared, &state, site, &request.body)? {
+        return Ok(trailer.encode().into());
+    }
     let at = shared.env.clock.wall();
     let (mut commands, refused) = shared.run_long(|| {
         shared.with_leader(|leader, now| {

@@ -18,7 +18,7 @@ use specs::wire::peer::{GuestPhase, ProofKey, Slot};
 use specs::wire::rotation::KeyChain;
 
 specs::message! {
-    /// Another site.
+    /// Another site. Its three revisions restart at zero when its key is replaced.
     pub struct Peer {
         1 => site: SiteId,
         2 => country: Country,
@@ -47,6 +47,8 @@ specs::message! {
         1 => chain: KeyChain,
         /// The certificates of its replaced keys, the oldest first. They verify old usage records.
         2 => former: Vec<Blob>,
+        /// The last batch of usage records that it has sent under a replaced key.
+        3 => last_batch: Option<u64>,
     }
 
     /// Capacity promised to a home.

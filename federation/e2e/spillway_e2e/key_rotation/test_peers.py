@@ -2,13 +2,24 @@
 
 import json
 import shutil
+import signal
 
 from spillway_e2e.harness import NODE_FLAGS, Site
-from spillway_e2e.key_rotation.lab import RotationTest, await_all, fingerprint, key_file, prepare, rotate, site_row
+from spillway_e2e.key_rotation.lab import (
+    RotationTest,
+    await_all,
+    fingerprint,
+    key_file,
+    lagging,
+    prepare,
+    rotate,
+    site_row,
+)
 from spillway_e2e.usage.lab import (
     THIS_MONTH,
     await_state,
     back_up,
+    restore,
     restore_command,
     submit,
     wait_script,
@@ -90,3 +101,36 @@ class Peers(RotationTest):
         self.assertIn(f"--peer-key {self.first_key}", host.call(*command).stderr)
         self.assertEqual(host.run(*command, f"--peer-key={self.first_key}"), self.first_statement)
         self.assertIn(self.first_key, host.call(*command, "--peer-key=other").stderr)
+
+
+class MisledPeer(RotationTest):
+    def test_a_peer_that_has_followed_the_old_key_returns(self) -> None:
+        site = self.found_site("berlin", "--no-store", "--node-lease=15s", "--loan-term=20s")
+        peer = self.found_site("giga", "--no-store")
+        self.join(site, peer)
+        prepare(site)
+        backup = back_up(site)
+        address = site_row(site, "berlin")["addresses"][0]
+        copy = Site(name="berlin", flags=site.flags)
+        self.addCleanup(copy.close, signal.SIGKILL)
+        shutil.copytree(site.directory / "c1/authority", copy.directory / "key")
+        peer.controllers[0].stop()
+        rotate(site)
+        site.wait_until("only the peer lags", lambda: lagging(site) == {"giga"})
+        site.controllers[0].stop()
+
+        restore(copy, backup, address, "copy", "--no-store")
+        peer.controllers[0].start()
+        copy.add_node("n2", *NODE_FLAGS)
+        self.exchange_jobs(copy, peer)
+        copy.controllers[0].stop()
+        site.controllers[0].start()
+        await_all(site)
+        self.assertFalse(site_row(site, "berlin")["recovering"])
+        self.exchange_jobs(site, peer)
+
+    def exchange_jobs(self, one: Site, other: Site) -> None:
+        submit(one, "true", f"--site={other.name}", "--wait")
+        submit(other, "true", f"--site={one.name}", "--wait")
+        command = ["usage", "statement", f"--peer={other.name}", THIS_MONTH]
+        one.wait_until("both jobs are billed", lambda: one.call(*command).stdout.count('"signatures"') >= 2)

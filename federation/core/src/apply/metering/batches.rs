@@ -100,6 +100,10 @@ pub(crate) fn answer(state: &mut State, fx: &mut Effects, command: &AnswerBatch)
             status: RecordStatus::Provisional,
         });
     }
+    // After a change of the host's key, the new batch may have the lower number.
+    if let Some(settlement) = state.agreed.settlements.get_mut(host) {
+        settlement.receipt = None;
+    }
     note_answered(state, host, &batch.receipt);
     if let Some(gap) = state.agreed.batch_gaps.get_mut(host) {
         gap.first_borrowed.get_or_insert(batch.receipt.number);

@@ -1,9 +1,11 @@
 //! Follows the keys of peers. Loans, guests, grants and user ids stay as they are.
 
 use specs::codec::Blob;
+use specs::id::{Revision, SiteId};
 
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordPeerKeys, Reply};
+use crate::rules::metering::batches::last_receipt;
 use crate::state::{PeerKeys, State};
 
 pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordPeerKeys) -> Reply {
@@ -19,14 +21,25 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordPeerKe
         return Reply::NoOp("the change is not for the keys that are stored");
     }
     if command.ca != command.known {
-        // The peer sends its whole list again, signed by its current key.
-        agreed.peer_revocations.remove(site);
+        forget_claims(state, site);
     }
     fx.insert(Effect::SyncTrust);
-    if agreed.peers.contains(site) {
+    if state.peers.contains(site) {
         fx.insert(Effect::SyncPeer(site.clone()));
     }
     Reply::Done
+}
+
+/// A thief of the replaced key may have sent any revision or revocation. The shell discards reports
+/// and orders that were made under that key, so no late message needs these revisions.
+fn forget_claims(state: &mut State, site: &SiteId) {
+    let last_batch = last_receipt(state, site).map(|receipt| receipt.number);
+    state.agreed.peer_revocations.remove(site);
+    let Some(peer) = state.agreed.peers.get_mut(site) else { return };
+    peer.seen = Revision(0);
+    peer.obeyed = Revision(0);
+    peer.moved = Revision(0);
+    peer.keys.0.last_batch = last_batch;
 }
 
 /// Returns false if the command is stale, or would return to a replaced key.

@@ -33,6 +33,8 @@ use crate::state::{JobPhase, Peer, State};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TrackedHost {
     heartbeat: HeartbeatTracker,
+    /// The number of its replaced keys at its last report.
+    former_keys: usize,
     /// According to its last report.
     status: PeerStatus,
     supports_limits: bool,
@@ -53,6 +55,10 @@ impl TrackedHost {
         peer: &Peer,
         report: &PeerReport,
     ) -> Vec<Command> {
+        if self.former_keys != peer.keys.former.len() {
+            self.former_keys = peer.keys.former.len();
+            self.heartbeat.reset();
+        }
         let is_heard = self.heartbeat.record(clock.now, report.question, report.answered);
         self.status = status_of(clock.now, state, report);
         self.supports_limits = report.supports_limits;

@@ -55,7 +55,11 @@ pub(crate) fn last_receipt<'a>(state: &'a State, host: &SiteId) -> Option<&'a Ba
 /// True if the batch is well formed, and later than all that the home has answered.
 pub(crate) fn is_new(state: &State, host: &SiteId, batch: &UsageBatch) -> bool {
     let Some(month) = batch.records.first().map(UsageRecord::month) else { return false };
-    last_receipt(state, host).is_none_or(|last| last.number < batch.receipt.number)
+    let last = last_receipt(state, host).map(|last| last.number);
+    let number = Some(batch.receipt.number);
+    // A thief of a replaced key may have chosen any number.
+    let is_of_replaced_key = state.peers.get(host).is_some_and(|it| it.keys.last_batch == last);
+    (last < number || (is_of_replaced_key && last != number))
         && batch.records.len() <= BATCH_RECORDS_MAX
         && batch.records.iter().all(|UsageRecord { attempt, period, .. }| {
             attempt.host == *host && state.is_own(&attempt.home) && month.contains(period.start)

@@ -101,6 +101,7 @@ fn a_guest_outlives_the_keys_of_its_home_and_no_replaced_key_returns() {
     let keys = [first, Blob(vec![7, 7]), Blob(vec![8, 8])];
     let rotation = key_change("berlin", &keys[0], &keys);
     assert_eq!(lab.host.apply(Command::RecordPeerKeys(rotation.clone())), Reply::Done);
+    assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().obeyed, Revision(0));
     let shorter = key_change("berlin", &keys[2], &keys[..2]);
     let replacement = RecordPeerKeys { chain: KeyChain::default(), ..shorter.clone() };
     for stale in [rotation, shorter, replacement] {
