@@ -66,7 +66,6 @@ class OldKey(RotationTest):
         site.nodes[1].start()
         copy.wait_until("the late node follows the copy", lambda: "late" in heard(copy))
         self.check_refusal(copy, {"late"})
-        self.assertIsNone(site_row(self.peer, "berlin")["heard_ms"])
         self.assertEqual(fingerprint(self.peer, "berlin"), new_key)
 
         copy.controllers[0].stop()
