@@ -79,8 +79,7 @@ impl Claims {
     /// separate by default only values that cannot contain any.
     #[must_use]
     pub fn groups(&self, claim: &str, separator: &str) -> Option<Vec<String>> {
-        let nested = claim.split('.').fold(&self.0, |value, key| &value[key]);
-        let value = self.0.get(claim).filter(|it| !it.is_null()).unwrap_or(nested);
+        let value = self.value(claim);
         let Some(text) = value.as_str() else { return texts(value) };
         let is_word_list = claim.to_ascii_lowercase().starts_with("eduperson")
             || text.split_whitespace().all(|word| word.starts_with("urn:"));
@@ -91,6 +90,14 @@ impl Claims {
         };
         let parts = text.split(separator).map(str::trim).filter(|it| !it.is_empty());
         Some(parts.map(str::to_owned).collect())
+    }
+
+    /// True if the claim is present, and is neither a text nor a list of texts.
+    #[must_use]
+    pub fn has_other_form(&self, claim: &str) -> bool {
+        let value = self.value(claim);
+        let is_list = value.as_array().is_some_and(|items| items.iter().all(Value::is_string));
+        !(is_list || value.is_string() || value.is_null())
     }
 
     /// True if the provider refers to another source for the claim, as it does for too many groups.
@@ -110,6 +117,11 @@ impl Claims {
             .collect();
         names.sort();
         names
+    }
+
+    fn value(&self, claim: &str) -> &Value {
+        let nested = claim.split('.').fold(&self.0, |value, key| &value[key]);
+        self.0.get(claim).filter(|it| !it.is_null()).unwrap_or(nested)
     }
 
     /// Some providers send the flag as a text.
@@ -166,6 +178,11 @@ mod tests {
             assert_eq!(Claims(claims).groups(claim, separator).unwrap().join("|"), groups);
         }
         assert_eq!(Claims(json!({})).groups("groups", ""), None);
+        let claims = Claims(json!({ "a": { "b": [] }, "c": [1] }));
+        assert_eq!(
+            ["a", "a.b", "c", "d"].map(|it| claims.has_other_form(it)),
+            [true, false, true, false]
+        );
     }
 
     #[test]

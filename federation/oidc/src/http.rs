@@ -33,7 +33,8 @@ impl HttpAnswer {
 
     pub(crate) fn status_fault(&self) -> Fault {
         let Self { url, status, .. } = self;
-        let code = if *status >= 500 { FaultCode::Unreachable } else { FaultCode::Conflict };
+        let is_transient = matches!(*status, 408 | 429 | 500..);
+        let code = if is_transient { FaultCode::Unreachable } else { FaultCode::Conflict };
         Fault::new(code, format!("{url} answers with the status {status}"))
     }
 }

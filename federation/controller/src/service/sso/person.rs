@@ -116,7 +116,9 @@ impl<'a> VerifiedPerson<'a> {
         let names = listed(&self.claims.names(), NAMES_BYTES_MAX);
         let person = self.name().map(|name| format!(" for {name:?}")).unwrap_or_default();
         let groups: Vec<String> = self.groups().iter().map(|it| format!("{it:?}")).collect();
-        let values = if groups.is_empty() {
+        let values = if groups.is_empty() && self.claims.has_other_form(claim) {
+            format!("the claim {claim:?} is neither a text nor a list of texts")
+        } else if groups.is_empty() {
             format!("no value of the claim {claim:?} has arrived")
         } else {
             format!("the claim {claim:?} has {}", listed(&groups, GROUPS_BYTES_MAX))
