@@ -138,7 +138,7 @@ impl AccessWorld {
         self.model.login_tokens.clear();
         let keys = self.rotation.directory_keys.keys().copied();
         for key in keys.filter(|key| commit.before.keys.contains(key)).collect::<Vec<_>>() {
-            self.lose(Loss::Key(key));
+            self.lose_with_tokens(commit, key);
         }
     }
 

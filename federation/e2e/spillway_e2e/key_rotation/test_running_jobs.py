@@ -54,7 +54,7 @@ class RunningJobs(RotationTest):
         submit(home, f"{self.wait}; {CHECK_SECRET}", place, DECLARED, "--secret=TOKEN", f"--array={count - 3}")
         script = f"{SAVE}; {self.wait}; cp ckpt/epochs result"
         job = submit(home, script, place, DECLARED, "--checkpoint=ckpt", "--outputs=result")
-        home.wait_until("its checkpoint is stored", lambda: "checkpoint" in home.call("job", "files", job).stdout)
+        home.wait_until("its checkpoint is stored", lambda: "checkpoint" in home.call("job", "files", "ls", job).stdout)
         return job
 
     def result(self, job: str) -> list[str]:
