@@ -53,6 +53,7 @@ pub(crate) fn needs_credentials(command: &Command) -> bool {
         | Command::Usage(_)
         | Command::Registry(_)
         | Command::Secret(_)
+        | Command::Token(_)
         | Command::Data(_)
         | Command::Reservation(_)
         | Command::User(_)
