@@ -6,6 +6,7 @@ import signal
 import time
 from pathlib import Path
 
+from spillway_e2e.key_rotation.lab import await_all, prepare, rotate
 from spillway_e2e.kubernetes.cluster import ClusterTest
 
 # A second copy leaves a trace. No fault of these tests may restart a job, so the lock is never released.
@@ -30,6 +31,19 @@ class Failures(ClusterTest):
         super().setUp()
         self.shared = self.cluster.directory / self.namespace
         self.shared.mkdir()
+
+    def test_a_pod_outlasts_a_new_key_and_a_restart_of_the_engine(self) -> None:
+        site = self.found()
+        engine = self.add_engine(site, template=with_shared_folder(self.shared))
+        job = self.start(site, "touch /shared/started; until [ -e /shared/done ]; do sleep 1; done")
+        site.wait_until("it starts", (self.shared / "started").exists)
+        prepare(site)
+        rotate(site)
+        await_all(site)
+        engine.restart("connected to a controller")
+        later = self.start(site, "touch /shared/done")
+        for ended in [self.wait(site, later), self.wait(site, job)]:
+            self.assertEqual([ended["exit_code"], ended["epoch"]], [0, 1])
 
     def test_one_copy_runs_to_its_end_while_its_kubelet_is_dead_and_its_node_is_deleted(self) -> None:
         site = self.found()

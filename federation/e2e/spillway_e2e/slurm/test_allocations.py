@@ -1,5 +1,6 @@
 """The resources and options of batch scripts that only the Slurm cluster can resolve."""
 
+from spillway_e2e.key_rotation.lab import await_all, prepare, rotate
 from spillway_e2e.slurm.cluster import GPUS, EngineTest, User, ordinary_site, wait_for_file
 
 WAITS = "echo started >started; until [ -e done ]; do sleep 0.2; done"
@@ -41,6 +42,23 @@ class Allocations(EngineTest):
             with self.subTest(directives):
                 words = self.allocation(user, directives)
                 self.assertLessEqual(set(expected), set(words))
+
+    def test_a_running_and_a_queued_job_outlast_a_new_key_and_a_restart_of_the_engine(self) -> None:
+        site = self.found()
+        engine = self.add_engine(site)
+        user = User(site, "ada")
+        jobs = [submit(user, "--exclusive --nodelist=n5", WAITS) for _ in range(2)]
+        wait_for_file(user, user.home / "started")
+        site.wait_until("Slurm has both", lambda: len(self.cluster.jobs()) == 2)
+        prepare(site)
+        rotate(site)
+        await_all(site)
+        engine.restart("connected to a controller")
+        (user.home / "done").touch()
+        for job in jobs:
+            ended = user.wait(job)
+            self.assertEqual([ended["exit_code"], ended["epoch"]], [0, 1])
+        self.wait_until_released(site)
 
     def test_a_reservation_of_slurm_is_used_and_an_unknown_name_ends_the_job(self) -> None:
         site = self.found()
