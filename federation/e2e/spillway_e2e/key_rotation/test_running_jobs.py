@@ -34,9 +34,10 @@ class RunningJobs(RotationTest):
         self.host = self.found_site("giga")
         self.gate = self.home.directory / "gate"
         self.wait = f"until test -e {self.gate}; do sleep 2; done"
-        for site in [self.home, self.host]:
-            site.add_node("n1", *NODE_FLAGS, gpus=10)
-            site.add_node("n2", *NODE_FLAGS[:2], "--address=127.0.0.2", gpus=10)
+        # The gangs of both sites may get the same ports, so each node has its own address.
+        for subnet, site in enumerate([self.home, self.host]):
+            for number in [1, 2]:
+                site.add_node(f"n{number}", *NODE_FLAGS[:2], f"--address=127.0.{subnet}.{number}", gpus=10)
             add_proven_node(site, "e1")
             site.wait_for_store()
         self.store = add_store(self.home)
@@ -62,6 +63,10 @@ class RunningJobs(RotationTest):
         target = self.home.directory / job
         self.home.run("job", "cp", job, str(target))
         return (target / "result").read_text().split()
+
+    def check_exit_codes(self) -> None:
+        failed = [it["id"] for it in self.home.items("job", "ls", "--all") if it["exit_code"] != 0]
+        self.assertFalse([self.home.call("job", "logs", job) for job in failed])
 
     def test_no_job_is_disturbed_and_all_return_without_a_token(self) -> None:
         home = self.home
@@ -94,8 +99,9 @@ class RunningJobs(RotationTest):
         self.gate.touch()
         self.assertEqual([self.result(job) for job in with_files], [["1"], ["1"]])
         home.wait_until("all jobs end", lambda: not count_jobs(home, "running"))
-        ends = [(it["state"], it["exit_code"], it["epoch"]) for it in home.items("job", "ls", "--all")]
-        self.assertEqual(ends, [("finished", 0, 1)] * 31)
+        self.check_exit_codes()
+        ends = [(it["state"], it["epoch"]) for it in home.items("job", "ls", "--all")]
+        self.assertEqual(ends, [("finished", 1)] * 31)
 
         use_secret(home, "--site=giga", PROVEN)
         submit(host, "true", "--site=berlin", PROVEN, "--wait")
@@ -131,7 +137,7 @@ class RunningJobs(RotationTest):
         self.gate.touch()
         self.assertEqual([self.result(job) for job in with_files], [["1", "2"], ["1", "2"]])
         home.wait_until("all jobs end", lambda: count_jobs(home, "finished") == 10)
-        self.assertEqual({it["exit_code"] for it in home.items("job", "ls", "--all")}, {0})
+        self.check_exit_codes()
         use_secret(home, "--site=giga", PROVEN)
         self.assertEqual([proofs(home), proofs(host)], proven)
         self.statement(home, host)
