@@ -113,7 +113,7 @@ pub(crate) async fn announce(shared: Arc<Shared>) {
         let is_known = known.as_ref() == Some(&shared.local.address);
         let can_announce = known.is_some() && state.version >= ClusterVersion::ENDINGS;
         if can_announce && !(is_settled && is_known && is_led) {
-            match announce_once(&shared).await {
+            match Box::pin(announce_once(&shared)).await {
                 Ok(()) => {
                     is_settled = true;
                     refused_at = None;

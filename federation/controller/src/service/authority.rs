@@ -28,6 +28,8 @@ use crate::request::ClientRequest;
 use crate::shared::Shared;
 
 const STATUS_TIMEOUT: Millis = Millis(1_000);
+/// How long a new leader waits for reports before it takes a silent party to be off.
+const LISTEN_SPAN: Millis = Millis(10_000);
 /// The most parties that a refusal names.
 const NAMED_MAX: usize = 5;
 
@@ -143,6 +145,13 @@ fn check_holders(shared: &Shared, state: &State) -> Result<(), Fault> {
             .with_hint("wait until the recovery has ended, or add --force"));
     }
     let mut lacking = reporting_holders(shared, state);
+    let since = shared.leading.with(|leading| leading.as_ref().map(|it| it.since));
+    if since.is_none_or(|since| shared.env.clock.now().since(since) < LISTEN_SPAN)
+        && let Some(silent) = lacking.iter().find(|it| it.state == HashState::Unreported)
+    {
+        let message = format!("the new leader has not heard from {} {}", silent.kind, silent.name);
+        return Err(Fault::new(FaultCode::Busy, message).with_hint("repeat the command"));
+    }
     lacking.retain(|it| [HashState::Missing, HashState::Other].contains(&it.state));
     if lacking.is_empty() {
         return Ok(());
