@@ -67,7 +67,7 @@ pub(crate) async fn run(app: &App, command: SiteCommand) -> Outcome<()> {
             Ok(())
         }
         SiteCommand::Show { name, format } => show(app, &name, app.output(format)).await,
-        SiteCommand::Set(args) => settings::run(app, args).await,
+        SiteCommand::Set(args) => settings::run(app, *args).await,
         SiteCommand::Probe { name, format } => probe::run(app, name, format).await,
         SiteCommand::Lend(command) => lend_rules::run(app, command).await,
         SiteCommand::Pause { name } => stages::pause(app, name).await,
@@ -183,7 +183,7 @@ pub(crate) enum SiteCommand {
         format: FormatArgs,
     },
     /// Change this site's timeouts, lending and job isolation; without flags, show them
-    Set(SiteSetArgs),
+    Set(Box<SiteSetArgs>),
     /// List and change what this site lends, to whom, and with which notice
     #[command(subcommand)]
     Lend(lend_rules::LendCommand),
