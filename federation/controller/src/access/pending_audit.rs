@@ -22,6 +22,8 @@ pub(crate) const WINDOW: Millis = Millis(10_000);
 const KINDS_PER_ACTOR_MAX: usize = 100;
 /// Beyond this many kinds, refusals are counted without their senders too.
 const KINDS_MAX: usize = 2_000;
+/// Beyond this many kinds, refusals are counted without their claims.
+const KINDS_WITH_CLAIMS_MAX: usize = 100;
 const OBJECT_BYTES_MAX: usize = 200;
 const CLAIMS_BYTES_MAX: usize = 2_000;
 /// Most reads that wait for a leader.
@@ -140,17 +142,18 @@ impl PendingEntries {
     fn add(&mut self, refusal: CountedRefusal) -> bool {
         let mut request = refusal.request;
         if !self.refusals.contains_key(&request) {
+            if self.refusals.len() >= KINDS_WITH_CLAIMS_MAX {
+                request.claims.clear();
+            }
             if self.refusals.len() >= KINDS_MAX {
                 request.actor = Actor::default();
                 request.gateway = None;
                 request.object.clear();
-                request.claims.clear();
             }
             let kinds = self.kinds_per_actor.entry(request.actor.clone()).or_default();
             *kinds += 1;
             if *kinds > KINDS_PER_ACTOR_MAX {
                 request.object.clear();
-                request.claims.clear();
             }
         }
         let new = Tally { count: 0, first_at: refusal.at, is_repeat: false };

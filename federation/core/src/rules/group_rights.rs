@@ -38,9 +38,10 @@ pub(crate) fn check_sponsor(
     sponsor: Option<&Sponsor>,
     at: Timestamp,
 ) -> Result<(), Fault> {
-    let Some(Sponsor { user: name, role, .. }) = sponsor else { return Ok(()) };
+    let Some(Sponsor { user: name, role, created, .. }) = sponsor else { return Ok(()) };
     let has_role = state.users.get(name).is_some_and(|user| {
-        user.rights.role.includes(*role)
+        user.created == *created
+            && user.rights.role.includes(*role)
             && user.rights.expires_at.is_none_or(|end| at < end)
             && check_member(name, user, at).is_ok()
     });

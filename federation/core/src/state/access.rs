@@ -60,6 +60,8 @@ specs::message! {
         /// A reusable token had less than an operator's role at its issue. It outlives its sponsor
         /// while that holds, so that an admin can leave without an outage.
         3 => is_unprivileged: bool,
+        /// Tells the sponsor from a later user of its name.
+        4 => created: Revision,
     }
 
     /// A public key that the site accepts.

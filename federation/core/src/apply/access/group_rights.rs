@@ -88,7 +88,9 @@ fn last_provider(user: &User) -> &str {
 fn remaining_groups(user: &User, before: &SsoSettings, after: &SsoSettings) -> Vec<String> {
     let provider = last_provider(user);
     let both = before.provider_named(provider).zip(after.provider_named(provider));
-    if both.is_some_and(|(old, new)| old.groups_claim != new.groups_claim) {
+    if both.is_some_and(|(old, new)| {
+        old.groups_claim != new.groups_claim || old.groups_separator != new.groups_separator
+    }) {
         return Vec::new();
     }
     let Some(profile) = &user.profile else { return presumed_groups(&user.rights, before, after) };
@@ -230,7 +232,12 @@ pub(super) fn record_sponsor(state: &mut State, issuer: &Principal, command: &Co
 /// A token that has a sponsor passes it on.
 fn sponsor_of(state: &State, issuer: &Principal) -> Option<Sponsor> {
     let inherited = state.keys.get(&issuer.key.as_ref()?.id)?.sponsor.clone();
-    let own = Sponsor { user: issuer.user.clone(), role: issuer.role, is_unprivileged: false };
+    let own = Sponsor {
+        user: issuer.user.clone(),
+        role: issuer.role,
+        is_unprivileged: false,
+        created: issuer.created,
+    };
     inherited.or(follows_groups(state, &issuer.user).then_some(own))
 }
 
