@@ -5,7 +5,7 @@ use federation_core::{
     Reply, State, TokenKind, UpdateUser, authenticate, list_update, loss_remark,
     principal_of_attempt, sign_in_warning,
 };
-use specs::codec::{Blob, Message};
+use specs::codec::Blob;
 use specs::id::{Epoch, Incarnation, JobId, KeyId, TokenId};
 use specs::job::JobSpec;
 use specs::unit::{Millis, Timestamp};
