@@ -25,7 +25,7 @@ use crate::connection::stream::{Reader, Writer};
 use crate::env::Env;
 use crate::lane::{End, Lane};
 use crate::pki::{Credentials, KeyFacts};
-use crate::trust::rotation;
+use crate::trust::{TrustStore, rotation};
 
 /// Code of a connection that was closed on purpose.
 pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);
@@ -254,6 +254,14 @@ impl Connection {
             return credentials;
         }
         credentials.with_chain(offered)
+    }
+
+    /// True if the other end's name proves nothing, because its issuer was replaced since the
+    /// handshake. Only its key still identifies it.
+    #[must_use]
+    pub fn is_under_replaced_key(&self, trust: &TrustStore) -> bool {
+        let chain = serve::chain(self.quinn()).unwrap_or_default();
+        chain.first().is_some_and(|leaf| trust.is_under_replaced_key(&self.env().crypto, leaf))
     }
 
     /// The build that the other end reports; for logs.

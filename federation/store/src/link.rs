@@ -104,6 +104,21 @@ impl Link {
         self.stores.lock().get(site).cloned()
     }
 
+    /// Guards the requests that a store answers without the leader. A connection from before a
+    /// rotation is closed unless the key is that of a known store.
+    pub(crate) fn check_name(&self, connection: &Connection) -> Result<(), Fault> {
+        let key = caller_of(connection)?.key;
+        let stores = connection.peer().site().and_then(|site| self.stores_of(site));
+        if stores.iter().flatten().any(|store| store.key == key)
+            || !connection.is_under_replaced_key(self.pool.endpoint().trust())
+        {
+            return Ok(());
+        }
+        let message = "the caller's site has replaced its key";
+        connection.close(message);
+        Err(Fault::new(FaultCode::Unreachable, message))
+    }
+
     pub(crate) fn peers(&self) -> Vec<SiteId> {
         self.stores.lock().keys().filter(|site| **site != self.site).cloned().collect()
     }

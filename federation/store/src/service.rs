@@ -140,9 +140,13 @@ impl Handler {
             }
             Method::FolderCheck => Ok(self.check(connection, request.decode()?).await?.encode()),
             Method::FolderCompare => {
+                self.store.link.check_name(connection)?;
                 Ok(self.compare(&request.caller, request.decode()?).await?.encode())
             }
-            Method::FolderHold => Ok(self.hold(&request.caller, request.decode()?).encode()),
+            Method::FolderHold => {
+                self.store.link.check_name(connection)?;
+                Ok(self.hold(&request.caller, request.decode()?).encode())
+            }
             method => Err(Fault::new(
                 FaultCode::Unimplemented,
                 format!("a store does not serve {method}"),

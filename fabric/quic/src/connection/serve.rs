@@ -326,7 +326,7 @@ async fn distrusted(
         let roles = [connection.peer().role(), shared.own.identity().role()];
         match recheck(shared, &trust, chain.as_deref(), watch) {
             Ok(()) => {}
-            // Transfers and sessions outlast a rotation. The leader authorises their ends by key.
+            // Transfers and sessions outlast a rotation. A store authorises their ends by key.
             Err(Refusal::Replaced) if !roles.contains(&Role::Controller) => {}
             Err(refusal) => return refusal,
         }

@@ -147,6 +147,7 @@ async fn a_rotation_closes_connections_with_controllers_but_not_with_stores() {
     dial(&client, &new).await.unwrap();
     dial(&store, &new).await.unwrap();
     control.closed().await;
+    assert!(transfer.is_under_replaced_key(client.trust()));
     transfer.call(Method::BlockGet, "block", None).await.unwrap();
 }
 

@@ -192,8 +192,10 @@ pub(super) fn identify(
         }
         Identity::Agent { node, .. } if is_own => {
             let check = check_node_key(state, &node, caller.key);
-            matches!(check, KeyCheck::Known | KeyCheck::Unrecorded)
-                .then_some(FolderCaller::Node(node))
+            // A store's connections outlast a rotation, so a replaced key may have certified the name.
+            let trusts_name =
+                matches!(check, KeyCheck::Unrecorded) && state.authority.former.is_empty();
+            (matches!(check, KeyCheck::Known) || trusts_name).then_some(FolderCaller::Node(node))
         }
         Identity::Store { site, name } if is_own => {
             check_store_key(state, &name, Some(caller.key)).ok().map(|()| FolderCaller::Store(site))
