@@ -97,6 +97,11 @@ impl Link {
         }
         let peers = orders.peers.iter().map(|peer| (peer.site.clone(), peer.stores.clone()));
         *self.stores.lock() = peers.chain([(self.site.clone(), orders.siblings.clone())]).collect();
+        let connections: Vec<Connection> = self.connections.lock().values().cloned().collect();
+        for connection in connections {
+            // This also ends open sessions, which make no further request.
+            let _ = self.check_name(&connection);
+        }
     }
 
     /// None if the site is not a peer, or before the first orders.
@@ -104,9 +109,12 @@ impl Link {
         self.stores.lock().get(site).cloned()
     }
 
-    /// Guards the requests that a store answers without the leader. A connection from before a
-    /// rotation is closed unless the key is that of a known store.
+    /// The stores of peers are authorised by name. So a store's connection from before a rotation
+    /// is closed, unless its site lists the key.
     pub(crate) fn check_name(&self, connection: &Connection) -> Result<(), Fault> {
+        if connection.peer().role() != Role::Store {
+            return Ok(());
+        }
         let key = caller_of(connection)?.key;
         let stores = connection.peer().site().and_then(|site| self.stores_of(site));
         if stores.iter().flatten().any(|store| store.key == key)

@@ -73,6 +73,7 @@ impl Service for StoreService {
         Box::pin(async move {
             let starting = Fault::new(FaultCode::Busy, "the store is starting");
             let handler = self.handler.get().ok_or(starting)?;
+            handler.store.link.check_name(&request.connection)?;
             if request.method == Method::BlockGet {
                 return handler.get(&request).await;
             }
@@ -86,7 +87,9 @@ impl Service for StoreService {
 
     fn lane(&self, request: Request, lane: Lane) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(handler) = self.handler.get() {
+            if let Some(handler) = self.handler.get()
+                && handler.store.link.check_name(&request.connection).is_ok()
+            {
                 handler.relay.serve(&request.connection, lane).await;
             }
         })
@@ -140,13 +143,9 @@ impl Handler {
             }
             Method::FolderCheck => Ok(self.check(connection, request.decode()?).await?.encode()),
             Method::FolderCompare => {
-                self.store.link.check_name(connection)?;
                 Ok(self.compare(&request.caller, request.decode()?).await?.encode())
             }
-            Method::FolderHold => {
-                self.store.link.check_name(connection)?;
-                Ok(self.hold(&request.caller, request.decode()?).encode())
-            }
+            Method::FolderHold => Ok(self.hold(&request.caller, request.decode()?).encode()),
             method => Err(Fault::new(
                 FaultCode::Unimplemented,
                 format!("a store does not serve {method}"),

@@ -19,9 +19,12 @@ class Holders(RotationTest):
     def certificate(self, user: str) -> Path:
         return next(self.site.directory.glob(f"*.credentials/*/{user}.pem"))
 
-    def test_a_session_and_a_followed_log_outlast_two_rotations(self) -> None:
+    def test_a_session_and_the_log_of_a_spilled_job_outlast_rotations_of_both_sites(self) -> None:
         site = self.site
-        site.add_node("n1", *NODE_FLAGS)
+        host = self.found_site("giga", f"--store-listen={free_address()}")
+        host.add_node("n1", *NODE_FLAGS)
+        host.wait_for_store()
+        self.join(site, host)
         site.wait_for_store()
         site.run("login", stdin=site.run("user", "add", "ops", "--role=admin"))
         gate = site.directory / "gate"
@@ -31,10 +34,10 @@ class Holders(RotationTest):
         session = self.start_command("job", "exec", "-i", job, "--", "sh", "-c", "echo open; cat")
         assert session.stdout
         self.assertEqual(session.stdout.readline(), "open\n")
-        prepare(site)
-        for number in [1, 2]:
-            rotate(site, number)
-            await_all(site)
+        for rotating in [site, host]:
+            prepare(rotating)
+            rotate(rotating)
+            await_all(rotating)
         self.assertEqual(site.run("job", "exec", job, "--", "echo", "new"), "new\n")
         self.assertEqual(session.communicate("still open\n")[0], "still open\n")
         gate.touch()
