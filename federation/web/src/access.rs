@@ -119,7 +119,7 @@ impl SiteAccess {
         }
         let mut client = self.own_client();
         let Err(own) = client.call(rpc::UserWhoami, &Empty {}).await else {
-            return error.with_hint(SHARED_HINT);
+            return error.with_token_hint(SHARED_HINT);
         };
         tracing::warn!(
             error = own.message(),

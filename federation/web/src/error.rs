@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use specs::fault::{Fault, FaultCode, FaultDetail};
 use specs::jobfile::JobFileError;
+use specs::wire::client::SIGN_IN_HINT;
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
@@ -66,6 +67,11 @@ impl ApiError {
 
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(FaultCode::InvalidArgument, message)
+    }
+
+    /// Replaces the hint of a refused token, unless the site says that a sign-in revives it.
+    pub(crate) fn with_token_hint(self, hint: &str) -> Self {
+        if self.document.hint == SIGN_IN_HINT { self } else { self.with_hint(hint) }
     }
 
     pub(crate) fn too_large(message: impl Into<String>) -> Self {

@@ -14,11 +14,11 @@ use specs::id::{
 };
 use specs::unit::Timestamp;
 use specs::version::ClusterVersion;
-use specs::wire::client::{KeyKind, KeyView, UserRights, UserRole};
+use specs::wire::client::{KeyKind, KeyView, SIGN_IN_HINT, UserRights, UserRole};
 use specs::wire::method::Method;
 
 use super::account::is_purged;
-use super::group_rights::{SIGN_IN_HINT, check_member, check_sponsor};
+use super::group_rights::{check_member, check_sponsor};
 use super::reservation;
 use crate::state::access::{FIRST_ADMIN, KeyHolder, KeyRecord, User};
 use crate::state::{Job, PushedSet, State};

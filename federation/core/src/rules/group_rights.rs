@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use specs::fault::{Fault, FaultCode};
 use specs::id::UserId;
 use specs::unit::{Millis, Timestamp};
+use specs::wire::client::SIGN_IN_HINT;
 
 use crate::state::State;
 use crate::state::access::{Sponsor, User};
@@ -16,8 +17,6 @@ const HOUR_MILLIS: u64 = 3_600_000;
 const WARNING_SPAN_MAX: Millis = Millis(7 * 24 * HOUR_MILLIS);
 /// Most users that a remark names.
 const NAMES_MAX: usize = 10;
-pub(super) const SIGN_IN_HINT: &str =
-    "sign in again, at the page or with `federation login --sso URL`";
 
 /// Checks that the user has not lost the rights from its groups.
 pub(crate) fn check_member(name: &UserId, user: &User, at: Timestamp) -> Result<(), Fault> {

@@ -70,7 +70,7 @@ async fn check_token(request: &SignInRequest, text: &str) -> ApiResult<String> {
     access.end(&session);
     let Err(error) = called else { return Ok(token.to_owned()) };
     let error = access.explain_refusal(error.into()).await;
-    Err(if error.is_unauthorized() { error.with_hint(hint) } else { error })
+    Err(if error.is_unauthorized() { error.with_token_hint(hint) } else { error })
 }
 
 /// Sends the browser to `next` with the token in its cookie.

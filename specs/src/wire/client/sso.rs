@@ -10,6 +10,8 @@ use crate::unit::Millis;
 
 /// How people name the provider whose stored name is empty.
 pub const DEFAULT_PROVIDER: &str = "default";
+/// The hint of a refusal that a sign-in resolves.
+pub const SIGN_IN_HINT: &str = "sign in again, at the page or with `federation login --sso URL`";
 
 crate::message! {
     /// An OpenID provider of a site, and the site's registration there.
