@@ -24,9 +24,9 @@ class Holders(RotationTest):
         host = self.found_site("giga", f"--store-listen={free_address()}")
         host.add_node("n1", *NODE_FLAGS)
         host.wait_for_store()
-        self.join(site, host)
+        site.join(host)
         site.wait_for_store()
-        site.run("login", stdin=site.run("user", "add", "ops", "--role=admin"))
+        site.run("login", stdin=site.run("user", "add", "ops", "--role=admin", "--account=default"))
         gate = site.directory / "gate"
         job = submit(site, f"echo first; until [ -e {gate} ]; do sleep 0.2; done; echo last")
         site.wait_until("the job runs", lambda: site.job(job)["state"] == "running")
