@@ -26,6 +26,7 @@ use fabric_quic::delta::{DeltaError, DigestedMessage};
 use fabric_quic::endpoint::Endpoint;
 use fabric_quic::identity::Identity;
 use fabric_quic::pool::{CONTROL, SPARSE};
+use fabric_quic::reach::Unreached;
 use fabric_quic::search::{Ask, Pace, Search, Way};
 use fabric_quic::settings::KEEP_ALIVE_SPAN;
 use fabric_quic::short_report::LastExchange;
@@ -468,6 +469,7 @@ impl Link {
     /// Maintains a connection for as long as the address is known.
     async fn maintain(&self, index: usize, address: &str) {
         let env = self.endpoint.env();
+        let mut was_refused = false;
         let mut attempt = 0;
         if self.with(|state| state.spread.is_large_site()) {
             self.pause_dialing(index, attempt).await;
@@ -479,6 +481,9 @@ impl Link {
             if self.with(|state| state.handle_dial(index, reached.as_ref().ok())) {
                 self.connected.notify_one();
             }
+            let is_refused = reached.as_ref().is_err_and(Unreached::is_refusal);
+            let is_newly_refused = is_refused && !was_refused;
+            was_refused = is_refused;
             match reached {
                 Ok(connection) => {
                     tracing::info!(address, "connected to a controller");
@@ -496,7 +501,7 @@ impl Link {
                         attempt = 0;
                     }
                 }
-                Err(why) if attempt == 0 => tracing::warn!(
+                Err(why) if attempt == 0 || is_newly_refused => tracing::warn!(
                     address, %why,
                     "cannot connect to a controller; reports cannot use it until a retry succeeds"
                 ),
