@@ -34,12 +34,12 @@ class Commands(RotationTest):
         first = str(key_file(site, 1))
         absent = site.directory / "absent"
         in_use = f"{site.directory}/c1/authority/ca.key"
-        self.assertIn("authority prepare", site.run("doctor", check=False))
+        self.assertIn("none is prepared", site.run("doctor", check=False))
         self.check_refusal(site, "no usable private key", "authority", "prepare", str(site.config))
         self.check_refusal(site, "used this key", "authority", "prepare", in_use)
         for _ in range(2):
             prepare(site)
-        self.assertNotIn("authority prepare", site.run("doctor", check=False))
+        self.assertNotIn("none is prepared", site.run("doctor", check=False))
         self.assertEqual(key_file(site, 1).stat().st_mode & 0o777, 0o600)
         self.check_refusal(site, "prepared key already", "authority", "prepare", str(absent))
         self.check_refusal(site, "own successor", "authority", "rotate", first, f"--next={first}")
