@@ -1,8 +1,11 @@
 //! The operator prepares and rotates the main site's key, and repeats each command until it has
 //! taken effect. Agents and the peer learn of it when they connect.
 
-use federation_core::{Command, PrepareAuthority, RecordPeerKeys, RotateAuthority};
+use federation_core::{
+    Command, KeyHolder, PrepareAuthority, RecordKey, RecordPeerKeys, RotateAuthority,
+};
 use specs::codec::Blob;
+use specs::wire::client::KeyKind;
 use specs::wire::method::Method;
 use specs::wire::revocation::HeldList;
 use specs::wire::rotation::KeyChain;
@@ -31,6 +34,7 @@ impl AccessWorld {
         if !self.model.keys.contains_key(&self.admin_key) {
             self.create_admin();
         }
+        self.record_controller_key();
         let records = self.sites[MAIN].state.authority.chain.records.len();
         if records < self.rotation.records {
             return self.repeat_command(records);
@@ -47,6 +51,21 @@ impl AccessWorld {
             self.coverage.mark(Mark::KilledDuringCatchUp);
             self.restart_from_disk();
         }
+    }
+
+    /// A rotation needs the key of the controller, which has another one after each restore.
+    fn record_controller_key(&mut self) {
+        let state = &self.sites[MAIN].state;
+        let Some(holder) = state.controllers.keys().next().map(|id| KeyHolder::Controller(*id))
+        else {
+            return;
+        };
+        if state.keys_of(&holder).next().is_some() {
+            return;
+        }
+        let record =
+            RecordKey { holder, key: self.next_key(), kind: KeyKind::Issued, at: self.wall };
+        self.commit_now(MAIN, vec![Command::RecordKey(record)]);
     }
 
     /// Earlier requests may still be on their way.
