@@ -16,6 +16,7 @@ const MAIN_METHODS: &[(&str, Method)] = &[
     ("controller replace", Method::ControllerAdd),
     ("controller remove", Method::ControllerRemove),
     ("upgrade finalize", Method::UpgradeFinalize),
+    ("authority status", Method::AuthorityStatus),
     ("authority prepare", Method::AuthorityPrepare),
     ("authority rotate", Method::AuthorityRotate),
     ("site set", Method::SiteSet),

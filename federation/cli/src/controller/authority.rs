@@ -15,6 +15,7 @@ use specs::fault::FaultCode;
 use specs::site::each_address;
 use specs::text::error_chain;
 use specs::unit::Millis;
+use specs::version::ClusterVersion;
 use specs::wire::client::{
     AuthorityPrepare, AuthorityRotate, AuthorityStatus, Empty, HashState, KeyKind, TokenRequest,
     UserToken,
@@ -75,7 +76,7 @@ pub(crate) async fn run(app: &App, command: AuthorityCommand) -> Outcome<()> {
         AuthorityCommand::Rotate(args) => Box::pin(rotate(app, &args)).await,
         AuthorityCommand::Status(format) => {
             let mut client = app.client()?;
-            let status = client.call(rpc::AuthorityStatus, &Empty {}).await?;
+            let status = first_status(&mut client).await?;
             client.close().await;
             let output = app.output(format);
             if output.format() != Format::Json {
@@ -98,7 +99,7 @@ pub(super) fn note_next_key(file: &Path) {
 
 async fn prepare(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
     let mut client = app.client()?;
-    let before = client.call(rpc::AuthorityStatus, &Empty {}).await?;
+    let before = first_status(&mut client).await?;
     if before.next_hash.is_some() && !file.exists() {
         let hint = "if its file is lost, see --unprepared in `federation authority rotate --help`";
         return Err(Failure::new(FaultCode::Conflict, "the site has a prepared key already")
@@ -113,7 +114,7 @@ async fn prepare(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
 async fn rotate(app: &App, args: &RotateArgs) -> Outcome<()> {
     let next_file = args.next.clone().unwrap_or_else(|| args.file.with_added_extension("next"));
     let mut client = connect(app, args)?;
-    let before = client.call(rpc::AuthorityStatus, &Empty {}).await?;
+    let before = first_status(&mut client).await?;
     let read = if args.unprepared { OfflineKey::load_or_create } else { OfflineKey::load };
     let key = read(app.env(), &args.file).map_err(|error| unusable(&error))?;
     let hash = Blob(key.pin(app.env()).to_vec());
@@ -155,6 +156,11 @@ async fn rotate(app: &App, args: &RotateArgs) -> Outcome<()> {
     let number = before.number + 1;
     let next_hash = Some(request.next_hash);
     summarize(app, &AuthorityStatus { number, hash, next_hash, holders: Vec::new() }, args.format)
+}
+
+async fn first_status(client: &mut Client) -> Outcome<AuthorityStatus> {
+    client.require_version(ClusterVersion::KEY_ROTATION, "replacing the site's key").await?;
+    Ok(client.call(rpc::AuthorityStatus, &Empty {}).await?)
 }
 
 fn connect(app: &App, args: &RotateArgs) -> Outcome<Client> {
