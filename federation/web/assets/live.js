@@ -24,7 +24,8 @@ let pending;
 
 /** @param {Date} date */
 export function formatTime(date) {
-  return TIME_FORMAT.format(date);
+  const year = date.getFullYear();
+  return TIME_FORMAT.format(date) + (year === new Date().getFullYear() ? "" : ` (${year})`);
 }
 
 /** @param {ParentNode} root */

@@ -5,12 +5,12 @@ use federation_client::api_tokens;
 use federation_client::display::local;
 use federation_client::documents::api_token::NewApiTokenDocument;
 use federation_client::documents::to_json;
+use federation_client::documents::user::parse_role;
 use specs::unit::Millis;
 use specs::wire::client::{ApiTokenOptions, ApiTokenView, Empty, UserRole};
 use specs::wire::method::rpc;
 
 use super::user::with_upgrade_hint;
-use super::user_args::parse_role;
 use crate::app::App;
 use crate::error::Outcome;
 use crate::options::{Format, FormatArgs, parse_span};

@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use federation_client::display::{joined, span};
 use federation_client::documents::sso::SsoDocument;
 use federation_client::documents::to_json;
+use federation_client::documents::user::parse_role;
 use federation_oidc::is_entitlement;
 use specs::fault::FaultCode;
 use specs::id::AccountId;
@@ -17,7 +18,6 @@ use specs::wire::client::{
 use specs::wire::method::rpc;
 
 use super::user::{with_upgrade_hint, without_repeats};
-use super::user_args::parse_role;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs, parse_span};

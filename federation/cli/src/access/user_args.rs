@@ -1,6 +1,7 @@
 //! The command line of `federation user`. Doc comments here are the help texts.
 
 use clap::{Args, Subcommand};
+use federation_client::documents::user::parse_role;
 use specs::id::{AccountId, KeyId, UnixName};
 use specs::unit::Millis;
 use specs::wire::client::{OpenIdIdentity, UserRole};
@@ -147,11 +148,4 @@ impl OpenIdArgs {
     pub(super) fn into_identity(self) -> Option<OpenIdIdentity> {
         Some(OpenIdIdentity { issuer: self.oidc_issuer?, subject: self.oidc_subject? })
     }
-}
-
-pub(super) fn parse_role(text: &str) -> Result<UserRole, String> {
-    text.parse().map_err(|_| {
-        let roles: Vec<&str> = UserRole::ALL.iter().copied().map(UserRole::as_str).collect();
-        format!("the roles are {}", roles.join(", "))
-    })
 }

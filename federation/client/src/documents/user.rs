@@ -100,6 +100,13 @@ impl Listed for PrincipalView {
     }
 }
 
+pub fn parse_role(text: &str) -> Result<UserRole, String> {
+    text.parse().map_err(|_| {
+        let roles: Vec<&str> = UserRole::ALL.iter().copied().map(UserRole::as_str).collect();
+        format!("the roles are {}", roles.join(", "))
+    })
+}
+
 pub fn accounts_text(accounts: &[AccountId]) -> String {
     if accounts.is_empty() { "-".into() } else { joined(accounts) }
 }

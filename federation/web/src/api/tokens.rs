@@ -4,6 +4,7 @@ use axum::response::Response;
 use federation_client::api_tokens;
 use federation_client::documents::api_token::NewApiTokenDocument;
 use federation_client::documents::to_json;
+use federation_client::documents::user::parse_role;
 use specs::jobfile::span_or_hint;
 use specs::wire::client::{ApiTokenOptions, Empty};
 use specs::wire::method::rpc;
@@ -21,7 +22,7 @@ pub(crate) async fn create(request: &mut ApiRequest) -> ApiResult<Response> {
     let options = ApiTokenOptions {
         name: request.parameters.get("name")?.unwrap_or_default(),
         ttl: request.parameters.get_with("ttl", span_or_hint)?,
-        role: request.parameters.get("role")?,
+        role: request.parameters.get_with("role", parse_role)?,
     };
     let new = api_tokens::create(&mut request.session.client, options).await?;
     Ok(response::document("NewApiToken", to_json(NewApiTokenDocument::from(&new)), None))
