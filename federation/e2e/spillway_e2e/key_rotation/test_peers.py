@@ -77,6 +77,8 @@ class Peers(RotationTest):
         job = submit(home, wait_script(gate))
         await_state(home, job, "running")
         home.run("authority", "rotate", str(key_file(home, 1)), "--unprepared")
+        home.run("context", "add", "rotated", f"--dir={home.directory / 'c1'}")
+        home.run("context", "use", "rotated")
         invitation = home.run("invite")
         self.assertIn("join --replace", self.host.call("join", "-", stdin=invitation).stderr)
         for _ in range(2):
