@@ -10,6 +10,7 @@ use federation_controller::{
     RestoredSite, Staged, disk_name, read_backup,
 };
 use serde_json::{Value, json};
+use specs::codec::Blob;
 use specs::fault::FaultCode;
 use specs::id::StoreId;
 use specs::unit::Millis;
@@ -410,7 +411,13 @@ async fn check_gone(app: &App, pending: &PendingRestore, is_forced: bool) -> Out
         .iter()
         .map(|server| client.call_at(server, rpc::ControllerStatus, &Empty {}, PROBE_SPAN));
     let statuses = futures::future::join_all(statuses).await;
+    let newest = Blob(client.ca());
     client.close().await;
+    if !pending.certificates().contains(&newest) {
+        let message = "an old controller is still running, and has replaced the key in --authority";
+        return Err(Failure::new(FaultCode::Conflict, message)
+            .with_hint("name that controller's directory in --authority; nothing was changed"));
+    }
     let alive: Vec<String> = servers
         .iter()
         .zip(statuses)

@@ -94,14 +94,17 @@ async fn answer(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, 
     // confirmation and its use. The set of relevant proofs may change in the meantime, so the
     // leader decides again which to record.
     let known = shared.group.state();
+    if let Some(trailer) = peer_keys::check_report(shared, &known, site, &request.body)? {
+        return Ok(trailer.encode().into());
+    }
     let proofs = shared.with_leader(|leader, _| leader.proofs_to_check(&known, &report))?;
     let checked = signatures::check_all(shared, site, proofs).await;
     usage::signatures::check_report(shared, &known, &mut report);
-    drop(known);
     let mut state = shared.confirm().await?;
-    if let Some(trailer) = peer_keys::check_report(shared, &state, site, &request.body)? {
-        return Ok(trailer.encode().into());
+    if peer_keys::has_changed(shared, &known, site) {
+        return Err(Fault::new(FaultCode::Busy, format!("{site} has replaced its key")));
     }
+    drop(known);
     let at = shared.env.clock.wall();
     let (mut commands, refused) = shared.run_long(|| {
         shared.with_leader(|leader, now| {

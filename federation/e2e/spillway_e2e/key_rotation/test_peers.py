@@ -51,16 +51,18 @@ class Peers(RotationTest):
         self.assertGreaterEqual(host["lent"]["records"], records)
         self.assertEqual(site_row(self.host, "berlin")["former_key_fingerprints"], [self.first_key])
 
-    def test_a_statement_is_unchanged_and_a_later_backup_needs_the_new_key(self) -> None:
+    def test_a_statement_is_unchanged_and_a_restore_needs_the_new_key(self) -> None:
         home = self.home
         prepare(home)
         shutil.copytree(home.directory / "c1/authority", home.directory / "key")
+        earlier_backup = back_up(home)
         rotate(home)
         await_all(home)
         self.assertEqual(self.statement(home, self.host), self.first_statement)
         self.check_both_keys(self.bill_job(home), 2)
         address = site_row(home, "berlin")["addresses"][0]
-        self.assertIn("had replaced the key", home.call(*restore_command(home, back_up(home), address, "new")).stderr)
+        for backup in [earlier_backup, back_up(home)]:
+            self.assertIn("replaced the key", home.call(*restore_command(home, backup, address, "new")).stderr)
 
     def test_a_former_peer_that_has_rotated_continues_its_statement(self) -> None:
         prepare(self.home)
@@ -76,7 +78,10 @@ class Peers(RotationTest):
         gate = home.directory / "gate"
         job = submit(home, wait_script(gate))
         await_state(home, job, "running")
-        home.run("authority", "rotate", str(key_file(home, 1)), "--unprepared")
+        certificate = home.directory / "c1/authority/ca.pem"
+        before = certificate.read_text()
+        home.call("authority", "rotate", str(key_file(home, 1)), "--unprepared")
+        home.wait_until("the key is stored", lambda: certificate.read_text() != before)
         home.run("context", "add", "rotated", f"--dir={home.directory / 'c1'}")
         home.run("context", "use", "rotated")
         invitation = home.run("invite")
@@ -106,30 +111,55 @@ class Peers(RotationTest):
 
 
 class MisledPeer(RotationTest):
-    def test_a_peer_that_has_followed_the_old_key_returns(self) -> None:
-        site = self.found_site("berlin", "--no-store", "--node-lease=15s", "--loan-term=20s")
-        peer = self.found_site("giga", "--no-store")
-        self.join(site, peer)
-        prepare(site)
-        backup = back_up(site)
+    """The peer misses a rotation, and first meets a controller that was restored with the old key."""
+
+    def found_sites(self, *terms: str) -> None:
+        self.site = self.found_site("berlin", "--no-store", *terms)
+        self.peer = self.found_site("giga", "--no-store")
+        self.join(self.site, self.peer)
+        prepare(self.site)
+        self.backup = back_up(self.site)
+
+    def start_copy(self) -> Site:
+        site = self.site
         address = site_row(site, "berlin")["addresses"][0]
-        copy = Site(name="berlin", flags=site.flags)
+        copy = Site(name="berlin", flags=site.flags, patience_seconds=site.patience_seconds)
         self.addCleanup(copy.close, signal.SIGKILL)
         shutil.copytree(site.directory / "c1/authority", copy.directory / "key")
-        peer.controllers[0].stop()
+        self.peer.controllers[0].stop()
         rotate(site)
         site.wait_until("only the peer lags", lambda: lagging(site) == {"giga"})
         site.controllers[0].stop()
+        restore(copy, self.backup, address, "copy", "--no-store")
+        self.peer.controllers[0].start()
+        return copy
 
-        restore(copy, backup, address, "copy", "--no-store")
-        peer.controllers[0].start()
-        copy.add_node("n2", *NODE_FLAGS)
-        self.exchange_jobs(copy, peer)
+    def end_copy(self, copy: Site) -> None:
         copy.controllers[0].stop()
-        site.controllers[0].start()
-        await_all(site)
-        self.assertFalse(site_row(site, "berlin")["recovering"])
-        self.exchange_jobs(site, peer)
+        self.site.controllers[0].start()
+        await_all(self.site)
+        self.assertFalse(site_row(self.site, "berlin")["recovering"])
+
+    def test_jobs_are_lent_and_billed_again(self) -> None:
+        self.found_sites("--node-lease=15s", "--loan-term=20s")
+        copy = self.start_copy()
+        copy.add_node("n2", *NODE_FLAGS)
+        self.exchange_jobs(copy, self.peer)
+        self.end_copy(copy)
+        self.exchange_jobs(self.site, self.peer)
+
+    def test_a_deleted_guest_restarts_as_another_attempt(self) -> None:
+        self.found_sites()
+        starts = self.site.directory / "starts"
+        gate = self.site.directory / "gate"
+        job = submit(self.site, f"echo $SPILLWAY_EPOCH >>{starts}; {wait_script(gate)}", "--site=giga")
+        await_state(self.site, job, "running")
+        copy = self.start_copy()
+        self.peer.wait_until("the guest is gone", lambda: not site_row(self.peer, "berlin")["guests_in"])
+        self.end_copy(copy)
+        gate.touch()
+        await_state(self.site, job, "finished")
+        self.assertEqual(starts.read_text().split(), ["1", "2"])
 
     def exchange_jobs(self, one: Site, other: Site) -> None:
         submit(one, "true", f"--site={other.name}", "--wait")

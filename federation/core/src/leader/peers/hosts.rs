@@ -1,17 +1,18 @@
 //! A peer in its role as a host: this site receives its reports and answers with orders.
 
 use alloc::borrow::Cow;
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use specs::id::{JobId, Revision, SiteId};
 use specs::signals::{PRICES_MAX, SiteCosts};
-use specs::unit::{GpuCount, Instant, Millis};
+use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::version::ClusterVersion;
-use specs::wire::agent::Cause;
+use specs::wire::agent::{Cause, Ending, Outcome};
 use specs::wire::peer::{
-    Demand, GrantReport, GuestReport, PeerOrders, PeerReport, ProofKey, REPORTED_ATTRIBUTES_MAX,
-    ShownProof, Slot,
+    Demand, GrantReport, GuestPhase, GuestReport, PeerOrders, PeerReport, ProofKey,
+    REPORTED_ATTRIBUTES_MAX, ShownProof, Slot,
 };
 
 use super::messages;
@@ -65,7 +66,8 @@ impl TrackedHost {
         self.lacks_signals = !report.supports_signals;
 
         let mut commands = Vec::new();
-        let guests = guest_updates(state, report);
+        let mut guests = guest_updates(state, report);
+        guests.extend(forgotten_guests(state, report, clock.at));
         let grants = storable_grants(state, &report.grants);
         let shows = report.shows && state.version >= peer_proofs::SINCE;
         let has_changed = grants_differ(state, &report.host, &grants) || (shows && !peer.shows);
@@ -237,6 +239,39 @@ fn guest_updates(state: &State, report: &PeerReport) -> Vec<GuestReport> {
         }
     }
     updates
+}
+
+/// The ends of running loans that the host has deleted on the orders of a replaced key. It would
+/// otherwise start the same attempts again. A restored host lacks the grants too, and decides itself.
+fn forgotten_guests(state: &State, report: &PeerReport, at: Timestamp) -> Vec<GuestReport> {
+    if state.authority.former.is_empty() {
+        return Vec::new();
+    }
+    let known: BTreeSet<_> = report.guests.iter().map(|guest| (guest.job, guest.epoch)).collect();
+    let forgotten = state.loans_to(&report.host).filter(|(job, loan)| {
+        loan.phase == GuestPhase::Running
+            && !known.contains(&(job.id, job.epoch))
+            && loan.slots.iter().all(|slot| report.grants.iter().any(|it| it.grant == slot.grant))
+    });
+    let why = "its host has obeyed a controller with a replaced key";
+    let ends = forgotten.map(|(job, _)| GuestReport {
+        job: job.id,
+        epoch: job.epoch,
+        phase: GuestPhase::Ended,
+        outcome: Some(Outcome::of(Ending::Lost, why)),
+        started_at: Timestamp::ZERO,
+        ended_at: at,
+        nodes: Vec::new(),
+        endpoint: None,
+        image: None,
+        pull: None,
+        is_recalled: false,
+        has_fixed_work_folder: false,
+        has_gpu_fault: false,
+        condition: None,
+        saved_at: None,
+    });
+    ends.collect()
 }
 
 fn is_unrecorded(state: &State, host: &SiteId, guest: &GuestReport) -> bool {
