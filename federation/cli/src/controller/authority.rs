@@ -142,7 +142,12 @@ async fn rotate(app: &App, args: &RotateArgs) -> Outcome<()> {
         client.close().await;
         client = connect(app, args)?;
     }
-    client.call(rpc::AuthorityRotate, &request).await?;
+    client.call(rpc::AuthorityRotate, &request).await.inspect_err(|_| {
+        let path = next_file.display();
+        note(&format!(
+            "keep {path} for the repeated command; only that confirms it as the next key"
+        ));
+    })?;
     note(&format!(
         "the site's key is replaced, and open tokens and invitations are void; delete {}, and copy \
          a controller's `authority` directory again for restores",
@@ -153,6 +158,9 @@ async fn rotate(app: &App, args: &RotateArgs) -> Outcome<()> {
         return summarize(app, &wait_for_holders(client).await?, args.format);
     }
     client.close().await;
+    if let Some(dir) = &args.dir {
+        wait_for_directory(app, dir, &hash).await?;
+    }
     let number = before.number + 1;
     let next_hash = Some(request.next_hash);
     summarize(app, &AuthorityStatus { number, hash, next_hash, holders: Vec::new() }, args.format)
@@ -226,6 +234,22 @@ async fn replace_directory_key(app: &App, client: &mut Client) -> Outcome<bool> 
          `context add`"
     ));
     Ok(true)
+}
+
+/// Waits until `context add` would use the key.
+async fn wait_for_directory(app: &App, dir: &Path, hash: &Blob) -> Outcome<()> {
+    let env = app.env();
+    let until = env.clock.now().after(FOLLOW_SPAN);
+    while env.clock.now() < until {
+        let member = federation_controller::member_of(env, dir).map_err(refused)?;
+        // The controller changes its certificate just after its directory.
+        env.sleep(POLL_INTERVAL).await;
+        if hash.0 == member.pin {
+            return Ok(());
+        }
+    }
+    note(&format!("{} does not have the new key yet; see its controller's log", dir.display()));
+    Ok(())
 }
 
 /// Returns the status once no party is known to lag, or after [`FOLLOW_SPAN`].

@@ -173,6 +173,8 @@ fn first_keys(env: &Env, options: &InitOptions) -> Result<KeyRing, PkiError> {
 pub struct LocalMember {
     pub address: String,
     pub key: KeyId,
+    /// The hash of the signing key that it uses.
+    pub pin: [u8; 32],
 }
 
 /// Identifies the controller of a data directory.
@@ -181,7 +183,11 @@ pub struct LocalMember {
 /// The directory is not a data directory, or cannot be read.
 pub fn member_of(env: &Env, dir: &Path) -> Result<LocalMember, ControllerError> {
     let data_dir = DataDir::load(env, dir)?;
-    Ok(LocalMember { key: data_dir.credentials.key_id(env), address: data_dir.config.advertise })
+    Ok(LocalMember {
+        pin: data_dir.keys.current().pin(),
+        key: data_dir.credentials.key_id(env),
+        address: data_dir.config.advertise,
+    })
 }
 
 /// A new administrator of a site.
