@@ -28,6 +28,9 @@ use crate::block;
 
 /// How long a session for reading is valid.
 pub const READ_SESSION_SPAN: Millis = Millis(120_000);
+/// After a rotation of the site's key, a dial waits for both sides to renew their certificates.
+const RENEWAL_PAUSE: Millis = Millis(500);
+const RENEWAL_RETRIES_MAX: u32 = 10;
 
 specs::message! {
     /// Answers `folder.open`, whose request is a [`FolderId`].
@@ -161,7 +164,14 @@ pub async fn connect_for(
 ) -> Result<Connection, Fault> {
     let name = &store.name;
     let expect = Expect::Store { site: site.clone(), name: name.clone() };
-    let connection = pool.get(&store.address, &expect, class).await;
+    let mut retries = 0;
+    let connection = loop {
+        match pool.get(&store.address, &expect, class).await {
+            Err(why) if why.error.awaits_renewal() && retries < RENEWAL_RETRIES_MAX => retries += 1,
+            outcome => break outcome,
+        }
+        pool.endpoint().env().sleep(RENEWAL_PAUSE).await;
+    };
     let connection = connection.map_err(|why| unreachable(format!("the store {name}: {why}")))?;
     if connection.peer_key().is_none_or(|key| key.id != store.key) {
         connection.close("another key was expected");

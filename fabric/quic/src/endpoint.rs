@@ -138,6 +138,15 @@ impl ConnectError {
         matches!(self, Self::Untrusted(Refusal::Expired | Refusal::NotValidYet))
     }
 
+    /// True if one side has yet to renew its certificate after a rotation.
+    #[must_use]
+    pub fn awaits_renewal(&self) -> bool {
+        if let Self::Rejected(reason) = self {
+            return reason.ends_with(&Refusal::Replaced.to_string());
+        }
+        *self == Self::Untrusted(Refusal::Replaced)
+    }
+
     /// The fault code for the caller that requested the connection.
     ///
     /// # Errors
@@ -150,9 +159,7 @@ impl ConnectError {
             | Self::Stopped
             | Self::Unnamed(_)
             | Self::Itself => Ok(FaultCode::Unreachable),
-            // One side has yet to renew its certificate after a rotation.
-            Self::Untrusted(Refusal::Replaced) => Ok(FaultCode::Unreachable),
-            Self::Rejected(reason) if reason.ends_with(&Refusal::Replaced.to_string()) => {
+            Self::Untrusted(_) | Self::Rejected(_) if self.awaits_renewal() => {
                 Ok(FaultCode::Unreachable)
             }
             Self::Untrusted(_) | Self::Rejected(_) => Ok(FaultCode::Forbidden),

@@ -681,9 +681,9 @@ impl Agent {
     async fn report_restart(&mut self) {
         let trouble = node::trouble(Cause::Node, "its agent was stopped for a restart");
         self.runner.set_trouble(Some(NodeTrouble { restarts: true, ..trouble }));
-        let report = self.runner.ask(self.env.clock.now()).encode();
+        let report = self.reporter.ask(&mut self.runner, self.env.clock.now());
         let _ =
-            self.env.timeout(RESTART_REPORT_SPAN, self.reporter.link().send_report(report)).await;
+            self.env.timeout(RESTART_REPORT_SPAN, self.reporter.send_last(report.encode())).await;
     }
 
     fn exits_at(&self) -> Option<Instant> {
@@ -722,11 +722,11 @@ impl Agent {
         self.runner.set_trouble(self.trouble(self.env.clock.now()));
         self.runner.set_pending_files(self.store.job_files.pending());
         self.runner.set_retains_files(self.store.job_files.retains_files());
-        let link = self.reporter.link();
         let is_received = async {
-            for _ in 0..link.len().max(1) {
-                let report = NodeReport { has_left, ..self.runner.ask(self.env.clock.now()) };
-                if link.send_report(report.encode()).await.is_ok() {
+            for _ in 0..self.reporter.link().len().max(1) {
+                let report = self.reporter.ask(&mut self.runner, self.env.clock.now());
+                let report = NodeReport { has_left, ..report }.encode();
+                if self.reporter.send_last(report).await {
                     return true;
                 }
             }

@@ -1,6 +1,7 @@
 """Clients, gateways and hollow nodes follow the site's key by themselves."""
 
 import os
+import signal
 import subprocess
 import urllib.request
 from pathlib import Path
@@ -95,3 +96,12 @@ class Holders(RotationTest):
         rotate(site)
         await_all(site)
         self.assertEqual(proofs(site), before)
+
+    def test_the_last_report_of_a_stopped_agent_has_the_hash(self) -> None:
+        site = self.site
+        site.add_node("n1", *NODE_FLAGS)
+        prepare(site)
+        site.nodes[0].stop(signal.SIGTERM)
+        rotate(site)
+        site.nodes[0].start()
+        await_all(site)

@@ -115,6 +115,12 @@ impl Reporter {
         });
     }
 
+    /// Sends a report before the agent exits, and ignores the orders. Returns true if it has arrived.
+    pub(crate) async fn send_last(&self, mut report: Vec<u8>) -> bool {
+        self.revocations.append_trailer(&mut report);
+        self.link.send_report(report).await.is_ok()
+    }
+
     /// Waits for the response to the report in flight.
     pub(crate) async fn next_result(&mut self) -> Option<ReportResult> {
         self.results.recv().await
