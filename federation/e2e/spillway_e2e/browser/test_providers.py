@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from spillway_e2e.browser.sign_on import answer_provider, expect_user, running_login, start_provider, write_secret
-from spillway_e2e.browser.sites import PATIENCE_SECONDS, WebServer, running_site
+from spillway_e2e.browser.sites import PATIENCE_SECONDS, WebServer, add_node, running_site
 from spillway_e2e.browser.visitor import Visitor
 from spillway_e2e.harness import Site
 
@@ -88,6 +88,7 @@ def test_the_same_subject_and_group_at_two_providers_share_no_account(
     person: Visitor, portal: Portal, tmp_path: Path
 ) -> None:
     site = portal.site
+    add_node(site, "n1")
     employee = log_in(person, site, "Acme", "ada", tmp_path / "employee")
     student = log_in(person, site, "University", "ada", tmp_path / "student")
     users = [json.loads(site.run(config, "user", "whoami", "-o", "json")) for config in (employee, student)]
