@@ -140,7 +140,7 @@ pub(crate) async fn sign_in(
             let object = format!("oidc/{}", claims.identity.subject);
             let arrived = person.describe();
             audited::note_refused_sign_in(shared, &visitor, &object, &arrived, fault.code);
-            let hint = format!("{}\n{arrived}", fault.hint);
+            let hint = format!("{}\n  {arrived}", fault.hint);
             Err(fault.with_hint(hint.trim_start()))
         }
     };

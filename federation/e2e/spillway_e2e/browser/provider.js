@@ -11,7 +11,8 @@ import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import Provider from "oidc-provider";
 
-const FORM = `<!doctype html><title>Provider</title><link rel="icon" href="data:,"><form method="post">
+const FORM = `<!doctype html><meta charset="utf-8"><title>Provider</title><link rel="icon" href="data:,">
+<form method="post">
 <label>Subject <input name="subject"></label> <label>Name <input name="name"></label>
 <label>Groups <input name="groups"></label> <label>Claims <input name="claims" value="{}"></label>
 <button>Continue</button></form>`;

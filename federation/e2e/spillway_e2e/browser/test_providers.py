@@ -96,7 +96,7 @@ def test_the_same_subject_and_group_at_two_providers_share_no_account(
     for own, other, account in [(employee, student, "acme"), (student, employee, "uni")]:
         submit = ["job", "run", "-o", "name", f"--account={account}", "--", "true"]
         job = site.run(own, *submit).strip()
-        assert "error[forbidden]" in site.call(other, *submit).stderr
+        assert f"there is no account {account}" in site.call(other, *submit).stderr
         assert "error[not-found]" in site.call(other, "job", "show", job).stderr
     assert "acme" not in site.run(student, "sso", "show", "-o", "json")
 
