@@ -69,6 +69,7 @@ fn key_view() -> client::KeyView {
         expires_at: Some(Timestamp(14)),
         role: Some(UserRole::Viewer),
         is_session: true,
+        name: "ci".into(),
     }
 }
 

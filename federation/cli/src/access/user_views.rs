@@ -82,5 +82,6 @@ fn key_text(key: &KeyView) -> String {
         Some(end) => format!(", until {}", local(end)),
         None => String::new(),
     };
-    format!("{} ({}, added {}{role}{until})", key.id, kind, local(key.added_at))
+    let name = if key.name.is_empty() { String::new() } else { format!(" {}", key.name) };
+    format!("{} ({}{name}, added {}{role}{until})", key.id, kind, local(key.added_at))
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use specs::id::AccountId;
 use specs::unit::Timestamp;
-use specs::wire::client::{KeyView, PrincipalView, UserView, provider_name};
+use specs::wire::client::{KeyView, PrincipalView, UserRole, UserView, provider_name};
 
 use super::{Item, Listed, to_json};
 use crate::display::{joined, local, moment_ms, texts};
@@ -117,6 +117,8 @@ document! {
         id: String = key.id.to_string(),
         /// `certificate`, `first-use`, `directory`, `login-token` or `reusable-token`.
         kind: &'static str = key.kind.as_str(),
+        /// The name that its user gave the token.
+        name: Option<String> = Some(key.name.clone()).filter(|name| !name.is_empty()),
         /// The key's own role; null if it has its user's.
         role: Option<&'static str> = key.role.map(|role| role.as_str()),
         /// Milliseconds since 1970.

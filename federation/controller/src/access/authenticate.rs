@@ -73,7 +73,10 @@ pub(crate) fn principal(
 /// nothing.
 pub(crate) fn invalid_token() -> Fault {
     Fault::new(FaultCode::TokenInvalid, "the token is not valid: it is unknown, or was revoked")
-        .with_hint("create another with `federation token create`, or ask an admin for one")
+        .with_hint(
+            "ask an admin for another, or run `federation token create` where you are logged in; a \
+             rotation of the site's key also ends unused login tokens",
+        )
 }
 
 fn of_certificate(

@@ -13,8 +13,8 @@ use specs::id::{AccountId, KeyId, UserId};
 use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{
-    PrincipalView, TokenRegistered, TokenRequest, UserAdd, UserChanged, UserList, UserRemove,
-    UserRemoved, UserRights, UserSet, UserToken, UserView, UserViews,
+    KeyKind, PrincipalView, TokenRegistered, TokenRequest, UserAdd, UserChanged, UserList,
+    UserRemove, UserRemoved, UserRights, UserSet, UserToken, UserView, UserViews,
 };
 use specs::wire::listing::Page;
 
@@ -170,7 +170,9 @@ pub(crate) fn whoami(
     state: &State,
 ) -> Result<PrincipalView, Fault> {
     let view = principal_view(request.principal()?);
-    let certificate = request.key.as_ref().map(|key| key.not_after);
+    // Each use of a reusable token obtains another certificate.
+    let is_token = view.key.as_ref().is_some_and(|key| key.kind == KeyKind::ReusableToken);
+    let certificate = request.key.as_ref().filter(|_| !is_token).map(|key| key.not_after);
     let ends = view.expires_at.into_iter().chain(certificate);
     let expires_at = ends.filter(|end| *end != Timestamp(u64::MAX)).min();
     let sign_in_by = state.users.get(&view.user).and_then(|user| user.sign_in_by);

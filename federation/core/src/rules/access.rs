@@ -330,6 +330,7 @@ pub(crate) fn key_view(id: KeyId, record: &KeyRecord) -> KeyView {
         expires_at: record.expires_at,
         role: record.role,
         is_session: record.sign_in.is_some(),
+        name: record.name.clone(),
     }
 }
 

@@ -162,6 +162,8 @@ crate::message! {
         5 => role: Option<UserRole>,
         /// A reusable token that single sign-on has registered.
         6 => is_session: bool,
+        /// Empty unless its user has named the token.
+        1350 => name: String,
     }
 
     pub struct UserView {
