@@ -169,8 +169,8 @@ impl<'a> VerifiedPerson<'a> {
 fn unread_claims(cause: &Fault) -> Fault {
     let message = format!("cannot read your claims from the provider: {}", cause.message);
     Fault::new(FaultCode::Conflict, message).with_hint(
-        "try again later; your rights are unchanged. If the provider's UserInfo endpoint never \
-         works, an admin passes `--no-userinfo` to `federation sso set`",
+        "try again later; your rights are unchanged. For a provider that lists groups in its ID \
+         tokens, an admin passes `--no-userinfo` to `federation sso set`",
     )
 }
 
