@@ -69,7 +69,8 @@ pub(crate) fn abort(app: &App, failure: impl Into<Failure>, resume: &str) -> Fai
         Failure::Fault { .. } | Failure::JobFile(_) => {
             let hint = format!("the job is not affected; continue with: {resume}");
             // The job of a removed user may have been cancelled, and the user cannot go on.
-            let is_revoked = failure.code() == Some(FaultCode::TokenInvalid);
+            let is_revoked =
+                matches!(failure.code(), Some(FaultCode::TokenInvalid | FaultCode::TokenExpired));
             let failure = if is_revoked { failure } else { failure.with_hint(hint) };
             output::failure(&failure, app.terminal());
             note_foreign_exit_code("the job's result is unknown");

@@ -75,13 +75,14 @@ pub fn loss_remark(before: &State, after: &State) -> Option<String> {
         let old = before.users.get(*name).filter(|old| old.follows_groups && !old.is_suspended);
         old.is_some_and(|old| user.is_suspended || old.rights != user.rights)
     });
-    let names: Vec<&str> = lowered.map(|(name, _)| name.as_str()).collect();
+    let names = lowered.map(|(name, user)| {
+        format!("{name} {}", if user.is_suspended { "is suspended" } else { "has fewer rights" })
+    });
+    let names: Vec<String> = names.collect();
     let listed = names.chunks(NAMES_MAX).next()?.join(", ");
     let further = match names.len().saturating_sub(NAMES_MAX) {
         0 => String::new(),
-        count => format!(" and {count} more"),
+        count => format!(", and {count} more have lost rights"),
     };
-    Some(format!(
-        "rights have ended for {listed}{further}; jobs continue, and a sign-in sets the rights again"
-    ))
+    Some(format!("{listed}{further}; jobs continue, and a sign-in sets the rights again"))
 }
