@@ -1,6 +1,6 @@
 //! Reads a person's names and groups from verified claims.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 const TEXT_BYTES_MAX: usize = 255;
 /// The claims that describe a token, not a person.
@@ -92,12 +92,13 @@ impl Claims {
         Some(parts.map(str::to_owned).collect())
     }
 
-    /// True if the claim is present, and is neither a text nor a list of texts.
+    /// True if the claim is not empty, and is neither a text nor a list of texts.
     #[must_use]
     pub fn has_other_form(&self, claim: &str) -> bool {
         let value = self.value(claim);
         let is_list = value.as_array().is_some_and(|items| items.iter().all(Value::is_string));
-        !(is_list || value.is_string() || value.is_null())
+        let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
+        !(is_list || value.is_string() || is_empty)
     }
 
     /// True if the provider refers to another source for the claim, as it does for too many groups.

@@ -58,6 +58,12 @@ pub(crate) async fn set(
         match Provider::discover(&provider.issuer).await {
             Ok(found) => provider.issuer = found.issuer().to_owned(),
             Err(fault) if fault.code == FaultCode::InvalidArgument => return Err(fault),
+            Err(fault) if replaces_used_issuer(&state, provider) => {
+                let message = format!("the new issuer does not work: {}", fault.message);
+                return Err(Fault::new(FaultCode::Conflict, message).with_hint(
+                    "check the URL; a change of issuer suspends the users of the present one",
+                ));
+            }
             Err(fault) => remarks.push(format!("nobody can sign in yet: {}", fault.message)),
         }
         let old = state.sso.provider_named(&provider.name);
@@ -82,6 +88,12 @@ pub(crate) async fn set(
     let after = shared.group.state();
     remarks.extend(loss_remark(&state, &after));
     Ok(SsoChanged { settings: SsoSettings::clone(&after.sso), remarks })
+}
+
+fn replaces_used_issuer(state: &State, provider: &SsoProvider) -> bool {
+    let Some(old) = state.sso.provider_named(&provider.name) else { return false };
+    let mut identities = state.users.values().filter_map(|user| user.open_id.as_ref());
+    !old.has_issuer(&provider.issuer) && identities.any(|it| old.has_issuer(&it.issuer))
 }
 
 fn check_provider(provider: &SsoProvider) -> Result<(), Fault> {

@@ -36,7 +36,7 @@ def start_provider(site: Site, secret: Path, redirect_uri: str, delivery: str) -
     return f"http://localhost:{port}"
 
 
-def answer_provider(page: Page, subject: str, name: str, groups: str, **claims: object) -> None:
+def answer_provider(page: Page, subject: str, name: str, groups: str, /, **claims: object) -> None:
     page.get_by_label("Subject").fill(subject)
     page.get_by_label("Name").fill(name)
     page.get_by_label("Groups").fill(groups)

@@ -142,9 +142,11 @@ def test_groups_in_the_id_token_need_no_userinfo(person: Visitor) -> None:
     expect_user(sign_in(person, "Acme", "max", "ml", fault=401), "max", "submitter")
 
 
-def test_omitted_groups_take_no_rights(person: Visitor, portal: Portal, tmp_path: Path) -> None:
+def test_unreadable_groups_and_a_mistyped_issuer_take_no_rights(person: Visitor, portal: Portal, tmp_path: Path) -> None:
     config = log_in(person, portal.site, "Acme", "otto", tmp_path)
     expect_refusal(sign_in(person, "Acme", "otto", "", hasgroups=True), "omits your groups")
+    expect_refusal(sign_in(person, "Acme", "otto", "", groups={"ml": 1}), "cannot read your groups")
+    assert "new issuer does not work" in portal.site.call("sso", "set", f"--issuer={portal.issuers[0]}/typo").stderr
     portal.site.run(config, "job", "ls")
 
 
@@ -159,6 +161,7 @@ def test_signed_userinfo_gives_joined_entitlements_and_names(person: Visitor, po
 def test_a_path_matches_and_a_principal_name_names_the_user(person: Visitor) -> None:
     page = sign_in(person, "Acme", "8", "/ml", preferred_username=None, upn="emmy@example.org")
     expect_user(page, "emmy", "submitter")
+    expect_user(sign_in(person, "University", "Müller", "/ml"), "mueller", "submitter")
 
 
 def test_the_refused_person_and_the_admin_see_the_claims(person: Visitor, portal: Portal) -> None:

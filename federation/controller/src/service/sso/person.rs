@@ -55,8 +55,9 @@ impl<'a> VerifiedPerson<'a> {
 
     /// False if the person may have groups that did not arrive.
     pub(super) fn has_known_groups(&self) -> bool {
-        let is_omitted = self.claims.omits(&self.provider.groups_claim);
-        !self.groups().is_empty() || (self.user_info_fault.is_none() && !is_omitted)
+        let claim = &self.provider.groups_claim;
+        let is_unreadable = self.claims.omits(claim) || self.claims.has_other_form(claim);
+        !self.groups().is_empty() || (self.user_info_fault.is_none() && !is_unreadable)
     }
 
     /// The other groups of a person are not the site's business, and stay out of its state.
@@ -105,7 +106,11 @@ impl<'a> VerifiedPerson<'a> {
         if let Some(cause) = self.user_info_fault.as_ref().filter(|_| !is_omitted) {
             return Err(unread_claims(cause));
         }
-        fault.message += "; the provider omits your groups, because there are too many";
+        fault.message += if is_omitted {
+            "; the provider omits your groups, because there are too many"
+        } else {
+            "; the site cannot read your groups"
+        };
         Err(fault)
     }
 
