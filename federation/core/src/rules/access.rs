@@ -224,6 +224,8 @@ pub fn principal_of(
     if principal.expires_at.is_some_and(|end| at >= end) {
         let is_token = record.expires_at.is_some_and(|end| at >= end);
         if is_token && record.sign_in.is_some() {
+            // A suspension ends sessions, and is the more useful reason.
+            user.map_or(Ok(()), |user| check_member(name, user, at))?;
             return Err(Fault::new(FaultCode::TokenExpired, "the session has ended")
                 .with_hint(SIGN_IN_HINT));
         }
