@@ -327,6 +327,7 @@ async fn report_once(
         return Ok(true);
     }
     let orders = answer.and_then(|answer| {
+        peer_keys::check_answer(&answer)?;
         shared.run_long(|| PeerOrders::decode(&answer)).map_err(|error| {
             let message = format!("its orders cannot be read: {error}");
             Fault::new(specs::fault::FaultCode::InvalidArgument, message)

@@ -102,6 +102,20 @@ pub(crate) fn check_report(
     Ok(None)
 }
 
+/// At the host, for an answer that has not changed the home's recorded key.
+///
+/// # Errors
+/// The answer is a chain without orders.
+pub(crate) fn check_answer(answer: &[u8]) -> Result<(), Fault> {
+    let trailer = OrdersTrailer::decode(answer).unwrap_or_default();
+    if trailer.chain.is_none() || trailer.encode() != answer {
+        return Ok(());
+    }
+    let message = "it has a new key that this site cannot verify; get an invitation from its \
+        owner, and run `federation join --replace -`";
+    Err(Fault::new(FaultCode::InvalidArgument, message))
+}
+
 /// True if the peer's key has been replaced since that state.
 pub(crate) fn has_changed(shared: &Shared, before: &State, peer: &SiteId) -> bool {
     let known = before.peers.get(peer).map(|it| &it.ca);
