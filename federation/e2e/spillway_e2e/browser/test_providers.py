@@ -142,7 +142,7 @@ def test_groups_in_the_id_token_need_no_userinfo(person: Visitor) -> None:
     expect_user(sign_in(person, "Acme", "max", "ml", fault=401), "max", "submitter")
 
 
-def test_unreadable_groups_and_a_mistyped_issuer_take_no_rights(person: Visitor, portal: Portal, tmp_path: Path) -> None:
+def test_unreadable_groups_and_a_typo_take_no_rights(person: Visitor, portal: Portal, tmp_path: Path) -> None:
     config = log_in(person, portal.site, "Acme", "otto", tmp_path)
     expect_refusal(sign_in(person, "Acme", "otto", "", hasgroups=True), "omits your groups")
     expect_refusal(sign_in(person, "Acme", "otto", "", groups={"ml": 1}), "cannot read your groups")
