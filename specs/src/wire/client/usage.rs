@@ -83,7 +83,7 @@ crate::message! {
     }
 
     pub struct SiteCertificates {
-        /// Those of all keys that one site has had, the oldest first.
+        /// The certificates of all keys that one site has had, the oldest first.
         1 => certificates: Vec<Blob>,
     }
 
