@@ -151,8 +151,9 @@ pub use rules::sso::{
 };
 pub use rules::successors::inherit_from_parent;
 pub use specs::job::packed::PackedSpec;
+pub use state::Sponsor;
 pub use state::access::{
-    AccessHead, ChainHash, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, Sponsor, User,
+    AccessHead, ChainHash, FIRST_ADMIN, FormerName, KeyHolder, KeyRecord, User,
 };
 pub use state::authority::{FormerKey, SiteAuthority};
 pub use state::buckets::{BucketTask, BucketTry, JobResidency};

@@ -102,7 +102,7 @@ pub use pushed_sets::PushedSet;
 pub use repair::Repair;
 pub use reservation::Reservation;
 pub(crate) use site::OldTerms;
-pub use site::{Controller, Token, TokenKind};
+pub use site::{Controller, Sponsor, Token, TokenKind};
 
 /// Number of recent leases that are searched for a spec that a new lease can share.
 const LEASES_COMPARED: u64 = 16;

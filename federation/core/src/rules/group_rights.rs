@@ -9,8 +9,8 @@ use specs::id::UserId;
 use specs::unit::{Millis, Timestamp};
 use specs::wire::client::SIGN_IN_HINT;
 
-use crate::state::State;
-use crate::state::access::{Sponsor, User};
+use crate::state::access::User;
+use crate::state::{Sponsor, State};
 
 const HOUR_MILLIS: u64 = 3_600_000;
 /// A user is warned in the second half of its time, but no longer than this.

@@ -12,6 +12,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{KeyKind, OpenIdIdentity, PersonProfile, UserRights, UserRole};
 use specs::wire::revocation::{RevocationEntry, Revoked};
 
+use super::site::Sponsor;
 use super::table::Index;
 use super::{AgreedState, State};
 
@@ -51,17 +52,6 @@ specs::message! {
         2 => unix_name: Option<UnixName>,
         /// The only person to whom a sign-in gives them again.
         3 => open_id: Option<OpenIdIdentity>,
-    }
-
-    /// The issuer of a token, whose role came from groups. The token works while it has that role.
-    pub struct Sponsor {
-        1 => user: UserId,
-        2 => role: UserRole,
-        /// A reusable token had less than an operator's role at its issue. It outlives its sponsor
-        /// while that holds, so that an admin can leave without an outage.
-        3 => is_unprivileged: bool,
-        /// Tells the sponsor from a later user of its name.
-        4 => created: Revision,
     }
 
     /// A public key that the site accepts.

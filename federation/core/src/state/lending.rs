@@ -65,7 +65,7 @@ specs::message! {
         3 => seen: Revision,
         4 => obeyed: Revision,
         5 => moved: Revision,
-        1420 => keys: OrDefault<super::PeerKeys>,
+        1420 => keys: OrDefault<super::peer::PeerKeys>,
     }
 }
 

@@ -3,10 +3,11 @@
 use alloc::string::String;
 
 use specs::codec::Blob;
-use specs::id::{ControllerId, RequestId, Revision};
+use specs::id::{ControllerId, RequestId, Revision, UserId};
 use specs::unit::{Millis, Timestamp};
 #[cfg(doc)]
 use specs::version::ClusterVersion;
+use specs::wire::client::UserRole;
 
 specs::message! {
     /// A member of the site's Raft group.
@@ -35,7 +36,18 @@ specs::message! {
         6 => nodes_max: u32,
         7 => nodes: u32,
         /// Absent below [`ClusterVersion::KEY_ROTATION`].
-        1300 => sponsor: Option<super::access::Sponsor>,
+        1300 => sponsor: Option<Sponsor>,
+    }
+
+    /// The issuer of a token, whose role came from groups. The token works while it has that role.
+    pub struct Sponsor {
+        1 => user: UserId,
+        2 => role: UserRole,
+        /// A reusable token had less than an operator's role at its issue. It outlives its sponsor
+        /// while that holds, so that an admin can leave without an outage.
+        3 => is_unprivileged: bool,
+        /// Tells the sponsor from a later user of its name.
+        4 => created: Revision,
     }
 
     /// The terms of leases and loans that were issued before the site's terms were shortened.

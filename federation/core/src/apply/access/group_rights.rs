@@ -24,8 +24,8 @@ use crate::command::{
 use crate::rules::access::{Principal, is_lowered, sees_all};
 use crate::rules::sso::{mapped_rights, provider_of};
 use crate::rules::user_names::is_person;
-use crate::state::State;
-use crate::state::access::{KeyHolder, Sponsor, User};
+use crate::state::access::{KeyHolder, User};
+use crate::state::{Sponsor, State};
 
 pub(crate) fn limit_to_groups(
     state: &mut State,
