@@ -112,6 +112,11 @@ async fn prepare(app: &App, file: &Path, format: FormatArgs) -> Outcome<()> {
 }
 
 async fn rotate(app: &App, args: &RotateArgs) -> Outcome<()> {
+    if args.unprepared && !args.force {
+        let message =
+            "--unprepared cuts off all nodes, stores, users and peers until they enrol again";
+        return Err(Failure::usage(message).with_hint("let the jobs end, then add --force"));
+    }
     let next_file = args.next.clone().unwrap_or_else(|| args.file.with_added_extension("next"));
     let mut client = connect(app, args)?;
     let before = first_status(&mut client).await?;

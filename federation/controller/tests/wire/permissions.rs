@@ -132,11 +132,15 @@ async fn a_gateway_passes_on_exactly_the_methods_of_its_caller() {
             let body = MALFORMED.to_vec();
             let passed = gateway_call(&site.env, &client, &token, method, body, String::new());
             let passed = passed.unwrap().encode();
-            let is_nested =
-                [Method::GatewayCall, Method::SsoSignIn, Method::StaleRead].contains(&method);
+            let direct = [
+                Method::GatewayCall,
+                Method::SsoSignIn,
+                Method::StaleRead,
+                Method::AuthorityRotate,
+            ];
             assert_eq!(
                 is_permitted(&client, Method::GatewayCall, &passed).await,
-                case.permits(method) && !is_nested,
+                case.permits(method) && !direct.contains(&method),
                 "{}: {method}",
                 case.name
             );

@@ -57,7 +57,7 @@ class Commands(RotationTest):
         self.check_refusal(site, "is not in", "authority", "rotate", first, f"--next={absent}")
         rotate(site, 2)
         self.check_refusal(site, "does not hold", *rotate_command(site))
-        self.check_refusal(site, "used this key", *rotate_command(site), "--unprepared")
+        self.check_refusal(site, "used this key", *rotate_command(site), "--unprepared", "--force")
         self.assertEqual(status(site)["number"], 2)
         self.assertFalse(absent.exists())
 
@@ -81,7 +81,7 @@ class Commands(RotationTest):
         user = add_user(site, "ada")
         prepare(site)
         user.run("node", "ls")
-        command = [*rotate_command(site, 2), "--unprepared"]
+        command = [*rotate_command(site, 2), "--unprepared", "--force"]
         certificate = site.directory / "c1/authority/ca.pem"
         before = certificate.read_text()
         # The connection may close before the answer arrives.

@@ -80,7 +80,7 @@ class Peers(RotationTest):
         await_state(home, job, "running")
         certificate = home.directory / "c1/authority/ca.pem"
         before = certificate.read_text()
-        home.call("authority", "rotate", str(key_file(home, 1)), "--unprepared")
+        home.call("authority", "rotate", str(key_file(home, 1)), "--unprepared", "--force")
         home.wait_until("the key is stored", lambda: certificate.read_text() != before)
         home.run("context", "add", "rotated", f"--dir={home.directory / 'c1'}")
         home.run("context", "use", "rotated")
