@@ -31,7 +31,7 @@ pub(crate) async fn announce_key(shared: Arc<Shared>) {
             KeyCheck::Unknown => {}
             KeyCheck::Unrecorded => {
                 let request = shared.own_request(Method::ControllerKey, Vec::new());
-                if let Err(fault) = answer_or_forward(&shared, request).await {
+                if let Err(fault) = Box::pin(answer_or_forward(&shared, request)).await {
                     tracing::debug!(%fault, "this controller's key is not recorded yet");
                 }
             }
@@ -56,7 +56,7 @@ pub(crate) async fn send_audit(shared: Arc<Shared>) {
             continue;
         }
         let request = shared.own_request(Method::AuditRecord, batch.encode());
-        if let Err(fault) = answer_or_forward(&shared, request).await {
+        if let Err(fault) = Box::pin(answer_or_forward(&shared, request)).await {
             tracing::debug!(%fault, "audit entries wait for a leader");
             pending.restore(batch);
             shared.env.sleep(RETRY_DELAY).await;

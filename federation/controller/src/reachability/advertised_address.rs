@@ -163,7 +163,7 @@ async fn announce_once(shared: &Arc<Shared>) -> Result<(), Fault> {
     let body = ControllerMove { id: shared.id, address }.encode();
     let request =
         ClientRequest { deadline: ANNOUNCE_TIMEOUT, ..shared.own_request(method, body.clone()) };
-    let mut fault = match answer_or_forward(shared, request).await {
+    let mut fault = match Box::pin(answer_or_forward(shared, request)).await {
         Ok(_) => return Ok(()),
         Err(fault) if fault.code == FaultCode::Forbidden => return Err(fault),
         Err(fault) => fault,

@@ -129,7 +129,7 @@ impl Service for ControllerService {
             if request.method.is_local() {
                 return answer(shared, request.into()).await;
             }
-            answer_or_forward(shared, request.into()).await
+            Box::pin(answer_or_forward(shared, request.into())).await
         })
     }
 
