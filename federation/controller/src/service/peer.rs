@@ -40,7 +40,7 @@ pub(crate) fn calling_site(request: &ClientRequest) -> Result<&SiteId, Fault> {
 /// Answers a host's report, as [`super::agent::report`] does an agent's.
 pub(crate) async fn report(shared: &Arc<Shared>, request: &ClientRequest) -> Result<Bytes, Fault> {
     let host = Counterpart::Host(calling_site(request)?.clone());
-    update_alarm(shared, host, answer(shared, request).await)
+    update_alarm(shared, host, Box::pin(answer(shared, request)).await)
 }
 
 /// Answers a host's short report like the whole one that it stands for.
