@@ -104,3 +104,28 @@ class OldKey(RotationTest):
         rotate(site, 3)
         await_all(site)
         use_secret(site, "--no-spill")
+
+    def test_a_disk_snapshot_from_before_a_rotation_recovers_after_two_rotations(self) -> None:
+        site = self.site
+        controller = site.controllers[0]
+        prepare(site)
+        controller.stop()
+        snapshot = shutil.copytree(controller.directory, site.directory / "snapshot")
+        controller.start()
+        rotate(site)
+        await_all(site)
+        use_secret(site, "--no-spill")
+
+        controller.stop()
+        shutil.rmtree(controller.directory)
+        snapshot.rename(controller.directory)
+        controller.start()
+        site.run("context", "add", "earlier", f"--dir={controller.directory}")
+        site.run("context", "use", "earlier")
+        rotate(site)
+        site.wait_until("it notices the rollback", lambda: "rolled back" in controller.log.read_text())
+        use_secret(site, "--site=berlin")
+        rotate(site, 2)
+        await_all(site)
+        submit(site, "true", "--site=giga", "--wait")
+        self.statement(site, self.peer)
