@@ -92,6 +92,9 @@ impl ClusterVersion {
     /// Rotation of the site key, several identity providers, and rights that end with their groups:
     /// `specs/decisions/0104-site-key-rotation.md`.
     pub const KEY_ROTATION: Self = Self(32);
+    /// Held GPUs, hard budgets, tenant prices, closed months and notifications:
+    /// `specs/decisions/0107-held-gpus.md`.
+    pub const BILLING: Self = Self(33);
 
     #[must_use]
     pub fn next(self) -> Self {
