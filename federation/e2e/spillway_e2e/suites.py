@@ -58,6 +58,7 @@ SUITES = {
     "data-prefetch": Suite(Kind.UNITTEST, "data.test_prefetch"),
     "health-checks": Suite(Kind.UNITTEST, "nodes.test_health_checks", programs("flock setsid")),
     "usage": Suite(Kind.UNITTEST, "usage"),
+    "billing": Suite(Kind.UNITTEST, "billing"),
     "key-rotation": isolated(Kind.UNITTEST, "key_rotation"),
     "memory": Suite(Kind.UNITTEST, "memory"),
     "setup": isolated(Kind.UNITTEST, "data.test_setup", Program("git")),
