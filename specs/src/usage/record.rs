@@ -66,6 +66,8 @@ crate::message! {
         5 => admitted_in: Revision,
         /// The account was purged, and its name is in use again. Only responses set it.
         6 => is_purged: bool,
+        /// None for an attempt.
+        1520 => kind: Option<UsageKind>,
     }
 
     /// A record as one site keeps it.
@@ -99,6 +101,53 @@ crate::enumeration! {
         3 => Countersigned = "countersigned",
         /// It counts in no sum.
         4 => Disputed = "disputed",
+    }
+}
+
+crate::enumeration! {
+    /// The subject of a record that is no attempt. Such a record has the terms of
+    /// [`BilledAttempt::without_job`], and is never sent to a peer. Since `ClusterVersion::BILLING`.
+    pub enum UsageKind {
+        /// The GPUs of a reservation that no job has held. The tags have its name, and no user.
+        1 => Reservation = "reservation",
+        2 => Credit = "credit",
+    }
+}
+
+impl BilledAttempt {
+    /// The terms of a record with a [`UsageKind`]. `number` is the revision that created its
+    /// subject. An older client shows it as a job id, which no job has.
+    #[must_use]
+    pub fn without_job(site: &SiteId, number: Revision, class: GpuClass) -> Self {
+        Self {
+            home: site.clone(),
+            host: site.clone(),
+            job: JobId(number.0.into()),
+            epoch: Epoch(0),
+            class,
+            gpu_milli: 0,
+            price: None,
+        }
+    }
+}
+
+impl TaggedRecord {
+    /// None for an attempt.
+    #[must_use]
+    pub fn kind(&self) -> Option<UsageKind> {
+        self.tags.as_ref()?.kind
+    }
+
+    /// The id of its job, or a text such as `reservation/launch` or `credit/812`.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        let job = self.record.attempt.job;
+        let name = self.tags.as_ref().map_or("", |tags| &tags.name);
+        match self.kind() {
+            None => alloc::format!("{job}"),
+            Some(UsageKind::Reservation) => alloc::format!("reservation/{name}"),
+            Some(UsageKind::Credit) => alloc::format!("credit/{}", job.0),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use specs::job::setup::SetupPhase;
 use specs::job::{JobClass, JobFeature, OnPartition, TopologyLevel};
 use specs::site::PeeringStage;
 use specs::site::{GuestPolicy, Trust};
-use specs::usage::RecordStatus;
+use specs::usage::{RecordStatus, UsageKind};
 use specs::wire::agent::{AttemptPhase, Cause, DesiredState, Ending, LogStream, ValidityKind};
 use specs::wire::client::{
     AuditDefectKind, BucketTaskState, DataState, GpuAllocation, GpuFitness, HashState, JobGroup,
@@ -80,6 +80,7 @@ pub(crate) fn all() -> Vec<(&'static str, Numbers)> {
         SessionKind,
         ScriptState,
         RecordStatus,
+        UsageKind,
         UsageView,
         RecordLog,
         ResourceLimit,

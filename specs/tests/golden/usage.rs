@@ -93,6 +93,7 @@ pub(crate) fn all() -> Vec<Sample> {
         name: "train".into(),
         labels: [("team".into(), "vision".into())].into(),
         admitted_in: Revision(3),
+        kind: Some(UsageKind::Reservation),
     };
     let tagged = TaggedRecord {
         record: record(),

@@ -123,7 +123,7 @@ impl UsageSelection {
     }
 
     fn group_of(&self, tagged: &TaggedRecord) -> Option<String> {
-        let BilledAttempt { home, host, job, .. } = &tagged.record.attempt;
+        let BilledAttempt { home, host, .. } = &tagged.record.attempt;
         let tags = tagged.tags.as_deref();
         match self.query.view {
             UsageView::ByAccount => tags.map(|tags| tags.account_name()),
@@ -133,7 +133,7 @@ impl UsageSelection {
                 Some(if self.state.is_own(home) { host } else { home }.to_string())
             }
             UsageView::ByJob | UsageView::OwnRecords | UsageView::LentRecords => {
-                Some(job.to_string())
+                Some(tagged.subject())
             }
         }
     }

@@ -79,7 +79,7 @@ fn own_tags(state: &State, tagged: &TaggedRecord) -> Option<Arc<UsageTags>> {
     let restore = state.last_restore.filter(|it| it.newest_job < Some(tagged.record.attempt.job));
     let admitted_in = restore.map_or(Revision(0), |it| it.revision);
     let tags = tagged.tags.as_deref()?.clone();
-    Some(Arc::new(UsageTags { admitted_in, is_purged: false, ..tags }))
+    Some(Arc::new(UsageTags { admitted_in, is_purged: false, kind: None, ..tags }))
 }
 
 /// At the host: takes the home's count for the time of which this site has no measurement.

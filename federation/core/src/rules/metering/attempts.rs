@@ -22,5 +22,6 @@ pub(crate) fn tags(spec: &JobSpec, submitter: &str, admitted_in: Revision) -> Ar
         name: spec.name().into(),
         labels: spec.labels.clone(),
         admitted_in,
+        kind: None,
     })
 }
