@@ -85,6 +85,7 @@ const SOURCES: &[&str] = &[
     "usage/budget",
     "usage/calendar",
     "usage/goodput",
+    "usage/price",
     "usage/reading",
     "usage/record",
     "wire/agent",

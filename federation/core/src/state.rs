@@ -51,8 +51,8 @@ use specs::job::packed::PackedSpec;
 use specs::quota::Quota;
 use specs::signals::{DataSet, Link, SiteCosts, Weights};
 use specs::site::{IsolationPolicy, SiteSpec, Terms};
-use specs::unit::{GpuCount, Millis, Timestamp};
-use specs::usage::{Budget, TaggedRecord};
+use specs::unit::{GpuCount, MicroEuro, Millis, Timestamp};
+use specs::usage::{Budget, PriceScope, TaggedRecord};
 use specs::version::ClusterVersion;
 use specs::wire::bucket::BucketTaskId;
 use specs::wire::client::BucketEndpoint;
@@ -262,6 +262,10 @@ specs::message! {
         982 => ended_bucket_tasks: Table<BucketTaskId, BucketTask>,
         /// Absent below [`ClusterVersion::KEY_ROTATION`].
         1370 => authority: OrDefault<Arc<authority::SiteAuthority>>,
+        /// What tenants pay. Empty below [`ClusterVersion::BILLING`], like the next two fields.
+        1560 => prices: Index<PriceScope, MicroEuro>,
+        /// The prices at the last restore.
+        1561 => restored_prices: Index<PriceScope, MicroEuro>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -273,7 +277,7 @@ specs::collections! {
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
-    endpoints, open_bucket_tasks, ended_bucket_tasks, former_names,
+    endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -417,6 +421,8 @@ impl Default for State {
             spending: Table::default(),
             budgets: Table::default(),
             spent_budgets: Index::default(),
+            prices: Index::default(),
+            restored_prices: Index::default(),
             last_restore: None,
             batch_gaps: Table::default(),
             restored_meters: Table::default(),

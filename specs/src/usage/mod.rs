@@ -6,6 +6,7 @@ mod batch;
 mod budget;
 mod calendar;
 mod goodput;
+mod price;
 mod reading;
 mod record;
 
@@ -13,5 +14,6 @@ pub use batch::*;
 pub use budget::*;
 pub use calendar::*;
 pub use goodput::*;
+pub use price::*;
 pub use reading::*;
 pub use record::*;

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::calendar::TimeSpan;
+use super::price::CreditAmount;
 use super::reading::{Efficiency, scale};
 use crate::id::{AccountId, Epoch, GpuClass, JobId, Revision, SiteId};
 use crate::unit::MicroEuro;
@@ -68,6 +69,11 @@ crate::message! {
         6 => is_purged: bool,
         /// None for an attempt.
         1520 => kind: Option<UsageKind>,
+        /// The tenant's price of a GPU-hour, with energy. Without one, it pays the host's costs.
+        /// Only the home has it.
+        1560 => price: Option<MicroEuro>,
+        /// Present if the kind is [`UsageKind::Credit`].
+        1561 => credit: Option<CreditAmount>,
     }
 
     /// A record as one site keeps it.
@@ -132,6 +138,23 @@ impl BilledAttempt {
 }
 
 impl TaggedRecord {
+    /// The record at the tenant's price, without the host's prices. If the tenant has no price,
+    /// that is the record itself.
+    #[must_use]
+    pub fn charged(&self) -> UsageRecord {
+        let mut record = self.record.clone();
+        if let Some(price) = self.tags.as_ref().and_then(|tags| tags.price) {
+            record.attempt.price = Some(price);
+            record.rates.price = None;
+        }
+        record
+    }
+
+    #[must_use]
+    pub fn credit(&self) -> Option<CreditAmount> {
+        self.tags.as_ref()?.credit
+    }
+
     /// None for an attempt.
     #[must_use]
     pub fn kind(&self) -> Option<UsageKind> {

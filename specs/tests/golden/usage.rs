@@ -23,6 +23,7 @@ const EFFICIENCY: Efficiency =
     Efficiency { idle_gpus: Some(1), gpu_memory_peak_mib: Some(2), memory_peak_mib: Some(3) };
 const GUEST: GuestUsage =
     GuestUsage { job: JobId(7), epoch: Epoch(2), consumption: CONSUMPTION, efficiency: EFFICIENCY };
+const CREDIT: CreditAmount = CreditAmount { nano_euros: 1, gpu_micros: 2, is_reversal: true };
 const CURSOR: UsageCursor = UsageCursor { next: 1, last: 2 };
 pub(crate) const READING: MeterReading = MeterReading {
     lease: LeaseId(1),
@@ -94,6 +95,8 @@ pub(crate) fn all() -> Vec<Sample> {
         labels: [("team".into(), "vision".into())].into(),
         admitted_in: Revision(3),
         kind: Some(UsageKind::Reservation),
+        price: Some(MicroEuro(4)),
+        credit: Some(CREDIT),
     };
     let tagged = TaggedRecord {
         record: record(),

@@ -236,6 +236,8 @@ tables! {
     981 => open_bucket_tasks: Plain,
     982 => ended_bucket_tasks: Plain,
     1300 => former_names: Plain,
+    1560 => prices: Plain,
+    1561 => restored_prices: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

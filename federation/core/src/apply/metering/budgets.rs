@@ -51,6 +51,7 @@ pub(super) fn charge(state: &mut State, tagged: &TaggedRecord) {
     if *status == RecordStatus::Disputed || !state.is_own(&record.attempt.home) {
         return;
     }
+    let record = &tagged.charged();
     let month = record.month();
     for account in payers(state, tags).collect::<Vec<_>>() {
         if let Some(start) = state.budgets.get(&account).and_then(|budget| budget.since)

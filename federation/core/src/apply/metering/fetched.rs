@@ -14,7 +14,7 @@ use super::{batches, restored};
 use crate::apply::effect::Effects;
 use crate::command::{RecoverUsage, Reply};
 use crate::rules::metering::batches::outbox_for;
-use crate::rules::metering::{attempts, tariffs};
+use crate::rules::metering::{attempts, prices, tariffs};
 use crate::state::State;
 use crate::state::metering::{LoanKey, MeteredDay, UnbilledLoan};
 use crate::state::restore::{AttemptDay, BatchGap, FetchStage};
@@ -70,8 +70,13 @@ fn add_loans(state: &mut State, command: &RecoverUsage, gap: BatchGap) {
     }
 }
 
-/// At the home: the tags of the job, or the host's if the backup lacks the job.
+/// At the home: the tags of a loan that the backup lacks.
 fn own_tags(state: &State, tagged: &TaggedRecord) -> Option<Arc<UsageTags>> {
+    Some(prices::with_restored_price(state, &tagged.record.attempt, job_tags(state, tagged)?))
+}
+
+/// The tags of the job, or the host's if the backup lacks the job.
+fn job_tags(state: &State, tagged: &TaggedRecord) -> Option<Arc<UsageTags>> {
     if let Some(job) = state.jobs.get(&tagged.record.attempt.job) {
         return Some(attempts::tags(&job.spec(), &job.submitter, job.order));
     }

@@ -12,7 +12,7 @@ use specs::wire::peer::LoanBody;
 use super::{batches, journal};
 use crate::apply::effect::Effects;
 use crate::command::RecordParts;
-use crate::rules::metering::{attempts, tariffs};
+use crate::rules::metering::{attempts, prices, tariffs};
 use crate::state::metering::{Meter, MeteredDay, MeteredPart};
 use crate::state::{AllocationMeter, Job, Lease, State};
 
@@ -63,9 +63,6 @@ pub(super) fn new_meter(
             attempts::tags(&lease.spec, loan.map_or(UNKNOWN_USER, |it| &it.submitter), Revision(0))
         }
     };
-    // The elements of an array share their tags.
-    let previous = state.meters.last().map(|(_, meter)| &meter.tags);
-    let tags = previous.filter(|previous| **previous == tags).cloned().unwrap_or(tags);
     let attempt = BilledAttempt {
         home: lease.home.clone(),
         host: host.clone(),
@@ -75,6 +72,10 @@ pub(super) fn new_meter(
         gpu_milli: attempts::gpu_milli(&lease.spec),
         price: billing.map_or_else(|| tariffs::price(state, host, class), |it| it.price),
     };
+    let tags = prices::with_price(state, &attempt, tags);
+    // The elements of an array share their tags.
+    let previous = state.meters.last().map(|(_, meter)| &meter.tags);
+    let tags = previous.filter(|previous| **previous == tags).cloned().unwrap_or(tags);
     Some(Meter {
         attempt,
         tags,

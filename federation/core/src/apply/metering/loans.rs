@@ -12,13 +12,14 @@ use crate::apply::attempt_end::AttemptEnd;
 use crate::apply::effect::Effects;
 use crate::command::LoanPlan;
 use crate::rules::fits;
-use crate::rules::metering::{attempts, batches, tariffs};
+use crate::rules::metering::{attempts, batches, prices, tariffs};
 use crate::state::metering::{LoanKey, UnbilledLoan};
 use crate::state::{JobPhase, State};
 
 /// Fixes the terms of the job's new loan.
 pub(crate) fn open(state: &mut State, job: JobId, plan: &LoanPlan, at: Timestamp) {
     if let Some(mut loan) = new_loan(state, job, at) {
+        loan.tags = prices::with_price(state, &loan.attempt, loan.tags);
         loan.counts_allocation = state.version >= ClusterVersion::SHARED_ENGINES
             && fits::has_temporary_nodes(state, plan);
         state.agreed.unbilled.insert(LoanKey::of(&loan.attempt), loan);

@@ -26,6 +26,7 @@ const ESTIMATE_TOLERANCE: Millis = Millis(2_000);
 
 /// Takes over the meters and the outbox of a backup. `revision` is the first of the restored site.
 pub(crate) fn begin(state: &mut State, at: Timestamp, revision: Revision) {
+    state.agreed.restored_prices = state.prices.clone();
     for peer in state.peers.keys().cloned().collect::<Vec<_>>() {
         let since = earliest_unsettled(state, &peer).before(DAY);
         let earlier =

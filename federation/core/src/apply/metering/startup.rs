@@ -10,7 +10,7 @@ use super::leases;
 use crate::apply::effect::Effects;
 use crate::apply::usage::{self, ExtraUsage};
 use crate::command::RecordStartup;
-use crate::rules::metering::{attempts, tariffs};
+use crate::rules::metering::{attempts, prices, tariffs};
 use crate::state::State;
 use crate::state::metering::Meter;
 
@@ -62,8 +62,8 @@ pub(crate) fn bill(state: &mut State, fx: &mut Effects, id: NodeRequestId) {
         gpu_milli,
     };
     let mut meter = Meter {
+        tags: prices::with_price(state, &attempt, tags),
         attempt,
-        tags,
         opened_at,
         is_inherited: false,
         is_signed: false,

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use specs::id::AccountId;
 use specs::unit::{Instant, Millis};
-use specs::usage::{Budget, TaggedRecord};
+use specs::usage::Budget;
 
 use super::provisional::ProvisionalUsage;
 use crate::command::{Command, ReviewMeters, SetSpentBudgets};
@@ -85,8 +85,9 @@ fn count(usage: &ProvisionalUsage<'_>) -> BTreeMap<AccountId, Budget> {
         |attempt, tags| {
             state.is_own(&attempt.home) && tags.account.line().any(|it| state.budgets.contains(&it))
         },
-        |TaggedRecord { record, tags, .. }| {
-            for account in tags.iter().flat_map(|tags| payers(state, tags)) {
+        |tagged| {
+            let record = tagged.charged();
+            for account in tagged.tags.iter().flat_map(|tags| payers(state, tags)) {
                 let Some(budget) = budgets.get_mut(&account) else { continue };
                 budget.used = budget.used.plus(spending_in(&record, period_of(budget, clock.at)));
             }

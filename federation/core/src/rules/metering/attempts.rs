@@ -22,6 +22,8 @@ pub(crate) fn tags(spec: &JobSpec, submitter: &str, admitted_in: Revision) -> Ar
         name: spec.name().into(),
         labels: spec.labels.clone(),
         admitted_in,
+        price: None,
+        credit: None,
         kind: None,
     })
 }

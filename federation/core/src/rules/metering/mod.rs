@@ -5,4 +5,5 @@ pub(crate) mod batches;
 pub(crate) mod budgets;
 pub(crate) mod gaps;
 pub(crate) mod meter;
+pub(crate) mod prices;
 pub(crate) mod tariffs;
