@@ -185,6 +185,7 @@ pub struct Runner {
     asked: BTreeMap<HeartbeatSeq, PendingReport>,
     answered: HeartbeatSeq,
     obeyed: Revision,
+    former_obeyed: Revision,
     attempts: BTreeMap<LeaseId, Attempt>,
     health: Vec<GpuReport>,
     health_filter: ReportFilter,
@@ -251,6 +252,7 @@ impl Runner {
             asked: BTreeMap::new(),
             answered: HeartbeatSeq(0),
             obeyed: Revision(0),
+            former_obeyed: Revision(0),
             attempts: attempts.collect(),
             health: Vec::new(),
             health_filter: ReportFilter::default(),
@@ -453,6 +455,7 @@ impl Runner {
             incarnation: self.incarnation,
             question: self.last_question,
             obeyed: self.obeyed,
+            former_obeyed: self.former_obeyed,
             answered: self.answered,
             inventory: self.inventory.clone(),
             attempts: self
@@ -582,6 +585,7 @@ impl Runner {
 
     /// The site has replaced its key. A thief of the old one may have given orders of any revision.
     pub fn handle_key_rotation(&mut self) {
+        self.former_obeyed = self.former_obeyed.max(self.obeyed);
         self.obeyed = Revision(0);
         self.asked.clear();
     }
@@ -601,6 +605,7 @@ impl Runner {
         }
         let Some(asked) = self.asked.remove(&orders.question) else { return };
         self.obeyed = orders.revision;
+        self.former_obeyed = Revision(0);
         self.is_asked_for_proofs = orders.prove;
         self.health_filter.follow(&orders);
         self.withheld = orders.withheld.iter().copied().collect();

@@ -234,6 +234,8 @@ crate::message! {
         700 => supports_signals: bool,
         /// None from an agent that takes no part in network checks.
         1160 => network_check: Option<NetworkCheckReport>,
+        /// Its `obeyed` under replaced keys of the site; zero once it has obeyed the current key.
+        1440 => former_obeyed: Revision,
     }
 
     /// How long an attempt may go on.
@@ -440,6 +442,7 @@ impl NodeReport {
             incarnation: Incarnation(1),
             question: HeartbeatSeq(1),
             obeyed: Revision(0),
+            former_obeyed: Revision(0),
             answered: HeartbeatSeq(0),
             attempts: Vec::new(),
             health: Vec::new(),

@@ -260,6 +260,8 @@ crate::message! {
         /// One for each class of its own nodes. Only these classes take an elastic gang below its
         /// full size. Empty from a host below `ClusterVersion::ELASTIC`.
         1120 => offers: Vec<LendOffer>,
+        /// Present from a change of the home's key until the host has obeyed the current one.
+        1440 => former: Option<super::rotation::FormerRevisions>,
     }
 
     /// The GPUs of a class that a home could use now.

@@ -9,6 +9,7 @@
 use alloc::vec::Vec;
 
 use crate::codec::{Blob, Message};
+use crate::id::Revision;
 
 /// The most records of a site. All of them must fit into one TLS handshake message.
 pub const RECORDS_MAX: usize = 64;
@@ -31,6 +32,16 @@ crate::message! {
     #[derive(Default)]
     pub struct KeyChain {
         1 => records: Vec<RotationRecord>,
+    }
+
+    /// The revisions that a peer has received under replaced keys of a site. They may prove a
+    /// rollback, but they order no messages, because a thief may have sent them.
+    #[derive(Copy, Default)]
+    pub struct FormerRevisions {
+        /// Of the site's orders.
+        1 => obeyed: Revision,
+        /// Of the site's reports.
+        2 => seen: Revision,
     }
 
     /// Follows a host's report: SHA-256 of both sites' certificates in the state that it was read

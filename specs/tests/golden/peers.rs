@@ -8,6 +8,7 @@ use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::wire::agent::{DesiredState, LogStream};
 use specs::wire::client;
 use specs::wire::peer::{self, GuestPhase};
+use specs::wire::rotation::FormerRevisions;
 
 use super::health::signed_proof;
 use super::values::{
@@ -171,12 +172,15 @@ pub(crate) fn dialled() -> peer::DialResult {
     peer::DialResult { address: "g1.giga:7000".to_owned(), error, span: Millis(3_000) }
 }
 
+const FORMER: FormerRevisions = FormerRevisions { obeyed: Revision(83), seen: Revision(84) };
+
 fn peer_report() -> peer::PeerReport {
     peer::PeerReport {
         host: site("giga"),
         revision: Revision(85),
         question: HeartbeatSeq(902),
         obeyed: Revision(86),
+        former: Some(FORMER),
         answered: HeartbeatSeq(903),
         guests: vec![guest_report()],
         grants: vec![grant_report()],
@@ -210,6 +214,7 @@ fn peer_report() -> peer::PeerReport {
 
 pub(crate) fn all() -> Vec<Sample> {
     vec![
+        sample(&FORMER),
         sample(&slot_gpu()),
         sample(&proof_key()),
         sample(&shown_proof()),

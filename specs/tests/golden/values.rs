@@ -463,6 +463,7 @@ pub(crate) fn agents() -> Vec<Sample> {
             incarnation: Incarnation(4),
             question: HeartbeatSeq(900),
             obeyed: Revision(77),
+            former_obeyed: Revision(76),
             answered: HeartbeatSeq(899),
             inventory: inventory(),
             attempts: vec![attempt_report()],

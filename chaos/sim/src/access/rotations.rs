@@ -94,7 +94,14 @@ impl AccessWorld {
         let HeldKeys { ca: former, mut chain } = HeldKeys::of_site(&self.sites[MAIN].state);
         let ca = Blob([key].into_iter().chain(self.next_id().to_be_bytes()).collect());
         append_record(&mut chain, ca, key + 1);
-        let rotate = RotateAuthority { chain, key: key_bytes(key), former, is_unprepared: false };
+        let site = &self.sites[MAIN];
+        let rotate = RotateAuthority {
+            chain,
+            key: key_bytes(key),
+            former,
+            is_unprepared: false,
+            may_be_rolled_back: site.leader.may_be_rolled_back(&site.state),
+        };
         self.authorize(administer(Method::AuthorityRotate, Command::RotateAuthority(rotate)));
     }
 

@@ -86,6 +86,7 @@ impl AccessWorld {
         let plan = RestorePlan { at, address: "0:1".into(), request: name("thief") };
         let (state, _) = restore(&self.sites[MAIN].state, &plan);
         let SingleSite { mut leader, state, .. } = SingleSite::start(now, state, 1);
+        self.rollback.forged.insert(state.revision);
         match holder {
             Holder::Agent(index) => {
                 let report = self.agents[index].runner.ask(now);

@@ -60,7 +60,7 @@ pub(crate) async fn rotate(
     if authority.pin() == ring.current().pin() && ring.chain().next_key() == Some(&args.next_hash) {
         return Ok(Empty {});
     }
-    let command = command_for(&state, &ring, &authority, &args)?;
+    let command = command_for(shared, &state, &ring, &authority, &args)?;
     check_rotation(&state, &command)?;
     check_voters(shared, &state)?;
     if !args.force && !args.is_unprepared {
@@ -100,6 +100,7 @@ async fn confirm(shared: &Shared) -> Result<State, Fault> {
 }
 
 fn command_for(
+    shared: &Shared,
     state: &State,
     ring: &KeyRing,
     authority: &Authority,
@@ -113,6 +114,7 @@ fn command_for(
         key: Blob(key.to_vec()),
         former: Blob(ring.current().certificate().to_vec()),
         is_unprepared: args.is_unprepared,
+        may_be_rolled_back: shared.with_leader(|leader, _| leader.may_be_rolled_back(state))?,
     })
 }
 

@@ -20,5 +20,7 @@ specs::message! {
         3 => former: Blob,
         /// The key is not the prepared one, and `chain` has only its record.
         4 => is_unprepared: bool,
+        /// An agent or a peer that the leader has not heard may still prove a rollback.
+        5 => may_be_rolled_back: bool,
     }
 }

@@ -15,6 +15,8 @@
 //!   them hides nothing.
 //! * Only the first exchange of a reign is evidence. A faulty sender therefore cannot cause a
 //!   recovery once it has been heard, and never at a site with several controllers.
+//! * A revision from a replaced key may be a thief's. It counts only if the key was replaced while a
+//!   witness was unheard.
 //! * Once there is evidence, no plan, order or report is made from a state of the old era.
 //! * While evidence may still arrive, a store deletes only the folders that this leader has removed.
 
@@ -120,6 +122,12 @@ impl Leader {
         self.rollback.record(state, Evidence { witness, known, at }, is_first);
     }
 
+    /// False once all agents and peers have reported without proving a rollback.
+    #[must_use]
+    pub fn may_be_rolled_back(&self, state: &State) -> bool {
+        self.rollback.has_unheard(state) || self.rollback.is_rolled_back(state)
+    }
+
     /// True while an agent or a peer may still prove a rollback. One that stays silent for as long
     /// as a recovery would take is not awaited.
     pub(super) fn awaits_witnesses(&self, now: Instant, state: &State) -> bool {
@@ -171,6 +179,7 @@ impl RollbackWatch {
         let witness = Witness::Node(report.node.clone());
         // An agent that was restarted has obeyed nothing, but still lists its attempts.
         let lease = report.attempts.iter().map(|attempt| attempt.lease).max();
+        self.examine_former(at, state, &witness, report.former_obeyed);
         self.examine(at, state, witness, report.obeyed, lease.unwrap_or_default());
         self.check_state(state)
     }
@@ -185,7 +194,15 @@ impl RollbackWatch {
         state: &State,
         report: &PeerReport,
     ) -> Result<(), Fault> {
-        self.examine(at, state, Witness::Host(report.host.clone()), report.obeyed, LeaseId(0));
+        let host = Witness::Host(report.host.clone());
+        let former = report.former.unwrap_or_default();
+        self.examine_former(at, state, &host, former.obeyed);
+        // The peer may have seen a report of this reign. Its two exchanges come in either order.
+        if state.authority.former.last().is_some_and(|key| former.seen > key.revision) {
+            self.examine_former(at, state, &host, former.seen);
+            self.examine_former(at, state, &Witness::Home(report.host.clone()), former.seen);
+        }
+        self.examine(at, state, host, report.obeyed, LeaseId(0));
         self.check_state(state)
     }
 
@@ -235,6 +252,16 @@ impl RollbackWatch {
             self.record(state, Evidence { witness, known: obeyed.0.max(lease.0), at }, true);
         } else if obeyed > state.revision && !self.is_rolled_back(state) {
             self.record(state, Evidence { witness, known: obeyed.0, at }, false);
+        }
+    }
+
+    /// Examines a revision that the witness has received under a replaced key.
+    fn examine_former(&mut self, at: Timestamp, state: &State, witness: &Witness, known: Revision) {
+        if state.authority.may_be_rolled_back
+            && known > self.last_revision
+            && self.unheard.contains(witness)
+        {
+            self.record(state, Evidence { witness: witness.clone(), known: known.0, at }, true);
         }
     }
 

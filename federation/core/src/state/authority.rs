@@ -13,6 +13,8 @@ specs::message! {
         1 => chain: KeyChain,
         /// The oldest first. The length is the number of the current key.
         2 => former: Vec<FormerKey>,
+        /// The last rotation may have been made on a disk that was rolled back.
+        3 => may_be_rolled_back: bool,
     }
 
     /// A signing key that a rotation has replaced.

@@ -15,7 +15,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::Outcome;
 use specs::wire::image::ResolvedImage;
 use specs::wire::peer::{GuestPhase, ProofKey, Slot};
-use specs::wire::rotation::KeyChain;
+use specs::wire::rotation::{FormerRevisions, KeyChain};
 
 specs::message! {
     /// Another site. Its three revisions restart at zero when its key is replaced.
@@ -49,6 +49,8 @@ specs::message! {
         2 => former: Vec<Blob>,
         /// The last batch of usage records that it has sent under a replaced key.
         3 => last_batch: Option<u64>,
+        /// Present from a change of its key until its next orders are applied.
+        4 => revisions: Option<FormerRevisions>,
     }
 
     /// Capacity promised to a home.

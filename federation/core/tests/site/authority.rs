@@ -3,12 +3,12 @@
 
 use federation_core::{
     AddController, IssueToken, KeyHolder, PrepareAuthority, RecordKey, RemoveController,
-    RevokeController, RotateAuthority, TokenKind, member_keys,
+    RevokeController, RotateAuthority, TokenKind, member_keys, reign,
 };
 use specs::fault::FaultCode;
 use specs::id::{ControllerId, KeyId, TokenId};
 use specs::wire::client::KeyKind;
-use specs::wire::rotation::{KeyChain, RotationRecord};
+use specs::wire::rotation::{FormerRevisions, KeyChain, RotationRecord};
 
 use super::*;
 
@@ -34,6 +34,7 @@ fn rotation(keys: &[u8]) -> Command {
         key: Blob(vec![keys[keys.len() - 2]]),
         former: Blob(vec![1]),
         is_unprepared: keys[0] != 1,
+        may_be_rolled_back: false,
     })
 }
 
@@ -115,4 +116,44 @@ fn an_unprepared_rotation_restarts_the_chain_and_keeps_the_former_key() {
     assert_eq!(site.state.authority.chain, chain(&[8, 9]));
     assert_eq!(site.state.authority.former[0].ca, Blob(vec![1]));
     assert_refused(&mut site, rotation(&[6, 7]), FaultCode::Busy);
+}
+
+/// A site with a node and a peer, whose controller has rotated and then restarted.
+fn restarted_after_rotation(may_be_rolled_back: bool) -> Site {
+    let mut site = prepared_site();
+    site.start_agent("n1", 8);
+    site.join("giga");
+    let Command::RotateAuthority(command) = rotation(&[1, 2, 3]) else { unreachable!() };
+    site.apply(Command::RotateAuthority(RotateAuthority { may_be_rolled_back, ..command }));
+    site.leader =
+        Leader::new(site.instant(), reign(&site.state, 2)).watching_for_rollback(&site.state);
+    site
+}
+
+#[test]
+fn a_revision_from_a_replaced_key_counts_only_if_a_witness_was_unheard_at_the_rotation() {
+    for was_unheard in [true, false] {
+        let mut site = restarted_after_rotation(was_unheard);
+        let report =
+            NodeReport { former_obeyed: Revision(500), ..site.next_report("n1", 1, 8, vec![]) };
+        let handled = site.leader.handle_node_report(site.instant(), AT, &site.state, &report);
+        assert_eq!(handled.is_err(), was_unheard);
+        site.poll();
+        assert_eq!(site.state.recovering.is_some(), was_unheard);
+    }
+}
+
+#[test]
+fn a_peer_proves_a_rollback_with_either_revision_from_a_replaced_key() {
+    for (obeyed, seen) in [(500, 1), (1, 500), (1, 1)] {
+        let mut site = restarted_after_rotation(true);
+        let mut giga = new_site("giga");
+        giga.join("berlin");
+        let home = "berlin".parse().unwrap();
+        let mut report = giga.leader.ask_peer(giga.instant(), &giga.state, &home).unwrap();
+        report.former = Some(FormerRevisions { obeyed: Revision(obeyed), seen: Revision(seen) });
+        let _ = site.leader.handle_peer_report(site.instant(), AT, &site.state, &report);
+        site.poll();
+        assert_eq!(site.state.recovering.is_some(), obeyed != seen);
+    }
 }

@@ -1,5 +1,8 @@
 //! The ground truth about rollbacks and recoveries.
 
+use std::collections::BTreeSet;
+
+use specs::id::Revision;
 use specs::unit::Instant;
 
 /// The real history of the main site's controller.
@@ -12,6 +15,8 @@ pub(crate) struct RollbackTruth {
     /// It was rolled back, and no later recovery has ended.
     pub(crate) is_uncertain: bool,
     pub(crate) recovery_began_at: Instant,
+    /// The revisions of the orders that thieves have given.
+    pub(crate) forged: BTreeSet<Revision>,
 }
 
 impl RollbackTruth {

@@ -50,7 +50,10 @@ pub(crate) fn on_commit(world: &mut AccessWorld, commit: &Commit<'_>) -> BrokenP
     let truth = &mut world.rollback;
     let mut found = BrokenProperties::new();
     if let [Command::RecoverFromRollback(command)] = commit.effective()[..] {
-        if !truth.is_rolled_back {
+        // A site that has rotated before it heard all holders cannot tell a thief from its lost past.
+        let is_ambiguous = commit.before.authority.may_be_rolled_back
+            && truth.forged.contains(&Revision(command.known));
+        if !truth.is_rolled_back && !is_ambiguous {
             found.push((GENUINE, format!("{command:?}")));
         }
         truth.begin_recovery(world.now);

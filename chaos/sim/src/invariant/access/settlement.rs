@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use specs::codec::Message;
 use specs::usage::{RecordStatus, TaggedRecord, TimeSpan, UsageBatch, UsageEntry};
 
-use crate::access::world::rotation::FOUNDING_KEY;
 use crate::access::world::{AccessWorld, MAIN, PEER};
 use crate::invariant::BrokenProperties;
 use crate::world::coverage::Mark;
@@ -27,9 +26,7 @@ pub(crate) fn pending(world: &AccessWorld) -> BrokenProperties {
 pub(crate) fn at_the_end(world: &AccessWorld) -> BrokenProperties {
     let mut broken = BrokenProperties::new();
     let [main, peer] = [MAIN, PEER].map(|site| batches(&world.usage[site]));
-    // Decision 0011 states this limit: a rotation can erase all evidence of a rollback.
-    let is_unnoticed = world.rollback.is_rolled_back && world.site_key() > FOUNDING_KEY;
-    if main != peer && !is_unnoticed {
+    if main != peer {
         let detail = format!("{} batches and {} batches", main.len(), peer.len());
         broken.push(("usage: a restored site has the batches of its peer", detail));
     }

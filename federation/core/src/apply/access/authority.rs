@@ -44,6 +44,7 @@ pub(crate) fn rotate(state: &mut State, fx: &mut Effects, command: &RotateAuthor
     }
     retire(state, fx, &command.former);
     engine::void_tokens(state, fx);
+    Arc::make_mut(&mut state.agreed.authority.0).may_be_rolled_back = command.may_be_rolled_back;
     set_chain(state, &command.chain);
     fx.insert(Effect::SyncTrust);
     Reply::Done

@@ -185,6 +185,7 @@ pub(crate) fn apply_orders(
         return Reply::NoOp("later orders were obeyed");
     }
     peer.obeyed = command.revision;
+    peer.keys.0.revisions = None;
     let restarts = command.restart.iter().map(|attempt| (attempt, StopReason::Restart));
     let stops = command.stop.iter().map(|attempt| (attempt, StopReason::Revoked));
     for (attempt, reason) in restarts.chain(stops) {

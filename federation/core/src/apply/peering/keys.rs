@@ -31,11 +31,15 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordPeerKe
 }
 
 /// A thief of the replaced key may have sent any revision or revocation. The shell discards reports
-/// and orders that were made under that key, so no late message needs these revisions.
+/// and orders that were made under that key, so no late message needs these revisions. They
+/// remain only as evidence of a rollback.
 fn forget_claims(state: &mut State, site: &SiteId) {
     let last_batch = last_receipt(state, site).map(|receipt| receipt.number);
     state.agreed.peer_revocations.remove(site);
     let Some(peer) = state.agreed.peers.get_mut(site) else { return };
+    let former = peer.keys.0.revisions.get_or_insert_default();
+    former.obeyed = former.obeyed.max(peer.obeyed);
+    former.seen = former.seen.max(peer.seen);
     peer.seen = Revision(0);
     peer.obeyed = Revision(0);
     peer.moved = Revision(0);

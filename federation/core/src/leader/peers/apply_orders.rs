@@ -61,7 +61,9 @@ pub(super) fn command(
         && command.limits.is_empty()
         && command.signals.is_empty()
         && command.returned.is_empty();
-    (!is_empty).then_some(command)
+    let is_first_of_key =
+        state.peers.get(&orders.home).is_some_and(|it| it.keys.revisions.is_some());
+    (!is_empty || is_first_of_key).then_some(command)
 }
 
 /// Adds the new loans, and the changed time limits and the signals of known ones.

@@ -80,6 +80,7 @@ pub(super) fn report(
         revision: state.revision,
         question,
         obeyed: peer.obeyed,
+        former: peer.keys.revisions,
         answered,
         guests: guests.collect(),
         grants: grants.map(|grant| grant_report(state, grant)).collect(),

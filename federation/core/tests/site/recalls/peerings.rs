@@ -102,6 +102,8 @@ fn a_guest_outlives_the_keys_of_its_home_and_no_replaced_key_returns() {
     let rotation = key_change("berlin", &keys[0], &keys);
     assert_eq!(lab.host.apply(Command::RecordPeerKeys(rotation.clone())), Reply::Done);
     assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().obeyed, Revision(0));
+    let former = lab.host.state.peers.get(&site("berlin")).unwrap().keys.revisions;
+    assert!(former.unwrap().obeyed > Revision(0));
     let shorter = key_change("berlin", &keys[2], &keys[..2]);
     let replacement = RecordPeerKeys { chain: KeyChain::default(), ..shorter.clone() };
     for stale in [rotation, shorter, replacement] {
@@ -109,6 +111,7 @@ fn a_guest_outlives_the_keys_of_its_home_and_no_replaced_key_returns() {
     }
     lab.run(MINUTE);
     assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().keys.former, keys[..2]);
+    assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().keys.revisions, None);
     assert_eq!(lab.homes[0].state_of(1), JobState::Running);
 }
 
