@@ -44,13 +44,14 @@ crate::message! {
         2 => seen: Revision,
     }
 
-    /// Follows a host's report: SHA-256 of both sites' certificates in the state that it was read
-    /// from. Absent below `ClusterVersion::KEY_ROTATION`.
+    /// Follows a host's report: the hashes of both sites' keys in the state that it was read from.
+    /// A repeated rotation gives a key a second certificate, so certificates are not compared.
+    /// Absent below `ClusterVersion::KEY_ROTATION`.
     #[derive(Default)]
     pub struct ReportKeys {
         /// None until the host has prepared a key.
-        1420 => host: Option<Blob>,
-        1421 => home: Option<Blob>,
+        1441 => host: Option<Blob>,
+        1442 => home: Option<Blob>,
     }
 }
 

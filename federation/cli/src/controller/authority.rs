@@ -154,8 +154,8 @@ async fn rotate(app: &App, args: &RotateArgs) -> Outcome<()> {
         ));
     })?;
     note(&format!(
-        "the site's key is replaced, and open tokens and invitations are void; delete {}, and copy \
-         a controller's `authority` directory again for restores",
+        "the site's key is replaced, and open tokens and invitations are void; keep {} offline for \
+         earlier disk snapshots, and copy a controller's `authority` directory again for restores",
         args.file.display()
     ));
     note_next_key(&next_file);

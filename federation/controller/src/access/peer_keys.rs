@@ -1,5 +1,6 @@
 //! Records the keys of peers in the state. A handshake changes only one controller's memory.
 
+use fabric_quic::pki::pin_of;
 use fabric_quic::trust::rotation;
 use federation_core::{Command, PeerKeys, RecordPeerKeys, Reply, State};
 use specs::codec::{Blob, Message};
@@ -68,8 +69,8 @@ pub(crate) fn append_to_report(
     report: &mut Vec<u8>,
 ) {
     if state.version >= ClusterVersion::KEY_ROTATION {
-        let host = state.authority.chain.current().map(|ca| digest(shared, ca));
-        let home = state.peers.get(home).map(|peer| digest(shared, &peer.ca.0));
+        let host = state.authority.chain.current().map(|ca| key_hash(shared, ca));
+        let home = state.peers.get(home).map(|peer| key_hash(shared, &peer.ca.0));
         ReportKeys { host, home }.encode_to(report);
     }
 }
@@ -90,11 +91,11 @@ pub(crate) fn check_report(
     let keys = ReportKeys::decode(report).unwrap_or_default();
     let chain = &state.authority.chain;
     // This check is first, or two sites that have both rotated would wait for each other.
-    if keys.home.zip(chain.current()).is_some_and(|(known, own)| known != digest(shared, own)) {
+    if keys.home.zip(chain.current()).is_some_and(|(known, own)| known != key_hash(shared, own)) {
         return Ok(Some(OrdersTrailer { chain: Some(chain.clone()), ..OrdersTrailer::default() }));
     }
     let is_recorded =
-        keys.host.map_or(peer.keys.former.is_empty(), |key| key == digest(shared, &peer.ca.0));
+        keys.host.map_or(peer.keys.former.is_empty(), |key| key == key_hash(shared, &peer.ca.0));
     if !is_recorded {
         let message = format!("{} has recorded another key of {host}", shared.site);
         return Err(Fault::new(FaultCode::Busy, message));
@@ -197,6 +198,11 @@ fn namesakes<'a>(state: &'a State, site: &'a SiteId) -> impl Iterator<Item = Sto
 fn claims_succession(shared: &Shared, known: &StoredKeys<'_>, theirs: &SiteBundle) -> bool {
     !known.keys.former.contains(&theirs.ca)
         && known.certificates().iter().any(|ca| theirs.former.contains(&digest(shared, &ca.0)))
+}
+
+/// Empty for a certificate that cannot be read.
+fn key_hash(shared: &Shared, ca: &[u8]) -> Blob {
+    Blob(pin_of(&shared.env, ca).map(Vec::from).unwrap_or_default())
 }
 
 fn digest(shared: &Shared, ca: &[u8]) -> Blob {

@@ -105,7 +105,7 @@ class OldKey(RotationTest):
         await_all(site)
         use_secret(site, "--no-spill")
 
-    def test_a_disk_snapshot_from_before_a_rotation_recovers_after_two_rotations(self) -> None:
+    def test_a_disk_snapshot_from_before_a_rotation_recovers_once_it_is_repeated(self) -> None:
         site = self.site
         controller = site.controllers[0]
         prepare(site)
@@ -125,6 +125,10 @@ class OldKey(RotationTest):
         rotate(site)
         site.wait_until("it notices the rollback", lambda: "rolled back" in controller.log.read_text())
         use_secret(site, "--site=berlin")
+        await_all(site)
+        submit(site, "true", "--site=giga", "--wait")
+        submit(self.peer, "true", "--site=berlin", "--wait")
+        self.statement(site, self.peer)
         rotate(site, 2)
         await_all(site)
         submit(site, "true", "--site=giga", "--wait")
