@@ -168,10 +168,10 @@ pub use state::table::{Index, Table};
 pub use state::uid_pool::{AccountIdentity, GuestAccount, SpentUids};
 pub use state::yielding::{ServiceRecord, YieldReason};
 pub use state::{
-    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DrainNote, Gpu,
-    GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node, NodeAllocation, Peer,
-    PeerKeys, Permit, PermitKind, RegistryLogin, Reservation, SealedSecret, Secret, State,
-    StopReason, Token, TokenKind, VerifiedProof,
+    AgreedState, Attempt, BorrowedGrant, BurnInRequest, Controller, CredentialKey, DeletedGuest,
+    DrainNote, Gpu, GpuCondition, Grant, Guest, GuestKey, Job, JobPhase, Lease, Loan, Node,
+    NodeAllocation, Peer, PeerKeys, Permit, PermitKind, RegistryLogin, Reservation, SealedSecret,
+    Secret, State, StopReason, Token, TokenKind, VerifiedProof,
 };
 pub use state::{
     AllocationMeter, Engine, EnrolledNode, NodeRequest, RequestSpec, RequestedAttempt, StartupMeter,

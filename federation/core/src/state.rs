@@ -96,7 +96,9 @@ pub(crate) use logs::NodeLog;
 pub use maintenance::DrainNote;
 pub use node::{BurnInRequest, Gpu, GpuCondition, Node, Permit, PermitKind};
 pub(crate) use node::{RecordedProof, Share};
-pub use peer::{BorrowedGrant, Grant, Guest, GuestKey, Peer, PeerKeys, VerifiedProof};
+pub use peer::{
+    BorrowedGrant, DeletedGuest, Grant, Guest, GuestKey, Peer, PeerKeys, VerifiedProof,
+};
 pub(crate) use peer::{BorrowedGrantKey, GrantSlot};
 pub use pushed_sets::PushedSet;
 pub use repair::Repair;

@@ -34,6 +34,9 @@ use crate::usage_meter::{MeteredGpus, UsageMeter};
 /// Most reports that are remembered while their answers are pending.
 const ASKED_MAX: usize = 64;
 
+/// Most leases that are remembered after their attempts were deleted.
+const DELETED_MAX: usize = 256;
+
 /// Attempts are warned in the last of this many equal parts of their lease.
 const WARNING_PART: u64 = 10;
 
@@ -186,6 +189,10 @@ pub struct Runner {
     answered: HeartbeatSeq,
     obeyed: Revision,
     former_obeyed: Revision,
+    /// The leases of the last attempts that orders have deleted.
+    deleted: VecDeque<LeaseId>,
+    /// The same at the last rotation. A thief may have deleted attempts that the site still orders.
+    deleted_before_rotation: VecDeque<LeaseId>,
     attempts: BTreeMap<LeaseId, Attempt>,
     health: Vec<GpuReport>,
     health_filter: ReportFilter,
@@ -253,6 +260,8 @@ impl Runner {
             answered: HeartbeatSeq(0),
             obeyed: Revision(0),
             former_obeyed: Revision(0),
+            deleted: VecDeque::new(),
+            deleted_before_rotation: VecDeque::new(),
             attempts: attempts.collect(),
             health: Vec::new(),
             health_filter: ReportFilter::default(),
@@ -588,6 +597,7 @@ impl Runner {
         self.former_obeyed = self.former_obeyed.max(self.obeyed);
         self.obeyed = Revision(0);
         self.asked.clear();
+        self.deleted_before_rotation.clone_from(&self.deleted);
     }
 
     /// Handles the answer to a report.
@@ -705,6 +715,12 @@ impl Runner {
             self.attempts.insert(order.lease, attempt);
             return;
         }
+        if self.deleted_before_rotation.contains(&order.lease) {
+            let why = "its node has obeyed a controller with a replaced key";
+            attempt.end(Outcome::of(Ending::Lost, why), at);
+            self.attempts.insert(order.lease, attempt);
+            return;
+        }
         if self.health_check.is_failing() {
             let outcome = Outcome::of(Ending::Refused, "its node has failed a health check");
             attempt.end(outcome.by(Cause::Start), at);
@@ -754,6 +770,8 @@ impl Runner {
                 self.attempts.remove(&lease);
                 self.images.remove(&lease);
                 self.meter.remove(lease);
+                self.deleted.push_front(lease);
+                self.deleted.truncate(DELETED_MAX);
                 self.actions.push_back(Action::Forget { lease });
             }
         }

@@ -11,8 +11,8 @@ use specs::id::{Epoch, GpuIndex, HeartbeatSeq, Incarnation, JobId, LeaseId, Revi
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Instant, Millis, Timestamp};
 use specs::wire::agent::{
-    DesiredState, Inventory, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
-    ValidityKind,
+    DesiredState, Ending, Inventory, Launch, LeaseOrder, LeaseValidity, NodeOrders, NodeReport,
+    Outcome, ValidityKind,
 };
 
 const LEASE: LeaseId = LeaseId(7);
@@ -218,4 +218,21 @@ fn shortened_terms_cause_no_warning_while_answers_arrive() {
         };
         assert_eq!(agent.warn_at(LEASE), Some(Instant(1_999 * SECOND + left * 900)));
     }
+}
+
+#[test]
+fn an_attempt_that_a_replaced_key_has_deleted_is_lost() {
+    let validity = LeaseValidity { kind: ValidityKind::NodeLease, remaining: Millis::ZERO };
+    let mut agent = agent();
+    agent.handle_ended(LEASE, Outcome::exited(0, 0), Timestamp(2));
+    let orders = orders_for(agent.ask(Instant(0)), 10, &validity);
+    let forged = NodeOrders { revision: Revision(9), leases: Vec::new(), ..orders };
+    agent.handle_orders(Instant(0), Timestamp(3), forged);
+    agent.handle_key_rotation();
+    assert_eq!(agent.ask(Instant(0)).former_obeyed, Revision(9));
+
+    ask(&mut agent, 1, 10, &validity);
+    let report = agent.ask(Instant(SECOND));
+    assert_eq!(report.attempts[0].outcome.as_ref().unwrap().ending, Ending::Lost);
+    assert_eq!(report.former_obeyed, Revision(0));
 }

@@ -51,6 +51,14 @@ specs::message! {
         3 => last_batch: Option<u64>,
         /// Present from a change of its key until its next orders are applied.
         4 => revisions: Option<FormerRevisions>,
+        /// The last guests that its orders have deleted since it has prepared a key. The orders
+        /// may have been a thief's, and the peer itself may ask for these attempts again.
+        5 => deleted: Vec<DeletedGuest>,
+    }
+
+    pub struct DeletedGuest {
+        1 => job: JobId,
+        2 => epoch: Epoch,
     }
 
     /// Capacity promised to a home.

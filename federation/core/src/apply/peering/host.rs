@@ -16,6 +16,7 @@ use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, DesiredState, Ending, Outcome};
 use specs::wire::peer::{GuestPhase, LoanBody, LoanOrder, LoanSlot};
 
+use super::keys;
 use super::reclaim::{self, recalled};
 use crate::apply::effect::{Effect, Effects};
 use crate::apply::{job, lease, metering, restore, time_limit, uid_pool, user_signal};
@@ -201,6 +202,7 @@ pub(crate) fn apply_orders(
             && guest.ended_in <= command.shown
         {
             state.agreed.guests.remove(&key);
+            keys::record_deletion(state, &key);
         }
     }
     time_limit::apply_orders(state, fx, command);
@@ -229,7 +231,7 @@ pub(crate) enum Admission {
     Known,
     /// A guest that is being stopped still has the GPUs: try again.
     Later,
-    /// It was never started and never will be.
+    /// It ends without being started.
     Refuse(Outcome),
     /// Another account uses the network of a node. The loan is refused, and these idle GPUs leave
     /// the home's grants, so that a home of any version cannot repeat it.
@@ -266,8 +268,7 @@ pub(crate) fn judge(
     if newest.is_some_and(|guest| guest.key.epoch >= order.epoch) {
         return Admission::Known;
     }
-    if order.want == DesiredState::Stop {
-        let outcome = Outcome::of(Ending::Stopped, "stopped before it was admitted");
+    if let Some(outcome) = early_end(state, home, order) {
         return Admission::Refuse(outcome);
     }
     let Some(body) = &order.body else { return Admission::Known };
@@ -323,6 +324,15 @@ pub(crate) fn judge(
         return Admission::Refuse(recalled(state, slot.grant, &detail));
     }
     pick_all(state, home, body, &spec, at)
+}
+
+/// The outcome of an unknown attempt that must not start, whatever its spec is.
+fn early_end(state: &State, home: &SiteId, order: &LoanOrder) -> Option<Outcome> {
+    if order.want == DesiredState::Stop {
+        return Some(Outcome::of(Ending::Stopped, "stopped before it was admitted"));
+    }
+    let why = "its host has obeyed a controller with a replaced key";
+    keys::was_deleted(state, home, order).then(|| Outcome::of(Ending::Lost, why))
 }
 
 /// Why the files or the secrets of a loan do not match its spec.

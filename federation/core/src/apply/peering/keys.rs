@@ -2,11 +2,15 @@
 
 use specs::codec::Blob;
 use specs::id::{Revision, SiteId};
+use specs::wire::peer::LoanOrder;
 
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{RecordPeerKeys, Reply};
 use crate::rules::metering::batches::last_receipt;
-use crate::state::{PeerKeys, State};
+use crate::state::{DeletedGuest, GuestKey, PeerKeys, State};
+
+/// Most deleted guests that are remembered for one home. The older half is dropped at this limit.
+const DELETED_MAX: usize = 4_096;
 
 pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordPeerKeys) -> Reply {
     let site = &command.peer;
@@ -28,6 +32,26 @@ pub(crate) fn record(state: &mut State, fx: &mut Effects, command: &RecordPeerKe
         fx.insert(Effect::SyncPeer(site.clone()));
     }
     Reply::Done
+}
+
+/// Remembers a deleted guest, if its home has prepared a key.
+pub(super) fn record_deletion(state: &mut State, guest: &GuestKey) {
+    let peer = state.agreed.peers.get_mut(&guest.home);
+    let Some(peer) = peer.filter(|peer| !peer.keys.chain.records.is_empty()) else { return };
+    let deleted = &mut peer.keys.0.deleted;
+    if deleted.len() >= DELETED_MAX {
+        deleted.drain(..DELETED_MAX / 2);
+    }
+    deleted.push(DeletedGuest { job: guest.job, epoch: guest.epoch });
+}
+
+/// True if the attempt has ended here. Until a key is replaced, revisions exclude such an order.
+pub(super) fn was_deleted(state: &State, home: &SiteId, order: &LoanOrder) -> bool {
+    let guest = DeletedGuest { job: order.job, epoch: order.epoch };
+    state
+        .peers
+        .get(home)
+        .is_some_and(|it| !it.keys.former.is_empty() && it.keys.deleted.contains(&guest))
 }
 
 /// A thief of the replaced key may have sent any revision or revocation. The shell discards reports

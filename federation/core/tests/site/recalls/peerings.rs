@@ -10,7 +10,7 @@ use specs::version::ClusterVersion;
 use specs::wire::client::{JobState, LendRuleRequest};
 use specs::wire::rotation::{KeyChain, RotationRecord};
 
-use super::lab::{Lab, MINUTE, on_one_node, reasons, set_stage, site};
+use super::lab::{Lab, MINUTE, STEP, on_one_node, reasons, set_stage, site};
 use crate::common::{Site, gang};
 
 #[test]
@@ -113,6 +113,26 @@ fn a_guest_outlives_the_keys_of_its_home_and_no_replaced_key_returns() {
     assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().keys.former, keys[..2]);
     assert_eq!(lab.host.state.peers.get(&site("berlin")).unwrap().keys.revisions, None);
     assert_eq!(lab.homes[0].state_of(1), JobState::Running);
+}
+
+#[test]
+fn a_guest_that_a_replaced_key_has_deleted_does_not_start_again() {
+    let mut lab = Lab::new(1);
+    let first = lab.host.state.peers.get(&site("berlin")).unwrap().ca.clone();
+    let keys = [first, Blob(vec![7, 7])];
+    lab.host.apply(Command::RecordPeerKeys(key_change("berlin", &keys[0], &keys[..1])));
+    lab.durations.insert(1, STEP);
+    lab.homes[0].submit(1, on_one_node(8));
+    lab.run_until(|lab| lab.lease(1).is_some());
+    let unaware = lab.homes[0].clone();
+    lab.run_until(|lab| lab.host.state.guests.is_empty());
+
+    let last_lease = lab.host.state.last_lease;
+    lab.homes[0] = unaware;
+    lab.host.apply(Command::RecordPeerKeys(key_change("berlin", &keys[0], &keys)));
+    lab.run(MINUTE);
+    assert_eq!(lab.host.state.last_lease, last_lease);
+    assert_eq!(lab.homes[0].state_of(1), JobState::Lost);
 }
 
 #[test]
