@@ -1,10 +1,13 @@
 //! Rights that were lowered after a backup, and the merge of their list into the older state.
 
 use federation_core::{
-    AddUser, MergeRevocations, NewToken, Principal, UpdateUser, authenticate, list_update,
+    AddUser, KeyHolder, MergeRevocations, NewToken, Principal, RecordKey, UpdateUser,
+    adopt_authority, authenticate, list_update,
 };
 use specs::id::{AccountId, KeyId};
-use specs::wire::client::{AccountList, UserRights, UserRole, UserSet};
+use specs::wire::client::{AccountList, KeyKind, UserRights, UserRole, UserSet};
+use specs::wire::revocation::{LoweredUser, RevocationEntry, Revoked};
+use specs::wire::rotation::KeyChain;
 
 use super::*;
 
@@ -123,4 +126,30 @@ fn a_list_with_the_highest_number_does_not_stop_later_lists() {
     let merged = site.state.access.list_number;
     set(&mut site, Some(UserRole::Operator), &["acme"]);
     assert!(site.state.access.list_number > merged);
+}
+
+#[test]
+fn a_rotation_revokes_a_directory_key_that_was_demoted() {
+    let mut site = builder("berlin").version(ClusterVersion::KEY_ROTATION).build();
+    let key = KeyId(5);
+    let holder = KeyHolder::User("admin".parse().unwrap());
+    site.apply(Command::RecordKey(RecordKey { holder, key, kind: KeyKind::Directory, at: AT }));
+    let rights = UserRights {
+        role: UserRole::Operator,
+        accounts: Vec::new(),
+        expires_at: None,
+        accepts_unknown_keys: false,
+    };
+    let subject = Revoked::Rights(LoweredUser { user: "admin".parse().unwrap(), rights });
+    let entries = vec![RevocationEntry { revision: Revision(500), subject, call: None }];
+    site.apply(Command::MergeRevocations(MergeRevocations {
+        number: 1,
+        digest: 1,
+        entries,
+        at: AT,
+    }));
+    assert_eq!(authenticate(&site.state, key, AT).unwrap().role, UserRole::Operator);
+
+    adopt_authority(&mut site.state, &KeyChain::default(), &[Blob(vec![1])]);
+    assert!(site.state.is_revoked(key));
 }

@@ -24,7 +24,8 @@ crate::enumeration! {
     pub enum KeyKind {
         /// By a login, an enrolment or `controller add`.
         1 => Issued = "certificate",
-        /// On its first use, because its certificate is older than the record of keys.
+        /// On its first use, because its certificate is older than the record of keys. Also a key
+        /// from a data directory that has been limited to its user's rights.
         2 => FirstUse = "first-use",
         /// A controller vouches that it was created in its data directory. The key has the role
         /// `admin`, whatever its user has.

@@ -309,9 +309,11 @@ pub(super) fn demote_directory_keys(state: &mut State, name: &UserId, before: Re
     let holder = KeyHolder::User(name.clone());
     let old = state.keys_of(&holder).filter(|(_, it)| it.kind == KeyKind::Directory);
     let old: Vec<KeyId> = old.filter(|(_, it)| it.added < before).map(|(key, _)| key).collect();
+    // A rotation revokes the keys that were recorded on first use, but not the issued ones.
+    let has_rotations = state.version >= ClusterVersion::KEY_ROTATION;
     for key in &old {
         if let Some(record) = state.agreed.keys.get_mut(key) {
-            record.kind = KeyKind::Issued;
+            record.kind = if has_rotations { KeyKind::FirstUse } else { KeyKind::Issued };
         }
     }
     !old.is_empty()
