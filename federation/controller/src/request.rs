@@ -83,6 +83,7 @@ impl ClientRequest {
                 id: key,
                 not_after: Timestamp(u64::MAX),
                 voucher: Blob::default(),
+                validity: Millis::ZERO,
             }),
             address: String::new(),
             method,

@@ -5,7 +5,7 @@ use fabric_core::trust::{CertificateFacts, KeyUsage, Refusal, identify, identify
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use specs::codec::Blob;
 use specs::id::{KeyId, SiteId};
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
@@ -89,6 +89,8 @@ specs::message! {
         2 => not_after: Timestamp,
         /// Not verified; see [`super::voucher`].
         3 => voucher: Blob,
+        /// The certificate's whole period of validity; zero if it is not known.
+        4 => validity: Millis,
     }
 }
 
@@ -101,9 +103,11 @@ pub fn key_facts(crypto: &Crypto, der: &[u8]) -> Result<KeyFacts, Refusal> {
     let mut attributes = certificate.subject().iter_attributes();
     let description = attributes.find(|it| it.attr_type().as_bytes() == DESCRIPTION_DER);
     let voucher = description.and_then(|it| BASE64_URL_SAFE_NO_PAD.decode(it.as_str().ok()?).ok());
+    let not_after = timestamp(certificate.validity().not_after);
     Ok(KeyFacts {
         id: key_id(crypto, certificate.tbs_certificate.subject_pki.raw),
-        not_after: timestamp(certificate.validity().not_after),
+        not_after,
+        validity: not_after.since(timestamp(certificate.validity().not_before)),
         voucher: Blob(voucher.unwrap_or_default()),
     })
 }

@@ -1,7 +1,7 @@
 //! Authenticates and authorises the sender of a request, against the current state.
 
 use fabric_quic::identity::Identity;
-use fabric_quic::pki::{KeyFacts, voucher};
+use fabric_quic::pki::{BACKDATE, KeyFacts, USER_LIFETIME, voucher};
 use fabric_quic::redeem::login::is_call_signed;
 use federation_core::{
     Command, FIRST_ADMIN, KeyCheck, KeyHolder, KeyRecord, Principal, RecordKey, State,
@@ -11,7 +11,7 @@ use federation_raft::REACHABLE_SPAN;
 use specs::codec::Blob;
 use specs::fault::{Fault, FaultCode};
 use specs::id::{ControllerId, KeyId, NodeId, StoreId, UserId};
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{GatewayCall, KeyKind};
 use specs::wire::method::{Method, Plane};
@@ -98,12 +98,18 @@ fn of_certificate(
         return Ok(Authenticated { principal, first_use: None });
     }
     let kind = first_use(state, user, key.id, is_vouched(shared, state, key)?);
-    let kind = kind.ok_or_else(|| invalid_key(state, key.id))?;
+    let kind = kind.filter(|_| !was_recorded(key)).ok_or_else(|| invalid_key(state, key.id))?;
     let record = KeyRecord::new(KeyHolder::User(user.clone()), kind, state.revision, at);
     Ok(Authenticated {
         principal: principal_of(state, key.id, &record, at)?,
         first_use: Some(kind),
     })
+}
+
+/// True for the short certificate that only a recorded key gets. If a restore has lost the record,
+/// the key may be a token's, and must not return without that token's limits.
+fn was_recorded(key: &KeyFacts) -> bool {
+    key.voucher.0.is_empty() && key.validity == USER_LIFETIME.plus(BACKDATE)
 }
 
 /// True if a current member has vouched for the key.
@@ -332,7 +338,12 @@ pub(crate) fn reported_address(address: &str) -> &str {
 
 /// The facts of a token's key. The token's own expiry is in the state.
 pub(crate) fn token_facts(id: KeyId) -> KeyFacts {
-    KeyFacts { id, not_after: Timestamp(u64::MAX), voucher: Blob::default() }
+    KeyFacts {
+        id,
+        not_after: Timestamp(u64::MAX),
+        voucher: Blob::default(),
+        validity: Millis::ZERO,
+    }
 }
 
 fn check_passable(call: &GatewayCall) -> Result<(), Fault> {
@@ -360,4 +371,25 @@ pub(crate) fn check_unchanged(shared: &Shared, request: &ClientRequest) -> Resul
         return Ok(());
     }
     Err(Fault::new(FaultCode::Busy, "the user's rights have changed during the request"))
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric_quic::env::Env;
+    use fabric_quic::pki::{Authority, KeyRequest, LEAF_LIFETIME, key_facts};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_certificate_of_a_login_differs_from_one_of_an_earlier_release() {
+        let env = Env::system();
+        let site = "berlin".parse().unwrap();
+        let authority = Authority::create(&env, &site).unwrap();
+        let admin = Identity::User { site, user: "admin".parse().unwrap() };
+        let key = KeyRequest::create(&env).unwrap();
+        for (lifetime, expected) in [(USER_LIFETIME, true), (LEAF_LIFETIME, false)] {
+            let certificate = authority.issue_lasting(&env, &admin, key.csr(), lifetime).unwrap();
+            assert_eq!(was_recorded(&key_facts(&env.crypto, &certificate).unwrap()), expected);
+        }
+    }
 }
