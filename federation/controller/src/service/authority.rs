@@ -17,6 +17,7 @@ use specs::wire::client::{
     HashState,
 };
 use specs::wire::method::Method;
+use specs::wire::revocation::ReportTrailer;
 use specs::wire::rotation::KeyChain;
 
 use crate::access::audited;
@@ -183,7 +184,7 @@ fn reporting_holders(shared: &Shared, state: &State) -> Vec<HashHolder> {
         .chain(state.peers.keys().cloned().map(ListHolder::Peer));
     let holders = parties.map(|party| {
         let reported = shared.list_holders.reported(&party);
-        let known = reported.map(|it| hash_state(&state.authority.chain, it.next_key.as_ref()));
+        let known = reported.map(|it| reported_state(state, &it));
         let known = known.unwrap_or(HashState::Unreported);
         match party {
             ListHolder::Node(name) => holder("node", name, known),
@@ -198,6 +199,15 @@ fn holder(kind: &str, name: impl Display, state: HashState) -> HashHolder {
     HashHolder { kind: kind.to_owned(), name: name.to_string(), state }
 }
 
+/// A holder drops its revocation list with the replaced key. It has not caught up until it has the
+/// list again, because a restore may need its copy.
+fn reported_state(state: &State, reported: &ReportTrailer) -> HashState {
+    let known = hash_state(&state.authority.chain, reported.next_key.as_ref());
+    let lacks_list =
+        reported.holds_lists && reported.digest.is_none() && state.access.list_digest.is_some();
+    if known == HashState::Current && lacks_list { HashState::Behind } else { known }
+}
+
 fn hash_state(chain: &KeyChain, reported: Option<&Blob>) -> HashState {
     let Some(hash) = reported else { return HashState::Missing };
     match chain.records.iter().rev().position(|record| record.next == *hash) {
@@ -209,4 +219,36 @@ fn hash_state(chain: &KeyChain, reported: Option<&Blob>) -> HashState {
 
 fn invalid(error: &PkiError) -> Fault {
     Fault::new(FaultCode::InvalidArgument, error_chain(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use federation_core::{MergeRevocations, SetVersion, adopt_authority, apply};
+    use specs::unit::Timestamp;
+    use specs::wire::rotation::RotationRecord;
+
+    use super::*;
+
+    #[test]
+    fn a_holder_is_behind_until_it_has_the_revocation_list_again() {
+        let mut state = State::default();
+        for version in (1..=ClusterVersion::KEY_ROTATION.0).map(ClusterVersion) {
+            apply(&mut state, &Command::SetVersion(SetVersion { version }));
+        }
+        let list = MergeRevocations { number: 1, digest: 1, entries: Vec::new(), at: Timestamp(1) };
+        apply(&mut state, &Command::MergeRevocations(list));
+        let next = Blob(vec![2]);
+        let record = RotationRecord {
+            number: 0,
+            ca: Blob(vec![1]),
+            next: next.clone(),
+            signature: Blob::default(),
+        };
+        adopt_authority(&mut state, &KeyChain { records: vec![record] }, &[]);
+
+        let mut reported = ReportTrailer { holds_lists: true, digest: None, next_key: Some(next) };
+        assert_eq!(reported_state(&state, &reported), HashState::Behind);
+        reported.digest = state.access.list_digest;
+        assert_eq!(reported_state(&state, &reported), HashState::Current);
+    }
 }
