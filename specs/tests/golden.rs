@@ -109,6 +109,7 @@ const SOURCES: &[&str] = &[
     "wire/client/lending",
     "wire/client/node",
     "wire/client/overview",
+    "wire/client/price",
     "wire/client/quota",
     "wire/client/registry",
     "wire/client/reservation",

@@ -203,6 +203,8 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SettleBatch(it) => metering::batches::settle(state, fx, it),
         Command::RecoverUsage(it) => metering::fetched::store(state, fx, it),
         Command::DeleteRecovered(it) => files::folders::delete_recovered(state, it),
+        Command::SetPrices(it) => metering::prices::set(state, it),
+        Command::EnterCredit(it) => metering::credits::enter(state, fx, it),
         Command::SetBudget(it) => metering::budgets::set(state, fx, it),
         Command::SetSpentBudgets(it) => metering::budgets::set_spent(state, fx, it),
         Command::FenceNode(it) => node::fence(state, fx, it),

@@ -918,6 +918,8 @@ specs::choice! {
         1352 => ForgetExpiredTokens(ForgetExpiredTokens),
         1420 => RecordPeerKeys(RecordPeerKeys),
         1421 => ResealCredential(ResealCredential),
+        1560 => SetPrices(SetPrices),
+        1561 => EnterCredit(EnterCredit),
         902 => BeginDataPush(BeginDataPush),
         903 => CommitDataPush(CommitDataPush),
         904 => ChangeData(DataChange),

@@ -73,8 +73,8 @@ pub use command::{
 };
 pub use command::{AllocationTime, CountAllocations};
 pub use command::{
-    AnswerBatch, DeleteRecovered, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
-    SetSpentBudgets, SettleBatch,
+    AnswerBatch, DeleteRecovered, EnterCredit, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
+    SetPrices, SetSpentBudgets, SettleBatch,
 };
 pub use command::{BeginDataPush, CommitDataPush};
 pub use command::{BucketAssignment, ChangeExports, OpenImport, UpdateBucketTasks};
@@ -202,6 +202,7 @@ pub use view::isolation::{guest_uid_views, isolation_settings};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::logs::StoredStream;
+pub use view::prices::{visible_credits, visible_prices};
 pub use view::progress::{JobEvent, JobProgress};
 pub use view::purge::rehearse_purge;
 pub use view::pushed_sets::{pushed_set_view, pushed_set_views};

@@ -52,7 +52,7 @@ use specs::quota::Quota;
 use specs::signals::{DataSet, Link, SiteCosts, Weights};
 use specs::site::{IsolationPolicy, SiteSpec, Terms};
 use specs::unit::{GpuCount, MicroEuro, Millis, Timestamp};
-use specs::usage::{Budget, PriceScope, TaggedRecord};
+use specs::usage::{AccountCredit, Budget, CreditKey, PriceScope, TaggedRecord};
 use specs::version::ClusterVersion;
 use specs::wire::bucket::BucketTaskId;
 use specs::wire::client::BucketEndpoint;
@@ -268,6 +268,8 @@ specs::message! {
         1560 => prices: Index<PriceScope, MicroEuro>,
         /// The prices at the last restore.
         1561 => restored_prices: Index<PriceScope, MicroEuro>,
+        /// The latest credits. The usage journal has all.
+        1562 => credits: Table<CreditKey, AccountCredit>,
         /// The number of applied notes.
         #[cfg(feature = "next")]
         1_000 => notes: u64,
@@ -279,7 +281,7 @@ specs::collections! {
     lapsed, quotas, recent, data_sets, links, quarantined_at, reservations, reboots, renames,
     blocked, awaited, users, keys, revocations, included_lists, peer_revocations, revoked_nodes,
     batch_gaps, restored_meters, restored_usage, recovered, secrets, secret_waits, pushed_sets,
-    endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices,
+    endpoints, open_bucket_tasks, ended_bucket_tasks, former_names, prices, restored_prices, credits,
     identities, guest_uids, registry_logins, recalls, recall_holds, peerings, former_peers, stores,
     folders, job_files, file_waits, storage_limits, purges, engines, node_requests, meters,
     unbilled, outbox, settlements, tariffs, spending, budgets, spent_budgets, repairs, logs,
@@ -425,6 +427,7 @@ impl Default for State {
             spent_budgets: Index::default(),
             prices: Index::default(),
             restored_prices: Index::default(),
+            credits: Table::default(),
             last_restore: None,
             batch_gaps: Table::default(),
             restored_meters: Table::default(),

@@ -150,6 +150,14 @@ impl TaggedRecord {
         record
     }
 
+    /// Removes what concerns only a site and its own tenant, for an exchange with a peer.
+    pub fn remove_tenant_terms(&mut self) {
+        if let Some(tags) = self.tags.as_mut().map(Arc::make_mut) {
+            tags.price = None;
+            tags.credit = None;
+        }
+    }
+
     #[must_use]
     pub fn credit(&self) -> Option<CreditAmount> {
         self.tags.as_ref()?.credit

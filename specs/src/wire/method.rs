@@ -374,6 +374,14 @@ methods! {
         Client Read Reads Leader 4_096 15_000 USAGE;
     666 UsageStatement "usage.statement" (StatementQuery -> StatementPage)
         Client ReadAll Reads Leader 4_096 15_000 USAGE;
+    1560 PriceSet "price.set" (TenantPrices -> Empty)
+        Client Operate Changes Leader 0x1_0000 10_000 BILLING;
+    1561 PriceList "price.list" (Empty -> TenantPrices)
+        Client Read Reads Leader 4_096 10_000 BILLING;
+    1562 CreditEnter "credit.enter" (CreditRequest -> CreditEntered)
+        Client Operate Changes Leader 4_096 10_000 BILLING;
+    1563 CreditList "credit.list" (Empty -> AccountCredits)
+        Client Read Reads Leader 4_096 10_000 BILLING;
     667 JobRestart "job.restart" (JobRestart -> JobsRestarted)
         Client ManageJobs Changes Leader 0x10_0000 10_000 REPAIRS;
     670 StoreEnrol "store.enrol" (StoreEnrol -> StoreEnrolled)

@@ -5,8 +5,9 @@ use specs::id::{Epoch, JobId, LeaseId, Revision};
 use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::usage::*;
 use specs::wire::client::{
-    BatchPage, BatchQuery, SiteCertificates, StatementPage, StatementQuery, UsageCursor, UsagePage,
-    UsageQuery, UsageRow, UsageView,
+    AccountCredits, BatchPage, BatchQuery, CreditEntered, CreditRequest, SiteCertificates,
+    StatementPage, StatementQuery, TenantPrice, TenantPrices, UsageCursor, UsagePage, UsageQuery,
+    UsageRow, UsageView,
 };
 
 use super::{Sample, sample};
@@ -132,7 +133,32 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&entry),
     ];
     all.extend(queries(entry));
+    all.extend(prices());
     all
+}
+
+fn prices() -> Vec<Sample> {
+    let scope =
+        PriceScope { account: "acme".parse().ok(), is_spilled: true, class: "b200".parse().ok() };
+    let price = TenantPrice { scope, price: Some(MicroEuro(4)) };
+    let credit = AccountCredit {
+        key: CreditKey { account: "acme".parse().unwrap(), id: "ticket-7".parse().unwrap() },
+        amount: CREDIT,
+        reason: "outage".into(),
+        entered_at: Timestamp(1),
+        reversed_at: Some(Timestamp(2)),
+    };
+    vec![
+        sample(&price.scope),
+        sample(&price),
+        sample(&TenantPrices { prices: vec![price] }),
+        sample(&CREDIT),
+        sample(&credit.key),
+        sample(&credit),
+        sample(&CreditRequest { key: credit.key.clone(), amount: CREDIT, reason: "outage".into() }),
+        sample(&CreditEntered { credit: credit.clone(), is_repeated: true }),
+        sample(&AccountCredits { credits: vec![credit] }),
+    ]
 }
 
 fn queries(entry: UsageEntry) -> Vec<Sample> {
@@ -145,6 +171,9 @@ fn queries(entry: UsageEntry) -> Vec<Sample> {
         disputed: 2,
         efficiency: EFFICIENCY,
         until: Timestamp(3),
+        charged: Some(record().totals()),
+        credited_nano_euros: 5,
+        reversed_nano_euros: 4,
     };
     vec![
         sample(&CURSOR),

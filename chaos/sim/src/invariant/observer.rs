@@ -446,6 +446,8 @@ impl World {
             | Command::SetDataSet(_)
             | Command::RemoveDataSet(_)
             | Command::SetLink(_)
+            | Command::SetPrices(_)
+            | Command::EnterCredit(_)
             | Command::DeleteReservation(_)
             | Command::Audited(_)
             | Command::RecordRefusals(_)

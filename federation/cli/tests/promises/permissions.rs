@@ -56,6 +56,10 @@ usage.statement | usage statement --peer giga --month 2026-12
 site.set | site set --spill-after 1s
 site.show | site lend ls
 signals.set | site costs set --price b200=2
+price.set | usage price set 3 --account acme
+price.list | usage price ls
+credit.enter | usage credit add acme --eur 1 --id {n} --reason outage
+credit.list | usage credit ls
 weights.set | site weights set --gpu-watts 900
 lend.set | site lend set giga --gpus 1
 link.set | site link set giga 10Gbit

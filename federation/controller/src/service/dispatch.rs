@@ -15,8 +15,8 @@ use super::{
     agent, api_tokens, audit, authority, backup, buckets, burn_in, cached_copies, controller,
     credentials, data_sets, enrol, events, files, invitation, job, job_check, job_status, lending,
     listing, login, logs, maintenance, network_check, output, output_copies, overview, peer,
-    peer_probe, quota, recovered, renew, reserve, restart, script_change, script_list, sessions,
-    settings, signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
+    peer_probe, prices, quota, recovered, renew, reserve, restart, script_change, script_list,
+    sessions, settings, signals, site, sso, store_requests, stores, submit, upgrade, usage, user,
 };
 use crate::access::{audited, key_rotation, list_exchange, members};
 use crate::history;
@@ -167,6 +167,10 @@ pub(super) async fn dispatch(
         ReservationMake(body) => reserve::make(shared, request, body).await,
         ReservationEnd(body) => reserve::end(shared, request, body).await,
         SignalsSet(body) => signals::set(shared, request, body).await,
+        PriceSet(body) => Box::pin(prices::set(shared, request, body)).await,
+        PriceList(Empty {}) => prices::list(shared, request).await,
+        CreditEnter(body) => Box::pin(prices::enter_credit(shared, request, body)).await,
+        CreditList(Empty {}) => prices::list_credits(shared, request).await,
         WeightsSet(body) => signals::set_weights(shared, request, body).await,
         DataSetSet(body) => signals::set_data(shared, request, body).await,
         DataSetRemove(body) => signals::remove_data(shared, request, body).await,

@@ -63,6 +63,7 @@ mod overview;
 mod pages;
 mod peer;
 mod peer_probe;
+mod prices;
 mod quota;
 mod recovered;
 mod renew;

@@ -94,6 +94,7 @@ fn first_page(shared: &Shared, selection: &UsageSelection) -> Result<UsagePage, 
 
 fn page_of(selection: &UsageSelection, mut records: Vec<TaggedRecord>) -> UsagePage {
     records.retain(|record| selection.selects(record));
+    records.iter_mut().for_each(|record| selection.redact_costs(record));
     for tags in records.iter_mut().filter_map(|record| record.tags.as_mut()) {
         selection.mark_purged(tags);
     }

@@ -7,7 +7,7 @@ use specs::codec::Message;
 use specs::fault::{Fault, FaultCode};
 use specs::id::SiteId;
 use specs::unit::Millis;
-use specs::usage::TimeSpan;
+use specs::usage::{TaggedRecord, TimeSpan};
 use specs::wire::client::{BatchPage, BatchQuery, UsageCursor};
 use specs::wire::method::Method;
 
@@ -36,6 +36,8 @@ pub(crate) async fn read(
     let chain = Some(state.authority.chain.clone());
     let page = shared.usage_reader.read(journal, cursor, period, state, move |mut page| {
         page.entries.retain(|entry| is_batch_with(entry, &peer));
+        let records = page.entries.iter_mut().flat_map(|entry| &mut entry.records);
+        records.for_each(TaggedRecord::remove_tenant_terms);
         BatchPage {
             unsettled: Vec::new(),
             cursor: page.next_cursor(),
@@ -122,6 +124,9 @@ async fn fetch_page(
     let answer = call_peer(shared, peer, Method::PeerBatches, query.encode(), Millis::ZERO).await?;
     let mut page: BatchPage = decode(&answer)?;
     peer_keys::follow(shared, peer, page.chain.as_ref()).await?;
+    // No signature covers the tags, and a peer must not set prices or credits here.
+    let signed = page.batches.iter_mut().flat_map(|entry| &mut entry.records);
+    signed.chain(&mut page.unsettled).for_each(TaggedRecord::remove_tenant_terms);
     // This site's entries are read only after the first page.
     page.batches.retain(|_| cursor.is_some());
     shared.run_long(|| {

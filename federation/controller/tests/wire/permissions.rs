@@ -17,7 +17,7 @@ const READ: &str = "job.list job.show job.wait job.logs job.why job.status job.c
     controller.list controller.status upgrade.status quota.list reservation.list registry.list \
     secret.list data.list endpoint.list api-token.create api-token.list api-token.revoke \
     store.list files.list event.list job.overview site.overview node.show history.show \
-    sso.sign-out usage.report script.list script.site";
+    sso.sign-out usage.report script.list script.site price.list credit.list";
 const READ_ALL: &str = "token.list user.list audit.list audit.verify revocation.status usage.statement \
     authority.status";
 const SUBMIT: &str = "job.submit job.check job.cancel job.set registry.login registry.logout \
@@ -28,7 +28,7 @@ const OPERATE: &str = "node.remove node.drain node.enroll nodes.enroll node.fenc
     node.clear-failures \
     node.rename token.remove gpu.withhold burn-in.start health-limits.set site.probe quota.set \
     quota.remove account.remove signals.set weights.set data.set data.remove reservation.make \
-    reservation.end site.pause loan.recall node.check-network";
+    reservation.end site.pause loan.recall node.check-network price.set credit.enter";
 const ADMINISTER: &str = "site.invite site.join site.set link.set controller.add \
     controller.remove controller.transfer backup.open backup.read upgrade.finalize \
     upgrade.rehearse user.add user.set user.remove user.token site.leave lend.set \

@@ -75,6 +75,8 @@ fn remove_records(state: &mut State, fx: &mut Effects, account: &AccountId) -> b
         costs::remove_data(state, fx, &RemoveDataSet { name });
     }
     super::metering::budgets::handle_purge(state, account);
+    had_records |= super::metering::prices::handle_purge(state, account);
+    had_records |= super::metering::credits::handle_purge(state, account);
     had_records |= super::buckets::tasks::remove_of_account(state, account);
     had_records |= state.agreed.quotas.remove(account);
     had_records |= uid_pool::retire(state, account);

@@ -191,6 +191,7 @@ impl Command {
             | Self::EnrolTemporaryNode(_)
             | Self::CloseRequest(_)
             | Self::DeleteRequest(_) => ClusterVersion::ENGINES,
+            Self::SetPrices(_) | Self::EnterCredit(_) => ClusterVersion::BILLING,
             Self::ReviewMeters(_)
             | Self::RecordTariff(_)
             | Self::AnswerBatch(_)

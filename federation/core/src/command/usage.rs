@@ -6,6 +6,7 @@ use specs::id::{AccountId, SiteId};
 use specs::signals::SiteCosts;
 use specs::unit::Timestamp;
 use specs::usage::{BatchReceipt, BudgetChange, TaggedRecord, UsageBatch, UsageEntry};
+use specs::wire::client::{CreditRequest, TenantPrice};
 
 use crate::state::restore::FetchStage;
 
@@ -50,6 +51,17 @@ specs::message! {
         /// The gap's stage afterwards.
         5 => stage: FetchStage,
         6 => at: Timestamp,
+    }
+
+    /// Since `ClusterVersion::BILLING`, like the next command.
+    pub struct SetPrices {
+        1 => prices: Vec<TenantPrice>,
+    }
+
+    /// Enters a credit, or its reversal.
+    pub struct EnterCredit {
+        1 => request: CreditRequest,
+        2 => at: Timestamp,
     }
 
     pub struct SetBudget {

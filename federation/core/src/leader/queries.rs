@@ -32,7 +32,7 @@ use crate::apply::invariant::Violation;
 use crate::apply::restore;
 use crate::command::Assignment;
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::metering::budgets::with_final_records;
+use crate::rules::metering::credits::recorded_budget;
 use crate::state::{Job, JobPhase, State};
 
 /// Nodes and their GPUs.
@@ -195,7 +195,7 @@ impl Leader {
     /// The account's own budget, with all that counts against it.
     #[must_use]
     pub fn budget(&self, state: &State, account: &AccountId) -> Option<Budget> {
-        self.usage.budget(state, account).or_else(|| with_final_records(state, account, self.at))
+        self.usage.budget(state, account).or_else(|| recorded_budget(state, account, self.at))
     }
 
     /// Why the peer that runs the job admits no sessions, according to its last report.

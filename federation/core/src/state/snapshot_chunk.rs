@@ -238,6 +238,7 @@ tables! {
     1300 => former_names: Plain,
     1560 => prices: Plain,
     1561 => restored_prices: Plain,
+    1562 => credits: Plain,
 }
 
 fn chunks_of<'a, K: Value + 'a, V: Value + Clone + 'a, S: HasSpec<V>>(

@@ -9,7 +9,7 @@ use specs::id::{AccountId, GpuClass};
 use specs::unit::{GpuCount, Timestamp};
 use specs::wire::client::{ClassCount, QuotaView};
 
-use crate::rules::metering::budgets::with_final_records;
+use crate::rules::metering::credits::recorded_budget;
 use crate::rules::suggestions::meant_account;
 use crate::state::State;
 use crate::state::charge::UseKey;
@@ -62,7 +62,7 @@ pub fn quota_views(state: &State, at: Timestamp) -> Vec<QuotaView> {
         entry.lately.extend(some.map(|(class, gpus)| ClassCount { class: class.clone(), gpus }));
     }
     for account in state.budgets.keys() {
-        view_of(&mut views, state, account).budget = with_final_records(state, account, at);
+        view_of(&mut views, state, account).budget = recorded_budget(state, account, at);
     }
     views.into_values().collect()
 }

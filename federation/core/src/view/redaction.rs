@@ -14,6 +14,7 @@ use specs::wire::client::{
     GpuView, JobView, LoanView, NodeView, QueueWhy, QuotaView, ReservationView, SiteView, SiteWhy,
 };
 
+use super::prices;
 use crate::rules::access::Principal;
 use crate::state::{Job, State};
 
@@ -67,6 +68,7 @@ impl<'a> Redaction<'a> {
         if self.principal.sees_all_accounts {
             return;
         }
+        prices::redact_scores(self.state, self.principal, sites);
         let sites = sites.iter_mut().flat_map(|why| [&mut why.constraint, &mut why.change]);
         let queue = queue.iter_mut().flat_map(|why| [&mut why.constraint, &mut why.change]);
         for text in sites.chain(queue) {
@@ -98,6 +100,7 @@ impl<'a> Redaction<'a> {
     }
 
     pub fn site(self, view: &mut SiteView) {
+        prices::redact_costs(self.state, self.principal, view);
         view.disputes.retain(|_| self.principal.sees_all_accounts);
         view.data.retain(|data| self.principal.sees_data_set(self.state, &data.name));
         if let Some(peering) = &mut view.peering {

@@ -113,7 +113,12 @@ impl UsageSelection {
         if *status == RecordStatus::Disputed {
             return UsageRow { disputed: 1, ..row };
         }
+        let credit = tagged.credit().unwrap_or_default();
+        let has_margin = self.principal.sees_all_accounts && !is_lent;
         UsageRow {
+            charged: has_margin.then(|| tagged.charged().totals()),
+            credited_nano_euros: if credit.is_reversal { 0 } else { credit.nano_euros },
+            reversed_nano_euros: if credit.is_reversal { credit.nano_euros } else { 0 },
             totals: record.totals(),
             unsigned: u64::from(*status != RecordStatus::Countersigned),
             efficiency: record.efficiency,
@@ -135,6 +140,13 @@ impl UsageSelection {
             UsageView::ByJob | UsageView::OwnRecords | UsageView::LentRecords => {
                 Some(tagged.subject())
             }
+        }
+    }
+
+    /// Replaces the host's prices with the tenant's, unless the user sees all accounts.
+    pub fn redact_costs(&self, tagged: &mut TaggedRecord) {
+        if !self.principal.sees_all_accounts {
+            tagged.record = tagged.charged();
         }
     }
 

@@ -42,6 +42,12 @@ crate::message! {
         6 => efficiency: Efficiency,
         /// The end of its latest record.
         7 => until: Timestamp,
+        /// For a user that sees all accounts: the sum at the tenants' prices, while `totals` has
+        /// the hosts' costs. Other users get that sum in `totals`.
+        1560 => charged: Option<UsageTotals>,
+        /// Credits and their reversals. Neither sum includes them.
+        1561 => credited_nano_euros: u64,
+        1562 => reversed_nano_euros: u64,
     }
 
     #[derive(Default)]
@@ -123,6 +129,11 @@ impl UsageRow {
     /// Adds another row of the same group.
     pub fn add(&mut self, other: &Self) {
         self.totals = self.totals.plus(other.totals);
+        self.charged = self.charged.into_iter().chain(other.charged).reduce(UsageTotals::plus);
+        self.credited_nano_euros =
+            self.credited_nano_euros.saturating_add(other.credited_nano_euros);
+        self.reversed_nano_euros =
+            self.reversed_nano_euros.saturating_add(other.reversed_nano_euros);
         self.unsigned += other.unsigned;
         self.disputed += other.disputed;
         self.efficiency = if other.until >= self.until {

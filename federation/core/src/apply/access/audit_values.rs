@@ -14,8 +14,9 @@ use specs::id::{
     TokenId, UserId,
 };
 use specs::isolation::network::list_text;
+use specs::usage::PriceScope;
 use specs::version::ClusterVersion;
-use specs::wire::client::{AuditObject, AuditValue, BucketEndpoint, BucketKeyNames};
+use specs::wire::client::{AuditObject, AuditValue, BucketEndpoint, BucketKeyNames, CreditRequest};
 
 use crate::apply::effect::SecretUseEvent;
 use crate::command::{AdmitJobs, Command, RemoveUser, Reply};
@@ -42,6 +43,8 @@ enum Subject<'a> {
     Peer(&'a SiteId),
     Controller(ControllerId),
     Account(&'a AccountId),
+    Price(&'a PriceScope),
+    Credit(&'a CreditRequest),
     Reservation(&'a ReservationName),
     DataSet(DataName),
     User(UserId),
@@ -197,6 +200,10 @@ fn subjects<'a>(state: &State, command: &'a Command) -> Vec<Subject<'a>> {
         Command::SetQuota(it) => Subject::Account(&it.account),
         Command::RemoveQuota(it) => Subject::Account(&it.account),
         Command::SetBudget(it) => Subject::Account(&it.account),
+        Command::SetPrices(it) => {
+            return it.prices.iter().map(|it| Subject::Price(&it.scope)).collect();
+        }
+        Command::EnterCredit(it) => Subject::Credit(&it.request),
         Command::SetCpuQuota(it) => Subject::Account(&it.account),
         Command::SetPriorities(it) => Subject::Account(&it.account),
         Command::RemoveAccount(it) => return account_and_contents(state, &it.account),
@@ -284,6 +291,10 @@ impl fmt::Display for Subject<'_> {
             Self::Peer(id) => write!(f, "peer/{id}"),
             Self::Controller(id) => write!(f, "controller/{id}"),
             Self::Account(id) => write!(f, "account/{id}"),
+            Self::Price(scope) => {
+                scope.account.as_ref().map_or(Subject::Site, Subject::Account).fmt(f)
+            }
+            Self::Credit(request) => Subject::Account(&request.key.account).fmt(f),
             Self::Reservation(name) => write!(f, "reservation/{name}"),
             Self::DataSet(name) => write!(f, "data/{name}"),
             Self::User(name) => write!(f, "user/{name}"),
@@ -313,6 +324,8 @@ fn attributes(state: &State, subject: &Subject<'_>) -> AuditAttributes {
         Subject::Home(id) => found.of_peer(state, id),
         Subject::Controller(id) => found.of_controller(state, *id),
         Subject::Account(id) => found.of_account(state, id),
+        Subject::Price(scope) => found.of_price(state, scope),
+        Subject::Credit(request) => found.of_credit(state, request),
         Subject::Reservation(name) => found.of_reservation(state, name),
         Subject::DataSet(name) => found.of_data_set(state, name),
         Subject::User(name) => found.of_user(state, name),
@@ -452,6 +465,26 @@ impl AuditAttributes {
             self.set(&format!("guaranteed.{class}"), limit.guaranteed);
             self.set_some(&format!("max.{class}"), limit.max);
         }
+        Some(())
+    }
+
+    fn of_price(&mut self, state: &State, scope: &PriceScope) -> Option<()> {
+        let kind = if scope.is_spilled { "spilled" } else { "tenant" };
+        let class = scope.class.as_ref().map_or("all", |class| class.as_str());
+        self.set(&format!("{kind}_price_micro_euro.{class}"), state.prices.get(scope)?);
+        Some(())
+    }
+
+    fn of_credit(&mut self, state: &State, request: &CreditRequest) -> Option<()> {
+        let credit = state.credits.get(&request.key)?;
+        let id = &credit.key.id;
+        if credit.reversed_at.is_some() {
+            self.set(&format!("credit.{id}.reversal"), &request.reason);
+            return None;
+        }
+        self.set(&format!("credit.{id}.nano_euros"), credit.amount.nano_euros);
+        self.set(&format!("credit.{id}.gpu_micros"), credit.amount.gpu_micros);
+        self.set(&format!("credit.{id}.reason"), &credit.reason);
         Some(())
     }
 

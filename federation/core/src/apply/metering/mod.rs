@@ -13,11 +13,13 @@
 pub(super) mod allocations;
 pub(super) mod batches;
 pub(super) mod budgets;
+pub(super) mod credits;
 pub(super) mod fetched;
 mod journal;
 pub(super) mod leases;
 pub(super) mod lifecycle;
 pub(super) mod loans;
+pub(super) mod prices;
 pub(super) mod restored;
 pub(super) mod startup;
 pub(super) mod tariffs;

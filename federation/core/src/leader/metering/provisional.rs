@@ -90,6 +90,7 @@ impl ProvisionalUsage<'_> {
                 ));
             }
         }
+        records.iter_mut().for_each(TaggedRecord::remove_tenant_terms);
         records
     }
 

@@ -11,6 +11,7 @@ use super::provisional::ProvisionalUsage;
 use crate::command::{Command, ReviewMeters, SetSpentBudgets};
 use crate::rules::metering::batches::overdue;
 use crate::rules::metering::budgets::{payers, period_of, spending_in, with_final_records};
+use crate::rules::metering::credits::after_credits;
 use crate::state::State;
 
 const BUDGET_INTERVAL: Millis = Millis(500);
@@ -93,5 +94,8 @@ fn count(usage: &ProvisionalUsage<'_>) -> BTreeMap<AccountId, Budget> {
             }
         },
     );
+    for (account, budget) in &mut budgets {
+        *budget = after_credits(state, account, *budget, clock.at);
+    }
     budgets
 }

@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub(crate) mod batches;
 pub(crate) mod budgets;
+pub(crate) mod credits;
 pub(crate) mod gaps;
 pub(crate) mod meter;
 pub(crate) mod prices;

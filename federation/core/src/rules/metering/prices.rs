@@ -57,9 +57,9 @@ fn listed_price(
         return None;
     }
     let owners = core::iter::once(None).chain(account.line().map(Some));
-    let applicable = owners.flat_map(|owner| prices_of(prices, owner)).filter(|(scope, _)| {
-        (is_spilled || !scope.is_spilled) && scope.class.as_ref().is_none_or(|it| it.covers(class))
-    });
+    let applicable = owners
+        .flat_map(|owner| prices_of(prices, owner))
+        .filter(|(scope, _)| scope.covers(is_spilled, Some(class)));
     // An account sorts after its ancestors.
     let best = applicable.max_by_key(|&(scope, _)| {
         (&scope.account, scope.is_spilled, scope.class.as_ref().map(|it| it == class))

@@ -1,0 +1,45 @@
+//! What credits give back to budgets.
+
+use specs::id::{AccountId, RequestId};
+use specs::unit::Timestamp;
+use specs::usage::{AccountCredit, Budget, CreditKey};
+
+use super::budgets::{period_of, with_final_records};
+use crate::state::State;
+
+/// The credits of the account and its subaccounts.
+pub(crate) fn credits_within<'a>(
+    state: &'a State,
+    account: &'a AccountId,
+) -> impl Iterator<Item = &'a AccountCredit> {
+    let id = RequestId::new("!").expect("the first printable character is a request id");
+    let from = state.credits.range(CreditKey { account: account.clone(), id }..);
+    let prefixed = from.take_while(|(key, _)| key.account.as_str().starts_with(account.as_str()));
+    prefixed.map(|(_, credit)| credit).filter(|credit| credit.key.account.is_within(account))
+}
+
+/// The account's budget with its final records and its credits, but without running attempts.
+pub(crate) fn recorded_budget(state: &State, account: &AccountId, at: Timestamp) -> Option<Budget> {
+    Some(after_credits(state, account, with_final_records(state, account, at)?, at))
+}
+
+/// Deducts the account's credits. A use cannot be negative, so all usage must be added first.
+pub(crate) fn after_credits(
+    state: &State,
+    account: &AccountId,
+    mut budget: Budget,
+    at: Timestamp,
+) -> Budget {
+    for credit in credits_within(state, account) {
+        deduct(&mut budget, credit, at);
+    }
+    budget
+}
+
+/// Deducts the credit if it counts for the budget at that time.
+pub(crate) fn deduct(budget: &mut Budget, credit: &AccountCredit, at: Timestamp) {
+    if credit.reversed_at.is_none() && period_of(budget, at).contains(credit.entered_at) {
+        budget.used.gpu_micros = budget.used.gpu_micros.saturating_sub(credit.amount.gpu_micros);
+        budget.used.nano_euros = budget.used.nano_euros.saturating_sub(credit.amount.nano_euros);
+    }
+}
