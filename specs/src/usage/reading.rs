@@ -17,6 +17,8 @@ crate::message! {
         4 => sampled_micros: u64,
         /// That part times its utilization.
         5 => busy_micros: u64,
+        /// The part of `gpu_micros` that was only kept from others. Agents do not set it.
+        1500 => unused_micros: u64,
     }
 
     /// Figures for an attempt since its start. A figure that was not measured is absent.
@@ -62,6 +64,7 @@ impl Consumption {
             millijoules: operation(self.millijoules, other.millijoules),
             sampled_micros: operation(self.sampled_micros, other.sampled_micros),
             busy_micros: operation(self.busy_micros, other.busy_micros),
+            unused_micros: operation(self.unused_micros, other.unused_micros),
         }
     }
 

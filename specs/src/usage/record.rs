@@ -21,7 +21,7 @@ crate::message! {
         3 => job: JobId,
         4 => epoch: Epoch,
         5 => class: GpuClass,
-        /// Thousandths of a GPU, on all its nodes.
+        /// The thousandths of a GPU that it holds, on all its nodes.
         6 => gpu_milli: u64,
         /// The price of a GPU-hour.
         7 => price: Option<MicroEuro>,
@@ -55,6 +55,11 @@ crate::message! {
         9 => efficiency: Efficiency,
         /// The attempt has no later record.
         10 => is_last: bool,
+        /// The part of `gpu_micros` that was only kept from others. It has no energy.
+        1500 => unused_micros: u64,
+        /// In the last record: the attempt's GPU time whose work a fault of the host has destroyed,
+        /// including that of earlier days. It changes no cost, and no signature covers it.
+        1501 => lost_micros: u64,
     }
 
     /// The attributes of a job by which reports group and hide its records.
@@ -95,6 +100,10 @@ crate::message! {
         6 => nano_euros: Option<u64>,
         7 => co2_micrograms: Option<u64>,
         8 => water_nanolitres: Option<u64>,
+        1500 => unused_micros: u64,
+        1501 => lost_micros: u64,
+        /// The cost of `lost_micros`.
+        1502 => lost_nano_euros: u64,
     }
 }
 
@@ -194,17 +203,25 @@ impl UsageTags {
 impl UsageRecord {
     #[must_use]
     pub fn totals(&self) -> UsageTotals {
-        let for_gpus = billionths(self.gpu_micros, self.attempt.price.map(|price| price.0));
+        let lost_millijoules = scale(self.millijoules, self.lost_micros, self.gpu_micros);
         UsageTotals {
             gpu_micros: self.gpu_micros,
             millijoules: self.millijoules,
             estimated_millijoules: self.estimated_millijoules,
             sampled_micros: self.sampled_micros,
             busy_micros: self.busy_micros,
-            nano_euros: sum(for_gpus, billionths(self.millijoules, self.rates.price)),
+            nano_euros: self.cost(self.gpu_micros, self.millijoules),
             co2_micrograms: billionths(self.millijoules, self.rates.carbon),
             water_nanolitres: billionths(self.millijoules, self.rates.water),
+            unused_micros: self.unused_micros,
+            lost_micros: self.lost_micros,
+            lost_nano_euros: self.cost(self.lost_micros, lost_millijoules).unwrap_or(0),
         }
+    }
+
+    fn cost(&self, gpu_micros: u64, millijoules: u64) -> Option<u64> {
+        let for_gpus = billionths(gpu_micros, self.attempt.price.map(|price| price.0));
+        sum(for_gpus, billionths(millijoules, self.rates.price))
     }
 
     #[must_use]
@@ -227,7 +244,16 @@ impl UsageTotals {
             nano_euros: sum(self.nano_euros, other.nano_euros),
             co2_micrograms: sum(self.co2_micrograms, other.co2_micrograms),
             water_nanolitres: sum(self.water_nanolitres, other.water_nanolitres),
+            unused_micros: self.unused_micros.saturating_add(other.unused_micros),
+            lost_micros: self.lost_micros.saturating_add(other.lost_micros),
+            lost_nano_euros: self.lost_nano_euros.saturating_add(other.lost_nano_euros),
         }
+    }
+
+    /// The part of `gpu_micros` in which jobs had the GPUs for their tasks.
+    #[must_use]
+    pub fn used_micros(self) -> u64 {
+        self.gpu_micros.saturating_sub(self.unused_micros)
     }
 }
 

@@ -19,6 +19,7 @@ const CONSUMPTION: Consumption = Consumption {
     millijoules: 3,
     sampled_micros: 2,
     busy_micros: 1,
+    unused_micros: 1,
 };
 const EFFICIENCY: Efficiency =
     Efficiency { idle_gpus: Some(1), gpu_memory_peak_mib: Some(2), memory_peak_mib: Some(3) };
@@ -84,6 +85,8 @@ fn record() -> UsageRecord {
         busy_micros: 5,
         efficiency: EFFICIENCY,
         is_last: true,
+        unused_micros: 4_000_000,
+        lost_micros: 3_000_000,
     }
 }
 

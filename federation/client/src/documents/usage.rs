@@ -28,7 +28,14 @@ fn in_units(value: u64, unit: u64) -> f64 {
 document! {
     /// The sums of usage records.
     pub struct UsageDocument(totals: &UsageTotals) {
+        /// All that was kept from others, including exclusive nodes and reservations.
         gpu_hours: f64 = in_units(totals.gpu_micros, MICROS_PER_HOUR),
+        /// The part of it that jobs had requested for their tasks.
+        used_gpu_hours: f64 = in_units(totals.used_micros(), MICROS_PER_HOUR),
+        /// The billed time whose work a fault of its site has destroyed.
+        lost_gpu_hours: f64 = in_units(totals.lost_micros, MICROS_PER_HOUR),
+        /// The cost of that time.
+        lost_eur: Option<f64> = totals.nano_euros.map(|_| in_units(totals.lost_nano_euros, BILLION)),
         energy_kwh: f64 = in_units(totals.millijoules, MICROS_PER_HOUR),
         /// The part of the energy for which no counter was read.
         estimated_kwh: f64 = in_units(totals.estimated_millijoules, MICROS_PER_HOUR),

@@ -176,6 +176,8 @@ mod tests {
             busy_micros: 0,
             efficiency: Efficiency::default(),
             is_last: true,
+            unused_micros: 1,
+            lost_micros: 2,
         };
         let line = concat!(
             r#"{"kind":"record","host":"giga","home":"berlin","#,

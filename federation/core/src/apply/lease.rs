@@ -16,7 +16,7 @@ use super::effect::{Effect, Effects};
 use super::{blame, job, metering};
 use super::{engine_hooks, eviction, gang_driver, peering, ports, quota, retry, service, uid_pool};
 use crate::command::{Assignment, AssignmentPlace, CommitPlan, LeasePlan, PartPlan, Reply};
-use crate::rules::{self, fits};
+use crate::rules::{self, fits, held_gpus};
 use crate::state::charge::Charge;
 use crate::state::{
     Guest, GuestKey, Job, JobPhase, LAPSED_MAX, Lease, Leased, NodeAllocation, Share, State,
@@ -72,7 +72,9 @@ fn assign_here(
         return false;
     }
     let class = quota::class_of(state, &plan.parts);
-    if rules::quota::check(state, &Charge::new(&job, &job.spec(), class.clone())).is_err() {
+    let spec = job.spec();
+    let held = held_gpus::of_parts(state, &spec, &plan.parts);
+    if rules::quota::check(state, &Charge::new(&job, &spec, class.clone()).holding(held)).is_err() {
         return false;
     }
     start_here(state, fx, job, plan, class, at)
@@ -96,8 +98,9 @@ pub(crate) fn start_here(
     super::files::waits::record_work_folder(state, &mut job);
     let key = job.queue_key();
     let class = class.filter(|_| state.version >= ClusterVersion::QUEUEING);
-    job.phase = JobPhase::Leased(Leased { lease: id, class });
     let spec = state.lease_spec(&job.spec);
+    let held_gpus = held_gpus::of_parts(state, &spec, &plan.parts);
+    job.phase = JobPhase::Leased(Leased { lease: id, class, held_gpus });
     let account = job.account();
     let lease = Lease {
         id,
@@ -381,8 +384,9 @@ fn attempt_end(state: &State, lease: &Lease) -> AttemptEnd {
 
 fn conclude(state: &mut State, fx: &mut Effects, id: LeaseId, at: Timestamp) {
     let Some(lease) = state.agreed.leases.take(&id) else { return };
-    metering::leases::close(state, fx, &lease);
     let mut end = attempt_end(state, &lease);
+    metering::leases::mark_loss(state, &lease, &end.outcome);
+    metering::leases::close(state, fx, &lease);
     let is_own = state.is_own(&lease.home);
     end.outcome.is_billed = !is_own && state.meters.contains(&id);
     metering::allocations::handle_end(state, &lease, &end, at);

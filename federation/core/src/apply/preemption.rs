@@ -26,6 +26,7 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, GpuClass, JobId, SiteId};
 use specs::job::JobSpec;
 use specs::unit::{GpuCount, Millis, Timestamp};
+use specs::usage::scale;
 use specs::version::ClusterVersion;
 
 use super::effect::{Effect, Effects};
@@ -34,7 +35,7 @@ use crate::apply::repair::placed_class;
 use crate::command::{AttemptKey, PreemptJobs, Reply};
 use crate::rules::quota::held;
 use crate::rules::{self, fits};
-use crate::state::charge::{Charge, UseKey};
+use crate::state::charge::{Charge, UseKey, charged_gpus};
 use crate::state::yielding::{YieldReason, level};
 use crate::state::{Job, JobPhase, Lease, Leased, PreemptedJobs, Preemption, State, StopReason};
 
@@ -82,7 +83,7 @@ impl StopsUnderWay {
         for lease in stopping.filter(|lease| state.is_own(&lease.home)) {
             let Some(job) = state.jobs.get(&lease.job) else { continue };
             if let JobPhase::Leased(Leased { class: Some(class), .. }) = &job.phase {
-                add(&mut pending.lost, job, class, lease.spec.gpus());
+                add(&mut pending.lost, job, class, charged_gpus(job, &lease.spec));
             }
         }
         pending
@@ -93,7 +94,7 @@ impl StopsUnderWay {
     }
 
     pub(crate) fn lose(&mut self, job: &Job, lease: &Lease, class: &GpuClass) {
-        add(&mut self.lost, job, class, lease.spec.gpus());
+        add(&mut self.lost, job, class, charged_gpus(job, &lease.spec));
     }
 }
 
@@ -231,7 +232,7 @@ impl<'a> PreemptionCase<'a> {
         let mut others = account.line().filter(|account| !self.line.contains(account));
         spec.priority == self.priority
             && self.repair_site.as_ref() == Some(site)
-            && !others.any(|account| self.would_lack(&account, spec))
+            && !others.any(|account| self.would_lack(&account, victim, spec))
     }
 
     /// True if the lease's job yields to this job, because it has had more service.
@@ -255,12 +256,15 @@ impl<'a> PreemptionCase<'a> {
             due.next().is_some_and(|(_, is_due)| *is_due)
         };
         let mut others = line.iter().filter(|account| !self.line.contains(account));
-        is_due && !others.any(|account| self.would_lack(account, &lease.spec))
+        is_due && !others.any(|account| self.would_lack(account, victim, &lease.spec))
     }
 
     /// True if the account would be below its guarantee without the GPUs that the victim loses.
-    fn would_lack(&self, account: &AccountId, victim: &JobSpec) -> bool {
-        let taken = victim.gpus().minus(rules::elastic::gpus_kept(victim, self.nodes));
+    fn would_lack(&self, account: &AccountId, victim: &Job, spec: &JobSpec) -> bool {
+        let requested = spec.gpus().minus(rules::elastic::gpus_kept(spec, self.nodes));
+        let share =
+            scale(charged_gpus(victim, spec).0.into(), requested.0.into(), spec.gpus().0.into());
+        let taken = GpuCount(u32::try_from(share).unwrap_or(u32::MAX));
         let is_due = rules::quota::is_due(self.state, account, Some(&self.class), |limit| {
             let key = UseKey { account: account.clone(), class: limit.class.clone() };
             let lost = sum_under(self.state, &self.pending.lost, &key);

@@ -14,7 +14,7 @@ use specs::usage::{Goodput, GoodputLoss};
 use specs::version::ClusterVersion;
 use specs::wire::agent::{Cause, Ending, Outcome};
 
-use crate::state::{Attempt, GoodputRecord, Job, JobPhase, State};
+use crate::state::{Attempt, GoodputRecord, Job, JobPhase, Lease, State, StopReason};
 
 /// The job's goodput until its end, or else until `at`. A running attempt counts as kept.
 #[must_use]
@@ -59,6 +59,32 @@ pub(crate) fn record_at_placement(state: &State, job: &Job) -> Option<Box<Goodpu
     }
     record.epoch = last;
     (record.until != Timestamp::ZERO).then_some(record)
+}
+
+/// The last checkpoint of a lease that a fault of this site has ended, or zero without one. None
+/// for any other end.
+pub(crate) fn lost_to_site_since(
+    state: &State,
+    lease: &Lease,
+    outcome: &Outcome,
+) -> Option<Timestamp> {
+    if state.version < ClusterVersion::BILLING || !is_site_fault(lease, outcome) {
+        return None;
+    }
+    let job = state.jobs.get(&lease.job).filter(|_| state.is_own(&lease.home));
+    let stored = job.and_then(|job| stored_checkpoint(state, job, job.attempt(lease.epoch)?));
+    Some(stored.unwrap_or(outcome.saved_at))
+}
+
+fn is_site_fault(lease: &Lease, outcome: &Outcome) -> bool {
+    if outcome.is_success() {
+        return false;
+    }
+    let cause = outcome.cause_at(ClusterVersion::BILLING);
+    matches!(
+        cause,
+        Some(Cause::Node | Cause::Lease | Cause::Gpu | Cause::Disk | Cause::Start | Cause::Store)
+    ) || matches!(lease.stop, Some(StopReason::Unsound | StopReason::Network))
 }
 
 impl GoodputRecord {

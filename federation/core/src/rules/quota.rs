@@ -34,6 +34,10 @@ pub(crate) enum QuotaExceeded {
         max: GpuCount,
         used: GpuCount,
         milli: u64,
+        /// The job's charge, rounded up.
+        asked: GpuCount,
+        /// As in [`Charge`].
+        has_unused: bool,
     },
     /// The CPU limit of the account named.
     Cpus { account: AccountId, max: u32, used_milli: u64 },
@@ -45,16 +49,27 @@ pub(crate) enum QuotaExceeded {
     Budget { account: AccountId },
 }
 
+impl QuotaExceeded {
+    /// True if the job alone exceeds a limit of GPUs.
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, Self::Account { max, asked, .. } if asked > max)
+    }
+}
+
 impl fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Account { account, class, max, milli, .. } => {
+            Self::Account { account, class, max, milli, asked, has_unused, .. } => {
                 let of = class.as_ref().map(ToString::to_string);
                 let of = of.map_or_else(String::new, |class| alloc::format!(" of {class}"));
                 let used = milli / 1_000;
                 let part = alloc::format!(".{:03}", milli % 1_000);
                 let part = part.trim_end_matches('0').trim_end_matches('.');
-                write!(f, "{account} may hold {max} GPUs{of} and holds {used}{part}")
+                write!(f, "{account} may hold {max} GPUs{of} and holds {used}{part}")?;
+                if *has_unused {
+                    write!(f, "; the job would hold {asked}, because its nodes are exclusive")?;
+                }
+                Ok(())
             }
             Self::Cpus { account, max, used_milli } => {
                 let used = used_milli.div_ceil(1_000);
@@ -106,7 +121,15 @@ fn check_beside(state: &State, charge: &Charge, taken: &PlannedUse) -> Result<()
             if used.plus(charge.held).milli(state.version) > to_milli(max) {
                 let milli = used.milli(state.version);
                 let used = used.gpus(state.version);
-                return Err(QuotaExceeded::Account { account, class: key.class, max, used, milli });
+                return Err(QuotaExceeded::Account {
+                    account,
+                    class: key.class,
+                    max,
+                    used,
+                    milli,
+                    asked: charge.held.gpus(state.version),
+                    has_unused: charge.has_unused,
+                });
             }
         }
     }

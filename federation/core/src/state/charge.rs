@@ -92,6 +92,8 @@ pub(crate) struct Charge {
     pub array: Option<ArrayLimit>,
     /// The account is its submitter's own, which exists without a quota.
     pub is_own: bool,
+    /// `held` exceeds the job's request, because its nodes are exclusive.
+    pub has_unused: bool,
 }
 
 /// How many jobs of an array may run at once.
@@ -121,7 +123,15 @@ impl Charge {
                 ..GpuUse::default()
             },
         };
-        Self { account, class, held, array, is_own }
+        Self { account, class, held, array, is_own, has_unused: false }
+    }
+
+    /// The charge on exclusive nodes with that many GPUs. It is never less than the request.
+    pub(crate) fn holding(self, gpus: GpuCount) -> Self {
+        if to_milli(gpus) <= to_milli(self.held.whole) + self.held.milli {
+            return self;
+        }
+        Self { held: GpuUse { whole: gpus, ..GpuUse::default() }, has_unused: true, ..self }
     }
 
     /// The same charge for the given class.
@@ -159,13 +169,21 @@ pub(crate) fn is_own(account: &AccountId, submitter: &str) -> bool {
 /// GPUs that the job holds; none if it does not run.
 pub(crate) fn charge_of(job: &Job) -> Option<Charge> {
     match &job.phase {
-        JobPhase::Leased(leased) => Some(Charge::new(job, &job.spec(), leased.class.clone())),
+        JobPhase::Leased(leased) => {
+            Some(Charge::new(job, &job.spec(), leased.class.clone()).holding(leased.held_gpus))
+        }
         JobPhase::Loaned(loan) => {
             let class = loan.slots.first().map(|slot| slot.class.clone());
             Some(Charge::new(job, &job.spec(), class))
         }
         JobPhase::Queued(_) | JobPhase::Ended(_) => None,
     }
+}
+
+/// The GPUs of a running job with that spec. A fraction counts as one.
+pub(crate) fn charged_gpus(job: &Job, spec: &JobSpec) -> GpuCount {
+    let JobPhase::Leased(leased) = &job.phase else { return spec.gpus() };
+    leased.held_gpus.max(spec.gpus())
 }
 
 /// The keys of all counts that include the charge.

@@ -10,7 +10,7 @@ use specs::job::JobSpec;
 use specs::job::packed::PackedSpec;
 use specs::job::user_signal::SignalOrder;
 use specs::site::Notice;
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{GpuCount, Millis, Timestamp};
 use specs::usage::Goodput;
 #[cfg(doc)]
 use specs::version::ClusterVersion;
@@ -101,6 +101,9 @@ specs::message! {
         1 => lease: LeaseId,
         /// The class of its GPUs, if it has any. Absent below [`ClusterVersion::QUEUEING`].
         2 => class: Option<GpuClass>,
+        /// The GPUs of its exclusive nodes at the placement, if they exceed its request. Otherwise
+        /// zero, as always below [`ClusterVersion::BILLING`].
+        1500 => held_gpus: GpuCount,
     }
 
     /// A job that runs, or is about to run, at a peer.

@@ -59,6 +59,9 @@ specs::message! {
         /// On temporary nodes: the time since `opened_at` that is counted for all of them. Such a
         /// meter outlives its lease. Absent below `ClusterVersion::SHARED_ENGINES`.
         570 => held: Option<Millis>,
+        /// A fault of this site has ended the attempt, and destroyed its work since then. Absent
+        /// below `ClusterVersion::BILLING`.
+        1500 => lost_since: Option<Timestamp>,
     }
 
     /// The meter of an attempt that ran at the time of the backup.
@@ -77,6 +80,9 @@ specs::message! {
         1 => started_at: Option<Timestamp>,
         /// The totals that are counted.
         2 => reading: MeterReading,
+        /// The thousandths of a GPU that an exclusive job holds on the node beyond its request.
+        /// Zero below `ClusterVersion::BILLING`.
+        1500 => unused_milli: u64,
     }
 
     #[derive(Copy)]

@@ -36,7 +36,7 @@ use crate::leader::class_capacity::{capacity, without_gpus};
 use crate::leader::orders::endpoint_of;
 use crate::leader::placement::sites::weights;
 use crate::rules::health::asks_for_proofs;
-use crate::rules::quota::PlannedUse;
+use crate::rules::node_quota::binding_limit;
 use crate::rules::{self, peer_proofs, resources};
 use crate::state::index::DrawKey;
 use crate::state::{
@@ -162,15 +162,15 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
     if state.bucket_tasks_of(job.order, None).any(|(_, import)| import.state.is_open()) {
         return alloc::format!("waits for an import from a bucket{late}");
     }
-    match PlannedUse::default().closed(state, job, spec) {
-        Ok(_) if let Some(name) = &spec.reservation => {
+    match binding_limit(state, job, spec) {
+        None if let Some(name) = &spec.reservation => {
             alloc::format!("waits for reservation {name}{late}")
         }
-        Ok(_) if state.recovering.is_some() => {
+        None if state.recovering.is_some() => {
             alloc::format!("waits for the site to recover from a restore{late}")
         }
-        Ok(_) => alloc::format!("waits for capacity{late}"),
-        Err(bound) => alloc::format!("waits for quota: {bound}{late}"),
+        None => alloc::format!("waits for capacity{late}"),
+        Some(bound) => alloc::format!("waits for quota: {bound}{late}"),
     }
 }
 

@@ -12,7 +12,8 @@ use specs::wire::script_jobs::{ScriptGroup, ScriptJob, ScriptQuery, ScriptState}
 use super::client::{job_state, job_status};
 use super::redaction::Redaction;
 use crate::rules::access::Principal;
-use crate::rules::quota::{PlannedUse, QuotaExceeded};
+use crate::rules::node_quota::binding_limit;
+use crate::rules::quota::QuotaExceeded;
 use crate::state::{Ended, Job, JobPhase, State};
 
 /// True if the principal sees the script, and it matches all of the query but its numbers.
@@ -143,13 +144,13 @@ fn pending_reason(state: &State, job: &Job, spec: &JobSpec) -> &'static str {
     if state.blocked.contains(&job.order) {
         return "Dependency";
     }
-    match PlannedUse::default().closed(state, job, spec) {
-        Ok(_) if spec.reservation.is_some() => "Reservation",
-        Ok(_) => "Resources",
-        Err(QuotaExceeded::Account { .. }) => "AssocGrpGRES",
-        Err(QuotaExceeded::Cpus { .. }) => "AssocGrpCpuLimit",
-        Err(QuotaExceeded::Array { .. }) => "JobArrayTaskLimit",
-        Err(QuotaExceeded::Closed { .. }) => "InvalidAccount",
-        Err(QuotaExceeded::Budget { .. }) => "AssocGrpBillingMinutes",
+    match binding_limit(state, job, spec) {
+        None if spec.reservation.is_some() => "Reservation",
+        None => "Resources",
+        Some(QuotaExceeded::Account { .. }) => "AssocGrpGRES",
+        Some(QuotaExceeded::Cpus { .. }) => "AssocGrpCpuLimit",
+        Some(QuotaExceeded::Array { .. }) => "JobArrayTaskLimit",
+        Some(QuotaExceeded::Closed { .. }) => "InvalidAccount",
+        Some(QuotaExceeded::Budget { .. }) => "AssocGrpBillingMinutes",
     }
 }

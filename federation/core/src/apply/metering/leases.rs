@@ -1,18 +1,19 @@
 //! At the host: meters each lease with GPUs, and makes a record of each complete day.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use specs::id::{LeaseId, Revision};
 use specs::unit::{Millis, Timestamp};
 use specs::usage::{BilledAttempt, Consumption, RecordStatus, TaggedRecord, TimeSpan, UsageRecord};
 use specs::version::ClusterVersion;
+use specs::wire::agent::Outcome;
 use specs::wire::peer::LoanBody;
 
 use super::{batches, journal};
 use crate::apply::effect::Effects;
 use crate::command::RecordParts;
 use crate::rules::metering::{attempts, prices, tariffs};
+use crate::rules::{goodput, held_gpus};
 use crate::state::metering::{Meter, MeteredDay, MeteredPart};
 use crate::state::{AllocationMeter, Job, Lease, State};
 
@@ -63,13 +64,18 @@ pub(super) fn new_meter(
             attempts::tags(&lease.spec, loan.map_or(UNKNOWN_USER, |it| &it.submitter), Revision(0))
         }
     };
+    let parts: Vec<MeteredPart> = held_gpus::unused_milli(state, lease)
+        .into_iter()
+        .map(|unused_milli| MeteredPart { unused_milli, ..MeteredPart::default() })
+        .collect();
+    let unused_milli: u64 = parts.iter().map(|part| part.unused_milli).sum();
     let attempt = BilledAttempt {
         home: lease.home.clone(),
         host: host.clone(),
         job: lease.job,
         epoch: lease.epoch,
         class: class.clone(),
-        gpu_milli: attempts::gpu_milli(&lease.spec),
+        gpu_milli: attempts::gpu_milli(&lease.spec) + unused_milli,
         price: billing.map_or_else(|| tariffs::price(state, host, class), |it| it.price),
     };
     let tags = prices::with_price(state, &attempt, tags);
@@ -82,9 +88,10 @@ pub(super) fn new_meter(
         opened_at: at,
         is_inherited: false,
         is_signed: billing.is_some(),
-        parts: vec![MeteredPart::default(); lease.parts.len()],
+        parts,
         days: Vec::new(),
         held: None,
+        lost_since: None,
     })
 }
 
@@ -119,6 +126,15 @@ fn complete_days(meter: &Meter, lease: &Lease) -> usize {
     earlier.partition_point(|day| Some(TimeSpan::day_of(day.period.start).end) <= counted_until)
 }
 
+/// Marks the unsaved work of an ended lease, if a fault of this site has ended it.
+pub(crate) fn mark_loss(state: &mut State, lease: &Lease, outcome: &Outcome) {
+    if let Some(since) = goodput::lost_to_site_since(state, lease, outcome)
+        && let Some(meter) = state.agreed.meters.get_mut(&lease.id)
+    {
+        meter.lost_since = Some(since.max(meter.opened_at));
+    }
+}
+
 /// Makes the remaining records of a lease that has ended. One that never started has none. The
 /// meter of an allocation continues.
 pub(crate) fn close(state: &mut State, fx: &mut Effects, lease: &Lease) {
@@ -141,8 +157,11 @@ pub(super) fn emit_last(state: &mut State, fx: &mut Effects, mut meter: Meter) {
 
 pub(super) fn emit(state: &mut State, fx: &mut Effects, meter: &Meter, has_ended: bool) {
     for (count, day) in (1..).zip(&meter.days) {
+        let is_last = has_ended && count == meter.days.len();
+        let lost_since = meter.lost_since.filter(|_| is_last);
         let record = UsageRecord {
-            is_last: has_ended && count == meter.days.len(),
+            is_last,
+            lost_micros: lost_since.map_or(0, |since| meter.micros_since(since)),
             ..tariffs::record_of(state, &meter.attempt, *day, meter.efficiency())
         };
         let record = TaggedRecord {

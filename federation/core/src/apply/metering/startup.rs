@@ -70,6 +70,7 @@ pub(crate) fn bill(state: &mut State, fx: &mut Effects, id: NodeRequestId) {
         parts: Vec::new(),
         days: Vec::new(),
         held: Some(Millis::ZERO),
+        lost_since: None,
     };
     meter.hold(span);
     leases::emit(state, fx, &meter, false);

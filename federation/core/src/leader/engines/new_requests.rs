@@ -21,6 +21,7 @@ use crate::leader::nodes::checkpoints::CheckpointTimes;
 use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::pending_jobs::{PendingJob, Request};
 use crate::rules::engine_limits::{self, LimitUnit};
+use crate::rules::held_gpus::of_request;
 use crate::rules::lend::{self, LendBudget};
 use crate::rules::{engines, isolation};
 use crate::state::{NodeRequest, RequestSpec, RequestedAttempt, State};
@@ -200,7 +201,7 @@ impl<'a> NewRequests<'a> {
         }
         self.room.take(spec);
         let Some(own) = own else { return };
-        let charge = &own.pending.charge;
+        let charge = own.pending.charge.clone().holding(of_request(self.round.state, spec));
         let charge = spec.class.clone().map_or_else(|| charge.clone(), |it| charge.of(it));
         self.reviewed.quota.take(&charge);
         self.reviewed.unblocked_quota.take(&charge);
@@ -304,7 +305,8 @@ impl<'a> NewRequests<'a> {
         let Some(Request { pending, .. }) = own else { return self.may_lend(spec, counts_blocked) };
         let quota =
             if counts_blocked { &self.reviewed.quota } else { &self.reviewed.unblocked_quota };
-        let closed = quota.closed_to(self.round.state, &pending.charge, &pending.spec);
+        let charge = pending.charge.clone().holding(of_request(self.round.state, spec));
+        let closed = quota.closed_to(self.round.state, &charge, &pending.spec);
         closed.is_ok_and(|closed| spec.class.as_ref().is_none_or(|it| !closed.contains(it)))
     }
 

@@ -21,6 +21,7 @@ use crate::command::{
 use crate::leader::clock::LeaderClock;
 use crate::leader::nodes::Nodes;
 use crate::leader::peers::Peers;
+use crate::rules::held_gpus::of_request;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{engines, fits, lend};
 use crate::state::charge::Charge;
@@ -226,11 +227,12 @@ impl Review<'_> {
         if is_resized || spec.time_limit != shape.time_limit || self.state.is_blocked(job) {
             return false;
         }
-        let Ok(closed) = self.result.quota.closed(self.state, job, &spec) else { return false };
-        if request.spec.class.as_ref().is_some_and(|class| closed.contains(class)) {
+        let charge = Charge::new(job, &spec, request.spec.class.clone())
+            .holding(of_request(self.state, &request.spec));
+        if self.result.quota.check(self.state, &charge).is_err() {
             return false;
         }
-        self.result.quota.take(&Charge::new(job, &spec, request.spec.class.clone()));
+        self.result.quota.take(&charge);
         true
     }
 

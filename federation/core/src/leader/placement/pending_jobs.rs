@@ -47,7 +47,7 @@ pub(crate) struct PendingJob {
     pub charge: Charge,
     /// See [`ask_of`].
     pub ask: Arc<[u8]>,
-    /// The nodes that the last plan excluded, because they lack the job's working directory.
+    /// The nodes that the last plan excluded: they have refused the job, or exceed its quota.
     pub excluded: Vec<NodeId>,
     /// The largest first. Empty in a dry run.
     pub large_inputs: Vec<KeyedInput>,

@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 
 use specs::id::{Epoch, GpuClass, JobId, NodeId, Revision};
 use specs::job::script_resources::{NodeSize, ScriptShape};
-use specs::unit::{Millis, Timestamp};
+use specs::unit::{GpuCount, Millis, Timestamp};
 
 use super::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use super::pending_jobs::{PendingJobs, Request};
@@ -35,6 +35,7 @@ use crate::leader::queue::held_networks;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::job_groups::{GroupId, JobGroups};
 use crate::rules::elastic::claimed_spec;
+use crate::rules::held_gpus;
 use crate::rules::quota::{PlannedUse, QuotaExceeded};
 use crate::state::charge::Charge;
 use crate::state::{Job, State};
@@ -205,7 +206,9 @@ fn skips_group(
         // They create no demand at peers, so only engines need the equal jobs.
         return excluded.is_empty() && state.engines.is_empty();
     }
-    inputs.skips_equal_jobs && spill.is_some() && stands_for_group(request)
+    // Each visit of a job whose quota excludes nodes is linear in the nodes.
+    let is_costly = !excluded.is_empty();
+    (inputs.skips_equal_jobs || is_costly) && spill.is_some() && stands_for_group(request)
 }
 
 /// True if only capacity can keep the job from starting.
@@ -244,7 +247,7 @@ pub(crate) enum WaitReason {
     /// The job fits neither at home nor into a grant that it may use now.
     NoCapacity {
         closed: Vec<GpuClass>,
-        /// See [`excluded_nodes`].
+        /// See [`excluded_nodes`]. It includes the nodes that are too large for the job's quota.
         excluded: Vec<NodeId>,
         /// None if peers were not considered.
         spill: Option<SpillTimer>,
@@ -265,6 +268,8 @@ pub(crate) struct Planner<'a, 'view> {
     repairs: Vec<&'a RepairClaim>,
     /// None until a batch script does not fit.
     node_sizes: Option<Vec<NodeSize>>,
+    /// None until the first exclusive job.
+    largest_node: Option<GpuCount>,
     /// None for a planner that only tests whether jobs fit.
     input_rules: Option<InputRules<'a>>,
 }
@@ -291,6 +296,7 @@ impl<'a, 'view> Planner<'a, 'view> {
             peers: None,
             repairs,
             node_sizes: None,
+            largest_node: None,
             input_rules: None,
         }
     }
@@ -346,8 +352,10 @@ impl<'a, 'view> Planner<'a, 'view> {
         if let Some(start) = self.place_with_other_shape(request) {
             return start;
         }
+        let quota = self.node_quota(request);
         if pending.spec.reservation.is_some() {
-            return Decision::Wait(WaitReason::NoCapacityInReservation { closed: key.closed });
+            let no_capacity = WaitReason::NoCapacityInReservation { closed: key.closed };
+            return Decision::Wait(quota.exceeded.map_or(no_capacity, WaitReason::OverQuota));
         }
         let stays =
             self.inputs.recalling.contains(&job.id) || self.size_after_burn_ins(request).is_some();
@@ -361,10 +369,16 @@ impl<'a, 'view> Planner<'a, 'view> {
             Some(PeerDecision::Wait(timer)) => Some(timer),
             Some(PeerDecision::StayHome) | None => None,
         };
-        let excluded =
-            excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at)
-                .to_vec();
+        let avoided =
+            excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
+        let excluded = quota.excluded_with(avoided);
         self.hold_nodes(job.id);
+        // At a peer, the job would hold only its request.
+        if let Some(limit) = quota.exceeded
+            && spill.as_ref().is_none_or(|timer| timer.scores.candidates.is_empty())
+        {
+            return Decision::Wait(WaitReason::OverQuota(limit));
+        }
         Decision::Wait(WaitReason::NoCapacity { closed: key.closed, excluded, spill })
     }
 
@@ -416,10 +430,13 @@ impl<'a, 'view> Planner<'a, 'view> {
 
     fn start(&mut self, request: Request<'_>, class: GpuClass, place: AssignmentPlace) -> Decision {
         let Request { job, pending } = request;
-        let charge = match pending.spec.elastic {
+        let mut charge = match pending.spec.elastic {
             Some(_) => Charge::new(job, &pending.spec.with_nodes(place.nodes()), None).of(class),
             None => pending.charge.of(class),
         };
+        if let AssignmentPlace::Here(lease) = &place {
+            charge = charge.holding(held_gpus::of_parts(self.state, &pending.spec, &lease.parts));
+        }
         self.quota_taken.take(&charge);
         Decision::Start { place, charge, shape: None }
     }

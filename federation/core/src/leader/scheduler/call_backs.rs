@@ -30,6 +30,7 @@ use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::PendingPreemption;
 use crate::rules::host_network::NetworkUser;
 use crate::rules::metering::budgets::spent_budget;
+use crate::rules::node_quota::NodeQuota;
 use crate::rules::quota::{PlannedUse, never};
 use crate::rules::yielding::{SINCE, attained, may_call_back, may_defer};
 use crate::state::table::Index;
@@ -125,7 +126,9 @@ impl CallBackPlanner {
                 && !full.contains(&shape)
                 && let Ok(closed) = PlannedUse::default().closed(state, job, &spec)
             {
-                let filter = NodeFilter { closed: &closed, excluded: &claimed };
+                let mut excluded = NodeQuota::of(state, job, &spec).too_large;
+                excluded.extend_from_slice(&claimed);
+                let filter = NodeFilter { closed: &closed, excluded: &excluded };
                 if let Some((_, parts)) = capacity.take(&spec, filter, at) {
                     self.set_aside.extend(parts.into_iter().map(|part| part.node));
                     self.returning.insert(job.id, Return { epoch: job.epoch, since: now });
@@ -235,4 +238,5 @@ fn should_defer(
     patience > state.terms().spill_after
         && spec.resume.is_some_and(|resume| patience >= resume.min_run)
         && capacity.could_hold_except(spec, &never(state, job, spec))
+        && !NodeQuota::of(state, job, spec).exceeded.is_some_and(|limit| limit.is_permanent())
 }

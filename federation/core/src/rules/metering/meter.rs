@@ -4,12 +4,12 @@ use specs::site::surely_over;
 use specs::unit::{Millis, Timestamp};
 use specs::usage::{Consumption, DAY, Efficiency, MeterReading, TimeSpan};
 
-use crate::state::metering::{Meter, MeteredDay, UnbilledLoan};
+use crate::state::metering::{Meter, MeteredDay, MeteredPart, UnbilledLoan};
 
 impl Meter {
     /// Counts what a reading adds to the earlier ones of its node. `at` is the time of its arrival.
     pub(crate) fn count(&mut self, rank: usize, reading: &MeterReading, at: Timestamp) {
-        let gpu_milli = self.gpu_milli_per_node();
+        let used_milli = self.used_milli_per_node();
         let Some(part) = self.parts.get_mut(rank) else { return };
         let earliest = if self.is_inherited { Timestamp(0) } else { self.opened_at };
         let started_at = at.before(reading.ran.plus(reading.age)).max(earliest);
@@ -23,10 +23,8 @@ impl Meter {
         }
         let is_continued = reading.counted_from == before.counted_from;
         let counted = if is_continued { before.consumption } else { Consumption::default() };
-        let added = Consumption {
-            gpu_micros: ran.minus(before.ran).0.saturating_mul(gpu_milli),
-            ..reading.consumption.combine(counted, u64::saturating_sub)
-        };
+        let measured = reading.consumption.combine(counted, u64::saturating_sub);
+        let added = part.with_gpu_time(measured, ran.minus(before.ran), used_milli);
         part.reading = MeterReading {
             ran,
             consumption: reading.consumption.combine(counted, u64::max),
@@ -50,13 +48,15 @@ impl Meter {
         self.held = Some(held);
         let span = TimeSpan::starting(self.opened_at.after(before), held.minus(before));
         let gpu_micros = span.length().0.saturating_mul(self.attempt.gpu_milli);
-        self.add(span, Consumption { gpu_micros, ..Consumption::default() });
+        let unused_micros = span.length().0.saturating_mul(self.unused_milli());
+        self.add(span, Consumption { gpu_micros, unused_micros, ..Consumption::default() });
     }
 
     /// Adds energy and utilization, but no time.
     fn add_to_last_day(&mut self, added: Consumption) {
         if let Some(day) = self.days.last_mut() {
-            day.consumption = day.consumption.plus(Consumption { gpu_micros: 0, ..added });
+            day.consumption =
+                day.consumption.plus(Consumption { gpu_micros: 0, unused_micros: 0, ..added });
         }
     }
 
@@ -65,10 +65,8 @@ impl Meter {
         let Some(part) = self.parts.get(rank).filter(|_| self.held.is_none()) else { return };
         let Some(start) = part.counted_until() else { return };
         let MeterReading { ran, counted_from, consumption, .. } = part.reading;
-        let added = Consumption {
-            gpu_micros: span.0.saturating_mul(self.gpu_milli_per_node()),
-            ..consumption.scaled(span.0, ran.minus(counted_from).0)
-        };
+        let assumed = consumption.scaled(span.0, ran.minus(counted_from).0);
+        let added = part.with_gpu_time(assumed, span, self.used_milli_per_node());
         self.add(TimeSpan::starting(start, span), added);
     }
 
@@ -79,8 +77,31 @@ impl Meter {
             .fold(Efficiency::default(), Efficiency::plus)
     }
 
-    fn gpu_milli_per_node(&self) -> u64 {
-        self.attempt.gpu_milli / self.parts.len().max(1) as u64
+    /// The GPU time that is counted after `since`, including that of days with a record.
+    pub(crate) fn micros_since(&self, since: Timestamp) -> u64 {
+        let since = since.max(self.opened_at);
+        if let Some(held) = self.held {
+            return self
+                .opened_at
+                .after(held)
+                .since(since)
+                .0
+                .saturating_mul(self.attempt.gpu_milli);
+        }
+        let used_milli = self.used_milli_per_node();
+        let by_node = self.parts.iter().filter_map(|part| {
+            let span = part.counted_until()?.since(since).min(part.reading.ran);
+            Some(span.0.saturating_mul(used_milli + part.unused_milli))
+        });
+        by_node.fold(0, u64::saturating_add)
+    }
+
+    fn unused_milli(&self) -> u64 {
+        self.parts.iter().map(|part| part.unused_milli).sum()
+    }
+
+    fn used_milli_per_node(&self) -> u64 {
+        self.attempt.gpu_milli.saturating_sub(self.unused_milli()) / self.parts.len().max(1) as u64
     }
 
     fn add(&mut self, whole: TimeSpan, added: Consumption) {
@@ -96,6 +117,16 @@ impl Meter {
                 self.days.reserve_exact(1);
                 self.days.insert(index, MeteredDay { period, consumption });
             }
+        }
+    }
+}
+
+impl MeteredPart {
+    fn with_gpu_time(&self, measured: Consumption, span: Millis, used_milli: u64) -> Consumption {
+        Consumption {
+            gpu_micros: span.0.saturating_mul(used_milli + self.unused_milli),
+            unused_micros: span.0.saturating_mul(self.unused_milli),
+            ..measured
         }
     }
 }

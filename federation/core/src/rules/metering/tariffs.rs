@@ -75,7 +75,8 @@ pub(crate) fn record_of(
     let history = state.tariffs.get(&attempt.host).map_or(&[][..], |tariff| &tariff.history);
     let watts = peer_gpu_watts(state, &attempt.host).filter(|_| !state.is_own(&attempt.host));
     let watts = watts.unwrap_or_else(|| own_gpu_watts(state));
-    let unmetered = consumption.gpu_micros.saturating_sub(consumption.metered_micros);
+    let used = consumption.gpu_micros.saturating_sub(consumption.unused_micros);
+    let unmetered = used.saturating_sub(consumption.metered_micros);
     let pue = mean(history, period, |step| Some(step.pue)).unwrap_or(MILLION);
     let estimated = scale(scale(unmetered, watts.into(), 1_000), pue, MILLION);
     UsageRecord {
@@ -93,6 +94,8 @@ pub(crate) fn record_of(
         busy_micros: consumption.busy_micros,
         efficiency,
         is_last: false,
+        unused_micros: consumption.unused_micros,
+        lost_micros: 0,
     }
 }
 

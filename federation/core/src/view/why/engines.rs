@@ -12,6 +12,7 @@ use crate::leader::Leader;
 use crate::leader::engines::candidates;
 use crate::rules::engine_limits::{EngineLimit, LimitUnit};
 use crate::rules::engines::{self, KnownEngine, Mismatch, PodObstacle};
+use crate::rules::held_gpus::{of_request, on_engine};
 use crate::rules::pod_fields;
 use crate::rules::quota::PlannedUse;
 use crate::state::charge::Charge;
@@ -49,6 +50,9 @@ fn describe(engine: KnownEngine<'_>, spec: &JobSpec, mismatch: Mismatch) -> Stri
             Some(class) => format!("has only GPUs of the class {class}"),
             None => "has no GPUs".into(),
         },
+        Mismatch::Gpus if spec.is_cpu_only() => {
+            "has nodes with GPUs, which an exclusive job without GPUs may not hold".into()
+        }
         Mismatch::Gpus => format!("has {} GPUs on each node", description.gpus_per_node),
         Mismatch::Nodes if spec.elastic.is_some() => format!(
             "may request at most {} nodes, and takes the job only at its full size",
@@ -168,14 +172,13 @@ fn exceeded_quota(
     let mut taken = PlannedUse::default();
     for request in state.open_requests() {
         if let Some(other) = engines::waiting_job(state, &request.spec.attempt) {
-            taken.take(&Charge::new(
-                other,
-                &other.spec().at_full_size(),
-                request.spec.class.clone(),
-            ));
+            let charge =
+                Charge::new(other, &other.spec().at_full_size(), request.spec.class.clone());
+            taken.take(&charge.holding(of_request(state, &request.spec)));
         }
     }
-    let charge = Charge::new(job, spec, engine.class_for(spec));
+    let charge =
+        Charge::new(job, spec, engine.class_for(spec)).holding(on_engine(state, spec, engine));
     taken.check(state, &charge).err().map(|limit| limit.to_string())
 }
 

@@ -29,6 +29,7 @@ use crate::leader::placement::feasibility::{
 use crate::leader::placement::plan::{Decision, WaitReason};
 use crate::leader::{self, Leader};
 use crate::rules::fits;
+use crate::rules::node_quota::NodeQuota;
 use crate::rules::quota::{QuotaExceeded, check};
 use crate::state::charge::Charge;
 use crate::state::{Job, Node, RecordedProof, State};
@@ -102,18 +103,23 @@ fn next_hint(state: &State, leader: &mut Leader, now: Instant, id: JobId) -> Opt
     if job.rests(at) > Millis::ZERO {
         return Some(backing_off(state, at, job));
     }
+    let on_free_nodes = limit_on_free_nodes(state, leader, now, job);
     let mut dry_run = leader.dry_run(now, state, job);
     let closed = match dry_run.decide() {
         Decision::Start { .. } => return behind_other_jobs(state, leader, now, job),
         // `why` reports this before it asks the planner.
         Decision::Wait(WaitReason::NoStore) => return None,
         Decision::Wait(WaitReason::OverQuota(limit)) => {
+            let limit = NodeQuota::of(state, job, spec).exceeded.unwrap_or(limit);
             return Some(over_quota(state, &limit, spec));
         }
         Decision::Wait(
             WaitReason::NoCapacity { closed, .. } | WaitReason::NoCapacityInReservation { closed },
         ) => closed,
     };
+    if let Some(limit) = on_free_nodes {
+        return Some(over_quota(state, &limit, spec));
+    }
     Some(match dry_run.find_blocker(&closed) {
         HomeBlocker::Resources => no_resources(state, leader, now, job, &closed),
         HomeBlocker::AvoidedNodes => {
@@ -307,6 +313,26 @@ fn held_nodes(
     Hint::new(Reason::new(constraint, change), with_time_limit(state, job, limit))
 }
 
+/// The limit that an exclusive job would exceed on the nodes that are free for it.
+fn limit_on_free_nodes(
+    state: &State,
+    leader: &mut Leader,
+    now: Instant,
+    job: &Job,
+) -> Option<QuotaExceeded> {
+    NodeQuota::of(state, job, &job.placement_spec()).too_large.first()?;
+    let mut unlimited = state.clone();
+    for account in job.account().line() {
+        if let Some(quota) = unlimited.agreed.quotas.get_mut(&account) {
+            quota.limits.clear();
+        }
+    }
+    let Decision::Start { charge, .. } = leader.dry_run(now, &unlimited, job).decide() else {
+        return None;
+    };
+    check(state, &charge).err()
+}
+
 fn over_quota(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Hint {
     let reason = quota::for_site(state, limit, spec);
     Hint { reason, after: with_raised_quota(state, limit, spec) }
@@ -320,10 +346,10 @@ fn with_raised_quota(state: &State, exceeded: &QuotaExceeded, spec: &JobSpec) ->
         after.agreed.quotas.get_mut(account)?.cpus_max = Some(u32::try_from(needed).ok()?);
         return Some(after);
     }
-    let QuotaExceeded::Account { account, class, used, .. } = exceeded else { return None };
+    let QuotaExceeded::Account { account, class, used, asked, .. } = exceeded else { return None };
     let quota = after.agreed.quotas.get_mut(account)?;
     let limit = quota.limits.iter_mut().find(|limit| limit.class == *class)?;
-    limit.max = Some(used.plus(spec.gpus()));
+    limit.max = Some(used.plus(*asked));
     Some(after)
 }
 

@@ -15,7 +15,7 @@ use crate::apply::preemption::{PREEMPTIONS_MAX, still_there};
 use crate::leader::Leader;
 use crate::leader::queue::backfill::{Backfill, latest_start};
 use crate::leader::queue::held_nodes::RepairClaim;
-use crate::rules::quota::PlannedUse;
+use crate::rules::node_quota::binding_limit;
 use crate::state::{Job, JobPhase, State};
 use crate::view::{self, deadline, next_step};
 
@@ -38,7 +38,7 @@ pub fn queue_why(state: &State, leader: &Leader, at: Timestamp, job: &Job) -> Ve
         victims_stopping(state, job).or_else(|| super::lending::leaving_guests(state, at, job))
     {
         found.push(stopping);
-    } else if let Err(limit) = PlannedUse::default().closed(state, job, &spec) {
+    } else if let Some(limit) = binding_limit(state, job, &spec) {
         let Reason { constraint, change } = quota::describe(state, &limit, &spec);
         found.push(QueueWhy { constraint, change });
     } else if !leader.prefetches().is_waiting(job.id) {

@@ -23,8 +23,10 @@ pub(super) fn for_site(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
 }
 
 pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> Reason {
-    let (account, class, max, used) = match limit {
-        QuotaExceeded::Account { account, class, max, used, .. } => (account, class, max, used),
+    let (account, class, max, used, asked) = match limit {
+        QuotaExceeded::Account { account, class, max, used, asked, .. } => {
+            (account, class, max, used, asked)
+        }
         QuotaExceeded::Cpus { account, max, used_milli } => {
             let asked = cpus_with(0, spec);
             let needed = cpus_with(*used_milli, spec);
@@ -50,7 +52,8 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
             return Reason::new(limit.to_string(), change);
         }
     };
-    let asked = u64::from(spec.gpus().0);
+    let asked = u64::from(asked.0);
+    let has_unused = matches!(limit, QuotaExceeded::Account { has_unused: true, .. });
     let max = u64::from(max.0);
     let needed = u64::from(used.0) + asked;
     // `quota set` replaces the whole limit, so the command has to repeat the guarantee.
@@ -64,9 +67,14 @@ pub(super) fn describe(state: &State, limit: &QuotaExceeded, spec: &JobSpec) -> 
         format!("{command}, or {} less in use by {account}", gpus(needed.saturating_sub(max)))
     } else if max == 0 {
         command
+    } else if has_unused {
+        format!("{command}, or a job without exclusive nodes")
     } else {
         format!("{command}, or a job of at most {}", gpus(max))
     };
+    if has_unused {
+        return Reason::new(limit.to_string(), change);
+    }
     Reason::new(format!("{limit}; the job asks {asked}"), change)
 }
 

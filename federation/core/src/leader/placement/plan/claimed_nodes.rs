@@ -11,6 +11,7 @@ use crate::leader::placement::pending_jobs::Request;
 use crate::leader::placement::replacements::keep_ranks;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::rules::elastic::growth_charge;
+use crate::rules::held_gpus;
 use crate::state::Job;
 use crate::state::charge::Charge;
 
@@ -46,10 +47,17 @@ impl Planner<'_, '_> {
     /// Keeps later jobs of its account from using the quota of a job that waits with a claim.
     pub(super) fn hold_quota(&mut self, job: &Job) {
         let Some(claim) = self.inputs.repair_of(job.id) else { return };
+        let at_home = claim.nodes.iter().filter(|_| claim.peer.is_none());
         if job.is_queued() {
-            self.quota_taken.take(&Charge::new(job, &claim.spec, Some(claim.class.clone())));
+            let charge = Charge::new(job, &claim.spec, Some(claim.class.clone()));
+            self.quota_taken.take(&charge.holding(held_gpus::of_nodes(
+                self.state,
+                &claim.spec,
+                at_home,
+            )));
         } else if claim.spec.nodes > job.spec.nodes() {
-            self.quota_taken.take(&growth_charge(job, &job.spec(), &claim.class, claim.spec.nodes));
+            let charge = growth_charge(job, &job.spec(), &claim.class, claim.spec.nodes);
+            self.quota_taken.take(&charge.holding(held_gpus::of_growth(self.state, job, at_home)));
         }
     }
 

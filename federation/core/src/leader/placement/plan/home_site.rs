@@ -12,6 +12,7 @@ use crate::leader::placement::capacity::Capacity;
 use crate::leader::placement::capacity::plan_view::{AskKey, NodeFilter, PlanView, Pool};
 use crate::leader::placement::pending_jobs::Request;
 use crate::leader::queue::fair_share::FairShareInputs;
+use crate::rules::node_quota::{NodeQuota, largest_node};
 use crate::rules::{self, cpu_jobs, fits};
 use crate::state::{Job, State};
 
@@ -47,17 +48,31 @@ impl Planner<'_, '_> {
         if !fits::may_be_here(self.state, spec) {
             return None;
         }
+        let quota = self.node_quota(request);
+        if quota.exceeded.is_some() {
+            return None;
+        }
         if let Some(name) = &spec.reservation {
             self.state.reservations.get(name).filter(|named| named.is_on(self.inputs.at))?;
-            return self.take_reserved(request, key, &[], ReservedPools::Named(name));
+            return self.take_reserved(request, key, &quota.too_large, ReservedPools::Named(name));
         }
         let excluded =
             excluded_nodes(self.state, self.capacity, request, &key.closed, self.inputs.at);
+        let excluded = &quota.excluded_with(excluded);
         let with_held = self.with_held_nodes(request, excluded);
         self.take_backfill(spec, key, excluded)
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Active))
             .or_else(|| self.take_shared(spec, key, &with_held))
             .or_else(|| self.take_reserved(request, key, excluded, ReservedPools::Any))
+    }
+
+    pub(super) fn node_quota(&mut self, request: Request<'_>) -> NodeQuota {
+        let spec = &*request.pending.spec;
+        if !spec.needs.exclusive || self.state.quotas.is_empty() {
+            return NodeQuota::default();
+        }
+        let largest = *self.largest_node.get_or_insert_with(|| largest_node(self.state));
+        NodeQuota::new(self.state, &self.quota_taken, request.job, spec, largest)
     }
 
     fn take_backfill(

@@ -3,7 +3,7 @@
 use super::{Decision, Planner};
 use crate::command::{AssignmentPlace, LeasePlan};
 use crate::leader::placement::pending_jobs::Request;
-use crate::rules::shapes;
+use crate::rules::{held_gpus, shapes};
 
 impl Planner<'_, '_> {
     pub(super) fn place_with_other_shape(&mut self, request: Request<'_>) -> Option<Decision> {
@@ -21,7 +21,8 @@ impl Planner<'_, '_> {
             let Ok(closed) = closed else { continue };
             let place = self.place_near_inputs(Request { job, pending }, &pending.key(closed));
             let Some((class, parts)) = place else { continue };
-            let charge = pending.charge.of(class);
+            let held = held_gpus::of_parts(self.state, &pending.spec, &parts);
+            let charge = pending.charge.of(class).holding(held);
             self.quota_taken.take(&charge);
             let place = AssignmentPlace::Here(LeasePlan { parts });
             return Some(Decision::Start { place, charge, shape: Some(shape) });

@@ -23,6 +23,7 @@ use crate::leader::placement::sites::{
 use crate::leader::queue::backfill::PATIENCE;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::lease_ends::{FreeSoon, SPILL_DELAY};
+use crate::rules::node_quota::NodeQuota;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{engines, fits};
 use crate::state::{Job, State};
@@ -156,7 +157,10 @@ impl<'a> PeerPlanner<'a> {
             return PeerDecision::Loan(class, loan);
         }
         let could_run = could_run_at_home(self.state, home, job, &pending.spec, &key.closed);
-        if could_run && job.is_homebound() {
+        if could_run
+            && job.is_homebound()
+            && NodeQuota::of(self.state, job, &pending.spec).exceeded.is_none()
+        {
             return PeerDecision::StayHome;
         }
         let waited = self.inputs.now.since(pending.since);

@@ -20,6 +20,7 @@ use crate::leader::placement::plan::home_site::hold_nodes;
 use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_networks;
 use crate::leader::queue::preemption::PlanResult;
+use crate::rules::held_gpus::of_parts;
 use crate::rules::quota::PlannedUse;
 use crate::rules::{fits, host_network};
 use crate::state::State;
@@ -105,7 +106,8 @@ impl OwnJobReclaimer {
             match planner.place_at_home(Request { job, pending }, &key) {
                 Some((class, parts)) => {
                     add_needed(&mut needed, state, spec, &class, &parts);
-                    quota_used.take(&pending.charge.of(class));
+                    quota_used
+                        .take(&pending.charge.of(class).holding(of_parts(state, spec, &parts)));
                 }
                 None => {
                     stuck.push(StuckJob { id, closed: key.closed });

@@ -26,6 +26,7 @@ use crate::leader::queue::fair_share::FairShareInputs;
 use crate::leader::queue::held_nodes::RepairClaim;
 use crate::leader::queue::preemption::{CHECKPOINTS_KNOWN_AFTER, PlanResult};
 use crate::rules::elastic::{growth_charge, is_worth_growing, may_grow};
+use crate::rules::held_gpus::of_growth;
 use crate::rules::repair::CLAIMS_MAX;
 use crate::rules::{fits, quota, reservation};
 use crate::state::table::Table;
@@ -215,8 +216,9 @@ impl HomeGrowthSearch<'_> {
         }
         spares.retain(|spare| spare.delay == 0 && spare.lacking_gpus == 0);
         let size = spec.elastic?.largest_fitting(|size| {
-            quota::check(state, &growth_charge(job, spec, &claim.class, size)).is_ok()
-                && gang_of(claim, &own, &spares, size).is_some()
+            let Some(nodes) = gang_of(claim, &own, &spares, size) else { return false };
+            let charge = growth_charge(job, spec, &claim.class, size);
+            quota::check(state, &charge.holding(of_growth(state, job, &nodes))).is_ok()
         })?;
         gang_of(claim, &own, &spares, size)
     }
