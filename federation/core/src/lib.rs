@@ -217,7 +217,8 @@ pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_vi
 pub use view::usage::{UsageSelection, budget_remark};
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{
-    account_remark, check_data, cpu_remark, data_remark, keep_old_limits, quota_remarks,
+    account_remark, check_data, cpu_remark, data_remark, keep_old_limits, over_quota_remark,
+    quota_remarks,
 };
 pub use view::why::failure::last_failure;
 pub use view::why::queue::queue_why;

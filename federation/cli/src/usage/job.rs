@@ -45,6 +45,7 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
         Format::Table => output::pairs(&[
             ("Job", name),
             ("GPU-hours", figure_text(Some(usage.gpu_hours))),
+            ("Of them used", figure_text(Some(usage.used_gpu_hours))),
             ("Energy", with_unit(Some(usage.energy_kwh), "kWh")),
             ("Of it estimated", with_unit(Some(usage.estimated_kwh), "kWh")),
             ("Carbon", with_unit(usage.co2_kg, "kg")),
@@ -56,9 +57,19 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
             ("Memory peak", measured(efficiency.memory_peak_mib, " MiB")),
             ("Goodput", measured(goodput.as_ref().map(goodput_text), "")),
             ("Lost time", losses.join("\n")),
+            ("Lost to faults", fault_text(&usage)),
         ])?,
     }
     query::check_complete(missing)
+}
+
+/// Empty if no fault of a site has destroyed any work.
+fn fault_text(usage: &UsageDocument) -> String {
+    if usage.lost_gpu_hours <= 0.0 {
+        return String::new();
+    }
+    let cost = usage.lost_eur.map(|eur| format!(", {} EUR", figure_text(Some(eur))));
+    format!("{} GPU-hours{}", figure_text(Some(usage.lost_gpu_hours)), cost.unwrap_or_default())
 }
 
 fn goodput_text(goodput: &Goodput) -> String {

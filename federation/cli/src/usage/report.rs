@@ -27,6 +27,8 @@ const COLUMNS: &[&str] = &[
     "gpu_utilization",
 ];
 const PEER_COLUMNS: &[&str] = &["direction", "unsigned", "disputed"];
+/// These follow the others, whose positions scripts may rely on.
+const HELD_COLUMNS: &[&str] = &["used_gpu_hours", "lost_gpu_hours", "lost_eur"];
 
 #[derive(Debug, Args)]
 pub(crate) struct UsageReportArgs {
@@ -88,9 +90,9 @@ pub(super) async fn run(app: &App, args: UsageReportArgs) -> Outcome<()> {
     let UsageRows { rows, missing, .. } = query::rows(app, query).await?;
     if args.by.view == UsageView::ByPeer {
         let rows: Vec<_> = rows.into_iter().map(PeerUsage).collect();
-        print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS].concat())?;
+        print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS, HELD_COLUMNS].concat())?;
     } else {
-        print(app, &args, &rows, COLUMNS)?;
+        print(app, &args, &rows, &[COLUMNS, HELD_COLUMNS].concat())?;
     }
     query::check_complete(missing)
 }

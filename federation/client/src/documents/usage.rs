@@ -97,13 +97,25 @@ pub fn figure_text(value: Option<f64>) -> String {
 
 impl Listed for UsageRow {
     const KIND: &'static str = "Usage";
-    const HEADERS: &'static [&'static str] =
-        &["NAME", "GPU-HOURS", "KWH", "ESTIMATED KWH", "CO2 KG", "WATER L", "EUR", "UTILIZATION"];
+    const HEADERS: &'static [&'static str] = &[
+        "NAME",
+        "GPU-HOURS",
+        "USED",
+        "KWH",
+        "ESTIMATED KWH",
+        "CO2 KG",
+        "WATER L",
+        "EUR",
+        "UTILIZATION",
+        "LOST HOURS",
+        "LOST EUR",
+    ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
         let it = UsageDocument::from(&self.totals);
         let figures = [
             Some(it.gpu_hours),
+            Some(it.used_gpu_hours),
             Some(it.energy_kwh),
             Some(it.estimated_kwh),
             it.co2_kg,
@@ -113,6 +125,7 @@ impl Listed for UsageRow {
         let mut row = vec![Item::maybe(Some(&self.name).filter(|name| !name.is_empty()))];
         row.extend(figures.map(|figure| Item::of(figure_text(figure))));
         row.push(Item::maybe(it.gpu_utilization.map(|percent| format!("{percent:.0} %"))));
+        row.extend([Some(it.lost_gpu_hours), it.lost_eur].map(|lost| Item::of(figure_text(lost))));
         row
     }
 
@@ -139,12 +152,15 @@ impl Listed for PeerUsage {
         "PEER",
         "DIRECTION",
         "GPU-HOURS",
+        "USED",
         "KWH",
         "ESTIMATED KWH",
         "CO2 KG",
         "WATER L",
         "EUR",
         "UTILIZATION",
+        "LOST HOURS",
+        "LOST EUR",
         "UNSIGNED",
         "DISPUTED",
     ];

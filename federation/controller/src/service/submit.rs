@@ -8,8 +8,8 @@ use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
     AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
     State, account_of, account_remark, budget_remark, check_buckets, check_cpu_quota, check_data,
-    cpu_remark, data_remark, fit_to_site, never, resolve_mounts, script_remark, sign_in_warning,
-    with_account_secrets, with_priority,
+    cpu_remark, data_remark, fit_to_site, if_submitted, never, over_quota_remark, resolve_mounts,
+    script_remark, sign_in_warning, with_account_secrets, with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -63,6 +63,13 @@ fn budget_warning(
     shared.with_leader(|leader, _| budget_remark(state, leader, &account)).ok()
 }
 
+fn quota_warning(principal: &Principal, state: &State, spec: Option<&JobSpec>) -> Option<String> {
+    let mut spec = spec.filter(|it| !state.quotas.is_empty() && it.check().is_ok())?.clone();
+    spec.account = principal.account_for(state, spec.account.as_ref()).ok()?;
+    let (job, _) = if_submitted(state, &spec, principal.user.as_str(), Timestamp::ZERO);
+    over_quota_remark(state, &job)
+}
+
 /// Validates, stamps and commits a submission. It is acknowledged once it is durable on a majority.
 pub(crate) async fn submit(
     shared: &Arc<Shared>,
@@ -72,6 +79,8 @@ pub(crate) async fn submit(
     let state = shared.group.state();
     // Admission reports the error.
     let fitted = fitted(shared, request, &state, args.spec.clone()).ok();
+    let of_quota =
+        quota_warning(request.principal()?, &state, fitted.as_deref()).unwrap_or_default();
     let fitted =
         fitted.filter(|it| (it.is_cpu_only() || has_slurm_options(it)) && it.check().is_ok());
     // The remark names another account.
@@ -86,7 +95,7 @@ pub(crate) async fn submit(
     let of_script = fitted.map(|spec| script_remark(&state, &spec)).unwrap_or_default();
     let of_data = data_remark(&state, request.principal()?, &args.spec);
     let of_user = sign_in_warning(&state, &request.principal()?.user, shared.env.clock.wall());
-    let remarks = [remark, of_script, of_data, of_budget, of_user.unwrap_or_default()];
+    let remarks = [remark, of_script, of_data, of_quota, of_budget, of_user.unwrap_or_default()];
     let remark = remarks.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ");
     let outcome = admit(shared, request, state, vec![args]).await.pop();
     Ok(JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? })

@@ -17,8 +17,11 @@ use specs::unit::{GpuCount, Instant};
 
 use crate::leader::Leader;
 use crate::rules::access::Principal;
+use crate::rules::node_quota::binding_limit;
+use crate::rules::quota::QuotaExceeded;
 use crate::rules::suggestions::{COMPARED_MAX, meant};
-use crate::state::{JobPhase, State};
+use crate::state::table::Index;
+use crate::state::{Job, JobPhase, State};
 
 /// Refuses a job that reads a data set of which neither this site nor a peer knows. A data set that
 /// the principal may not see is reported like an unknown one.
@@ -106,6 +109,26 @@ pub fn cpu_remark(state: &State, leader: &mut Leader, spec: &JobSpec) -> String 
     "the job asks for more than an eighth of a node with GPUs, so it starts only when jobs that use \
      those GPUs leave enough CPU and memory"
         .into()
+}
+
+/// A warning about a job that would exceed its quota of GPUs even if nothing else ran.
+#[must_use]
+pub fn over_quota_remark(state: &State, job: &Job) -> Option<String> {
+    let spec = job.placement_spec();
+    binding_limit(state, job, &spec)?;
+    let mut idle = state.clone();
+    idle.used = Index::default();
+    let QuotaExceeded::Account { account, class, max, asked, has_unused, .. } =
+        binding_limit(&idle, job, &spec)?
+    else {
+        return None;
+    };
+    let of = class.map(|class| alloc::format!(" of {class}")).unwrap_or_default();
+    let cause = if has_unused { " on exclusive nodes of this site" } else { "" };
+    Some(alloc::format!(
+        "the job needs a larger quota: {account} may hold {max} GPUs{of}, and the job alone would \
+         hold {asked}{cause}"
+    ))
 }
 
 /// Warnings for an operator about a limit that is being set for an account.

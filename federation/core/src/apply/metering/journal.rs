@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use specs::codec::Message;
 use specs::usage::{BatchReceipt, RecordStatus, TaggedRecord, UsageEntry};
+use specs::version::ClusterVersion;
 
 use super::budgets;
 use crate::apply::effect::{Effects, JournalRecord};
@@ -17,10 +18,15 @@ pub(super) fn append_unsigned(state: &mut State, fx: &mut Effects, record: Tagge
 pub(super) fn append(
     state: &mut State,
     fx: &mut Effects,
-    records: Vec<TaggedRecord>,
+    mut records: Vec<TaggedRecord>,
     receipt: Option<BatchReceipt>,
 ) {
-    for record in &records {
+    for record in &mut records {
+        // A host may have a later version, and an older controller of this site drops these fields.
+        if state.version < ClusterVersion::BILLING {
+            record.record.unused_micros = 0;
+            record.record.lost_micros = 0;
+        }
         budgets::charge(state, record);
     }
     let head = &mut state.agreed.usage.0;

@@ -27,7 +27,10 @@ impl Meter {
         let added = part.with_gpu_time(measured, ran.minus(before.ran), used_milli);
         part.reading = MeterReading {
             ran,
-            consumption: reading.consumption.combine(counted, u64::max),
+            consumption: Consumption {
+                unused_micros: 0,
+                ..reading.consumption.combine(counted, u64::max)
+            },
             efficiency: before.efficiency.followed_by(reading.efficiency),
             ..*reading
         };
