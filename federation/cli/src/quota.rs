@@ -122,8 +122,8 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     if !has_limit && weight.is_none() && !has_priority && !has_other_limit {
         let failure = Failure::new(FaultCode::InvalidArgument, "no setting was given");
         let hint = "give --max, --guaranteed, --no-limit, --cpus, --no-cpu-limit, --storage, \
-             --no-storage-limit, --budget-hours, --budget-eur, --no-budget, --weight, \
-             --priority-max or --priority-default";
+             --no-storage-limit, --budget-hours, --budget-eur, --budget-mode, --no-budget, \
+             --weight, --priority-max or --priority-default";
         return Err(failure.with_hint(hint));
     }
     let mut client = app.client()?;
@@ -133,8 +133,8 @@ async fn set(app: &App, args: QuotaSetArgs) -> Outcome<()> {
     if storage.is_some() {
         client.require_version(ClusterVersion::FILES, "a storage limit").await?;
     }
-    if budget.is_some() {
-        client.require_version(ClusterVersion::USAGE, "a budget").await?;
+    if let Some(change) = budget {
+        budget::check_version(&mut client, change).await?;
     }
     let class = match class {
         Some(name) => Some(limit_class(&mut client, &account, name).await?),
@@ -179,7 +179,7 @@ async fn limit_class(
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// List the accounts with their limits, current use and recent use
+    /// List the accounts with their limits, current use, recent use and budgets
     #[command(visible_alias = "list")]
     Ls {
         /// List the Unix user ids that accounts of peers have at this site; needs access to all

@@ -206,6 +206,7 @@ fn dispatch(state: &mut State, fx: &mut Effects, command: &Command) -> Reply {
         Command::SetPrices(it) => metering::prices::set(state, it),
         Command::EnterCredit(it) => metering::credits::enter(state, fx, it),
         Command::SetBudget(it) => metering::budgets::set(state, fx, it),
+        Command::MarkBudget(it) => metering::budget_stops::mark(state, fx, it),
         Command::SetSpentBudgets(it) => metering::budgets::set_spent(state, fx, it),
         Command::FenceNode(it) => node::fence(state, fx, it),
         Command::ReclaimJobs(it) => node::reclaim_jobs(state, fx, it),

@@ -892,6 +892,7 @@ specs::choice! {
         213 => SettleBatch(SettleBatch),
         214 => SetBudget(SetBudget),
         215 => SetSpentBudgets(SetSpentBudgets),
+        1540 => MarkBudget(MarkBudget),
         216 => RecordGpuFault(RecordGpuFault),
         1220 => ReviewFailures(ReviewFailures),
         1221 => ClearNodeFailures(specs::wire::failure::ClearNodeFailures),

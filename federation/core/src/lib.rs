@@ -73,8 +73,8 @@ pub use command::{
 };
 pub use command::{AllocationTime, CountAllocations};
 pub use command::{
-    AnswerBatch, DeleteRecovered, EnterCredit, RecordTariff, RecoverUsage, ReviewMeters, SetBudget,
-    SetPrices, SetSpentBudgets, SettleBatch,
+    AnswerBatch, DeleteRecovered, EnterCredit, MarkBudget, RecordTariff, RecoverUsage,
+    ReviewMeters, SetBudget, SetPrices, SetSpentBudgets, SettleBatch,
 };
 pub use command::{BeginDataPush, CommitDataPush};
 pub use command::{BucketAssignment, ChangeExports, OpenImport, UpdateBucketTasks};
@@ -199,6 +199,7 @@ pub use view::copies::{last_live_copies, mark_single_copies};
 pub use view::credentials::{registry_login_view, registry_login_views, secret_view, secret_views};
 pub use view::files::job_files_view;
 pub use view::isolation::{guest_uid_views, isolation_settings};
+pub use view::job_cost::{CostPreview, check_hard_budget, cost_preview};
 pub use view::job_overview::{JobSelection, SelectedAdmission, select_jobs};
 pub use view::lending::{find_guests, lend_rule_command, rehearse_recalls};
 pub use view::logs::StoredStream;
@@ -214,7 +215,7 @@ pub use view::script_admission::{fit_to_site, script_remark};
 pub use view::scripts::{matches_script, script_group, script_job};
 pub use view::site_overview::{history_sample, map_cells, node_jobs, site_overview};
 pub use view::stores::{mark_full_stores, sole_files, sole_files_except, store_views};
-pub use view::usage::{UsageSelection, budget_remark};
+pub use view::usage::UsageSelection;
 pub use view::user::{principal_view, user_view};
 pub use view::warnings::{
     account_remark, check_data, cpu_remark, data_remark, keep_old_limits, over_quota_remark,

@@ -12,6 +12,7 @@ mod elastic;
 mod engine;
 pub(crate) mod files;
 pub(crate) mod isolation;
+pub(crate) mod job_cost;
 pub(crate) mod job_overview;
 pub(crate) mod lending;
 pub(crate) mod logs;

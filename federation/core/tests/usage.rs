@@ -57,8 +57,11 @@ fn set_prices(site: &mut Site, gpu_hour: u64, kilowatt_hour: u64) {
 }
 
 fn set_budget(site: &mut Site, hours: u64, is_monthly: Option<bool>) {
-    let change =
-        BudgetChange { gpu_micros: Some(hours * MICROS_PER_HOUR), nano_euros: None, is_monthly };
+    let change = BudgetChange {
+        gpu_micros: Some(hours * MICROS_PER_HOUR),
+        is_monthly,
+        ..BudgetChange::default()
+    };
     site.apply(Command::SetBudget(SetBudget {
         account: "acme".parse().unwrap(),
         change,

@@ -137,14 +137,24 @@ function warningLines(texts) {
   return located.map((text) => create("p", "", create("span", "state testing", "warning"), " ", ...prose(text)));
 }
 
-/** @param {{sites: Reason[], queue: Reason[], warnings: string[]}} status */
-function checkResult({ sites, queue, warnings }) {
+/** @typedef {{gpu_hours: number, eur: number | null}} Cost */
+
+/** @param {Cost | undefined} cost */
+function costLines(cost) {
+  if (!cost) return [];
+  const euros = cost.eur === null ? "" : ` and ${cost.eur} EUR`;
+  return [create("p", "", `Highest cost: ${cost.gpu_hours} GPU-hours${euros}`)];
+}
+
+/** @param {{sites: Reason[], queue: Reason[], warnings: string[], highest_cost?: Cost}} status */
+function checkResult({ sites, queue, warnings, highest_cost: cost }) {
   const reasons = [...sites, ...queue].map(({ site, constraint, change }) => {
     const text = create("dd", "", create("p", "", ...prose(constraint)));
     if (change) text.append(create("p", "muted", "What would change it: ", ...prose(change)));
     return create("div", "", create("dt", "", site ?? "queue"), text);
   });
-  return [create("h2", "", "The job is valid."), ...warningLines(warnings), create("dl", "why", ...reasons)];
+  const notes = [...costLines(cost), ...warningLines(warnings)];
+  return [create("h2", "", "The job is valid."), ...notes, create("dl", "why", ...reasons)];
 }
 
 /**

@@ -25,6 +25,10 @@ crate::message! {
         3 => since: Option<Timestamp>,
         /// In the replicated state: the final records after `since`. In a view: all that counts.
         4 => used: Spending,
+        /// Running jobs are stopped when it is spent. Since `ClusterVersion::BILLING`.
+        1540 => is_hard: bool,
+        /// When it stopped the jobs. It counts as spent while it has this mark.
+        1541 => stopped_at: Option<Timestamp>,
     }
 
     /// An absent field keeps its value. A change without any field removes the budget.
@@ -33,6 +37,17 @@ crate::message! {
         1 => gpu_micros: Option<u64>,
         2 => nano_euros: Option<u64>,
         3 => is_monthly: Option<bool>,
+        1540 => is_hard: Option<bool>,
+    }
+
+    /// The most that a job or an array costs its account within its time limit.
+    #[derive(Copy)]
+    pub struct HighestCost {
+        1 => gpu_micros: u64,
+        /// None if no place for the job has a price.
+        2 => nano_euros: Option<u64>,
+        /// The attempts of each job that are included.
+        3 => attempts: u32,
     }
 }
 
@@ -55,6 +70,43 @@ impl Budget {
         of_time.max(of_money).unwrap_or(0)
     }
 
+    #[must_use]
+    pub fn is_spent(&self) -> bool {
+        self.stopped_at.is_some() || self.used_percent() >= 100
+    }
+
+    /// True if its use, together with `more`, is above a limit.
+    #[must_use]
+    pub fn is_exceeded_with(&self, more: Spending) -> bool {
+        let total = self.used.plus(more);
+        self.gpu_micros.is_some_and(|limit| total.gpu_micros > limit)
+            || self.nano_euros.is_some_and(|limit| total.nano_euros > limit)
+    }
+
+    /// True if both have the same limits, period and mode.
+    #[must_use]
+    pub fn has_terms_of(&self, other: &Self) -> bool {
+        self.gpu_micros == other.gpu_micros
+            && self.nano_euros == other.nano_euros
+            && self.since == other.since
+            && self.is_hard == other.is_hard
+    }
+
+    #[must_use]
+    pub fn left_text(&self) -> String {
+        amounts_text(
+            self.gpu_micros.map(|limit| limit.saturating_sub(self.used.gpu_micros)),
+            self.nano_euros.map(|limit| limit.saturating_sub(self.used.nano_euros)),
+        )
+    }
+
+    /// Such as "40 % of 900 EUR a month, hard".
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let mode = if self.is_hard { ", hard" } else { "" };
+        format!("{} % of {}{mode}", self.used_percent(), self.limits_text())
+    }
+
     /// Such as "500 GPU-hours and 900 EUR a month".
     #[must_use]
     pub fn limits_text(&self) -> String {
@@ -66,6 +118,29 @@ impl Budget {
     pub fn used_text(&self) -> String {
         let Spending { gpu_micros, nano_euros } = self.used;
         amounts_text(self.gpu_micros.map(|_| gpu_micros), self.nano_euros.map(|_| nano_euros))
+    }
+}
+
+impl HighestCost {
+    /// The cost of two submissions.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        let euros = self.nano_euros.into_iter().chain(other.nano_euros);
+        Self {
+            gpu_micros: self.gpu_micros.saturating_add(other.gpu_micros),
+            nano_euros: euros.reduce(u64::saturating_add),
+            attempts: self.attempts.max(other.attempts),
+        }
+    }
+
+    /// Such as "16 GPU-hours and 40 EUR in up to 2 attempts".
+    #[must_use]
+    pub fn text(&self) -> String {
+        let amounts = amounts_text(Some(self.gpu_micros), self.nano_euros);
+        if self.attempts <= 1 {
+            return amounts;
+        }
+        format!("{amounts} in up to {} attempts", self.attempts)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::fault::Fault;
 use crate::id::{AccountId, JobId, NodeId, Revision};
 use crate::job::JobSpec;
 use crate::unit::Millis;
+use crate::usage::HighestCost;
 use crate::wire::client::{JobState, JobView, NodeView, QueueWhy, SiteWhy};
 
 crate::message! {
@@ -133,8 +134,10 @@ crate::message! {
         /// For each site whether it could start there now, and if not, what it would wait for.
         3 => sites: Vec<SiteWhy>,
         4 => queue: Vec<QueueWhy>,
-        /// Where the job's Kubernetes Secrets come from; empty if it has none.
+        /// Notes and warnings about the job; usually empty.
         860 => remark: String,
+        /// Absent without a time limit, and if neither a price nor a budget applies.
+        1540 => highest_cost: Option<HighestCost>,
     }
 }
 

@@ -64,6 +64,7 @@ pub(crate) fn all() -> Vec<Sample> {
             sites: vec![values::site_why()],
             queue: vec![values::queue_why()],
             remark: "the Secret hub comes from the account".into(),
+            highest_cost: Some(super::usage::HIGHEST_COST),
         }),
     ]
 }

@@ -80,6 +80,7 @@ pub(crate) fn submitted() -> JobSubmitted {
         repeated: true,
         remark: "no quota".to_owned(),
         script_number: 9,
+        highest_cost: Some(super::usage::HIGHEST_COST),
     }
 }
 

@@ -37,13 +37,21 @@ pub(crate) const READING: MeterReading = MeterReading {
 };
 pub(crate) const BILLING: LoanBilling =
     LoanBilling { price: Some(MicroEuro(2)), counts_allocation: true };
-pub(crate) const CHANGE: BudgetChange =
-    BudgetChange { gpu_micros: Some(1), nano_euros: Some(2), is_monthly: Some(true) };
+pub(crate) const CHANGE: BudgetChange = BudgetChange {
+    gpu_micros: Some(1),
+    nano_euros: Some(2),
+    is_monthly: Some(true),
+    is_hard: Some(true),
+};
+pub(crate) const HIGHEST_COST: HighestCost =
+    HighestCost { gpu_micros: 1, nano_euros: Some(2), attempts: 3 };
 pub(crate) const BUDGET: Budget = Budget {
     gpu_micros: Some(1),
     nano_euros: Some(2),
     since: Some(Timestamp(3)),
     used: Spending { gpu_micros: 4, nano_euros: 5 },
+    is_hard: true,
+    stopped_at: Some(Timestamp(6)),
 };
 
 pub(crate) fn dispute() -> UsageDispute {
@@ -123,6 +131,7 @@ pub(crate) fn all() -> Vec<Sample> {
         sample(&CHANGE),
         sample(&BUDGET),
         sample(&BUDGET.used),
+        sample(&HIGHEST_COST),
         sample(&dispute()),
         sample(&receipt()),
         sample(&of_host()),

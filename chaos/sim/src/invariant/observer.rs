@@ -362,6 +362,7 @@ impl World {
             | Command::SetBudget(_)
             | Command::CountAllocations(_)
             | Command::SetSpentBudgets(_)
+            | Command::MarkBudget(_)
             | Command::RecordEngine(_)
             | Command::MarkNode(_)
             | Command::RecordFeatures(_)

@@ -356,9 +356,7 @@ impl World {
             RequestKind::Submit(_) => match it.reply {
                 Some(Reply::Jobs { jobs, repeated }) => {
                     let revision = state.revision;
-                    let remark = String::new();
-                    let submitted =
-                        JobSubmitted { jobs, revision, repeated, remark, script_number: 0 };
+                    let submitted = JobSubmitted::new(jobs, revision, repeated);
                     network::answer(Method::JobSubmit, &submitted)
                 }
                 Some(Reply::Refused(fault)) => Err(fault),

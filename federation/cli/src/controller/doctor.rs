@@ -14,7 +14,8 @@ use specs::fault::FaultCode;
 use specs::id::ControllerId;
 use specs::site::SiteSettings;
 use specs::unit::{Millis, Timestamp};
-use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView};
+use specs::usage::Spending;
+use specs::wire::client::{ControllerStatus, Empty, HealthLimitsView, QuotaListRequest};
 use specs::wire::listing::Page;
 use specs::wire::method::rpc;
 
@@ -91,6 +92,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Outcome<()> {
 async fn examine_site(app: &App, found: &mut Vec<Finding>) {
     found.extend(health(app).await);
     found.extend(fencing(app).await);
+    found.extend(budgets(app).await);
     found.extend(node::examine(app).await);
     found.extend(crate::store::examine(app).await);
     let exchanges = exchanges(app).await;
@@ -139,6 +141,32 @@ async fn fencing(app: &App) -> Vec<Finding> {
         let advice = "keep `federation node fence --watch 30s --with COMMAND` running; this warning ends \
             once a node has been fenced";
         findings.warn("fencing", detail, advice);
+    }
+    findings.found
+}
+
+/// Reports the budgets that are exceeded.
+async fn budgets(app: &App) -> Vec<Finding> {
+    let mut findings = Findings::of("site");
+    let Ok(mut client) = app.client() else { return Vec::new() };
+    let views = client.call(rpc::QuotaList, &QuotaListRequest { with_guests: false }).await;
+    client.close().await;
+    for view in views.map(|views| views.quotas).unwrap_or_default() {
+        let Some(budget) = view.budget.filter(|it| it.is_exceeded_with(Spending::default())) else {
+            continue;
+        };
+        let account = view.account;
+        let used = budget.used_text();
+        let detail = format!(
+            "{account} has exceeded its budget of {}: it has used {used}",
+            budget.limits_text()
+        );
+        let mut advice =
+            format!("its jobs wait for a larger budget from `federation quota set {account}`");
+        if !budget.is_hard {
+            advice += "; `--budget-mode stop` would also stop the running ones";
+        }
+        findings.warn("budget", detail, &advice);
     }
     findings.found
 }

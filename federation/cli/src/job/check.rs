@@ -11,9 +11,9 @@ use specs::wire::listing::JobChecked;
 use specs::wire::method::Method;
 
 use super::args::{CheckFormat, JobCheckArgs};
-use super::dependencies;
 use super::describe::{gang, spec_rows};
 use super::input::{self, Input};
+use super::{cost, dependencies};
 use crate::access::refusal::name_method;
 use crate::app::App;
 use crate::error::{Failure, Outcome};
@@ -154,6 +154,7 @@ fn print_response(app: &App, format: CheckFormat, checked: &JobChecked) -> Outco
         let change = if why.change.is_empty() { "" } else { &format!("; {}", why.change) };
         note(&format!("queue: {}{change}", why.constraint));
     }
+    cost::note_highest(checked.highest_cost);
     if !checked.remark.is_empty() {
         note(&format!("note: {}", checked.remark));
     }

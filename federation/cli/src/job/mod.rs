@@ -3,6 +3,7 @@
 mod args;
 mod cancel;
 mod check;
+mod cost;
 mod dependencies;
 mod describe;
 mod files;

@@ -20,7 +20,7 @@ use specs::wire::client::{JobSubmit, JobSubmitted};
 use super::flags::JobFlags;
 use super::input::{self, Input};
 use super::session::interactive;
-use super::{dependencies, logs, wait};
+use super::{cost, dependencies, logs, wait};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
@@ -183,6 +183,7 @@ async fn submit_one(
         None => new_request_id(client)?,
     };
     let done = jobs::submit::submit(client, &request, spec).await?;
+    cost::note_highest(done.highest_cost);
     let remarks: Vec<&str> = [&remark, &done.remark]
         .into_iter()
         .map(String::as_str)
@@ -215,6 +216,15 @@ async fn submit_many(
         requests.push(JobSubmit { request: new_request_id(client)?, spec: Arc::new(spec) });
     }
     let outcomes = jobs::submit::submit_all(client, &requests).await;
+    let costs: Vec<_> = outcomes.iter().flatten().filter_map(|done| done.highest_cost).collect();
+    cost::note_total(&costs, files.len());
+    for (file, outcome) in files.iter().zip(&outcomes) {
+        if let Ok(done) = outcome
+            && !done.remark.is_empty()
+        {
+            note(&format!("note: {}: {}", file.display(), done.remark));
+        }
+    }
     let results: Vec<_> = requests.into_iter().map(|it| it.request).zip(outcomes).collect();
     if !args.wait || results.iter().any(|(_, outcome)| outcome.is_err()) {
         print_all(output, &files, &results)?;

@@ -2,7 +2,9 @@
 
 use clap::{Args, ValueEnum};
 use federation_client::display::moment;
+use federation_client::{Client, ClientResult};
 use specs::usage::{Budget, BudgetChange, MICROS_PER_HOUR};
+use specs::version::ClusterVersion;
 
 use crate::decimal::parse_millionths;
 
@@ -20,8 +22,11 @@ pub(crate) struct BudgetFlags {
     /// What counts against the budget [default: unchanged, or `month`]
     #[arg(long, value_enum, value_name = "PERIOD")]
     budget_period: Option<BudgetPeriod>,
+    /// What happens when the budget is spent [default: unchanged, or `queue`]
+    #[arg(long, value_enum, value_name = "MODE")]
+    budget_mode: Option<BudgetMode>,
     /// Remove the budget
-    #[arg(long, conflicts_with_all = ["budget_hours", "budget_eur", "budget_period"])]
+    #[arg(long, conflicts_with_all = ["budget_hours", "budget_eur", "budget_period", "budget_mode"])]
     no_budget: bool,
 }
 
@@ -33,21 +38,39 @@ enum BudgetPeriod {
     Once,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum BudgetMode {
+    /// No further job starts, and running jobs continue
+    Queue,
+    /// Running jobs also get their grace period to save, and wait
+    Stop,
+}
+
 impl BudgetFlags {
     pub(super) fn change(&self) -> Option<BudgetChange> {
         let change = BudgetChange {
             gpu_micros: self.budget_hours.map(|it| it * (MICROS_PER_HOUR / 1_000_000)),
             nano_euros: self.budget_eur.map(|it| it * 1_000),
             is_monthly: self.budget_period.map(|period| period == BudgetPeriod::Month),
+            is_hard: self.budget_mode.map(|mode| mode == BudgetMode::Stop),
         };
         (self.no_budget || change != BudgetChange::default()).then_some(change)
     }
 }
 
+/// A controller of an earlier release would take a change of only the mode for a removal.
+pub(super) async fn check_version(client: &mut Client, change: BudgetChange) -> ClientResult<()> {
+    if change.is_hard.is_some() {
+        return client.require_version(ClusterVersion::BILLING, "a budget's mode").await;
+    }
+    client.require_version(ClusterVersion::USAGE, "a budget").await
+}
+
 pub(super) fn describe(budget: &Budget) -> String {
     let since = budget.since.map(|at| format!(" since {}", moment(at))).unwrap_or_default();
+    let mode = if budget.is_hard { "; running jobs stop when it is spent" } else { "" };
     format!(
-        "{}; used{since}: {} ({} %)",
+        "{}; used{since}: {} ({} %){mode}",
         budget.limits_text(),
         budget.used_text(),
         budget.used_percent()

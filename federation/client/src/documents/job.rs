@@ -15,6 +15,7 @@ use specs::wire::image::PullProgress;
 use specs::wire::listing::JobStatus;
 
 use super::job_files::JobFilesDocument;
+use super::usage::HighestCostDocument;
 use super::{CellStyle, Item, Listed, each, to_json};
 use crate::display::{self, age, joined, moment, moment_ms, texts};
 
@@ -240,6 +241,9 @@ pub struct JobSubmittedDocument {
     pub revision: u64,
     /// The request repeats an admitted one, so no job was created.
     pub repeated: bool,
+    /// Absent without a time limit, and if neither a price nor a budget applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub highest_cost: Option<HighestCostDocument>,
 }
 
 impl JobSubmittedDocument {
@@ -249,6 +253,7 @@ impl JobSubmittedDocument {
             request: request.as_str().to_owned(),
             revision: done.revision.0,
             repeated: done.repeated,
+            highest_cost: done.highest_cost.as_ref().map(Into::into),
         }
     }
 }

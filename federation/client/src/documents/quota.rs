@@ -130,6 +130,7 @@ impl Listed for QuotaView {
         "PRIORITY MAX",
         "PRIORITY DEFAULT",
         "UID",
+        "BUDGET",
     ];
 
     fn row(&self, _now: Timestamp) -> Vec<Item> {
@@ -144,6 +145,7 @@ impl Listed for QuotaView {
             Item::maybe(quota.and_then(|quota| quota.priority_max)),
             Item::maybe(quota.and_then(|quota| quota.priority_default)),
             Item::maybe(pool_uid(self)),
+            Item::maybe(self.budget.map(|budget| budget.summary())),
         ]
     }
 

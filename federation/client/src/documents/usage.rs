@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use specs::unit::Timestamp;
-use specs::usage::{Budget, Goodput, GoodputLoss, MICROS_PER_HOUR, UsageTotals};
+use specs::usage::{Budget, Goodput, GoodputLoss, HighestCost, MICROS_PER_HOUR, UsageTotals};
 use specs::wire::client::UsageRow;
 
 use super::{Item, Listed, to_json};
@@ -61,6 +61,21 @@ document! {
         period: &'static str = if budget.since.is_none() { "month" } else { "once" },
         /// The start of a budget that does not renew, in milliseconds since 1970.
         since_ms: Option<u64> = budget.since.map(|at| at.0),
+        /// `stop` if running jobs are stopped when it is spent, and otherwise `queue`.
+        mode: &'static str = if budget.is_hard { "stop" } else { "queue" },
+        /// No job of the account starts.
+        spent: bool = budget.is_spent(),
+    }
+}
+
+document! {
+    /// The most that a job or an array costs within its time limit.
+    pub struct HighestCostDocument(cost: &HighestCost) {
+        gpu_hours: f64 = in_units(cost.gpu_micros, MICROS_PER_HOUR),
+        /// Null if no price applies.
+        eur: Option<f64> = cost.nano_euros.map(|it| in_units(it, BILLION)),
+        /// The attempts of each job that are included.
+        attempts: u32 = cost.attempts,
     }
 }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use federation_core::{
-    Redaction, State, check_buckets, check_cpu_quota, check_named_reservation, check_secrets,
-    check_source_jobs, if_submitted, queue_why, secrets_remark, why, with_account_secrets,
-    with_priority,
+    Redaction, State, check_buckets, check_cpu_quota, check_hard_budget, check_named_reservation,
+    check_secrets, check_source_jobs, if_submitted, queue_why, secrets_remark, why,
+    with_account_secrets, with_priority,
 };
 use specs::fault::{Fault, FaultCode};
 use specs::id::RequestId;
@@ -66,8 +66,12 @@ pub(crate) async fn check(
     let refusal = refusal.or(check_secrets(&state, &job.spec, &job.submitter).err());
     let refusal = refusal.or(check_source_jobs(&state, &job).err());
     let refusal = refusal.or(check_buckets(&state, &spec, &job.submitter).err());
-    let remark = secrets_remark(&state, &job.submitter, &spec);
-    Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark })
+    let refusal = refusal.or(check_hard_budget(&state, &spec, &job.submitter).err());
+    let cost = submit::preview_cost(shared, request.principal()?, &state, &spec)?;
+    let remark =
+        submit::joined_remarks([secrets_remark(&state, &job.submitter, &spec), cost.warning]);
+    let highest_cost = cost.highest;
+    Ok(JobChecked { revision: state.revision, refusal, sites, queue, remark, highest_cost })
 }
 
 fn refused(state: &State, refusal: Fault) -> JobChecked {
@@ -78,5 +82,6 @@ fn refused(state: &State, refusal: Fault) -> JobChecked {
         sites: Vec::new(),
         queue: Vec::new(),
         remark: String::new(),
+        highest_cost: None,
     }
 }

@@ -115,10 +115,13 @@ fn check_budget_change(
     account: &AccountId,
     change: BudgetChange,
 ) -> Result<(), Fault> {
+    if change.is_hard.is_some() {
+        state.version.require(ClusterVersion::BILLING, "a budget's mode")?;
+    }
     if change.gpu_micros.or(change.nano_euros).is_some() || state.budgets.contains(account) {
         return Ok(());
     }
-    if change.is_monthly.is_some() {
+    if change != BudgetChange::default() {
         let fault = Fault::new(FaultCode::InvalidArgument, format!("{account} has no budget"));
         return Err(fault.with_hint("add --budget-hours or --budget-eur"));
     }

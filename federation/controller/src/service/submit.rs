@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fabric_quic::lane::{Lane, LaneSender};
 use federation_core::{
-    AdmitDependentJobs, AdmitJobs, Command, PackedSpec, Principal, Reply, ResolvedDependency,
-    State, account_of, account_remark, budget_remark, check_buckets, check_cpu_quota, check_data,
-    cpu_remark, data_remark, fit_to_site, if_submitted, never, over_quota_remark, resolve_mounts,
-    script_remark, sign_in_warning, with_account_secrets, with_priority,
+    AdmitDependentJobs, AdmitJobs, Command, CostPreview, PackedSpec, Principal, Reply,
+    ResolvedDependency, State, account_remark, check_buckets, check_cpu_quota, check_data,
+    check_hard_budget, cost_preview, cpu_remark, data_remark, fit_to_site, if_submitted, never,
+    over_quota_remark, resolve_mounts, script_remark, sign_in_warning, with_account_secrets,
+    with_priority,
 };
 use federation_raft::Committed;
 use futures::StreamExt;
@@ -20,7 +21,7 @@ use specs::id::{JobId, RequestId, Revision};
 use specs::job::JobSpec;
 use specs::job::dependency::Condition;
 use specs::job::versioned::{FieldKind, VERSIONED_FIELDS};
-use specs::unit::Timestamp;
+use specs::unit::{Millis, Timestamp};
 use specs::version::ClusterVersion;
 use specs::wire::client::{JobSubmit, JobSubmitted, SubmitAnswer, SubmitFrame};
 
@@ -49,18 +50,21 @@ fn stamp(shared: &Shared, at: Timestamp) -> JobId {
     JobId(uuid::Builder::from_unix_timestamp_millis(at.0, &random).into_uuid().as_u128())
 }
 
-fn budget_warning(
+pub(super) fn preview_cost(
     shared: &Shared,
     principal: &Principal,
     state: &State,
-    args: &JobSubmit,
-) -> Option<String> {
-    if state.budgets.is_empty() {
-        return None;
+    spec: &JobSpec,
+) -> Result<CostPreview, Fault> {
+    if state.budgets.is_empty() && spec.time_limit == Millis::ZERO {
+        return Ok(CostPreview::default());
     }
-    let account = principal.account_for(state, args.spec.account.as_ref()).ok()?;
-    let account = account.unwrap_or_else(|| account_of(principal.user.as_str()));
-    shared.with_leader(|leader, _| budget_remark(state, leader, &account)).ok()
+    shared.with_leader(|leader, _| cost_preview(state, leader, principal, spec))
+}
+
+/// The remarks that are not empty, as one.
+pub(super) fn joined_remarks(remarks: impl IntoIterator<Item = String>) -> String {
+    remarks.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
 fn quota_warning(principal: &Principal, state: &State, spec: Option<&JobSpec>) -> Option<String> {
@@ -91,14 +95,14 @@ pub(crate) async fn submit(
     {
         remark = shared.with_leader(|leader, _| cpu_remark(&state, leader, spec))?;
     }
-    let of_budget = budget_warning(shared, request.principal()?, &state, &args).unwrap_or_default();
     let of_script = fitted.map(|spec| script_remark(&state, &spec)).unwrap_or_default();
     let of_data = data_remark(&state, request.principal()?, &args.spec);
     let of_user = sign_in_warning(&state, &request.principal()?.user, shared.env.clock.wall());
-    let remarks = [remark, of_script, of_data, of_quota, of_budget, of_user.unwrap_or_default()];
-    let remark = remarks.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ");
+    let remarks = [remark, of_script, of_data, of_quota, of_user.unwrap_or_default()];
     let outcome = admit(shared, request, state, vec![args]).await.pop();
-    Ok(JobSubmitted { remark, ..outcome.unwrap_or_else(lost)? })
+    let mut submitted = outcome.unwrap_or_else(lost)?;
+    submitted.remark = joined_remarks(remarks.into_iter().chain([submitted.remark]));
+    Ok(submitted)
 }
 
 /// Receives and answers submissions until the lane ends.
@@ -221,8 +225,11 @@ async fn admit(
     let mut checked = Vec::with_capacity(submits.len());
     for submit in submits {
         let id = submit.request.clone();
-        let command = prepare(shared, request, &state, submit, at).await;
-        checked.push(command.map(|command| commands.push(command)).map(|()| id));
+        let prepared = prepare(shared, request, &state, submit, at).await;
+        checked.push(prepared.map(|(command, cost)| {
+            commands.push(command);
+            (id, cost)
+        }));
     }
     // Holding it during the commit would keep old versions of its tables in memory.
     drop(state);
@@ -232,9 +239,11 @@ async fn admit(
         Err(fault) => vec![Err(fault); count],
     }
     .into_iter();
-    let outcomes = checked.into_iter().map(|id| {
-        let id = id?;
-        agreed.next().unwrap_or_else(lost).map_err(|fault| with_own_id(shared, request, &id, fault))
+    let outcomes = checked.into_iter().map(|checked| {
+        let (id, cost) = checked?;
+        let outcome = agreed.next().unwrap_or_else(lost);
+        let submitted = outcome.map_err(|fault| with_own_id(shared, request, &id, fault))?;
+        Ok(JobSubmitted { remark: cost.warning, highest_cost: cost.highest, ..submitted })
     });
     let mut outcomes: Vec<SubmitOutcome> = outcomes.collect();
     if has_scripts {
@@ -267,7 +276,7 @@ async fn prepare(
     state: &State,
     submit: JobSubmit,
     at: Timestamp,
-) -> Result<Command, Fault> {
+) -> Result<(Command, CostPreview), Fault> {
     let submitter = request.user();
     let id = stored_id(shared, request.principal()?, submit.request);
     let mut spec =
@@ -285,10 +294,12 @@ async fn prepare(
     if !state.requests.contains(&id) {
         check_cpu_quota(state, &spec, &submitter)?;
         check_buckets(state, &spec, &submitter)?;
+        check_hard_budget(state, &spec, &submitter)?;
     }
     let jobs = (0..spec.array).map(|_| stamp(shared, at)).collect();
     let admit = AdmitJobs { request: id, jobs, spec: PackedSpec::from(&*spec), submitter, at };
-    command_of(shared, request, state, &spec, admit).await
+    let command = command_of(shared, request, state, &spec, admit).await?;
+    Ok((command, preview_cost(shared, request.principal()?, state, &spec)?))
 }
 
 /// Resolves the inputs of a job with files.
@@ -441,9 +452,7 @@ async fn command_of(
 fn submitted(committed: Committed) -> SubmitOutcome {
     let revision = committed.revision;
     match committed.reply {
-        Reply::Jobs { jobs, repeated } => {
-            Ok(JobSubmitted { jobs, revision, repeated, remark: String::new(), script_number: 0 })
-        }
+        Reply::Jobs { jobs, repeated } => Ok(JobSubmitted::new(jobs, revision, repeated)),
         Reply::Refused(fault) => Err(fault),
         Reply::Done
         | Reply::NoOp(_)

@@ -1,11 +1,16 @@
 //! The end of an attempt, as it is passed to retries, usage and service.
 
+use alloc::format;
+
 use specs::id::{Epoch, JobId, NodeId};
 use specs::unit::Timestamp;
-use specs::wire::agent::Outcome;
+use specs::wire::agent::{Cause, Ending, Outcome};
 
 use crate::rules::restart::requested_stop;
 use crate::state::State;
+
+/// Outcomes store this text, so it must not change.
+const BUDGET_SPENT: &str = "its budget was spent";
 
 /// Which attempt ended, how and when.
 pub(crate) struct AttemptEnd {
@@ -26,6 +31,25 @@ impl AttemptEnd {
             return None;
         }
         let outcome = requested_stop(job, &self.outcome)?;
+        Some(Self { outcome, place: self.place.clone(), ..*self })
+    }
+
+    /// The end that counts if a hard budget has caused it. An attempt that ended by itself retains
+    /// its outcome.
+    pub(crate) fn as_budget_stop(&self, state: &State) -> Option<Self> {
+        let attempt = state.jobs.get(&self.job)?.attempt(self.epoch)?;
+        let is_caused = match self.outcome.ending {
+            Ending::Stopped => self.outcome.cause_number == 0,
+            // The nodes of a gang are not stopped at the same instant, so the later ones may fail.
+            Ending::Exited => attempt.nodes.len() > 1 && !self.outcome.is_success(),
+            Ending::Fenced | Ending::Refused | Ending::Lost => false,
+        };
+        if !attempt.is_over_budget || !is_caused {
+            return None;
+        }
+        let mut outcome = self.outcome.clone().by(Cause::Evicted);
+        let separator = if outcome.detail.is_empty() { "" } else { "; " };
+        outcome.detail = format!("{BUDGET_SPENT}{separator}{}", outcome.detail);
         Some(Self { outcome, place: self.place.clone(), ..*self })
     }
 }

@@ -232,6 +232,7 @@ pub(crate) fn begin_attempt(job: &mut Job, host: SiteId, nodes: Vec<NodeId>, lea
         is_requeued: false,
         has_cancelled_itself: false,
         grows_to: 0,
+        is_over_budget: false,
     });
 }
 
@@ -260,7 +261,7 @@ fn record_end(job: &mut Job, end: &AttemptEnd) {
 /// Ends the current attempt: the job ends, or is queued for a retry. The caller has removed the job
 /// from the indexes of its phase.
 pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd, at: Timestamp) {
-    let replaced = end.as_requested_stop(state);
+    let replaced = end.as_requested_stop(state).or_else(|| end.as_budget_stop(state));
     let end = replaced.as_ref().unwrap_or(end);
     fx.insert(Effect::Plan);
     count_end(state, end, at);
@@ -275,7 +276,8 @@ pub(crate) fn end_attempt(state: &mut State, fx: &mut Effects, end: &AttemptEnd,
     let is_requeued = job.attempt(end.epoch).is_some_and(|attempt| attempt.is_requeued);
     let preempted = job.attempt(end.epoch).is_some_and(|it| it.is_preempted() || it.is_restarted)
         || is_requeued
-        || is_recalled(job, end);
+        || is_recalled(job, end)
+        || awaits_budget(job, end);
     let next = state.jobs.get(&end.job).map(|job| retry::next(state, job, end, preempted));
     let is_loss = match next {
         Some(RetryDecision::End(last)) => {
@@ -313,6 +315,19 @@ fn is_recalled(job: &Job, end: &AttemptEnd) -> bool {
         && job.spec().is_preemptible()
 }
 
+/// A hard budget restarts a job as a preemption does, unless the job must not run twice. For such a
+/// job, it is an eviction.
+fn awaits_budget(job: &Job, end: &AttemptEnd) -> bool {
+    if !job.attempt(end.epoch).is_some_and(|attempt| attempt.is_over_budget) {
+        return false;
+    }
+    let spec = job.spec();
+    let mut outcomes = job.attempts.iter().filter_map(|attempt| attempt.outcome.as_ref());
+    let has_checkpoints = outcomes.any(|outcome| outcome.saved_at > Timestamp::ZERO)
+        || job.spec.files().is_some_and(|files| files.checkpoint.is_some());
+    !spec.launch.is_interactive && (spec.retries > 0 || spec.is_preemptible() || has_checkpoints)
+}
+
 /// Records the late result of an earlier attempt. The job ends with it as soon as the current
 /// attempt, if there is one, has stopped.
 pub(crate) fn record_late_result(
@@ -321,6 +336,9 @@ pub(crate) fn record_late_result(
     end: &AttemptEnd,
     at: Timestamp,
 ) {
+    if end.as_budget_stop(state).is_some() {
+        return;
+    }
     let cause = end.outcome.cause_at(state.version);
     let Some(job) = state.agreed.jobs.get_mut(&end.job) else { return };
     if job.has_ended() || !end.outcome.is_own() {

@@ -34,7 +34,7 @@ pub(super) fn handle_retry(state: &mut State, end: &AttemptEnd, at: Timestamp) {
 }
 
 fn needs_repair(job: &Job, end: &AttemptEnd) -> bool {
-    if job.attempt(end.epoch).is_some_and(|attempt| attempt.has_given_up_place()) {
+    if job.attempt(end.epoch).is_some_and(|it| it.has_given_up_place() || it.is_over_budget) {
         return false;
     }
     let spec = job.spec();

@@ -36,6 +36,7 @@ impl Command {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::SetSso(it) if it.change.has_later_fields() => ClusterVersion::KEY_ROTATION,
+            Self::SetBudget(it) if it.change.is_hard.is_some() => ClusterVersion::BILLING,
             Self::UpdateUser(it) if it.change.follows_groups => ClusterVersion::KEY_ROTATION,
             Self::RemoveAccount(it) if it.listed_in > Revision(0) => ClusterVersion::TENANTS,
             Self::SetDataSet(it) if it.set.account.is_some() => ClusterVersion::TENANTS,
@@ -198,6 +199,7 @@ impl Command {
             | Self::SettleBatch(_)
             | Self::SetBudget(_)
             | Self::SetSpentBudgets(_) => ClusterVersion::USAGE,
+            Self::MarkBudget(_) => ClusterVersion::BILLING,
             Self::RecoverUsage(_) | Self::DeleteRecovered(_) => ClusterVersion::COPIES,
             Self::RecordRefusals(_)
             | Self::AddUser(_)

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use specs::id::{AccountId, SiteId};
 use specs::signals::SiteCosts;
 use specs::unit::Timestamp;
-use specs::usage::{BatchReceipt, BudgetChange, TaggedRecord, UsageBatch, UsageEntry};
+use specs::usage::{BatchReceipt, Budget, BudgetChange, TaggedRecord, UsageBatch, UsageEntry};
 use specs::wire::client::{CreditRequest, TenantPrice};
 
 use crate::state::restore::FetchStage;
@@ -68,6 +68,14 @@ specs::message! {
         1 => account: AccountId,
         2 => change: BudgetChange,
         3 => at: Timestamp,
+    }
+
+    /// Sets or clears the mark of a hard budget. Setting it stops the account's jobs. Since
+    /// `ClusterVersion::BILLING`.
+    pub struct MarkBudget {
+        1 => account: AccountId,
+        /// The terms that the leader has reviewed, and the mark.
+        2 => reviewed: Budget,
     }
 
     /// Replaces the accounts whose jobs may not start.

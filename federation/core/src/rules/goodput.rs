@@ -171,6 +171,9 @@ fn cause_name(attempt: &Attempt) -> &'static str {
     if attempt.is_preempted() {
         return "preempted";
     }
+    if attempt.is_over_budget {
+        return "budget";
+    }
     if attempt.grows_to > 0 {
         return "resized";
     }

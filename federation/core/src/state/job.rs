@@ -162,6 +162,8 @@ specs::message! {
         /// The number of nodes for which it was stopped in order to grow; otherwise zero, as always
         /// below [`ClusterVersion::ELASTIC`].
         1101 => grows_to: u32,
+        /// A hard budget has stopped it. Never below [`ClusterVersion::BILLING`].
+        1540 => is_over_budget: bool,
     }
 
     /// The record that an attempt was preempted.
@@ -210,6 +212,7 @@ impl Attempt {
     pub(crate) fn has_given_up_place(&self) -> bool {
         self.is_requeued
             && !self.is_restarted
+            && !self.is_over_budget
             && !self.is_preempted()
             && self.outcome.as_ref().and_then(Outcome::cause) == Some(Cause::Restarted)
     }

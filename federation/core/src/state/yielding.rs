@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use specs::id::NodeId;
+use specs::id::{LeaseId, NodeId};
 use specs::unit::{Millis, Timestamp};
 
 use super::job::Job;
@@ -75,8 +75,11 @@ impl Job {
         Some(Timestamp(service.ended_at.0.saturating_add(delay)))
     }
 
-    /// True if it was displaced, and no other site can read the checkpoint that it saved.
+    /// True if it was displaced or stopped at home for its budget, and no other site can read the
+    /// checkpoint that it saved.
     pub(crate) fn has_local_checkpoint(&self) -> bool {
-        self.yields() > 0 && self.spec.resume().is_some_and(|resume| !resume.at_any_site)
+        let has_saved = self.yields() > 0
+            || self.attempts.iter().any(|it| it.is_over_budget && it.lease != LeaseId(0));
+        has_saved && self.spec.resume().is_some_and(|resume| !resume.at_any_site)
     }
 }

@@ -178,11 +178,16 @@ fn waits_for(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String 
 fn reason(state: &State, job: &Job, spec: &JobSpec, at: Timestamp) -> String {
     let last = job.attempts.last();
     let preempted = last.and_then(|it| it.preempted.as_ref()).map(|it| it.by);
+    let is_over_budget = last.is_some_and(|it| it.is_over_budget);
     let yielded =
         last.and_then(|it| super::yielding::in_words(it).or_else(|| elastic::growth_text(it)));
     match &job.phase {
         JobPhase::Queued(_) if job.is_held() => "is held".into(),
         JobPhase::Queued(_) if job.start_wait.is_some() => "waits for its start time".into(),
+        JobPhase::Queued(_) if is_over_budget => waits_for(state, job, spec, at),
+        JobPhase::Leased(_) | JobPhase::Loaned(_) if is_over_budget && !job.cancel => {
+            "is being stopped, because its budget was spent".into()
+        }
         JobPhase::Queued(_) if let Some(yielded) = yielded => {
             alloc::format!("requeued; the last attempt was {yielded}")
         }

@@ -10,13 +10,9 @@ use specs::id::{AccountId, JobId, UserId};
 use specs::usage::{BilledAttempt, Goodput, RecordStatus, TaggedRecord, UsageTags};
 use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 
-use crate::leader::Leader;
 use crate::rules::access::Principal;
 use crate::rules::metering::budgets::is_purged_since;
 use crate::state::State;
-
-/// A submission gets a warning from this share of a budget.
-const WARNING_PERCENT: u64 = 90;
 
 /// A query of one user.
 pub struct UsageSelection {
@@ -157,20 +153,5 @@ impl UsageSelection {
         {
             Arc::make_mut(tags).is_purged = true;
         }
-    }
-}
-
-/// A warning if a budget of the account or of an ancestor is nearly spent; otherwise empty.
-#[must_use]
-pub fn budget_remark(state: &State, leader: &Leader, account: &AccountId) -> String {
-    let budgets = account.line().filter_map(|it| Some((leader.budget(state, &it)?, it)));
-    let Some((budget, owner)) = budgets.max_by_key(|(budget, _)| budget.used_percent()) else {
-        return String::new();
-    };
-    let limits = budget.limits_text();
-    match budget.used_percent() {
-        ..WARNING_PERCENT => String::new(),
-        100.. => format!("{owner} has spent its budget of {limits}, so the job stays queued"),
-        percent => format!("{owner} has used {percent} % of its budget of {limits}"),
     }
 }

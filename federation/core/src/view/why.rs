@@ -18,7 +18,7 @@ pub(crate) mod node_shortage;
 mod peer_capacity;
 mod peer_proofs;
 mod peer_sites;
-mod policy;
+pub(crate) mod policy;
 mod prefetch;
 pub(crate) mod queue;
 mod quota;

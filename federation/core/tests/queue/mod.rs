@@ -12,6 +12,7 @@ mod duplicate_nodes;
 mod eviction;
 mod fair_share;
 mod goodput;
+mod hard_budgets;
 mod head_of_line;
 mod idle_grants;
 mod job_calls;

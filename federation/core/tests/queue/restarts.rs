@@ -58,7 +58,7 @@ pub(crate) fn end_ranks(site: &mut Site, outcomes: &[Outcome]) {
 }
 
 /// A rank may exit before its own node has sent the signal.
-fn ends_of_two_ranks() -> [[Outcome; 2]; 4] {
+pub(crate) fn ends_of_two_ranks() -> [[Outcome; 2]; 4] {
     [
         [stopped(), stopped()],
         [Outcome::exited(0, 0), stopped()],

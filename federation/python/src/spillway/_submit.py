@@ -78,6 +78,9 @@ def _post(connection: Connection, path: str, request_id: str, **options: Any) ->
         answer = connection.json("POST", path, headers=headers, read_seconds=TRANSFER_SECONDS, **options)
     except UnavailableError as error:
         raise UnavailableError(f"{error}; the job may have been submitted, with the request id {request_id}") from error
+    if cost := answer.get("highest_cost"):
+        euros = "" if cost["eur"] is None else f" and {cost['eur']} EUR"
+        LOG.info("highest cost: %s GPU-hours%s", cost["gpu_hours"], euros)
     for warning in answer.get("warnings") or []:
         LOG.warning("%s", warning)
     return list(answer["jobs"])

@@ -157,6 +157,12 @@ fn test(spec: JobSpec, site: &mut dyn Site) -> CommandResult<()> {
     if let Some(fault) = checked.refusal {
         return Err(submission_error(&fault));
     }
+    if let Some(cost) = checked.highest_cost {
+        note(&format!("sbatch: highest cost: {}", cost.text()));
+    }
+    if !checked.remark.is_empty() {
+        note(&format!("sbatch: note: {}", checked.remark));
+    }
     note("sbatch: the site would accept the job; nothing was submitted");
     Ok(())
 }

@@ -15,6 +15,7 @@ use federation_client::Observer;
 use federation_client::documents::job::JobSubmittedDocument;
 use federation_client::documents::job_file::{EnvValues, as_file};
 use federation_client::documents::to_json;
+use federation_client::documents::usage::HighestCostDocument;
 use federation_client::documents::why::{QueueWhyDocument, SiteWhyDocument};
 use federation_client::jobs::files::upload::PendingUploads;
 use federation_client::jobs::source::{self, JobReading, JobSource, with_notes};
@@ -65,6 +66,9 @@ pub(crate) struct CheckDocument {
     sites: Vec<SiteWhyDocument>,
     queue: Vec<QueueWhyDocument>,
     warnings: Vec<String>,
+    /// Absent without a time limit, and if neither a price nor a budget applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    highest_cost: Option<HighestCostDocument>,
 }
 
 /// The body of a submission.
@@ -128,7 +132,8 @@ async fn answer(
         let sites = checked.sites.iter().map(Into::into).collect();
         let queue = checked.queue.iter().map(Into::into).collect();
         let mut file = as_file(&spec, EnvValues::Shown);
-        file["status"] = to_json(CheckDocument { sites, queue, warnings });
+        let highest_cost = checked.highest_cost.as_ref().map(Into::into);
+        file["status"] = to_json(CheckDocument { sites, queue, warnings, highest_cost });
         return Ok(response::json(&file));
     };
     if submission.archive.is_some() {

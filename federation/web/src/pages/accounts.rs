@@ -171,6 +171,9 @@ fn account_row(view: &QuotaView, history: Option<&HistoryView>) -> AccountRow {
         let text = format!("{}, no limit", counted(used_under(view, None), "GPU"));
         quotas.insert(0, QuotaUse { text, bar: None });
     }
+    if let Some(budget) = &view.budget {
+        quotas.push(QuotaUse { text: format!("Budget: {}", budget.summary()), bar: None });
+    }
     let limit = view.storage_max_bytes.map(|bytes| format!(" of {}", size_text(bytes)));
     let history = history.and_then(|history| {
         let series =

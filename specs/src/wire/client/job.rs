@@ -9,6 +9,7 @@ use crate::fault::Fault;
 use crate::id::{Epoch, JobId, NodeId, RequestId, Revision, SiteId};
 use crate::job::JobSpec;
 use crate::unit::{MicroEuro, Millis, Timestamp};
+use crate::usage::HighestCost;
 use crate::wire::agent::{JobEndpoint, LogStream};
 use crate::wire::failure::JobFailure;
 use crate::wire::image::{PullProgress, ResolvedImage};
@@ -33,6 +34,21 @@ crate::enumeration! {
         7 => Lost = "lost",
         /// No node would start it.
         8 => Refused = "refused",
+    }
+}
+
+impl JobSubmitted {
+    /// An answer with only the result of the admission.
+    #[must_use]
+    pub fn new(jobs: Vec<JobId>, revision: Revision, repeated: bool) -> Self {
+        Self {
+            jobs,
+            revision,
+            repeated,
+            remark: String::new(),
+            script_number: 0,
+            highest_cost: None,
+        }
     }
 }
 
@@ -63,6 +79,8 @@ crate::message! {
         /// The number of a batch script or of its array. It is zero for other jobs, and from earlier
         /// releases.
         700 => script_number: u64,
+        /// Absent without a time limit, and if neither a price nor a budget applies.
+        1540 => highest_cost: Option<HighestCost>,
     }
 
     /// One of many submissions on a lane.

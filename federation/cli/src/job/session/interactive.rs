@@ -22,6 +22,7 @@ use super::standard_streams::{EXIT_BROKEN_PIPE, has_terminal, terminal_request};
 use super::target::{explain_end, not_running, not_the_command, until_signal, wait_for_start};
 use crate::app::App;
 use crate::error::{EXIT_INTERRUPTED, EXIT_TIMED_OUT, Failure, Outcome};
+use crate::job::cost;
 use crate::output::note;
 
 /// In a job's spec, this command stands for the shell that the node chooses.
@@ -52,7 +53,12 @@ pub(crate) async fn run(app: &App, mut client: Client, spec: JobSpec) -> Outcome
     let words = spec.command.iter().filter(|_| spec.command != [SHELL]);
     let arguments = words.map(|word| Blob(word.clone().into_bytes())).collect();
     let request = new_request_id(&client)?;
-    let id = submit(&mut client, &request, spec).await?.jobs.pop();
+    let mut done = submit(&mut client, &request, spec).await?;
+    cost::note_highest(done.highest_cost);
+    if !done.remark.is_empty() {
+        note(&format!("note: {}", done.remark));
+    }
+    let id = done.jobs.pop();
     let id = id.ok_or_else(|| Failure::internal("the answer names no job"))?;
     let mut client = client.within(federation_client::BUDGET);
     let code = Box::pin(attend(app, &mut client, id, arguments)).await;

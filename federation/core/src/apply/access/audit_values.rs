@@ -454,6 +454,7 @@ impl AuditAttributes {
             self.set_some("budget_gpu_micros", budget.gpu_micros);
             self.set_some("budget_nano_euros", budget.nano_euros);
             self.set_some("budget_since_ms", budget.since);
+            self.set_some("budget_mode", budget.is_hard.then_some("stop"));
         }
         let quota = state.quotas.get(id)?;
         self.set("weight", quota.weight);

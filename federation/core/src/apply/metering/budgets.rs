@@ -31,6 +31,10 @@ pub(crate) fn set(state: &mut State, fx: &mut Effects, command: &SetBudget) -> R
         budget.since = (!is_monthly).then_some(*at);
         budget.used = Spending::default();
     }
+    budget.is_hard = change.is_hard.unwrap_or(budget.is_hard);
+    if state.budgets.get(account).is_some_and(|old| !old.has_terms_of(&budget)) {
+        budget.stopped_at = None;
+    }
     let reply =
         quota::set(state, fx, &SetQuota { account: account.clone(), limit: None, weight: 0 });
     if reply == Reply::Done {

@@ -12,6 +12,7 @@
 
 pub(super) mod allocations;
 pub(super) mod batches;
+pub(super) mod budget_stops;
 pub(super) mod budgets;
 pub(super) mod credits;
 pub(super) mod fetched;

@@ -4,11 +4,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use specs::id::AccountId;
-use specs::unit::{Instant, Millis};
+use specs::unit::{Instant, Millis, Timestamp};
 use specs::usage::Budget;
 
 use super::provisional::ProvisionalUsage;
-use crate::command::{Command, ReviewMeters, SetSpentBudgets};
+use crate::command::{Command, MarkBudget, ReviewMeters, SetSpentBudgets};
 use crate::rules::metering::batches::overdue;
 use crate::rules::metering::budgets::{payers, period_of, spending_in, with_final_records};
 use crate::rules::metering::credits::after_credits;
@@ -46,8 +46,9 @@ impl UsageReview {
             let interval = BUDGET_INTERVAL.plus(Millis((attempts / ATTEMPTS_PER_MILLI) as u64));
             self.budgets_due = clock.now.after(interval);
             self.budgets = count(usage);
+            self.update_marks(state, clock.at, commands);
         }
-        let spent = self.budgets.iter().filter(|(_, budget)| budget.used_percent() >= 100);
+        let spent = self.budgets.iter().filter(|(_, budget)| budget.is_spent());
         let accounts = spent.map(|(account, _)| account);
         if !accounts.clone().eq(state.spent_budgets.keys()) {
             let accounts = accounts.cloned().collect();
@@ -62,6 +63,23 @@ impl UsageReview {
         Some(Budget { used: reviewed.used, ..*budget })
     }
 
+    /// An estimate may fall after a cut or a change of leader, so only final records lift a mark.
+    fn update_marks(&mut self, state: &State, at: Timestamp, commands: &mut Vec<Command>) {
+        for (account, budget) in self.budgets.iter_mut().filter(|(_, budget)| budget.is_hard) {
+            let current = budget.stopped_at.filter(|since| at < period_of(budget, *since).end);
+            let stopped_at = if budget.used_percent() >= 100 {
+                current.or(Some(at))
+            } else {
+                current.filter(|_| has_open_attempts(state, account))
+            };
+            if stopped_at != budget.stopped_at {
+                budget.stopped_at = stopped_at;
+                let mark = MarkBudget { account: account.clone(), reviewed: *budget };
+                commands.push(Command::MarkBudget(mark));
+            }
+        }
+    }
+
     fn has_limits_of(&self, state: &State) -> bool {
         self.budgets.keys().eq(state.budgets.keys())
             && self
@@ -70,6 +88,13 @@ impl UsageReview {
                 .zip(state.budgets.values())
                 .all(|(reviewed, budget)| Budget { used: budget.used, ..*reviewed } == *budget)
     }
+}
+
+/// True if an attempt of the account lacks its last record.
+fn has_open_attempts(state: &State, account: &AccountId) -> bool {
+    let own = state.meters.values().filter(|meter| state.is_own(&meter.attempt.home));
+    let loans = state.unbilled.values().map(|loan| &loan.tags);
+    own.map(|meter| &meter.tags).chain(loans).any(|tags| tags.account.is_within(account))
 }
 
 fn count(usage: &ProvisionalUsage<'_>) -> BTreeMap<AccountId, Budget> {

@@ -42,6 +42,11 @@ pub(super) fn forbids_site(
     Some(Reason::new(constraint, format!("federation {command} {name}")))
 }
 
+/// True if no policy keeps the job from the peer.
+pub(crate) fn allows_peer(state: &State, spec: &JobSpec, peer: &Peer) -> bool {
+    forbids_peer(state, spec, peer).is_none()
+}
+
 /// Like [`forbids_site`], including the policies that apply only to loans.
 pub(super) fn forbids_peer(state: &State, spec: &JobSpec, peer: &Peer) -> Option<Reason> {
     if spec.is_cpu_only() {

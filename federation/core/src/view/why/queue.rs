@@ -87,6 +87,11 @@ fn victims_stopping(state: &State, job: &Job) -> Option<QueueWhy> {
 }
 
 fn last_yield(job: &Job) -> Option<QueueWhy> {
+    if job.attempts.last()?.is_over_budget {
+        let constraint =
+            "it was stopped because a hard budget was spent, which uses no retry".into();
+        return Some(QueueWhy { constraint, change: String::new() });
+    }
     Some(QueueWhy { constraint: view::yielding::why(job)?, change: String::new() })
 }
 
