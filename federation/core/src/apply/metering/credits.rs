@@ -14,7 +14,7 @@ use specs::usage::{
 };
 use specs::wire::client::CreditRequest;
 
-use super::{journal, prices};
+use super::{budget_stops, journal, prices};
 use crate::apply::effect::{Effect, Effects};
 use crate::command::{EnterCredit, Reply};
 use crate::rules::metering::credits::{credits_within, deduct};
@@ -40,6 +40,7 @@ pub(crate) fn enter(state: &mut State, fx: &mut Effects, command: &EnterCredit) 
     if state.credits.len() >= CREDITS_MAX && !amount.is_reversal {
         remove_oldest(state);
     }
+    budget_stops::handle_credit(state, &credit.key.account);
     state.agreed.credits.insert(credit.key.clone(), credit);
     fx.insert(Effect::Plan);
     Reply::Done
