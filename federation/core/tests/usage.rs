@@ -11,7 +11,7 @@ use specs::site::PeeringStage;
 use specs::unit::{MicroEuro, Millis, Timestamp};
 use specs::usage::{BudgetChange, DAY, MICROS_PER_HOUR, MeterReading, RecordStatus, UsageRecord};
 use specs::version::ClusterVersion;
-use specs::wire::agent::{AttemptReport, Outcome};
+use specs::wire::agent::{AttemptReport, Ending, Outcome};
 use specs::wire::client::{JobState, SetCostsRequest, SetPriceRequest};
 
 use crate::common::{Site, ended, gang, job, running};
@@ -137,6 +137,42 @@ fn attempt_keeps_its_price_and_pays_the_mean_price_of_energy() {
     let totals = site.usage[0].record.totals();
     assert_eq!(totals.nano_euros, Some((8 * 2 + 2 + 6 * 5) * EURO));
     assert_eq!(totals.co2_micrograms, None);
+}
+
+#[test]
+fn exclusive_attempt_pays_for_its_node_and_for_the_energy_of_its_own_gpus() {
+    let mut site = site("berlin", ClusterVersion::BILLING);
+    set_prices(&mut site, 2, 1);
+    let mut spec = gang(1, 1);
+    spec.needs.0.exclusive = true;
+    site.submit(1, spec);
+    site.poll();
+    report(&mut site, running(1), Millis::ZERO);
+    site.advance(HOUR);
+    finish(&mut site, HOUR);
+    let totals = site.usage[0].record.totals();
+    assert_eq!([totals.gpu_micros, totals.used_micros()], [8 * MICROS_PER_HOUR, MICROS_PER_HOUR]);
+    assert_eq!(totals.nano_euros, Some((8 * 2 + 1) * EURO));
+}
+
+#[test]
+fn only_a_fault_of_the_site_marks_the_time_since_the_checkpoint() {
+    let fenced = Outcome::of(Ending::Fenced, "its lease expired");
+    for (version, outcome, hours) in [
+        (ClusterVersion::BILLING, fenced.clone(), 2 * 29),
+        (ClusterVersion::BILLING, Outcome::exited(1, 0), 0),
+        (ClusterVersion::USAGE, fenced, 0),
+    ] {
+        let mut site = busy_site(version);
+        let saved_at = site.wall().after(HOUR);
+        site.advance(HOUR.times(30));
+        report(&mut site, ended(1, Outcome { saved_at, ..outcome }), HOUR.times(30));
+        let totals = site.usage[0].record.totals().plus(site.usage[1].record.totals());
+        assert_eq!(
+            [totals.lost_micros, totals.lost_nano_euros],
+            [hours * MICROS_PER_HOUR, hours * 3 * EURO]
+        );
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod fair_share;
 mod goodput;
 mod hard_budgets;
 mod head_of_line;
+mod held_gpus;
 mod idle_grants;
 mod job_calls;
 mod launch;
