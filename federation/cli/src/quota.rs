@@ -1,6 +1,6 @@
 //! `federation quota …`.
 
-mod budget;
+pub(crate) mod budget;
 mod purge;
 
 use clap::{Args, Subcommand};

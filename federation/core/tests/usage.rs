@@ -1,6 +1,8 @@
 //! Usage records, their signatures, and budgets.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod prices;
+
 use federation_core::{
     Command, Leader, RemoveAccount, RestorePlan, SetBudget, SetCosts, SetPeering, current_batch,
     restore,

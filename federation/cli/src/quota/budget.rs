@@ -78,7 +78,7 @@ pub(super) fn describe(budget: &Budget) -> String {
 }
 
 /// In millionths.
-fn parse_amount(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_amount(text: &str) -> Result<u64, String> {
     let amount = parse_millionths(text).ok().filter(|amount| *amount <= AMOUNT_MAX).ok_or(
         "write a number from 0 to 1000000000 without thousands separators and with at most six \
          decimals, such as `5000` or `12.5`",

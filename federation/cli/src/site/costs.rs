@@ -115,7 +115,7 @@ pub(crate) struct CostsSetArgs {
     pub(crate) expires_after: Option<Millis>,
 }
 
-fn parse_price(text: &str) -> Result<SetPriceRequest, String> {
+pub(crate) fn parse_price(text: &str) -> Result<SetPriceRequest, String> {
     let (class, price) = match text.split_once('=') {
         Some((class, price)) => {
             (Some(class.parse::<GpuClass>().map_err(|error| error.to_string())?), price)

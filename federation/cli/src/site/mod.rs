@@ -1,7 +1,7 @@
 //! `federation site …`: this site and its peers.
 
 pub(crate) mod capacity;
-mod costs;
+pub(crate) mod costs;
 mod data;
 mod lend_rules;
 pub(crate) mod lending;

@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 
 use federation_client::display::span;
 use federation_client::documents::to_json;
-use federation_client::documents::usage::{GoodputDocument, UsageDocument, figure_text};
+use federation_client::documents::usage::{GoodputDocument, RowMoney, UsageDocument, figure_text};
 use specs::unit::Millis;
-use specs::usage::{Efficiency, Goodput, GoodputLoss, TimeSpan, UsageTotals};
-use specs::wire::client::{UsageQuery, UsageView};
+use specs::usage::{Efficiency, Goodput, GoodputLoss, TimeSpan};
+use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 
 use super::query::{self, UsageRows};
 use crate::app::App;
@@ -21,11 +21,13 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
         ..query::unfiltered(TimeSpan::ALWAYS, UsageView::ByJob)
     };
     let UsageRows { rows, missing, goodput } = query::rows(app, query).await?;
-    let totals = rows.iter().map(|row| row.totals).fold(UsageTotals::default(), UsageTotals::plus);
+    let mut sum = UsageRow::default();
+    rows.iter().for_each(|row| sum.add(row));
+    let money = RowMoney::from(&sum);
     let efficiency =
         rows.iter().map(|row| row.efficiency).fold(Efficiency::default(), Efficiency::plus);
     let name = if let [only] = rows.as_slice() { only.name.clone() } else { job };
-    let usage = UsageDocument::from(&totals);
+    let usage = UsageDocument::from(&sum.totals);
     let mut goodput = goodput.filter(|goodput| goodput.elapsed() > Millis::ZERO);
     if let Some(goodput) = &mut goodput {
         goodput.losses.sort_by_key(|loss| Reverse(loss.total()));
@@ -35,6 +37,7 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
         Format::Name => output.list(&rows, None)?,
         Format::Json => {
             let mut json = to_json(usage);
+            money.insert_into(&mut json);
             json["name"] = name.into();
             json["idle_gpus"] = efficiency.idle_gpus.into();
             json["gpu_memory_peak_mib"] = efficiency.gpu_memory_peak_mib.into();
@@ -50,7 +53,7 @@ pub(crate) async fn run(app: &App, job: String, output: Output) -> Outcome<()> {
             ("Of it estimated", with_unit(Some(usage.estimated_kwh), "kWh")),
             ("Carbon", with_unit(usage.co2_kg, "kg")),
             ("Water", with_unit(usage.water_litres, "l")),
-            ("Cost", with_unit(usage.cost_eur, "EUR")),
+            ("Cost", cost_text(&money)),
             ("GPU utilization", measured(usage.gpu_utilization.map(f64::round), " %")),
             ("Idle GPUs", measured(efficiency.idle_gpus, "")),
             ("GPU memory peak", measured(efficiency.gpu_memory_peak_mib, " MiB")),
@@ -70,6 +73,14 @@ fn fault_text(usage: &UsageDocument) -> String {
     }
     let cost = usage.lost_eur.map(|eur| format!(", {} EUR", figure_text(Some(eur))));
     format!("{} GPU-hours{}", figure_text(Some(usage.lost_gpu_hours)), cost.unwrap_or_default())
+}
+
+fn cost_text(money: &RowMoney) -> String {
+    let cost = with_unit(money.cost_eur, "EUR");
+    if !money.has_margin() {
+        return cost;
+    }
+    format!("{cost}; its account pays {}", with_unit(money.revenue_eur, "EUR"))
 }
 
 fn goodput_text(goodput: &Goodput) -> String {

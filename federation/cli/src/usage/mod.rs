@@ -1,9 +1,11 @@
 //! `federation usage …` and `federation job usage`.
 
+mod credit;
 mod csv_output;
 mod export;
 pub(crate) mod job;
 mod period;
+mod price;
 mod query;
 mod report;
 mod statement;
@@ -19,6 +21,8 @@ use crate::options::FormatArgs;
 pub(crate) async fn run(app: &App, command: UsageCommand) -> Outcome<()> {
     match command {
         UsageCommand::Report(args) => report::run(app, args).await,
+        UsageCommand::Price(command) => Box::pin(price::run(app, command)).await,
+        UsageCommand::Credit(command) => Box::pin(credit::run(app, command)).await,
         UsageCommand::Export(args) => export::run(app, args).await,
         UsageCommand::Statement(args) => statement::print(app, args).await,
         UsageCommand::Verify { file, format } => statement::check(app, &file, app.output(format)),
@@ -29,6 +33,12 @@ pub(crate) async fn run(app: &App, command: UsageCommand) -> Outcome<()> {
 pub(crate) enum UsageCommand {
     /// Sum up GPU-hours, energy, carbon, water and cost
     Report(report::UsageReportArgs),
+    /// Set and list the prices that tenants pay
+    #[command(subcommand)]
+    Price(price::PriceCommand),
+    /// Give money or GPU-hours back to an account
+    #[command(subcommand)]
+    Credit(credit::CreditCommand),
     /// Print a month's records as CSV in the format FOCUS 1.2
     Export(export::UsageExportArgs),
     /// Print a month's records that this site and a peer have both signed

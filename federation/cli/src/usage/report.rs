@@ -2,12 +2,13 @@
 
 use clap::{Args, ValueEnum};
 use federation_client::documents::Listed;
-use federation_client::documents::usage::PeerUsage;
+use federation_client::documents::price::MarginRow;
+use federation_client::documents::usage::{PeerUsage, RowMoney, figure_text};
 use serde_json::Value;
 use specs::id::AccountId;
 use specs::unit::Timestamp;
 use specs::usage::TimeSpan;
-use specs::wire::client::{UsageQuery, UsageView};
+use specs::wire::client::{UsageQuery, UsageRow, UsageView};
 
 use super::csv_output::{self, text_cell};
 use super::period::{parse_day, parse_month};
@@ -15,6 +16,7 @@ use super::query::{self, UsageRows};
 use crate::app::App;
 use crate::error::{Failure, Outcome};
 use crate::options::{Format, FormatArgs};
+use crate::output::{line, note};
 
 const COLUMNS: &[&str] = &[
     "name",
@@ -28,7 +30,8 @@ const COLUMNS: &[&str] = &[
 ];
 const PEER_COLUMNS: &[&str] = &["direction", "unsigned", "disputed"];
 /// These follow the others, whose positions scripts may rely on.
-const HELD_COLUMNS: &[&str] = &["used_gpu_hours", "lost_gpu_hours", "lost_eur"];
+const LATER_COLUMNS: &[&str] =
+    &["used_gpu_hours", "lost_gpu_hours", "lost_eur", "credit_eur", "revenue_eur", "margin_eur"];
 
 #[derive(Debug, Args)]
 pub(crate) struct UsageReportArgs {
@@ -89,12 +92,32 @@ pub(super) async fn run(app: &App, args: UsageReportArgs) -> Outcome<()> {
     };
     let UsageRows { rows, missing, .. } = query::rows(app, query).await?;
     if args.by.view == UsageView::ByPeer {
-        let rows: Vec<_> = rows.into_iter().map(PeerUsage).collect();
-        print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS, HELD_COLUMNS].concat())?;
+        let rows: Vec<_> = rows.iter().cloned().map(PeerUsage).collect();
+        print(app, &args, &rows, &[COLUMNS, PEER_COLUMNS, LATER_COLUMNS].concat())?;
     } else {
-        print(app, &args, &rows, &[COLUMNS, HELD_COLUMNS].concat())?;
+        print(app, &args, &rows, &[COLUMNS, LATER_COLUMNS].concat())?;
+    }
+    if matches!(args.format, UsageFormat::Table) && !args.no_headers {
+        print_margins(app, &rows)?;
     }
     query::check_complete(missing)
+}
+
+/// Prints a second table for an operator, and a note on credits for a tenant.
+fn print_margins(app: &App, rows: &[UsageRow]) -> Outcome<()> {
+    if rows.iter().any(|row| RowMoney::from(row).has_margin()) {
+        let own: Vec<_> = rows.iter().filter(|row| !row.is_lent).map(MarginRow).collect();
+        line("", "\n")?;
+        return app
+            .output(FormatArgs { format: Format::Table, no_headers: false })
+            .list(&own, None);
+    }
+    let credit: f64 = rows.iter().map(|row| RowMoney::from(row).credit_eur).sum();
+    if credit != 0.0 {
+        let amount = figure_text(Some(credit));
+        note(&format!("credits of {amount} EUR are deducted; see `federation usage credit ls`"));
+    }
+    Ok(())
 }
 
 fn period(args: &UsageReportArgs, now: Timestamp) -> Outcome<TimeSpan> {

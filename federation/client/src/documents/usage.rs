@@ -7,10 +7,50 @@ use specs::wire::client::UsageRow;
 
 use super::{Item, Listed, to_json};
 
-const BILLION: u64 = 1_000_000_000;
+pub(super) const BILLION: u64 = 1_000_000_000;
 
 /// A row of a report by peer.
 pub struct PeerUsage(pub UsageRow);
+
+/// The euros of a row, as its reader sees them.
+pub struct RowMoney {
+    pub credit_eur: f64,
+    /// For a tenant: what it pays after credits. For an operator: what the hosts charge.
+    pub cost_eur: Option<f64>,
+    /// Only for an operator, like the margin: what the tenants pay after credits.
+    pub revenue_eur: Option<f64>,
+    pub margin_eur: Option<f64>,
+}
+
+impl From<&UsageRow> for RowMoney {
+    fn from(row: &UsageRow) -> Self {
+        let credited = in_units(row.credited_nano_euros, BILLION);
+        let credit_eur = six_decimals(credited - in_units(row.reversed_nano_euros, BILLION));
+        let has_credits = row.credited_nano_euros > 0 || row.reversed_nano_euros > 0;
+        let charged = row.charged.unwrap_or(row.totals).nano_euros.or(has_credits.then_some(0));
+        let due = charged.map(|it| six_decimals(in_units(it, BILLION) - credit_eur));
+        if row.charged.is_none() {
+            return Self { credit_eur, cost_eur: due, revenue_eur: None, margin_eur: None };
+        }
+        let cost_eur = row.totals.nano_euros.map(|it| in_units(it, BILLION));
+        let margin_eur = due.map(|due| six_decimals(due - cost_eur.unwrap_or(0.0)));
+        Self { credit_eur, cost_eur, revenue_eur: due, margin_eur }
+    }
+}
+
+impl RowMoney {
+    pub fn insert_into(&self, json: &mut Value) {
+        json["cost_eur"] = self.cost_eur.into();
+        json["credit_eur"] = self.credit_eur.into();
+        json["revenue_eur"] = self.revenue_eur.into();
+        json["margin_eur"] = self.margin_eur.into();
+    }
+
+    /// True if a tenant price or a credit makes the revenue differ from the cost.
+    pub fn has_margin(&self) -> bool {
+        self.margin_eur.is_some_and(|margin| margin != 0.0 || self.credit_eur != 0.0)
+    }
+}
 
 pub fn six_decimals(value: f64) -> f64 {
     (value * 1e6).round() / 1e6
@@ -21,7 +61,7 @@ fn ratio(value: u64, unit: u64) -> f64 {
     value as f64 / unit as f64
 }
 
-fn in_units(value: u64, unit: u64) -> f64 {
+pub(super) fn in_units(value: u64, unit: u64) -> f64 {
     six_decimals(ratio(value, unit))
 }
 
@@ -105,7 +145,7 @@ document! {
 pub fn figure_text(value: Option<f64>) -> String {
     match value {
         None => "-".into(),
-        Some(value) if value < 1.0 => six_decimals(value).to_string(),
+        Some(value) if value.abs() < 1.0 => six_decimals(value).to_string(),
         Some(value) => format!("{value:.2}"),
     }
 }
@@ -135,7 +175,7 @@ impl Listed for UsageRow {
             Some(it.estimated_kwh),
             it.co2_kg,
             it.water_litres,
-            it.cost_eur,
+            RowMoney::from(self).cost_eur,
         ];
         let mut row = vec![Item::maybe(Some(&self.name).filter(|name| !name.is_empty()))];
         row.extend(figures.map(|figure| Item::of(figure_text(figure))));
@@ -151,6 +191,7 @@ impl Listed for UsageRow {
     fn json(&self) -> Value {
         let mut json = to_json(UsageDocument::from(&self.totals));
         json["name"] = self.name().into();
+        RowMoney::from(self).insert_into(&mut json);
         json
     }
 }
