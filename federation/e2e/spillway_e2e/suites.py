@@ -127,6 +127,7 @@ SUITES = {
     "bucket-objects": isolated(Kind.UNITTEST, "data.test_bucket_objects", SEAWEEDFS, Program("openssl")),
     "browser": Suite(Kind.BROWSER_TESTS, "browser", [*BROWSER, Program("npm")]),
     "bench-batch-scripts": Suite(Kind.SCRIPT, "benchmarks.batch_scripts"),
+    "bench-budgets": Suite(Kind.SCRIPT, "benchmarks.budgets", SLOW_LINK),
     "bench-container-start": Suite(
         Kind.SCRIPT, "benchmarks.container_start", [*CONTAINERS, *programs("skopeo docker-registry busybox")]
     ),

@@ -5,6 +5,7 @@ import json
 import os
 import struct
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -111,16 +112,22 @@ class LinkedSites:
         self.host = LinkedSite("giga", "10.77.0.2", programs, directory)
         self.link: list[subprocess.Popen[bytes]] = []
 
-    def start(self, is_one_way: bool = False, link: Link | None = None, controllers: int = CONTROLLERS) -> None:
-        """With `is_one_way`, the host cannot dial the home."""
+    def start(
+        self,
+        is_one_way: bool = False,
+        link: Link | None = None,
+        controllers: int = CONTROLLERS,
+        flags: Sequence[str] = (),
+    ) -> None:
+        """With `is_one_way`, the host cannot dial the home. Both sites are founded with the `flags`."""
         link = link or Link()
         self.create_link(link)
         self.home.create_network(link.mtu)
         self.host.create_network(link.mtu)
         if is_one_way:
             self.home.refuse_inbound()
-        self.home.start(controllers)
-        self.host.start(controllers, "--lend=all=8")
+        self.home.start(controllers, *flags)
+        self.host.start(controllers, "--lend=all=8", *flags)
         self.home.join(self.host)
 
     def create_link(self, link: Link) -> None:

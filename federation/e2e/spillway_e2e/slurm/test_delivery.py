@@ -59,6 +59,17 @@ class Deliveries(EngineTest):
         self.assertTrue(delivery.has_the_gib(self.ada, job))
         self.wait_until_clean()
 
+    def test_a_hard_budget_releases_the_allocation_until_it_is_raised(self) -> None:
+        job = self.ada.start(delivery.SAVES_ON_SIGTERM, "--checkpoint=state", "--retries=0")
+        delivery.wait_for_files(self.site, self.shared, "work/ready")
+        account = self.site.job(job)["account"]
+        self.site.run("quota", "set", account, "--budget-hours=0.0001", "--budget-mode=stop")
+        self.wait_until_released(self.site)
+        self.assertEqual(self.site.job(job)["state"], "queued")
+        self.site.run("quota", "set", account, "--budget-hours=100")
+        ended = self.ada.wait(job)
+        self.assertEqual([ended["epoch"], ended["exit_code"]], [2, 0], self.ada.run("job", "show", job))
+
     def test_a_checkpoint_that_misses_the_kill_wait_starts_the_next_attempt(self) -> None:
         job = self.ada.start("SAVE_SECONDS=3.5" + delivery.SAVES_ON_SIGTERM, "--checkpoint=state")
         delivery.wait_for_files(self.site, self.shared, "work/ready")
